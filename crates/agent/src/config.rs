@@ -64,11 +64,11 @@ pub struct Config {
     pub child_url: String,
     /// CA (PEM) of the child's API server; from ConfigMap `kube-root-ca.crt` if empty.
     pub child_ca: Vec<u8>,
-    /// Further `host:port` targets that the hub may dial; the child's API server always is one.
+    /// Further `host:port` targets that the hub may dial, `*` for all; the child's API server always is one.
     pub tunnel_targets: Vec<String>,
-    /// The services' addresses if they cannot be found in the child.
+    /// The services' addresses if they cannot be found in the child, such as `10.96.0.0/12`.
     pub service_cidr: Option<String>,
-    /// The pods' addresses if they cannot be found in the child.
+    /// The pods' addresses if they cannot be found in the child, such as `10.244.0.0/16`.
     pub cluster_cidr: Option<String>,
     /// How many Descriptions are worked on at once. Default 2.
     pub workers: usize,
@@ -297,6 +297,16 @@ impl Config {
             "--predictor-direct-access: needs --predictor-addr, for the built-in predictor answers through the tunnel only"
                 .to_owned(),
         );
+        for target in &self.tunnel_targets {
+            let parts = target.rsplit_once(':');
+            let fits = parts.is_some_and(|(host, port)| {
+                !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok()
+            });
+            demand(
+                target == "*" || fits,
+                format!("--tunnel-targets: {target:?} is neither HOST:PORT nor *"),
+            );
+        }
         demand(
             (0.0..=1.0).contains(&self.promotion.threshold),
             format!(
@@ -427,7 +437,10 @@ mod tests {
         bad.promotion.threshold = 1.5;
         bad.collect_interval = Duration::ZERO;
         bad.predictor.direct_access = true;
-        assert_eq!(bad.check().expect_err("faults").problems.len(), 8);
+        bad.tunnel_targets = ["web", "web:http", ":80", "https://web:443", "*"]
+            .map(str::to_owned)
+            .into();
+        assert_eq!(bad.check().expect_err("faults").problems.len(), 12);
         for (address, gate) in [("http://10.0.0.9:8080", true), ("", false)] {
             let mut good = good.clone();
             good.predictor.direct_access = true;

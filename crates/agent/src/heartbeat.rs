@@ -1,6 +1,6 @@
 //! Looks at the child and reports to the parent.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use api::{clusters, kubernetes, labels};
@@ -49,6 +49,8 @@ pub(crate) struct Heartbeat {
     pub(crate) clusters: Cache,
     /// The keys of the cluster, the first of which the parent is told.
     pub(crate) ring: Arc<KeyRing>,
+    /// Says that the parent refuses labels.
+    pub(crate) refused_labels: Once,
 }
 
 impl Heartbeat {
@@ -267,7 +269,16 @@ impl Heartbeat {
         let promotion = &self.config.promotion;
         let promoted = report::promote(&look.nodes, &promotion.prefixes, promotion.threshold);
         if let Some(patch) = report::label_changes(cluster, &promoted, &promotion.prefixes) {
-            self.patch(&key, None, &patch).await?;
+            match self.patch(&key, None, &patch).await {
+                Err(error) if error.is_forbidden() => self.refused_labels.call_once(|| {
+                    tracing::warn!(
+                        prefixes = ?promotion.prefixes, error = %chain(&error),
+                        "the parent does not take the nodes' labels over: name the prefixes of --labels-aggregate-prefix \
+                         there too, with --child-label-prefix of `tombolo install` or `tombolo up`"
+                    );
+                }),
+                done => done?,
+            }
         }
         Ok(())
     }

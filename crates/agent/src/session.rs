@@ -1,6 +1,6 @@
 //! What an agent does while the parent knows it: report, publish, deploy, keep the tunnel.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use ::tunnel::Dialer;
@@ -21,6 +21,7 @@ use crate::heartbeat::{Heartbeat, Lost};
 use crate::parent::ParentConnector;
 use crate::predictor::Predictor;
 use crate::registration::Membership;
+use crate::run::Child;
 use crate::sight::Sight;
 use crate::{payloads, renewal, sealing_key, tunnel};
 
@@ -79,6 +80,7 @@ impl Session {
             cluster_id: cluster_id.clone(),
             clusters: managed.clone(),
             ring: ring.clone(),
+            refused_labels: Once::new(),
         };
         let publisher = Publisher {
             config: config.clone(),
@@ -121,7 +123,10 @@ impl Session {
                 &cluster_id,
                 &*connector,
                 credential,
-                dialer,
+                Child {
+                    client: child.clone(),
+                    dialer,
+                },
                 env.clone(),
                 over.clone(),
             )

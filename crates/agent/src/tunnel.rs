@@ -1,17 +1,20 @@
-//! Keeps the tunnel to the hub open.
+//! Keeps the tunnel to the hub open, and says what may be dialed through it.
 
 use std::sync::Arc;
 
 use ::tunnel::client::{ClientConfig, run as run_client};
 use ::tunnel::{AllowList, BoxIo, DialRefusal, Dialer};
+use api::kubernetes;
 use clock::Env;
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, header};
-use kubeio::CancellationToken;
+use kubeio::{CancellationToken, Client};
+use serde_json::Value;
 
 use crate::config::Config;
-use crate::error::Error;
+use crate::error::{Error, chain};
 use crate::parent::{Credential, ParentConnector};
+use crate::run::Child;
 
 /// A dialer that can be shared.
 struct Shared(Arc<dyn Dialer>);
@@ -22,13 +25,93 @@ impl Dialer for Shared {
     }
 }
 
+/// The names under which pods find the API server of their own cluster.
+const OWN_NAMES: [&str; 3] = [
+    "kubernetes.default:443",
+    "kubernetes.default.svc:443",
+    "kubernetes.default.svc.cluster.local:443",
+];
+
+/// Dials what the configuration names, and the child's API server under all its addresses: kubeconfigs for
+/// `…/proxy/https/HOST:PORT` name it as whoever wrote them knows it.
+#[derive(Clone)]
+struct Targets {
+    named: Arc<AllowList<Shared>>,
+    dialer: Arc<dyn Dialer>,
+    child: Client,
+}
+
+impl Targets {
+    fn new(config: &Config, child: Client, dialer: Arc<dyn Dialer>) -> Self {
+        let targets = config.dial_targets().into_iter();
+        let targets = targets.chain(OWN_NAMES.map(str::to_owned));
+        Self {
+            named: Arc::new(AllowList::new(targets, Shared(dialer.clone()))),
+            dialer,
+            child,
+        }
+    }
+
+    /// Whether the child says that its API server is there: as a Service, or behind it.
+    async fn is_own(&self, address: &str) -> bool {
+        for resource in [kubernetes::SERVICES, kubernetes::ENDPOINT_SLICES] {
+            match self.child.get_opt(&resource, Some("default"), "kubernetes").await {
+                Ok(found) if found.iter().flat_map(addresses).any(|own| own == address) => return true,
+                Ok(_) => {}
+                Err(error) => {
+                    tracing::debug!(error = %chain(&error), "the child does not say where its API server is");
+                }
+            }
+        }
+        false
+    }
+}
+
+impl Dialer for Targets {
+    fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
+        if self.named.allows(address) {
+            return self.named.dial(proto, address);
+        }
+        let (targets, proto, address) = (self.clone(), proto.to_owned(), address.to_owned());
+        Box::pin(async move {
+            if targets.is_own(&address).await {
+                targets.dialer.dial(&proto, &address).await
+            } else {
+                targets.named.dial(&proto, &address).await
+            }
+        })
+    }
+}
+
+/// The `host:port`s of a Service, or of an EndpointSlice.
+fn addresses(object: &Value) -> Vec<String> {
+    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+    let mut hosts = list(&object["spec"]["clusterIPs"]);
+    for endpoint in list(&object["endpoints"]) {
+        hosts.extend(list(&endpoint["addresses"]));
+    }
+    let ports = [list(&object["spec"]["ports"]), list(&object["ports"])].concat();
+    let ports: Vec<u64> = ports.iter().filter_map(|port| port["port"].as_u64()).collect();
+    let hosts = hosts.iter().filter_map(Value::as_str);
+    hosts
+        .flat_map(|host| {
+            let host = if host.contains(':') {
+                format!("[{host}]")
+            } else {
+                host.to_owned()
+            };
+            ports.iter().map(move |port| format!("{host}:{port}"))
+        })
+        .collect()
+}
+
 /// Keeps the tunnel open until `shutdown`.
 pub(crate) async fn keep(
     config: &Config,
     cluster_id: &str,
     connector: &dyn ParentConnector,
     credential: &Credential,
-    dialer: Arc<dyn Dialer>,
+    child: Child,
     env: Env,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
@@ -37,7 +120,7 @@ pub(crate) async fn keep(
         headers: bearer(&credential.token),
         ..ClientConfig::new(url(&config.parent_url, cluster_id), cluster_id)
     };
-    let dialer = Arc::new(AllowList::new(config.dial_targets(), Shared(dialer)));
+    let dialer = Arc::new(Targets::new(config, child.client, child.dialer));
     run_client(client, sockets, dialer, env, shutdown)
         .await
         .map_err(|error| Error::Tunnel(error.into()))
@@ -71,6 +154,75 @@ fn url(parent: &str, cluster_id: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Says that it was asked.
+    struct Reached;
+
+    impl Dialer for Reached {
+        fn dial(&self, proto: &str, _: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
+            let proto = format!("{proto}, reached");
+            Box::pin(async move { Err(DialRefusal::Protocol { proto }) })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_hub_dials_the_own_api_server_under_all_its_names_and_what_the_flag_names() {
+        let plane = testplane::Plane::start(&testplane::paused_env()).await;
+        let service = json!({"metadata": {"name": "kubernetes"}, "spec": {"clusterIP": "10.96.0.1", "clusterIPs": ["10.96.0.1"],
+            "ports": [{"name": "https", "port": 443, "targetPort": 6443}]}});
+        let slice = json!({"metadata": {"name": "kubernetes"}, "addressType": "IPv4",
+            "endpoints": [{"addresses": ["192.0.2.1"]}, {"addresses": ["192.0.2.2"]}], "ports": [{"name": "https", "port": 6443}]});
+        plane.create_namespaces(&["default"]).await;
+        for (resource, object) in [
+            (&kubernetes::SERVICES, service),
+            (&kubernetes::ENDPOINT_SLICES, slice),
+        ] {
+            plane
+                .client
+                .create(resource, Some("default"), &object)
+                .await
+                .unwrap();
+        }
+        let mut config = Config::new("https://parent:6443", "abcdef.0123456789abcdef", "host_1");
+        config.child_url = "https://api.edge.example:6443".to_owned();
+        config.gates.predictor = false;
+        let reaches = async |config: &Config, address: &str| {
+            let targets = Targets::new(config, plane.client.clone(), Arc::new(Reached));
+            match targets.dial("tcp", address).await {
+                Err(DialRefusal::Protocol { .. }) => true,
+                Err(DialRefusal::NotAllowed { .. }) => false,
+                Ok(_) | Err(DialRefusal::Failed { .. }) => panic!("{address} was dialed"),
+            }
+        };
+        for (targets, address, expected) in [
+            ("", "api.edge.example:6443", true),
+            ("", "kubernetes.default.svc:443", true),
+            ("", "10.96.0.1:443", true),
+            ("", "192.0.2.2:6443", true),
+            ("", "10.96.0.1:6443", false),
+            ("", "192.0.2.2:22", false),
+            ("", "grafana.monitoring:3000", false),
+            ("", "169.254.169.254:80", false),
+            ("grafana.monitoring:3000", "grafana.monitoring:3000", true),
+            ("grafana.monitoring:3000", "grafana.monitoring:3001", false),
+            ("*", "169.254.169.254:80", true),
+        ] {
+            config.tunnel_targets = targets.split_terminator(',').map(str::to_owned).collect();
+            assert_eq!(reaches(&config, address).await, expected, "{targets:?} {address}");
+        }
+    }
+
+    #[test]
+    fn addresses_have_brackets_where_they_have_colons() {
+        let slice =
+            json!({"endpoints": [{"addresses": ["fd00::1"]}], "ports": [{"port": 6443}, {"port": null}]});
+        assert_eq!(addresses(&slice), ["[fd00::1]:6443"]);
+        assert!(addresses(&json!({"spec": {"clusterIPs": ["None"]}})).is_empty());
+    }
+
     #[test]
     fn u15_exactly_one_slash_between_the_parts() {
         let expected = "https://p:6443/x/apis/proxies.clusternet.io/v1alpha1/sockets/id-1";

@@ -50,5 +50,5 @@ pub use body::{Body, BoxError};
 pub use group::{GroupHandler, PodBackend, Subject};
 pub use handlers::read_body;
 pub use request_info::RequestInfo;
-pub use server::{ApiServer, Config};
+pub use server::{ApiServer, Config, Guard};
 pub use user::{Caller, Peer, UserInfo};

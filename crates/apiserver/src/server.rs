@@ -59,7 +59,7 @@ pub struct Config {
 
 /// Why a user (by name) may not make the second object of the first, both of a kind given as `GROUP/PLURAL` (core: just
 /// `PLURAL`); `None` if he may.
-pub type Guard = fn(&str, &str, &Value, &Value) -> Option<&'static str>;
+pub type Guard = Arc<dyn Fn(&str, &str, &Value, &Value) -> Option<&'static str> + Send + Sync>;
 
 /// Adds descriptions to schemas, which it is given by their names in OpenAPI.
 pub type Describe = fn(&mut serde_json::Map<String, Value>);
@@ -307,7 +307,7 @@ impl ApiServer {
         old: Option<&Value>,
         object: &mut Value,
     ) -> Result<Grant, ApiError> {
-        if let (Some(guard), Some(old)) = (self.config.guard, old)
+        if let (Some(guard), Some(old)) = (&self.config.guard, old)
             && let Some(why) = guard(&user.name, served.storage.as_str(), old, object)
         {
             let name = object["metadata"]["name"].as_str().unwrap_or_default();

@@ -48,7 +48,16 @@ pub async fn start_member(
 ) -> Result<Plane, Error> {
     let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let name = config.name.clone();
-    let plane = Plane::start(&name, folder, listen, env, Some(Arc::new(SimulatedPods)), planes).await?;
+    let plane = Plane::start(
+        &name,
+        folder,
+        listen,
+        env,
+        Some(Arc::new(SimulatedPods)),
+        &[],
+        planes,
+    )
+    .await?;
     ensure(
         &plane.administrator(),
         &manifest_resources(),

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::install::limits;
 use apiserver::authn::{self, Anonymous, Authenticator, FrontProxy, FrontProxyHeaders};
 use apiserver::authz::Rbac;
 use apiserver::bootstrap_policy::Facts;
@@ -50,7 +51,8 @@ pub struct Plane {
 }
 
 impl Plane {
-    /// Opens what lies in `folder` (or makes it), and serves it on `listen`.
+    /// Opens what lies in `folder` (or makes it), and serves it on `listen`. Its children may change the labels of their
+    /// ManagedClusters that begin with one of `child_labels`.
     ///
     /// # Errors
     /// [`Error`] of the part that does not start.
@@ -60,6 +62,7 @@ impl Plane {
         listen: SocketAddr,
         env: &Env,
         pods: Option<Arc<dyn PodBackend>>,
+        child_labels: &[String],
         tasks: &mut Supervisor,
     ) -> Result<Self, Error> {
         let open = |part: &str| {
@@ -76,7 +79,7 @@ impl Plane {
                 source,
             },
         )?;
-        let server = serve_source(&store, &pki, env, pods).await?;
+        let server = serve_source(&store, &pki, env, pods, child_labels).await?;
         let measured = store.clone();
         server
             .metrics()
@@ -233,12 +236,18 @@ impl Government {
     }
 }
 
+/// Keeps children from changing more of their ManagedClusters than the labels with these prefixes.
+pub(crate) fn guard(child_labels: Vec<String>) -> apiserver::Guard {
+    Arc::new(move |user, kind, old, new| limits::refusal(&child_labels, user, kind, old, new))
+}
+
 /// An API server over a store, with this control plane's keys.
 pub(crate) async fn serve_source(
     store: &Arc<Store>,
     pki: &Pki,
     env: &Env,
     pods: Option<Arc<dyn PodBackend>>,
+    child_labels: &[String],
 ) -> Result<Arc<ApiServer>, Error> {
     let audiences = [DEFAULT_ISSUER.to_owned()];
     let tokens = TokenKeys::from_pem(pki.service_account_key.expose(), DEFAULT_ISSUER, &audiences)?;
@@ -259,7 +268,7 @@ pub(crate) async fn serve_source(
         authenticator: Some(Arc::new(authenticator)),
         pods,
         describe: Some(api::descriptions::describe),
-        guard: Some(api::install::limits::refusal),
+        guard: Some(guard(child_labels.to_vec())),
         ..apiserver::Config::new(store.clone(), env.clone(), Arc::new(Rbac::new(store.clone())))
     };
     Ok(ApiServer::start(config).await?)

@@ -48,6 +48,8 @@ pub struct UpConfig {
     pub replace_authority: bool,
     /// What does not run in this process.
     pub without: Vec<Role>,
+    /// Prefixes of the labels of its ManagedCluster that a child may change.
+    pub child_label_prefixes: Vec<String>,
 }
 
 /// Runs until the token is cancelled (or everything is ready, if that was asked for).
@@ -123,6 +125,7 @@ async fn start(
         config.listen,
         env,
         None,
+        &config.child_label_prefixes,
         &mut tasks.planes,
     )
     .await?;

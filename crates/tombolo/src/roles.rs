@@ -1,5 +1,6 @@
 //! One role against a cluster: from flags to its checked configuration.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
@@ -295,7 +296,11 @@ fn agent_config(args: &AgentArgs, env: &Env) -> anyhow::Result<::agent::Config> 
     config.cluster_namespace.clone_from(&args.cluster_reg_namespace);
     config.cluster_type.clone_from(&args.cluster_reg_type);
     config.sync_mode = args.cluster_sync_mode.into();
-    config.cluster_labels = labels(&args.cluster_labels)?;
+    let (labels, problems) = labels(&args.cluster_labels);
+    for problem in problems {
+        tracing::warn!(problem, "a label of --cluster-labels is left out");
+    }
+    config.cluster_labels = labels;
     config.gates = ::agent::Gates::parse(&args.feature_gates)?;
     let lifetime = duration("--cluster-token-lifetime", &args.cluster_token_lifetime)?;
     config.token_lifetime = Some(lifetime).filter(|lifetime| !lifetime.is_zero());
@@ -313,6 +318,11 @@ fn agent_config(args: &AgentArgs, env: &Env) -> anyhow::Result<::agent::Config> 
         .prefixes
         .clone_from(&args.labels_aggregate_prefix);
     config.use_metrics_server = args.use_metrics_server;
+    // An empty variable says nothing.
+    let said = |text: &&String| !text.is_empty();
+    config.tunnel_targets = args.tunnel_targets.iter().filter(said).cloned().collect();
+    config.service_cidr = args.service_cidr.iter().find(said).cloned();
+    config.cluster_cidr = args.cluster_cidr.iter().find(said).cloned();
     config.predictor = ::agent::PredictorConfig {
         address: args.predictor_addr.clone(),
         direct_access: args.predictor_direct_access,
@@ -326,21 +336,25 @@ fn read(path: &Path) -> anyhow::Result<String> {
     std::fs::read_to_string(path).with_context(|| path.display().to_string())
 }
 
-/// `KEY=VALUE` pairs separated by commas.
-fn labels(text: &str) -> anyhow::Result<std::collections::BTreeMap<String, String>> {
-    text.split(',')
-        .filter(|pair| !pair.trim().is_empty())
-        .map(|pair| {
-            let (key, value) = pair
-                .split_once('=')
-                .with_context(|| format!("--cluster-labels: {pair:?} is not KEY=VALUE"))?;
-            let (key, value) = (key.trim(), value.trim());
-            machinery::names::validate_label_key(key)
-                .and_then(|()| machinery::names::validate_label_value(value))
-                .map_err(|problem| anyhow!("--cluster-labels: {pair:?}: {problem}"))?;
-            Ok((key.to_owned(), value.to_owned()))
-        })
-        .collect()
+/// `KEY=VALUE` pairs separated by commas, and what is wrong with the others: a cluster joins without them.
+fn labels(text: &str) -> (BTreeMap<String, String>, Vec<String>) {
+    let (mut labels, mut problems) = (BTreeMap::new(), Vec::new());
+    for pair in text.split(',').filter(|pair| !pair.trim().is_empty()) {
+        let Some((key, value)) = pair.split_once('=') else {
+            problems.push(format!("{pair:?} is not KEY=VALUE"));
+            continue;
+        };
+        let (key, value) = (key.trim(), value.trim());
+        let fits = machinery::names::validate_label_key(key)
+            .and_then(|()| machinery::names::validate_label_value(value));
+        match fits {
+            Ok(()) => {
+                labels.insert(key.to_owned(), value.to_owned());
+            }
+            Err(problem) => problems.push(format!("{pair:?}: {problem}")),
+        }
+    }
+    (labels, problems)
 }
 
 /// A duration as Go's programs take it: `90s`, `1m30s`, `1.5h`; none is less than nothing.
@@ -386,7 +400,9 @@ mod tests {
                 "--cluster-reg-name No_ --cluster-sync-mode push",
                 &["--cluster-reg-name", "--cluster-sync-mode"],
             ),
-            ("--cluster-labels a", &["--cluster-labels"]),
+            ("--cluster-labels a", &[]),
+            ("--tunnel-targets web.shop:80,db:5432 --tunnel-targets *", &[]),
+            ("--tunnel-targets web.shop", &["--tunnel-targets"]),
         ] {
             let problem = problem(&format!("{good} {more}"));
             assert_eq!(problem.is_empty(), flags.is_empty(), "{more}: {problem}");
@@ -433,7 +449,8 @@ mod tests {
 
         let line = format!(
             "agent {timing} --cluster-reg-parent-url https://p --cluster-reg-token a.b.c --kube-api-qps=5 \
-             --kube-api-burst=7 --use-metrics-server=false --labels-aggregate-prefix=a/,b/"
+             --kube-api-burst=7 --use-metrics-server=false --labels-aggregate-prefix=a/,b/ --tunnel-targets=a:1,b:2 \
+             --tunnel-targets=c:3 --service-cidr=10.96.0.0/12 --cluster-cidr=10.244.0.0/16"
         );
         let cli = parse(&line);
         assert_eq!(cli.logging(), ("warn", runtime::LogFormat::Text));
@@ -452,6 +469,9 @@ mod tests {
         assert_eq!((config.kube_qps, config.kube_burst), (5.0, 7));
         assert!(!config.use_metrics_server);
         assert_eq!(config.promotion.prefixes, ["a/", "b/"]);
+        assert_eq!(config.tunnel_targets, ["a:1", "b:2", "c:3"]);
+        let cidrs = (config.service_cidr.as_deref(), config.cluster_cidr.as_deref());
+        assert_eq!(cidrs, (Some("10.96.0.0/12"), Some("10.244.0.0/16")));
 
         let parse = |line: &str| {
             let Command::Role(RoleCommand::Controllers(args)) = parse(line).command else {
@@ -509,16 +529,24 @@ mod tests {
     }
 
     #[test]
-    fn reads_labels_and_names_the_bad_pair() {
-        assert_eq!(labels("a=1, b=2,").expect("fine").len(), 2);
-        for bad in ["a", "a=b c", "-=1"] {
-            assert!(
-                labels(bad)
-                    .expect_err("bad")
-                    .to_string()
-                    .contains("--cluster-labels"),
-                "{bad}"
-            );
+    fn malformed_labels_are_left_out_and_named() {
+        for (text, expected, bad) in [
+            ("", "", &[][..]),
+            ("a=1, b=2,", "a=1 b=2", &[]),
+            ("a=", "a=", &[]),
+            ("a,b=2", "b=2", &["\"a\""]),
+            ("a=b c,-=1,d=4", "d=4", &["\"a=b c\"", "\"-=1\""]),
+        ] {
+            let (labels, problems) = labels(text);
+            let labels: Vec<String> = labels
+                .iter()
+                .map(|(key, value)| format!("{key}={value}"))
+                .collect();
+            assert_eq!(labels.join(" "), expected, "{text}");
+            assert_eq!(problems.len(), bad.len(), "{text}: {problems:?}");
+            for (problem, pair) in problems.iter().zip(bad) {
+                assert!(problem.starts_with(pair), "{text}: {problem}");
+            }
         }
     }
 }

@@ -77,7 +77,7 @@ pub struct AllowList<D> {
 }
 
 impl<D> AllowList<D> {
-    /// Allows these `host:port` targets, compared without regard to case.
+    /// Allows these `host:port` targets, compared without regard to case; `*` stands for all.
     pub fn new(targets: impl IntoIterator<Item = String>, inner: D) -> Self {
         Self {
             targets: targets
@@ -90,7 +90,7 @@ impl<D> AllowList<D> {
 
     /// Whether an address is named.
     pub fn allows(&self, address: &str) -> bool {
-        self.targets.contains(&address.to_ascii_lowercase())
+        self.targets.contains(&address.to_ascii_lowercase()) || self.targets.contains("*")
     }
 }
 
@@ -126,5 +126,6 @@ mod tests {
         ] {
             assert!(!list.allows(refused), "{refused}");
         }
+        assert!(AllowList::new(["*".to_owned()], TcpDialer).allows("10.0.0.1:444"));
     }
 }

@@ -39,6 +39,8 @@ pub(crate) struct World {
     pub(crate) asked: Arc<Mutex<Vec<String>>>,
     /// What the parent is too busy for; here the path has its query.
     pub(crate) unanswered: Forbidden,
+    /// What the agent may not do on the parent; here too.
+    pub(crate) denied: Forbidden,
     /// The payloads that the hub gives out, by digest.
     pub(crate) payloads: Payloads,
     /// Whether the parent gives the account of [`lasting_token`] others that end.
@@ -103,7 +105,8 @@ impl GroupHandler for Hub {
 pub(crate) struct Connector {
     server: Arc<ApiServer>,
     tokens: Arc<Mutex<BTreeSet<String>>>,
-    forbidden: Forbidden,
+    unanswered: Forbidden,
+    denied: Forbidden,
     gives_tokens: Arc<AtomicBool>,
     env: Env,
 }
@@ -138,14 +141,15 @@ fn refuse(reason: Reason, message: &str) -> Response<apiserver::Body> {
 impl ParentConnector for Connector {
     fn connect(&self, credential: &Credential) -> Result<Client, kubeio::Error> {
         let (token, tokens) = (credential.token.clone(), self.tokens.clone());
-        let forbidden = self.forbidden.clone();
+        let (unanswered, denied) = (self.unanswered.clone(), self.denied.clone());
         let (env, gives_tokens) = (self.env.clone(), self.gives_tokens.clone());
         let service = self.server.client_service(UserInfo::loopback());
         Ok(Client::from_service(tower::service_fn(
             move |request: Request<Full<Bytes>>| {
                 let is_young = end_of(&token).is_some_and(|end| env.now().as_second() < end);
                 let known = is_young || tokens.lock().unwrap().contains(&token);
-                let refused = is_refused(&forbidden, &format!("{} {}", request.method(), request.uri()));
+                let line = format!("{} {}", request.method(), request.uri());
+                let (busy, denied) = (is_refused(&unanswered, &line), is_refused(&denied, &line));
                 let service = service.clone();
                 let gives_tokens = gives_tokens.load(Ordering::SeqCst);
                 let now = env.now().as_second();
@@ -153,8 +157,11 @@ impl ParentConnector for Connector {
                     if !known {
                         return Ok(refuse(Reason::Unauthorized, "Unauthorized"));
                     }
-                    if refused {
+                    if busy {
                         return Ok(refuse(Reason::ServiceUnavailable, "the server is busy"));
+                    }
+                    if denied {
+                        return Ok(refuse(Reason::Forbidden, "a child does not change that"));
                     }
                     if gives_tokens && request.uri().path().ends_with("/serviceaccounts/account/token") {
                         let body = request.into_body().collect().await.unwrap().to_bytes();
@@ -189,7 +196,7 @@ impl World {
         child.govern(&stop).await;
         parent.create_namespaces(&[NAMESPACE]).await;
         let tokens = Arc::new(Mutex::new(BTreeSet::from([BOOTSTRAP.to_owned()])));
-        let (forbidden, unanswered) = (Forbidden::default(), Forbidden::default());
+        let (forbidden, unanswered, denied) = <(Forbidden, Forbidden, Forbidden)>::default();
         let asked = Arc::new(Mutex::new(Vec::new()));
         let payloads = Payloads::default();
         parent.server.add_group(Arc::new(Hub(payloads.clone())));
@@ -203,7 +210,8 @@ impl World {
             connector: Arc::new(Connector {
                 server: parent.server,
                 tokens: tokens.clone(),
-                forbidden: unanswered.clone(),
+                unanswered: unanswered.clone(),
+                denied: denied.clone(),
                 gives_tokens: gives_tokens.clone(),
                 env: env.clone(),
             }),
@@ -215,6 +223,7 @@ impl World {
             forbidden,
             asked,
             unanswered,
+            denied,
             gives_tokens,
             env,
             servers_stop: stop,

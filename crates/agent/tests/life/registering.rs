@@ -1,5 +1,7 @@
 //! Becoming a member, staying one, and becoming one again.
 
+use std::time::Duration;
+
 use api::{clusters, kubernetes, labels, names};
 use machinery::meta;
 use serde_json::{Value, json};
@@ -99,6 +101,32 @@ async fn a_child_registers_reports_and_publishes_its_credential() {
         .await
         .unwrap();
     assert_eq!(lease["spec"]["holderIdentity"], "", "released");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_report_counts_although_the_parent_refuses_its_labels() {
+    let mut world = World::start().await;
+    world.config.report_interval = Duration::from_mins(1);
+    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1", "labels": {"node.clusternet.io/zone": "z"}}});
+    world.child.create(&kubernetes::NODES, None, &node).await.unwrap();
+    let itself = clusters::MANAGED_CLUSTERS.path(Some(NAMESPACE), Some("edge-7"));
+    world.denied.lock().unwrap().push(format!("PATCH {itself}$"));
+    let agent = world.agent();
+    world.approve("token-1").await;
+    let reported = async |condition: &dyn Fn(&Value) -> bool| {
+        let resource = &clusters::MANAGED_CLUSTERS;
+        world
+            .wait(&world.parent, resource, Some(NAMESPACE), "edge-7", condition)
+            .await
+    };
+    let first = reported(&|it| ready(it) == Some("True")).await;
+    let seen = |it: &Value| it["status"]["lastObservedTime"].as_str().unwrap().to_owned();
+    let next = reported(&|it| seen(it) != seen(&first)).await;
+    let time = |it: &Value| seen(it).parse::<jiff::Timestamp>().unwrap();
+    let between = time(&next).duration_since(time(&first));
+    assert!(between.as_secs() >= 55, "not before its time: {between}");
+    assert_eq!(meta::label(&next, "node.clusternet.io/zone"), None);
+    agent.stop().await;
 }
 
 #[tokio::test(start_paused = true)]

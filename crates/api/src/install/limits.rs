@@ -5,7 +5,6 @@
 use serde_json::{Value, json};
 
 use crate::clusters;
-use crate::labels::NODE_PREFIX;
 
 /// Name of the policy and of its binding.
 pub const POLICY: &str = "tombolo-children";
@@ -57,7 +56,14 @@ pub(super) fn policy(prefixes: &[String]) -> Vec<Value> {
 }
 
 /// Why a user may not make `new` of `old`, an object of a kind as `GROUP/PLURAL`; `None` if this says nothing against it.
-pub fn refusal(user: &str, kind: &str, old: &Value, new: &Value) -> Option<&'static str> {
+/// `prefixes` are as for [`policy`].
+pub fn refusal(
+    prefixes: &[String],
+    user: &str,
+    kind: &str,
+    old: &Value,
+    new: &Value,
+) -> Option<&'static str> {
     let (group, plural) = kind.split_once('/')?;
     let resource = &clusters::MANAGED_CLUSTERS;
     if (group, plural) != (&*resource.group, &*resource.plural) || !is_child(user, new) {
@@ -66,7 +72,7 @@ pub fn refusal(user: &str, kind: &str, old: &Value, new: &Value) -> Option<&'sta
     if old["spec"] != new["spec"] {
         return Some(SPEC);
     }
-    if selected(old) != selected(new) {
+    if selected(old, prefixes) != selected(new, prefixes) {
         return Some(LABELS);
     }
     let finalizers = |object: &Value| {
@@ -86,12 +92,12 @@ fn is_child(user: &str, object: &Value) -> bool {
 }
 
 /// The labels that are not taken over from nodes.
-fn selected(object: &Value) -> Vec<(&String, &Value)> {
+fn selected<'a>(object: &'a Value, prefixes: &[String]) -> Vec<(&'a String, &'a Value)> {
     let labels = object["metadata"]["labels"].as_object();
     labels
         .into_iter()
         .flatten()
-        .filter(|(key, _)| !key.starts_with(NODE_PREFIX))
+        .filter(|(key, _)| !prefixes.iter().any(|prefix| key.starts_with(prefix)))
         .collect()
 }
 
@@ -107,7 +113,7 @@ mod tests {
         let cluster = json!({
             "metadata": {
                 "name": "edge-7", "namespace": "clusternet-x", "finalizers": ["f"],
-                "labels": {"env": "test", "node.clusternet.io/zone": "a"},
+                "labels": {"env": "test", "node.clusternet.io/zone": "a", "site/zone": "a"},
             },
             "spec": {"clusterId": "id", "syncMode": "Pull", "taints": [{"key": "a", "effect": "NoSchedule"}]},
         });
@@ -115,6 +121,7 @@ mod tests {
             "system:serviceaccount:clusternet-x:clusternet-y",
             "system:serviceaccount:clusternet-system:clusternet-controller-manager",
         );
+        let prefixes = ["node.clusternet.io/", "topology/"].map(str::to_owned);
         for (change, refused) in [
             (json!({}), None),
             (json!({"metadata": {"annotations": {"a": "b"}}}), None),
@@ -126,6 +133,8 @@ mod tests {
                 json!({"metadata": {"labels": {"node.clusternet.io/zone": null, "node.clusternet.io/rack": "c"}}}),
                 None,
             ),
+            (json!({"metadata": {"labels": {"topology/zone": "b"}}}), None),
+            (json!({"metadata": {"labels": {"site/zone": "b"}}}), Some(LABELS)),
             (json!({"status": {"platform": "x"}}), None),
             (json!({"metadata": {"labels": {"env": "prod"}}}), Some(LABELS)),
             (json!({"metadata": {"labels": {"env": null}}}), Some(LABELS)),
@@ -138,13 +147,14 @@ mod tests {
         ] {
             let mut changed = cluster.clone();
             machinery::patch::merge_patch(&mut changed, &change);
-            assert_eq!(refusal(child, KIND, &cluster, &changed), refused, "{change}");
+            let refusal = |user: &str, kind: &str| super::refusal(&prefixes, user, kind, &cluster, &changed);
+            assert_eq!(refusal(child, KIND), refused, "{change}");
             for (user, kind) in [
                 (other, KIND),
                 ("admin", KIND),
                 (child, "apps.clusternet.io/descriptions"),
             ] {
-                assert_eq!(refusal(user, kind, &cluster, &changed), None, "{user} {change}");
+                assert_eq!(refusal(user, kind), None, "{user} {change}");
             }
         }
     }

@@ -32,6 +32,7 @@ use super::link::Link;
 use super::recorded::{Promises, Recorded};
 use super::trace::Trace;
 use crate::ensure;
+use crate::plane::guard;
 
 /// What clients of a simulated cluster are told to trust; nobody checks it.
 pub(crate) const AUTHORITY_PEM: &str =
@@ -224,7 +225,7 @@ impl Cluster {
         let server = ApiServer::start(apiserver::Config {
             authenticator: Some(Arc::new(authenticator)),
             pods: Some(Arc::new(SimulatedPods)),
-            guard: Some(api::install::limits::refusal),
+            guard: Some(guard(vec![api::labels::NODE_PREFIX.to_owned()])),
             ..apiserver::Config::new(
                 source.clone(),
                 self.env.clone(),

@@ -42,6 +42,17 @@ pub(crate) struct UpArgs {
     /// Roles that do not run in this process: `tombolo scheduler` and `tombolo controllers` run them elsewhere.
     #[arg(long, value_name = "ROLE", value_enum, value_delimiter = ',')]
     pub(crate) without: Vec<RoleName>,
+    #[command(flatten)]
+    pub(crate) children: ChildrenArgs,
+}
+
+/// What a hub lets its children do.
+#[derive(Debug, Args)]
+pub(crate) struct ChildrenArgs {
+    /// The prefix of labels of its ManagedCluster that a child may change: what its agent is told with
+    /// --labels-aggregate-prefix. May be given several times.
+    #[arg(long, value_name = "PREFIX", default_value = api::labels::NODE_PREFIX)]
+    pub(crate) child_label_prefix: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -135,10 +146,8 @@ pub(crate) struct InstallArgs {
     /// Lets anybody reach the cluster proxy's door, as upstream does; the child's credential still decides.
     #[arg(long)]
     pub(crate) compat_anonymous_proxy: bool,
-    /// The prefix of labels of its ManagedCluster that a child may change: what its agent is told with
-    /// --labels-aggregate-prefix. May be given several times.
-    #[arg(long, value_name = "PREFIX", default_value = "node.clusternet.io/")]
-    pub(crate) child_label_prefix: Vec<String>,
+    #[command(flatten)]
+    pub(crate) children: ChildrenArgs,
 }
 
 impl From<InstallArgs> for ParentOptions {
@@ -148,7 +157,7 @@ impl From<InstallArgs> for ParentOptions {
             hub_port: args.hub_port,
             image: args.image,
             compat_anonymous_proxy: args.compat_anonymous_proxy,
-            child_label_prefixes: args.child_label_prefix,
+            child_label_prefixes: args.children.child_label_prefix,
         }
     }
 }

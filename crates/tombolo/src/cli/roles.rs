@@ -259,7 +259,7 @@ pub(crate) struct AgentArgs {
     /// (Dual). Later the ManagedCluster's spec.syncMode counts. Push needs `--feature-gates AppPusher=true`.
     #[arg(long, value_enum, default_value = "Pull", ignore_case = true)]
     pub(crate) cluster_sync_mode: SyncModeArg,
-    /// Labels of the cluster, KEY=VALUE separated by commas.
+    /// Labels of the cluster, KEY=VALUE separated by commas. What is none is left out, with a warning.
     #[arg(long, default_value = "")]
     pub(crate) cluster_labels: String,
     /// How long the tokens last with which the agent works on the parent, such as 24h. It asks for them itself, renews
@@ -284,6 +284,22 @@ pub(crate) struct AgentArgs {
     /// Prefixes of node labels that are taken over, separated by commas.
     #[arg(long, default_value = "node.clusternet.io/", value_delimiter = ',')]
     pub(crate) labels_aggregate_prefix: Vec<String>,
+    /// What can be reached through the tunnel besides the cluster's API server and predictor, such as
+    /// grafana.monitoring:3000, separated by commas; * for all that the agent reaches. TLS is verified by the cluster's
+    /// authority.
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        value_delimiter = ',',
+        env = "TOMBOLO_TUNNEL_TARGETS"
+    )]
+    pub(crate) tunnel_targets: Vec<String>,
+    /// The services' addresses, told to the parent if no pod of the control plane says them.
+    #[arg(long, value_name = "CIDR", env = "SERVICE_CIDR")]
+    pub(crate) service_cidr: Option<String>,
+    /// The pods' addresses, likewise.
+    #[arg(long, value_name = "CIDR", env = "CLUSTER_CIDR")]
+    pub(crate) cluster_cidr: Option<String>,
     /// What is switched on or off, NAME=true|false separated by commas: SocketConnection (the tunnel), AppPusher (the
     /// parent may apply), Recovery (undo drift, report the objects' status), Predictor, MultiClusterService (what
     /// ServiceExports name is exported).
