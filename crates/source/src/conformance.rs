@@ -52,6 +52,7 @@ where
     objects::concurrent_writers_agree(factory(wide).await).await;
     let narrow = Setup { window_events: 8 };
     watches::what_is_too_old_is_expired(&*factory(narrow).await).await;
+    watches::other_namespaces_neither_wake_nor_expire_a_watch(&*factory(narrow).await).await;
 }
 
 /// A draft of an object with a name, a label `n` and some content.

@@ -10,6 +10,7 @@ mod decide;
 mod error;
 mod frame;
 pub mod fuzz;
+mod history;
 mod options;
 mod recover;
 mod relief;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use smol_str::SmolStr;
 use source::{Error, Event, EventKind, Key, Object, Resource, Revision};
-use tokio::sync::Notify;
 
 use crate::codec;
+use crate::history::History;
 
 /// What an event costs besides the JSON of its versions.
 const EVENT_OVERHEAD: usize = 512;
@@ -49,11 +49,7 @@ pub(crate) struct Limits {
 #[derive(Debug)]
 pub(crate) struct Table {
     namespaces: BTreeMap<SmolStr, BTreeMap<SmolStr, Entry>>,
-    /// This resource's part of the window, oldest first.
-    events: VecDeque<Arc<Event>>,
-    /// The newest event of this resource that has left the window; reads and watches begin here or later.
-    evicted: Revision,
-    changed: Arc<Notify>,
+    history: History,
 }
 
 /// One key: its newest version, and what came before within the window.
@@ -84,9 +80,7 @@ impl Table {
     fn new(evicted: Revision) -> Self {
         Self {
             namespaces: BTreeMap::new(),
-            events: VecDeque::new(),
-            evicted,
-            changed: Arc::new(Notify::new()),
+            history: History::new(evicted),
         }
     }
 
@@ -194,15 +188,6 @@ pub(crate) struct Progress {
     pub(crate) position: Option<(SmolStr, SmolStr)>,
 }
 
-/// What a watch sees of the window.
-#[derive(Debug)]
-pub(crate) struct Seen {
-    /// The events.
-    pub(crate) events: Vec<Arc<Event>>,
-    /// Everything up to here is seen now.
-    pub(crate) up_to: Revision,
-}
-
 impl State {
     /// An empty state at a revision.
     pub(crate) fn new(revision: Revision, limits: Limits) -> Self {
@@ -255,7 +240,7 @@ impl State {
     pub(crate) fn close(&mut self, reason: &str) {
         self.closed.get_or_insert_with(|| reason.to_owned());
         for table in self.tables.values() {
-            table.changed.notify_waiters();
+            table.history.wake_all();
         }
     }
 
@@ -328,7 +313,7 @@ impl State {
             }
         };
         table.put(key, slot);
-        table.events.push_back(event.clone());
+        table.history.push(&event);
         self.revision = revision;
         self.window_bytes += cost(&event);
         self.window.push_back(event);
@@ -347,8 +332,7 @@ impl State {
         self.window_bytes -= cost(&event);
         self.oldest = revision;
         if let Some(table) = self.tables.get_mut(&event.object.key.resource) {
-            table.events.pop_front();
-            table.evicted = revision;
+            table.history.evict(&event.object.key.namespace);
             table.forget(&event.object.key, revision, &mut dropped.objects);
         }
         dropped.events.push(event);
@@ -364,7 +348,7 @@ impl State {
         self.base = revision;
         self.oldest = revision;
         for table in self.tables.values_mut() {
-            table.evicted = revision;
+            table.history.jump(revision);
         }
     }
 
@@ -377,7 +361,7 @@ impl State {
             });
         }
         let table = self.tables.get(resource);
-        let oldest = table.map_or(self.base, |table| table.evicted);
+        let oldest = table.map_or(self.base, |table| table.history.evicted());
         if asked < oldest {
             return Err(Error::Expired { asked, oldest });
         }
@@ -416,75 +400,15 @@ impl State {
         done
     }
 
-    /// The signal for events of a resource, if there ever were any.
-    pub(crate) fn changed(&self, resource: &Resource) -> Option<Arc<Notify>> {
-        self.tables.get(resource).map(|table| table.changed.clone())
+    /// The events of a resource, if it ever had any or was watched.
+    pub(crate) fn history(&self, resource: &Resource) -> Option<&History> {
+        self.tables.get(resource).map(|table| &table.history)
     }
 
-    /// The signal for events of a resource.
-    pub(crate) fn make_changed(&mut self, resource: &Resource) -> Arc<Notify> {
-        let base = self.base;
+    /// The events of a resource, to begin or end a watch.
+    pub(crate) fn history_mut(&mut self, resource: &Resource) -> &mut History {
         let table = self.tables.entry(resource.clone());
-        table.or_insert_with(|| Table::new(base)).changed.clone()
-    }
-
-    /// The signals for events of these resources.
-    pub(crate) fn signals<'a>(&self, resources: impl Iterator<Item = &'a Resource>) -> Vec<Arc<Notify>> {
-        resources
-            .filter_map(|resource| self.tables.get(resource))
-            .map(|table| table.changed.clone())
-            .collect()
-    }
-
-    /// The events of a resource behind a revision, of which at most `limit` are looked at.
-    pub(crate) fn events(
-        &self,
-        resource: &Resource,
-        namespace: Option<&str>,
-        after: Revision,
-        limit: usize,
-    ) -> Result<Seen, Error> {
-        let mut seen = Seen {
-            events: Vec::new(),
-            up_to: self.revision,
-        };
-        let Some(table) = self.tables.get(resource) else {
-            return Ok(seen);
-        };
-        if after < table.evicted {
-            return Err(Error::Expired {
-                asked: after,
-                oldest: table.evicted,
-            });
-        }
-        let first = table.events.partition_point(|event| event.revision() <= after);
-        let last = table.events.len().min(first.saturating_add(limit));
-        seen.events.extend(
-            table
-                .events
-                .range(first..last)
-                .filter(|event| namespace.is_none_or(|namespace| event.object.key.namespace == namespace))
-                .cloned(),
-        );
-        if last < table.events.len() {
-            seen.up_to = table.events[last - 1].revision();
-        }
-        Ok(seen)
-    }
-
-    /// Up to which revision a reader has seen everything that has seen everything up to `after`.
-    pub(crate) fn seen(&self, resource: &Resource, after: Revision) -> Revision {
-        let newest = self.tables.get(resource).map_or(self.base, |table| {
-            table
-                .events
-                .back()
-                .map_or(table.evicted, |event| event.revision())
-        });
-        if newest <= after {
-            after.max(self.revision)
-        } else {
-            after
-        }
+        &mut table.or_insert_with(|| Table::new(self.base)).history
     }
 }
 

@@ -8,8 +8,7 @@ use clock::disk::Disk;
 use futures::future::BoxFuture;
 use smol_str::SmolStr;
 use source::{
-    Change, Error, Key, ListRequest, Object, ObjectSource, Page, Resource, Revision, Watch, WatchRequest,
-    Write,
+    Change, Error, Key, ListRequest, Object, ObjectSource, Page, Revision, Watch, WatchRequest, Write,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -524,30 +523,12 @@ impl ObjectSource for Store {
 
     fn watch<'a>(&'a self, request: &'a WatchRequest<'a>) -> BoxFuture<'a, Result<Box<dyn Watch>, Error>> {
         Box::pin(async move {
-            let cursor = self.cursor(request.resource, request.namespace, request.after)?;
+            let cursor = Cursor::open(&self.shared, request)?;
             Ok(Box::new(cursor) as Box<dyn Watch>)
         })
     }
 
     fn write(&self, write: Write) -> BoxFuture<'_, Result<Arc<Object>, Error>> {
         Box::pin(self.commit(write))
-    }
-}
-
-impl Store {
-    fn cursor(&self, resource: &Resource, namespace: Option<&str>, after: Revision) -> Result<Cursor, Error> {
-        let changed = {
-            let state = self.shared.read();
-            state.check_open()?;
-            state.check(resource, after)?;
-            state.changed(resource)
-        };
-        Ok(Cursor {
-            shared: self.shared.clone(),
-            resource: resource.clone(),
-            namespace: namespace.map(SmolStr::new),
-            seen: after,
-            changed: changed.unwrap_or_else(|| self.shared.write().make_changed(resource)),
-        })
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::thread::JoinHandle;
 
 use clock::disk::Disk;
-use source::{Change, Error, Event, EventKind, Key, Object, Resource, Revision, Write};
+use source::{Change, Error, Event, EventKind, Key, Object, Revision, Write};
 use tokio::sync::Notify;
 
 use crate::codec;
@@ -297,18 +297,18 @@ impl Writer {
 
     fn publish(&self, events: Vec<Arc<Event>>) -> Vec<Arc<Notify>> {
         let mut dropped = Dropped::default();
-        let mut touched: Vec<Resource> = Vec::new();
-        for event in &events {
-            let resource = &event.object.key.resource;
-            if touched.last() != Some(resource) && !touched.contains(resource) {
-                touched.push(resource.clone());
-            }
-        }
+        let mut signals: Vec<Arc<Notify>> = Vec::new();
         let mut state = self.shared.write();
         for event in events {
+            let key = &event.object.key;
+            let history = state.history(&key.resource);
+            for signal in history.iter().flat_map(|it| it.signals(&key.namespace)) {
+                if !signals.iter().any(|it| Arc::ptr_eq(it, signal)) {
+                    signals.push(Arc::clone(signal));
+                }
+            }
             state.apply(event, &mut dropped);
         }
-        let signals = state.signals(touched.iter());
         drop(state);
         drop(dropped);
         signals

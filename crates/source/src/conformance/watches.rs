@@ -1,6 +1,8 @@
 //! Watches: exact, in order, resumable, or expired.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Wake, Waker};
 
 use super::*;
 
@@ -181,4 +183,37 @@ pub(super) async fn what_is_too_old_is_expired(source: &dyn ObjectSource) {
     };
     let page = list(source, request).await;
     assert_eq!(page.objects.first().map(|object| object.revision), Some(after));
+}
+
+/// Thousands of clusters watch a namespace each: what happens in one must cost the others nothing.
+pub(super) async fn other_namespaces_neither_wake_nor_expire_a_watch(source: &dyn ObjectSource) {
+    #[derive(Default)]
+    struct Woken(AtomicBool);
+    impl Wake for Woken {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::SeqCst);
+        }
+    }
+    let from = |namespace| watch(source, Some(namespace), source.revision());
+    let mut quiet = from("quiet").await.expect("the present is known");
+    let mut busy = from("busy").await.expect("the present is known");
+    let woken = Arc::new(Woken::default());
+    let waker = Waker::from(Arc::clone(&woken));
+    let mut waiting = quiet.next();
+    assert!(
+        waiting
+            .as_mut()
+            .poll(&mut Context::from_waker(&waker))
+            .is_pending()
+    );
+    for index in 0..20 {
+        create(source, &pod("busy", &format!("p{index}")), "").await;
+    }
+    assert!(!woken.0.load(Ordering::SeqCst));
+    drop(waiting);
+    assert_eq!(quiet.seen(), source.revision());
+    let own = create(source, &pod("quiet", "p"), "").await;
+    assert!(quiet.seen() < own.revision);
+    assert_eq!(collect(&mut quiet, 1).await[0].revision(), own.revision);
+    assert!(matches!(busy.next().await, Err(Error::Expired { .. })));
 }
