@@ -8,12 +8,14 @@ use std::ops::RangeInclusive;
 use crate::tidy;
 
 /// Letter, numbers, and the crate whose tests name them.
-const ROWS: [(&str, RangeInclusive<u32>, &str); 31] = [
+const ROWS: [(&str, RangeInclusive<u32>, &str); 33] = [
     ("S", 1..=11, "placement"),
     ("D", 1..=15, "placement"),
     ("M", 1..=11, "placement"),
     ("P", 1..=7, "placement"),
-    ("Q", 1..=14, "placement"),
+    ("Q", 1..=10, "placement"),
+    ("Q", 11..=11, "kubeio"),
+    ("Q", 12..=14, "placement"),
     ("N", 1..=7, "placement"),
     ("T", 1..=5, "placement"),
     ("F", 1..=9, "placement"),
@@ -42,10 +44,7 @@ const ROWS: [(&str, RangeInclusive<u32>, &str); 31] = [
     ("O", 14..=14, "agent"),
 ];
 /// Those that no test names, and why.
-const UNTESTED: [(&str, &str); 5] = [
-    ("Q11", "one loop owns the queue: nobody waits in it"),
-    ("Q12", "one decision is one function: nothing is cut into chunks"),
-    ("V1", "no parent that old is served"),
+const UNTESTED: [(&str, &str); 2] = [
     ("U16", "charts are not executed"),
     ("O14", "charts are not executed"),
 ];

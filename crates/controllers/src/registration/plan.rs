@@ -535,6 +535,21 @@ mod tests {
         }
     }
 
+    /// Before 1.24 a parent makes a token Secret for each account by itself, and names it there. Nobody asks for the version.
+    #[test]
+    fn v1_a_cluster_gets_a_token_whether_or_not_the_parent_makes_one_by_itself() {
+        for made in [Value::Null, json!([{"name": "made-by-the-parent"}])] {
+            let mut view = approved();
+            view.request = request();
+            view.token = None;
+            view.service_account.as_mut().unwrap()["secrets"] = made.clone();
+            settle(&mut view);
+            view.token.as_mut().unwrap()["data"] = credential_of("dG9r");
+            settle(&mut view);
+            assert_eq!(view.request["status"]["token"], "dG9r", "{made}");
+        }
+    }
+
     #[test]
     fn an_approved_cluster_gets_back_what_it_lost() {
         let whole = approved();
