@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::division::Division;
 use crate::feed::Feed;
-use crate::moves::{Situation, Tally, by_home, delivered};
+use crate::moves::{self, Situation, Tally, by_home, delivered};
 
 /// How many replicas of a feed are to be ready at any time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -183,7 +183,7 @@ fn keep_whole(situation: &Situation<'_>, feed: &Feed, floor: Floor) -> Option<He
 
 /// How many of a feed each bound cluster is to have; `None` if it is not divided.
 fn shares<'a>(situation: &Situation<'a>, feed: &Feed) -> Option<Vec<(&'a str, u64)>> {
-    situation.shares(feed).filter(|shares| !shares.is_empty())
+    moves::shares(situation.subscription, feed).filter(|shares| !shares.is_empty())
 }
 
 /// What the cluster keeps of a feed of which it is to have `wanted` and has `has`; `None` if it may shrink at once.

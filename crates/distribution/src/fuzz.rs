@@ -106,6 +106,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
             bases: &bases,
             cluster: &|_, _| clusters.first().cloned(),
             template: &|feed| feeds.get(feed).cloned(),
+            generation: status::observed_generation(&sub, None, &[]),
             now: jiff::Timestamp::UNIX_EPOCH,
         }),
     ];

@@ -39,17 +39,6 @@ impl<'a> Situation<'a> {
             .as_u64()
     }
 
-    /// The clusters that are bound, by their namespaces and in the order of the binding, and how many replicas of a feed
-    /// each is to have.
-    pub(crate) fn shares(&self, feed: &Feed) -> Option<Vec<(&'a str, u64)>> {
-        let status = &self.subscription["status"];
-        let shares = status["replicas"][feed.key()].as_array()?;
-        let bound = status["bindingClusters"].as_array()?.iter().zip(shares);
-        let share =
-            |(key, share): (&'a Value, &Value)| Some((key.as_str()?.split_once('/')?.0, share.as_u64()?));
-        Some(bound.filter_map(share).collect())
-    }
-
     /// The dedicated namespaces of the clusters that are bound, in their order.
     pub(crate) fn bound(&self) -> impl Iterator<Item = &'a str> {
         let bound = self.subscription["status"]["bindingClusters"].as_array();
@@ -164,6 +153,16 @@ impl Tally {
         known.push((feed.clone(), path.to_owned(), replicas));
         replicas
     }
+}
+
+/// The clusters that are bound, by their namespaces and in the order of the binding, and how many replicas of a feed each
+/// is to have.
+pub(crate) fn shares<'a>(subscription: &'a Value, feed: &Feed) -> Option<Vec<(&'a str, u64)>> {
+    let status = &subscription["status"];
+    let shares = status["replicas"][feed.key()].as_array()?;
+    let bound = status["bindingClusters"].as_array()?.iter().zip(shares);
+    let share = |(key, share): (&'a Value, &Value)| Some((key.as_str()?.split_once('/')?.0, share.as_u64()?));
+    Some(bound.filter_map(share).collect())
 }
 
 /// Tallies by the dedicated namespaces of their clusters.

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::division::{Division, Share};
 use crate::feed::Feed;
-use crate::moves::{Situation, Tally, by_home, delivered};
+use crate::moves::{self, Situation, Tally, by_home, delivered};
 
 /// Why a cluster does not get its share yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,7 +104,7 @@ fn of_feed(situation: &Situation<'_>, share: &Share) -> Option<Delayed> {
         running.fold(0, u64::saturating_add)
     };
     let mut free = desired.saturating_sub(taken(None));
-    for (home, wanted) in situation.shares(feed)? {
+    for (home, wanted) in moves::shares(situation.subscription, feed)? {
         let has = given(home);
         let gives = wanted.saturating_sub(has).min(free);
         free -= gives;

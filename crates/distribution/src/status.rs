@@ -5,6 +5,7 @@
 //! that nobody knows is left out; one that has not reported counts as not available, and one that was not delivered as not applied. What is written is bounded,
 //! however many clusters and feeds there are: see [`shorten`].
 
+mod observed;
 mod report;
 mod shorten;
 mod tell;
@@ -17,6 +18,7 @@ use jiff::Timestamp;
 use machinery::{conditions, meta};
 use serde_json::{Map, Value, json};
 
+pub use self::observed::observed_generation;
 use self::report::{Numbers, Report, Row};
 use self::shorten::Entry;
 use self::tell::Causes;
@@ -40,6 +42,8 @@ pub struct View<'a> {
     pub cluster: &'a dyn Fn(&str, &str) -> Option<Arc<Value>>,
     /// The template of a feed.
     pub template: &'a dyn Fn(&Feed) -> Option<Arc<Value>>,
+    /// Which of its generations the Descriptions belong to: [`observed_generation`].
+    pub generation: Option<i64>,
     /// The time of a condition that changes.
     pub now: Timestamp,
 }
@@ -56,7 +60,7 @@ pub fn plan(view: &View<'_>) -> Plan {
         plan.push(Action::warning(subscription, reasons::CHARTS_NOT_EXECUTED, why));
     }
     let sum = Sum::of(view);
-    let conditions = json!(sum.merged(status, view.now));
+    let conditions = json!(sum.merged(status, view.generation, view.now));
     let mut patch = Map::new();
     for (field, value) in [
         ("aggregatedStatuses", sum.aggregated),
@@ -223,7 +227,7 @@ impl Sum {
     }
 
     /// The conditions of a Subscription: those that are ours as they are now, and those of others as they are.
-    fn merged(&self, status: &Value, now: Timestamp) -> Vec<Value> {
+    fn merged(&self, status: &Value, generation: Option<i64>, now: Timestamp) -> Vec<Value> {
         let have = status["conditions"]
             .as_array()
             .map(Vec::as_slice)
@@ -243,6 +247,11 @@ impl Sum {
             self.unavailable
                 .condition(reasons::AVAILABLE, available, self.bound, now),
         ];
+        if let Some(generation) = generation {
+            for condition in &mut ours {
+                condition["observedGeneration"] = json!(generation);
+            }
+        }
         if let Some(what) = &self.shortened {
             ours.push(json!({
                 "type": reasons::SHORTENED, "status": "True", "reason": "TooLarge", "message": what,

@@ -12,7 +12,7 @@ pub fn merge(conditions: &[Value], new: Value) -> Vec<Value> {
     {
         None => merged.push(new),
         Some(old) => {
-            let same = ["status", "reason", "message"]
+            let same = ["status", "reason", "message", "observedGeneration"]
                 .into_iter()
                 .all(|field| old[field] == new[field]);
             if !same {
@@ -37,6 +37,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_same_words_about_a_newer_generation_are_news() {
+        let about = |generation: i64, time: &str| json!({"type": "Applied", "status": "True", "observedGeneration": generation, "lastTransitionTime": time});
+        assert_eq!(merge(&[about(1, "then")], about(2, "now")), [about(2, "then")]);
+    }
 
     /// O12, without the original's fault of a new time at every heartbeat.
     #[test]

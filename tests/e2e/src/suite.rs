@@ -38,6 +38,7 @@ impl Suite<'_> {
         self.reports();
         self.localize();
         self.divide();
+        self.wait_for_an_edit();
         self.divide_by_room();
         self.store(2);
         self.arrives(2);
@@ -224,6 +225,21 @@ impl Suite<'_> {
         (self.ours)(&["scale", "deployment", "split", "-n", "suite", "--replicas", "9"])
             .expect("a template is scaled");
         self.replicas("split", [3, 6]);
+    }
+
+    /// `kubectl wait` after an edit ends when the edit has taken effect, neither before nor never.
+    fn wait_for_an_edit(&self) {
+        for (weight, share) in [(4, "6"), (1, "3")] {
+            let patch = json!([{"op": "replace", "path": "/spec/subscribers/0/weight", "value": weight}]);
+            self.admin
+                .run(&format!("patch subscription split --type=json -p {patch}"));
+            self.admin
+                .run("wait subscription split --for=condition=Available --timeout=90s");
+            let ready = "-n suite get deployment split -o jsonpath={.spec.replicas}";
+            assert_eq!(self.clusters[0].1.run(ready), share);
+        }
+        self.admin
+            .run("wait descriptions -A --all --for=condition=Applied --timeout=90s");
     }
 
     /// Replicas go where the agents' predictors say that there is room.

@@ -318,6 +318,7 @@ impl Deployer {
                     .get(Some(namespace), name)
             },
             template: &|feed| lookup(&templates, feed),
+            generation: status::observed_generation(&object, self.inventory_of(&object).as_deref(), &tallies),
             now: self.shared.env.now(),
         });
         self.finish(&object, reasons::FAILED_AGGREGATE_STATUS, plan).await

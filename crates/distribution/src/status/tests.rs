@@ -42,6 +42,7 @@ fn run_with(subscription: &Value, descriptions: &[Arc<Value>], bases: &[Arc<Valu
         bases,
         cluster: &cluster,
         template: &|feed| (feed.name != "nonesuch").then(|| Arc::new(json!({}))),
+        generation: None,
         now: Timestamp::UNIX_EPOCH,
     })
 }
