@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
+use api::apps::MANIFESTS;
 use api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
+use api::labels::{CONFIG_GROUP, CONFIG_KIND};
 use apiserver::kinds::Kind;
-use kubeio::{Cache, CacheOptions, Client, Discovered};
+use kubeio::{Cache, CacheOptions, Client, Discovered, ListOptions};
 use machinery::resource::ALL_VERBS;
 use machinery::{ApiResource, meta};
 use runtime::CancellationToken;
@@ -39,6 +41,8 @@ type Kinds = BTreeMap<(String, String), (String, Kind)>;
 /// The kinds that are shown, by plural.
 pub(crate) struct Mirrors {
     client: Client,
+    /// The namespace of the Manifests.
+    reserved: String,
     table: RwLock<Arc<Table>>,
     /// Which definitions there are, in which version.
     definitions: Cache,
@@ -49,17 +53,19 @@ pub(crate) struct Mirrors {
 
 impl Mirrors {
     /// Looks at the parent now and then, and when a custom resource definition changes.
-    pub(crate) fn start(client: Client, shutdown: CancellationToken) -> Arc<Self> {
+    pub(crate) fn start(client: Client, reserved: String, shutdown: CancellationToken) -> Arc<Self> {
         let options = CacheOptions {
             project: |object: Value| {
                 json!({"metadata": {
                     "name": object["metadata"]["name"], "resourceVersion": object["metadata"]["resourceVersion"],
+                    "creationTimestamp": object["metadata"]["creationTimestamp"],
                 }})
             },
             ..CacheOptions::default()
         };
         let mirrors = Arc::new(Self {
             client: client.clone(),
+            reserved,
             table: RwLock::default(),
             definitions: Cache::start(client, CUSTOM_RESOURCE_DEFINITIONS, options),
             kinds: Mutex::default(),
@@ -96,12 +102,23 @@ impl Mirrors {
                 return false;
             }
         };
-        let Selected { mut table, lone } = select(&discovery.resources);
+        let Selected {
+            mut table,
+            rivals,
+            lone,
+        } = select(&discovery.resources);
+        if let Err(error) = self.settle(&mut table, rivals).await {
+            tracing::warn!(error = %runtime::Chain(&error), "which group has a plural cannot be read");
+            return false;
+        }
         if !discovery.failed.is_empty() {
             // A group whose server is away keeps what was known of it.
             for (plural, mirror) in self.table().iter() {
-                if discovery.failed.contains(&mirror.resource.api_version()) {
-                    table.entry(plural.clone()).or_insert_with(|| mirror.clone());
+                let is_shown = table
+                    .get(plural)
+                    .is_some_and(|it| it.resource.group == mirror.resource.group);
+                if !is_shown && discovery.failed.contains(&mirror.resource.api_version()) {
+                    table.insert(plural.clone(), mirror.clone());
                 }
             }
         }
@@ -117,6 +134,55 @@ impl Mirrors {
         drop(told);
         *self.table.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(table);
         true
+    }
+
+    /// Gives each plural that several groups have to the one with templates, else to the oldest. Both are read from the
+    /// parent, so that all hubs agree, whenever they started.
+    async fn settle(&self, table: &mut Table, rivals: Vec<Mirror>) -> Result<(), kubeio::Error> {
+        if rivals.is_empty() {
+            return Ok(());
+        }
+        let all = rivals.iter().flat_map(|it| [it, &table[&*it.resource.plural]]);
+        let kinds: Vec<&str> = all.map(|it| &*it.resource.kind).collect();
+        let options = ListOptions::labels(format!("{CONFIG_KIND} in ({})", kinds.join(",")));
+        let stored = self
+            .client
+            .list_all(&MANIFESTS, Some(&self.reserved), &options)
+            .await?;
+        for rival in rivals {
+            let plural = rival.resource.plural.to_string();
+            let held = self.rank(&table[&plural].resource, &stored.items).await?;
+            if self.rank(&rival.resource, &stored.items).await? < held {
+                table.insert(plural, rival);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a kind is without templates, and when it was defined, if it is a custom one. The least goes first.
+    async fn rank(
+        &self,
+        resource: &ApiResource,
+        manifests: &[Value],
+    ) -> Result<(bool, Option<String>), kubeio::Error> {
+        let is_used = manifests.iter().any(|it| {
+            meta::label(it, CONFIG_GROUP) == Some(&*resource.group)
+                && meta::label(it, CONFIG_KIND) == Some(&*resource.kind)
+        });
+        let name = format!("{}.{}", resource.plural, resource.group);
+        let definition = match self.definitions.get(None, &name) {
+            // Discovery may be ahead of the cache.
+            None => self
+                .client
+                .get_opt(&CUSTOM_RESOURCE_DEFINITIONS, None, &name)
+                .await?
+                .map(Arc::new),
+            known => known,
+        };
+        Ok((
+            !is_used,
+            definition.map(|it| it["metadata"]["creationTimestamp"].to_string()),
+        ))
     }
 
     pub(crate) fn table(&self) -> Arc<Table> {
@@ -189,6 +255,8 @@ impl Mirrors {
 #[derive(Debug, Default)]
 struct Selected {
     table: Table,
+    /// Kinds whose plural another group has in the table, which is not built in.
+    rivals: Vec<Mirror>,
     /// Group versions with something that cannot be shown.
     lone: BTreeSet<String>,
 }
@@ -208,16 +276,20 @@ fn select(resources: &[Discovered]) -> Selected {
             }
             continue;
         }
-        selected
+        let mirror = || Mirror {
+            resource: resource.clone(),
+            has_scale: found
+                .subresources
+                .iter()
+                .any(|subresource| subresource == "scale"),
+        };
+        let first = selected
             .table
             .entry(resource.plural.to_string())
-            .or_insert_with(|| Mirror {
-                resource: resource.clone(),
-                has_scale: found
-                    .subresources
-                    .iter()
-                    .any(|subresource| subresource == "scale"),
-            });
+            .or_insert_with(mirror);
+        if first.resource.group != resource.group && Kind::built_in(&first.resource).is_none() {
+            selected.rivals.push(mirror());
+        }
     }
     selected
 }
@@ -346,7 +418,7 @@ mod tests {
             let body = http_body_util::Full::new(bytes::Bytes::from(answer.to_string()));
             std::future::ready(Ok::<_, std::convert::Infallible>(http::Response::new(body)))
         }));
-        let mirrors = Mirrors::start(client, CancellationToken::new());
+        let mirrors = Mirrors::start(client, String::new(), CancellationToken::new());
         mirrors.definitions.ready().await;
         for version in ["v1", "v2", "v1"] {
             let mirror = Mirror {

@@ -165,7 +165,11 @@ fn conflict(resource: &ApiResource, name: &str) -> ApiError {
 
 impl Shadow {
     pub(crate) fn new(client: Client, env: Env, config: Arc<Config>, shutdown: CancellationToken) -> Self {
-        let mirrors = Mirrors::start(client.clone(), shutdown.clone());
+        let mirrors = Mirrors::start(
+            client.clone(),
+            config.reserved_namespace.clone(),
+            shutdown.clone(),
+        );
         let parent = Parent::new(client, config.reserved_namespace.clone());
         Self {
             config,

@@ -2,6 +2,7 @@
 
 mod identities;
 mod lone;
+mod plurals;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,10 @@ impl Fixture {
 
     /// A hub on a parent that serves this group too.
     async fn start_beside(group: Option<Arc<dyn GroupHandler>>) -> Self {
-        let env = Env::system();
+        Self::start_in(Env::system(), group).await
+    }
+
+    async fn start_in(env: Env, group: Option<Arc<dyn GroupHandler>>) -> Self {
         let disk = clock::disk::SimDisk::new(1);
         let store = store::Store::open(
             Arc::new(disk),
