@@ -16,6 +16,7 @@ use api::{clusters, reasons, turns};
 use jiff::Timestamp;
 use serde_json::Value;
 
+use crate::bind::Binding;
 use crate::decision::Snapshot;
 use crate::model::{Bound, Cluster, ClusterKey, Wanted};
 use crate::taints::{self, Toleration};
@@ -111,6 +112,8 @@ pub(crate) fn later(time: Timestamp, by: Duration) -> Timestamp {
 enum Keeps {
     /// The gate is closed.
     Off,
+    /// A change set is incomplete.
+    Frozen,
     /// Not for as long as is tolerated yet.
     Waiting,
     /// It comes and goes.
@@ -204,6 +207,8 @@ pub(crate) struct Outages<'a> {
     bound: Option<&'a Bound>,
     /// Where those of them that are bound stand in the binding.
     places: BTreeMap<&'a ClusterKey, usize>,
+    /// Whether clusters that are ready but not steady get what has no other place.
+    is_last_resort: bool,
 }
 
 impl<'a> Outages<'a> {
@@ -224,12 +229,13 @@ impl<'a> Outages<'a> {
         };
         let affinities = subscription.subscribers.iter().map(|it| &it.affinity);
         let meant = clusters.selected_by_any(affinities);
-        let meant = || meant.iter().map(|slot| clusters.cluster(*slot));
+        let meant = meant.iter().map(|slot| clusters.cluster(*slot));
         let held = bound.clusters.iter().filter_map(|key| clusters.get(key));
         let mut outages = Self {
-            of: meant().chain(held).filter_map(seen).collect(),
+            of: meant.chain(held).filter_map(seen).collect(),
             bound: Some(bound),
             places: BTreeMap::new(),
+            is_last_resort: false,
         };
         if outages.of.is_empty() {
             return outages;
@@ -238,8 +244,7 @@ impl<'a> Outages<'a> {
         outages.places = places.filter(|(key, _)| outages.of.contains_key(key)).collect();
         let is_lost = |key: &&ClusterKey| matches!(outages.of.get(key), Some((Presence::Lost { .. }, _)));
         let any_lost = outages.places.keys().any(is_lost);
-        let takes = |cluster: &Cluster| !outages.of.contains_key(&cluster.key) && has_target(cluster);
-        if any_lost && !meant().any(takes) {
+        if any_lost && !outages.has_steady(snapshot, has_target) {
             for (presence, _) in outages.of.values_mut() {
                 if matches!(presence, Presence::Lost { .. }) {
                     *presence = Presence::Keeps(Keeps::NoTarget);
@@ -247,6 +252,39 @@ impl<'a> Outages<'a> {
             }
         }
         outages
+    }
+
+    /// Whether a cluster that is meant and steady could take replicas.
+    fn has_steady(&self, snapshot: &Snapshot<'_>, has_target: impl Fn(&Cluster) -> bool) -> bool {
+        let affinities = snapshot.subscription.subscribers.iter().map(|it| &it.affinity);
+        let meant = snapshot.clusters.selected_by_any(affinities);
+        let mut meant = meant.iter().map(|slot| snapshot.clusters.cluster(*slot));
+        meant.any(|cluster| !self.of.contains_key(&cluster.key) && has_target(cluster))
+    }
+
+    /// Opens the clusters that are ready but not steady, if there are no others; says whether it did.
+    pub(crate) fn resort_to_unsteady(
+        &mut self,
+        snapshot: &Snapshot<'_>,
+        has_target: impl Fn(&Cluster) -> bool,
+    ) -> bool {
+        self.is_last_resort =
+            self.of.keys().any(|key| self.waits(key)) && !self.has_steady(snapshot, has_target);
+        self.is_last_resort
+    }
+
+    /// Whether all replicas are with other clusters, and stay so under the `next` binding.
+    fn is_empty(&self, key: &ClusterKey, next: Option<&Binding<'_>>) -> bool {
+        let lists = || self.bound.into_iter().flat_map(|bound| bound.replicas.values());
+        let has = self.places.get(key).is_some_and(|place| {
+            lists().any(|list| list.get(*place) > Some(&0)) || lists().flatten().all(|share| *share == 0)
+        });
+        let gets = |next: &Binding<'_>| {
+            let place = next.clusters().iter().position(|it| *it == key);
+            place.is_some_and(|place| next.replicas().values().any(|list| list.get(place) > Some(&0)))
+        };
+        let is_ready = matches!(self.presence(key), Some(Presence::Returning { .. }));
+        !(has || (is_ready && next.is_some_and(gets)))
     }
 
     fn presence(&self, key: &ClusterKey) -> Option<Presence> {
@@ -277,7 +315,7 @@ impl<'a> Outages<'a> {
 
     /// Whether a cluster that is ready gets nothing before it is steady, unless it is bound.
     pub(crate) fn waits(&self, key: &ClusterKey) -> bool {
-        matches!(self.presence(key), Some(Presence::Returning { .. }))
+        !self.is_last_resort && matches!(self.presence(key), Some(Presence::Returning { .. }))
     }
 
     /// Whether a cluster takes part in the division of a feed: one that is lost does where it may still run what may not run
@@ -295,7 +333,7 @@ impl<'a> Outages<'a> {
     /// nobody else.
     pub(crate) fn cap(&self, key: &ClusterKey, wanted: &Wanted, strict: Strict) -> Option<u32> {
         match (self.presence(key)?, strict) {
-            (Presence::Returning { flapping: false }, Strict::No) => None,
+            (Presence::Returning { .. }, Strict::No) if self.can_take(key) => None,
             _ if self.counts(key, wanted) => {
                 Some(u32::try_from(self.share(&wanted.feed, key).max(0)).unwrap_or(u32::MAX))
             }
@@ -312,25 +350,33 @@ impl<'a> Outages<'a> {
     pub(crate) fn can_take(&self, key: &ClusterKey) -> bool {
         match self.presence(key) {
             None | Some(Presence::Returning { flapping: false }) => true,
-            Some(Presence::Keeps(_) | Presence::Lost { .. } | Presence::Returning { flapping: true }) => {
-                false
-            }
+            Some(Presence::Returning { flapping: true }) => self.is_last_resort,
+            Some(Presence::Keeps(_) | Presence::Lost { .. }) => false,
         }
     }
 
     /// What people are told. `left` says whether replicas that found no room stay with clusters that are lost.
-    pub(crate) fn report(&self, snapshot: &Snapshot<'_>, wanted: &[Wanted], left: bool) -> Report {
+    pub(crate) fn report(
+        &self,
+        snapshot: &Snapshot<'_>,
+        wanted: &[Wanted],
+        next: Option<&Binding<'_>>,
+        left: bool,
+    ) -> Report {
+        let mut active = false;
         let mut groups: BTreeMap<Group, Vec<String>> = BTreeMap::new();
         for (key, (presence, until)) in &self.of {
             let is_bound = self.places.contains_key(*key);
+            let is_empty = self.is_empty(key, next);
             let group = match presence {
                 Presence::Keeps(Keeps::Off) => Group::Off,
                 Presence::Keeps(Keeps::Tainted) if !is_bound => continue,
                 Presence::Keeps(Keeps::Tainted) => Group::Tainted,
-                // Nothing of it is there.
-                Presence::Keeps(_) if !is_bound => Group::Moved,
-                Presence::Keeps(Keeps::NoTarget) => Group::NoTarget,
                 Presence::Keeps(Keeps::Flapping) => Group::Flapping,
+                // Nothing of it is there.
+                Presence::Keeps(_) if is_empty => Group::Moved,
+                Presence::Keeps(Keeps::NoTarget) => Group::NoTarget,
+                Presence::Keeps(Keeps::Frozen) => Group::Frozen,
                 Presence::Keeps(Keeps::Waiting) => Group::Waiting,
                 Presence::Lost { .. } if wanted.iter().any(|wanted| self.counts(key, wanted)) => {
                     Group::Stateful
@@ -340,9 +386,11 @@ impl<'a> Outages<'a> {
                 // It is ready, and may have fewer replicas than it should.
                 Presence::Returning { flapping: true } => Group::Flapping,
                 // It is ready and has its replicas.
-                Presence::Returning { flapping: false } if is_bound => continue,
+                Presence::Returning { flapping: false } if !is_empty => continue,
                 Presence::Returning { flapping: false } => Group::Returning,
             };
+            active |=
+                matches!(group, Group::Moved | Group::Returning) || (group == Group::Flapping && is_empty);
             let until = until.map(|until| format!(" (until {until:.0})"));
             let names = groups.entry(group).or_default();
             names.push(format!("{}{}", key.name, until.unwrap_or_default()));
@@ -350,10 +398,9 @@ impl<'a> Outages<'a> {
         if snapshot.fail_over == FailOver::Off {
             groups.entry(Group::Off).or_default();
         }
-        let moved = [Group::Moved, Group::Returning];
         let parts: Vec<String> = groups.iter().map(|(group, names)| group.told(names)).collect();
         Report {
-            active: moved.iter().any(|group| groups.contains_key(group)),
+            active,
             reason: groups.keys().next().map_or(IDLE, |group| group.reason()),
             message: if parts.is_empty() {
                 "every cluster that is meant is ready".to_owned()
@@ -369,6 +416,23 @@ impl<'a> Outages<'a> {
     }
 }
 
+/// How fail-over stands while a change set keeps the binding as it is, and when to look again; `None` if nothing is
+/// divided. The binding tells that, for the spec may be half of an edit.
+pub fn frozen(snapshot: &Snapshot<'_>) -> Option<(Report, Option<Timestamp>)> {
+    if snapshot.subscription.bound.replicas.values().all(Vec::is_empty) {
+        return None;
+    }
+    let mut outages = Outages::of(snapshot, |_| true);
+    for (presence, _) in outages.of.values_mut() {
+        if matches!(presence, Presence::Lost { .. } | Presence::Keeps(Keeps::NoTarget)) {
+            *presence = Presence::Keeps(Keeps::Frozen);
+        }
+    }
+    Some((outages.report(snapshot, &[], None, false), outages.again()))
+}
+
+/// The reason while nothing moves because a change set is incomplete.
+pub const FROZEN: &str = "Frozen";
 /// The reason while the gate is closed.
 pub const OFF: &str = "Off";
 /// The reason while there is nothing to tell.
@@ -380,6 +444,7 @@ pub const FLAPPING: &str = "Flapping";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Group {
     Off,
+    Frozen,
     NoTarget,
     Stateful,
     Flapping,
@@ -393,6 +458,7 @@ impl Group {
     fn reason(self) -> &'static str {
         match self {
             Self::Off => OFF,
+            Self::Frozen => FROZEN,
             Self::NoTarget => "NoTarget",
             Self::Stateful => "Stateful",
             Self::Flapping => FLAPPING,
@@ -410,6 +476,9 @@ impl Group {
             Self::Off if names.is_empty() => "the gate FailOver is closed".to_owned(),
             Self::Off => {
                 format!("the gate FailOver is closed, so what is not ready keeps its replicas: {list}")
+            }
+            Self::Frozen => {
+                format!("a change set is incomplete, so what is not ready keeps its replicas: {list}")
             }
             Self::NoTarget => {
                 format!("no other cluster fits, so what is not ready keeps its replicas: {list}")
@@ -432,7 +501,7 @@ impl Group {
 pub struct Report {
     /// Whether replicas are elsewhere because of clusters that are not ready.
     pub active: bool,
-    /// One word: `Off`, `NoTarget`, `Stateful`, `Flapping`, `Waiting`, `Moved`, or [`IDLE`].
+    /// One word: `Off`, `Frozen`, `NoTarget`, `Stateful`, `Flapping`, `Waiting`, `Moved`, or [`IDLE`].
     pub reason: &'static str,
     /// For people.
     pub message: String,

@@ -644,3 +644,49 @@ fn a_cluster_that_is_silent_comes_back_and_flaps() {
     assert_eq!(moves, expected);
     assert!(looks < 40, "{looks} looks");
 }
+
+const FLAPS_ON: &str = "b since=1300 turns=+0,-1000,+1100,-1200,+1300";
+
+#[test]
+fn the_same_is_told_at_each_turn_of_a_cluster_that_flaps() {
+    let off = "b silent since=1400 turns=+0,-1000,+1100,-1200,+1300,-1400";
+    for (now_at, elsewhere) in [("a10", true), ("a10 b0", true), ("a5 b5", false)] {
+        for b in [FLAPS_ON, off] {
+            let report = Case::new(&["Deployment", WHOLE], now_at, &["a", b])
+                .place(1_400)
+                .fail_over
+                .unwrap();
+            assert_eq!(
+                (report.active, report.reason),
+                (elsewhere, FLAPPING),
+                "{now_at}, {b}"
+            );
+        }
+    }
+}
+
+#[test]
+fn who_is_not_steady_gets_only_what_has_no_other_place() {
+    for b in [FLAPS_ON, "b since=1390 turns=+0,-1000,+1390"] {
+        for (now_at, clusters, expected) in [
+            ("a10", &[b][..], "b10"),
+            ("a5 b5", &[b], "b10"),
+            ("b4", &[b], "b10"),
+            ("a10", &[b, "c"], "c10"),
+            ("a10", &["a silent since=0", b], "a10"),
+        ] {
+            for dynamic in [false, true] {
+                let case = Case {
+                    dynamic,
+                    ..Case::new(WEB, now_at, clusters)
+                };
+                let got = case.comes_to(1_400);
+                assert!(
+                    got.starts_with(&format!("{expected}:")),
+                    "{now_at} {clusters:?} {dynamic}: {got}"
+                );
+                assert_eq!(case.place(1_400).fail_over.unwrap().active, expected != "b10");
+            }
+        }
+    }
+}

@@ -58,9 +58,27 @@ fn look<'a>(snapshot: &Snapshot<'a>, survey: &mut Option<Survey<'a>>) -> Placeme
             .and_then(|survey| survey.tolerated_until(snapshot));
         return placement(decision, None, again);
     }
-    let outages = Outages::of(snapshot, |cluster| takes(snapshot, division, cluster));
-    let decision = settle(snapshot, division, &outages, survey, &mut left);
-    let report = outages.report(snapshot, division.wanted(), left);
+    let takes = |cluster: &Cluster| takes(snapshot, division, cluster);
+    let mut outages = Outages::of(snapshot, takes);
+    let mut decision = settle(snapshot, division, &outages, survey, &mut left);
+    let lacks_place = left
+        || matches!(
+            decision,
+            Decision::Unfit { .. }
+                | Decision::Bind {
+                    is_undivided: true,
+                    ..
+                }
+        );
+    if lacks_place && outages.resort_to_unsteady(snapshot, takes) {
+        decision = settle(snapshot, division, &outages, survey, &mut left);
+    }
+    let next = if let Decision::Bind { binding, .. } = &decision {
+        Some(binding)
+    } else {
+        None
+    };
+    let report = outages.report(snapshot, division.wanted(), next, left);
     placement(decision, Some(report), outages.again())
 }
 

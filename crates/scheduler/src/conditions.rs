@@ -3,7 +3,7 @@
 use api::reasons;
 use jiff::Timestamp;
 use machinery::{conditions, meta};
-use placement::outage::IDLE;
+use placement::outage::{FROZEN, IDLE};
 use placement::{Decision, InvalidSubscription, Report, UNDIVIDED};
 use serde_json::{Value, json};
 
@@ -61,23 +61,42 @@ pub(crate) fn wanted(
         }
         Decision::Predict(_) | Decision::Waiting(_) => {}
     }
-    let before = find(own, reasons::FAIL_OVER);
-    match fail_over {
-        // Who never had to know need not know now.
-        Some(report) if report.reason != IDLE || before.is_some() => {
-            say(
-                reasons::FAIL_OVER,
-                report.active,
-                report.reason,
-                report.message.clone(),
-            );
-        }
-        None if before.is_some() && matches!(decision, Decision::Bind { .. }) => {
-            say(reasons::FAIL_OVER, false, IDLE, "nothing is divided".to_owned());
-        }
-        Some(_) | None => {}
+    let is_bound = matches!(decision, Decision::Bind { .. });
+    if fail_over.is_none() && is_bound && find(own, reasons::FAIL_OVER).is_some() {
+        say(reasons::FAIL_OVER, false, IDLE, "nothing is divided".to_owned());
     }
+    all.extend(of_fail_over(own, fail_over, now));
     all
+}
+
+/// What a report says. Who never had to know need not know that all is well.
+pub(crate) fn of_fail_over(own: &[Value], report: Option<&Report>, now: Timestamp) -> Option<Value> {
+    let report = report.filter(|it| it.reason != IDLE || find(own, reasons::FAIL_OVER).is_some())?;
+    Some(condition(
+        reasons::FAIL_OVER,
+        report.active,
+        report.reason,
+        report.message.clone(),
+        now,
+    ))
+}
+
+/// The report of a frozen Subscription: replicas that were elsewhere still are, though all clusters are ready.
+pub(crate) fn while_frozen(own: &[Value], mut report: Report) -> Report {
+    report.active |= find(own, reasons::FAIL_OVER).is_some_and(|it| it["status"] == "True");
+    if report.active && report.reason == IDLE {
+        report.reason = FROZEN;
+        "a change set is incomplete, so no replicas come back".clone_into(&mut report.message);
+    }
+    report
+}
+
+/// Says which generation conditions speak of: `kubectl wait` believes none that is about an earlier one.
+pub(crate) fn about(generation: i64, mut conditions: Vec<Value>) -> Vec<Value> {
+    for condition in &mut conditions {
+        condition["observedGeneration"] = json!(generation);
+    }
+    conditions
 }
 
 /// What is said of a Subscription that makes no sense.
@@ -144,7 +163,7 @@ pub(crate) struct News {
 impl News {
     /// Whether nobody has to look.
     pub(crate) fn is_good(&self) -> bool {
-        !["NoTarget", "Stateful", "Flapping"].contains(&self.reason)
+        ![FROZEN, "NoTarget", "Stateful", "Flapping"].contains(&self.reason)
     }
 }
 

@@ -13,7 +13,7 @@ use kubeio::{Cache, CacheOptions, Change, Changes, Client, Elector, Error, Event
 use placement::queue::{Item, Queue};
 use placement::{
     Binding, Cluster, ClusterKey, Decision, Fleet, Inventory, Names, Placement, Prediction, Snapshot,
-    Subscription, UNDIVIDED, decide, keep,
+    Subscription, UNDIVIDED, decide, keep, outage,
 };
 use runtime::{CancellationToken, Chain};
 use serde_json::Value;
@@ -386,7 +386,8 @@ impl<'a> Scheduler<'a> {
         let subscription = match &kept.read {
             Ok(subscription) => subscription,
             Err(error) => {
-                let conditions = conditions::unread(error, self.env.now());
+                let conditions =
+                    conditions::about(kept.generation, conditions::unread(error, self.env.now()));
                 return self.tell(cycle, Arc::clone(&kept), conditions);
             }
         };
@@ -412,17 +413,25 @@ impl<'a> Scheduler<'a> {
                 note: assigned(&cycle.item.key, binding.clusters()),
             })
         };
+        let later = |until: Timestamp| Duration::try_from(until.duration_since(now)).ok();
         if kept.is_frozen {
+            let own = &kept.conditions;
+            let (report, again) = outage::frozen(&snapshot).unzip();
+            let report = report.map(|report| conditions::while_frozen(own, report));
+            let told = Told {
+                conditions: Vec::from_iter(conditions::of_fail_over(own, report.as_ref(), now)),
+                news: conditions::news(own, report.as_ref()),
+                again: again.flatten().and_then(later),
+            };
             // Who leaves the fleet does not wait for what is edited.
-            if let Some(binding) = keep(&snapshot).as_ref().and_then(bind) {
-                let write = Write {
-                    binding: Some(binding),
-                    conditions: Vec::new(),
-                };
-                self.writing
-                    .start(cycle, Arc::clone(&kept), write, Some(Ended::Scheduled));
-            }
-            return;
+            let binding = keep(&snapshot).as_ref().and_then(bind);
+            let act = binding.map_or(Act::Nothing, |binding| Act::Bind {
+                binding: Some(binding),
+                warning: None,
+                is_short: false,
+                result: Ended::Scheduled,
+            });
+            return self.carry_out(cycle, kept, act, told);
         }
         let Placement {
             decision,
@@ -433,7 +442,6 @@ impl<'a> Scheduler<'a> {
         tracing::debug!(
             namespace = %cycle.item.key.namespace, name = %cycle.item.key.name, ?decision, "decided"
         );
-        let later = |until: Timestamp| Duration::try_from(until.duration_since(now)).ok();
         let told = Told {
             conditions: conditions::wanted(&kept.conditions, &decision, fail_over.as_ref(), now),
             news: conditions::news(&kept.conditions, fail_over.as_ref()),
@@ -475,7 +483,7 @@ impl<'a> Scheduler<'a> {
         }
         let mut write = Write {
             binding: None,
-            conditions,
+            conditions: conditions::about(kept.generation, conditions),
         };
         match act {
             Act::Bind {

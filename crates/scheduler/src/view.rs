@@ -16,7 +16,7 @@ use crate::conditions;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Kept {
     pub(crate) uid: String,
-    generation: i64,
+    pub(crate) generation: i64,
     /// Its resource version, while nobody has written any status.
     pub(crate) bare: Option<String>,
     pub(crate) deleting: bool,

@@ -158,3 +158,55 @@ async fn without_another_cluster_replicas_stay() {
     assert_eq!(said(&world).await, both("False", "NoTarget"));
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_change_set_that_holds_replicas_either_way_is_told() {
+    let world = World::start().await;
+    let frozen_by = |set: Option<&str>| json!({"metadata": {"annotations": {annotations::FROZEN_BY: set}}});
+    for (ready, [status, at_first], before, after) in [
+        (false, ["False", "Waiting"], &[5, 5][..], &[10][..]),
+        (true, ["True", "Moved"], &[10], &[5, 5]),
+    ] {
+        world.subscription(frozen_by(Some("r/2"))).await;
+        turns(&world, "b", ready).await;
+        pass(10_000).await;
+        assert_eq!(said(&world).await, both(status, at_first));
+        pass(300_000).await;
+        assert_eq!(said(&world).await, both(status, "Frozen"));
+        assert_eq!(world.split().await, json!(before));
+        world.subscription(frozen_by(None)).await;
+        world.await_split(after).await;
+        pass(1_000).await;
+    }
+    assert_eq!(said(&world).await, both("False", "AllReady"));
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn conditions_say_which_generation_was_decided() {
+    let world = World::start().await;
+    turns(&world, "b", false).await;
+    pass(1_000).await;
+    let selects = |operator: &str| {
+        let affinity = json!({"matchExpressions": [{"key": "none", "operator": operator}]});
+        json!({"spec": {"subscribers": [{"clusterAffinity": affinity}]}})
+    };
+    let frozen =
+        json!({"metadata": {"annotations": {annotations::FROZEN_BY: "r/2"}}, "spec": {"priority": 2}});
+    for (edit, scheduled, fail_over) in [
+        (json!({"spec": {"priority": 1}}), 2, 2),
+        (selects("Nonsense"), 3, 2),
+        (selects("Exists"), 4, 4),
+        (frozen, 4, 5),
+    ] {
+        world.subscription(edit).await;
+        pass(3_000).await;
+        let object = world
+            .plane
+            .get(&apps::SUBSCRIPTIONS, Some("default"), "app")
+            .await;
+        let observed = [0, 1].map(|n| object["status"]["conditions"][n]["observedGeneration"].as_i64());
+        assert_eq!(observed, [Some(scheduled), Some(fail_over)], "{object}");
+    }
+    world.stop().await;
+}
