@@ -2,13 +2,13 @@
 
 use std::io::Write;
 
-use kubeio::{Client, Discovery, Patch};
+use kubeio::{Client, Patch};
 use machinery::patch::{json_merge_diff, merge_patch, strategic_diff, strategic_merge};
 use machinery::{ApiResource, builtin, meta};
 use serde_json::{Value, json};
 
 use crate::error::Failures;
-use crate::resolve::by_kind;
+use crate::resolve::{Served, by_kind};
 use crate::scope::Scope;
 use crate::{Error, Hub, Source, read};
 
@@ -26,7 +26,7 @@ pub(crate) struct Wanted {
 }
 
 impl Wanted {
-    fn new(discovery: &Discovery, scope: &Scope, mut object: Value) -> Result<Self, Error> {
+    fn new(discovery: &Served, scope: &Scope, mut object: Value) -> Result<Self, Error> {
         let resource = by_kind(discovery, &meta::gvk(&object))?;
         if meta::name(&object).is_empty() {
             return Err(Error::Usage(format!(

@@ -33,6 +33,18 @@ pub enum Error {
     /// The hub does not know the kind.
     #[error("the hub has no resource type {0:?}: `tombolo api-resources` lists them")]
     UnknownType(String),
+    /// The hub knows the kind, and keeps another group's templates under its plural.
+    #[error(
+        "{word:?} can have no templates: the hub keeps {plural} of one API group only, which is {group:?}"
+    )]
+    PluralTaken {
+        /// What was asked for.
+        word: String,
+        /// Its plural.
+        plural: String,
+        /// Who has that.
+        group: String,
+    },
     /// The hub serves no templates.
     #[error(
         "the hub serves no templates: its API group shadow/v1alpha1 is missing; see that `tombolo hub` (or \

@@ -268,6 +268,9 @@ fn counts(of: &BTreeMap<impl AsRef<str>, impl Display>) -> String {
 
 /// What comes of it.
 fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
+    if api::change_set::is_frozen(object) {
+        return "It stays where it is, without fail-over, while a change set is incomplete.".to_owned();
+    }
     match decision {
         Decision::Bind {
             binding,
@@ -376,6 +379,13 @@ mod tests {
         let mut object = subscription();
         assert_eq!(troubles(&object), Vec::<String>::new());
         meta::set_annotation(&mut object, annotations::FROZEN_BY, "r9/2");
+        let decision = Decision::Bind {
+            binding: placement::Binding::default(),
+            short: BTreeMap::new(),
+            is_undivided: false,
+        };
+        assert!(conclusion(&subscription(), &decision).contains("about to bind"));
+        assert!(conclusion(&object, &decision).contains("without fail-over"));
         object["status"]["conditions"] =
             json!([{"type": "Applied", "status": "False", "message": "1 of 2 cluster(s): no (a)"}]);
         let [frozen, unapplied] = &troubles(&object)[..] else {

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
-use kubeio::{Choice, Client, Discovery, Kubeconfig};
+use kubeio::{Choice, Client, Kubeconfig};
 
 use crate::Error;
+use crate::resolve::{SHADOW, Served};
 use crate::scope::{Namespaces, Scope};
 
 /// What the command line and the environment say about the hub.
@@ -88,11 +89,20 @@ impl Hub {
         })
     }
 
-    pub(crate) async fn discover(&self) -> Result<Discovery, Error> {
-        self.client
-            .discover()
-            .await
-            .map_err(Error::hub("the hub does not say what it serves"))
+    pub(crate) async fn discover(&self) -> Result<Served, Error> {
+        let discovery = self.client.discover().await;
+        let mut resources = discovery
+            .map_err(Error::hub("the hub does not say what it serves"))?
+            .resources;
+        let shadow = self.client.get_path("/apis/shadow/v1alpha1").await;
+        if shadow.is_err() {
+            // As with any group whose server is away: the fleet's own kinds are still there.
+            resources.retain(|found| found.resource.group != SHADOW);
+        }
+        Ok(Served {
+            resources,
+            shadow: shadow.unwrap_or_default(),
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::io::Write;
 
-use kubeio::{Discovered, Discovery, ListOptions};
+use kubeio::{Discovered, ListOptions};
 use machinery::{ApiResource, Gvk, meta};
 use serde_json::Value;
 
@@ -119,12 +119,45 @@ impl Selection {
     }
 }
 
-/// The resources that commands address: the shadow group's and the fleet's own.
-fn candidates(discovery: &Discovery) -> impl Iterator<Item = &Discovered> {
-    discovery.resources.iter().filter(|candidate| {
-        let group = candidate.resource.group.as_ref();
-        group == SHADOW || api::is_own_group(group)
-    })
+/// What a hub serves.
+pub(crate) struct Served {
+    /// Preferred groups and versions first.
+    pub(crate) resources: Vec<Discovered>,
+    /// The `APIResourceList` of the shadow group, which says whose templates each plural holds.
+    pub(crate) shadow: Value,
+}
+
+impl Served {
+    fn all(&self) -> impl Iterator<Item = &ApiResource> {
+        self.resources.iter().map(|found| &found.resource)
+    }
+
+    /// The resources that commands address: the shadow group's and the fleet's own.
+    fn candidates(&self) -> impl Iterator<Item = &ApiResource> {
+        self.all().filter(|it| is_candidate(it))
+    }
+
+    /// The group of the objects in a resource. Where the shadow group names none, it is the preferred one.
+    fn group_of<'a>(&'a self, resource: &'a ApiResource) -> &'a str {
+        if resource.group != SHADOW {
+            return &resource.group;
+        }
+        let mut listed = self.shadow["resources"].as_array().into_iter().flatten();
+        let listed = listed.find(|it| it["name"] == *resource.plural);
+        let named = listed.and_then(|it| it["group"].as_str());
+        named
+            .filter(|group| !["", SHADOW].contains(group))
+            .unwrap_or_else(|| {
+                let original = self
+                    .all()
+                    .find(|it| !is_candidate(it) && it.plural == resource.plural);
+                &original.unwrap_or(resource).group
+            })
+    }
+}
+
+fn is_candidate(resource: &ApiResource) -> bool {
+    resource.group == SHADOW || api::is_own_group(&resource.group)
 }
 
 /// A type that commands address.
@@ -138,8 +171,8 @@ pub(crate) struct Type {
 
 /// The types that a word means: one by its name, or those of a category. It is looked up among everything that the hub
 /// serves, because the shadow group names no short names (kubectl would warn of them) and no categories; what is found
-/// there is then addressed as a template.
-pub(crate) fn types(discovery: &Discovery, word: &str) -> Result<Vec<Type>, Error> {
+/// there is then addressed as a template. A word without a group means the fleet's own kind before any other.
+pub(crate) fn types(discovery: &Served, word: &str) -> Result<Vec<Type>, Error> {
     let (name, group) = word
         .split_once('.')
         .map_or((word, None), |(name, group)| (name, Some(group)));
@@ -151,8 +184,15 @@ pub(crate) fn types(discovery: &Discovery, word: &str) -> Result<Vec<Type>, Erro
             || candidate.short_names.contains(&name);
         by_name && group.is_none_or(|group| resource.group == group)
     };
-    let found = discovery.resources.iter().find(fits);
-    if let Some(one) = found.and_then(|found| addressed(discovery, &found.resource)) {
+    let found = || {
+        discovery
+            .resources
+            .iter()
+            .filter(fits)
+            .map(|found| &found.resource)
+    };
+    let meant = found().filter_map(|found| addressed(discovery, found));
+    if let Some(one) = meant.min_by_key(|it| it.resource.group == SHADOW) {
         return Ok(vec![one]);
     }
     let mut members: Vec<Type> = Vec::new();
@@ -162,20 +202,18 @@ pub(crate) fn types(discovery: &Discovery, word: &str) -> Result<Vec<Type>, Erro
         members.extend(member.filter(|member| members.iter().all(|other| other.resource != member.resource)));
     }
     if members.is_empty() {
-        return Err(unknown(discovery, word.to_owned()));
+        return Err(unknown(discovery, word.to_owned(), found().next()));
     }
     Ok(members)
 }
 
 /// How a kind is addressed, if it is one that commands are about.
-fn addressed(discovery: &Discovery, kind: &ApiResource) -> Option<Type> {
-    let same = |resource: &ApiResource| resource.plural == kind.plural && resource.kind == kind.kind;
-    let mut all = candidates(discovery).map(|candidate| &candidate.resource);
-    let resource = all.find(|resource| same(resource))?;
+fn addressed(discovery: &Served, kind: &ApiResource) -> Option<Type> {
+    let group = discovery.group_of(kind);
+    let resource = discovery
+        .candidates()
+        .find(|it| it.plural == kind.plural && discovery.group_of(it) == group)?;
     // A template is called after what it is a template of.
-    let mut everything = discovery.resources.iter().map(|found| &found.resource);
-    let original = everything.find(|other| same(other) && other.group != SHADOW);
-    let group = &original.unwrap_or(resource).group;
     let dot = if group.is_empty() { "" } else { "." };
     Some(Type {
         resource: resource.clone(),
@@ -183,12 +221,18 @@ fn addressed(discovery: &Discovery, kind: &ApiResource) -> Option<Type> {
     })
 }
 
-fn unknown(discovery: &Discovery, word: String) -> Error {
-    if discovery
-        .resources
-        .iter()
-        .any(|found| found.resource.group == SHADOW)
-    {
+/// Why a word addresses nothing, though the hub may serve what is `meant`.
+fn unknown(discovery: &Served, word: String, meant: Option<&ApiResource>) -> Error {
+    let templates = || discovery.all().filter(|it| it.group == SHADOW);
+    let holder = meant.and_then(|meant| templates().find(|it| it.plural == meant.plural));
+    if let Some(holder) = holder {
+        let group = discovery.group_of(holder);
+        Error::PluralTaken {
+            word,
+            plural: holder.plural.to_string(),
+            group: if group.is_empty() { "core" } else { group }.to_owned(),
+        }
+    } else if templates().next().is_some() {
         Error::UnknownType(word)
     } else {
         Error::NoTemplates
@@ -196,20 +240,13 @@ fn unknown(discovery: &Discovery, word: String) -> Error {
 }
 
 /// The resource of an object's kind.
-pub(crate) fn by_kind(discovery: &Discovery, kind: &Gvk) -> Result<ApiResource, Error> {
+pub(crate) fn by_kind(discovery: &Served, kind: &Gvk) -> Result<ApiResource, Error> {
     let own = api::is_own_group(&kind.group);
-    candidates(discovery)
-        .map(|candidate| &candidate.resource)
-        .find(|resource| {
-            resource.kind == kind.kind
-                && if own {
-                    resource.group == kind.group && resource.version == kind.version
-                } else {
-                    resource.group == SHADOW
-                }
-        })
-        .cloned()
-        .ok_or_else(|| unknown(discovery, kind.to_string()))
+    let is_it = |it: &&ApiResource| {
+        it.kind == kind.kind && discovery.group_of(it) == kind.group && (!own || it.version == kind.version)
+    };
+    let found = discovery.candidates().find(is_it).cloned();
+    found.ok_or_else(|| unknown(discovery, kind.to_string(), discovery.all().find(is_it)))
 }
 
 /// One object of the hub, by name.
@@ -224,7 +261,7 @@ impl Named {
     /// That a selection found none is said.
     pub(crate) async fn find(
         hub: &Hub,
-        discovery: &Discovery,
+        discovery: &Served,
         selection: &Selection,
         out: &mut (dyn Write + Send),
     ) -> Result<Vec<Self>, Error> {
@@ -293,8 +330,8 @@ mod tests {
         }
     }
 
-    fn discovery() -> Discovery {
-        Discovery {
+    fn discovery() -> Served {
+        Served {
             resources: vec![
                 discovered(ApiResource::namespaced("", "v1", "pods", "Pod"), "po"),
                 discovered(ApiResource::namespaced("", "v1", "services", "Service"), "svc"),
@@ -319,7 +356,7 @@ mod tests {
                     ..discovered(api::apps::SUBSCRIPTIONS, "subs")
                 },
             ],
-            failed: Vec::new(),
+            shadow: Value::Null,
         }
     }
 
@@ -407,5 +444,54 @@ mod tests {
             let parsed = Selection::parse(&words(line), which.clone(), "delete");
             assert_eq!(parsed.is_ok(), fine, "{line:?} {which:?}: {parsed:?}");
         }
+    }
+
+    #[test]
+    fn a_group_that_is_named_is_never_taken_for_another() {
+        let mut served = discovery();
+        for (group, plural, kind, short) in [
+            ("a.io", "subscriptions", "Subscription", "subs"),
+            ("a.io", "services", "Service", "ksvc"),
+            ("a.io", "gateways", "Gateway", ""),
+            ("b.io", "gateways", "Gateway", ""),
+            ("c.io", "gates", "Gateway", ""),
+            (SHADOW, "subscriptions", "Subscription", ""),
+            (SHADOW, "gates", "Gateway", ""),
+            (SHADOW, "gateways", "Gateway", ""),
+        ] {
+            let before_ours = served.resources.len() - 1;
+            let resource = ApiResource::namespaced(group, "v1", plural, kind);
+            served.resources.insert(before_ours, discovered(resource, short));
+        }
+        served.shadow = serde_json::json!({"resources": [{"name": "gateways", "group": "b.io"}]});
+        let told = |found: Result<ApiResource, Error>| match found {
+            Ok(it) => format!("{}.{}", it.plural, it.group),
+            Err(Error::PluralTaken { group, .. }) => format!("taken by {group}"),
+            Err(_) => "unknown".to_owned(),
+        };
+        let ours = "subscriptions.apps.clusternet.io";
+        for (word, api_version, kind, expected) in [
+            (
+                "subscriptions.a.io",
+                "a.io/v1",
+                "Subscription",
+                "subscriptions.shadow",
+            ),
+            ("subs", "apps.clusternet.io/v1alpha1", "Subscription", ours),
+            ("services", "v1", "Service", "services.shadow"),
+            ("services.a.io", "a.io/v1", "Service", "taken by core"),
+            ("ksvc", "a.io/v2", "Service", "taken by core"),
+            ("services.z.io", "z.io/v1", "Service", "unknown"),
+            ("gateways.a.io", "a.io/v1", "Gateway", "taken by b.io"),
+            ("gateways", "b.io/v1", "Gateway", "gateways.shadow"),
+            ("gateway.c.io", "c.io/v1", "Gateway", "gates.shadow"),
+        ] {
+            let typed = types(&served, word).map(|mut all| all.remove(0).resource);
+            assert_eq!(told(typed), expected, "{word}");
+            let kind = Gvk::new(api_version, kind);
+            assert_eq!(told(by_kind(&served, &kind)), expected, "{kind}");
+        }
+        let all = types(&served, "all").expect("a category");
+        assert!(all.iter().all(|it| it.resource.group == SHADOW), "{all:?}");
     }
 }

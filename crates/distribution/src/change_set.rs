@@ -4,6 +4,7 @@
 //! same: Subscriptions, templates, Localizations and Globalizations, in any namespace. Until then every Subscription
 //! that one of them concerns stays as it is. A set that was complete once is remembered on the Subscriptions that it
 //! concerns, so that an object that goes on to the next set does not leave those behind that carry the last one.
+//! What one of them remembers counts for all.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -54,17 +55,24 @@ pub struct Standing {
     faults: Vec<String>,
 }
 
-/// How a Subscription stands, given what concerns it (itself, its templates, what changes those) and who carries an
-/// annotation.
+/// How a Subscription stands, given what concerns it (itself, its templates, what changes those), who carries an
+/// annotation, and which sets any Subscription has taken.
 pub fn standing(
     subscription: &Value,
     concerning: &[Arc<Value>],
     carriers: &dyn Fn(&str) -> Vec<Arc<Value>>,
+    was_complete: &dyn Fn(&str) -> bool,
 ) -> Standing {
     let mut standing = Standing::default();
-    let concerning = concerning.iter().map(|it| (&**it, of(it)));
-    let all = concerning.chain([(subscription, of(subscription))]);
-    let sets: BTreeSet<&str> = all.filter_map(|(_, set)| set).collect();
+    // A Localization concerns those that are bound to its cluster.
+    let bound = subscription["status"]["bindingClusters"].as_array();
+    let is_bound = |home: &str| {
+        let mut keys = bound.into_iter().flatten().filter_map(Value::as_str);
+        keys.any(|key| key.split_once('/').is_some_and(|(of, _)| of == home))
+    };
+    let concerns = |it: &&Value| meta::kind(it) != apps::LOCALIZATIONS.kind || is_bound(meta::namespace(it));
+    let concerning = concerning.iter().map(|it| &**it).filter(concerns);
+    let sets: BTreeSet<&str> = concerning.chain([subscription]).filter_map(of).collect();
     let taken: BTreeSet<&str> = taken(subscription).collect();
     for set in sets {
         let count = match count(set) {
@@ -75,7 +83,7 @@ pub fn standing(
             }
         };
         let there = carriers(set);
-        if there.len() >= count || taken.contains(set) {
+        if there.len() >= count || taken.contains(set) || was_complete(set) {
             standing.taken.insert(set.to_owned());
             continue;
         }
@@ -156,14 +164,18 @@ mod tests {
             subscription["metadata"]["annotations"] = json!({});
         }
         subscription["metadata"]["annotations"][CHANGE_SETS_TAKEN] = json!(taken);
+        subscription["status"]["bindingClusters"] = json!(["shop/a"]);
         let read = |texts: &[&str]| texts.iter().map(|text| object(text)).collect::<Vec<_>>();
         let concerning = read(concerning);
         let mut all = read(elsewhere);
         all.extend(concerning.iter().cloned());
         all.push(Arc::new(subscription.clone()));
-        standing(&subscription, &concerning, &|set| {
-            all.iter().filter(|it| of(it) == Some(set)).cloned().collect()
-        })
+        standing(
+            &subscription,
+            &concerning,
+            &|set| all.iter().filter(|it| of(it) == Some(set)).cloned().collect(),
+            &|set| set == "done/2",
+        )
     }
 
     #[test]
@@ -186,6 +198,8 @@ mod tests {
             ),
             ("more than wanted", "r/1", "", &["Deployment web r/1"], &[], ""),
             ("it was complete", "r/2", "r/2", &[], &[], ""),
+            ("it was for another", "", "", &["Deployment web done/2"], &[], ""),
+            ("and is given again", "done/2", "", &[], &[], ""),
             ("the next one is not", "s/2", "r/2", &[web], &[], "s/2"),
             (
                 "nonsense freezes nothing",

@@ -39,6 +39,10 @@ pub(super) struct World {
     pub(super) globalizations: Vec<Arc<Value>>,
     /// By namespace.
     pub(super) localizations: BTreeMap<String, Vec<Arc<Value>>>,
+    /// The feeds that there may be templates of.
+    pub(super) feeds: BTreeSet<Feed>,
+    /// All of them: any may be part of a change set, or remember one.
+    pub(super) subscriptions: Vec<Arc<Value>>,
 }
 
 /// What there is of the Subscription.
@@ -95,6 +99,7 @@ pub(super) fn foresee(
             rules,
         };
         ranges = decided.bind(&mut after, &mut notes);
+        notes.extend(awaited(&after, world));
     }
     let bases = bases_after(&after, live, world);
     let (descriptions, held) = descriptions_after(&after, inventory.as_ref(), live, &bases, world);
@@ -123,6 +128,39 @@ pub(super) fn foresee(
         notes,
         clusters,
     })
+}
+
+/// Which change sets it would wait for.
+fn awaited(after: &Value, world: &World) -> Vec<String> {
+    let feeds = Feed::all_of(after);
+    let policies = || {
+        world
+            .localizations
+            .values()
+            .flatten()
+            .chain(&world.globalizations)
+    };
+    let own_policies = policies().filter(|it| super::uses(&feeds, &[Feed::from_value(&it["spec"]["feed"])]));
+    let own_templates = feeds.iter().filter_map(|feed| world.templates.get(feed));
+    let concerning: Vec<Arc<Value>> = own_templates.chain(own_policies).cloned().collect();
+    let carriers = |set: &str| {
+        let templates = world.feeds.iter().filter_map(|feed| world.templates.get(feed));
+        let all = templates.chain(policies()).chain(&world.subscriptions);
+        all.filter(|it| api::change_set::of(it) == Some(set))
+            .cloned()
+            .collect()
+    };
+    let was_complete = |set: &str| {
+        let mut taken = world
+            .subscriptions
+            .iter()
+            .flat_map(|it| api::change_set::taken(it));
+        taken.any(|it| it == set)
+    };
+    let sets = change_set::standing(after, &concerning, &carriers, &was_complete).incomplete;
+    sets.iter()
+        .map(|set| format!("What is shown would wait: {set}."))
+        .collect()
 }
 
 /// The FeedInventory as it would be.

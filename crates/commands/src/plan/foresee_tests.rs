@@ -434,3 +434,18 @@ fn kinds_that_are_divided_already_are_known() {
         ]
     );
 }
+
+#[test]
+fn a_change_set_that_would_be_waited_for_is_told() {
+    let mut fleet = Fleet::new(spec());
+    let mut web = deployment("nginx:2", 4);
+    meta::set_annotation(&mut web, annotations::CHANGE_SET, "x/2");
+    fleet.template(&web);
+    fleet.world.feeds.insert(Feed::of_object(&web));
+    let waits = "What is shown would wait: change set x/2 lacks 1 object(s); there are Deployment shop/web.";
+    assert_eq!(fleet.look().notes, [waits]);
+    for key in [annotations::CHANGE_SET, annotations::CHANGE_SETS_TAKEN] {
+        fleet.world.subscriptions = vec![Arc::new(json!({"metadata": {"annotations": {key: "x/2"}}}))];
+        assert_eq!(fleet.look().notes, [""; 0], "{key}");
+    }
+}

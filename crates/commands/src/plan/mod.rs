@@ -323,6 +323,7 @@ impl Edits {
         let mut world = World {
             clusters: listed(hub, &MANAGED_CLUSTERS, None, "").await?,
             globalizations: self.made(&GLOBALIZATIONS, listed(hub, &GLOBALIZATIONS, None, "").await?),
+            subscriptions: self.made(&SUBSCRIPTIONS, listed(hub, &SUBSCRIPTIONS, None, "").await?),
             ..World::default()
         };
         for localization in self.made(&LOCALIZATIONS, listed(hub, &LOCALIZATIONS, None, "").await?) {
@@ -334,10 +335,12 @@ impl Edits {
         for resource in [HELM_CHARTS, MANIFESTS] {
             for template in self.made(&resource, listed(hub, &resource, None, "").await?) {
                 world.templates.insert(&template);
+                world.feeds.extend(Feed::of_template(&template));
             }
         }
         for edit in self.0.iter().filter(|edit| edit.resource.group == SHADOW) {
             make_template(edit, &mut world.templates);
+            world.feeds.extend(edit.feeds());
         }
         Ok(world)
     }

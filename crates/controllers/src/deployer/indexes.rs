@@ -15,7 +15,7 @@ use crate::shared::Shared;
 
 /// Every look-up that planning needs.
 pub(crate) struct Indexes {
-    /// By uid, bound namespace and feed.
+    /// By uid, bound namespace, feed, and the change sets that they have taken.
     pub(crate) subscriptions: Index,
     /// By the Subscription's uid, their own, and feed.
     pub(crate) bases: Index,
@@ -92,6 +92,11 @@ impl Indexes {
             .collect()
     }
 
+    /// Whether any Subscription has noted a change set as complete.
+    pub(crate) fn was_complete(&mut self, set: &str) -> bool {
+        self.subscriptions.has(&Tie::ChangeSet(set.to_owned()))
+    }
+
     /// The Localizations and Globalizations of a feed that are part of a change set.
     pub(crate) fn policies_in_sets(&mut self, feed: &Feed) -> Vec<Arc<Value>> {
         let tie = feed_tie(feed);
@@ -165,6 +170,7 @@ fn subscription_ties(object: &Value) -> Vec<Tie> {
         .flatten();
     let bound = bound.filter_map(|key| key.as_str()?.split_once('/'));
     let mut ties = vec![Tie::Uid(meta::uid(object).to_owned())];
+    ties.extend(api::change_set::taken(object).map(|set| Tie::ChangeSet(set.to_owned())));
     ties.extend(bound.map(|(namespace, _)| Tie::Namespace(namespace.to_owned())));
     ties.extend(feed_ties(object));
     ties

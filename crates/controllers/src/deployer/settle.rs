@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use api::apps;
+use api::change_set::{count, taken};
 use clock::settle::{Settling, Window};
 use distribution::Feed;
 use distribution::change_set::{self, Standing};
@@ -123,32 +124,40 @@ impl Deployer {
             concerning.extend(indexes.templates().get(&feed).cloned());
             concerning.extend(indexes.policies_in_sets(&feed));
         }
-        // A Localization concerns those that are bound to its cluster.
-        let bound = subscription["status"]["bindingClusters"].as_array();
-        let is_bound = |home: &str| {
-            let mut keys = bound.into_iter().flatten().filter_map(Value::as_str);
-            keys.any(|key| key.split_once('/').is_some_and(|(of, _)| of == home))
-        };
-        concerning.retain(|it| meta::kind(it) != apps::LOCALIZATIONS.kind || is_bound(meta::namespace(it)));
         let indexes = std::cell::RefCell::new(indexes);
-        change_set::standing(subscription, &concerning, &|set| {
-            indexes.borrow_mut().carriers(set)
-        })
+        change_set::standing(
+            subscription,
+            &concerning,
+            &|set| indexes.borrow_mut().carriers(set),
+            &|set| indexes.borrow_mut().was_complete(set),
+        )
     }
 
-    /// Wakes whom a change set concerns that an object has joined or left.
+    /// Wakes whom a change set concerns that an object has joined or left, or that is noted as complete when it is so no
+    /// more.
     pub(super) fn change_sets(&self, change: &Change) {
         let of =
             |state: &Option<Arc<Value>>| state.as_deref().and_then(api::change_set::of).map(str::to_owned);
         let (old, new) = (of(&change.old), of(&change.new));
-        if old == new {
-            return;
-        }
         let mut concerned = Vec::new();
-        let states = [&change.old, &change.new];
-        concerned.extend(states.into_iter().flatten().cloned());
-        for set in [old, new].into_iter().flatten() {
-            concerned.extend(self.indexes().carriers(&set));
+        if old != new {
+            concerned.extend([&change.old, &change.new].into_iter().flatten().cloned());
+            for set in [old, new].into_iter().flatten() {
+                concerned.extend(self.indexes().carriers(&set));
+            }
+        }
+        let is_news = |set: &&str| change.old.iter().flat_map(|it| taken(it)).all(|it| it != *set);
+        for set in change
+            .new
+            .iter()
+            .filter(|_| change.old.is_some())
+            .flat_map(|it| taken(it))
+            .filter(is_news)
+        {
+            let left = self.indexes().carriers(set);
+            if count(set).is_ok_and(|count| left.len() < count) {
+                concerned.extend(left);
+            }
         }
         let mut keys = std::collections::BTreeSet::new();
         for object in concerned {

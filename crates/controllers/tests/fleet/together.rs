@@ -352,3 +352,25 @@ async fn what_may_not_run_twice_ends_in_one_cluster_before_it_begins_in_another(
     assert!(told[0].contains("may still run elsewhere"), "{told:?}");
     fleet.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_change_set_that_was_complete_freezes_no_newcomer() {
+    let mut fleet = Fleet::start().await;
+    divided(&fleet).await;
+    let set = |set: &str| json!({"metadata": {"annotations": {annotations::CHANGE_SET: set}}});
+    let takes = async |name: &str, set: &str| {
+        let has = |it: &Value| api::change_set::taken(it).any(|it| it == set);
+        fleet
+            .await_object(&apps::SUBSCRIPTIONS, Some("default"), name, has)
+            .await
+    };
+    template(&fleet, set("x/2")).await;
+    subscription(&fleet, set("x/2")).await;
+    takes("app", "x/2").await;
+    subscription(&fleet, set("y/1")).await;
+    let first = takes("app", "y/1").await;
+    let new = json!({"metadata": {"name": "new"}, "spec": first["spec"]});
+    fleet.create(&apps::SUBSCRIPTIONS, Some("default"), &new).await;
+    assert!(!api::change_set::is_frozen(&takes("new", "x/2").await));
+    fleet.stop().await;
+}
