@@ -20,7 +20,7 @@ use serde_json::{Map, Value, json};
 
 pub use self::observed::observed_generation;
 use self::report::{Numbers, Report, Row};
-use self::shorten::Entry;
+use self::shorten::{Detail, Entry};
 use self::tell::Causes;
 use crate::action::{Action, Next, Plan};
 use crate::feed::{self, Feed};
@@ -211,7 +211,7 @@ impl Sum {
                 details: known
                     .iter()
                     .zip(rows)
-                    .map(|((cluster, _), row)| (detail(cluster, &row), row.why))
+                    .map(|((cluster, _), row)| Detail { cluster, row })
                     .collect(),
             });
         }
@@ -304,13 +304,6 @@ fn summary(rows: &[Row]) -> Value {
         };
     }
     json!({"available": !rows.is_empty() && rows.iter().all(Row::is_available), "replicaStatus": numbers})
-}
-
-fn detail(cluster: &Value, row: &Row) -> Value {
-    json!({
-        "clusterId": cluster["spec"]["clusterId"], "clusterName": meta::name(cluster),
-        "available": row.is_available(), "replicaStatus": row.numbers,
-    })
 }
 
 #[cfg(test)]

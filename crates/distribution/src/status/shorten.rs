@@ -6,7 +6,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use machinery::meta;
+use serde_json::{Value, json};
+
+use super::report::Row;
 
 /// Up to here, in bytes, everything is said.
 pub(super) const BUDGET: usize = 64 << 10;
@@ -14,11 +17,32 @@ pub(super) const BUDGET: usize = 64 << 10;
 const EXAMPLES: usize = 10;
 
 /// One feed over all clusters.
-pub(super) struct Entry {
+pub(super) struct Entry<'a> {
     /// The feed and its summary.
     pub(super) head: Value,
-    /// What is said of each cluster, and why the feed is not available there.
-    pub(super) details: Vec<(Value, Option<String>)>,
+    /// The feed in each cluster.
+    pub(super) details: Vec<Detail<'a>>,
+}
+
+/// One feed in one cluster. Of a large fleet few are ever written out.
+pub(super) struct Detail<'a> {
+    /// The ManagedCluster.
+    pub(super) cluster: &'a Value,
+    pub(super) row: Row,
+}
+
+impl Detail<'_> {
+    fn to_value(&self) -> Value {
+        json!({
+            "clusterId": self.cluster["spec"]["clusterId"], "clusterName": meta::name(self.cluster),
+            "available": self.row.is_available(), "replicaStatus": self.row.numbers,
+        })
+    }
+
+    /// With a comma.
+    fn size(&self) -> usize {
+        size(&self.to_value()) + 1
+    }
 }
 
 /// How many bytes a value has as JSON.
@@ -27,14 +51,14 @@ pub(super) fn size(value: &Value) -> usize {
 }
 
 /// The aggregated statuses, in at most [`BUDGET`] bytes, and what is left out, if anything is.
-pub(super) fn fit(entries: Vec<Entry>) -> (Value, Option<String>) {
+pub(super) fn fit(entries: Vec<Entry<'_>>) -> (Value, Option<String>) {
     let heads: Vec<usize> = entries.iter().map(|entry| head_size(&entry.head)).collect();
     let details = entries.iter().flat_map(|entry| &entry.details);
-    let all = heads.iter().sum::<usize>() + details.map(|(detail, _)| size(detail) + 1).sum::<usize>() + 2;
-    if all <= BUDGET {
+    let mut sizes = heads.iter().copied().chain(details.map(Detail::size));
+    if sizes.try_fold(BUDGET - 2, usize::checked_sub).is_some() {
         let full = entries
             .into_iter()
-            .map(|entry| with_details(entry.head, entry.details.into_iter().map(|(detail, _)| detail)));
+            .map(|entry| with_details(entry.head, entry.details.iter().map(Detail::to_value)));
         return (full.collect(), None);
     }
     let kept = kept_feeds(&entries, &heads);
@@ -56,9 +80,9 @@ pub(super) fn fit(entries: Vec<Entry>) -> (Value, Option<String>) {
     );
     let named = said.values().map(Vec::len).sum::<usize>();
     let mut short = Vec::new();
-    for (index, mut entry) in entries.into_iter().enumerate() {
+    for (index, entry) in entries.into_iter().enumerate() {
         if let Some(examples) = said.get(&index) {
-            let take = |index: &usize| std::mem::take(&mut entry.details[*index].0);
+            let take = |index: &usize| entry.details[*index].to_value();
             short.push(with_details(entry.head, examples.iter().map(take)));
         }
     }
@@ -75,7 +99,7 @@ fn with_details(mut head: Value, details: impl Iterator<Item = Value>) -> Value 
     head
 }
 
-fn is_available(entry: &Entry) -> bool {
+fn is_available(entry: &Entry<'_>) -> bool {
     entry.head["feedStatusSummary"]["available"] == true
 }
 
@@ -85,7 +109,7 @@ fn head_size(head: &Value) -> usize {
 }
 
 /// The feeds that are named at all, sorted: as many as half of the room takes, those that are not available first.
-fn kept_feeds(entries: &[Entry], heads: &[usize]) -> Vec<usize> {
+fn kept_feeds(entries: &[Entry<'_>], heads: &[usize]) -> Vec<usize> {
     let mut order: Vec<usize> = (0..entries.len()).collect();
     order.sort_by_key(|index| is_available(&entries[*index]));
     let mut room = BUDGET / 2;
@@ -102,17 +126,17 @@ fn kept_feeds(entries: &[Entry], heads: &[usize]) -> Vec<usize> {
 
 /// Which details are kept in so many bytes, sorted, and how many bytes they have: the first of each cause, then the
 /// second of each, and so on. The most frequent cause is the first; that a feed is available comes last.
-fn examples(details: &[(Value, Option<String>)], room: usize) -> (Vec<usize>, usize) {
+fn examples(details: &[Detail<'_>], room: usize) -> (Vec<usize>, usize) {
     let mut causes: BTreeMap<Option<&str>, Vec<usize>> = BTreeMap::new();
-    for (index, (_, why)) in details.iter().enumerate() {
-        causes.entry(why.as_deref()).or_default().push(index);
+    for (index, detail) in details.iter().enumerate() {
+        causes.entry(detail.row.why.as_deref()).or_default().push(index);
     }
     let mut causes: Vec<(Option<&str>, Vec<usize>)> = causes.into_iter().collect();
     causes.sort_by_key(|(why, indexes)| (why.is_none(), Reverse(indexes.len())));
     let (mut kept, mut bytes) = (Vec::new(), 0);
     for rank in 0..EXAMPLES {
         for index in causes.iter().filter_map(|(_, indexes)| indexes.get(rank)) {
-            let more = size(&details[*index].0) + 1;
+            let more = details[*index].size();
             if bytes + more <= room {
                 bytes += more;
                 kept.push(*index);
