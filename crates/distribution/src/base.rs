@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::entry::{self, Entry};
-use api::{annotations, apps, finalizers, payloads, reasons};
+use api::{annotations, apps, finalizers, payloads, reasons, stateful};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use machinery::meta::{self, OwnerReference};
@@ -96,6 +96,11 @@ pub fn name_of_base(description: &str) -> Option<&str> {
 
 /// What to do about a Base.
 pub fn plan(view: &View<'_>) -> Plan {
+    plan_without(view, &[])
+}
+
+/// What to do about a Base whose cluster is not to get some of its feeds yet.
+pub fn plan_without(view: &View<'_>, withheld: &[Feed]) -> Plan {
     let base = view.base;
     if meta::is_deleting(base) {
         return plan_deletion(view);
@@ -111,7 +116,7 @@ pub fn plan(view: &View<'_>) -> Plan {
         patch["metadata"]["annotations"] = json!({kept[0]: null, kept[1]: null});
     }
     let mut rest = Plan::default();
-    let blocked = fill(view, &mut rest).err().map(short);
+    let blocked = fill(view, withheld, &mut rest).err().map(short);
     if meta::annotation(base, annotations::BLOCKED) != blocked.as_deref() {
         patch["metadata"]["annotations"][annotations::BLOCKED] = json!(blocked);
     }
@@ -127,7 +132,7 @@ pub fn plan(view: &View<'_>) -> Plan {
 ///
 /// # Errors
 /// Why they are not what is wanted now. That somebody holds them back is no error.
-fn fill(view: &View<'_>, plan: &mut Plan) -> Result<(), String> {
+fn fill(view: &View<'_>, withheld: &[Feed], plan: &mut Plan) -> Result<(), String> {
     let base = view.base;
     let feeds = Feed::all_of(base);
     let found: Vec<(&Feed, Option<Arc<Value>>)> =
@@ -145,7 +150,7 @@ fn fill(view: &View<'_>, plan: &mut Plan) -> Result<(), String> {
     }
     let done = match &view.content {
         Content::Current => {
-            templates(base, &found, plan).and_then(|templates| describe(view, &templates, plan))
+            templates(base, &found, plan).and_then(|templates| describe(view, templates, withheld, plan))
         }
         Content::Version(version) => {
             let overrides = Overrides {
@@ -157,7 +162,7 @@ fn fill(view: &View<'_>, plan: &mut Plan) -> Result<(), String> {
                 overrides: &overrides,
                 ..view.clone()
             };
-            describe(&view, &templates, plan)
+            describe(&view, templates, withheld, plan)
         }
         Content::Held(why) => {
             plan.next = Next::Blocked(why.clone());
@@ -226,12 +231,18 @@ fn templates<'a>(
 ///
 /// # Errors
 /// Why they cannot be made of them.
-fn describe(view: &View<'_>, templates: &[(&Feed, &Value)], plan: &mut Plan) -> Result<(), String> {
+fn describe(
+    view: &View<'_>,
+    mut templates: Vec<(&Feed, &Value)>,
+    withheld: &[Feed],
+    plan: &mut Plan,
+) -> Result<(), String> {
+    templates.retain(|(feed, _)| !withheld.contains(feed));
     let Built {
         descriptions: wanted,
         pieces,
         left,
-    } = build(view, templates).map_err(|error| {
+    } = build(view, &templates).map_err(|error| {
         let why = error.to_string();
         let reason = reasons::FAILED_APPLYING_OVERRIDES;
         plan.push(Action::warning(view.base, reason, why.clone()));
@@ -401,7 +412,11 @@ fn build(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Built, BuildE
                 return Err(BuildError::Document(becomes));
             }
             let division = view.overrides.division;
-            let is_read = floor::tells_readiness(feed) || division.is_some_and(|it| it.share(feed).is_some());
+            let is_read = floor::tells_readiness(feed)
+                || feed.kind == "DaemonSet"
+                || object["spec"]["replicas"].is_u64()
+                || stateful::is_object(&object)
+                || division.is_some_and(|it| it.share(feed).is_some());
             items.push(Item { object, is_read });
         }
         let name = Deployer::Generic.name(meta::name(view.base));

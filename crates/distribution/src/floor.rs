@@ -9,15 +9,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use api::annotations::MIN_AVAILABLE;
-use api::entry::{self, Entry};
+use api::annotations::{MIN_AVAILABLE, VERSION};
 use api::stateful;
 use machinery::{meta, resource};
 use serde_json::Value;
 
 use crate::division::Division;
 use crate::feed::Feed;
-use crate::moves::{self, Situation, Tally, by_home, delivered};
+use crate::moves::{self, REPLICAS, Situation, Tally, by_home, delivered};
+use crate::replicas::OwnKinds;
 
 /// How many replicas of a feed are to be ready at any time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,8 +122,9 @@ pub fn hold(situation: &Situation<'_>, division: Division) -> (Division, Vec<Hel
     (Division::Shares(shares), held)
 }
 
-/// Why the Base of the cluster, which is not bound any more, is to stay for now; nothing if it may go.
-pub fn stays(situation: &Situation<'_>) -> Vec<Held> {
+/// Why the Base of the cluster, which is not bound any more, is to stay for now; nothing if it may go. `version` are
+/// the feeds with their templates that a Rollout has given it.
+pub fn stays(situation: &Situation<'_>, version: &[(&Feed, &Value)], own_kinds: &OwnKinds) -> Vec<Held> {
     let Some(floor) = Floor::of(situation.subscription) else {
         return Vec::new();
     };
@@ -140,42 +141,75 @@ pub fn stays(situation: &Situation<'_>) -> Vec<Held> {
         // While its Base stays, so does all that it has.
         Some(Held { keeps: has, ..held })
     });
-    let feeds = Feed::all_of(situation.subscription).into_iter();
-    let whole = feeds
-        .filter(|feed| shares(situation, feed).is_none())
-        .filter_map(|feed| keep_whole(situation, &feed, floor));
-    divided.chain(whole).collect()
+    let objects = situation.own.iter().flat_map(|it| moves::objects(it));
+    let others = objects.filter_map(|object| {
+        let path = own_kinds.places(&Feed::of_object(&object), &object)?.replicas;
+        keep_undivided(situation, (&object, &path), version, floor)
+    });
+    divided.chain(others).collect()
 }
 
-/// What the cluster keeps of a feed that every bound cluster has all of: all, until enough of them are ready there.
-fn keep_whole(situation: &Situation<'_>, feed: &Feed, floor: Floor) -> Option<Held> {
-    const PATH: &str = "/spec/replicas";
-    if !tells_readiness(feed) {
+/// What the cluster keeps of an object that the scheduler does not divide, as it is whole or a feed of an earlier version
+/// only: all, until enough of it is ready in the bound clusters.
+fn keep_undivided(
+    situation: &Situation<'_>,
+    (object, path): (&Value, &str),
+    version: &[(&Feed, &Value)],
+    floor: Floor,
+) -> Option<Held> {
+    let feed = &Feed::of_object(object);
+    let feeds = Feed::all_of(situation.subscription);
+    let listed = feeds.iter().find(|it| it.is_same(feed));
+    let counts = match listed {
+        Some(feed) => shares(situation, feed).is_none(),
+        None => situation
+            .own
+            .iter()
+            .any(|it| meta::annotation(it, VERSION).is_some()),
+    };
+    if !counts || !can_wait_for(situation, feed) {
         return None;
     }
-    let mut entries = situation.own.iter().flat_map(|it| entry::entries(it));
-    let object = match entries.find(|entry| entry.feed().is_same(feed))? {
-        Entry::Object(object) if !stateful::is_object(&object) => object,
-        Entry::Object(_) | Entry::Reference(_) | Entry::Sealed(_) => return None,
-    };
-    let has = object.pointer(PATH).and_then(Value::as_u64).unwrap_or(1);
     let all = (situation.all)();
     let of = by_home(&all);
-    let given = |home: &str| {
-        of.get(home)
-            .into_iter()
-            .flatten()
-            .find_map(|it| it.delivers(feed, PATH))
+    let tallies = |home: &str| of.get(home).into_iter().flatten();
+    let is_dividing = situation.subscription["spec"]["schedulingStrategy"] == "Dividing";
+    let lacks = |home: &str| !tallies(home).any(|it| moves::brings(it.description(), feed));
+    // Whoever is to take over what may not run twice waits for this cluster.
+    if stateful::is_object(object) && (is_dividing || situation.bound().any(lacks)) {
+        return None;
+    }
+    let is_up = |tally: &&Tally| {
+        let mut workloads = feeds.iter().filter(|it| tells_readiness(it));
+        workloads.all(|it| tally.ready(it) >= tally.delivers(it, REPLICAS).unwrap_or(0))
     };
+    let has_replaced = |home: &str| of.contains_key(home) && lacks(home) && tallies(home).all(is_up);
+    let mut heard = situation
+        .bound()
+        .filter(|home| situation.is_ready(home))
+        .peekable();
+    if listed.is_none() && heard.peek().is_some() && heard.all(has_replaced) {
+        return None;
+    }
+    let has = object.pointer(path).and_then(Value::as_u64).unwrap_or(1);
+    let given = |home: &str| tallies(home).find_map(|it| it.delivers(feed, path));
     let bound = situation.bound().map(|home| (home, given(home).unwrap_or(has)));
     let shares: Vec<(&str, u64)> = bound.collect();
-    let sum = |shares: &[(&str, u64)]| {
-        shares
-            .iter()
-            .fold(0, |sum: u64, (_, share)| sum.saturating_add(*share))
-    };
     // Where nobody is to have any, nobody takes over.
-    let wanted = if shares.is_empty() { has } else { sum(&shares) };
+    let sum = shares
+        .iter()
+        .map(|(_, share)| *share)
+        .reduce(u64::saturating_add)
+        .unwrap_or(has);
+    let wanted = match version.iter().find(|(it, _)| it.is_same(feed)) {
+        _ if listed.is_some() || !is_dividing => sum,
+        Some((_, it)) => it["template"]
+            .pointer(path)
+            .and_then(Value::as_u64)
+            .unwrap_or(sum),
+        // While the version cannot be read, nothing says that the others have taken over.
+        None => sum.saturating_add(has),
+    };
     let ready = ready_elsewhere(situation, feed, shares, &of);
     let held = hold_back(situation, feed, (0, has), (floor.among(wanted), ready))?;
     Some(Held { keeps: has, ..held })
@@ -189,7 +223,7 @@ fn shares<'a>(situation: &Situation<'a>, feed: &Feed) -> Option<Vec<(&'a str, u6
 /// What the cluster keeps of a feed of which it is to have `wanted` and has `has`; `None` if it may shrink at once.
 fn keep(situation: &Situation<'_>, feed: &Feed, (wanted, has): (u64, u64), floor: Floor) -> Option<Held> {
     // What may not run twice moves the other way round.
-    if has <= wanted || !tells_readiness(feed) || stateful::is(situation.inventory?, feed) {
+    if has <= wanted || !can_wait_for(situation, feed) || stateful::is(situation.inventory?, feed) {
         return None;
     }
     let floor = floor.among(situation.desired(feed)?);
@@ -238,7 +272,12 @@ fn hold_back(
     })
 }
 
-/// Whether clusters say how many of a kind's replicas are ready: of others nobody could wait for that.
+/// Whether other clusters will say how many replicas of a feed are ready: its kind is known to, or this cluster does.
+fn can_wait_for(situation: &Situation<'_>, feed: &Feed) -> bool {
+    tells_readiness(feed) || situation.own.iter().any(|it| Tally::of(it).ready(feed) > 0)
+}
+
+/// Whether all clusters say how many of a kind's replicas are ready.
 pub(crate) fn tells_readiness(feed: &Feed) -> bool {
     let (group, _) = resource::split_api_version(&feed.api_version);
     group == "apps" && ["Deployment", "ReplicaSet", "StatefulSet"].contains(&feed.kind.as_str())
@@ -430,7 +469,7 @@ mod tests {
                 all: &|| reports([0, ready, 0]),
                 clusters: &|home| cluster(home, ""),
             };
-            stays(&situation)
+            stays(&situation, &[], &OwnKinds::default())
         };
         assert_eq!(
             held(&moved, Some(&inventory), 3)[0].to_string(),
@@ -486,31 +525,107 @@ mod tests {
             let own = [Arc::new(
                 json!({"spec": {"raw": [BASE64.encode(feed.to_string())]}}),
             )];
-            let held = stays(&Situation {
+            let situation = Situation {
                 subscription: &subscription,
                 inventory: None,
                 namespace: "ns-a",
                 own: &own,
                 all: &|| reports([5, ready, ready]),
                 clusters: &|home| cluster(home, ""),
-            });
+            };
+            let held = stays(&situation, &[], &OwnKinds::default());
             let told = held.first().map(|it| (it.ready, it.floor));
             assert_eq!(told, expected, "{case}");
             assert!(held.iter().all(|it| (it.keeps, it.wanted) == (5, 0)), "{case}");
         }
     }
 
+    /// The name of a workload, how many replicas of it a cluster is given, and how many are ready.
+    type Runs<'a> = (&'a str, u64, u64);
+
+    /// Whether a, which runs 2 of a version with 6 of `old`, stays when b alone is bound and the only feed is `listed`.
+    fn is_kept(strategy: &str, kind: &str, listed: &str, ready: u64, b: Option<Runs<'_>>) -> bool {
+        let (api_version, kind) = kind.rsplit_once('/').unwrap();
+        let object = |name: &str, replicas: u64| json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name}, "spec": {"replicas": replicas}});
+        let feed = |name: &str| Feed::of_object(&object(name, 0));
+        let description = |home: &str, (name, given, ready): Runs<'_>| {
+            let mut report = feed(name).to_value();
+            report["observedStatus"] = json!({"readyReplicas": (ready > 0).then_some(ready)});
+            Arc::new(
+                json!({"metadata": {"namespace": home, "annotations": {VERSION: "1"}},
+                "spec": {"raw": [BASE64.encode(object(name, given).to_string())]},
+                "status": {"manifestStatuses": [report]}}),
+            )
+        };
+        let mut all = vec![description("a", ("old", 2, ready))];
+        all.extend(b.map(|runs| description("b", runs)));
+        let mut entry = feed(listed).to_value();
+        let mut subscription = json!({"metadata": {"annotations": {MIN_AVAILABLE: "100%"}},
+            "spec": {"schedulingStrategy": strategy, "feeds": [entry]}, "status": {"bindingClusters": ["b/b"]}});
+        if strategy == "Dividing" {
+            subscription["status"]["replicas"] = json!({feed(listed).key(): [6]});
+            entry["desiredReplicas"] = json!(6);
+            entry["replicaJsonPath"] = json!(REPLICAS);
+        }
+        let inventory = json!({"spec": {"feeds": [entry]}});
+        let situation = Situation {
+            subscription: &subscription,
+            inventory: Some(&inventory),
+            namespace: "a",
+            own: &all[..1],
+            all: &|| all.iter().map(|it| Arc::new(Tally::of(it))).collect(),
+            clusters: &|home| cluster(home, ""),
+        };
+        let own_kinds = OwnKinds::from_iter(["Shard.x.io=/spec/replicas".parse().unwrap()]);
+        let template = json!({"template": object("old", 6)});
+        !stays(&situation, &[(&feed("old"), &template)], &own_kinds).is_empty()
+    }
+
     #[test]
-    fn kinds_that_tell_no_readiness_are_not_waited_for() {
-        for (api_version, kind, expected) in [
-            ("apps/v1", "Deployment", true),
-            ("apps/v1", "StatefulSet", true),
-            ("batch/v1", "Job", false),
-            ("v1", "ReplicationController", false),
-            ("argoproj.io/v1alpha1", "Rollout", false),
+    fn the_floor_holds_for_a_feed_of_an_earlier_version() {
+        for (strategy, b, expected) in [
+            ("Dividing", None, true),
+            ("Dividing", Some(("old", 2, 2)), true),
+            ("Dividing", Some(("old", 6, 5)), true),
+            ("Dividing", Some(("old", 6, 6)), false),
+            ("Dividing", Some(("new", 6, 0)), true),
+            ("Dividing", Some(("new", 6, 6)), false),
+            ("Replication", Some(("old", 2, 1)), true),
+            ("Replication", Some(("old", 2, 2)), false),
         ] {
-            let feed = Feed::from_value(&json!({"apiVersion": api_version, "kind": kind, "name": "x"}));
-            assert_eq!(tells_readiness(&feed), expected, "{kind}");
+            let kept = is_kept(strategy, "apps/v1/Deployment", "new", 2, b);
+            assert_eq!(kept, expected, "{strategy} {b:?}");
+        }
+    }
+
+    #[test]
+    fn what_may_not_run_twice_is_kept_only_if_nobody_waits_for_it() {
+        for (strategy, listed, b, expected) in [
+            ("Replication", "old", None, false),
+            ("Replication", "old", Some(("old", 2, 0)), true),
+            ("Replication", "old", Some(("old", 2, 2)), false),
+            ("Dividing", "old", Some(("old", 2, 0)), false),
+            ("Dividing", "new", Some(("old", 2, 0)), false),
+        ] {
+            let kept = is_kept(strategy, "apps/v1/StatefulSet", listed, 2, b);
+            assert_eq!(kept, expected, "{strategy} {listed} {b:?}");
+        }
+    }
+
+    #[test]
+    fn kinds_are_waited_for_if_they_tell_readiness() {
+        for (kind, here, there, expected) in [
+            ("apps/v1/Deployment", 0, 0, true),
+            ("batch/v1/Job", 0, 0, false),
+            ("v1/ReplicationController", 2, 0, true),
+            ("v1/ReplicationController", 2, 6, false),
+            ("x.io/v1/Shard", 2, 0, true),
+            ("x.io/v1/Shard", 0, 0, false),
+        ] {
+            for strategy in ["Dividing", "Replication"] {
+                let kept = is_kept(strategy, kind, "old", here, Some(("old", 6, there)));
+                assert_eq!(kept, expected, "{strategy} {kind} {here} {there}");
+            }
         }
     }
 

@@ -35,7 +35,9 @@ pub fn fuzz_plans(bytes: &[u8]) {
         all: &|| descriptions.iter().map(|it| Arc::new(Tally::of(it))).collect(),
         clusters: &|_| clusters.to_vec(),
     };
-    let (division, _) = stateful::delay(&situation, division);
+    let listed = crate::Feed::all_of(&a_base);
+    let going: Vec<_> = listed.iter().map(|feed| (feed, &*template)).collect();
+    let (division, _) = stateful::delay(&situation, &going, division);
     let (division, _) = floor::hold(&situation, division);
     let overrides = Overrides {
         globalizations: &policies,
@@ -55,7 +57,8 @@ pub fn fuzz_plans(bytes: &[u8]) {
                     namespace,
                     ..situation
                 };
-                floor::stays(&situation).first().map(ToString::to_string)
+                let held = floor::stays(&situation, &going, &OwnKinds::default());
+                held.first().map(ToString::to_string)
             },
             is_taken: &|_, _| false,
             standing: &crate::change_set::Standing::default(),

@@ -11,6 +11,9 @@ use serde_json::Value;
 
 use crate::feed::Feed;
 
+/// Where most kinds keep the number of their replicas.
+pub(crate) const REPLICAS: &str = "/spec/replicas";
+
 /// What is known of a Subscription and one of its clusters.
 #[derive(Clone, Copy)]
 pub struct Situation<'a> {
@@ -143,7 +146,8 @@ impl Tally {
         }
     }
 
-    fn asks_for(&self, feed: &Feed, path: &str) -> Option<u64> {
+    /// How many replicas of a feed it names, also while it goes.
+    pub(crate) fn asks_for(&self, feed: &Feed, path: &str) -> Option<u64> {
         let mut known = self.delivered.lock().expect("no holder panics");
         let read = known.iter().find(|(of, at, _)| of == feed && at == path);
         if let Some((_, _, replicas)) = read {
@@ -181,10 +185,23 @@ pub(crate) fn delivered(descriptions: &[Arc<Value>], feed: &Feed, path: &str) ->
 }
 
 fn asked_for(description: &Value, feed: &Feed, path: &str) -> Option<u64> {
-    let mut entries = entry::entries(description);
-    match entries.find(|entry| entry.feed().is_same(feed))? {
-        Entry::Object(object) => object.pointer(path)?.as_u64(),
-        // Nothing that is divided is packed so.
+    object(description, feed)?.pointer(path)?.as_u64()
+}
+
+/// A feed as a Description has it.
+pub(crate) fn object(description: &Value, feed: &Feed) -> Option<Value> {
+    objects(description).find(|it| Feed::of_object(it).is_same(feed))
+}
+
+/// The objects that can be read in a Description. No workload is packed otherwise.
+pub(crate) fn objects(description: &Value) -> impl Iterator<Item = Value> {
+    entry::entries(description).filter_map(|entry| match entry {
+        Entry::Object(object) => Some(object),
         Entry::Reference(_) | Entry::Sealed(_) => None,
-    }
+    })
+}
+
+/// Whether a Description that stays has a feed, in whatever form.
+pub(crate) fn brings(description: &Value, feed: &Feed) -> bool {
+    !meta::is_deleting(description) && entry::entries(description).any(|it| it.feed().is_same(feed))
 }

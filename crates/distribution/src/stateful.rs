@@ -1,6 +1,8 @@
 //! Replicas that may not run twice move the other way round than those with a floor: the cluster that gives reports
-//! fewer before the one that takes gets more, so that there are never more of them than are wanted.
+//! fewer before the one that takes gets more, so that there are never more of them than are wanted. What the
+//! scheduler does not divide neither begins nor grows while a cluster that is bound no more may run it.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -9,7 +11,7 @@ use serde_json::Value;
 
 use crate::division::{Division, Share};
 use crate::feed::Feed;
-use crate::moves::{self, Situation, Tally, by_home, delivered};
+use crate::moves::{self, REPLICAS, Situation, Tally, by_home, delivered};
 
 /// Why a cluster does not get its share yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,34 +45,86 @@ impl fmt::Display for Delayed {
     }
 }
 
-/// What a cluster gets while others may still run what it is to take over.
-pub fn delay(situation: &Situation<'_>, division: Division) -> (Division, Vec<Delayed>) {
-    let (Division::Shares(mut shares), Some(inventory)) = (division.clone(), situation.inventory) else {
-        return (division, Vec::new());
+/// What a cluster gets while others may still run what it is to take over. `going` are the feeds with their templates;
+/// those that are delayed and have no share are not to be delivered at all.
+pub fn delay(
+    situation: &Situation<'_>,
+    going: &[(&Feed, &Value)],
+    mut division: Division,
+) -> (Division, Vec<Delayed>) {
+    let shares: &mut [Share] = match &mut division {
+        Division::Shares(shares) => shares,
+        Division::Whole => &mut [],
+        Division::Unknown { .. } => return (division, Vec::new()),
     };
     let mut delayed = Vec::new();
-    for share in &mut shares {
-        if !stateful::is(inventory, &share.feed) {
+    for (feed, template) in going {
+        let object = &template["template"];
+        if !is_stateful(situation.inventory, feed, object) {
             continue;
         }
-        if let Some(delay) = of_feed(situation, share) {
-            share.replicas = delay.gets;
-            delayed.push(delay);
+        if let Some(share) = shares.iter_mut().find(|it| it.feed.is_same(feed)) {
+            if let Some(delay) = of_feed(situation, share) {
+                share.replicas = delay.gets;
+                delayed.push(delay);
+            }
+        } else if !situation.own.iter().any(|it| moves::brings(it, feed)) {
+            let wanted = object.pointer(REPLICAS).and_then(Value::as_u64).unwrap_or(1);
+            delayed.extend(after_unbound(situation, feed, REPLICAS, (0, wanted)));
         }
     }
-    (Division::Shares(shares), delayed)
+    (division, delayed)
+}
+
+fn is_stateful(inventory: Option<&Value>, feed: &Feed, object: &Value) -> bool {
+    stateful::is_object(object) || inventory.is_some_and(|it| stateful::is(it, feed))
+}
+
+/// How many replicas of a feed a cluster may run; an object that names no number is one.
+fn copies(tally: &Tally, feed: &Feed, path: &str) -> u64 {
+    let is_one = tally.asks_for(feed, path).is_none() && moves::object(tally.description(), feed).is_some();
+    tally.may_run(feed, path).max(u64::from(is_one))
+}
+
+/// The cluster stays at what it `gets` while one that is bound no more may run a feed.
+fn after_unbound(
+    situation: &Situation<'_>,
+    feed: &Feed,
+    path: &str,
+    (gets, wanted): (u64, u64),
+) -> Option<Delayed> {
+    let bound: BTreeSet<&str> = situation.bound().collect();
+    let all = (situation.all)();
+    let unbound = all
+        .iter()
+        .filter(|it| !bound.contains(it.home()) && situation.may_run(it.home()));
+    let elsewhere = unbound
+        .map(|it| copies(it, feed, path))
+        .fold(0, u64::saturating_add);
+    (elsewhere > 0).then(|| Delayed {
+        feed: feed.clone(),
+        namespace: situation.namespace.to_owned(),
+        gets,
+        wanted,
+        elsewhere,
+    })
 }
 
 /// What a Description may still let its cluster run that others are to take over, and that may not run twice. As long as it
 /// is there, they wait.
-pub fn left(inventory: &Value, description: &Arc<Value>) -> Option<Feed> {
+pub fn left(inventory: Option<&Value>, description: &Arc<Value>) -> Option<Feed> {
     let tally = Tally::of(description);
-    let entries = inventory["spec"]["feeds"].as_array().into_iter().flatten();
-    let mut divided = entries.filter(|entry| !entry["desiredReplicas"].is_null());
-    divided.find_map(|entry| {
-        let feed = Feed::from_value(entry);
-        let path = entry["replicaJsonPath"].as_str().unwrap_or_default();
-        (stateful::is(inventory, &feed) && tally.may_run(&feed, path) > 0).then_some(feed)
+    let entries = inventory.and_then(|it| it["spec"]["feeds"].as_array());
+    moves::objects(description).find_map(|object| {
+        let feed = Feed::of_object(&object);
+        let entry = entries
+            .into_iter()
+            .flatten()
+            .find(|it| Feed::from_value(it).is_same(&feed));
+        let path = entry
+            .and_then(|it| it["replicaJsonPath"].as_str())
+            .unwrap_or(REPLICAS);
+        (is_stateful(inventory, &feed, &object) && copies(&tally, &feed, path) > 0).then_some(feed)
     })
 }
 
@@ -81,10 +135,14 @@ fn of_feed(situation: &Situation<'_>, share: &Share) -> Option<Delayed> {
         path,
         replicas: wanted,
     } = share;
-    if delivered(situation.own, feed, path).unwrap_or(0) >= *wanted {
+    let has = delivered(situation.own, feed, path).unwrap_or(0);
+    if has >= *wanted {
         return None;
     }
-    let desired = situation.desired(feed)?;
+    let shares = moves::shares(situation.subscription, feed).filter(|it| !it.is_empty());
+    let Some((desired, shares)) = situation.desired(feed).zip(shares) else {
+        return after_unbound(situation, feed, path, (has, *wanted));
+    };
     let all = (situation.all)();
     let of = by_home(&all);
     let given = |home: &str| {
@@ -104,7 +162,7 @@ fn of_feed(situation: &Situation<'_>, share: &Share) -> Option<Delayed> {
         running.fold(0, u64::saturating_add)
     };
     let mut free = desired.saturating_sub(taken(None));
-    for (home, wanted) in moves::shares(situation.subscription, feed)? {
+    for (home, wanted) in shares {
         let has = given(home);
         let gives = wanted.saturating_sub(has).min(free);
         free -= gives;
@@ -196,7 +254,8 @@ mod tests {
                 all: &|| descriptions.iter().map(|it| Arc::new(Tally::of(it))).collect(),
                 clusters: &clusters,
             };
-            let (Division::Shares(shares), _) = delay(&situation, division) else {
+            let going = [(&Feed::from_value(&feed(kind)), &Value::Null)];
+            let (Division::Shares(shares), _) = delay(&situation, &going, division) else {
                 panic!("it is divided")
             };
             shares[0].replicas
@@ -324,5 +383,69 @@ mod tests {
             delayed.to_string(),
             "the cluster of ns-b gets 5 replica(s) of StatefulSet shop/db instead of 8, while 5 may still run elsewhere"
         );
+    }
+
+    #[test]
+    fn what_the_scheduler_does_not_divide_waits_for_clusters_that_are_bound_no_more() {
+        let (set, runs) = ("StatefulSet", Some((2, 2)));
+        // How it is with a, what a and b have, b's part of a feed of an earlier version, and what b is held at.
+        for (case, kind, states, part, expected) in [
+            ("unbound", set, [runs, None], None, Some(0)),
+            ("unbound", set, [runs, runs], None, None),
+            ("unbound", set, [runs, runs], Some(4), Some(2)),
+            ("unbound", set, [Some((0, 0)), None], None, None),
+            ("unbound", set, [None, None], None, None),
+            ("unbound", "Deployment", [runs, None], None, None),
+            ("bound", set, [runs, None], None, None),
+            ("fenced", set, [runs, None], None, None),
+            ("fenced", set, [runs, runs], Some(4), None),
+            ("deleted", set, [runs, None], None, None),
+        ] {
+            let [a, b] = [("a", &states[0]), ("b", &states[1])].map(|it| description(it, kind));
+            let bound = ["b/b", if case == "bound" { "a/a" } else { "c/c" }];
+            let cluster = Arc::new(json!({"metadata": {"labels": {FENCED: (case == "fenced").to_string()}}}));
+            let situation = Situation {
+                subscription: &json!({"status": {"bindingClusters": bound}}),
+                inventory: None,
+                namespace: "b",
+                own: b.as_slice(),
+                all: &|| a.iter().chain(&b).map(|it| Arc::new(Tally::of(it))).collect(),
+                clusters: &|_| {
+                    (case != "deleted")
+                        .then(|| Arc::clone(&cluster))
+                        .into_iter()
+                        .collect()
+                },
+            };
+            let (db, template) = (Feed::from_value(&feed(kind)), json!({"template": feed(kind)}));
+            let share = |replicas| Share {
+                feed: db.clone(),
+                path: REPLICAS.into(),
+                replicas,
+            };
+            let division = part.map_or(Division::Whole, |it| Division::Shares(vec![share(it)]));
+            let (_, delayed) = delay(&situation, &[(&db, &template)], division);
+            assert_eq!(
+                delayed.first().map(|it| it.gets),
+                expected,
+                "{case} {kind} {states:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_description_is_needed_while_it_may_run_what_may_not_run_twice() {
+        for (kind, says, replicas, expected) in [
+            ("StatefulSet", "", Some(2), true),
+            ("StatefulSet", "", None, true),
+            ("StatefulSet", "", Some(0), false),
+            ("Deployment", "", Some(2), false),
+            ("DaemonSet", "true", None, true),
+        ] {
+            let object = json!({"apiVersion": "apps/v1", "kind": kind,
+            "metadata": {"name": "db", "annotations": {STATEFUL: says}}, "spec": {"replicas": replicas}});
+            let description = Arc::new(json!({"spec": {"raw": [BASE64.encode(object.to_string())]}}));
+            assert_eq!(left(None, &description).is_some(), expected, "{object}");
+        }
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! A Subscription that drops a feed has no share of it any more, while clusters go on with it that wait for their wave of
 //! a Rollout or went back; and a scheduler may give no answer about a new one. None of them may run its full count: a
-//! cluster keeps what it has, and those that have nothing get what is left of it in equal parts.
+//! cluster keeps what it has, and what no bound cluster has goes in equal parts to those that have nothing, or else to
+//! those that have less than an equal part.
 
 use serde_json::Value;
 
@@ -53,12 +54,10 @@ pub fn complete(
     Division::Shares(shares)
 }
 
-/// What the cluster has of a feed, or its part of what no cluster has. All come to the same, in whatever order they are
-/// looked at.
+/// What the cluster has of a feed, and its part of what no bound cluster has. All come to the same, in whatever order they
+/// are looked at.
 fn part(situation: &Situation<'_>, feed: &Feed, path: &str, wanted: u64) -> u64 {
-    if let Some(has) = delivered(situation.own, feed, path) {
-        return has;
-    }
+    let has = delivered(situation.own, feed, path);
     let all = (situation.all)();
     let homes = by_home(&all);
     let given = |home: &str| {
@@ -66,13 +65,25 @@ fn part(situation: &Situation<'_>, feed: &Feed, path: &str, wanted: u64) -> u64 
         tallies.find_map(|it| it.delivers(feed, path))
     };
     let lacking: Vec<&str> = situation.bound().filter(|home| given(home).is_none()).collect();
-    let Some(index) = lacking.iter().position(|home| *home == situation.namespace) else {
-        return 0;
+    let placed = situation.bound().filter_map(given);
+    let mut left = wanted.saturating_sub(placed.fold(0, u64::saturating_add));
+    let (takers, total) = match has {
+        _ if lacking.is_empty() => (situation.bound().collect(), wanted),
+        // Those that lack it are about to take the rest, or run what has replaced it.
+        Some(has) => return has,
+        None => (lacking, left),
     };
-    let placed = homes.keys().filter_map(|home| given(home));
-    let left = wanted.saturating_sub(placed.fold(0, u64::saturating_add));
-    let (index, count) = (index as u64, lacking.len() as u64);
-    left / count + u64::from(index < left % count)
+    let count = takers.len() as u64;
+    for (index, home) in (0..).zip(takers) {
+        let has = given(home).unwrap_or(0);
+        let equal = total / count + u64::from(index < total % count);
+        let more = equal.saturating_sub(has).min(left);
+        if home == situation.namespace {
+            return has + more;
+        }
+        left -= more;
+    }
+    has.unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -109,7 +120,8 @@ mod tests {
                 json!({"metadata": {"namespace": home}, "spec": {"raw": [BASE64.encode(api.to_string())]}}),
             )
         };
-        let there = HOMES.into_iter().zip(has);
+        // What a cluster has that is bound no more is to go, and never counts.
+        let there = HOMES.into_iter().zip(has).chain([("ns-unbound", Some(2))]);
         let there: Vec<_> = there
             .filter_map(|(home, has)| Some(description(home, has?)))
             .collect();
@@ -226,6 +238,28 @@ mod tests {
             ),
         ] {
             assert_eq!(gets(strategy, has, &listed, replicas), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn what_other_clusters_had_is_taken_over_in_any_order() {
+        for (has, expected) in [
+            ([Some(2), Some(2), Some(2)], [4, 3, 3]),
+            ([Some(0), Some(6), Some(1)], [3, 6, 1]),
+            ([Some(2), None, None], [2, 4, 4]),
+            ([Some(9), Some(1), Some(0)], [9, 1, 0]),
+        ] {
+            let expected = expected.map(Some);
+            for done in 0..8 {
+                let has = [0, 1, 2].map(|at| {
+                    if done & (1 << at) == 0 {
+                        has[at]
+                    } else {
+                        expected[at]
+                    }
+                });
+                assert_eq!(gets("Dividing", has, &[], &json!({})), expected, "{has:?}");
+            }
         }
     }
 }

@@ -120,7 +120,8 @@ impl Deployer {
             inventory: inventory.as_deref(),
             namespace: home,
             own: &descriptions,
-            all: &|| self.indexes().tallies(subscription),
+            // Knowing of no other cluster, it takes nothing over.
+            all: &Vec::new,
             clusters: &|home| self.clusters_of(home),
         };
         let undivided = Division::Shares(Vec::new());

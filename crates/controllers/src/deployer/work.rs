@@ -48,6 +48,12 @@ impl Deployer {
         };
         let namespaces = self.shared.cache(&kubernetes::NAMESPACES);
         let uid = meta::uid(&object);
+        if meta::is_deleting(&object) {
+            // Nobody is to take over any more what Descriptions were kept for.
+            for look in self.waits.take(uid) {
+                self.queue.add(look);
+            }
+        }
         let look = Job::Subscription(key.clone());
         if floor::Floor::of(&object).is_some() {
             self.waits.begin(uid, &look);
@@ -127,14 +133,16 @@ impl Deployer {
             return Some(incomplete.to_string());
         }
         let inventory = self.inventory_of(subscription);
-        let held = floor::stays(&Situation {
+        let situation = Situation {
             subscription,
             inventory: inventory.as_deref(),
             namespace: home,
             own: &self.descriptions_of(base),
             all: &|| self.indexes().tallies(subscription),
             clusters: &|home| self.clusters_of(home),
-        });
+        };
+        let told = self.told(base, Some(subscription));
+        let held = floor::stays(&situation, &told.templates(&[]), &self.own_kinds);
         held.first().map(ToString::to_string)
     }
 
@@ -167,7 +175,7 @@ impl Deployer {
             None => Division::Whole,
         };
         let told = self.told(&object, subscription.as_deref());
-        let division = match subscription.as_deref() {
+        let (division, withheld) = match subscription.as_deref() {
             Some(subscription) => {
                 let situation = Situation {
                     subscription,
@@ -179,9 +187,9 @@ impl Deployer {
                 };
                 let going = told.templates(&templates);
                 let division = undivided::complete(&situation, &going, &self.own_kinds, division);
-                self.restrain(&situation, Job::Base(key.clone()), division)
+                self.restrain(&situation, &going, Job::Base(key.clone()), division)
             }
-            None => division,
+            None => (division, Vec::new()),
         };
         let globalizations = self.shared.cache(&apps::GLOBALIZATIONS).list();
         let localizations = self
@@ -191,54 +199,69 @@ impl Deployer {
         let clusters = self.clusters_of(&key.namespace);
         let payloads = self.shared.cache(&payloads::PAYLOADS);
         let is_stored = |name: &str| payloads.get(Some(payloads::NAMESPACE), name).is_some();
-        let plan = base::plan(&base::View {
-            base: &object,
-            content: told.content(),
-            template: &|feed| lookup(&templates, feed),
-            descriptions: &descriptions,
-            overrides: &Overrides {
-                globalizations: &globalizations,
-                localizations: &localizations,
-                clusters: &clusters,
-                division: Some(&division),
+        let plan = base::plan_without(
+            &base::View {
+                base: &object,
+                content: told.content(),
+                template: &|feed| lookup(&templates, feed),
+                descriptions: &descriptions,
+                overrides: &Overrides {
+                    globalizations: &globalizations,
+                    localizations: &localizations,
+                    clusters: &clusters,
+                    division: Some(&division),
+                },
+                packing: &Packing {
+                    stored: payloads.is_ready().then_some(&is_stored),
+                    seal: Some(&*self.sealer),
+                    refused: self.refused(),
+                },
             },
-            packing: &Packing {
-                stored: payloads.is_ready().then_some(&is_stored),
-                seal: Some(&*self.sealer),
-                refused: self.refused(),
-            },
-        });
+            &withheld,
+        );
         self.finish(&object, reasons::FAILED_SYNCING_DESCRIPTION, plan)
             .await
     }
 
-    /// What a cluster gets now of its division, while others do not run yet, or still run, what moves.
-    fn restrain(&self, situation: &Situation<'_>, look: Job, division: Division) -> Division {
-        if !matches!(division, Division::Shares(_)) {
-            return division;
-        }
+    /// What a cluster gets now of its division, and which whole feeds it does not, while others do not run yet, or still
+    /// run, what moves.
+    fn restrain(
+        &self,
+        situation: &Situation<'_>,
+        going: &[(&Feed, &Value)],
+        look: Job,
+        division: Division,
+    ) -> (Division, Vec<Feed>) {
         let subscription = situation.subscription;
         self.waits.begin(meta::uid(subscription), &look);
-        let (division, delayed) = stateful::delay(situation, division);
+        let (division, delayed) = stateful::delay(situation, going, division);
         let (division, held) = floor::hold(situation, division);
         if delayed.is_empty() && held.is_empty() {
             self.waits.end(meta::uid(subscription), &look);
         }
+        let whole = delayed.iter().filter(|it| division.share(&it.feed).is_none());
+        let withheld = whole.map(|it| it.feed.clone()).collect();
         let delayed = delayed.iter().map(ToString::to_string);
         for note in delayed.chain(held.iter().map(ToString::to_string)) {
             self.shared
                 .tell(subscription, EventKind::Normal, reasons::MOVE_HELD, &note);
         }
-        division
+        (division, withheld)
     }
 
     /// What may not run twice of a Description that goes, while its Subscription goes on.
     fn left_of(&self, description: &Arc<Value>) -> Option<Feed> {
         let uid =
             meta::label(description, labels::SUBSCRIPTION_UID).filter(|_| meta::is_deleting(description))?;
+        let look = Job::Description(ObjectKey::of(description));
+        self.waits.begin(uid, &look);
         let mut found = self.indexes().subscriptions.find(&Tie::Uid(uid.to_owned()));
-        let subscription = found.pop().filter(|it| !meta::is_deleting(it))?;
-        stateful::left(&*self.inventory_of(&subscription)?, description)
+        let subscription = found.pop().filter(|it| !meta::is_deleting(it));
+        let left = subscription.and_then(|it| stateful::left(self.inventory_of(&it).as_deref(), description));
+        if left.is_none() {
+            self.waits.end(uid, &look);
+        }
+        left
     }
 
     async fn sync_description(&self, key: &ObjectKey) -> Outcome {

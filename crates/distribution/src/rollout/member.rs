@@ -22,6 +22,8 @@ pub(super) struct Member {
     /// Since when it has been waited for.
     pub(super) waiting: Option<Timestamp>,
     pub(super) is_reachable: bool,
+    /// Of how many divided feeds it is to have no replica.
+    pub(super) idle: usize,
 }
 
 /// How far a cluster is with a version.
@@ -58,10 +60,12 @@ impl Member {
             }
         }
         let bound = subscription["status"]["bindingClusters"].as_array();
+        let shares = subscription["status"]["replicas"].as_object();
         let mut members: Vec<Self> = bound
             .into_iter()
             .flatten()
-            .filter_map(|key| {
+            .enumerate()
+            .filter_map(|(place, key)| {
                 let (namespace, name) = key.as_str()?.split_once('/')?;
                 let cluster = cluster(namespace, name)?;
                 let base = bases.get(namespace).copied().cloned();
@@ -71,6 +75,7 @@ impl Member {
                     has: noted(annotations::VERSION).map(str::to_owned),
                     waiting: noted(annotations::WAITING_SINCE).and_then(|it| it.parse().ok()),
                     is_reachable: clusters::is_ready(&cluster),
+                    idle: shares.map_or(0, |all| all.values().filter(|it| it[place] == 0).count()),
                     base,
                     cluster,
                 })

@@ -18,9 +18,10 @@ const EXAMPLES: usize = 10;
 
 /// Which members are in which wave. One without members is left out if it is the implicit last.
 pub(super) fn memberships(waves: &[Wave], members: &[Member], target: &str) -> Vec<(String, Vec<usize>)> {
-    // Those that have the target already come first, so that nobody who joins takes their places.
+    // Who runs no replica proves nothing, and comes last. Among equals those that have the target already come first, so
+    // that nobody who joins takes their places.
     let mut left: Vec<usize> = (0..members.len()).collect();
-    left.sort_by_key(|place| !members[*place].is_at(target));
+    left.sort_by_key(|place| (members[*place].idle, !members[*place].is_at(target)));
     let mut found = Vec::new();
     for wave in waves {
         let (mut taken, rest): (Vec<usize>, Vec<usize>) = left

@@ -8,6 +8,7 @@ use machinery::{meta, resource};
 use serde_json::Value;
 
 use crate::feed::{Feed, HELM_CHART};
+use crate::moves;
 
 /// Numbers of replicas, as a map of the fields of `replicaStatus`.
 pub(super) type Numbers = BTreeMap<&'static str, i64>;
@@ -59,7 +60,7 @@ impl Report {
                 .into_iter()
                 .flatten()
             {
-                rows.insert(identity(&Feed::from_value(entry)), row(entry, applied));
+                rows.insert(identity(&Feed::from_value(entry)), row(entry, description));
             }
             for chart in description["spec"]["charts"].as_array().into_iter().flatten() {
                 let chart = Feed {
@@ -158,9 +159,9 @@ fn has_replicas(feed: &Feed) -> bool {
     )
 }
 
-/// Reads one element of `manifestStatuses`; `applied`: whether its Description was carried out. In one that was not,
+/// Reads one element of a Description's `manifestStatuses`. In one that was not carried out,
 /// only what has an `observedStatus`, if an empty one, is known to be in the cluster.
-pub(super) fn row(entry: &Value, applied: bool) -> Row {
+pub(super) fn row(entry: &Value, description: &Value) -> Row {
     let feed = Feed::from_value(entry);
     let status = &entry["observedStatus"];
     let number = |field: &str| status[field].as_i64().unwrap_or(0);
@@ -225,8 +226,9 @@ pub(super) fn row(entry: &Value, applied: bool) -> Row {
             ]);
             !is_true("Failed") && (is_true("Complete") || number("active") + number("succeeded") > 0)
         }
-        _ => applied || status.is_object(),
+        _ => is_success(description) || status.is_object(),
     };
+    let is_set = group == "apps" && ["StatefulSet", "DaemonSet"].contains(&feed.kind.as_str());
     let is_late = number("observedGeneration") > 0 && !seen;
     let why = (!available).then(|| {
         if is_late {
@@ -236,16 +238,36 @@ pub(super) fn row(entry: &Value, applied: bool) -> Row {
         }
     });
     Row {
-        why,
+        why: why.or_else(|| is_set.then(|| outdated(&feed, description, &numbers))?),
         numbers,
         ..Row::default()
     }
 }
 
+/// What a StatefulSet or DaemonSet, whose pods are all ready, has yet to replace, as `kubectl rollout status` counts.
+fn outdated(feed: &Feed, description: &Value, numbers: &Numbers) -> Option<String> {
+    let number = |field: &str| numbers.get(field).copied().unwrap_or(0);
+    let (replicas, updated) = (number("replicas"), number("updatedReplicas"));
+    // The usual case needs no decoding, which would be done for every cluster at every report.
+    if updated >= replicas.max(1) {
+        return None;
+    }
+    let object = moves::object(description, feed).unwrap_or_default();
+    let strategy = &object["spec"]["updateStrategy"];
+    let spared = strategy["rollingUpdate"]["partition"].as_i64().unwrap_or(0);
+    // Between an old pod and its successor the status counts neither.
+    let due = object["spec"]["replicas"]
+        .as_i64()
+        .unwrap_or(replicas)
+        .saturating_sub(spared);
+    (strategy["type"] != "OnDelete" && updated < due)
+        .then(|| format!("has {updated} of {due} replicas updated"))
+}
+
 /// Why an object that is not available is not.
 fn why(feed: &Feed, status: &Value, numbers: &Numbers) -> String {
     let number = |field: &str| numbers.get(field).copied().unwrap_or(0);
-    let replicas = number("replicas");
+    let (replicas, updated) = (number("replicas"), number("updatedReplicas"));
     if !status.is_object() {
         "is not applied".to_owned()
     } else if feed.kind == "Job" {
@@ -256,6 +278,10 @@ fn why(feed: &Feed, status: &Value, numbers: &Numbers) -> String {
         }
     } else if number("observedGeneration") == 0 {
         "has not begun".to_owned()
+    } else if feed.kind == "Deployment" && (1..replicas).contains(&updated) {
+        // In a surge there are more than are wanted.
+        let (old, ready) = (replicas - updated, number("readyReplicas"));
+        format!("has {updated} new and {old} old replica(s), {ready} ready")
     } else if number("readyReplicas") < replicas {
         format!("has {} of {replicas} replicas", number("readyReplicas"))
     } else if number("availableReplicas") < replicas {
@@ -263,8 +289,8 @@ fn why(feed: &Feed, status: &Value, numbers: &Numbers) -> String {
             "has {} of {replicas} replicas available",
             number("availableReplicas")
         )
-    } else if number("updatedReplicas") < replicas {
-        format!("has {} of {replicas} replicas updated", number("updatedReplicas"))
+    } else if updated < replicas {
+        format!("has {updated} of {replicas} replicas updated")
     } else {
         format!("has {} replica(s) missing", number("unavailableReplicas"))
     }

@@ -101,7 +101,7 @@ fn a_status_about_an_earlier_generation_does_not_count() {
         ] {
             stateful["generation"] = generation;
             assert_eq!(
-                report::row(&stateful, true).why.as_deref(),
+                report::row(&stateful, &Value::Null).why.as_deref(),
                 expected,
                 "{stateful}"
             );
@@ -155,7 +155,8 @@ fn knows_when_each_kind_is_available() {
         (
             "apps/v1",
             "DaemonSet",
-            json!({"observedGeneration": 1, "desiredNumberScheduled": 2, "numberAvailable": 2}),
+            json!({"observedGeneration": 1, "desiredNumberScheduled": 2, "numberAvailable": 2,
+                "updatedNumberScheduled": 2}),
             true,
         ),
         ("batch/v1", "Job", json!({}), false),
@@ -170,9 +171,9 @@ fn knows_when_each_kind_is_available() {
     ];
     for (api_version, kind, status, expected) in table {
         let entry = json!({"apiVersion": api_version, "kind": kind, "name": "x", "observedStatus": status});
-        for applied in [true, false] {
+        for phase in ["Success", "Failure"] {
             assert_eq!(
-                report::row(&entry, applied).is_available(),
+                report::row(&entry, &json!({"status": {"phase": phase}})).is_available(),
                 expected,
                 "{kind} {status}"
             );
@@ -582,4 +583,39 @@ fn what_cannot_be_made_for_a_cluster_is_not_applied_there_though_what_was_made_b
         message.contains("ConfigMap foo/c does not exist") && message.contains("(b)"),
         "{message}"
     );
+}
+
+#[test]
+fn old_pods_that_are_ready_do_not_make_a_workload_available() {
+    let of = |replicas: u64| json!({"replicas": replicas});
+    let parted = |at: u64| json!({"replicas": 3, "updateStrategy": {"rollingUpdate": {"partition": at}}});
+    let by_hand = || json!({"updateStrategy": {"type": "OnDelete"}});
+    for (kind, spec, [pods, ready, updated], expected) in [
+        ("StatefulSet", of(2), [2, 2, 0], "has 0 of 2 replicas updated"),
+        ("StatefulSet", of(1), [0, 0, 0], "has 0 of 1 replicas updated"),
+        ("StatefulSet", of(2), [2, 1, 1], "has 1 of 2 replicas"),
+        ("StatefulSet", of(2), [2, 2, 2], ""),
+        ("StatefulSet", of(0), [0, 0, 0], ""),
+        ("StatefulSet", parted(2), [2, 2, 0], "has 0 of 1 replicas updated"),
+        ("StatefulSet", parted(2), [3, 3, 1], ""),
+        ("StatefulSet", parted(9), [3, 3, 0], ""),
+        ("StatefulSet", by_hand(), [2, 2, 0], ""),
+        ("DaemonSet", json!({}), [2, 2, 1], "has 1 of 2 replicas updated"),
+        ("DaemonSet", json!({}), [0, 0, 0], ""),
+        ("DaemonSet", by_hand(), [2, 2, 0], ""),
+        (
+            "Deployment",
+            of(2),
+            [3, 2, 1],
+            "has 1 new and 2 old replica(s), 2 ready",
+        ),
+    ] {
+        let object = json!({"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": "x"}, "spec": spec});
+        let description = json!({"spec": {"raw": [api::secret::encode(object.to_string())]}});
+        let entry = json!({"apiVersion": "apps/v1", "kind": kind, "name": "x", "observedStatus": {
+            "observedGeneration": 1, "replicas": pods, "readyReplicas": ready, "updatedReplicas": updated,
+            "desiredNumberScheduled": pods, "numberAvailable": ready, "updatedNumberScheduled": updated}});
+        let why = report::row(&entry, &description).why;
+        assert_eq!(why.unwrap_or_default(), expected, "{object} {entry}");
+    }
 }
