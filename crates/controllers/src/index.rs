@@ -14,6 +14,8 @@ pub(crate) enum Tie {
     Uid(String),
     /// A namespace.
     Namespace(String),
+    /// A cluster, by its name.
+    Cluster(String),
     /// A template: kind, namespace, name.
     Feed(String, String, String),
     /// A payload.
@@ -51,7 +53,8 @@ impl<V: Clone> Index<V> {
         }
     }
 
-    fn catch_up(&mut self) {
+    /// Takes in what has changed.
+    pub(crate) fn catch_up(&mut self) {
         while let Some(change) = self.changes.try_next() {
             for tie in change.old.iter().flat_map(|old| (self.ties)(old)) {
                 if let Some(objects) = self.objects.get_mut(&tie) {

@@ -19,8 +19,8 @@ use crate::pki::PkiError;
 /// A longer token is refused without a look. Real ones have about 1 KiB.
 pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
 
-/// How many verified tokens are remembered in each of two generations.
-const CACHE_SIZE: usize = 2_048;
+/// How many verified tokens are remembered in each of two generations: every cluster of a fleet comes with its own.
+const CACHE_SIZE: usize = 6_000;
 
 /// Why a token is not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -193,7 +193,7 @@ fn a_secrets_token_never_expires_and_names_its_secret() {
 fn the_cache_of_verified_tokens_is_bounded() {
     let (env, _) = env_at(NOW);
     let keys = TokenKeys::seeded(&env, "us", &[]).unwrap();
-    for number in 0..5_000 {
+    for number in 0..12_100 {
         let token = keys
             .sign(&Claims {
                 id: number.to_string(),
@@ -202,7 +202,7 @@ fn the_cache_of_verified_tokens_is_bounded() {
             .unwrap();
         keys.verify(&token, NOW).unwrap();
     }
-    assert!(keys.remembered() <= 4_096);
+    assert!(keys.remembered() <= 12_000);
 }
 
 #[test]

@@ -4,7 +4,7 @@ pub mod plan;
 pub mod rights;
 mod upkeep;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::{clusters, kubernetes, labels, names, secret};
@@ -14,6 +14,7 @@ use machinery::{ApiResource, meta};
 use runtime::{CancellationToken, Chain};
 use serde_json::{Value, json};
 
+use crate::index::{Index, Tie};
 use crate::shared::Shared;
 
 /// Reason of the events about a request that does not come forward.
@@ -43,10 +44,16 @@ async fn answer_requests(shared: &Shared, workers: usize, stop: &CancellationTok
     };
     // By the name that is asked for, so that of two clusters that want one name the second meets the first.
     let queue = Queue::<String>::new(options);
+    let open = Mutex::new(Index::new(shared.cache(&clusters::REGISTRATION_REQUESTS), |it| {
+        let name = plan::is_open(it).then(|| Tie::Cluster(plan::cluster_name(it).to_owned()));
+        name.into_iter().collect()
+    }));
     let route = async {
         let mut requests = shared.cache(&clusters::REGISTRATION_REQUESTS).subscribe();
         loop {
             let change = requests.next().await;
+            // Else it would hold on to the old states of requests until the next one is open.
+            open.lock().expect("no holder panics").catch_up();
             if let Some(request) = change.new.filter(|request| plan::is_open(request)) {
                 queue.add(plan::cluster_name(&request).to_owned());
             }
@@ -55,17 +62,16 @@ async fn answer_requests(shared: &Shared, workers: usize, stop: &CancellationTok
     tokio::select! {
         biased;
         () = route => {}
-        () = queue.serve(workers, stop, |name| work(shared, &queue, name)) => {}
+        () = queue.serve(workers, stop, |name| work(shared, &open, &queue, name)) => {}
     }
 }
 
 /// Answers every open request for a name, the first first.
-async fn work(shared: &Shared, queue: &Queue<String>, name: String) -> Outcome {
-    let requests = shared.cache(&clusters::REGISTRATION_REQUESTS).list();
-    let mut open: Vec<_> = requests
-        .into_iter()
-        .filter(|request| plan::is_open(request) && plan::cluster_name(request) == name)
-        .collect();
+async fn work(shared: &Shared, open: &Mutex<Index>, queue: &Queue<String>, name: String) -> Outcome {
+    let mut open = open
+        .lock()
+        .expect("no holder panics")
+        .find(&Tie::Cluster(name.clone()));
     open.sort_by(|one, other| plan::age(one).cmp(&plan::age(other)));
     let looks = queue.failures(&name);
     let mut outcome = Outcome::Done;
@@ -112,6 +118,9 @@ async fn settle(
     is_meant: impl Fn(&Value) -> bool,
 ) -> Result<Next, Error> {
     let key = ObjectKey::of(request);
+    let mut home = request["status"]["dedicatedNamespace"]
+        .as_str()
+        .map(str::to_owned);
     for _ in 0..MOST_PASSES {
         // As it is after what was written already.
         let Some(request) = shared.cache(&clusters::REGISTRATION_REQUESTS).get_key(&key) else {
@@ -120,7 +129,9 @@ async fn settle(
         if !is_meant(&request) {
             return Ok(Next::Done);
         }
-        let plan = plan(&snapshot(shared, &request).await?);
+        let view = snapshot(shared, &request, home.as_deref()).await?;
+        home = view.namespace.as_ref().map(|it| meta::name(it).to_owned());
+        let plan = plan(&view);
         let (writes, next) = (plan.writes(), plan.next.clone());
         shared.carry_out(plan).await?;
         if !writes || next != Next::Done {
@@ -156,7 +167,8 @@ async fn surface(shared: &Shared, request: &Value, why: &str) {
 }
 
 /// Everything a pass has to know, asked for live: registrations are rare, and a stale answer would make things twice.
-async fn snapshot(shared: &Shared, request: &Value) -> Result<plan::View, Error> {
+/// `home` is what its dedicated namespace was last called, which spares the parent a look at all of them.
+async fn snapshot(shared: &Shared, request: &Value, home: Option<&str>) -> Result<plan::View, Error> {
     let id = request["spec"]["clusterId"].as_str().unwrap_or_default();
     let mut view = plan::View {
         request: request.clone(),
@@ -183,7 +195,17 @@ async fn snapshot(shared: &Shared, request: &Value) -> Result<plan::View, Error>
     view.cluster_role_binding = client
         .get_opt(&kubernetes::CLUSTER_ROLE_BINDINGS, None, &name)
         .await?;
-    view.namespace = plan::oldest(list(&kubernetes::NAMESPACES, None).await?);
+    if let Some(home) = home {
+        let found = client.get_opt(&kubernetes::NAMESPACES, None, home).await?;
+        view.namespace = found.filter(|it| {
+            meta::label(it, labels::CREATED_BY) == Some(labels::CREATED_BY_AGENT)
+                && meta::label(it, labels::CLUSTER_ID) == Some(id)
+                && !meta::is_deleting(it)
+        });
+    }
+    if view.namespace.is_none() {
+        view.namespace = plan::oldest(list(&kubernetes::NAMESPACES, None).await?);
+    }
     let Some(home) = view
         .namespace
         .as_ref()
