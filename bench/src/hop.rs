@@ -98,7 +98,8 @@ async fn pour(mut io: impl tokio::io::AsyncWrite + Unpin) -> io::Result<()> {
     }
 }
 
-/// One stream over TLS, and one over a tunnel over the same TLS, whose far end is a pipe.
+/// One stream over TLS, and one over a tunnel over the same TLS, whose far end makes bytes out of nothing. Both
+/// are read by a task, as a hub reads.
 async fn one_hop(figures: &mut Figures) -> anyhow::Result<()> {
     let tls = Tls::new()?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -114,7 +115,7 @@ async fn one_hop(figures: &mut Figures) -> anyhow::Result<()> {
     });
     let connector = TlsConnector::new(tls.client.clone());
     let stream = connector.connect("localhost", port, true).await?;
-    let direct = rate(stream).await?;
+    let direct = tokio::spawn(rate(stream)).await??;
     plain.abort();
     figures.add("one TLS connection, MB/s", direct, Goal::None);
 
@@ -142,7 +143,7 @@ async fn one_hop(figures: &mut Figures) -> anyhow::Result<()> {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let stream = registry.dial(id, "tcp", "source:1")?;
-    let through = rate(stream).await?;
+    let through = tokio::spawn(rate(stream)).await??;
     stop.cancel();
     figures.add("one stream through a tunnel, MB/s", through, Goal::None);
     figures.add(
@@ -189,9 +190,8 @@ struct Source;
 
 impl Dialer for Source {
     fn dial(&self, _: &str, _: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
-        let (near, far) = tokio::io::duplex(1 << 20);
-        tokio::spawn(pour(far));
-        Box::pin(async move { Ok(Box::new(near) as BoxIo) })
+        let endless = tokio::io::join(tokio::io::repeat(7), tokio::io::sink());
+        Box::pin(async move { Ok(Box::new(endless) as BoxIo) })
     }
 }
 
@@ -267,6 +267,11 @@ async fn whole_way(scratch: &Path, figures: &mut Figures) -> anyhow::Result<()> 
         "one agent's memory, MB",
         agent.memory_kib("VmRSS")? * 1_024.0 / 1e6,
         Goal::AtMost(20.0),
+    );
+    figures.add(
+        "  of it not mapped from files",
+        agent.memory_kib("RssAnon")? * 1_024.0 / 1e6,
+        Goal::None,
     );
     Ok(())
 }

@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, header};
 use kubeio::{CancellationToken, Client};
 use serde_json::Value;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::Config;
 use crate::error::{Error, chain};
@@ -121,9 +122,10 @@ pub(crate) async fn keep(
         ..ClientConfig::new(url(&config.parent_url, cluster_id), cluster_id)
     };
     let dialer = Arc::new(Targets::new(config, child.client, child.dialer));
-    run_client(client, sockets, dialer, env, shutdown)
-        .await
-        .map_err(|error| Error::Tunnel(error.into()))
+    // A task of its own: else each of its messages wakes all that the agent does, and waits for it.
+    let task = AbortOnDropHandle::new(tokio::spawn(run_client(client, sockets, dialer, env, shutdown)));
+    let ended = task.await.map_err(|error| Error::Tunnel(error.into()))?;
+    ended.map_err(|error| Error::Tunnel(error.into()))
 }
 
 fn bearer(token: &str) -> ::tunnel::client::HeaderProvider {

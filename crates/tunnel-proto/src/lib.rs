@@ -12,12 +12,14 @@ mod frame;
 pub mod fuzz;
 mod inbox;
 mod limits;
+mod payload;
 mod pulse;
 mod session;
 mod varint;
 
 pub use frame::{ConnId, Frame, FrameError, Kind, MAX_TEXT};
 pub use limits::Limits;
+pub use payload::Payload;
 pub use session::{
     CloseReason, Config, DialError, Event, Incoming, Outgoing, Read, Role, Session, SessionEnd, Stats, Write,
 };

@@ -11,7 +11,7 @@ use std::time::Duration;
 pub struct Limits {
     /// The longest message accepted, in bytes. Default 4 MiB. A shell refuses longer ones before it allocates.
     pub max_message: usize,
-    /// The longest payload that this end puts in one Data frame, in bytes. Default 64 KiB.
+    /// The longest payload that this end puts in one Data frame, in bytes. Default [`Limits::PAYLOAD`].
     pub max_payload: usize,
     /// Streams at one time. Default 2,048; one more is refused with an Error frame.
     pub max_conns: usize,
@@ -25,7 +25,7 @@ pub struct Limits {
     pub session_inbox_soft: usize,
     /// More unread bytes than this in all streams end the stream that holds the most. Default 64 MiB.
     pub session_inbox_hard: usize,
-    /// Bytes waiting to be sent in one stream before its writer blocks. Default 256 KiB.
+    /// Bytes waiting to be sent in one stream before its writer blocks. Default four full frames, about 256 KiB.
     pub conn_outbox: usize,
     /// Bytes waiting to be sent in all streams before each may only hold 16 KiB. Default 32 MiB.
     pub session_outbox: usize,
@@ -36,20 +36,25 @@ pub struct Limits {
     pub dead_after: Duration,
 }
 
+impl Limits {
+    /// With the headers of its frame and of the WebSocket message, the 64 KiB that a TLS stack takes at once.
+    pub const PAYLOAD: usize = (64 << 10) - 64;
+}
+
 impl Default for Limits {
     fn default() -> Self {
         const KIB: usize = 1 << 10;
         const MIB: usize = 1 << 20;
         Self {
             max_message: 4 * MIB,
-            max_payload: 64 * KIB,
+            max_payload: Self::PAYLOAD,
             max_conns: 2_048,
             pause_above: 2 * MIB,
             resume_below: 256 * KIB,
             conn_inbox_hard: 32 * MIB,
             session_inbox_soft: 32 * MIB,
             session_inbox_hard: 64 * MIB,
-            conn_outbox: 256 * KIB,
+            conn_outbox: 4 * Self::PAYLOAD,
             session_outbox: 32 * MIB,
             ping_every: Duration::from_secs(2),
             dead_after: Duration::from_secs(15),

@@ -4,14 +4,12 @@ use std::io;
 use std::sync::Arc;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tunnel_proto::{Limits, Payload};
 
 use crate::connector::BoxIo;
 use crate::dialer::Dialer;
 use crate::link::Opened;
 use crate::stream::TunnelStream;
-
-/// The most bytes moved at once.
-const CHUNK: usize = 64 << 10;
 
 /// Dials for one stream and carries it to its end.
 pub(crate) async fn carry(opened: Opened, dialer: Arc<dyn Dialer>) {
@@ -38,21 +36,18 @@ pub(crate) async fn carry(opened: Opened, dialer: Arc<dyn Dialer>) {
 async fn copy(stream: &TunnelStream, target: BoxIo) -> io::Result<()> {
     let (mut reader, mut writer) = tokio::io::split(target);
     let inward = async {
-        while let Some(bytes) = stream.chunk(CHUNK).await? {
+        while let Some(bytes) = stream.chunk(Limits::PAYLOAD).await? {
             writer.write_all(&bytes).await?;
             writer.flush().await?;
         }
         writer.shutdown().await
     };
     let outward = async {
-        let mut buffer = vec![0; CHUNK];
-        loop {
-            let size = reader.read(&mut buffer).await?;
-            if size == 0 {
-                return Ok(());
-            }
-            stream.send_all(&buffer[..size]).await?;
+        let mut payload = Payload::default();
+        while reader.read_buf(&mut payload.room()).await? > 0 {
+            stream.send_all(&mut payload).await?;
         }
+        Ok(())
     };
     tokio::select! {
         biased;

@@ -134,7 +134,8 @@ pub(crate) fn web_socket_config(limits: &Limits) -> WebSocketConfig {
     WebSocketConfig::default()
         // What one TLS record carries; a hub holds one for each cluster.
         .read_buffer_size(16 << 10)
-        .write_buffer_size(128 << 10)
+        // Small messages are gathered; a large one leaves at once and alone, for what stays behind a write is moved up.
+        .write_buffer_size(16 << 10)
         .max_write_buffer_size(1 << 20)
         .max_message_size(Some(limits.max_message))
         .max_frame_size(Some(limits.max_message))

@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tunnel_proto::{CloseReason, ConnId, Read, Write};
+use tunnel_proto::{CloseReason, ConnId, Payload, Read, Session, Write};
 
 use crate::link::Link;
 
@@ -35,11 +35,10 @@ impl TunnelStream {
         poll_fn(|context| self.poll_chunk(context, max)).await
     }
 
-    /// Writes all bytes.
-    pub(crate) async fn send_all(&self, mut bytes: &[u8]) -> io::Result<()> {
-        while !bytes.is_empty() {
-            let taken = poll_fn(|context| self.poll_send(context, bytes)).await?;
-            bytes = &bytes[taken..];
+    /// Writes all of a payload, which is empty then.
+    pub(crate) async fn send_all(&self, payload: &mut Payload) -> io::Result<()> {
+        while !payload.bytes().is_empty() {
+            poll_fn(|context| self.poll_send(context, |it| it.write_payload(self.conn, payload))).await?;
         }
         Ok(())
     }
@@ -56,16 +55,19 @@ impl TunnelStream {
         })
     }
 
-    fn poll_send(&self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.link
-            .with(|state| match state.session.write(self.conn, bytes) {
-                Write::Accepted(size) => Poll::Ready(Ok(size)),
-                Write::Blocked => {
-                    state.writers.insert(self.conn, context.waker().clone());
-                    Poll::Pending
-                }
-                Write::Closed(reason) => Poll::Ready(Err(io_error(reason))),
-            })
+    fn poll_send(
+        &self,
+        context: &mut Context<'_>,
+        write: impl FnOnce(&mut Session) -> Write,
+    ) -> Poll<io::Result<usize>> {
+        self.link.with(|state| match write(&mut state.session) {
+            Write::Accepted(size) => Poll::Ready(Ok(size)),
+            Write::Blocked => {
+                state.writers.insert(self.conn, context.waker().clone());
+                Poll::Pending
+            }
+            Write::Closed(reason) => Poll::Ready(Err(io_error(reason))),
+        })
     }
 }
 
@@ -97,7 +99,7 @@ impl AsyncRead for TunnelStream {
 
 impl AsyncWrite for TunnelStream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.poll_send(context, bytes)
+        self.poll_send(context, |it| it.write(self.conn, bytes))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -72,21 +72,24 @@ impl Conn {
     }
 
     pub(crate) fn push_data(&mut self, frame_id: i64, id: ConnId, bytes: &[u8], max_payload: usize) {
-        self.outbox_bytes += bytes.len();
         if let Some(Waiting::Data { frame, payload }) = self.outbox.back_mut()
             && *payload < GROW_BELOW
             && *payload + bytes.len() <= max_payload
         {
             frame.extend_from_slice(bytes);
             *payload += bytes.len();
+            self.outbox_bytes += bytes.len();
             return;
         }
         let mut frame = frame::start_data(frame_id, id, bytes.len());
         frame.extend_from_slice(bytes);
-        self.outbox.push_back(Waiting::Data {
-            frame,
-            payload: bytes.len(),
-        });
+        self.push_frame(frame, bytes.len());
+    }
+
+    /// Queues a Data frame that has so many bytes of payload.
+    pub(crate) fn push_frame(&mut self, frame: BytesMut, payload: usize) {
+        self.outbox_bytes += payload;
+        self.outbox.push_back(Waiting::Data { frame, payload });
     }
 
     /// Whether [`Conn::take_frame`] would give one.

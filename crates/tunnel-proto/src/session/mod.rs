@@ -17,6 +17,7 @@ pub use self::types::{
     CloseReason, Config, DialError, Event, Incoming, Outgoing, Read, Role, SessionEnd, Stats, Write,
 };
 use crate::frame::{ConnId, Frame, Kind, MAX_TEXT};
+use crate::payload::Payload;
 use crate::pulse;
 
 /// Answers to Data for unknown streams that may wait to be sent; more are dropped (the peer's next Data asks again).
@@ -86,7 +87,13 @@ impl Session {
         self.last_heard = now;
         match message {
             Incoming::Binary(bytes) => self.handle_frame(bytes),
-            Incoming::Ping(payload) => self.handle_promise(&payload),
+            Incoming::Ping(payload) => {
+                self.handle_promise(&payload);
+                // The pong tells an agent all that a ping would, and a hub has thousands to tell.
+                if self.config.role == Role::Hub {
+                    self.next_ping = now + self.config.limits.ping_every * 3 / 2;
+                }
+            }
             Incoming::Pong => {}
             Incoming::Text => self.end(SessionEnd::Protocol("a message is not binary")),
             Incoming::Close => self.end(SessionEnd::PeerClosed),
@@ -242,6 +249,27 @@ impl Session {
 
     /// Takes bytes to send on a stream, as many as there is room for.
     pub fn write(&mut self, id: ConnId, bytes: &[u8]) -> Write {
+        let max_payload = self.config.limits.max_payload;
+        self.admit(id, bytes.len(), |conn, frame, size| {
+            conn.push_data(frame, id, &bytes[..size], max_payload);
+        })
+    }
+
+    /// The same, but what is taken leaves the payload, and a well filled one is sent without a copy.
+    pub fn write_payload(&mut self, id: ConnId, payload: &mut Payload) -> Write {
+        let max_payload = self.config.limits.max_payload;
+        self.admit(id, payload.bytes().len(), |conn, frame, size| {
+            if size == payload.bytes().len() && payload.is_well_filled() {
+                conn.push_frame(std::mem::take(payload).into_frame(frame, id), size);
+            } else {
+                conn.push_data(frame, id, &payload.bytes()[..size], max_payload);
+                payload.consume(size);
+            }
+        })
+    }
+
+    /// Finds room for up to `wanted` bytes of a stream; `push` gets the stream, a frame's id, and how many fit.
+    fn admit(&mut self, id: ConnId, wanted: usize, push: impl FnOnce(&mut Conn, i64, usize)) -> Write {
         if self.outbox_bytes >= self.config.limits.session_outbox {
             self.make_room();
         }
@@ -261,15 +289,14 @@ impl Session {
             State::Flushing => return Write::Closed(CloseReason::Local),
             State::Ended(reason) => return Write::Closed(reason.clone()),
         }
-        let size = bytes
-            .len()
+        let size = wanted
             .min(limits.max_payload)
             .min(room.saturating_sub(conn.outbox_bytes));
-        if size == 0 && !bytes.is_empty() {
+        if size == 0 && wanted > 0 {
             conn.want_write = true;
             return Write::Blocked;
         }
-        conn.push_data(frame, id, &bytes[..size], limits.max_payload);
+        push(conn, frame, size);
         self.next_frame = self.next_frame.wrapping_add(1);
         self.outbox_bytes += size;
         self.queue(id);

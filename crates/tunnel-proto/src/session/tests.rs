@@ -382,6 +382,48 @@ fn how_soon_a_silent_peer_is_dead_depends_on_what_it_promised() {
 }
 
 #[test]
+fn a_hub_pings_only_an_agent_that_does_not() {
+    for (role, expected) in [(Role::Hub, &[9][..]), (Role::Agent, &[2, 4, 6, 8, 10])] {
+        let mut session = session(role);
+        let pings = (0..=10).filter(|second| {
+            let now = Duration::from_secs(*second);
+            session.handle_timeout(now);
+            if [0, 2, 4, 6].contains(second) {
+                session.handle_message(Incoming::Ping(Bytes::new()), now);
+            }
+            sent(&mut session) == ["ping"]
+        });
+        assert_eq!(pings.collect::<Vec<_>>(), expected, "{role:?}");
+    }
+}
+
+#[test]
+fn a_payload_arrives_whole_however_full_it_is_and_however_little_room_there_is() {
+    for size in [1, 1_000, Limits::PAYLOAD - 1, Limits::PAYLOAD] {
+        for room in [999, Limits::PAYLOAD - 1, Limits::PAYLOAD] {
+            let mut hub = session(Role::Hub);
+            hub.config.limits.conn_outbox = room;
+            let conn = hub.dial("tcp", "a:1").unwrap();
+            sent(&mut hub);
+            let bytes: Vec<u8> = (0..size).map(|index| (index % 251) as u8).collect();
+            let (mut payload, mut arrived) = (Payload::default(), Vec::new());
+            bytes::BufMut::put_slice(&mut payload.room(), &bytes);
+            while !payload.bytes().is_empty() {
+                hub.write_payload(conn, &mut payload);
+                let Some(Outgoing::Frame(frame)) = hub.poll_transmit() else {
+                    panic!("{size} in {room}: nothing is sent");
+                };
+                if let Kind::Data(part) = Frame::decode(frame).unwrap().kind {
+                    arrived.extend_from_slice(&part);
+                }
+            }
+            assert!(arrived == bytes, "{size} in {room}");
+            assert_eq!(hub.stats().outbox_bytes, 0);
+        }
+    }
+}
+
+#[test]
 fn bytes_leaving_a_full_socket_are_a_sign_of_life() {
     let mut hub = session(Role::Hub);
     hub.handle_progress(Duration::from_secs(10));

@@ -1,0 +1,50 @@
+//! Bytes for a stream that are read to where a frame can be made of them as they lie.
+
+use bytes::{Buf as _, BufMut, BytesMut};
+
+use crate::frame::{self, ConnId, MAX_HEADER};
+use crate::limits::Limits;
+
+/// Up to [`Limits::PAYLOAD`] bytes, behind room for a frame's header.
+#[derive(Debug)]
+pub struct Payload(BytesMut);
+
+impl Default for Payload {
+    fn default() -> Self {
+        let mut buffer = BytesMut::with_capacity(MAX_HEADER + Limits::PAYLOAD);
+        buffer.resize(MAX_HEADER, 0);
+        Self(buffer)
+    }
+}
+
+impl Payload {
+    /// What is still to be sent.
+    pub fn bytes(&self) -> &[u8] {
+        &self.0[MAX_HEADER..]
+    }
+
+    /// Where more is put.
+    pub fn room(&mut self) -> impl BufMut {
+        let room = Limits::PAYLOAD - self.bytes().len();
+        (&mut self.0).limit(room)
+    }
+
+    /// Whether it is worth the memory that it would hold while it waits to be sent.
+    pub(crate) fn is_well_filled(&self) -> bool {
+        self.bytes().len() >= Limits::PAYLOAD / 4 * 3
+    }
+
+    /// Forgets the first bytes.
+    pub(crate) fn consume(&mut self, size: usize) {
+        self.0.copy_within(MAX_HEADER + size.., MAX_HEADER);
+        self.0.truncate(self.0.len() - size);
+    }
+
+    /// The Data frame of all of it.
+    pub(crate) fn into_frame(mut self, id: i64, conn: ConnId) -> BytesMut {
+        let header = frame::start_data(id, conn, 0);
+        self.0.advance(MAX_HEADER - header.len());
+        self.0[..header.len()].copy_from_slice(&header);
+        self.0
+    }
+}
