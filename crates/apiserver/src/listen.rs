@@ -130,6 +130,9 @@ pub async fn serve<H: Handle>(
             door.attend(stream, address, ticket).await;
             door.open.fetch_sub(1, Ordering::Relaxed);
         });
+        // After a restart a whole fleet comes at once. It waits in the kernel's queue, where that costs nothing, and not
+        // among the tasks, where each step of what is under way would wait for thousands of handshakes.
+        tokio::task::yield_now().await;
     }
     drop(listener);
     tasks.close();
