@@ -93,7 +93,13 @@ async fn start(
 ) -> anyhow::Result<()> {
     let env = Env::system();
     let disk = Arc::new(SimDisk::new(index as u64));
-    let store = store::Store::open(disk, store::Options::new(env.clone()), store::Mode::Inline)?;
+    // Thousands of these disks lie in one memory.
+    let options = store::Options {
+        reserve_bytes: 0,
+        segment_bytes: 64 << 10,
+        ..store::Options::new(env.clone())
+    };
+    let store = store::Store::open(disk, options, store::Mode::Inline)?;
     let config = apiserver::Config::new(store, env.clone(), Arc::new(apiserver::authz::AllowAll));
     let server = ApiServer::start(config).await?;
     let client = Client::from_service(server.client_service(UserInfo::loopback()));
@@ -106,6 +112,14 @@ async fn start(
     let mut config = agent::Config::new(parent.url.clone(), token.to_owned(), format!("{name}_bench"));
     config.cluster_name = Some(name);
     config.child_url = "https://127.0.0.1:1".to_owned();
+    // Its election is between it and its own cluster: the hub hears nothing of it, and lends it no processor in earnest.
+    for time in [
+        &mut config.lease_duration,
+        &mut config.renew_deadline,
+        &mut config.retry_period,
+    ] {
+        *time *= 100;
+    }
     let child = Child {
         client,
         dialer: Arc::new(TcpDialer),

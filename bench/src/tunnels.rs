@@ -198,7 +198,16 @@ pub(crate) async fn run(count: usize, scratch: &Path) -> anyhow::Result<()> {
         start.elapsed().as_secs_f64(),
         Goal::None,
     );
+    let before = Times::of(&hub, &agents)?;
     tokio::time::sleep(REST).await;
+    let after = Times::of(&hub, &agents)?;
+    for (who, seconds) in [
+        ("hub", after.hub - before.hub),
+        ("agents", after.agents - before.agents),
+    ] {
+        let share = seconds / REST.as_secs_f64() * 100.0;
+        figures.add(format!("  idle {who}, % of one processor"), share, Goal::None);
+    }
     let per_cluster = (hub.process.memory_kib("VmRSS")? - empty_kib) * 1_024.0 / 1_000.0 / count as f64;
     figures.add(
         "hub's memory per idle cluster, KB",
@@ -367,11 +376,14 @@ impl Times {
     }
 }
 
-/// Waits until every cluster is ready and has its tunnel. A hub that does not answer has not got that far.
-async fn await_tunnels(hub: &Hub, count: usize) -> anyhow::Result<()> {
+/// Waits until nothing is missing any more. A hub that does not answer has not got that far.
+async fn await_all<F>(missing: impl Fn() -> F) -> anyhow::Result<()>
+where
+    F: Future<Output = anyhow::Result<Option<String>>>,
+{
     let start = Instant::now();
     loop {
-        let missing = match missing(hub, count).await {
+        let missing = match missing().await {
             Ok(None) => return Ok(()),
             Ok(Some(missing)) => missing,
             Err(error) => format!("{error:#}"),
@@ -381,6 +393,11 @@ async fn await_tunnels(hub: &Hub, count: usize) -> anyhow::Result<()> {
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
+}
+
+/// Waits until every cluster is ready and has its tunnel.
+async fn await_tunnels(hub: &Hub, count: usize) -> anyhow::Result<()> {
+    await_all(|| missing(hub, count)).await
 }
 
 /// What is missing until every cluster is ready and has its tunnel, if anything.
@@ -395,18 +412,12 @@ async fn missing(hub: &Hub, count: usize) -> anyhow::Result<Option<String>> {
 
 /// Waits until the status says that all clusters have everything.
 async fn await_settled(hub: &Hub, count: usize) -> anyhow::Result<()> {
-    let start = Instant::now();
-    loop {
+    let missing = || async {
         let it = hub.client.get(&SUBSCRIPTIONS, Some("default"), "all").await?;
         let completed = it["status"]["completedReleases"].as_u64().unwrap_or_default();
-        if completed >= count as u64 {
-            return Ok(());
-        }
-        if start.elapsed() > LIMIT {
-            bail!("{completed} of {count} clusters have everything");
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+        Ok((completed < count as u64).then(|| format!("{completed} of {count} clusters have everything")))
+    };
+    await_all(missing).await
 }
 
 /// Names and dedicated namespaces.
