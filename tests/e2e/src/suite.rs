@@ -42,6 +42,8 @@ impl Suite<'_> {
         self.divide_by_room();
         self.store(2);
         self.arrives(2);
+        self.change_together();
+        self.roll_back();
         self.drop_a_feed();
         self.withdraw();
     }
@@ -235,8 +237,8 @@ impl Suite<'_> {
                 .run(&format!("patch subscription split --type=json -p {patch}"));
             self.admin
                 .run("wait subscription split --for=condition=Available --timeout=90s");
-            let ready = "-n suite get deployment split -o jsonpath={.spec.replicas}";
-            assert_eq!(self.clusters[0].1.run(ready), share);
+            let replicas = "-n suite get deployment split -o jsonpath={.spec.replicas}";
+            assert_eq!(self.clusters[0].1.run(replicas), share);
         }
         self.admin
             .run("wait descriptions -A --all --for=condition=Applied --timeout=90s");
@@ -253,6 +255,68 @@ impl Suite<'_> {
         });
         self.subscribe_to("room", &strategy, &[feed("apps/v1", "Deployment", "room")]);
         self.replicas("room", [2, 2]);
+    }
+
+    fn store_one(&self, template: &Value) {
+        let path = self.folder.join("template.json");
+        std::fs::write(&path, template.to_string()).expect("a file can be written");
+        (self.ours)(&["apply", "-f", &path.display().to_string()]).expect("a template is stored");
+    }
+
+    /// Waits until a field of an object on the parent says something.
+    fn await_field(&self, object: &str, pointer: &str, expected: &str) {
+        wait_for(&format!("{object}: {pointer} is {expected}"), LIMIT, || {
+            let found = self.admin.json(object)?;
+            let says = found.pointer(pointer).is_some_and(|it| it == expected);
+            says.then_some(()).ok_or_else(|| found.to_string())
+        });
+    }
+
+    /// Half of a change set changes nothing; with the other half both take effect.
+    fn change_together(&self) {
+        self.replicas("split", [2, 4]);
+        let mut template = deployment("split", 3, 1);
+        template["metadata"]["annotations"] = json!({"apps.tombolo.io/change-set": "together/2"});
+        self.store_one(&template);
+        let frozen = "/metadata/annotations/apps.tombolo.io~1frozen-by";
+        self.await_field("subscription split", frozen, "together/2");
+        self.replicas("split", [2, 4]);
+        let generation = "-n suite get deployment split -o jsonpath={.metadata.generation}";
+        let before = self.clusters[0].1.run(generation);
+        let patch = json!([
+            {"op": "add", "path": "/metadata/annotations/apps.tombolo.io~1change-set", "value": "together/2"},
+            {"op": "replace", "path": "/spec/subscribers/0/weight", "value": 4},
+        ]);
+        self.admin
+            .run(&format!("patch subscription split --type=json -p {patch}"));
+        self.replicas("split", [2, 1]);
+        assert_eq!(
+            self.clusters[0].1.run(generation),
+            before,
+            "its share was 2 all along"
+        );
+    }
+
+    /// A version that never runs reaches one cluster, and is taken back.
+    fn roll_back(&self) {
+        self.apply(&json!({
+            "apiVersion": "apps.tombolo.io/v1alpha1", "kind": "Rollout",
+            "metadata": {"name": "web", "namespace": "default"},
+            "spec": {"subscription": "web", "waves": [{"count": 1}], "progressDeadline": "10s"},
+        }));
+        self.await_field("rollout web", "/status/phase", "Complete");
+        let mut bad = deployment("web", 2, 3);
+        // One for real clusters, one for simulated ones.
+        let pod = &mut bad["spec"]["template"];
+        pod["spec"]["nodeSelector"] = json!({"no": "where"});
+        pod["metadata"]["annotations"] = json!({"members.tombolo.io/fail": "ImagePullBackOff"});
+        self.store_one(&bad);
+        self.await_field("rollout web", "/status/phase", "RolledBack");
+        self.arrives(2);
+        let saw = |kubectl: &Kubectl| kubectl.run("-n suite get replicasets -o wide").contains("web:3");
+        assert_eq!(self.clusters.iter().filter(|(_, it)| saw(it)).count(), 1);
+        self.store_one(&deployment("web", 2, 2));
+        self.admin.run("delete rollout web");
     }
 
     /// What is no longer fed goes from the clusters, and nothing else does.

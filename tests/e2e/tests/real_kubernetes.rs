@@ -60,6 +60,7 @@ fn one_subscription_reaches_two_real_clusters_and_comes_back() {
     distribute_what_is_large_and_secret(&fleet, &admin);
     read_metrics(&fleet, &admin);
     reach_through_the_hub(&fleet);
+    stream_through_the_hub(&fleet);
     reach_through_another_hub(&fleet);
     share_a_service(&admin, &fleet.children);
     withdraw(&admin, &fleet.children);
@@ -218,12 +219,12 @@ fn reach_through_the_hub(fleet: &Fleet) {
         let (kubectl, path) = fleet.through_the_hub(child);
         let listing = kubectl.run("get deployments -A");
         assert!(listing.contains("nginx"), "{listing}");
-        // Nothing runs behind the pods: the child's own words arrive, also in answer to an upgrade.
+        // The child's own words arrive, also in answer to an upgrade.
         for line in [
             "-n web logs deployment/nginx",
             "-n web exec deployment/nginx -- true",
         ] {
-            let complaint = kubectl.try_run(line).expect_err("there is no kubelet");
+            let complaint = kubectl.try_run(line).expect_err("nothing runs behind these pods");
             assert!(
                 !complaint.contains("cluster "),
                 "not the hub's words: {complaint}"
@@ -232,6 +233,66 @@ fn reach_through_the_hub(fleet: &Fleet) {
         let (_proxy, address) = plain_http(&fleet.bench, &path, fleet.folder.path());
         watch_on_a_web_socket(address);
     }
+}
+
+/// `cp`, `logs -f` and `port-forward` by way of the parent's aggregator, the hub, the tunnel and the child's API server.
+fn stream_through_the_hub(fleet: &Fleet) {
+    let (kubectl, _) = fleet.through_the_hub(0);
+    let (child, folder) = (fleet.children[0].kubeconfig(), fleet.folder.path().to_owned());
+    // Streams have no deadline of their own.
+    let streams = std::thread::spawn(move || stream(&kubectl, &child, &folder));
+    wait_for("the streams end", Duration::from_secs(90), || {
+        streams
+            .is_finished()
+            .then_some(())
+            .ok_or_else(|| "one hangs".to_owned())
+    });
+    streams.join().expect("all that was sent has arrived");
+}
+
+fn stream(kubectl: &Kubectl, child_kubeconfig: &Path, folder: &Path) {
+    let beside = |name: &str| child_kubeconfig.with_file_name(name);
+    let pod = std::fs::read_to_string(beside("live-pod")).expect("the pod behind which commands run");
+    kubectl.run(&format!("run {pod} --image=example.com/live"));
+    kubectl.run(&format!("wait pod {pod} --for=condition=Ready --timeout=60s"));
+
+    // More than any buffer on the way holds. kwok never closes a command's input, so the archive (a block before the
+    // content, two behind) has to end with one of tar's records.
+    let size: u32 = 2_000 * 10_240 - 3 * 512;
+    let content: Vec<u8> = (0..size / 4).flat_map(u32::to_le_bytes).collect();
+    let [sent, back] = ["sent", "back"].map(|name| folder.join(name));
+    std::fs::write(&sent, &content).expect("a file can be written");
+    kubectl.run(&format!("cp {} {pod}:copied", sent.display()));
+    kubectl.run(&format!("cp {pod}:copied {}", back.display()));
+    assert!(
+        std::fs::read(back).expect("the copy") == content,
+        "the copy differs"
+    );
+
+    let mut log = std::fs::File::create(beside("pod.log")).expect("the pod's log");
+    let mut write = |text: &str| {
+        let line = format!("2026-01-01T00:00:00.000000000Z stdout F {text}\n");
+        log.write_all(line.as_bytes()).expect("a file can be written");
+    };
+    write("first");
+    let mut logs = kubectl.start(&format!("logs -f {pod}"));
+    contains(&logs.line(), &["first"]);
+
+    let mut forward = kubectl.start(&format!("port-forward --address 127.0.0.1 {pod} :80"));
+    let listening = forward.line();
+    let address = listening.split(' ').nth(2).expect("Forwarding from ADDRESS");
+    let mut stream = TcpStream::connect(address).expect("kubectl listens");
+    stream
+        .set_read_timeout(Some(Duration::from_secs(30)))
+        .expect("an open connection");
+    stream.write_all(b"echo").expect("an open connection");
+    let mut answer = [0; 4];
+    stream.read_exact(&mut answer).expect("an answer");
+    assert_eq!(&answer, b"echo");
+
+    write("later");
+    contains(&logs.line(), &["later"]);
+    kubectl.run(&format!("delete pod {pod} --wait=false"));
 }
 
 /// A hub without tunnels asks the one that has them.
