@@ -117,21 +117,10 @@ impl Session {
             if !config.gates.socket_connection {
                 return over.cancelled().await;
             }
-            let credential = &membership.credential;
-            let kept = tunnel::keep(
-                &config,
-                &cluster_id,
-                &*connector,
-                credential,
-                Child {
-                    client: child.clone(),
-                    dialer,
-                },
-                env.clone(),
-                over.clone(),
-            )
-            .await;
-            if let Err(error) = kept {
+            let (credential, client) = (&membership.credential, child.clone());
+            let (child, env, stop) = (Child { client, dialer }, env.clone(), over.clone());
+            let kept = tunnel::keep(&config, &cluster_id, &*connector, credential, child, env, stop);
+            if let Err(error) = kept.await {
                 tracing::error!(error = %chain(&error), "no tunnel to the hub");
                 over.cancelled().await;
             }

@@ -277,7 +277,7 @@ fn what_is_not_divided_stays_with_a_cluster_that_is_lost() {
 #[test]
 fn a_taint_that_evicts_is_tolerated_for_as_long_as_said() {
     let (b, c) = ("b evicts=1000", "c evicts=990");
-    let rows: [(&str, &[&str], Option<i64>, i64, &str); 9] = [
+    let rows: [(_, &[&str], _, _, _); 9] = [
         ("not at all", &["a", b], None, 1_000, "a10: AllReady"),
         (
             "for a while",

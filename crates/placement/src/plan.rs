@@ -442,7 +442,7 @@ impl<'a> Survey<'a> {
             Division::ByWeight(_) if wanted < survey.candidates.len() => {
                 clusters.among(&survey.candidates, &subscription.bound.clusters)
             }
-            _ => BTreeSet::new(),
+            Division::Whole | Division::ByWeight(_) | Division::ByRoom(_) => BTreeSet::new(),
         };
         let (first, then) = (&survey.candidates[start..], &survey.candidates[..start]);
         let others = first.iter().chain(then).filter(|slot| !kept.contains(slot));

@@ -100,7 +100,7 @@ fn q12_each_cluster_is_judged_once_however_many_there_are() {
         let names: Vec<String> = (0..count).map(|index| format!("m{index:02}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let placement = decision(json!({"subscribers": [{"clusterAffinity": {}}]}), &names, None);
-        let judged = placement.verdicts.iter().map(|(key, _)| key.name.as_str());
+        let judged = placement.verdicts.keys().map(|key| key.name.as_str());
         assert_eq!(judged.collect::<Vec<_>>(), names);
     }
 }
