@@ -91,6 +91,10 @@ fn a_fleet_goes_over_part_by_part_and_back() {
     let moves = Part::ALL.into_iter().map(|part| (part, Make::Ours)).chain(back);
     for (part, make) in moves {
         say(&format!("{part:?} becomes {make:?}"));
+        if let (Part::Agent(child), Make::Upstream(_)) = (part, &make) {
+            fleet.stop(part);
+            hand_out_a_lasting_token(&fleet.admin(), &format!("child-{}", child + 1));
+        }
         run(&mut fleet, part, &make);
         fleet.wait_for_the_hub();
         version += 1;
@@ -105,6 +109,19 @@ fn a_fleet_goes_over_part_by_part_and_back() {
         fleet.wait_for_the_clusters();
     }
     fleet.suite().withdraw();
+}
+
+/// Upstream's agent reads its token out of the answer to its request at each start, and there is none while ours renews its
+/// own. The step that `docs/differences.md` names.
+fn hand_out_a_lasting_token(admin: &Kubectl, cluster: &str) {
+    let selector = format!("-l {}={cluster}", api::labels::CLUSTER_NAME);
+    admin.run(&format!(
+        "annotate mcls -A {selector} {}-",
+        api::annotations::CREDENTIAL_ENDS
+    ));
+    admin.run(&format!(
+        "wait clsrr {selector} --for=jsonpath={{.status.token}} --timeout=60s"
+    ));
 }
 
 /// Runs everything with some parts upstream's and the others ours.
