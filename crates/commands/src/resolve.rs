@@ -182,7 +182,9 @@ pub(crate) fn types(discovery: &Served, word: &str) -> Result<Vec<Type>, Error> 
         let by_name = resource.plural == name
             || resource.kind.to_lowercase() == name
             || candidate.short_names.contains(&name);
-        by_name && group.is_none_or(|group| resource.group == group)
+        // As kubectl takes it: `deployments.apps` or `deployments.v1.apps`.
+        let versioned = Some((&*resource.version, &*resource.group));
+        by_name && group.is_none_or(|group| resource.group == group || group.split_once('.') == versioned)
     };
     let found = || {
         discovery
@@ -484,6 +486,7 @@ mod tests {
             ("services.z.io", "z.io/v1", "Service", "unknown"),
             ("gateways.a.io", "a.io/v1", "Gateway", "taken by b.io"),
             ("gateways", "b.io/v1", "Gateway", "gateways.shadow"),
+            ("gateways.v1.b.io", "b.io/v1", "Gateway", "gateways.shadow"),
             ("gateway.c.io", "c.io/v1", "Gateway", "gates.shadow"),
         ] {
             let typed = types(&served, word).map(|mut all| all.remove(0).resource);

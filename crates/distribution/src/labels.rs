@@ -91,6 +91,19 @@ pub(crate) fn created_by() -> (String, Value) {
     )
 }
 
+/// Whether a label's key has the form of a uid.
+pub(crate) fn is_uid(key: &str) -> bool {
+    let parts: Vec<&str> = key.split('-').collect();
+    let hex = |part: &&str| part.bytes().all(|byte| byte.is_ascii_hexdigit());
+    parts.iter().map(|part| part.len()).eq([8, 4, 4, 4, 12]) && parts.iter().all(hex)
+}
+
+/// Whether a label says that a Base or a Subscription uses its object. Others may have such a value too: the kind of a template,
+/// or any of a person's.
+pub(crate) fn names_a_user(key: &str, value: &Value) -> bool {
+    is_uid(key) && (value == "Base" || value == "Subscription")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -203,7 +203,7 @@ pub(crate) fn strip_chart(chart: &mut Value) {
         metadata.remove(field);
     }
     if let Some(labels) = metadata.get_mut("labels").and_then(Value::as_object_mut) {
-        labels.retain(|_, value| !matches!(value.as_str(), Some("Base" | "Subscription")));
+        labels.retain(|key, value| !crate::labels::names_a_user(key, value));
         if labels.is_empty() {
             metadata.remove("labels");
         }

@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 use crate::action::{Action, Next, Plan, add_finalizer, remove_finalizers};
 use crate::division;
 use crate::feed::Feed;
+use crate::labels::{is_uid, names_a_user};
 
 /// What one plan may look at.
 #[derive(Clone, Copy)]
@@ -65,7 +66,7 @@ fn labels(view: &View<'_>, feed: &Feed) -> Map<String, Value> {
     let uid = view.template.map(meta::uid).unwrap_or_default();
     let mut labels = Map::new();
     for (key, kind) in meta::labels(view.policy).into_iter().flatten() {
-        let of_a_feed = is_uid(key) && kind != "Subscription" && kind != "Base";
+        let of_a_feed = is_uid(key) && !names_a_user(key, kind);
         if of_a_feed && key != uid {
             labels.insert(key.clone(), Value::Null);
         }
@@ -74,13 +75,6 @@ fn labels(view: &View<'_>, feed: &Feed) -> Map<String, Value> {
         labels.insert(uid.to_owned(), json!(feed.kind));
     }
     labels
-}
-
-/// Whether a label's key has the form of a uid.
-fn is_uid(key: &str) -> bool {
-    let parts: Vec<&str> = key.split('-').collect();
-    let hex = |part: &&str| part.bytes().all(|byte| byte.is_ascii_hexdigit());
-    parts.iter().map(|part| part.len()).eq([8, 4, 4, 4, 12]) && parts.iter().all(hex)
 }
 
 #[cfg(test)]

@@ -136,8 +136,7 @@ fn labels(view: &View<'_>) -> Map<String, Value> {
         .collect();
     let mut changes = names::missing(view.template, &wanted);
     for (uid, kind) in meta::labels(view.template).into_iter().flatten() {
-        let is_user = *kind == BASE || *kind == SUBSCRIPTION;
-        if is_user && !wanted.contains_key(uid) {
+        if names::names_a_user(uid, kind) && !wanted.contains_key(uid) {
             changes.insert(uid.clone(), Value::Null);
         }
     }
@@ -228,21 +227,29 @@ mod tests {
         );
     }
 
+    fn uid(number: usize) -> String {
+        format!("00000000-0000-4000-8000-{number:012}")
+    }
+
     #[test]
     fn labels_say_who_uses_it_all_at_once() {
+        let uids: [String; 7] = std::array::from_fn(uid);
+        let [a, b, c, d, sub, gone, gone_sub] = uids.each_ref().map(String::as_str);
         let mut template = manifest(false, true);
-        template["metadata"]["labels"]["mine"] = json!("Basement");
-        meta::set_label(&mut template, "gone", "Base");
-        meta::set_label(&mut template, "gone-sub", "Subscription");
+        // These stay, whatever they say.
+        meta::set_label(&mut template, "tier", "Base");
+        meta::set_label(&mut template, "example.com/kind", "Subscription");
+        meta::set_label(&mut template, gone, "Base");
+        meta::set_label(&mut template, gone_sub, "Subscription");
         let base = |uid: &str, feed: &str| {
             let mut base = Value::clone(&subscription(uid, feed));
             base["metadata"]["uid"] = json!(uid);
-            meta::set_label(&mut base, labels::SUBSCRIPTION_UID, "sub");
+            meta::set_label(&mut base, labels::SUBSCRIPTION_UID, sub);
             base
         };
-        let mut going = base("c", "foo");
+        let mut going = base(c, "foo");
         going["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
-        let bases = [base("a", "foo"), base("b", "foo"), going, base("d", "other")].map(Arc::new);
+        let bases = [base(a, "foo"), base(b, "foo"), going, base(d, "other")].map(Arc::new);
         let run = |template: &Value, bases: &[Arc<Value>]| {
             plan(&View {
                 template,
@@ -255,14 +262,15 @@ mod tests {
         let [Action::Patch { patch, .. }] = &planned.actions[..] else {
             panic!("one write: {planned:?}")
         };
-        let expected = json!({"a": "Base", "b": "Base", "c": "Base", "sub": "Subscription", "gone": null, "gone-sub": null});
+        let expected =
+            json!({a: "Base", b: "Base", c: "Base", sub: "Subscription", gone: null, gone_sub: null});
         assert_eq!(patch["metadata"]["labels"], expected);
-        for user in ["a", "b", "c"] {
+        for user in [a, b, c] {
             meta::set_label(&mut template, user, "Base");
         }
-        meta::set_label(&mut template, "sub", "Subscription");
+        meta::set_label(&mut template, sub, "Subscription");
         let metadata = template["metadata"]["labels"].as_object_mut().unwrap();
-        metadata.retain(|key, _| !key.starts_with("gone"));
+        metadata.retain(|key, _| key != gone && key != gone_sub);
         assert_eq!(run(&template, &bases), Plan::default());
         let planned = run(&template, &[]);
         let Action::Patch { patch, .. } = &planned.actions[0] else {
@@ -270,7 +278,7 @@ mod tests {
         };
         assert_eq!(
             patch["metadata"]["labels"],
-            json!({"a": null, "b": null, "c": null, "sub": null})
+            json!({a: null, b: null, c: null, sub: null})
         );
     }
 
@@ -279,8 +287,8 @@ mod tests {
     fn labels_stay_within_what_can_be_stored() {
         let base = |index: usize| {
             let mut base = Value::clone(&subscription("x", "foo"));
-            base["metadata"]["uid"] = json!(format!("base-{index:05}"));
-            meta::set_label(&mut base, labels::SUBSCRIPTION_UID, &format!("sub-{}", index % 4));
+            base["metadata"]["uid"] = json!(uid(4 + index));
+            meta::set_label(&mut base, labels::SUBSCRIPTION_UID, &uid(index % 4));
             Arc::new(base)
         };
         let mut template = manifest(false, true);

@@ -23,12 +23,12 @@ fn template(name: &str, text: &str) -> Value {
     match name.strip_prefix("chart-") {
         Some(name) => json!({
             "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart",
-            "metadata": {"namespace": "foo", "name": name, "labels": {"mine": "x", "uid-1": "Base"}, "generation": 7},
+            "metadata": {"namespace": "foo", "name": name, "labels": {"mine": "x", "00000000-0000-4000-8000-000000000001": "Base"}, "generation": 7},
             "spec": {"version": text}, "status": {"phase": "Found"},
         }),
         None => json!({
             "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Manifest",
-            "metadata": {"name": format!("x.{name}"), "labels": {"uid-1": "Base"}, "resourceVersion": "9"},
+            "metadata": {"name": format!("x.{name}"), "labels": {"00000000-0000-4000-8000-000000000001": "Base"}, "resourceVersion": "9"},
             "template": {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"x": text}},
         }),
     }
