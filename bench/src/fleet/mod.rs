@@ -61,7 +61,7 @@ pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyh
                 .context("the embedded parent")?,
             Part::Real => {
                 let program = servers::tombolo()?;
-                let arguments = ["scheduler", "--secure-port", "0"].map(str::to_owned);
+                let arguments = ["scheduler", "--leader-elect=false", "--secure-port=0"].map(str::to_owned);
                 let found = real(realkube, scratch, &program, &arguments)
                     .await
                     .context("ours")?;

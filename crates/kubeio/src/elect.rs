@@ -147,11 +147,19 @@ impl Elector {
 
     /// Tries until the Lease is ours.
     async fn acquire(&self) -> Value {
-        let mut observed = None;
+        let (mut observed, mut is_told) = (None, false);
         loop {
             match self.try_once(&mut observed).await {
                 Ok(Some(lease)) => return lease,
                 Ok(None) => {}
+                // Waiting mends neither a missing namespace nor a missing right.
+                Err(error) if !is_told && (error.is_not_found() || error.is_forbidden()) => {
+                    is_told = true;
+                    tracing::warn!(
+                        namespace = %self.config.namespace, lease = %self.config.name, error = %runtime::Chain(&error),
+                        "nothing is done until the lease can be taken: is the cluster prepared?"
+                    );
+                }
                 Err(error) => tracing::debug!(lease = %self.config.name, %error, "cannot try for the lease"),
             }
             // client-go's jitter: up to 1.2 times the period more.
