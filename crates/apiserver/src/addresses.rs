@@ -10,8 +10,8 @@ use std::sync::Mutex;
 use serde_json::Value;
 use source::{Key, ListRequest, ObjectSource, Resource};
 
-use crate::problems::Problems;
-use crate::strategy::items_mut;
+use strategy::Problems;
+use strategy::items_mut;
 
 /// The network that addresses come from: 10.96.0.0/16.
 const NETWORK: u32 = u32::from_be_bytes([10, 96, 0, 0]);
@@ -192,8 +192,8 @@ impl Taken {
         let spec = &mut service["spec"];
         spec["clusterIPs"] = Value::from(vec![given.as_str()]);
         spec["clusterIP"] = Value::from(given);
-        crate::strategy::default_field(spec, "ipFamilies", Value::from(vec!["IPv4"]));
-        crate::strategy::default_field(spec, "ipFamilyPolicy", "SingleStack");
+        strategy::default_field(spec, "ipFamilies", Value::from(vec!["IPv4"]));
+        strategy::default_field(spec, "ipFamilyPolicy", "SingleStack");
     }
 
     fn free_address(&self, random: u64) -> Option<u32> {

@@ -30,12 +30,12 @@ use crate::listen;
 use crate::metrics::{Known, Metrics};
 use crate::negotiate::{Encoding, Offer, negotiate};
 use crate::paths;
-use crate::problems::Problems;
 use crate::query::Query;
 use crate::registry::{self, Registry, Served};
 use crate::request_info::RequestInfo;
 use crate::respond;
 use crate::user::{Caller, Peer, UserInfo};
+use strategy::Problems;
 
 /// What a server needs.
 pub struct Config {

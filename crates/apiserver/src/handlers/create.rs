@@ -13,10 +13,10 @@ use super::update::Tracked;
 use super::{Call, Part, metadata, present, update};
 use crate::authz::{Attributes, require};
 use crate::body::Body;
-use crate::problems::Problems;
 use crate::registry::Served;
-use crate::strategy::Generation;
 use crate::{error, object};
+use strategy::Generation;
+use strategy::Problems;
 
 /// How often a generated name is tried anew.
 const NAME_ATTEMPTS: u32 = 8;

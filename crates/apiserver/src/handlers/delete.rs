@@ -14,8 +14,8 @@ use crate::body::Body;
 use crate::decode::{self, BodyFormat};
 use crate::options::{DeleteOptions, ListOptions, Propagation};
 use crate::selection::Selection;
-use crate::strategy::Generation;
 use crate::{error, object};
+use strategy::Generation;
 
 const ATTEMPTS: u32 = 16;
 /// Keeps an object until its dependents are gone.

@@ -6,8 +6,8 @@ use serde_json::{Map, Value};
 
 use super::Call;
 use crate::identity::{check_name, check_namespace, check_type};
-use crate::problems::Problems;
 use crate::registry::Served;
+use strategy::Problems;
 
 /// All annotations of an object together may have this many bytes.
 const ANNOTATIONS_LIMIT: usize = 256 * 1_024;

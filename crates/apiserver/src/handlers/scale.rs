@@ -12,9 +12,9 @@ use super::{Call, Part, metadata, patch, present, update};
 use crate::body::Body;
 use crate::decode::{self, BodyFormat};
 use crate::object;
-use crate::problems::Problems;
 use crate::registry::ScalePaths;
 use crate::{error, identity};
+use strategy::Problems;
 
 const VERSION: &str = "autoscaling/v1";
 const KIND: &str = "Scale";
@@ -170,7 +170,7 @@ pub(crate) fn set(object: &mut Value, path: &[String], value: Value) {
     };
     let mut target = object;
     for field in parents {
-        let Some(next) = crate::strategy::field_mut(target, field) else {
+        let Some(next) = strategy::field_mut(target, field) else {
             return;
         };
         target = next;

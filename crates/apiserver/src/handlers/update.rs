@@ -13,10 +13,10 @@ use source::{Change, Error, Expect, Object, Write};
 use super::create::{self, Outcome};
 use super::{Call, Part, STRICT, metadata, unknowns};
 use crate::body::Body;
-use crate::problems::Problems;
 use crate::registry::{SchemaRef, Served};
-use crate::strategy::{Generation, pod_parts};
 use crate::{canonical, error, object};
+use strategy::Problems;
+use strategy::{Generation, pod_parts};
 
 /// How often a change is made anew on the newest version.
 const ATTEMPTS: u32 = 16;
@@ -273,7 +273,7 @@ pub(super) fn prepare(served: &Served, part: Part, new: &mut Value, old: &Value)
         Part::Approval => {
             let conditions = new["status"].get("conditions").cloned();
             let mut next = old.clone();
-            if let Some(status) = crate::strategy::field_mut(&mut next, "status") {
+            if let Some(status) = strategy::field_mut(&mut next, "status") {
                 set_or_remove(status, "conditions", conditions);
             }
             *new = next;

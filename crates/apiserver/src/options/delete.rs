@@ -4,8 +4,8 @@ use machinery::ApiError;
 use serde_json::Value;
 
 use super::{dry_run, verdict};
-use crate::problems::Problems;
 use crate::query::Query;
+use strategy::Problems;
 
 /// What becomes of an object's dependents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

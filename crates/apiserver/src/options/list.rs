@@ -5,8 +5,8 @@ use machinery::selector::{FieldSelector, LabelSelector};
 use serde_json::Value;
 
 use super::verdict;
-use crate::problems::Problems;
 use crate::query::Query;
+use strategy::Problems;
 
 /// How a revision is meant (`resourceVersionMatch`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

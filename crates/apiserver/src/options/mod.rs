@@ -17,8 +17,8 @@ pub use write::{FieldValidation, WriteOptions, Writes};
 use machinery::ApiError;
 use serde_json::Value;
 
-use crate::problems::Problems;
 use crate::query::Query;
+use strategy::Problems;
 
 /// The revision that a get asks for at least.
 ///

@@ -4,8 +4,8 @@ use jiff::Timestamp;
 use machinery::ApiError;
 use serde_json::Value;
 
-use crate::problems::Problems;
 use crate::query::Query;
+use strategy::Problems;
 
 /// `PodLogOptions`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

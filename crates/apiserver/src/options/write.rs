@@ -4,8 +4,8 @@ use machinery::ApiError;
 use serde_json::Value;
 
 use super::{dry_run, verdict};
-use crate::problems::Problems;
 use crate::query::Query;
+use strategy::Problems;
 
 /// A field manager's name may have so many bytes.
 const MANAGER_LIMIT: usize = 128;

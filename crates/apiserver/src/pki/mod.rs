@@ -17,8 +17,8 @@ use jiff::{SignedDuration, Timestamp};
 pub use issue::{Authority, Identity};
 pub use kubeconfig::{Credential, Kubeconfig};
 pub use succession::{Phase, Step};
-pub(crate) use tls::roots;
 pub use tls::{ServingCertificate, client_config, install_default, provider, server_config};
+pub(crate) use tls::{client_config_of, roots};
 
 /// How long leaf certificates are valid.
 pub const LEAF_LIFETIME: SignedDuration = SignedDuration::from_hours(365 * 24);

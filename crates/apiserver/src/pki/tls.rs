@@ -135,9 +135,17 @@ pub fn server_config(
 /// # Errors
 /// [`PkiError::Pem`] or [`PkiError::Tls`] for unusable authorities or identity.
 pub fn client_config(authority_pem: &str, identity: Option<&Identity>) -> Result<ClientConfig, PkiError> {
+    client_config_of(roots(authority_pem)?, identity)
+}
+
+/// The same for authorities that are read already.
+pub(crate) fn client_config_of(
+    roots: RootCertStore,
+    identity: Option<&Identity>,
+) -> Result<ClientConfig, PkiError> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots(authority_pem)?);
+        .with_root_certificates(roots);
     let config = match identity {
         Some(identity) => {
             builder.with_client_auth_cert(certificates(&identity.certificate_pem)?, private_key(identity)?)?

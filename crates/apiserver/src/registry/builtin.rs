@@ -5,7 +5,6 @@ use std::sync::OnceLock;
 use smol_str::SmolStr;
 
 use super::{ScalePaths, SchemaRef, Served, Subresource, api_version};
-use crate::strategy;
 
 /// Resources of Kubernetes that are not served: a computed one that nothing here computes, and an older version whose
 /// objects differ in more than their name.

@@ -9,10 +9,9 @@ use serde_json::{Value, json};
 use smol_str::SmolStr;
 
 use super::{Custom, ScalePaths, SchemaRef, Served, Snapshot, Subresource, api_version};
-use crate::strategy::CUSTOM;
+use strategy::CUSTOM;
 
-/// Keeps a definition until its objects are gone.
-pub(crate) const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
+pub(crate) use strategy::CLEANUP;
 
 /// An extra column of a custom resource's tables.
 #[derive(Debug, Clone)]

@@ -17,8 +17,8 @@ use smol_str::SmolStr;
 use source::Revision;
 
 use crate::openapi::Documents;
-use crate::strategy::Strategy;
 use custom::CustomColumn;
+use strategy::Strategy;
 
 /// A subresource as discovery lists it.
 #[derive(Debug, Clone)]

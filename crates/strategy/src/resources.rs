@@ -11,7 +11,7 @@ const STANDARD: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 const HUGE_PAGES: &str = "hugepages-";
 
 /// Refuses amounts that are none, and requests above their limits.
-pub(super) fn validate(container: &Value, path: &str, problems: &mut Problems) {
+pub(crate) fn validate(container: &Value, path: &str, problems: &mut Problems) {
     let none = Map::new();
     let of = |kind: &str| container["resources"][kind].as_object().unwrap_or(&none);
     let (limits, requests) = (of("limits"), of("requests"));
@@ -65,7 +65,7 @@ fn resource_name(name: &str, path: &str, problems: &mut Problems) {
 }
 
 /// Refuses rights that contradict each other.
-pub(super) fn security(container: &Value, path: &str, problems: &mut Problems) {
+pub(crate) fn security(container: &Value, path: &str, problems: &mut Problems) {
     let rights = &container["securityContext"];
     let path = format!("{path}.securityContext");
     for field in ["runAsUser", "runAsGroup"] {
@@ -108,7 +108,7 @@ pub(super) fn security(container: &Value, path: &str, problems: &mut Problems) {
 }
 
 /// Refuses a deadline that is none; a pod's may only be brought forward.
-pub(super) fn deadline(new: &Value, old: Option<&Value>, path: &str, problems: &mut Problems) {
+pub(crate) fn deadline(new: &Value, old: Option<&Value>, path: &str, problems: &mut Problems) {
     let seconds = new.as_i64();
     if seconds.is_some_and(|seconds| !(1..=i64::from(i32::MAX)).contains(&seconds)) {
         problems.invalid(path, new, "must be between 1 and 2147483647, inclusive");
@@ -126,7 +126,7 @@ pub(super) fn deadline(new: &Value, old: Option<&Value>, path: &str, problems: &
 }
 
 /// Refuses addresses of a pod that are none.
-pub(super) fn status(pod: &Value, problems: &mut Problems) {
+pub(crate) fn status(pod: &Value, problems: &mut Problems) {
     const ADDRESS: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
     let status = &pod["status"];
     let mut families = [0, 0];

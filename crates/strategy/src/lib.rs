@@ -13,7 +13,8 @@ mod identity;
 mod ingress;
 mod kubernetes;
 mod pod;
-pub(crate) mod pod_parts;
+pub mod pod_parts;
+mod problems;
 mod resources;
 mod scaling;
 mod schedule;
@@ -24,14 +25,14 @@ mod workload;
 
 use serde_json::Value;
 
-use crate::problems::Problems;
+pub use problems::Problems;
 
-pub(crate) use custom::CUSTOM;
-pub(crate) use defaults::{at_mut, default_field, default_object, field_mut, items_mut};
+pub use custom::{CLEANUP, CUSTOM};
+pub use defaults::{at_mut, default_field, default_object, field_mut, items_mut};
 
 /// Which changes count as a new generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Generation {
+pub enum Generation {
     /// The kind has none.
     None,
     /// Changes of `spec`.
@@ -42,38 +43,38 @@ pub(crate) enum Generation {
 
 /// The rules of a kind.
 #[derive(Debug)]
-pub(crate) struct Strategy {
+pub struct Strategy {
     /// Fills in what is left out, on every write.
-    pub(crate) default: fn(&mut Value),
+    pub default: fn(&mut Value),
     /// Prepares a new object: removes what a client may not set, adds what is decided now.
-    pub(crate) create: fn(&mut Value),
+    pub create: fn(&mut Value),
     /// Prepares a new version of an object: takes over what a client may not change.
-    pub(crate) update: fn(&mut Value, &Value),
+    pub update: fn(&mut Value, &Value),
     /// Refuses what is wrong in itself.
-    pub(crate) validate: fn(&Value, &mut Problems),
+    pub validate: fn(&Value, &mut Problems),
     /// Refuses a `status` that is wrong in itself.
-    pub(crate) validate_status: fn(&Value, &mut Problems),
+    pub validate_status: fn(&Value, &mut Problems),
     /// Refuses what may not change.
-    pub(crate) validate_update: fn(&Value, &Value, &mut Problems),
+    pub validate_update: fn(&Value, &Value, &mut Problems),
     /// Which changes count as a new generation.
-    pub(crate) generation: Generation,
+    pub generation: Generation,
     /// Turns a stored object into another version (by `apiVersion`), beyond that field itself.
-    pub(crate) convert: Option<fn(&mut Value, &str)>,
+    pub convert: Option<fn(&mut Value, &str)>,
     /// Whether an update may leave the resource version out.
-    pub(crate) unconditional_update: bool,
+    pub unconditional_update: bool,
     /// Whether an update may create.
-    pub(crate) create_on_update: bool,
+    pub create_on_update: bool,
     /// Whether a delete answers with the object instead of a status.
-    pub(crate) returns_deleted: bool,
+    pub returns_deleted: bool,
     /// Whether names follow the rules of DNS subdomains (else only those of path segments).
-    pub(crate) dns_names: bool,
+    pub dns_names: bool,
     /// Whether names must be DNS labels.
-    pub(crate) label_names: bool,
+    pub label_names: bool,
 }
 
 impl Strategy {
     /// No rules.
-    pub(crate) const PLAIN: Self = Self {
+    pub const PLAIN: Self = Self {
         default: |_| {},
         create: |_| {},
         update: |_, _| {},
@@ -101,7 +102,7 @@ static WEBHOOKS: Strategy = Strategy {
 };
 
 /// The rules of a built-in resource.
-pub(crate) fn of(group: &str, plural: &str) -> &'static Strategy {
+pub fn of(group: &str, plural: &str) -> &'static Strategy {
     match (group, plural) {
         ("", "pods") => &pod::POD,
         ("", "services") => &service::SERVICE,

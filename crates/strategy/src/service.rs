@@ -1,4 +1,4 @@
-//! Services: their defaults and rules. Which address and ports they get is decided in `crate::addresses`.
+//! Services: their defaults and rules. Which address and ports they get is decided by the server.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use crate::problems::Problems;
 const ADDRESS: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
 
 /// The rules of Services.
-pub(super) static SERVICE: Strategy = Strategy {
+pub(crate) static SERVICE: Strategy = Strategy {
     default: default_service,
     create: |service| service["status"] = json!({"loadBalancer": {}}),
     update: |new, old| {

@@ -10,7 +10,7 @@ use super::{Generation, Strategy};
 use crate::problems::Problems;
 
 /// The rules of Ingresses.
-pub(super) static INGRESS: Strategy = Strategy {
+pub(crate) static INGRESS: Strategy = Strategy {
     create: |object| object["status"] = json!({"loadBalancer": {}}),
     validate: |object, problems| validate(&object["spec"], problems),
     generation: Generation::Spec,

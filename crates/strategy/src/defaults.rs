@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 /// The field of an object, made an empty object where there is none; `None` if the value is no object at all.
-pub(crate) fn field_mut<'a>(value: &'a mut Value, name: &str) -> Option<&'a mut Value> {
+pub fn field_mut<'a>(value: &'a mut Value, name: &str) -> Option<&'a mut Value> {
     let map = value.as_object_mut()?;
     let field = map.entry(name).or_insert(Value::Null);
     if field.is_null() {
@@ -13,7 +13,7 @@ pub(crate) fn field_mut<'a>(value: &'a mut Value, name: &str) -> Option<&'a mut 
 }
 
 /// Sets a field that is not there or null.
-pub(crate) fn default_field(value: &mut Value, name: &str, default: impl Into<Value>) {
+pub fn default_field(value: &mut Value, name: &str, default: impl Into<Value>) {
     if let Some(map) = value.as_object_mut()
         && map.get(name).is_none_or(Value::is_null)
     {
@@ -22,7 +22,7 @@ pub(crate) fn default_field(value: &mut Value, name: &str, default: impl Into<Va
 }
 
 /// Sets several fields of an object that are not there, from an object of defaults.
-pub(crate) fn default_object(value: &mut Value, defaults: Value) {
+pub fn default_object(value: &mut Value, defaults: Value) {
     if let Value::Object(defaults) = defaults {
         for (name, default) in defaults {
             default_field(value, &name, default);
@@ -31,12 +31,12 @@ pub(crate) fn default_object(value: &mut Value, defaults: Value) {
 }
 
 /// What is there at the end of a path of fields. (Indexing a mutable value would insert what is missing.)
-pub(crate) fn at_mut<'a>(value: &'a mut Value, path: &[&str]) -> Option<&'a mut Value> {
+pub fn at_mut<'a>(value: &'a mut Value, path: &[&str]) -> Option<&'a mut Value> {
     path.iter().try_fold(value, |value, field| value.get_mut(*field))
 }
 
 /// The items of the list that is there at the end of a path of fields.
-pub(crate) fn items_mut<'a>(value: &'a mut Value, path: &[&str]) -> impl Iterator<Item = &'a mut Value> {
+pub fn items_mut<'a>(value: &'a mut Value, path: &[&str]) -> impl Iterator<Item = &'a mut Value> {
     at_mut(value, path)
         .and_then(Value::as_array_mut)
         .into_iter()

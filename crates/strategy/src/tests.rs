@@ -8,7 +8,7 @@ use crate::problems::Problems;
 type Refusals = Vec<(&'static str, &'static str)>;
 
 /// Checks objects in themselves.
-pub(super) fn check(validate: fn(&Value, &mut Problems), table: Vec<(Value, Refusals)>) {
+pub(crate) fn check(validate: fn(&Value, &mut Problems), table: Vec<(Value, Refusals)>) {
     for (object, want) in table {
         let mut problems = Problems::default();
         validate(&object, &mut problems);
@@ -17,7 +17,7 @@ pub(super) fn check(validate: fn(&Value, &mut Problems), table: Vec<(Value, Refu
 }
 
 /// Checks new versions of objects.
-pub(super) fn check_change(
+pub(crate) fn check_change(
     validate: fn(&Value, &Value, &mut Problems),
     table: Vec<(&Value, Value, Refusals)>,
 ) {

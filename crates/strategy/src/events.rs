@@ -6,7 +6,7 @@ use super::Strategy;
 use crate::problems::Problems;
 
 /// The rules of events.
-pub(super) static EVENT: Strategy = Strategy {
+pub(crate) static EVENT: Strategy = Strategy {
     validate,
     convert: Some(convert),
     create_on_update: true,

@@ -15,7 +15,7 @@ const WORKLOAD: Strategy = Strategy {
 };
 
 /// The rules of Deployments.
-pub(super) static DEPLOYMENT: Strategy = Strategy {
+pub(crate) static DEPLOYMENT: Strategy = Strategy {
     default: |object| {
         default_spec_of(
             object,
@@ -53,7 +53,7 @@ pub(super) static DEPLOYMENT: Strategy = Strategy {
 };
 
 /// The rules of ReplicaSets.
-pub(super) static REPLICA_SET: Strategy = Strategy {
+pub(crate) static REPLICA_SET: Strategy = Strategy {
     default: |object| {
         default_spec_of(object, json!({"replicas": 1}));
     },
@@ -67,7 +67,7 @@ pub(super) static REPLICA_SET: Strategy = Strategy {
 };
 
 /// The rules of StatefulSets.
-pub(super) static STATEFUL_SET: Strategy = Strategy {
+pub(crate) static STATEFUL_SET: Strategy = Strategy {
     default: |object| {
         default_spec_of(
             object,
@@ -127,7 +127,7 @@ pub(super) static STATEFUL_SET: Strategy = Strategy {
 };
 
 /// The rules of DaemonSets.
-pub(super) static DAEMON_SET: Strategy = Strategy {
+pub(crate) static DAEMON_SET: Strategy = Strategy {
     default: |object| {
         default_spec_of(object, json!({"revisionHistoryLimit": 10}));
         if let Some(strategy) = spec_field(object, "updateStrategy") {
@@ -150,7 +150,7 @@ pub(super) static DAEMON_SET: Strategy = Strategy {
 };
 
 /// The rules of Jobs.
-pub(super) static JOB: Strategy = Strategy {
+pub(crate) static JOB: Strategy = Strategy {
     default: |object| {
         if let Some(spec) = field_mut(object, "spec") {
             default_job(spec);
@@ -186,7 +186,7 @@ pub(super) static JOB: Strategy = Strategy {
 };
 
 /// The rules of CronJobs.
-pub(super) static CRON_JOB: Strategy = Strategy {
+pub(crate) static CRON_JOB: Strategy = Strategy {
     default: |object| {
         let Some(spec) = field_mut(object, "spec") else {
             return;

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use super::{Strategy, default_field, field_mut, scaling};
 
 /// The rules of HorizontalPodAutoscalers.
-pub(super) static AUTOSCALER: Strategy = Strategy {
+pub(crate) static AUTOSCALER: Strategy = Strategy {
     default: |object| {
         let newest = object["apiVersion"] != V1;
         if let Some(spec) = field_mut(object, "spec") {
@@ -28,7 +28,7 @@ pub(super) static AUTOSCALER: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-pub(super) const V1: &str = "autoscaling/v1";
+pub(crate) const V1: &str = "autoscaling/v1";
 /// Places in v2, and the annotation that carries each in v1.
 const CARRIED: [(&str, &str, &str); 4] = [
     ("spec", "metrics", "autoscaling.alpha.kubernetes.io/metrics"),

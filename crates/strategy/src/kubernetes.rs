@@ -10,7 +10,7 @@ use crate::problems::Problems;
 const RBAC: &str = "rbac.authorization.k8s.io";
 
 /// The rules of Leases.
-pub(super) static LEASE: Strategy = Strategy {
+pub(crate) static LEASE: Strategy = Strategy {
     create_on_update: true,
     validate: |object, problems| {
         for field in ["leaseDurationSeconds", "leaseTransitions"] {
@@ -30,7 +30,7 @@ pub(super) static LEASE: Strategy = Strategy {
 };
 
 /// The rules of Roles and ClusterRoles.
-pub(super) static ROLE: Strategy = Strategy {
+pub(crate) static ROLE: Strategy = Strategy {
     validate: |object, problems| {
         for (index, rule) in items(&object["rules"]) {
             let namespaced = object["kind"] == "Role";
@@ -89,7 +89,7 @@ fn grant(rule: &Value, path: &str, namespaced: bool, problems: &mut Problems) {
 }
 
 /// The rules of RoleBindings and ClusterRoleBindings.
-pub(super) static ROLE_BINDING: Strategy = Strategy {
+pub(crate) static ROLE_BINDING: Strategy = Strategy {
     default: |object| {
         if let Some(role) = field_mut(object, "roleRef") {
             if role["apiGroup"] == "" {
@@ -147,7 +147,7 @@ pub(super) static ROLE_BINDING: Strategy = Strategy {
 };
 
 /// The rules of StorageClasses.
-pub(super) static STORAGE_CLASS: Strategy = Strategy {
+pub(crate) static STORAGE_CLASS: Strategy = Strategy {
     default: |object| {
         default_object(
             object,
@@ -158,7 +158,7 @@ pub(super) static STORAGE_CLASS: Strategy = Strategy {
 };
 
 /// The rules of PriorityClasses.
-pub(super) static PRIORITY_CLASS: Strategy = Strategy {
+pub(crate) static PRIORITY_CLASS: Strategy = Strategy {
     default: |object| default_field(object, "preemptionPolicy", "PreemptLowerPriority"),
     validate_update: |new, old, problems| {
         if new["value"] != old["value"] {
@@ -169,7 +169,7 @@ pub(super) static PRIORITY_CLASS: Strategy = Strategy {
 };
 
 /// The rules of CertificateSigningRequests.
-pub(super) static SIGNING_REQUEST: Strategy = Strategy {
+pub(crate) static SIGNING_REQUEST: Strategy = Strategy {
     create: |object| object["status"] = json!({}),
     validate: |object, problems| {
         for field in ["request", "signerName"] {
@@ -184,7 +184,7 @@ pub(super) static SIGNING_REQUEST: Strategy = Strategy {
 };
 
 /// The rules of NetworkPolicies.
-pub(super) static NETWORK_POLICY: Strategy = Strategy {
+pub(crate) static NETWORK_POLICY: Strategy = Strategy {
     default: |object| {
         if let Some(spec) = field_mut(object, "spec") {
             let egress = spec["egress"].as_array().is_some_and(|rules| !rules.is_empty());
@@ -201,7 +201,7 @@ pub(super) static NETWORK_POLICY: Strategy = Strategy {
 };
 
 /// The rules of PodDisruptionBudgets.
-pub(super) static DISRUPTION_BUDGET: Strategy = Strategy {
+pub(crate) static DISRUPTION_BUDGET: Strategy = Strategy {
     create: |object| {
         object["status"] =
             json!({"disruptionsAllowed": 0, "currentHealthy": 0, "desiredHealthy": 0, "expectedPods": 0});
@@ -227,7 +227,7 @@ pub(super) static DISRUPTION_BUDGET: Strategy = Strategy {
 };
 
 /// The rules of EndpointSlices.
-pub(super) static ENDPOINT_SLICE: Strategy = Strategy {
+pub(crate) static ENDPOINT_SLICE: Strategy = Strategy {
     default: |object| {
         for port in items_mut(object, &["ports"]) {
             default_object(port, json!({"name": "", "protocol": "TCP"}));
@@ -238,7 +238,7 @@ pub(super) static ENDPOINT_SLICE: Strategy = Strategy {
 };
 
 /// The rules of Endpoints.
-pub(super) static ENDPOINTS: Strategy = Strategy {
+pub(crate) static ENDPOINTS: Strategy = Strategy {
     default: |object| {
         for subset in items_mut(object, &["subsets"]) {
             for port in items_mut(subset, &["ports"]) {
@@ -251,13 +251,13 @@ pub(super) static ENDPOINTS: Strategy = Strategy {
 };
 
 /// The rules of kinds whose deletion answers with the object.
-pub(super) static RETURNED: Strategy = Strategy {
+pub(crate) static RETURNED: Strategy = Strategy {
     returns_deleted: true,
     ..Strategy::PLAIN
 };
 
 /// The rules of PersistentVolumes.
-pub(super) static PERSISTENT_VOLUME: Strategy = Strategy {
+pub(crate) static PERSISTENT_VOLUME: Strategy = Strategy {
     default: |object| {
         if let Some(spec) = field_mut(object, "spec") {
             default_object(

@@ -17,7 +17,7 @@ const SOURCES: [(&str, &str); 5] = [
 ];
 
 /// Refuses an autoscaler that could not scale.
-pub(super) fn validate(object: &Value, problems: &mut Problems) {
+pub(crate) fn validate(object: &Value, problems: &mut Problems) {
     let spec = &object["spec"];
     let least = &spec["minReplicas"];
     if least.as_i64().is_some_and(|number| number < 1) {

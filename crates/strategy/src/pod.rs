@@ -10,7 +10,7 @@ use super::{Generation, Strategy, default_field, default_object, field_mut, item
 use crate::problems::Problems;
 
 /// The rules of pods.
-pub(super) static POD: Strategy = Strategy {
+pub(crate) static POD: Strategy = Strategy {
     default: |pod| {
         if pod["status"].is_object() {
             one_address(&mut pod["status"]);
@@ -76,13 +76,13 @@ fn create_pod(pod: &mut Value) {
 }
 
 /// The list in a field, made an empty one where there is none.
-pub(super) fn field_list<'a>(value: &'a mut Value, name: &str) -> Option<&'a mut Vec<Value>> {
+pub(crate) fn field_list<'a>(value: &'a mut Value, name: &str) -> Option<&'a mut Vec<Value>> {
     default_field(value, name, json!([]));
     value.get_mut(name)?.as_array_mut()
 }
 
 /// What a pod's requests and limits make of it when its node runs out of something.
-pub(super) fn quality(spec: &Value) -> &'static str {
+pub(crate) fn quality(spec: &Value) -> &'static str {
     let containers: Vec<&Value> = ["containers", "initContainers"]
         .iter()
         .flat_map(|field| spec[*field].as_array().into_iter().flatten())
@@ -108,7 +108,7 @@ pub(super) fn quality(spec: &Value) -> &'static str {
 }
 
 /// Fills in a pod's `spec`, also that of a template.
-pub(super) fn default_spec(spec: &mut Value) {
+pub(crate) fn default_spec(spec: &mut Value) {
     if !spec.is_object() {
         return;
     }
@@ -244,7 +244,7 @@ fn default_volume(volume: &mut Value) {
 }
 
 /// Refuses a `spec` that no node could run.
-pub(super) fn validate_spec(spec: &Value, path: &str, problems: &mut Problems) {
+pub(crate) fn validate_spec(spec: &Value, path: &str, problems: &mut Problems) {
     let containers = spec["containers"]
         .as_array()
         .map(Vec::as_slice)
@@ -297,7 +297,7 @@ pub(super) fn validate_spec(spec: &Value, path: &str, problems: &mut Problems) {
 }
 
 /// Refuses a container without a good name or an image.
-pub(super) fn validate_container(container: &Value, path: &str, problems: &mut Problems) {
+pub(crate) fn validate_container(container: &Value, path: &str, problems: &mut Problems) {
     match container["name"].as_str() {
         None | Some("") => problems.required(format!("{path}.name"), ""),
         Some(name) => {

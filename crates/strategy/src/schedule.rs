@@ -18,7 +18,7 @@ const WORDS: [&str; 7] = [
 const ZONES: &str = include_str!("timezones.txt");
 
 /// What is wrong with the name of a time zone.
-pub(super) fn zone_problem(zone: &str) -> Option<String> {
+pub(crate) fn zone_problem(zone: &str) -> Option<String> {
     if zone.is_empty() {
         return Some("timeZone must be nil or non-empty string".to_owned());
     }
@@ -31,7 +31,7 @@ pub(super) fn zone_problem(zone: &str) -> Option<String> {
 }
 
 /// What is wrong with a schedule.
-pub(super) fn problem(schedule: &str) -> Option<String> {
+pub(crate) fn problem(schedule: &str) -> Option<String> {
     if schedule.contains("TZ") {
         return Some("cannot use TZ or CRON_TZ in schedule, use timeZone field instead".to_owned());
     }

@@ -8,7 +8,7 @@ use super::{Strategy, default_field, field_mut};
 use crate::problems::Problems;
 
 /// The rules of PersistentVolumeClaims.
-pub(super) static PERSISTENT_VOLUME_CLAIM: Strategy = Strategy {
+pub(crate) static PERSISTENT_VOLUME_CLAIM: Strategy = Strategy {
     default: |object| {
         if let Some(spec) = field_mut(object, "spec") {
             default_field(spec, "volumeMode", "Filesystem");

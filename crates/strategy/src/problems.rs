@@ -7,11 +7,11 @@ use serde_json::Value;
 
 /// What is wrong, in the order in which it was found.
 #[derive(Debug, Default)]
-pub(crate) struct Problems(Vec<Cause>);
+pub struct Problems(Vec<Cause>);
 
 impl Problems {
     /// A field that must be set is not.
-    pub(crate) fn required(&mut self, field: impl Into<String>, why: &str) {
+    pub fn required(&mut self, field: impl Into<String>, why: &str) {
         let message = if why.is_empty() {
             "Required value".to_owned()
         } else {
@@ -21,7 +21,7 @@ impl Problems {
     }
 
     /// A field's value breaks a rule.
-    pub(crate) fn invalid(&mut self, field: impl Into<String>, value: &Value, why: impl Display) {
+    pub fn invalid(&mut self, field: impl Into<String>, value: &Value, why: impl Display) {
         self.push(
             "FieldValueInvalid",
             field,
@@ -30,7 +30,7 @@ impl Problems {
     }
 
     /// A field's value is none of those allowed.
-    pub(crate) fn unsupported(&mut self, field: impl Into<String>, value: &Value, supported: &[&str]) {
+    pub fn unsupported(&mut self, field: impl Into<String>, value: &Value, supported: &[&str]) {
         let list: Vec<String> = supported.iter().map(|word| format!("\"{word}\"")).collect();
         self.push(
             "FieldValueNotSupported",
@@ -44,12 +44,12 @@ impl Problems {
     }
 
     /// A field may not be set, or not be changed.
-    pub(crate) fn forbidden(&mut self, field: impl Into<String>, why: &str) {
+    pub fn forbidden(&mut self, field: impl Into<String>, why: &str) {
         self.push("FieldValueForbidden", field, format!("Forbidden: {why}"));
     }
 
     /// A value is there already.
-    pub(crate) fn duplicate(&mut self, field: impl Into<String>, value: &Value) {
+    pub fn duplicate(&mut self, field: impl Into<String>, value: &Value) {
         self.push(
             "FieldValueDuplicate",
             field,
@@ -58,12 +58,12 @@ impl Problems {
     }
 
     /// A value is larger than allowed.
-    pub(crate) fn too_long(&mut self, field: impl Into<String>, why: &str) {
+    pub fn too_long(&mut self, field: impl Into<String>, why: &str) {
         self.push("FieldValueTooLong", field, format!("Too long: {why}"));
     }
 
     /// A value refers to something that is not there.
-    pub(crate) fn not_found(&mut self, field: impl Into<String>, value: &Value) {
+    pub fn not_found(&mut self, field: impl Into<String>, value: &Value) {
         self.push(
             "FieldValueNotFound",
             field,
@@ -72,17 +72,17 @@ impl Problems {
     }
 
     /// A field that must stay as it is was changed.
-    pub(crate) fn immutable(&mut self, field: impl Into<String>, value: &Value) {
+    pub fn immutable(&mut self, field: impl Into<String>, value: &Value) {
         self.invalid(field, value, "field is immutable");
     }
 
     /// Adds what another check found.
-    pub(crate) fn extend(&mut self, causes: Vec<Cause>) {
+    pub fn extend(&mut self, causes: Vec<Cause>) {
         self.0.extend(causes);
     }
 
     /// Everything found.
-    pub(crate) fn into_causes(self) -> Vec<Cause> {
+    pub fn into_causes(self) -> Vec<Cause> {
         self.0
     }
 

@@ -6,18 +6,21 @@ use serde_json::{Value, json};
 use super::{Generation, Strategy, default_field, field_mut};
 use crate::problems::Problems;
 
+/// Keeps a definition until its objects are gone.
+pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
+
 /// The rules of every custom resource; the rest is its schema's.
-pub(crate) static CUSTOM: Strategy = Strategy {
+pub static CUSTOM: Strategy = Strategy {
     generation: Generation::Content,
     unconditional_update: false,
     ..Strategy::PLAIN
 };
 
 /// The rules of definitions.
-pub(super) static DEFINITION: Strategy = Strategy {
+pub(crate) static DEFINITION: Strategy = Strategy {
     default: default_definition,
     create: |object| {
-        machinery::meta::add_finalizer(object, crate::registry::custom::CLEANUP);
+        machinery::meta::add_finalizer(object, CLEANUP);
         object["status"] =
             json!({"conditions": [], "acceptedNames": {"plural": "", "kind": ""}, "storedVersions": []});
     },

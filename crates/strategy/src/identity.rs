@@ -18,7 +18,7 @@ const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 const KUBERNETES: &str = "kubernetes";
 
 /// The rules of namespaces.
-pub(super) static NAMESPACE: Strategy = Strategy {
+pub(crate) static NAMESPACE: Strategy = Strategy {
     default: |object| {
         let name = object["metadata"]["name"].clone();
         if let Some(name) = name.as_str()
@@ -62,7 +62,7 @@ pub(super) static NAMESPACE: Strategy = Strategy {
 };
 
 /// The rules of Secrets.
-pub(super) static SECRET: Strategy = Strategy {
+pub(crate) static SECRET: Strategy = Strategy {
     default: |object| {
         default_field(object, "type", "Opaque");
         let texts = object
@@ -105,7 +105,7 @@ pub(super) static SECRET: Strategy = Strategy {
 };
 
 /// The rules of ConfigMaps.
-pub(super) static CONFIG_MAP: Strategy = Strategy {
+pub(crate) static CONFIG_MAP: Strategy = Strategy {
     validate: |object, problems| {
         keys(&object["data"], "data", problems);
         keys(&object["binaryData"], "binaryData", problems);
@@ -121,7 +121,7 @@ pub(super) static CONFIG_MAP: Strategy = Strategy {
 };
 
 /// The rules of service accounts.
-pub(super) static SERVICE_ACCOUNT: Strategy = Strategy {
+pub(crate) static SERVICE_ACCOUNT: Strategy = Strategy {
     returns_deleted: true,
     ..Strategy::PLAIN
 };

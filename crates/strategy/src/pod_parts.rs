@@ -19,7 +19,7 @@ const NOT_EPHEMERAL: [&str; 7] = [
 ];
 
 /// The stored pod with the ephemeral containers of a new version.
-pub(crate) fn with_ephemeral(new: &Value, old: &Value) -> Value {
+pub fn with_ephemeral(new: &Value, old: &Value) -> Value {
     let mut pod = old.clone();
     let list = new["spec"]
         .get("ephemeralContainers")
@@ -34,7 +34,7 @@ pub(crate) fn with_ephemeral(new: &Value, old: &Value) -> Value {
 }
 
 /// Refuses ephemeral containers that are none, and changes of those that are there.
-pub(crate) fn validate_ephemeral(new: &Value, old: &Value, problems: &mut Problems) {
+pub fn validate_ephemeral(new: &Value, old: &Value, problems: &mut Problems) {
     const LIST: &str = "spec.ephemeralContainers";
     let own: Vec<&Value> = ["containers", "initContainers"]
         .into_iter()
@@ -80,7 +80,7 @@ pub(crate) fn validate_ephemeral(new: &Value, old: &Value, problems: &mut Proble
 
 /// The stored pod with the resources that a new version gives its containers; with all of its containers if they are
 /// others, which is refused.
-pub(crate) fn with_resources(new: &Value, old: &Value) -> Value {
+pub fn with_resources(new: &Value, old: &Value) -> Value {
     let mut pod = old.clone();
     for field in ["containers", "initContainers"] {
         let names = |pod| list(pod, field).map(|container| container["name"].clone());
@@ -109,7 +109,7 @@ pub(crate) fn with_resources(new: &Value, old: &Value) -> Value {
 
 /// Refuses to change more than processors and memory, to take any of their requests and limits away, and to change
 /// the pod's class.
-pub(crate) fn validate_resize(new: &Value, old: &Value, problems: &mut Problems) {
+pub fn validate_resize(new: &Value, old: &Value, problems: &mut Problems) {
     const SIZES: [&str; 2] = ["cpu", "memory"];
     let without_sizes = |pod: &Value| {
         let mut spec = pod["spec"].clone();

@@ -1,0 +1,310 @@
+//! Calls that the server makes itself: to webhooks, aggregated API servers and identity providers, always over TLS
+//! that is verified. Knows how a Service is found, and nothing of what is said. The entry type is [`Remote`].
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::{Method, Request, Response, StatusCode, Uri, header};
+use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use rustls::{ClientConfig, RootCertStore};
+use serde_json::Value;
+use source::{Key, ListRequest, ObjectSource, Resource};
+
+use crate::body::{Body, ReadError};
+use crate::pki::{self, Identity, PkiError};
+
+/// A peer that has not taken the connection by then is not there.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why a call was not answered as it should.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The URL, or the name of the Service, is none.
+    #[error("{0:?} is no address")]
+    Address(String),
+    /// The authorities to trust cannot be used.
+    #[error("the certificate authorities cannot be used")]
+    Trust(#[from] PkiError),
+    /// The Service is not there.
+    #[error("service {0:?} not found")]
+    NoService(String),
+    /// The Service has no such port.
+    #[error("service {0:?} has no port {1}")]
+    NoPort(String, u16),
+    /// Nothing that is ready stands behind the Service.
+    #[error("no endpoints available for service {0:?}")]
+    NoEndpoints(String),
+    /// The Service cannot be read.
+    #[error("the object store does not answer")]
+    Source(#[from] source::Error),
+    /// Connection, handshake or request failed.
+    #[error("{0} does not answer")]
+    Call(Uri, #[source] hyper_util::client::legacy::Error),
+    /// The answer is no success.
+    #[error("the answer is {0}")]
+    Status(StatusCode),
+    /// The answer breaks off or is too large.
+    #[error("the answer cannot be read")]
+    Body(#[from] ReadError),
+    /// The answer is no JSON.
+    #[error("the answer is no JSON")]
+    Json(#[from] serde_json::Error),
+    /// The whole answer was not there in time.
+    #[error("no answer within {0:?}: context deadline exceeded")]
+    Timeout(Duration),
+}
+
+impl Error {
+    /// With its causes, for the message of a `Status`.
+    pub(crate) fn told(&self) -> String {
+        let chain = std::iter::successors(Some(self as &dyn std::error::Error), |error| error.source());
+        chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    }
+}
+
+/// Where a peer is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Address {
+    /// At `HOST[:PORT]`.
+    Host(String),
+    /// Behind a port of a Service; its certificate is for `NAME.NAMESPACE.svc`.
+    Service { key: Key, port: u16 },
+}
+
+impl Address {
+    /// Of a `ServiceReference`, as webhooks and APIServices have them.
+    pub(crate) fn of_service(reference: &Value) -> Self {
+        let text = |field: &str| reference[field].as_str().unwrap_or_default();
+        let port = reference["port"].as_u64().and_then(|port| port.try_into().ok());
+        Self::Service {
+            key: Key::new(&Resource::new("", "services"), text("namespace"), text("name")),
+            port: port.unwrap_or(443),
+        }
+    }
+
+    /// Of a URL, with its path and query.
+    pub(crate) fn of_url(url: &str) -> Result<(Self, String), Error> {
+        let uri = url
+            .parse::<Uri>()
+            .ok()
+            .filter(|uri| uri.scheme_str() == Some("https"));
+        let parts = uri
+            .as_ref()
+            .and_then(|uri| uri.authority().zip(uri.path_and_query()));
+        let (host, path) = parts.ok_or_else(|| Error::Address(url.to_owned()))?;
+        Ok((Self::Host(host.to_string()), path.to_string()))
+    }
+}
+
+/// A peer, with the connections that are kept to it: keep it for as long as its configuration stays.
+#[derive(Debug)]
+pub(crate) struct Remote {
+    source: Arc<dyn ObjectSource>,
+    address: Address,
+    client: Client<HttpsConnector<HttpConnector>, Body>,
+    calls: AtomicUsize,
+}
+
+impl Remote {
+    /// A peer whose Service, if it has one, is in `source`. HTTP/1.1 is spoken: it can be upgraded, and spreads calls
+    /// over endpoints.
+    pub(crate) fn new(
+        source: Arc<dyn ObjectSource>,
+        address: Address,
+        tls: ClientConfig,
+    ) -> Result<Self, Error> {
+        let mut https = HttpsConnectorBuilder::new().with_tls_config(tls).https_only();
+        if let Address::Service { key, .. } = &address {
+            let name = format!("{}.{}.svc", key.name, key.namespace);
+            let name = name.clone().try_into().map_err(|_| Error::Address(name))?;
+            https = https.with_server_name_resolver(FixedServerNameResolver::new(name));
+        }
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        let client = Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .build(https.enable_http1().wrap_connector(tcp));
+        Ok(Self {
+            source,
+            address,
+            client,
+            calls: AtomicUsize::new(0),
+        })
+    }
+
+    /// The peer of a `WebhookClientConfig`, and the path to call there.
+    pub(crate) fn of_webhook(source: Arc<dyn ObjectSource>, config: &Value) -> Result<(Self, String), Error> {
+        let (address, path) = match config["url"].as_str() {
+            Some(url) => Address::of_url(url)?,
+            None => {
+                let path = config["service"]["path"].as_str().filter(|path| !path.is_empty());
+                (
+                    Address::of_service(&config["service"]),
+                    path.unwrap_or("/").to_owned(),
+                )
+            }
+        };
+        let tls = trusting(bundle(&config["caBundle"]).as_deref(), None)?;
+        Ok((Self::new(source, address, tls)?, path))
+    }
+
+    /// Sends a request, of whose URI only path and query count. The answer streams, and may be upgraded.
+    pub(crate) async fn send(&self, mut request: Request<Body>) -> Result<Response<Body>, Error> {
+        let path = request
+            .uri()
+            .path_and_query()
+            .map_or("/", |path| path.as_str())
+            .to_owned();
+        let url = format!("https://{}{path}", self.host().await?);
+        let uri: Uri = url.parse().map_err(|_| Error::Address(url))?;
+        *request.uri_mut() = uri.clone();
+        *request.version_mut() = http::Version::HTTP_11;
+        let response = self.client.request(request).await;
+        Ok(response.map_err(|error| Error::Call(uri, error))?.map(Body::new))
+    }
+
+    /// Posts JSON, or gets if there is none to send; takes an answer of JSON of at most `limit` bytes.
+    pub(crate) async fn json(
+        &self,
+        path: &str,
+        body: Option<&Value>,
+        timeout: Duration,
+        limit: usize,
+    ) -> Result<Value, Error> {
+        let request = Request::builder()
+            .method(body.map_or(Method::GET, |_| Method::POST))
+            .uri(path)
+            .header(header::ACCEPT, "application/json")
+            .header(header::CONTENT_TYPE, "application/json")
+            .body(body.map_or_else(Body::empty, |body| Bytes::from(body.to_string()).into()))
+            .map_err(|_| Error::Address(path.to_owned()))?;
+        let call = async {
+            let response = self.send(request).await?;
+            if !response.status().is_success() {
+                return Err(Error::Status(response.status()));
+            }
+            Ok(serde_json::from_slice(&response.into_body().read(limit).await?)?)
+        };
+        tokio::time::timeout(timeout, call)
+            .await
+            .map_err(|_| Error::Timeout(timeout))?
+    }
+
+    /// `HOST:PORT` for the next call. No kube-proxy runs beside us, so a Service is reached by its endpoints, in turn.
+    async fn host(&self) -> Result<String, Error> {
+        let (key, port) = match &self.address {
+            Address::Host(host) => return Ok(host.clone()),
+            Address::Service { key, port } => (key, *port),
+        };
+        let name = || key.name.to_string();
+        let service = self
+            .source
+            .get(key)
+            .await?
+            .ok_or_else(|| Error::NoService(name()))?;
+        let spec = &serde_json::from_slice::<Value>(&service.json)?["spec"];
+        if let (Some("ExternalName"), Some(host)) = (spec["type"].as_str(), spec["externalName"].as_str()) {
+            return Ok(format!("{host}:{port}"));
+        }
+        let served = items(&spec["ports"]).find(|served| served["port"] == port);
+        let served = served.ok_or_else(|| Error::NoPort(name(), port))?;
+        let slices = ListRequest {
+            resource: &Resource::new("discovery.k8s.io", "endpointslices"),
+            namespace: Some(&key.namespace),
+            filter: &|slice| slice.head.label("kubernetes.io/service-name") == Some(&key.name),
+            at: None,
+            after: None,
+            limit: 0,
+        };
+        let mut ready = Vec::new();
+        for slice in self.source.list(&slices).await?.objects {
+            ready.extend(ready_endpoints(&serde_json::from_slice(&slice.json)?, served));
+        }
+        let turn = self
+            .calls
+            .fetch_add(1, Ordering::Relaxed)
+            .checked_rem(ready.len());
+        turn.map(|turn| ready[turn].to_string())
+            .ok_or_else(|| Error::NoEndpoints(name()))
+    }
+}
+
+/// Where a slice says that a port of its Service is served.
+fn ready_endpoints(slice: &Value, served: &Value) -> Vec<SocketAddr> {
+    let name = |port: &Value| port["name"].as_str().unwrap_or_default().to_owned();
+    let port = items(&slice["ports"]).find(|port| name(port) == name(served));
+    let port = port.and_then(|port| u16::try_from(port["port"].as_u64()?).ok());
+    items(&slice["endpoints"])
+        .filter(|endpoint| endpoint["conditions"]["ready"] != false)
+        .filter_map(|endpoint| {
+            Some((endpoint["addresses"][0].as_str()?.parse::<IpAddr>().ok()?, port?).into())
+        })
+        .collect()
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// The PEM of a `caBundle`; `None` if it is not set. One that is no text holds no certificate.
+pub(crate) fn bundle(field: &Value) -> Option<String> {
+    let encoded = field.as_str().filter(|encoded| !encoded.is_empty())?;
+    Some(String::from_utf8_lossy(&STANDARD.decode(encoded).unwrap_or_default()).into_owned())
+}
+
+/// Trusts exactly some authorities, or those of the machine if none are given; shows `identity` if there is one.
+pub(crate) fn trusting(
+    authorities_pem: Option<&str>,
+    identity: Option<&Identity>,
+) -> Result<ClientConfig, Error> {
+    let roots = match authorities_pem {
+        Some(pem) => pki::roots(pem)?,
+        None => {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            roots
+        }
+    };
+    Ok(pki::client_config_of(roots, identity)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_service_is_reached_at_its_ready_endpoints_by_the_name_of_its_port() {
+        let slice = json!({
+            "ports": [{"name": "metrics", "port": 9090}, {"name": "", "port": 8443}],
+            "endpoints": [
+                {"addresses": ["10.0.0.1"], "conditions": {"ready": false}},
+                {"addresses": ["10.0.0.2"]},
+                {"addresses": ["fd00::3"], "conditions": {"ready": true}},
+            ],
+        });
+        let found = |served| format!("{:?}", ready_endpoints(&slice, &served));
+        assert_eq!(found(json!({"port": 443})), "[10.0.0.2:8443, [fd00::3]:8443]");
+        assert_eq!(found(json!({"name": "other"})), "[]");
+    }
+
+    #[test]
+    fn only_https_is_an_address() {
+        let (address, path) = Address::of_url("https://example.com:8443").unwrap();
+        assert_eq!((address, &*path), (Address::Host("example.com:8443".into()), "/"));
+        for url in ["http://example.com", "example.com", "/path", ""] {
+            assert!(Address::of_url(url).is_err(), "{url}");
+        }
+    }
+}
