@@ -7,7 +7,7 @@ use super::{Strategy, default_field, field_mut, scaling};
 
 /// The rules of HorizontalPodAutoscalers.
 pub(crate) static AUTOSCALER: Strategy = Strategy {
-    default: |object| {
+    default: Some(|object| {
         let newest = object["apiVersion"] != V1;
         if let Some(spec) = field_mut(object, "spec") {
             default_field(spec, "minReplicas", 1);
@@ -15,15 +15,15 @@ pub(crate) static AUTOSCALER: Strategy = Strategy {
                 default_metrics(spec);
             }
         }
-    },
-    create: |object| {
+    }),
+    create: Some(|object| {
         object["status"] = if object["apiVersion"] == V1 {
             json!({"currentReplicas": 0, "desiredReplicas": 0})
         } else {
             json!({"desiredReplicas": 0, "currentMetrics": null})
         };
-    },
-    validate: scaling::validate,
+    }),
+    validate: Some(|object| object.check_with(scaling::validate)),
     convert: Some(convert),
     ..Strategy::PLAIN
 };

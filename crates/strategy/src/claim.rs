@@ -9,14 +9,14 @@ use crate::problems::Problems;
 
 /// The rules of PersistentVolumeClaims.
 pub(crate) static PERSISTENT_VOLUME_CLAIM: Strategy = Strategy {
-    default: |object| {
+    default: Some(|object| {
         if let Some(spec) = field_mut(object, "spec") {
             default_field(spec, "volumeMode", "Filesystem");
         }
-    },
-    create: |object| object["status"] = json!({"phase": "Pending"}),
-    validate: |object, problems| validate(&object["spec"], problems),
-    validate_update: validate_change,
+    }),
+    create: Some(|object| object["status"] = json!({"phase": "Pending"})),
+    validate: Some(|object| object.check_with(|object, problems| validate(&object["spec"], problems))),
+    validate_update: Some(|object| object.check_change_with(validate_change)),
     returns_deleted: true,
     ..Strategy::PLAIN
 };

@@ -18,25 +18,27 @@ pub static CUSTOM: Strategy = Strategy {
 
 /// The rules of definitions.
 pub(crate) static DEFINITION: Strategy = Strategy {
-    default: default_definition,
-    create: |object| {
+    default: Some(default_definition),
+    create: Some(|object| {
         machinery::meta::add_finalizer(object, CLEANUP);
         object["status"] =
             json!({"conditions": [], "acceptedNames": {"plural": "", "kind": ""}, "storedVersions": []});
-    },
-    validate: validate_definition,
-    validate_update: |new, old, problems| {
-        for field in ["group", "scope"] {
-            if new["spec"][field] != old["spec"][field] {
-                problems.immutable(format!("spec.{field}"), &new["spec"][field]);
+    }),
+    validate: Some(|object| object.check_with(validate_definition)),
+    validate_update: Some(|object| {
+        object.check_change_with(|new, old, problems| {
+            for field in ["group", "scope"] {
+                if new["spec"][field] != old["spec"][field] {
+                    problems.immutable(format!("spec.{field}"), &new["spec"][field]);
+                }
             }
-        }
-        for field in ["plural", "kind"] {
-            if new["spec"]["names"][field] != old["spec"]["names"][field] {
-                problems.immutable(format!("spec.names.{field}"), &new["spec"]["names"][field]);
+            for field in ["plural", "kind"] {
+                if new["spec"]["names"][field] != old["spec"]["names"][field] {
+                    problems.immutable(format!("spec.names.{field}"), &new["spec"]["names"][field]);
+                }
             }
-        }
-    },
+        })
+    }),
     generation: Generation::Spec,
     ..Strategy::PLAIN
 };

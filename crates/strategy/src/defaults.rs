@@ -42,3 +42,15 @@ pub fn items_mut<'a>(value: &'a mut Value, path: &[&str]) -> impl Iterator<Item 
         .into_iter()
         .flatten()
 }
+
+/// Sets a field of an object; null removes it.
+pub fn set_field(value: &mut Value, name: &str, new: impl Into<Value>) {
+    let (Some(map), new) = (value.as_object_mut(), new.into()) else {
+        return;
+    };
+    if new.is_null() {
+        map.remove(name);
+    } else {
+        map.insert(name.to_owned(), new);
+    }
+}

@@ -7,7 +7,7 @@ use crate::problems::Problems;
 
 /// The rules of events.
 pub(crate) static EVENT: Strategy = Strategy {
-    validate,
+    validate: Some(|object| object.check_with(validate)),
     convert: Some(convert),
     create_on_update: true,
     ..Strategy::PLAIN

@@ -19,7 +19,7 @@ const KUBERNETES: &str = "kubernetes";
 
 /// The rules of namespaces.
 pub(crate) static NAMESPACE: Strategy = Strategy {
-    default: |object| {
+    default: Some(|object| {
         let name = object["metadata"]["name"].clone();
         if let Some(name) = name.as_str()
             && let Some(labels) = field_mut(object, "metadata")
@@ -28,8 +28,8 @@ pub(crate) static NAMESPACE: Strategy = Strategy {
         {
             labels.insert(NAME_LABEL.to_owned(), Value::from(name));
         }
-    },
-    create: |object| {
+    }),
+    create: Some(|object| {
         if let Some(spec) = field_mut(object, "spec") {
             default_field(spec, "finalizers", json!([]));
             if let Some(list) = spec["finalizers"].as_array_mut()
@@ -39,31 +39,33 @@ pub(crate) static NAMESPACE: Strategy = Strategy {
             }
         }
         object["status"] = json!({"phase": "Active"});
-    },
-    update: |new, old| {
+    }),
+    update: Some(|new, old| {
         new["spec"] = old["spec"].clone();
-    },
-    validate: |object, problems| {
-        const STANDARD: [&str; 3] = [KUBERNETES, "orphan", "foregroundDeletion"];
-        for (index, finalizer) in items(&object["spec"]["finalizers"]) {
-            let path = format!("spec.finalizers[{index}]");
-            named(finalizer, &path, names::qualified_name_problems, problems);
-            if !text(finalizer).contains('/') && !STANDARD.iter().any(|known| finalizer == known) {
-                problems.invalid(
-                    path,
-                    finalizer,
-                    "name is neither a standard finalizer name nor is it fully qualified",
-                );
+    }),
+    validate: Some(|object| {
+        object.check_with(|object, problems| {
+            const STANDARD: [&str; 3] = [KUBERNETES, "orphan", "foregroundDeletion"];
+            for (index, finalizer) in items(&object["spec"]["finalizers"]) {
+                let path = format!("spec.finalizers[{index}]");
+                named(finalizer, &path, names::qualified_name_problems, problems);
+                if !text(finalizer).contains('/') && !STANDARD.iter().any(|known| finalizer == known) {
+                    problems.invalid(
+                        path,
+                        finalizer,
+                        "name is neither a standard finalizer name nor is it fully qualified",
+                    );
+                }
             }
-        }
-    },
-    label_names: true,
+        })
+    }),
+    name: crate::formats::dns_label,
     ..Strategy::PLAIN
 };
 
 /// The rules of Secrets.
 pub(crate) static SECRET: Strategy = Strategy {
-    default: |object| {
+    default: Some(|object| {
         default_field(object, "type", "Opaque");
         let texts = object
             .as_object_mut()
@@ -77,46 +79,52 @@ pub(crate) static SECRET: Strategy = Strategy {
                 }
             }
         }
-    },
-    validate: |object, problems| {
-        keys(&object["data"], "data", problems);
-        let mut size = 0;
-        for (key, value) in object["data"].as_object().into_iter().flatten() {
-            match value.as_str().map(|text| STANDARD.decode(text)) {
-                Some(Ok(bytes)) => size += bytes.len(),
-                _ if value.is_null() => {}
-                _ => problems.invalid(
-                    format!("data[{key}]"),
-                    &json!("<value omitted>"),
-                    "must be base64",
-                ),
+    }),
+    validate: Some(|object| {
+        object.check_with(|object, problems| {
+            keys(&object["data"], "data", problems);
+            let mut size = 0;
+            for (key, value) in object["data"].as_object().into_iter().flatten() {
+                match value.as_str().map(|text| STANDARD.decode(text)) {
+                    Some(Ok(bytes)) => size += bytes.len(),
+                    _ if value.is_null() => {}
+                    _ => problems.invalid(
+                        format!("data[{key}]"),
+                        &json!("<value omitted>"),
+                        "must be base64",
+                    ),
+                }
             }
-        }
-        too_long(size, problems);
-        typed(object, problems);
-    },
-    validate_update: |new, old, problems| {
-        if new["type"] != old["type"] {
-            problems.immutable("type", &new["type"]);
-        }
-        immutable(new, old, problems);
-    },
+            too_long(size, problems);
+            typed(object, problems);
+        })
+    }),
+    validate_update: Some(|object| {
+        object.check_change_with(|new, old, problems| {
+            if new["type"] != old["type"] {
+                problems.immutable("type", &new["type"]);
+            }
+            immutable(new, old, problems);
+        })
+    }),
     ..Strategy::PLAIN
 };
 
 /// The rules of ConfigMaps.
 pub(crate) static CONFIG_MAP: Strategy = Strategy {
-    validate: |object, problems| {
-        keys(&object["data"], "data", problems);
-        keys(&object["binaryData"], "binaryData", problems);
-        let size = ["data", "binaryData"]
-            .iter()
-            .flat_map(|field| object[*field].as_object().into_iter().flatten())
-            .map(|(_, value)| value.as_str().unwrap_or_default().len())
-            .sum();
-        too_long(size, problems);
-    },
-    validate_update: immutable,
+    validate: Some(|object| {
+        object.check_with(|object, problems| {
+            keys(&object["data"], "data", problems);
+            keys(&object["binaryData"], "binaryData", problems);
+            let size = ["data", "binaryData"]
+                .iter()
+                .flat_map(|field| object[*field].as_object().into_iter().flatten())
+                .map(|(_, value)| value.as_str().unwrap_or_default().len())
+                .sum();
+            too_long(size, problems);
+        })
+    }),
+    validate_update: Some(|object| object.check_change_with(immutable)),
     ..Strategy::PLAIN
 };
 
@@ -212,7 +220,7 @@ mod tests {
     #[test]
     fn secrets_take_plain_text() {
         let mut secret = json!({"metadata": {"name": "s"}, "stringData": {"a": "b"}, "data": {"c": "ZA=="}});
-        (SECRET.default)(&mut secret);
+        SECRET.default.unwrap()(&mut secret);
         assert_eq!(secret["data"], json!({"a": "Yg==", "c": "ZA=="}));
         assert!(secret.get("stringData").is_none());
         assert_eq!(secret["type"], "Opaque");
@@ -309,15 +317,15 @@ mod tests {
             ],
         );
         let mut namespace = with(json!(["a/x"]));
-        (NAMESPACE.create)(&mut namespace);
+        NAMESPACE.create.unwrap()(&mut namespace);
         assert_eq!(namespace["spec"]["finalizers"], json!(["a/x", "kubernetes"]));
     }
 
     #[test]
     fn namespaces_carry_their_name() {
         let mut namespace = json!({"metadata": {"name": "n"}});
-        (NAMESPACE.default)(&mut namespace);
-        (NAMESPACE.create)(&mut namespace);
+        NAMESPACE.default.unwrap()(&mut namespace);
+        NAMESPACE.create.unwrap()(&mut namespace);
         assert_eq!(namespace["metadata"]["labels"][NAME_LABEL], "n");
         assert_eq!(namespace["status"]["phase"], "Active");
     }

@@ -11,8 +11,8 @@ use crate::problems::Problems;
 
 /// The rules of Ingresses.
 pub(crate) static INGRESS: Strategy = Strategy {
-    create: |object| object["status"] = json!({"loadBalancer": {}}),
-    validate: |object, problems| validate(&object["spec"], problems),
+    create: Some(|object| object["status"] = json!({"loadBalancer": {}})),
+    validate: Some(|object| object.check_with(|object, problems| validate(&object["spec"], problems))),
     generation: Generation::Spec,
     ..Strategy::PLAIN
 };

@@ -12,47 +12,51 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 /// The rules of Leases.
 pub(crate) static LEASE: Strategy = Strategy {
     create_on_update: true,
-    validate: |object, problems| {
-        for field in ["leaseDurationSeconds", "leaseTransitions"] {
-            let value = &object["spec"][field];
-            let least = i64::from(field == "leaseDurationSeconds");
-            if value.as_i64().is_some_and(|number| number < least) {
-                let why = if least == 1 {
-                    "must be greater than 0"
-                } else {
-                    "must be greater than or equal to 0"
-                };
-                problems.invalid(format!("spec.{field}"), value, why);
+    validate: Some(|object| {
+        object.check_with(|object, problems| {
+            for field in ["leaseDurationSeconds", "leaseTransitions"] {
+                let value = &object["spec"][field];
+                let least = i64::from(field == "leaseDurationSeconds");
+                if value.as_i64().is_some_and(|number| number < least) {
+                    let why = if least == 1 {
+                        "must be greater than 0"
+                    } else {
+                        "must be greater than or equal to 0"
+                    };
+                    problems.invalid(format!("spec.{field}"), value, why);
+                }
             }
-        }
-    },
+        })
+    }),
     ..Strategy::PLAIN
 };
 
 /// The rules of Roles and ClusterRoles.
 pub(crate) static ROLE: Strategy = Strategy {
-    validate: |object, problems| {
-        for (index, rule) in items(&object["rules"]) {
-            let namespaced = object["kind"] == "Role";
-            grant(rule, &format!("rules[{index}]"), namespaced, problems);
-        }
-        let aggregation = &object["aggregationRule"];
-        if aggregation.is_null() {
-            return;
-        }
-        const SELECTORS: &str = "aggregationRule.clusterRoleSelectors";
-        if items(&aggregation["clusterRoleSelectors"]).next().is_none() {
-            problems.required(
-                SELECTORS,
-                "at least one clusterRoleSelector required if aggregationRule is non-nil",
-            );
-        }
-        for (index, found) in items(&aggregation["clusterRoleSelectors"]) {
-            selector(found, &format!("{SELECTORS}[{index}]"), problems);
-        }
-    },
+    validate: Some(|object| {
+        object.check_with(|object, problems| {
+            for (index, rule) in items(&object["rules"]) {
+                let namespaced = object["kind"] == "Role";
+                grant(rule, &format!("rules[{index}]"), namespaced, problems);
+            }
+            let aggregation = &object["aggregationRule"];
+            if aggregation.is_null() {
+                return;
+            }
+            const SELECTORS: &str = "aggregationRule.clusterRoleSelectors";
+            if items(&aggregation["clusterRoleSelectors"]).next().is_none() {
+                problems.required(
+                    SELECTORS,
+                    "at least one clusterRoleSelector required if aggregationRule is non-nil",
+                );
+            }
+            for (index, found) in items(&aggregation["clusterRoleSelectors"]) {
+                selector(found, &format!("{SELECTORS}[{index}]"), problems);
+            }
+        })
+    }),
     create_on_update: true,
-    dns_names: false,
+    name: crate::formats::path_segment,
     ..Strategy::PLAIN
 };
 
@@ -90,7 +94,7 @@ fn grant(rule: &Value, path: &str, namespaced: bool, problems: &mut Problems) {
 
 /// The rules of RoleBindings and ClusterRoleBindings.
 pub(crate) static ROLE_BINDING: Strategy = Strategy {
-    default: |object| {
+    default: Some(|object| {
         if let Some(role) = field_mut(object, "roleRef") {
             if role["apiGroup"] == "" {
                 role["apiGroup"] = Value::Null;
@@ -102,90 +106,98 @@ pub(crate) static ROLE_BINDING: Strategy = Strategy {
                 default_field(subject, "apiGroup", RBAC);
             }
         }
-    },
-    validate: |object, problems| {
-        let role = &object["roleRef"];
-        if role["name"].as_str().unwrap_or_default().is_empty() {
-            problems.required("roleRef.name", "");
-        }
-        if role["kind"] != "Role" && role["kind"] != "ClusterRole" {
-            problems.unsupported("roleRef.kind", &role["kind"], &["Role", "ClusterRole"]);
-        }
-        if role["apiGroup"] != RBAC {
-            problems.unsupported("roleRef.apiGroup", &role["apiGroup"], &[RBAC]);
-        }
-        for (index, subject) in object["subjects"].as_array().into_iter().flatten().enumerate() {
-            let path = format!("subjects[{index}]");
-            if subject["name"].as_str().unwrap_or_default().is_empty() {
-                problems.required(format!("{path}.name"), "");
+    }),
+    validate: Some(|object| {
+        object.check_with(|object, problems| {
+            let role = &object["roleRef"];
+            if role["name"].as_str().unwrap_or_default().is_empty() {
+                problems.required("roleRef.name", "");
             }
-            match subject["kind"].as_str() {
-                Some("ServiceAccount") => {
-                    // A RoleBinding's accounts are its own namespace's unless they say otherwise.
-                    let cluster = object["kind"] == "ClusterRoleBinding";
-                    if cluster && subject["namespace"].as_str().unwrap_or_default().is_empty() {
-                        problems.required(format!("{path}.namespace"), "");
-                    }
+            if role["kind"] != "Role" && role["kind"] != "ClusterRole" {
+                problems.unsupported("roleRef.kind", &role["kind"], &["Role", "ClusterRole"]);
+            }
+            if role["apiGroup"] != RBAC {
+                problems.unsupported("roleRef.apiGroup", &role["apiGroup"], &[RBAC]);
+            }
+            for (index, subject) in object["subjects"].as_array().into_iter().flatten().enumerate() {
+                let path = format!("subjects[{index}]");
+                if subject["name"].as_str().unwrap_or_default().is_empty() {
+                    problems.required(format!("{path}.name"), "");
                 }
-                Some("User" | "Group") => {}
-                _ => problems.unsupported(
-                    format!("{path}.kind"),
-                    &subject["kind"],
-                    &["ServiceAccount", "User", "Group"],
-                ),
+                match subject["kind"].as_str() {
+                    Some("ServiceAccount") => {
+                        // A RoleBinding's accounts are its own namespace's unless they say otherwise.
+                        let cluster = object["kind"] == "ClusterRoleBinding";
+                        if cluster && subject["namespace"].as_str().unwrap_or_default().is_empty() {
+                            problems.required(format!("{path}.namespace"), "");
+                        }
+                    }
+                    Some("User" | "Group") => {}
+                    _ => problems.unsupported(
+                        format!("{path}.kind"),
+                        &subject["kind"],
+                        &["ServiceAccount", "User", "Group"],
+                    ),
+                }
             }
-        }
-    },
-    validate_update: |new, old, problems| {
-        if new["roleRef"] != old["roleRef"] {
-            problems.invalid("roleRef", &new["roleRef"], "cannot change roleRef");
-        }
-    },
+        })
+    }),
+    validate_update: Some(|object| {
+        object.check_change_with(|new, old, problems| {
+            if new["roleRef"] != old["roleRef"] {
+                problems.invalid("roleRef", &new["roleRef"], "cannot change roleRef");
+            }
+        })
+    }),
     create_on_update: true,
-    dns_names: false,
+    name: crate::formats::path_segment,
     ..Strategy::PLAIN
 };
 
 /// The rules of StorageClasses.
 pub(crate) static STORAGE_CLASS: Strategy = Strategy {
-    default: |object| {
+    default: Some(|object| {
         default_object(
             object,
             json!({"reclaimPolicy": "Delete", "volumeBindingMode": "Immediate"}),
         );
-    },
+    }),
     ..Strategy::PLAIN
 };
 
 /// The rules of PriorityClasses.
 pub(crate) static PRIORITY_CLASS: Strategy = Strategy {
-    default: |object| default_field(object, "preemptionPolicy", "PreemptLowerPriority"),
-    validate_update: |new, old, problems| {
-        if new["value"] != old["value"] {
-            problems.forbidden("value", "may not be changed in an update.");
-        }
-    },
+    default: Some(|object| default_field(object, "preemptionPolicy", "PreemptLowerPriority")),
+    validate_update: Some(|object| {
+        object.check_change_with(|new, old, problems| {
+            if new["value"] != old["value"] {
+                problems.forbidden("value", "may not be changed in an update.");
+            }
+        })
+    }),
     ..Strategy::PLAIN
 };
 
 /// The rules of CertificateSigningRequests.
 pub(crate) static SIGNING_REQUEST: Strategy = Strategy {
-    create: |object| object["status"] = json!({}),
-    validate: |object, problems| {
-        for field in ["request", "signerName"] {
-            if object["spec"][field].as_str().unwrap_or_default().is_empty() {
-                problems.required(format!("spec.{field}"), "");
+    create: Some(|object| object["status"] = json!({})),
+    validate: Some(|object| {
+        object.check_with(|object, problems| {
+            for field in ["request", "signerName"] {
+                if object["spec"][field].as_str().unwrap_or_default().is_empty() {
+                    problems.required(format!("spec.{field}"), "");
+                }
             }
-        }
-    },
-    update: |new, old| new["spec"] = old["spec"].clone(),
-    dns_names: false,
+        })
+    }),
+    update: Some(|new, old| new["spec"] = old["spec"].clone()),
+    name: crate::formats::path_segment,
     ..Strategy::PLAIN
 };
 
 /// The rules of NetworkPolicies.
 pub(crate) static NETWORK_POLICY: Strategy = Strategy {
-    default: |object| {
+    default: Some(|object| {
         if let Some(spec) = field_mut(object, "spec") {
             let egress = spec["egress"].as_array().is_some_and(|rules| !rules.is_empty());
             let types = if egress {
@@ -195,57 +207,59 @@ pub(crate) static NETWORK_POLICY: Strategy = Strategy {
             };
             default_field(spec, "policyTypes", types);
         }
-    },
+    }),
     generation: Generation::Spec,
     ..Strategy::PLAIN
 };
 
 /// The rules of PodDisruptionBudgets.
 pub(crate) static DISRUPTION_BUDGET: Strategy = Strategy {
-    create: |object| {
+    create: Some(|object| {
         object["status"] =
             json!({"disruptionsAllowed": 0, "currentHealthy": 0, "desiredHealthy": 0, "expectedPods": 0});
-    },
-    validate: |object, problems| {
-        let spec = &object["spec"];
-        if !spec["minAvailable"].is_null() && !spec["maxUnavailable"].is_null() {
-            problems.invalid("spec", spec, "minAvailable and maxUnavailable cannot be both set");
-        }
-        for field in ["minAvailable", "maxUnavailable"] {
-            count_or_percent(&spec[field], &format!("spec.{field}"), problems);
-        }
-        one_of(
-            &spec["unhealthyPodEvictionPolicy"],
-            "spec.unhealthyPodEvictionPolicy",
-            &["AlwaysAllow", "IfHealthyBudget"],
-            problems,
-        );
-        selector(&spec["selector"], "spec.selector", problems);
-    },
+    }),
+    validate: Some(|object| {
+        object.check_with(|object, problems| {
+            let spec = &object["spec"];
+            if !spec["minAvailable"].is_null() && !spec["maxUnavailable"].is_null() {
+                problems.invalid("spec", spec, "minAvailable and maxUnavailable cannot be both set");
+            }
+            for field in ["minAvailable", "maxUnavailable"] {
+                count_or_percent(&spec[field], &format!("spec.{field}"), problems);
+            }
+            one_of(
+                &spec["unhealthyPodEvictionPolicy"],
+                "spec.unhealthyPodEvictionPolicy",
+                &["AlwaysAllow", "IfHealthyBudget"],
+                problems,
+            );
+            selector(&spec["selector"], "spec.selector", problems);
+        })
+    }),
     generation: Generation::Spec,
     ..Strategy::PLAIN
 };
 
 /// The rules of EndpointSlices.
 pub(crate) static ENDPOINT_SLICE: Strategy = Strategy {
-    default: |object| {
+    default: Some(|object| {
         for port in items_mut(object, &["ports"]) {
             default_object(port, json!({"name": "", "protocol": "TCP"}));
         }
-    },
+    }),
     generation: Generation::Content,
     ..Strategy::PLAIN
 };
 
 /// The rules of Endpoints.
 pub(crate) static ENDPOINTS: Strategy = Strategy {
-    default: |object| {
+    default: Some(|object| {
         for subset in items_mut(object, &["subsets"]) {
             for port in items_mut(subset, &["ports"]) {
                 default_field(port, "protocol", "TCP");
             }
         }
-    },
+    }),
     create_on_update: true,
     ..Strategy::PLAIN
 };
@@ -258,15 +272,15 @@ pub(crate) static RETURNED: Strategy = Strategy {
 
 /// The rules of PersistentVolumes.
 pub(crate) static PERSISTENT_VOLUME: Strategy = Strategy {
-    default: |object| {
+    default: Some(|object| {
         if let Some(spec) = field_mut(object, "spec") {
             default_object(
                 spec,
                 json!({"persistentVolumeReclaimPolicy": "Retain", "volumeMode": "Filesystem"}),
             );
         }
-    },
-    create: |object| object["status"] = json!({"phase": "Pending"}),
+    }),
+    create: Some(|object| object["status"] = json!({"phase": "Pending"})),
     returns_deleted: true,
     ..Strategy::PLAIN
 };

@@ -8,6 +8,7 @@ mod claim;
 mod custom;
 mod defaults;
 mod events;
+mod field;
 mod fields;
 mod identity;
 mod ingress;
@@ -25,13 +26,14 @@ mod workload;
 
 use serde_json::Value;
 
+pub use field::{Field, Rule, formats, lookup};
 pub use problems::Problems;
 
 pub use custom::{CLEANUP, CUSTOM};
-pub use defaults::{at_mut, default_field, default_object, field_mut, items_mut};
+pub use defaults::{at_mut, default_field, default_object, field_mut, items_mut, set_field};
 
 /// Which changes count as a new generation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy)]
 pub enum Generation {
     /// The kind has none.
     None,
@@ -39,23 +41,60 @@ pub enum Generation {
     Spec,
     /// Changes of anything but `metadata` and `status`.
     Content,
+    /// Those of which a function of the new and the old object says so.
+    When(fn(&Value, &Value) -> bool),
+}
+
+impl Generation {
+    /// Whether objects have a generation.
+    pub fn is_counted(self) -> bool {
+        !matches!(self, Self::None)
+    }
+}
+
+/// What becomes of an object's dependents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dependents {
+    /// They go after it, unless the request says otherwise.
+    Deleted,
+    /// They stay, unless the request says otherwise.
+    Orphaned,
+    /// It has none, whatever the request says.
+    None,
 }
 
 /// The rules of a kind.
 #[derive(Debug)]
 pub struct Strategy {
+    /// The format of names.
+    pub name: formats::Format,
     /// Fills in what is left out, on every write.
-    pub default: fn(&mut Value),
-    /// Prepares a new object: removes what a client may not set, adds what is decided now.
-    pub create: fn(&mut Value),
-    /// Prepares a new version of an object: takes over what a client may not change.
-    pub update: fn(&mut Value, &Value),
-    /// Refuses what is wrong in itself.
-    pub validate: fn(&Value, &mut Problems),
-    /// Refuses a `status` that is wrong in itself.
-    pub validate_status: fn(&Value, &mut Problems),
-    /// Refuses what may not change.
-    pub validate_update: fn(&Value, &Value, &mut Problems),
+    pub default: Option<fn(&mut Value)>,
+    /// Prepares a new object, which has its name, UID and time of creation: removes what a client may not set, adds
+    /// what is decided now.
+    pub create: Option<fn(&mut Value)>,
+    /// Prepares a new version of an object, given the old: takes over what a client may not change.
+    pub update: Option<fn(&mut Value, &Value)>,
+    /// The same for a write to `status`, given the time as well.
+    pub update_status: Option<fn(&mut Value, &Value, jiff::Timestamp)>,
+    /// Refuses what is wrong in an object, new or updated.
+    pub validate: Option<Rule>,
+    /// Refuses, besides, what an update may not change.
+    pub validate_update: Option<Rule>,
+    /// Refuses what is wrong with a write to `status`.
+    pub validate_status: Option<Rule>,
+    /// Warns of what is unwise in a valid object, new or updated.
+    pub warn: Option<Rule>,
+    /// The same for a write to `status`.
+    pub warn_status: Option<Rule>,
+    /// Whether a new object keeps the status that it is sent with.
+    pub create_keeps_status: bool,
+    /// What a write to `status` neither changes nor comes to manage: `spec`, and `metadata` or fields of it.
+    pub status_resets: &'static [&'static str],
+    /// The seconds that an object has to end in, given those that a delete asks for.
+    pub grace_period: Option<fn(&Value, Option<i64>) -> i64>,
+    /// What a delete does to dependents.
+    pub dependents: Dependents,
     /// Which changes count as a new generation.
     pub generation: Generation,
     /// Turns a stored object into another version (by `apiVersion`), beyond that field itself.
@@ -66,28 +105,30 @@ pub struct Strategy {
     pub create_on_update: bool,
     /// Whether a delete answers with the object instead of a status.
     pub returns_deleted: bool,
-    /// Whether names follow the rules of DNS subdomains (else only those of path segments).
-    pub dns_names: bool,
-    /// Whether names must be DNS labels.
-    pub label_names: bool,
 }
 
 impl Strategy {
     /// No rules.
     pub const PLAIN: Self = Self {
-        default: |_| {},
-        create: |_| {},
-        update: |_, _| {},
-        validate: |_, _| {},
-        validate_status: |_, _| {},
-        validate_update: |_, _, _| {},
+        name: formats::dns_subdomain,
+        default: None,
+        create: None,
+        update: None,
+        update_status: None,
+        validate: None,
+        validate_update: None,
+        validate_status: None,
+        warn: None,
+        warn_status: None,
+        create_keeps_status: false,
+        status_resets: &["spec"],
+        grace_period: None,
+        dependents: Dependents::Deleted,
         generation: Generation::None,
         convert: None,
         unconditional_update: true,
         create_on_update: false,
         returns_deleted: false,
-        dns_names: true,
-        label_names: false,
     };
 }
 

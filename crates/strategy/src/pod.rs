@@ -11,7 +11,7 @@ use crate::problems::Problems;
 
 /// The rules of pods.
 pub(crate) static POD: Strategy = Strategy {
-    default: |pod| {
+    default: Some(|pod| {
         if pod["status"].is_object() {
             one_address(&mut pod["status"]);
         }
@@ -22,11 +22,11 @@ pub(crate) static POD: Strategy = Strategy {
                 items_mut(spec, &[field]).for_each(request_limits);
             }
         }
-    },
-    create: create_pod,
-    validate: |pod, problems| validate_spec(&pod["spec"], "spec", problems),
-    validate_status: resources::status,
-    validate_update: validate_change,
+    }),
+    create: Some(create_pod),
+    validate: Some(|object| object.check_with(|pod, problems| validate_spec(&pod["spec"], "spec", problems))),
+    validate_status: Some(|object| object.check_with(resources::status)),
+    validate_update: Some(|object| object.check_change_with(validate_change)),
     generation: Generation::Spec,
     returns_deleted: true,
     ..Strategy::PLAIN
@@ -526,7 +526,7 @@ mod tests {
         default_spec(&mut spec);
         assert_eq!(spec, once, "defaults are filled in once");
         let mut pod = json!({"spec": spec});
-        (POD.default)(&mut pod);
+        POD.default.unwrap()(&mut pod);
         assert_eq!(pod["spec"]["containers"][0]["resources"]["requests"]["cpu"], "1");
     }
 
@@ -604,7 +604,7 @@ mod tests {
     fn a_pods_address_is_its_first() {
         let both = |status: Value| {
             let mut pod = json!({"status": status, "spec": {}});
-            (POD.default)(&mut pod);
+            POD.default.unwrap()(&mut pod);
             (pod["status"]["podIP"].clone(), pod["status"]["podIPs"].clone())
         };
         let one = json!([{"ip": "1.2.3.4"}]);

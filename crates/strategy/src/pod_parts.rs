@@ -34,7 +34,11 @@ pub fn with_ephemeral(new: &Value, old: &Value) -> Value {
 }
 
 /// Refuses ephemeral containers that are none, and changes of those that are there.
-pub fn validate_ephemeral(new: &Value, old: &Value, problems: &mut Problems) {
+pub fn validate_ephemeral(pod: crate::Field) {
+    pod.check_change_with(ephemeral);
+}
+
+fn ephemeral(new: &Value, old: &Value, problems: &mut Problems) {
     const LIST: &str = "spec.ephemeralContainers";
     let own: Vec<&Value> = ["containers", "initContainers"]
         .into_iter()
@@ -109,7 +113,11 @@ pub fn with_resources(new: &Value, old: &Value) -> Value {
 
 /// Refuses to change more than processors and memory, to take any of their requests and limits away, and to change
 /// the pod's class.
-pub fn validate_resize(new: &Value, old: &Value, problems: &mut Problems) {
+pub fn validate_resize(pod: crate::Field) {
+    pod.check_change_with(resize);
+}
+
+fn resize(new: &Value, old: &Value, problems: &mut Problems) {
     const SIZES: [&str; 2] = ["cpu", "memory"];
     let without_sizes = |pod: &Value| {
         let mut spec = pod["spec"].clone();

@@ -7,7 +7,13 @@ use serde_json::Value;
 
 /// What is wrong, in the order in which it was found.
 #[derive(Debug, Default)]
-pub struct Problems(Vec<Cause>);
+pub struct Problems {
+    causes: Vec<Cause>,
+    warnings: Vec<String>,
+}
+
+/// Rules stop spelling out what they find beyond so many causes, or warnings.
+const LIMIT: usize = 1_000;
 
 impl Problems {
     /// A field that must be set is not.
@@ -78,16 +84,36 @@ impl Problems {
 
     /// Adds what another check found.
     pub fn extend(&mut self, causes: Vec<Cause>) {
-        self.0.extend(causes);
+        self.causes.extend(causes);
+    }
+
+    /// Something is allowed, but the client should hear of it.
+    pub fn warn(&mut self, warning: String) {
+        if self.warnings.len() < LIMIT {
+            self.warnings.push(warning);
+        }
+    }
+
+    /// Takes the warnings out.
+    pub fn take_warnings(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.warnings)
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.causes.len()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.count() >= LIMIT
     }
 
     /// Everything found.
     pub fn into_causes(self) -> Vec<Cause> {
-        self.0
+        self.causes
     }
 
     fn push(&mut self, reason: &str, field: impl Into<String>, message: String) {
-        self.0.push(Cause {
+        self.causes.push(Cause {
             reason: reason.to_owned(),
             message,
             field: field.into(),

@@ -14,9 +14,9 @@ const ADDRESS: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::f
 
 /// The rules of Services.
 pub(crate) static SERVICE: Strategy = Strategy {
-    default: default_service,
-    create: |service| service["status"] = json!({"loadBalancer": {}}),
-    update: |new, old| {
+    default: Some(default_service),
+    create: Some(|service| service["status"] = json!({"loadBalancer": {}})),
+    update: Some(|new, old| {
         drop_dependents(new, old);
         // Leaving out what was allocated keeps it, as long as the type still has it.
         if new["spec"]["type"] == "ExternalName" {
@@ -31,24 +31,26 @@ pub(crate) static SERVICE: Strategy = Strategy {
             }
         }
         keep_node_ports(new, old);
-    },
-    validate: validate_service,
-    validate_update: |new, old, problems| {
-        let address = |service: &Value| {
-            service["spec"]["clusterIP"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned()
-        };
-        let external = new["spec"]["type"] == "ExternalName" || old["spec"]["type"] == "ExternalName";
-        if !external && !address(old).is_empty() && address(new) != address(old) {
-            problems.invalid(
-                "spec.clusterIPs[0]",
-                &json!([address(new)]),
-                "may not change once set",
-            );
-        }
-    },
+    }),
+    validate: Some(|object| object.check_with(validate_service)),
+    validate_update: Some(|object| {
+        object.check_change_with(|new, old, problems| {
+            let address = |service: &Value| {
+                service["spec"]["clusterIP"]
+                    .as_str()
+                    .unwrap_or_default()
+                    .to_owned()
+            };
+            let external = new["spec"]["type"] == "ExternalName" || old["spec"]["type"] == "ExternalName";
+            if !external && !address(old).is_empty() && address(new) != address(old) {
+                problems.invalid(
+                    "spec.clusterIPs[0]",
+                    &json!([address(new)]),
+                    "may not change once set",
+                );
+            }
+        })
+    }),
     returns_deleted: true,
     create_on_update: true,
     ..Strategy::PLAIN
@@ -524,7 +526,7 @@ mod tests {
             new["spec"]["type"] = json!(to);
             new["spec"]["externalName"] = json!("a.b");
             default_service(&mut new);
-            (SERVICE.update)(&mut new, &old);
+            SERVICE.update.unwrap()(&mut new, &old);
             let mut problems = Problems::default();
             validate_service(&new, &mut problems);
             let causes = problems.into_causes();

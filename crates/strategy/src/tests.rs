@@ -37,3 +37,18 @@ fn compare(object: &Value, problems: Problems, want: &[(&str, &str)]) {
         assert!(cause.message.contains(why), "{object}: {}", cause.message);
     }
 }
+
+/// What a rule refuses in an object, as `Required spec.a, Invalid spec.b`.
+pub(crate) fn refusals(rule: crate::Rule, object: &Value, old: Option<&Value>) -> String {
+    let mut problems = Problems::default();
+    problems.check(object, old, rule);
+    let causes = problems.into_causes().into_iter();
+    let causes = causes.map(|cause| {
+        format!(
+            "{} {}",
+            cause.reason.trim_start_matches("FieldValue"),
+            cause.field
+        )
+    });
+    causes.collect::<Vec<_>>().join(", ")
+}

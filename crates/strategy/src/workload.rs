@@ -16,7 +16,7 @@ const WORKLOAD: Strategy = Strategy {
 
 /// The rules of Deployments.
 pub(crate) static DEPLOYMENT: Strategy = Strategy {
-    default: |object| {
+    default: Some(|object| {
         default_spec_of(
             object,
             json!({"replicas": 1, "revisionHistoryLimit": 10, "progressDeadlineSeconds": 600}),
@@ -29,46 +29,50 @@ pub(crate) static DEPLOYMENT: Strategy = Strategy {
                 default_object(rolling, json!({"maxUnavailable": "25%", "maxSurge": "25%"}));
             }
         }
-    },
-    create: |object| object["status"] = json!({}),
-    validate: |object, problems| {
-        replicas(object, problems);
-        template(object, &["Always"], problems);
-        let strategy = &object["spec"]["strategy"];
-        one_of(
-            &strategy["type"],
-            "spec.strategy.type",
-            &["Recreate", "RollingUpdate"],
-            problems,
-        );
-        if strategy["type"] == "Recreate" && !strategy["rollingUpdate"].is_null() {
-            problems.forbidden(
-                "spec.strategy.rollingUpdate",
-                "may not be specified when strategy `type` is 'Recreate'",
+    }),
+    create: Some(|object| object["status"] = json!({})),
+    validate: Some(|object| {
+        object.check_with(|object, problems| {
+            replicas(object, problems);
+            template(object, &["Always"], problems);
+            let strategy = &object["spec"]["strategy"];
+            one_of(
+                &strategy["type"],
+                "spec.strategy.type",
+                &["Recreate", "RollingUpdate"],
+                problems,
             );
-        }
-    },
-    validate_update: same_selector,
+            if strategy["type"] == "Recreate" && !strategy["rollingUpdate"].is_null() {
+                problems.forbidden(
+                    "spec.strategy.rollingUpdate",
+                    "may not be specified when strategy `type` is 'Recreate'",
+                );
+            }
+        })
+    }),
+    validate_update: Some(|object| object.check_change_with(same_selector)),
     ..WORKLOAD
 };
 
 /// The rules of ReplicaSets.
 pub(crate) static REPLICA_SET: Strategy = Strategy {
-    default: |object| {
+    default: Some(|object| {
         default_spec_of(object, json!({"replicas": 1}));
-    },
-    create: |object| object["status"] = json!({"replicas": 0}),
-    validate: |object, problems| {
-        replicas(object, problems);
-        template(object, &["Always"], problems);
-    },
-    validate_update: same_selector,
+    }),
+    create: Some(|object| object["status"] = json!({"replicas": 0})),
+    validate: Some(|object| {
+        object.check_with(|object, problems| {
+            replicas(object, problems);
+            template(object, &["Always"], problems);
+        })
+    }),
+    validate_update: Some(|object| object.check_change_with(same_selector)),
     ..WORKLOAD
 };
 
 /// The rules of StatefulSets.
 pub(crate) static STATEFUL_SET: Strategy = Strategy {
-    default: |object| {
+    default: Some(|object| {
         default_spec_of(
             object,
             json!({
@@ -93,42 +97,46 @@ pub(crate) static STATEFUL_SET: Strategy = Strategy {
                 default_field(spec, "volumeMode", "Filesystem");
             }
         }
-    },
-    create: |object| object["status"] = json!({"replicas": 0, "availableReplicas": 0}),
-    validate: |object, problems| {
-        replicas(object, problems);
-        template(&with_claims(object), &["Always"], problems);
-    },
-    validate_update: |new, old, problems| {
-        const MUTABLE: [&str; 7] = [
-            "replicas",
-            "ordinals",
-            "template",
-            "updateStrategy",
-            "revisionHistoryLimit",
-            "persistentVolumeClaimRetentionPolicy",
-            "minReadySeconds",
-        ];
-        let rest = |object: &Value| {
-            let mut spec = object["spec"].as_object().cloned().unwrap_or_default();
-            spec.retain(|field, _| !MUTABLE.contains(&field.as_str()));
-            spec
-        };
-        if rest(new) != rest(old) {
-            problems.forbidden(
-                "spec",
-                "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', \
+    }),
+    create: Some(|object| object["status"] = json!({"replicas": 0, "availableReplicas": 0})),
+    validate: Some(|object| {
+        object.check_with(|object, problems| {
+            replicas(object, problems);
+            template(&with_claims(object), &["Always"], problems);
+        })
+    }),
+    validate_update: Some(|object| {
+        object.check_change_with(|new, old, problems| {
+            const MUTABLE: [&str; 7] = [
+                "replicas",
+                "ordinals",
+                "template",
+                "updateStrategy",
+                "revisionHistoryLimit",
+                "persistentVolumeClaimRetentionPolicy",
+                "minReadySeconds",
+            ];
+            let rest = |object: &Value| {
+                let mut spec = object["spec"].as_object().cloned().unwrap_or_default();
+                spec.retain(|field, _| !MUTABLE.contains(&field.as_str()));
+                spec
+            };
+            if rest(new) != rest(old) {
+                problems.forbidden(
+                    "spec",
+                    "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', \
                  'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and \
                  'minReadySeconds' are forbidden",
-            );
-        }
-    },
+                );
+            }
+        })
+    }),
     ..WORKLOAD
 };
 
 /// The rules of DaemonSets.
 pub(crate) static DAEMON_SET: Strategy = Strategy {
-    default: |object| {
+    default: Some(|object| {
         default_spec_of(object, json!({"revisionHistoryLimit": 10}));
         if let Some(strategy) = spec_field(object, "updateStrategy") {
             default_field(strategy, "type", "RollingUpdate");
@@ -138,56 +146,60 @@ pub(crate) static DAEMON_SET: Strategy = Strategy {
                 default_object(rolling, json!({"maxUnavailable": 1, "maxSurge": 0}));
             }
         }
-    },
-    create: |object| {
+    }),
+    create: Some(|object| {
         object["status"] = json!({
             "currentNumberScheduled": 0, "numberMisscheduled": 0, "desiredNumberScheduled": 0, "numberReady": 0,
         });
-    },
-    validate: |object, problems| template(object, &["Always"], problems),
-    validate_update: same_selector,
+    }),
+    validate: Some(|object| object.check_with(|object, problems| template(object, &["Always"], problems))),
+    validate_update: Some(|object| object.check_change_with(same_selector)),
     ..WORKLOAD
 };
 
 /// The rules of Jobs.
 pub(crate) static JOB: Strategy = Strategy {
-    default: |object| {
+    default: Some(|object| {
         if let Some(spec) = field_mut(object, "spec") {
             default_job(spec);
         }
-    },
-    create: |object| {
+    }),
+    create: Some(|object| {
         object["status"] = json!({});
         label_job(object);
-    },
-    validate: |object, problems| {
-        template(object, &["Never", "OnFailure"], problems);
-        for field in [
-            "completions",
-            "parallelism",
-            "backoffLimit",
-            "activeDeadlineSeconds",
-        ] {
-            not_negative(&object["spec"][field], &format!("spec.{field}"), problems);
-        }
-    },
-    validate_update: |new, old, problems| {
-        same_selector(new, old, problems);
-        for field in ["completionMode", "completions"] {
-            if new["spec"][field] != old["spec"][field] {
-                problems.immutable(format!("spec.{field}"), &new["spec"][field]);
+    }),
+    validate: Some(|object| {
+        object.check_with(|object, problems| {
+            template(object, &["Never", "OnFailure"], problems);
+            for field in [
+                "completions",
+                "parallelism",
+                "backoffLimit",
+                "activeDeadlineSeconds",
+            ] {
+                not_negative(&object["spec"][field], &format!("spec.{field}"), problems);
             }
-        }
-        if new["spec"]["template"] != old["spec"]["template"] && old["spec"]["suspend"] != true {
-            problems.immutable("spec.template", &Value::Null);
-        }
-    },
+        })
+    }),
+    validate_update: Some(|object| {
+        object.check_change_with(|new, old, problems| {
+            same_selector(new, old, problems);
+            for field in ["completionMode", "completions"] {
+                if new["spec"][field] != old["spec"][field] {
+                    problems.immutable(format!("spec.{field}"), &new["spec"][field]);
+                }
+            }
+            if new["spec"]["template"] != old["spec"]["template"] && old["spec"]["suspend"] != true {
+                problems.immutable("spec.template", &Value::Null);
+            }
+        })
+    }),
     ..WORKLOAD
 };
 
 /// The rules of CronJobs.
 pub(crate) static CRON_JOB: Strategy = Strategy {
-    default: |object| {
+    default: Some(|object| {
         let Some(spec) = field_mut(object, "spec") else {
             return;
         };
@@ -199,42 +211,44 @@ pub(crate) static CRON_JOB: Strategy = Strategy {
         if let Some(job) = field_mut(spec, "jobTemplate").and_then(|template| field_mut(template, "spec")) {
             default_template(job);
         }
-    },
-    create: |object| object["status"] = json!({}),
-    validate: |object, problems| {
-        let spec = &object["spec"];
-        let schedule = spec["schedule"].as_str().unwrap_or_default();
-        if schedule.is_empty() {
-            problems.required("spec.schedule", "");
-        } else if let Some(problem) = schedule::problem(schedule) {
-            problems.invalid("spec.schedule", &spec["schedule"], problem);
-        }
-        if let Some(problem) = spec["timeZone"].as_str().and_then(schedule::zone_problem) {
-            problems.invalid("spec.timeZone", &spec["timeZone"], problem);
-        }
-        for field in [
-            "startingDeadlineSeconds",
-            "successfulJobsHistoryLimit",
-            "failedJobsHistoryLimit",
-        ] {
-            not_negative(&spec[field], &format!("spec.{field}"), problems);
-        }
-        one_of(
-            &spec["concurrencyPolicy"],
-            "spec.concurrencyPolicy",
-            &["Allow", "Forbid", "Replace"],
-            problems,
-        );
-        const POD: &str = "spec.jobTemplate.spec.template.spec";
-        let pod = &spec["jobTemplate"]["spec"]["template"]["spec"];
-        validate_spec(pod, POD, problems);
-        if pod["restartPolicy"] == "Always" {
-            problems.required(
-                format!("{POD}.restartPolicy"),
-                "valid values: \"OnFailure\", \"Never\"",
+    }),
+    create: Some(|object| object["status"] = json!({})),
+    validate: Some(|object| {
+        object.check_with(|object, problems| {
+            let spec = &object["spec"];
+            let schedule = spec["schedule"].as_str().unwrap_or_default();
+            if schedule.is_empty() {
+                problems.required("spec.schedule", "");
+            } else if let Some(problem) = schedule::problem(schedule) {
+                problems.invalid("spec.schedule", &spec["schedule"], problem);
+            }
+            if let Some(problem) = spec["timeZone"].as_str().and_then(schedule::zone_problem) {
+                problems.invalid("spec.timeZone", &spec["timeZone"], problem);
+            }
+            for field in [
+                "startingDeadlineSeconds",
+                "successfulJobsHistoryLimit",
+                "failedJobsHistoryLimit",
+            ] {
+                not_negative(&spec[field], &format!("spec.{field}"), problems);
+            }
+            one_of(
+                &spec["concurrencyPolicy"],
+                "spec.concurrencyPolicy",
+                &["Allow", "Forbid", "Replace"],
+                problems,
             );
-        }
-    },
+            const POD: &str = "spec.jobTemplate.spec.template.spec";
+            let pod = &spec["jobTemplate"]["spec"]["template"]["spec"];
+            validate_spec(pod, POD, problems);
+            if pod["restartPolicy"] == "Always" {
+                problems.required(
+                    format!("{POD}.restartPolicy"),
+                    "valid values: \"OnFailure\", \"Never\"",
+                );
+            }
+        })
+    }),
     ..WORKLOAD
 };
 
@@ -370,7 +384,7 @@ mod tests {
     #[test]
     fn a_deployment_gets_its_defaults_once() {
         let mut object = deployment();
-        (DEPLOYMENT.default)(&mut object);
+        DEPLOYMENT.default.unwrap()(&mut object);
         let spec = &object["spec"];
         assert_eq!(spec["replicas"], 1);
         assert_eq!(
@@ -382,7 +396,7 @@ mod tests {
             "IfNotPresent"
         );
         let once = object.clone();
-        (DEPLOYMENT.default)(&mut object);
+        DEPLOYMENT.default.unwrap()(&mut object);
         assert_eq!(object, once);
         let mut problems = Problems::default();
         (DEPLOYMENT.validate)(&object, &mut problems);
@@ -392,7 +406,7 @@ mod tests {
     #[test]
     fn selectors_must_match_and_stay() {
         let mut object = deployment();
-        (DEPLOYMENT.default)(&mut object);
+        DEPLOYMENT.default.unwrap()(&mut object);
         let mut other = object.clone();
         other["spec"]["template"]["metadata"]["labels"]["app"] = json!("x");
         let mut problems = Problems::default();
@@ -412,7 +426,7 @@ mod tests {
             let pod = &mut object["spec"]["template"]["spec"];
             pod["volumes"] = volumes;
             pod["containers"][0]["volumeMounts"] = json!([{"name": mounted, "mountPath": "/data"}]);
-            (STATEFUL_SET.default)(&mut object);
+            STATEFUL_SET.default.unwrap()(&mut object);
             let mut problems = Problems::default();
             (STATEFUL_SET.validate)(&object, &mut problems);
             assert_eq!(problems.into_causes().len(), want, "{object}");
@@ -458,8 +472,8 @@ mod tests {
     fn a_job_selects_its_own_pods() {
         let mut job = json!({"metadata": {"name": "j", "uid": "u"}, "spec": {"template": {"spec": {
             "restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}}});
-        (JOB.default)(&mut job);
-        (JOB.create)(&mut job);
+        JOB.default.unwrap()(&mut job);
+        JOB.create.unwrap()(&mut job);
         assert_eq!(job["spec"]["completions"], 1);
         assert_eq!(job["spec"]["template"]["metadata"]["labels"]["job-name"], "j");
         let mut problems = Problems::default();

@@ -15,7 +15,6 @@ use crate::authz::{Attributes, require};
 use crate::body::Body;
 use crate::registry::Served;
 use crate::{error, object};
-use strategy::Generation;
 use strategy::Problems;
 
 /// How often a generated name is tried anew.
@@ -83,7 +82,9 @@ pub(super) async fn create_object(
             let base: String = prefix.chars().take(GENERATED_BASE).collect();
             let suffix = call.server.env().suffix(5);
             object["metadata"]["name"] = Value::from(format!("{base}{suffix}"));
-            (served.strategy.default)(&mut object);
+            if let Some(default) = served.strategy.default {
+                default(&mut object);
+            }
         }
         // What the server itself decides is nobody's.
         if tracked == Tracked::ByDifference {
@@ -91,6 +92,7 @@ pub(super) async fn create_object(
         }
         prepare(&served, call.now(), call.server.env().uuid(), &mut object);
         validate(&served, &object)?;
+        update::warn(call, Part::Main, &object, None);
         let grant = call.server.settle(&served, call.user, None, &mut object).await?;
         let name = text(&object, "name");
         let key = Key::new(&served.storage, call.namespace(), &name);
@@ -149,6 +151,7 @@ async fn dry_create(call: &Call<'_>, name: &str, object: Value) -> Result<Outcom
 /// Sets what the server decides about a new object.
 pub(super) fn prepare(served: &Served, now: String, uid: String, object: &mut Value) {
     if served.has_status
+        && !served.strategy.create_keeps_status
         && let Some(map) = object.as_object_mut()
     {
         map.remove("status");
@@ -163,13 +166,13 @@ pub(super) fn prepare(served: &Served, now: String, uid: String, object: &mut Va
         }
         metadata.insert("uid".to_owned(), Value::from(uid));
         metadata.insert("creationTimestamp".to_owned(), Value::from(now));
-        if served.strategy.generation == Generation::None {
-            metadata.remove("generation");
-        } else {
+        if served.strategy.generation.is_counted() {
             metadata.insert("generation".to_owned(), json!(1));
         }
     }
-    (served.strategy.create)(object);
+    if let Some(create) = served.strategy.create {
+        create(object);
+    }
 }
 
 /// Refuses a new object that breaks its kind's rules.
@@ -179,7 +182,9 @@ pub(super) fn validate(served: &Served, object: &Value) -> Result<(), ApiError> 
     if let Some(schema) = &served.schema {
         problems.extend(update::refused(served, schema.get().validate(object)));
     }
-    (served.strategy.validate)(object, &mut problems);
+    if let Some(rule) = served.strategy.validate {
+        problems.check(object, None, rule);
+    }
     update::verdict(served, object, problems)
 }
 

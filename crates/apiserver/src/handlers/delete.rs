@@ -15,7 +15,6 @@ use crate::decode::{self, BodyFormat};
 use crate::options::{DeleteOptions, ListOptions, Propagation};
 use crate::selection::Selection;
 use crate::{error, object};
-use strategy::Generation;
 
 const ATTEMPTS: u32 = 16;
 /// Keeps an object until its dependents are gone.
@@ -214,7 +213,7 @@ fn mark(call: &Call<'_>, object: &Value, options: &DeleteOptions) -> Value {
         if call.served.storage.as_str() != "namespaces" {
             metadata.insert("deletionGracePeriodSeconds".to_owned(), json!(0));
         }
-        if call.served.strategy.generation != Generation::None
+        if call.served.strategy.generation.is_counted()
             && let Some(generation) = metadata.get("generation").and_then(Value::as_i64)
         {
             metadata.insert("generation".to_owned(), json!(generation + 1));

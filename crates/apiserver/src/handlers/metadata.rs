@@ -134,7 +134,7 @@ pub(super) fn validate(served: &Served, object: &Value, problems: &mut Problems)
     if name.is_empty() {
         problems.required("metadata.name", "name or generateName is required");
     } else {
-        for problem in name_problems(served, name) {
+        for problem in (served.strategy.name)(name) {
             problems.invalid("metadata.name", &metadata["name"], problem);
         }
     }
@@ -171,16 +171,6 @@ pub(super) fn validate(served: &Served, object: &Value, problems: &mut Problems)
     }
     finalizers(served, &metadata["finalizers"], problems);
     owners(&metadata["ownerReferences"], problems);
-}
-
-fn name_problems(served: &Served, name: &str) -> Vec<String> {
-    if served.strategy.label_names {
-        names::dns1123_label_problems(name)
-    } else if served.strategy.dns_names {
-        names::dns1123_subdomain_problems(name)
-    } else {
-        names::path_segment_problems(name)
-    }
 }
 
 fn text_map(

@@ -178,7 +178,7 @@ async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response
         let unknown = schema.get().unknown_fields(&config);
         call.report_fields(unknowns(unknown))?;
     }
-    let reset = update::reset_fields(&call.served, part);
+    let reset = &update::reset_fields(&call.served, part);
     let found = call
         .server
         .config
@@ -221,7 +221,7 @@ async fn create_applied(
             ),
         ));
     }
-    let reset = update::reset_fields(&call.served, Part::Main);
+    let reset = &update::reset_fields(&call.served, Part::Main);
     let empty = json!({
         "apiVersion": call.served.api_version.as_str(), "kind": call.served.kind.as_str(),
         "metadata": {},

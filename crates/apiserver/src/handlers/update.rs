@@ -1,6 +1,6 @@
 //! Changing objects: the way that replacing, patching and scaling share.
 
-use std::collections::BTreeSet;
+use std::borrow::Cow;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
@@ -94,8 +94,9 @@ pub(super) async fn change(
         if tracked == Tracked::ByDifference {
             keep_managers(&mut new, &old);
         }
-        let problems = prepare(&served, part, &mut new, &old);
+        let problems = prepare(&served, part, &mut new, &old, call.server.env().now());
         validate(&served, part, &new, &old, problems)?;
+        warn(call, part, &new, Some(&old));
         if new == old {
             return Ok(Outcome::Stored(stored));
         }
@@ -234,12 +235,20 @@ pub(super) fn fill(served: &Served, object: &mut Value) -> Result<Vec<String>, A
                 .map_err(|error| ApiError::bad_request(format!("{}: {error}", unfit(served))))?;
         }
     }
-    (served.strategy.default)(object);
+    if let Some(default) = served.strategy.default {
+        default(object);
+    }
     Ok(unknown)
 }
 
 /// Takes over from the old version what this request may not change; tells what of it may not even be asked for.
-pub(super) fn prepare(served: &Served, part: Part, new: &mut Value, old: &Value) -> Problems {
+pub(super) fn prepare(
+    served: &Served,
+    part: Part,
+    new: &mut Value,
+    old: &Value,
+    now: jiff::Timestamp,
+) -> Problems {
     match part {
         Part::Main => {
             if served.has_status {
@@ -250,9 +259,11 @@ pub(super) fn prepare(served: &Served, part: Part, new: &mut Value, old: &Value)
             let taken = |new: &mut Value, field: &str| new.get_mut(field).map(Value::take);
             let (status, metadata) = (taken(new, "status"), taken(new, "metadata"));
             let mut metadata = metadata.unwrap_or_default();
-            if served.custom.is_none() {
-                copy(&mut metadata, &old["metadata"], "labels");
-                copy(&mut metadata, &old["metadata"], "ownerReferences");
+            let resets = served.strategy.status_resets;
+            if served.custom.is_none() && !resets.contains(&"metadata") {
+                for field in resets.iter().filter_map(|path| path.strip_prefix("metadata.")) {
+                    copy(&mut metadata, &old["metadata"], field);
+                }
             } else {
                 let managers = taken(&mut metadata, "managedFields");
                 metadata = fields_but(&old["metadata"], &["managedFields"]);
@@ -291,14 +302,22 @@ pub(super) fn prepare(served: &Served, part: Part, new: &mut Value, old: &Value)
     let mut problems = Problems::default();
     metadata::no_change_of_life(new, old, &mut problems);
     metadata::keep_system_fields(new, old);
-    if part == Part::Main {
-        (served.strategy.update)(new, old);
+    if part == Part::Main
+        && let Some(update) = served.strategy.update
+    {
+        update(new, old);
+    }
+    if part == Part::Status
+        && let Some(update) = served.strategy.update_status
+    {
+        update(new, old, now);
     }
     if matches!(part, Part::Main | Part::EphemeralContainers | Part::Resize) {
         let changed = match served.strategy.generation {
             Generation::None => false,
             Generation::Spec => new.get("spec") != old.get("spec"),
             Generation::Content => content_differs(served, new, old),
+            Generation::When(differs) => differs(new, old),
         };
         if changed {
             let generation = old["metadata"]["generation"].as_i64().unwrap_or(0) + 1;
@@ -366,28 +385,41 @@ pub(super) fn validate(
         };
         problems.extend(refused(served, causes));
     }
-    match part {
-        Part::Main => {
-            (served.strategy.validate)(new, &mut problems);
-            (served.strategy.validate_update)(new, old, &mut problems);
-        }
-        Part::EphemeralContainers => pod_parts::validate_ephemeral(new, old, &mut problems),
-        Part::Resize => pod_parts::validate_resize(new, old, &mut problems),
-        Part::Finalize => (served.strategy.validate)(new, &mut problems),
-        Part::Status => (served.strategy.validate_status)(new, &mut problems),
-        Part::Approval => {}
+    let rules: [Option<strategy::Rule>; 2] = match part {
+        Part::Main => [served.strategy.validate, served.strategy.validate_update],
+        Part::EphemeralContainers => [Some(pod_parts::validate_ephemeral), None],
+        Part::Resize => [Some(pod_parts::validate_resize), None],
+        Part::Finalize => [served.strategy.validate, None],
+        Part::Status => [served.strategy.validate_status, None],
+        Part::Approval => [None, None],
+    };
+    for rule in rules.into_iter().flatten() {
+        problems.check(new, Some(old), rule);
     }
     verdict(served, new, problems)
 }
 
-/// What of a schema's complaints a write is refused for. Lists of built-in kinds may hold items of one key, which only
-/// apply and patches go by (variables and ports are often given twice), but for a few whose items must differ.
+/// Tells the client what is unwise in a valid object, once however often the write is tried.
+pub(super) fn warn(call: &mut Call<'_>, part: Part, object: &Value, old: Option<&Value>) {
+    let rule = match part {
+        Part::Main => call.served.strategy.warn,
+        Part::Status => call.served.strategy.warn_status,
+        Part::Finalize | Part::Approval | Part::EphemeralContainers | Part::Resize => None,
+    };
+    let Some(rule) = rule else { return };
+    let mut problems = Problems::default();
+    problems.check(object, old, rule);
+    for warning in problems.take_warnings() {
+        if !call.warnings.contains(&warning) {
+            call.warnings.push(warning);
+        }
+    }
+}
+
+/// What of a schema's complaints a write is refused for: of a built-in kind only wrong types, the rest is its rules'.
 pub(super) fn refused(served: &Served, mut causes: Vec<machinery::Cause>) -> Vec<machinery::Cause> {
-    const DISTINCT: [&str; 3] = [".volumeMounts[", ".volumeDevices[", ".topologySpreadConstraints["];
     if served.custom.is_none() {
-        causes.retain(|cause| {
-            cause.reason != "FieldValueDuplicate" || DISTINCT.iter().any(|list| cause.field.contains(list))
-        });
+        causes.retain(|cause| cause.reason == WRONG_TYPE);
     }
     causes
 }
@@ -409,11 +441,6 @@ pub(crate) fn verdict(served: &Served, object: &Value, problems: Problems) -> Re
         let mut error = ApiError::bad_request(format!("{}: {}", unfit(served), list.join(", ")));
         error.causes = causes;
         return Err(error);
-    }
-    // Schema and rules of a built-in kind may both have noticed.
-    if served.custom.is_none() {
-        let mut seen: BTreeSet<(String, String)> = BTreeSet::new();
-        causes.retain(|cause| seen.insert((cause.field.clone(), cause.reason.clone())));
     }
     // A hostile body is not answered with a multiple of itself.
     if let Some(more) = causes.len().checked_sub(CAUSES_LIMIT).filter(|more| *more > 0) {
@@ -442,20 +469,19 @@ pub(super) fn unfit(served: &Served) -> String {
 }
 
 /// Fields that a request on a part of an object cannot change.
-pub(super) fn reset_fields(served: &Served, part: Part) -> &'static FieldSet {
+pub(super) fn reset_fields(served: &Served, part: Part) -> Cow<'static, FieldSet> {
     static NONE: LazyLock<FieldSet> = LazyLock::new(FieldSet::default);
     static STATUS: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of(&["status"]));
     static SPEC: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of(&["spec"]));
     static ALL_BUT_STATUS: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of(&["spec", "metadata"]));
-    static SPEC_AND_LABELS: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of(&["spec", "metadata.labels"]));
-    match part {
-        Part::Main if served.has_status => &STATUS,
+    Cow::Borrowed(match part {
+        Part::Main if served.has_status => &*STATUS,
         Part::Main => &NONE,
         Part::Status if served.custom.is_some() => &ALL_BUT_STATUS,
-        Part::Status => &SPEC_AND_LABELS,
+        Part::Status => return Cow::Owned(FieldSet::of(served.strategy.status_resets)),
         Part::Finalize | Part::EphemeralContainers | Part::Resize => &STATUS,
         Part::Approval => &SPEC,
-    }
+    })
 }
 
 /// Who a request writes as.
@@ -474,19 +500,19 @@ pub(super) fn writer<'a>(call: &'a Call<'_>, manager: &'a str, reset: &'a FieldS
 pub(super) fn track(call: &Call<'_>, old: Option<&Value>, new: &mut Value, part: Part) {
     let manager = call.manager();
     let reset = reset_fields(&call.served, part);
-    let writer = writer(call, &manager, reset);
+    let writer = writer(call, &manager, &reset);
     let empty = json!({"apiVersion": new["apiVersion"], "kind": new["kind"], "metadata": {}});
     *new = managed::update(old.unwrap_or(&empty), std::mem::take(new), &writer);
 }
 
 /// An object in the version in which it is stored.
-pub(super) fn to_storage<'a>(served: &Served, object: &'a Value) -> std::borrow::Cow<'a, Value> {
+pub(super) fn to_storage<'a>(served: &Served, object: &'a Value) -> Cow<'a, Value> {
     match served.strategy.convert {
         Some(convert) if served.api_version != served.storage_version => {
             let mut object = object.clone();
             convert(&mut object, &served.storage_version);
-            std::borrow::Cow::Owned(object)
+            Cow::Owned(object)
         }
-        _ => std::borrow::Cow::Borrowed(object),
+        _ => Cow::Borrowed(object),
     }
 }

@@ -1,0 +1,83 @@
+//! Formats of texts, for [`Field::is`](super::Field::is).
+
+use std::net::{IpAddr, Ipv4Addr};
+
+pub use machinery::names::{
+    c_identifier_problems as c_identifier, config_key_problems as config_key,
+    dns1035_label_problems as dns1035_label, dns1123_label_problems as dns_label,
+    dns1123_subdomain_problems as dns_subdomain, env_name_problems as env_name,
+    label_value_problems as label_value, path_segment_problems as path_segment,
+    port_name_problems as port_name, qualified_name_problems as qualified_name,
+    wildcard_subdomain_problems as wildcard_subdomain,
+};
+
+/// Lists what keeps a text from having a format.
+pub type Format = fn(&str) -> Vec<String>;
+
+/// One problem, unless a condition holds.
+pub fn unless(holds: bool, problem: &str) -> Vec<String> {
+    if holds {
+        Vec::new()
+    } else {
+        vec![problem.to_owned()]
+    }
+}
+
+/// A qualified name in any case, as keys of annotations are.
+pub fn annotation_key(text: &str) -> Vec<String> {
+    qualified_name(&text.to_lowercase())
+}
+
+/// An IP address, as [`parse_ip`] reads it.
+pub fn ip(text: &str) -> Vec<String> {
+    unless(
+        parse_ip(text).is_some(),
+        "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)",
+    )
+}
+
+/// A network, as [`parse_cidr`] reads it.
+pub fn cidr(text: &str) -> Vec<String> {
+    unless(
+        parse_cidr(text).is_some(),
+        "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",
+    )
+}
+
+/// Digits and a percent sign.
+pub fn percent(text: &str) -> Vec<String> {
+    unless(
+        percentage(text).is_some(),
+        "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used \
+         for validation is '[0-9]+%')",
+    )
+}
+
+/// The number of a text such as `25%`.
+pub fn percentage(text: &str) -> Option<u64> {
+    decimal(text.strip_suffix('%')?)
+}
+
+/// Reads an address as Kubernetes' older fields do: leading zeros are decimal, and `::ffff:1.2.3.4` is IPv4.
+pub fn parse_ip(text: &str) -> Option<IpAddr> {
+    if let Ok(address) = text.parse::<IpAddr>() {
+        return Some(address.to_canonical());
+    }
+    let mut parts = text.split('.');
+    let mut octet = || u8::try_from(decimal(parts.next()?)?).ok();
+    let address = Ipv4Addr::new(octet()?, octet()?, octet()?, octet()?);
+    parts.next().is_none().then_some(address.into())
+}
+
+/// Reads an address and the length of its prefix; bits may be set beyond that.
+pub fn parse_cidr(text: &str) -> Option<(IpAddr, u8)> {
+    let (written, length) = text.split_once('/')?;
+    let address = written.parse().ok().or_else(|| parse_ip(written))?;
+    let length = u8::try_from(decimal(length)?).ok()?;
+    (length <= if address.is_ipv4() { 32 } else { 128 }).then_some((address, length))
+}
+
+fn decimal(digits: &str) -> Option<u64> {
+    let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+    is_number.then(|| digits.parse().unwrap_or(u64::MAX))
+}

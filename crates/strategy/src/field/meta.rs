@@ -1,0 +1,99 @@
+//! The checks of the types of `meta/v1` that many kinds embed.
+
+use std::collections::BTreeSet;
+
+use super::Field;
+use super::formats::{annotation_key, label_value, qualified_name, unless};
+
+/// All annotations of an object together may have this many bytes.
+const ANNOTATIONS_LIMIT: usize = 256 * 1_024;
+
+impl Field<'_> {
+    /// A map of labels.
+    pub fn labels(self) -> Self {
+        for (key, value) in self.entries() {
+            self.with_text(key, qualified_name)
+                .with_text(value.text(), label_value);
+        }
+        self
+    }
+
+    /// A map of annotations.
+    pub fn annotations(self) -> Self {
+        let mut size = 0;
+        for (key, value) in self.entries() {
+            self.with_text(key, annotation_key);
+            size += key.len() + value.len();
+        }
+        if size > ANNOTATIONS_LIMIT {
+            let why = format!("may not be more than {ANNOTATIONS_LIMIT} bytes");
+            self.report(|problems| problems.too_long(self.to_string(), &why));
+        }
+        self
+    }
+
+    /// A `LabelSelector`.
+    pub fn label_selector(self) -> Self {
+        self.at("matchLabels").labels();
+        self.at("matchExpressions").each(requirement);
+        self
+    }
+
+    /// A list of `Condition`s.
+    pub fn conditions(self) -> Self {
+        let mut seen = BTreeSet::new();
+        for condition in self.items() {
+            let kind = condition.at("type").or_empty();
+            if !seen.insert(condition.value["type"].as_str().unwrap_or_default()) {
+                kind.duplicate();
+            }
+            kind.is(qualified_name);
+            condition
+                .at("status")
+                .or_empty()
+                .one_of(&["False", "True", "Unknown"]);
+            let generation = condition.at("observedGeneration");
+            generation.must(
+                generation.int().unwrap_or(0) >= 0,
+                "must be greater than or equal to zero",
+            );
+            condition.at("lastTransitionTime").required();
+            condition.at("reason").required().is(reason).max_length(1_024);
+            condition.at("message").max_length(32 * 1_024);
+        }
+        self
+    }
+}
+
+fn requirement(requirement: Field) {
+    let (operator, values) = (requirement.at("operator").or_empty(), requirement.at("values"));
+    match operator.text() {
+        "In" | "NotIn" => {
+            values.required_as("must be specified when `operator` is 'In' or 'NotIn'");
+        }
+        "Exists" | "DoesNotExist" => {
+            values
+                .optional()
+                .absent("may not be specified when `operator` is 'Exists' or 'DoesNotExist'");
+        }
+        _ => operator.invalid("not a valid selector operator"),
+    }
+    requirement.at("key").or_empty().is(qualified_name);
+    for value in values.items() {
+        value.is(label_value);
+    }
+}
+
+fn reason(text: &str) -> Vec<String> {
+    unless(
+        text.starts_with(|first: char| first.is_ascii_alphabetic())
+            && !text.ends_with([',', ':'])
+            && text
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"_,:".contains(&byte)),
+        "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric \
+         characters or '_,:', and must end with an alphanumeric character or '_' (e.g. 'my_name',  or 'MY_NAME',  or \
+         'MyName',  or 'ReasonA,ReasonB',  or 'ReasonA:ReasonB', regex used for validation is \
+         '[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?')",
+    )
+}

@@ -1,0 +1,316 @@
+//! [`Field`]: a place in an object under examination, of which rules are stated.
+//!
+//! ```text
+//! spec.at("replicas").not_negative();
+//! spec.at("strategy.type").one_of(&["Recreate", "RollingUpdate"]);
+//! spec.at("ports").unique_by("name").each(|port| {
+//!     port.at("name").required().is(dns_label);
+//! });
+//! spec.at("selector").immutable();
+//! ```
+//!
+//! A field knows its parent, so its path is spelled only when something is wrong. Checks pass over what is absent;
+//! [`Field::or_empty`] and [`Field::or_zero`] make them look at it as Go would.
+
+mod checks;
+pub mod formats;
+mod meta;
+
+use std::cell::RefCell;
+use std::fmt::{self, Display};
+
+use machinery::quantity::Quantity;
+use serde_json::Value;
+
+use crate::problems::Problems;
+
+static NULL: Value = Value::Null;
+
+/// A rule about a field, or about a whole object.
+pub type Rule = fn(Field<'_>);
+
+/// A value, where it is, and where to say what is wrong with it. It displays as its path.
+#[derive(Debug, Clone, Copy)]
+pub struct Field<'a> {
+    /// What is there; null where nothing is.
+    pub value: &'a Value,
+    parent: Option<&'a Field<'a>>,
+    step: Step<'a>,
+    review: &'a Review<'a>,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Step<'a> {
+    /// Names of fields, joined by dots.
+    Fields(&'a str),
+    Index(usize),
+    Key(&'a str),
+}
+
+#[derive(Debug)]
+struct Review<'a> {
+    object: &'a Value,
+    old: Option<&'a Value>,
+    problems: RefCell<Problems>,
+}
+
+impl Problems {
+    /// Adds what a rule finds in an object, which replaces `old` if there is one.
+    pub fn check(&mut self, object: &Value, old: Option<&Value>, rule: impl FnOnce(Field<'_>)) {
+        let problems = RefCell::new(std::mem::take(self));
+        let review = Review {
+            object,
+            old,
+            problems,
+        };
+        rule(Field {
+            value: object,
+            parent: None,
+            step: Step::Fields(""),
+            review: &review,
+        });
+        *self = review.problems.into_inner();
+    }
+}
+
+/// What is at a dotted path below a value; null where nothing is.
+pub fn lookup<'a>(value: &'a Value, path: &str) -> &'a Value {
+    path.split_terminator('.').fold(value, |value, name| &value[name])
+}
+
+/// Moving about.
+impl<'a> Field<'a> {
+    /// The field at a dotted path below this one.
+    pub fn at<'b>(&'b self, path: &'b str) -> Field<'b> {
+        self.child(Step::Fields(path), lookup(self.value, path))
+    }
+
+    /// The same, if it is there.
+    pub fn get<'b>(&'b self, path: &'b str) -> Option<Field<'b>> {
+        Some(self.at(path)).filter(Field::is_set)
+    }
+
+    /// An entry of a map: `path[key]`.
+    pub fn key<'b>(&'b self, key: &'b str) -> Field<'b> {
+        self.child(Step::Key(key), &self.value[key])
+    }
+
+    /// An item of a list: `path[index]`.
+    pub fn item(&self, index: usize) -> Field<'_> {
+        self.child(Step::Index(index), &self.value[index])
+    }
+
+    /// The items of a list.
+    pub fn items(&self) -> impl Iterator<Item = Field<'_>> + Clone {
+        (0..self.list().len()).map(move |index| self.item(index))
+    }
+
+    /// The entries of a map.
+    pub fn entries(&self) -> impl Iterator<Item = (&str, Field<'_>)> {
+        let entries = self.value.as_object().into_iter().flatten();
+        entries.map(move |(key, value)| (key.as_str(), self.child(Step::Key(key), value)))
+    }
+
+    /// Applies a rule to every item of a list.
+    pub fn each(self, mut rule: impl FnMut(Field<'_>)) -> Self {
+        for item in self.items() {
+            rule(item);
+        }
+        self
+    }
+
+    /// Applies a rule if the field is there.
+    pub fn then(self, rule: impl FnOnce(Field<'_>)) -> Self {
+        if self.is_set() {
+            rule(self);
+        }
+        self
+    }
+
+    /// This place with another value, for what Kubernetes reports elsewhere than where it is.
+    pub fn holding(self, value: &'a Value) -> Self {
+        Self { value, ..self }
+    }
+
+    /// This value under another name beside its own, for what Kubernetes reports under one.
+    pub fn called(self, name: &'a str) -> Self {
+        Self {
+            step: Step::Fields(name),
+            ..self
+        }
+    }
+
+    /// The whole object.
+    pub fn root(self) -> Self {
+        Self {
+            value: self.review.object,
+            parent: None,
+            step: Step::Fields(""),
+            ..self
+        }
+    }
+
+    fn child<'b>(&'b self, step: Step<'b>, value: &'b Value) -> Field<'b> {
+        Field {
+            value,
+            parent: Some(self),
+            step,
+            review: self.review,
+        }
+    }
+}
+
+/// Reading.
+impl<'a> Field<'a> {
+    /// Whether anything is there, even something empty.
+    pub fn is_set(&self) -> bool {
+        !self.value.is_null()
+    }
+
+    /// Whether anything is at a dotted path below.
+    pub fn has(&self, path: &str) -> bool {
+        !lookup(self.value, path).is_null()
+    }
+
+    /// Whether it is absent, or an empty text, list or map.
+    pub fn is_empty(&self) -> bool {
+        !self.value.is_number() && !self.value.is_boolean() && self.len() == 0
+    }
+
+    /// The bytes of a text, the items of a list or the entries of a map.
+    pub fn len(&self) -> usize {
+        match self.value {
+            Value::String(text) => text.len(),
+            Value::Array(list) => list.len(),
+            Value::Object(map) => map.len(),
+            Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+        }
+    }
+
+    /// The text, empty where there is none.
+    pub fn text(&self) -> &'a str {
+        self.value.as_str().unwrap_or_default()
+    }
+
+    /// The integer, if there is one.
+    pub fn int(&self) -> Option<i64> {
+        self.value.as_i64()
+    }
+
+    /// Whether it is `true`.
+    pub fn is_true(&self) -> bool {
+        self.value == true
+    }
+
+    /// The list, empty where there is none.
+    pub fn list(&self) -> &'a [Value] {
+        self.value.as_array().map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// The quantity, if there is one.
+    pub fn quantity(&self) -> Option<Quantity> {
+        self.is_set().then(|| Quantity::from_json(self.value).ok())?
+    }
+
+    /// Whether the object replaces a stored one.
+    pub fn is_update(&self) -> bool {
+        self.review.old.is_some()
+    }
+
+    /// What the stored object has at this path; null where it has nothing, and for a new object.
+    pub fn old(&self) -> &'a Value {
+        let above = self.parent.map_or(self.review.old.unwrap_or(&NULL), Field::old);
+        match self.step {
+            Step::Fields(path) => lookup(above, path),
+            Step::Index(index) => &above[index],
+            Step::Key(key) => &above[key],
+        }
+    }
+
+    /// Whether it differs from [`Self::old`].
+    pub fn changed(&self) -> bool {
+        self.value != self.old()
+    }
+}
+
+/// Saying what is wrong.
+impl Field<'_> {
+    /// `Required value`; `why` may be empty.
+    pub fn missing(&self, why: &str) {
+        self.report(|problems| problems.required(self.to_string(), why));
+    }
+
+    /// `Invalid value`.
+    pub fn invalid(&self, why: impl Display) {
+        self.report(|problems| problems.invalid(self.to_string(), self.value, why));
+    }
+
+    /// `Unsupported value`.
+    pub fn unsupported(&self, supported: &[&str]) {
+        self.report(|problems| problems.unsupported(self.to_string(), self.value, supported));
+    }
+
+    /// `Forbidden`.
+    pub fn forbidden(&self, why: impl Display) {
+        self.report(|problems| problems.forbidden(self.to_string(), &why.to_string()));
+    }
+
+    /// `Duplicate value`.
+    pub fn duplicate(&self) {
+        self.report(|problems| problems.duplicate(self.to_string(), self.value));
+    }
+
+    /// `Not found`.
+    pub fn not_found(&self) {
+        self.report(|problems| problems.not_found(self.to_string(), self.value));
+    }
+
+    /// A warning for the client, behind the path; on the whole object, as it is.
+    pub fn warn(&self, what: impl Display) {
+        let separator = if self.parent.is_some() { ": " } else { "" };
+        self.report(|problems| problems.warn(format!("{self}{separator}{what}")));
+    }
+
+    /// Anything else. Nothing is spelled out once more has been found than any answer tells.
+    pub fn report(&self, say: impl FnOnce(&mut Problems)) {
+        let mut problems = self.review.problems.borrow_mut();
+        if !problems.is_full() {
+            say(&mut problems);
+        }
+    }
+
+    /// Applies a rule, and tells whether it found nothing.
+    pub fn passes(self, rule: impl FnOnce(Self)) -> bool {
+        let found = || self.review.problems.borrow().count();
+        let before = found();
+        rule(self);
+        found() == before
+    }
+
+    /// Applies a rule that spells its own paths.
+    pub fn check_with(self, rule: fn(&Value, &mut Problems)) {
+        self.report(|problems| rule(self.value, problems));
+    }
+
+    /// Applies a rule about a change that spells its own paths.
+    pub fn check_change_with(self, rule: fn(&Value, &Value, &mut Problems)) {
+        self.report(|problems| rule(self.value, self.old(), problems));
+    }
+}
+
+impl Display for Field<'_> {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let parent = self
+            .parent
+            .filter(|parent| !matches!(parent.step, Step::Fields("")));
+        if let Some(parent) = parent {
+            write!(out, "{parent}")?;
+        }
+        match self.step {
+            Step::Fields(path) if parent.is_some() => write!(out, ".{path}"),
+            Step::Fields(path) => out.write_str(path),
+            Step::Index(index) => write!(out, "[{index}]"),
+            Step::Key(key) => write!(out, "[{key}]"),
+        }
+    }
+}
