@@ -193,6 +193,7 @@ fn delete_body(options: &DeleteOptions) -> Value {
         uid,
         revision,
         propagation,
+        grace_period_seconds,
         dry_run,
     } = options;
     let policy = propagation.map(|propagation| match propagation {
@@ -202,6 +203,7 @@ fn delete_body(options: &DeleteOptions) -> Value {
     });
     json!({
         "kind": "DeleteOptions", "preconditions": {"uid": uid, "resourceVersion": revision},
+        "gracePeriodSeconds": grace_period_seconds,
         "propagationPolicy": policy, "dryRun": if *dry_run { json!(["All"]) } else { json!([]) },
     })
 }

@@ -3,12 +3,12 @@
 use serde_json::{Value, json};
 
 use crate::action::Action;
-use crate::owned;
 use crate::plan::Room;
 use crate::replicasets::push_status;
 use crate::world::{
     JOBS, PODS, World, condition, controlled_by, deleting, name, namespace, number, pod_active, text,
 };
+use crate::{kubelet, owned};
 
 pub(crate) fn plan(world: &World, now: &str, random: u64, room: &mut Room, actions: &mut Vec<Action>) {
     for job in world
@@ -33,7 +33,10 @@ pub(crate) fn plan(world: &World, now: &str, random: u64, room: &mut Room, actio
                 .filter(|pod| text(pod, "/status/phase") == phase)
                 .count()
         };
-        let (succeeded, failed) = (in_phase("Succeeded"), in_phase("Failed"));
+        // What was counted stays so when its pod is deleted.
+        let counted = |field| usize::try_from(number(job, field).unwrap_or(0)).unwrap_or(0);
+        let succeeded = in_phase("Succeeded").max(counted("/status/succeeded"));
+        let failed = in_phase("Failed").max(counted("/status/failed"));
         let active = pods.iter().filter(|pod| pod_active(pod)).count();
         let parallelism = usize::try_from(number(job, "/spec/parallelism").unwrap_or(1)).unwrap_or(0);
         let completions = number(job, "/spec/completions").and_then(|n| usize::try_from(n).ok());
@@ -78,6 +81,14 @@ pub(crate) fn plan(world: &World, now: &str, random: u64, room: &mut Room, actio
                     now
                 ),
             ]);
+        } else if broken && active > 0 {
+            // A job that has ended has no active pods.
+            actions.extend(
+                pods.iter()
+                    .copied()
+                    .filter(|pod| pod_active(pod))
+                    .map(kubelet::remove),
+            );
         } else if broken {
             let message = "Job has reached the specified backoff limit";
             status["conditions"] = json!([

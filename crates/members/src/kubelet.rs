@@ -14,17 +14,14 @@ use crate::world::{
 pub(crate) fn plan(world: &World, clockwork: &mut Clockwork, actions: &mut Vec<Action>) {
     for pod in &world.pods {
         let node = text(pod, "/spec/nodeName");
-        if node.is_empty() {
-            if deleting(pod) {
+        if deleting(pod) {
+            // Simulated containers end at once, and on a node that is gone none runs. Finalizers may still hold the pod.
+            if pod["metadata"]["deletionGracePeriodSeconds"] != 0 {
                 actions.push(remove(pod));
             }
             continue;
         }
         if !world.nodes.iter().any(|candidate| name(candidate) == node) {
-            continue;
-        }
-        if deleting(pod) {
-            actions.push(remove(pod));
             continue;
         }
         if let Some(status) = next_status(pod, clockwork) {
@@ -39,7 +36,7 @@ pub(crate) fn plan(world: &World, clockwork: &mut Clockwork, actions: &mut Vec<A
     }
 }
 
-fn remove(pod: &Value) -> Action {
+pub(crate) fn remove(pod: &Value) -> Action {
     Action::Delete {
         resource: &PODS,
         namespace: namespace(pod).to_owned(),

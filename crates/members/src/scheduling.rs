@@ -33,6 +33,7 @@ pub(crate) fn plan(world: &World, actions: &mut Vec<Action>) {
         .pods
         .iter()
         .filter(|pod| text(pod, "/spec/nodeName").is_empty() && !deleting(pod))
+        .filter(|pod| pod["spec"]["schedulingGates"].is_null())
     {
         let wanted = requests(pod);
         let best = rooms

@@ -54,3 +54,9 @@ pub fn set_field(value: &mut Value, name: &str, new: impl Into<Value>) {
         map.insert(name.to_owned(), new);
     }
 }
+
+/// The list in a field, made an empty one where there is none.
+pub fn list_mut<'a>(value: &'a mut Value, name: &str) -> Option<&'a mut Vec<Value>> {
+    default_field(value, name, Value::Array(Vec::new()));
+    value.get_mut(name)?.as_array_mut()
+}

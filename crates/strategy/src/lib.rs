@@ -30,7 +30,7 @@ pub use field::{Field, Rule, formats, lookup};
 pub use problems::Problems;
 
 pub use custom::{CLEANUP, CUSTOM};
-pub use defaults::{at_mut, default_field, default_object, field_mut, items_mut, set_field};
+pub use defaults::{at_mut, default_field, default_object, field_mut, items_mut, list_mut, set_field};
 
 /// Which changes count as a new generation.
 #[derive(Debug, Clone, Copy)]

@@ -1,11 +1,13 @@
 //! What the subresources of pods may change: `ephemeralcontainers` adds those, `resize` gives containers other
 //! requests and limits. All else stays as it is stored (as `pkg/registry/core/pod` of Kubernetes 1.34 has it).
 
-use serde_json::Value;
+use machinery::{ApiError, meta};
+use serde_json::{Value, json};
 
-use super::field_mut;
 use super::pod::{quality, validate_container};
+use crate::formats::dns_subdomain;
 use crate::problems::Problems;
+use crate::{Field, field_mut, list_mut, set_field};
 
 /// What only containers of a pod's own may have.
 const NOT_EPHEMERAL: [&str; 7] = [
@@ -167,4 +169,83 @@ fn resize(new: &Value, old: &Value, problems: &mut Problems) {
 
 fn list<'a>(pod: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
     pod["spec"][field].as_array().into_iter().flatten()
+}
+
+/// Refuses a `Binding` that names no node, or would leave a pod that no update is taken of.
+pub fn validate_binding(binding: Field) {
+    let kind = binding.at("target.kind");
+    if !matches!(kind.text(), "" | "Node") {
+        kind.unsupported(&["Node", "<empty>"]);
+    }
+    let node = binding.at("target.name");
+    if node.text().is_empty() {
+        node.missing("");
+    }
+    node.optional().is(dns_subdomain);
+    binding.at("metadata.annotations").annotations();
+}
+
+/// Puts a pod on the node of a `Binding`, whose annotations it takes.
+///
+/// # Errors
+/// 409 if it is not the pod that is meant, or cannot be scheduled now.
+pub fn bind(pod: &mut Value, binding: &Value, now: &str) -> Result<(), ApiError> {
+    may_bind(pod, binding)?;
+    set_field(&mut pod["spec"], "nodeName", binding["target"]["name"].clone());
+    for (key, value) in binding["metadata"]["annotations"]
+        .as_object()
+        .into_iter()
+        .flatten()
+    {
+        if let Some(annotations) = field_mut(&mut pod["metadata"], "annotations") {
+            set_field(annotations, key, value.as_str().unwrap_or_default());
+        }
+    }
+    let mut scheduled =
+        json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": now});
+    let Some(conditions) = field_mut(pod, "status").and_then(|status| list_mut(status, "conditions")) else {
+        return Ok(());
+    };
+    match conditions
+        .iter_mut()
+        .find(|condition| condition["type"] == "PodScheduled")
+    {
+        Some(condition) => {
+            if condition["status"] == "True" {
+                scheduled["lastTransitionTime"] = condition["lastTransitionTime"].take();
+            }
+            *condition = scheduled;
+        }
+        None => conditions.push(scheduled),
+    }
+    Ok(())
+}
+
+fn may_bind(pod: &Value, binding: &Value) -> Result<(), ApiError> {
+    let name = meta::name(pod);
+    for (field, word) in [("uid", "UID"), ("resourceVersion", "ResourceVersion")] {
+        let [wanted, found] =
+            [binding, pod].map(|object| object["metadata"][field].as_str().unwrap_or_default());
+        if !wanted.is_empty() && wanted != found {
+            let why = format!(
+                "Precondition failed: {word} in precondition: {wanted}, {word} in object meta: {found}"
+            );
+            return Err(ApiError::conflict("", "pods", name, &why));
+        }
+    }
+    let why = if !pod["metadata"]["deletionTimestamp"].is_null() {
+        "is being deleted, cannot be assigned to a host".to_owned()
+    } else if let Some(node) = pod["spec"].get("nodeName") {
+        format!("is already assigned to node {node}")
+    } else if !pod["spec"]["schedulingGates"].is_null() {
+        "has non-empty .spec.schedulingGates".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::conflict(
+        "",
+        "pods/binding",
+        name,
+        &format!("pod {name} {why}"),
+    ))
 }

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
+use jiff::{SignedDuration, Timestamp};
 use machinery::{ApiError, Reason};
 use serde_json::{Value, json};
 use source::{Change, Error, Expect, Object, Write};
+use strategy::{Dependents, Strategy};
 
 use super::list::{self, Read};
 use super::{Call, metadata, present};
@@ -98,24 +100,30 @@ pub(super) async fn remove(
             .map_err(error::of_source)?
             .ok_or_else(|| call.not_found(name))?;
         check_preconditions(call, name, &stored, options)?;
-        let mut marked = None;
-        if may_be_held(&stored, options) {
+        let (mut marked, mut holds) = (None, false);
+        let is_graceful = served.strategy.grace_period.is_some();
+        if is_graceful || may_be_held(served.strategy, &stored, options) {
             let object = object::parse(served, &stored.json)?;
-            let held = mark(call, &object, options);
-            if metadata::is_held(served, &held) {
-                if options.dry_run {
-                    return Ok(Deleted::WouldGo(held));
-                }
-                if held == object {
-                    return Ok(Deleted::Going(stored));
-                }
-                marked = Some(held);
-            }
+            let now = call.server.env().now();
+            let Some(deadline) = Deadline::of(served.strategy, &object, options.grace_period_seconds, now)
+            else {
+                return Ok(Deleted::Going(stored));
+            };
+            let held = mark(call, &object, options, deadline);
+            holds = deadline.seconds > 0 || metadata::is_held(served, &held);
+            // Watchers of pods see each one terminating before it is gone.
+            marked = Some(held).filter(|held| (holds || is_graceful) && *held != object);
+        }
+        if let Some(marked) = marked.take_if(|_| options.dry_run) {
+            return Ok(Deleted::WouldGo(marked));
+        }
+        if holds && marked.is_none() {
+            return Ok(Deleted::Going(stored));
         }
         if options.dry_run {
             return Ok(Deleted::Gone(stored));
         }
-        let holds = marked.is_some();
+        let marks = marked.is_some();
         let change = match marked {
             Some(marked) => Change::Put(object::draft(served, &super::update::to_storage(served, &marked))),
             None => Change::Delete,
@@ -127,6 +135,7 @@ pub(super) async fn remove(
         };
         match call.server.write(write).await {
             Ok(object) if holds => return Ok(Deleted::Going(object)),
+            Ok(object) if marks => return finish(call, object).await,
             Ok(object) => return Ok(Deleted::Gone(object)),
             Err(Error::Conflict { .. }) if attempt < ATTEMPTS => {}
             Err(error) => return Err(error::of_object(served, name, error)),
@@ -135,11 +144,26 @@ pub(super) async fn remove(
     Err(ApiError::internal("the object changes too fast"))
 }
 
+/// Removes what was just marked and is held by nothing. Any other write to it since has removed it already.
+async fn finish(call: &Call<'_>, marked: Arc<Object>) -> Result<Deleted, ApiError> {
+    let write = Write {
+        key: marked.key.clone(),
+        expect: Expect::Revision(marked.revision),
+        change: Change::Delete,
+    };
+    match call.server.write(write).await {
+        Ok(object) => Ok(Deleted::Gone(object)),
+        Err(Error::Conflict { .. } | Error::NotFound(_)) => Ok(Deleted::Gone(marked)),
+        Err(error) => Err(error::of_object(&call.served, &marked.key.name, error)),
+    }
+}
+
 /// Whether an object must be read to know if something holds it: most name no finalizers at all.
-fn may_be_held(stored: &Object, options: &DeleteOptions) -> bool {
+fn may_be_held(strategy: &Strategy, stored: &Object, options: &DeleteOptions) -> bool {
     let adds_one = match options.propagation {
         Some(Propagation::Foreground | Propagation::Orphan) => true,
-        Some(Propagation::Background) | None => false,
+        Some(Propagation::Background) => false,
+        None => strategy.dependents == Dependents::Orphaned,
     };
     adds_one || memchr::memmem::find(&stored.json, b"\"finalizers\":").is_some()
 }
@@ -181,7 +205,7 @@ pub(super) fn check_preconditions(
 }
 
 /// The object as it looks once it is being deleted.
-fn mark(call: &Call<'_>, object: &Value, options: &DeleteOptions) -> Value {
+fn mark(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadline: Deadline) -> Value {
     let mut marked = object.clone();
     let finalizers: Vec<String> = object["metadata"]["finalizers"]
         .as_array()
@@ -189,7 +213,14 @@ fn mark(call: &Call<'_>, object: &Value, options: &DeleteOptions) -> Value {
         .flatten()
         .filter_map(|finalizer| finalizer.as_str().map(str::to_owned))
         .collect();
-    let mut wanted: Vec<String> = match options.propagation {
+    let propagation = match call.served.strategy.dependents {
+        Dependents::None => None,
+        Dependents::Orphaned if !finalizers.iter().any(|name| name == FOREGROUND || name == ORPHAN) => {
+            options.propagation.or(Some(Propagation::Orphan))
+        }
+        Dependents::Orphaned | Dependents::Deleted => options.propagation,
+    };
+    let mut wanted: Vec<String> = match propagation {
         None => finalizers.clone(),
         Some(_) => finalizers
             .iter()
@@ -197,7 +228,7 @@ fn mark(call: &Call<'_>, object: &Value, options: &DeleteOptions) -> Value {
             .cloned()
             .collect(),
     };
-    match options.propagation {
+    match propagation {
         Some(Propagation::Foreground) => wanted.push(FOREGROUND.to_owned()),
         Some(Propagation::Orphan) => wanted.push(ORPHAN.to_owned()),
         Some(Propagation::Background) | None => {}
@@ -208,11 +239,11 @@ fn mark(call: &Call<'_>, object: &Value, options: &DeleteOptions) -> Value {
     if wanted != finalizers {
         metadata.insert("finalizers".to_owned(), json!(wanted));
     }
-    if !metadata.contains_key("deletionTimestamp") {
-        metadata.insert("deletionTimestamp".to_owned(), Value::from(call.now()));
-        if call.served.storage.as_str() != "namespaces" {
-            metadata.insert("deletionGracePeriodSeconds".to_owned(), json!(0));
-        }
+    if call.served.storage.as_str() != "namespaces" {
+        metadata.insert("deletionGracePeriodSeconds".to_owned(), json!(deadline.seconds));
+    }
+    let at = Value::from(super::timestamp(deadline.at));
+    if metadata.insert("deletionTimestamp".to_owned(), at).is_none() {
         if call.served.strategy.generation.is_counted()
             && let Some(generation) = metadata.get("generation").and_then(Value::as_i64)
         {
@@ -223,4 +254,47 @@ fn mark(call: &Call<'_>, object: &Value, options: &DeleteOptions) -> Value {
         }
     }
     marked
+}
+
+/// When an object is to be gone, and the seconds that it was given for that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Deadline {
+    at: Timestamp,
+    seconds: i64,
+}
+
+impl Deadline {
+    /// The deadline after a delete that asks for a grace period; `None` if one runs that it does not shorten.
+    fn of(strategy: &Strategy, object: &Value, asked: Option<i64>, now: Timestamp) -> Option<Self> {
+        let asked = asked.map(|seconds| if seconds < 0 { 1 } else { seconds });
+        let after = |time: Timestamp, seconds| {
+            time.saturating_add(SignedDuration::from_secs(seconds))
+                .unwrap_or(time)
+        };
+        let metadata = &object["metadata"];
+        let Some(at) = metadata["deletionTimestamp"]
+            .as_str()
+            .and_then(|at| at.parse().ok())
+        else {
+            let seconds = strategy.grace_period.map_or(0, |period| period(object, asked));
+            return Some(Self {
+                at: after(now, seconds),
+                seconds,
+            });
+        };
+        let given = metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
+        if given == 0 {
+            return Some(Self { at, seconds: 0 });
+        }
+        let seconds = asked.filter(|seconds| *seconds < given)?;
+        let at = after(at, seconds - given);
+        Some(if at < now {
+            Self {
+                at: now,
+                seconds: seconds.min(1),
+            }
+        } else {
+            Self { at, seconds }
+        })
+    }
 }

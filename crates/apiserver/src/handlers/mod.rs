@@ -1,5 +1,6 @@
 //! What the verbs do. [`dispatch`] finds the resource and hands over.
 
+mod binding;
 mod create;
 mod delete;
 mod eviction;
@@ -366,6 +367,9 @@ async fn main_resource(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body
         }
         ("list", true) => list::list(call).await,
         ("watch", _) => Box::pin(watch::watch(call)).await,
+        ("create", true) if call.served.storage.as_str() == "bindings" => {
+            Box::pin(binding::bind(call, body)).await
+        }
         ("create", true) if is_review(call) => Box::pin(subresources::review(call, body)).await,
         ("create", true) => create::create(call, body).await,
         ("update", false) => update::replace(call, Part::Main, body).await,

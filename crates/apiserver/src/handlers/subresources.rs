@@ -4,18 +4,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
-use machinery::{ApiError, Reason, meta};
-use serde_json::{Value, json};
+use machinery::{ApiError, Reason};
+use serde_json::Value;
 use source::{Key, Resource};
 
-use super::update::Tracked;
-use super::{Call, Part, eviction, metadata, patch, present, scale, update};
+use super::{Call, Part, binding, eviction, metadata, patch, present, scale, update};
 use crate::body::Body;
 use crate::error;
 use crate::group::Subject;
 use crate::object;
 use crate::request_info::RequestInfo;
-use crate::respond;
 use crate::reviews;
 use crate::server::ApiServer;
 use crate::tokens;
@@ -33,7 +31,7 @@ pub(super) async fn answer(call: &mut Call<'_>, body: Bytes) -> Result<Response<
         "ephemeralcontainers" => Part::EphemeralContainers,
         "resize" => Part::Resize,
         "token" => return token(call, body).await,
-        "binding" => return bind(call, body).await,
+        "binding" => return binding::bind(call, body).await,
         "eviction" => return eviction::evict(call, body).await,
         _ => return Err(error::no_such_path()),
     };
@@ -48,7 +46,7 @@ pub(super) async fn answer(call: &mut Call<'_>, body: Bytes) -> Result<Response<
     }
 }
 
-/// Answers a review, or the old way to bind a pod.
+/// Answers a review.
 pub(super) async fn review(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let mut object = call.decode(&body)?;
     metadata::admit(&call.served, call.namespace(), &mut object, None)?;
@@ -115,64 +113,6 @@ async fn bound_object(call: &Call<'_>, reference: &Value) -> Result<Option<Value
                 .map_err(|error| ApiError::internal(format!("a stored object cannot be read: {error}")))
         })
         .transpose()
-}
-
-/// Puts a pod on a node.
-async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
-    let mut binding = call.decode(&body)?;
-    metadata::admit_other(call, &mut binding, "v1", "Binding")?;
-    if meta::name(&binding) != call.info.name {
-        return Err(ApiError::bad_request(
-            "name in URL does not match name in Binding object",
-        ));
-    }
-    let node = binding["target"]["name"].as_str().unwrap_or_default().to_owned();
-    if node.is_empty() {
-        return Err(ApiError::invalid(
-            "",
-            "Binding",
-            &call.info.name,
-            vec![machinery::Cause {
-                reason: "FieldValueRequired".to_owned(),
-                message: "Required value".to_owned(),
-                field: "target.name".to_owned(),
-            }],
-        ));
-    }
-    let now = call.now();
-    let name = call.info.name.clone();
-    update::change(call, Part::Main, true, Tracked::ByDifference, |_, old| {
-        let bound = old["spec"]["nodeName"].as_str().unwrap_or_default();
-        if !bound.is_empty() {
-            return Err(ApiError::conflict(
-                "",
-                "pods/binding",
-                &name,
-                &format!("pod {name} is already assigned to node \"{bound}\""),
-            ));
-        }
-        let mut new = old.clone();
-        new["spec"]["nodeName"] = Value::from(node.as_str());
-        Ok(new)
-    })
-    .await?;
-    update::change(call, Part::Status, true, Tracked::ByDifference, |_, old| {
-        let mut new = old.clone();
-        let condition = json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": now});
-        match new["status"]["conditions"].as_array_mut() {
-            Some(list) => {
-                list.retain(|other| other["type"] != "PodScheduled");
-                list.push(condition);
-            }
-            None => new["status"]["conditions"] = json!([condition]),
-        }
-        Ok(new)
-    })
-    .await?;
-    Ok(respond::json(
-        StatusCode::CREATED,
-        &json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}),
-    ))
 }
 
 /// The object behind a connecting request. A proxy's name may have a scheme before it and a port behind it.

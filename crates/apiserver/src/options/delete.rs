@@ -18,7 +18,7 @@ pub enum Propagation {
     Orphan,
 }
 
-/// `DeleteOptions`, but for the grace period: what is deleted here goes at once.
+/// `DeleteOptions`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeleteOptions {
     /// The identity that the object must have.
@@ -27,6 +27,8 @@ pub struct DeleteOptions {
     pub revision: Option<String>,
     /// What becomes of its dependents.
     pub propagation: Option<Propagation>,
+    /// How long a pod has to end.
+    pub grace_period_seconds: Option<i64>,
     /// Whether it is only tried.
     pub dry_run: bool,
 }
@@ -38,6 +40,7 @@ struct Given<'a> {
     revision: Option<&'a str>,
     propagation: Option<&'a str>,
     orphan: Option<bool>,
+    grace_period_seconds: Option<i64>,
     dry_run: Vec<&'a str>,
 }
 
@@ -47,8 +50,8 @@ impl DeleteOptions {
     /// # Errors
     /// 400 for a number that cannot be read, 422 for values that are not known or do not go together.
     pub fn of_query(query: &Query) -> Result<Self, ApiError> {
-        query.number("gracePeriodSeconds")?;
         Self::judge(&Given {
+            grace_period_seconds: query.number("gracePeriodSeconds")?,
             uid: query.get("uid").filter(|uid| !uid.is_empty()),
             revision: query
                 .get("resourceVersion")
@@ -73,7 +76,6 @@ impl DeleteOptions {
             )));
         }
         let typed = |field, is, fits| typed(body, field, is, fits);
-        typed("gracePeriodSeconds", "an integer", Value::is_i64)?;
         typed(
             "ignoreStoreReadErrorWithClusterBreakingPotential",
             "a boolean",
@@ -90,6 +92,8 @@ impl DeleteOptions {
             revision: text(&body["preconditions"], "resourceVersion")?,
             propagation: text(body, "propagationPolicy")?,
             orphan: typed("orphanDependents", "a boolean", Value::is_boolean)?.and_then(Value::as_bool),
+            grace_period_seconds: typed("gracePeriodSeconds", "an integer", Value::is_i64)?
+                .and_then(Value::as_i64),
             dry_run: tries
                 .iter()
                 .map(|item| item.as_str().unwrap_or_default())
@@ -121,6 +125,7 @@ impl DeleteOptions {
             uid: given.uid.map(str::to_owned),
             revision: given.revision.map(str::to_owned),
             propagation,
+            grace_period_seconds: given.grace_period_seconds,
             dry_run,
         })
     }

@@ -1,0 +1,65 @@
+//! Bindings: how a scheduler puts a pod on a node, by `pods/binding` or by the older `bindings`.
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use machinery::{ApiError, meta};
+use serde_json::{Value, json};
+use source::{Change, Error, Expect, Key, Write};
+use strategy::{Problems, pod_parts};
+
+use super::{Call, metadata};
+use crate::body::Body;
+use crate::{error, object, respond};
+
+const ATTEMPTS: u32 = 16;
+
+/// Answers a binding.
+pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
+    let mut binding = call.decode(&body)?;
+    metadata::admit_other(call, &mut binding, "v1", "Binding")?;
+    let name = meta::name(&binding);
+    if !call.info.name.is_empty() && name != call.info.name {
+        return Err(ApiError::bad_request(
+            "name in URL does not match name in Binding object",
+        ));
+    }
+    let mut problems = Problems::default();
+    problems.check(&binding, None, pod_parts::validate_binding);
+    let causes = problems.into_causes();
+    if !causes.is_empty() {
+        return Err(ApiError::invalid("", "Binding", name, causes));
+    }
+    assign(call, &binding).await?;
+    Ok(respond::json(
+        StatusCode::CREATED,
+        &json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}),
+    ))
+}
+
+/// Stores the bound pod, spec and status in one write that no field manager owns.
+async fn assign(call: &Call<'_>, binding: &Value) -> Result<(), ApiError> {
+    let snapshot = call.server.registry.snapshot();
+    let pods = snapshot.find("", "v1", "pods").ok_or_else(error::no_such_path)?;
+    let name = meta::name(binding);
+    let key = Key::new(&pods.storage, call.namespace(), name);
+    for attempt in 1.. {
+        let stored = call.server.source().get(&key).await.map_err(error::of_source)?;
+        let stored = stored.ok_or_else(|| ApiError::not_found("", "pods", name))?;
+        let mut pod = object::parse(pods, &stored.json)?;
+        pod_parts::bind(&mut pod, binding, &call.now())?;
+        if call.options.dry_run {
+            break;
+        }
+        let write = Write {
+            key: key.clone(),
+            expect: Expect::Revision(stored.revision),
+            change: Change::Put(object::draft(pods, &pod)),
+        };
+        match call.server.write(write).await {
+            Ok(_) => break,
+            Err(Error::Conflict { .. }) if attempt < ATTEMPTS => {}
+            Err(error) => return Err(error::of_object(pods, name, error)),
+        }
+    }
+    Ok(())
+}
