@@ -5,6 +5,7 @@
 //! identities are the shell of this crate, everything else can be driven in-process through [`ApiServer::handle`].
 
 mod addresses;
+mod admission;
 pub mod authn;
 pub mod authz;
 pub mod body;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use source::{Change, Error, Expect, Key, Write};
 use strategy::{Problems, pod_parts};
 
-use super::{Call, metadata};
+use super::{Call, admit, metadata};
 use crate::body::Body;
 use crate::{error, object, respond};
 
@@ -17,6 +17,7 @@ const ATTEMPTS: u32 = 16;
 pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let mut binding = call.decode(&body)?;
     metadata::admit_other(call, &mut binding, "v1", "Binding")?;
+    admit::body(call, &mut binding).await?;
     let name = meta::name(&binding);
     if !call.info.name.is_empty() && name != call.info.name {
         return Err(ApiError::bad_request(

@@ -7,10 +7,10 @@ use http::{Response, StatusCode};
 use machinery::{ApiError, Reason};
 use serde_json::{Value, json};
 use smol_str::SmolStr;
-use source::{Change, Error, Expect, Key, Object, Resource, Write};
+use source::{Change, Error, Expect, Key, Object, Write};
 
 use super::update::Tracked;
-use super::{Call, Part, metadata, present, update};
+use super::{Call, Part, admit, metadata, present, update};
 use crate::authz::{Attributes, require};
 use crate::body::Body;
 use crate::registry::Served;
@@ -70,10 +70,14 @@ pub(super) async fn create_object(
             "create not allowed while custom resource definition is terminating",
         ));
     }
+    update::check_whole(call, &mut object)?;
+    // What admission and the server itself decide is nobody's.
+    if tracked == Tracked::ByDifference {
+        update::track(call, None, &mut object, Part::Main);
+    }
+    admit::mutate(call, None, &mut object).await?;
     let prefix = text(&object, "generateName");
     let generated = text(&object, "name").is_empty() && !prefix.is_empty();
-    update::check_whole(call, &mut object)?;
-    namespace_accepts(call, &text(&object, "name")).await?;
     // What a name is generated for is made anew for each name: rules may look at it.
     let template = generated.then(|| object.clone());
     for attempt in 1.. {
@@ -86,14 +90,11 @@ pub(super) async fn create_object(
                 default(&mut object);
             }
         }
-        // What the server itself decides is nobody's.
-        if tracked == Tracked::ByDifference {
-            update::track(call, None, &mut object, Part::Main);
-        }
         prepare(&served, call.now(), call.server.env().uuid(), &mut object);
         validate(&served, &object)?;
         update::warn(call, Part::Main, &object, None);
         let grant = call.server.settle(&served, call.user, None, &mut object).await?;
+        admit::validate(call, None, &object).await?;
         let name = text(&object, "name");
         let key = Key::new(&served.storage, call.namespace(), &name);
         if call.options.dry_run {
@@ -186,41 +187,4 @@ pub(super) fn validate(served: &Served, object: &Value) -> Result<(), ApiError> 
         problems.check(object, None, rule);
     }
     update::verdict(served, object, problems)
-}
-
-/// A namespaced object needs a namespace that is there and is not going away.
-async fn namespace_accepts(call: &Call<'_>, name: &str) -> Result<(), ApiError> {
-    let namespace = call.namespace();
-    if !call.served.namespaced || !call.server.config.namespaces_must_exist {
-        return Ok(());
-    }
-    let key = Key::new(&Resource::new("", "namespaces"), "", namespace);
-    let found = call
-        .server
-        .config
-        .source
-        .get(&key)
-        .await
-        .map_err(error::of_source)?;
-    match found {
-        None => Err(ApiError::not_found("", "namespaces", namespace)),
-        Some(object) if object.head.deleting => {
-            let mut error = ApiError::new(
-                Reason::Forbidden,
-                format!(
-                    "{} \"{name}\" is forbidden: unable to create new content in namespace {namespace} because it \
-                     is being terminated",
-                    call.served.qualified()
-                ),
-            )
-            .about(&call.served.group, &call.served.plural, name);
-            error.causes.push(machinery::Cause {
-                reason: "NamespaceTerminating".to_owned(),
-                message: format!("namespace {namespace} is being terminated"),
-                field: "metadata.namespace".to_owned(),
-            });
-            Err(error)
-        }
-        Some(_) => Ok(()),
-    }
 }

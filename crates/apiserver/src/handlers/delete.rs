@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use jiff::{SignedDuration, Timestamp};
-use machinery::{ApiError, Reason};
+use machinery::ApiError;
 use serde_json::{Value, json};
 use source::{Change, Error, Expect, Object, Write};
 use strategy::{Dependents, Strategy};
 
 use super::list::{self, Read};
-use super::{Call, metadata, present};
+use super::{Call, admit, metadata, present};
 use crate::body::Body;
 use crate::decode::{self, BodyFormat};
 use crate::options::{DeleteOptions, ListOptions, Propagation};
@@ -23,9 +23,6 @@ const ATTEMPTS: u32 = 16;
 const FOREGROUND: &str = "foregroundDeletion";
 /// Keeps an object until its dependents have forgotten it.
 const ORPHAN: &str = "orphan";
-
-/// Namespaces that are always there.
-const IMMORTAL: [&str; 3] = ["default", "kube-public", "kube-system"];
 
 /// What a request to delete asks for: its body, or without one its query.
 fn options(call: &Call<'_>, body: &Bytes) -> Result<DeleteOptions, ApiError> {
@@ -80,15 +77,11 @@ pub(super) async fn collection(call: &mut Call<'_>, body: Bytes) -> Result<Respo
 }
 
 pub(super) async fn remove(
-    call: &Call<'_>,
+    call: &mut Call<'_>,
     name: &str,
     options: &DeleteOptions,
 ) -> Result<Deleted, ApiError> {
-    let served = &call.served;
-    if served.group.is_empty() && served.plural == "namespaces" && IMMORTAL.contains(&name) {
-        let why = format!("namespaces \"{name}\" is forbidden: this namespace may not be deleted");
-        return Err(ApiError::new(Reason::Forbidden, why).about("", "namespaces", name));
-    }
+    let served = &call.served.clone();
     let key = call.key_of(name);
     for attempt in 1.. {
         let stored = call
@@ -100,6 +93,7 @@ pub(super) async fn remove(
             .map_err(error::of_source)?
             .ok_or_else(|| call.not_found(name))?;
         check_preconditions(call, name, &stored, options)?;
+        admit::delete(call, &stored, options).await?;
         let (mut marked, mut holds) = (None, false);
         let is_graceful = served.strategy.grace_period.is_some();
         if is_graceful || may_be_held(served.strategy, &stored, options) {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use source::{Change, Error, Expect, ListRequest, Object, Write};
 
 use super::delete::{check_preconditions, remove};
-use super::{Call, metadata, update};
+use super::{Call, admit, metadata, update};
 use crate::body::Body;
 use crate::decode::{self, BodyFormat};
 use crate::options::DeleteOptions;
@@ -27,9 +27,6 @@ const RETRY_AFTER: u32 = 10;
 pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let format = BodyFormat::from_content_type(call.header(header::CONTENT_TYPE))?;
     let (mut eviction, _) = decode::decode(format, &body)?;
-    let options = eviction.get_mut("deleteOptions").map_or(Value::Null, Value::take);
-    let mut options = DeleteOptions::of_body(&options)?;
-    options.dry_run |= call.options.dry_run;
     let name = call.info.name.clone();
     // The older version has the same fields.
     let version = match meta::api_version(&eviction) {
@@ -37,6 +34,9 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
         _ => "policy/v1".to_owned(),
     };
     metadata::admit_other(call, &mut eviction, &version, "Eviction")?;
+    admit::body(call, &mut eviction).await?;
+    let mut options = DeleteOptions::of_body(&eviction["deleteOptions"])?;
+    options.dry_run |= call.options.dry_run;
     if meta::name(&eviction) != name {
         return Err(ApiError::bad_request(
             "name in URL does not match name in Eviction object",

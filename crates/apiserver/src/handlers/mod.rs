@@ -1,5 +1,6 @@
 //! What the verbs do. [`dispatch`] finds the resource and hands over.
 
+mod admit;
 mod binding;
 mod create;
 mod delete;

@@ -8,7 +8,7 @@ use machinery::{ApiError, Reason};
 use serde_json::Value;
 use source::{Key, Resource};
 
-use super::{Call, Part, binding, eviction, metadata, patch, present, scale, update};
+use super::{Call, Part, admit, binding, eviction, metadata, patch, present, scale, update};
 use crate::body::Body;
 use crate::error;
 use crate::group::Subject;
@@ -51,6 +51,7 @@ pub(super) async fn review(call: &mut Call<'_>, body: Bytes) -> Result<Response<
     let mut object = call.decode(&body)?;
     metadata::admit(&call.served, call.namespace(), &mut object, None)?;
     update::check_schema(call, &mut object)?;
+    admit::body(call, &mut object).await?;
     let answer = reviews::create(
         &call.server.gate,
         call.server.env().now(),
@@ -69,6 +70,7 @@ pub(super) async fn review(call: &mut Call<'_>, body: Bytes) -> Result<Response<
 async fn token(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let mut request = call.decode(&body)?;
     metadata::admit_other(call, &mut request, "authentication.k8s.io/v1", "TokenRequest")?;
+    admit::body(call, &mut request).await?;
     let stored = call.existing().await?;
     let account = object::parse(&call.served, &stored.json)?;
     let Some(authenticator) = call.server.gate.authenticator() else {

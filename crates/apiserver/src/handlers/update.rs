@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use source::{Change, Error, Expect, Object, Write};
 
 use super::create::{self, Outcome};
-use super::{Call, Part, STRICT, metadata, unknowns};
+use super::{Call, Part, STRICT, admit, metadata, unknowns};
 use crate::body::Body;
 use crate::registry::{SchemaRef, Served};
 use crate::{canonical, error, object};
@@ -93,15 +93,15 @@ pub(super) async fn change(
         check_preconditions(call, &new, &old)?;
         if tracked == Tracked::ByDifference {
             keep_managers(&mut new, &old);
+            track(call, Some(&old), &mut new, part);
         }
+        admit::mutate(call, Some(&old), &mut new).await?;
         let problems = prepare(&served, part, &mut new, &old, call.server.env().now());
         validate(&served, part, &new, &old, problems)?;
         warn(call, part, &new, Some(&old));
-        if new == old {
+        admit::validate(call, Some(&old), &new).await?;
+        if is_unchanged(&new, &old) {
             return Ok(Outcome::Stored(stored));
-        }
-        if tracked == Tracked::ByDifference {
-            track(call, Some(&old), &mut new, part);
         }
         let grant = call
             .server
@@ -337,6 +337,27 @@ fn content_differs(served: &Served, new: &Value, old: &Value) -> bool {
 /// An object's fields, in the order of their names.
 fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     object.as_object().into_iter().flatten()
+}
+
+/// Whether two versions differ in nothing but when their managers wrote: what was sent may have been undone since.
+fn is_unchanged(new: &Value, old: &Value) -> bool {
+    fn same_but(one: &Value, other: &Value, left_out: &str) -> bool {
+        let rest = |object| fields(object).filter(|(field, _)| *field != left_out);
+        rest(one).eq(rest(other))
+    }
+    let [now, before] = [new, old].map(|object| {
+        object["metadata"]["managedFields"]
+            .as_array()
+            .map(Vec::as_slice)
+            .unwrap_or_default()
+    });
+    same_but(new, old, "metadata")
+        && same_but(&new["metadata"], &old["metadata"], "managedFields")
+        && now.len() == before.len()
+        && now
+            .iter()
+            .zip(before)
+            .all(|(now, before)| same_but(now, before, "time"))
 }
 
 /// A copy of an object without some of its fields.

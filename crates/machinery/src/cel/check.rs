@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::value::type_named;
-use super::{Expr, Macro, Op, Scope, signatures};
+use super::{Declared, Expr, Macro, Op, Scope, signatures};
 use crate::schema::{Additional, Kind, Schema};
 
 /// What is known of a value.
@@ -115,6 +115,19 @@ pub(super) fn problem(root: &Expr, scope: &Scope<'_>, wanted: &'static str) -> O
         Ok(found) if found.may_be(wanted) => None,
         Ok(_) => Some(format!("must evaluate to a {wanted}")),
     }
+}
+
+/// The name of the type of an expression that sees these variables.
+pub(super) fn type_among(root: &Expr, variables: &[(&str, Declared<'_>)]) -> Result<String, String> {
+    let names = variables.iter().map(|(name, declared)| match declared {
+        Declared::Dyn => (*name, Type::Dyn),
+        Declared::Shaped(schema) => (*name, Type::of(schema, false)),
+        Declared::Authorizer => (*name, Type::Plain("authorizer")),
+    });
+    let mut checker = Checker {
+        names: names.collect(),
+    };
+    checker.expr(root).map(|found| found.show())
 }
 
 struct Checker<'a> {
@@ -329,6 +342,7 @@ fn selected<'a>(of: Type<'a>, field: &str) -> Found<'a> {
     match of {
         Type::Dyn | Type::Plain("optional") => Ok(Type::Dyn),
         Type::Map(value) => Ok(*value),
+        Type::Plain("authorizer") if field == "requestResource" => Ok(Type::Plain("resourceCheck")),
         Type::Object(schema, is_root) => match (schema.properties.get(field), field) {
             (_, "apiVersion" | "kind") if is_root => Ok(Type::Plain("string")),
             (_, "metadata") if is_root => Ok(Type::Dyn),

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::meter::{Budget, Meter};
 use super::value::{Val, order, same, type_named};
-use super::{CelError, Expr, Given, Macro, Op, Program, functions, signatures};
+use super::{CelError, Environment, Expr, Given, Macro, Op, Program, functions, signatures};
 use crate::schema::Schema;
 
 /// Functions that do not look into lists and maps.
@@ -45,17 +45,29 @@ pub(super) fn evaluate(
         };
         (*name, value)
     });
+    run(program, names.collect(), None, budget).map(Val::into_json)
+}
+
+/// Evaluates an expression, and charges for all of its result.
+pub(super) fn run<'a>(
+    program: &'a Program,
+    names: Vec<(&'a str, Val<'a>)>,
+    environment: Option<&mut Environment<'a>>,
+    budget: &mut Budget,
+) -> Outcome<'a> {
     let mut machine = Machine {
-        names: names.collect(),
+        names,
+        environment,
         meter: Meter::new(budget, &program.patterns),
     };
     let made = machine.eval(&program.root)?;
     machine.meter.weigh(&made)?;
-    Ok(made.into_json())
+    Ok(made)
 }
 
 struct Machine<'a, 'b> {
     names: Vec<(&'a str, Val<'a>)>,
+    environment: Option<&'b mut Environment<'a>>,
     meter: Meter<'b>,
 }
 
@@ -99,7 +111,7 @@ impl<'a> Machine<'a, '_> {
     }
 
     fn select(&mut self, of: &'a Expr, field: &str) -> Outcome<'a> {
-        let of = self.searched(of)?;
+        let of = self.holder(of, field)?;
         // what is selected of an optional value is one
         if let Val::Optional(of) = of {
             return Ok(optional(of.and_then(|of| of.field(field))));
@@ -109,12 +121,12 @@ impl<'a> Machine<'a, '_> {
     }
 
     fn optional_select(&mut self, of: &'a Expr, field: &str) -> Outcome<'a> {
-        let of = self.searched(of)?;
+        let of = self.holder(of, field)?;
         Ok(optional(opened(&of).and_then(|of| of.field(field))))
     }
 
     fn has(&mut self, of: &'a Expr, field: &str) -> Outcome<'a> {
-        let of = self.searched(of)?;
+        let of = self.holder(of, field)?;
         Ok(Val::Bool(opened(&of).is_some_and(|of| of.field(field).is_some())))
     }
 
@@ -165,6 +177,17 @@ impl<'a> Machine<'a, '_> {
         }
     }
 
+    /// A value of which a field will be selected.
+    fn holder(&mut self, of: &'a Expr, field: &str) -> Outcome<'a> {
+        if let (Some(environment), Expr::Ident(name)) = (&mut self.environment, of)
+            && name == "variables"
+            && self.names.iter().all(|(known, _)| known != name)
+        {
+            return environment.variables_with(field);
+        }
+        self.searched(of)
+    }
+
     /// A value in which something will be looked for.
     fn searched(&mut self, of: &'a Expr) -> Outcome<'a> {
         let of = self.eval(of)?;
@@ -205,12 +228,13 @@ impl<'a> Machine<'a, '_> {
     /// `&&` and `||`: a side that decides makes up for an error on the other.
     fn both(&mut self, left: &'a Expr, right: &'a Expr, decides: bool) -> Outcome<'a> {
         let first = self.truth(left);
-        if first == Ok(decides) {
-            return Ok(Val::Bool(decides));
+        if first == Ok(decides) || first.as_ref().is_err_and(CelError::is_final) {
+            return first.map(Val::Bool);
         }
         let second = self.truth(right);
         match (first, second) {
             (_, Ok(second)) if second == decides => Ok(Val::Bool(decides)),
+            (_, Err(error)) if error.is_final() => Err(error),
             (Err(error), _) | (Ok(_), Err(error)) => Err(error),
             (Ok(_), Ok(_)) => Ok(Val::Bool(!decides)),
         }
@@ -322,6 +346,11 @@ impl<'a> Machine<'a, '_> {
             values.push(self.eval(expr)?);
         }
         self.pay(name, &values)?;
+        if let Some(environment) = &self.environment
+            && let Some(made) = environment.call(name, &values, &mut self.meter)?
+        {
+            return Ok(made);
+        }
         functions::call(name, &values, &mut self.meter)
     }
 

@@ -6,6 +6,7 @@
 //! [`Program::evaluate`] runs it.
 
 mod check;
+mod environment;
 mod eval;
 mod functions;
 mod lex;
@@ -22,6 +23,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use crate::schema::Schema;
+pub use environment::{Authorize, Declared, Environment};
 pub use meter::Budget;
 use meter::Patterns;
 pub use text::duration;
@@ -44,12 +46,15 @@ pub enum CelError {
     /// All evaluations for one object together take too long.
     #[error("validation failed due to running out of cost budget, no further validation rules will be run")]
     OutOfBudget,
+    /// It waits for something that its [`Environment`] does not know yet.
+    #[error("the authorizer has not answered")]
+    Pending,
 }
 
 impl CelError {
     /// Whether it ends the whole evaluation, whatever stands beside the part that failed.
     fn is_final(&self) -> bool {
-        matches!(self, Self::TooExpensive | Self::OutOfBudget)
+        matches!(self, Self::TooExpensive | Self::OutOfBudget | Self::Pending)
     }
 }
 
@@ -165,6 +170,14 @@ impl Program {
     /// What is surely wrong with it, in the words of a compiler, where it is to give a value of a type such as `bool`.
     pub fn problem(&self, scope: &Scope<'_>, wanted: &'static str) -> Option<String> {
         check::problem(&self.root, scope, wanted)
+    }
+
+    /// The name of the type that it has in an [`Environment`], such as `list(string)`; `dyn` where that is not sure.
+    ///
+    /// # Errors
+    /// What is surely wrong with it, in the words of a compiler.
+    pub fn type_among(&self, variables: &[(&str, Declared<'_>)]) -> Result<String, String> {
+        check::type_among(&self.root, variables)
     }
 
     /// Evaluates it with these variables, whose shape is the schema's. What it costs is taken from the budget.

@@ -188,6 +188,21 @@ optional.or(optional) optional
 optional.orValue(any) dyn
 optional.unwrap(list) list
 list.unwrapOpt() list
+authorizer.serviceAccount(string, string) authorizer
+authorizer.path(string) pathCheck
+authorizer.group(string) groupCheck
+groupCheck.resource(string) resourceCheck
+resourceCheck.subresource(string) resourceCheck
+resourceCheck.namespace(string) resourceCheck
+resourceCheck.name(string) resourceCheck
+resourceCheck.fieldSelector(string) resourceCheck
+resourceCheck.labelSelector(string) resourceCheck
+resourceCheck.check(string) decision
+pathCheck.check(string) decision
+decision.allowed() bool
+decision.reason() string
+decision.errored() bool
+decision.error() string
 ";
 
 /// Functions whose names have a dot.

@@ -1,0 +1,65 @@
+//! `CertificateApproval`, `CertificateSigning` and `CertificateSubjectRestriction`: who gets certificates, from whom.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
+use x509_parser::pem::parse_x509_pem;
+use x509_parser::prelude::{FromDer as _, X509CertificationRequest};
+
+use crate::json::text;
+use crate::{Access, Facts, Request, Stop};
+
+const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
+
+/// No client's certificate is requested for the group whose rights cannot be taken away.
+pub(super) fn check_subject(request: &Request<'_>, object: &Value, _: &Facts) -> Result<(), Stop> {
+    if object["spec"]["signerName"] != CLIENT_SIGNER {
+        return Ok(());
+    }
+    let why = match organizations(text(&object["spec"]["request"])) {
+        Some(groups) if groups.iter().all(|group| group != "system:masters") => return Ok(()),
+        Some(_) => format!("use of {CLIENT_SIGNER} signer with system:masters group is not allowed"),
+        None => "failed to parse CSR: its subject cannot be read".to_owned(),
+    };
+    Err(request.forbidden(object, &why).into())
+}
+
+/// The organizations of a request's subject; `None` unless all of them can be read.
+fn organizations(encoded: &str) -> Option<Vec<String>> {
+    let (_, pem) = parse_x509_pem(&STANDARD.decode(encoded).ok()?).ok()?;
+    let (_, parsed) = X509CertificationRequest::from_der(&pem.contents).ok()?;
+    let all = parsed.certification_request_info.subject.iter_organization();
+    all.map(|name| name.as_str().ok().map(str::to_owned)).collect()
+}
+
+/// Approving or denying takes the right to `approve` for the signer.
+pub(super) fn check_approver(request: &Request<'_>, object: &Value, facts: &Facts) -> Result<(), Stop> {
+    check_right(request, object, facts, "approve")
+}
+
+/// Changing the certificate or the conditions takes the right to `sign` for the signer.
+pub(super) fn check_signer(request: &Request<'_>, object: &Value, facts: &Facts) -> Result<(), Stop> {
+    let stays = |field: &str| object["status"][field] == request.old["status"][field];
+    if stays("certificate") && stays("conditions") {
+        return Ok(());
+    }
+    check_right(request, object, facts, "sign")
+}
+
+/// The right is granted for one signer, or as `DOMAIN/*` for all of a domain.
+fn check_right(request: &Request<'_>, object: &Value, facts: &Facts, verb: &str) -> Result<(), Stop> {
+    let signer = text(&request.old["spec"]["signerName"]);
+    let domain = signer.split('/').next().unwrap_or_default();
+    let access = |name: &str| Access {
+        verb: verb.into(),
+        group: request.group.into(),
+        resource: "signers".into(),
+        name: name.into(),
+        ..Access::default()
+    };
+    if facts.allows(access(signer))? || facts.allows(access(&format!("{domain}/*")))? {
+        return Ok(());
+    }
+    let why = format!("user not permitted to {verb} requests with signerName {signer:?}");
+    Err(request.forbidden(object, &why).into())
+}

@@ -1,0 +1,96 @@
+//! `DefaultStorageClass`, `DefaultIngressClass` and `PersistentVolumeClaimResize`: what follows from an object's class.
+
+use std::cmp::Reverse;
+
+use machinery::meta;
+use machinery::quantity::Quantity;
+use serde_json::Value;
+use strategy::{default_field, field_mut};
+
+use crate::{Facts, Request, Stop, Which};
+
+/// A kind of classes, and how objects name theirs.
+struct Classes {
+    kind: (&'static str, &'static str),
+    /// The annotations that make a class the default.
+    marks: &'static [&'static str],
+    /// The field of an object's `spec` that names its class.
+    field: &'static str,
+    /// The annotation that did so before there was a field, and still comes first.
+    annotation: &'static str,
+}
+
+const STORAGE: Classes = Classes {
+    kind: ("storage.k8s.io/v1", "StorageClass"),
+    marks: &[
+        "storageclass.kubernetes.io/is-default-class",
+        "storageclass.beta.kubernetes.io/is-default-class",
+    ],
+    field: "storageClassName",
+    annotation: "volume.beta.kubernetes.io/storage-class",
+};
+
+const INGRESS: Classes = Classes {
+    kind: ("networking.k8s.io/v1", "IngressClass"),
+    marks: &["ingressclass.kubernetes.io/is-default-class"],
+    field: "ingressClassName",
+    annotation: "kubernetes.io/ingress.class",
+};
+
+impl Classes {
+    fn named_by<'a>(&self, object: &'a Value) -> Option<&'a str> {
+        meta::annotation(object, self.annotation).or(object["spec"][self.field].as_str())
+    }
+
+    /// Gives an object without a class the newest of the defaults.
+    fn assign(&self, object: &mut Value, facts: &Facts) -> Result<(), Stop> {
+        if self.named_by(object).is_some() {
+            return Ok(());
+        }
+        let newest = facts
+            .objects(self.kind, "", Which::Mentioning("is-default-class"))?
+            .iter()
+            .filter(|class| {
+                self.marks
+                    .iter()
+                    .any(|mark| meta::annotation(class, mark) == Some("true"))
+            })
+            .min_by_key(|class| (Reverse(meta::creation_timestamp(class)), meta::name(class)));
+        if let Some(class) = newest
+            && let Some(spec) = field_mut(object, "spec")
+        {
+            default_field(spec, self.field, meta::name(class));
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn default_storage_class(_: &Request<'_>, claim: &mut Value, facts: &Facts) -> Result<(), Stop> {
+    STORAGE.assign(claim, facts)
+}
+
+pub(super) fn default_ingress_class(_: &Request<'_>, ingress: &mut Value, facts: &Facts) -> Result<(), Stop> {
+    INGRESS.assign(ingress, facts)
+}
+
+/// A claim grows only once it is bound, and if its class lets it.
+pub(super) fn check_resize(request: &Request<'_>, claim: &Value, facts: &Facts) -> Result<(), Stop> {
+    let size = |claim: &Value| Quantity::from_json(&claim["spec"]["resources"]["requests"]["storage"]).ok();
+    if size(claim) <= size(request.old) {
+        return Ok(());
+    }
+    if request.old["status"]["phase"] != "Bound" {
+        let why = "Only bound persistent volume claims can be expanded";
+        return Err(request.forbidden(claim, why).into());
+    }
+    if let Some(name) = STORAGE.named_by(claim)
+        && STORAGE.named_by(request.old) == Some(name)
+        && let Some(class) = facts.object(STORAGE.kind, "", name)?
+        && class["allowVolumeExpansion"] == true
+    {
+        return Ok(());
+    }
+    let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must \
+               support resize";
+    Err(request.forbidden(claim, why).into())
+}

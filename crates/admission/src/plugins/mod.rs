@@ -1,0 +1,64 @@
+//! The built-in admission plugins, and which requests each of them looks at.
+
+mod certificates;
+mod classes;
+pub mod namespace_lifecycle;
+mod parameters;
+mod scheduling;
+mod service_account;
+
+use serde_json::Value;
+
+use crate::Operation::{Create, Update};
+use crate::{Facts, Request, Stop};
+
+/// Changes a request's object. Running it again changes nothing more.
+pub type Mutator = fn(&Request<'_>, &mut Value, &Facts) -> Result<(), Stop>;
+
+/// Judges a request's object as it would be stored.
+pub type Validator = fn(&Request<'_>, &Value, &Facts) -> Result<(), Stop>;
+
+/// The plugins that change a request's object, in their order.
+pub fn mutators(request: &Request<'_>) -> &'static [Mutator] {
+    match (
+        request.group,
+        request.resource,
+        request.subresource,
+        request.operation,
+    ) {
+        ("", "pods", "", Create) => &[
+            service_account::assign,
+            scheduling::resolve_priority,
+            scheduling::default_tolerations,
+            scheduling::apply_runtime_class,
+        ],
+        ("", "pods", "", Update) => &[scheduling::keep_priority, scheduling::default_tolerations],
+        ("", "persistentvolumeclaims", "", Create) => &[classes::default_storage_class],
+        ("networking.k8s.io", "ingresses", "", Create) => &[classes::default_ingress_class],
+        _ => &[],
+    }
+}
+
+/// The plugins that judge a request's object, in their order.
+pub fn validators(request: &Request<'_>) -> &'static [Validator] {
+    const CERTIFICATES: &str = "certificates.k8s.io";
+    const REQUESTS: &str = "certificatesigningrequests";
+    const ADMISSION: &str = "admissionregistration.k8s.io";
+    match (
+        request.group,
+        request.resource,
+        request.subresource,
+        request.operation,
+    ) {
+        ("", "pods", "", Create) => &[service_account::check, scheduling::check_overhead],
+        ("", "pods", "ephemeralcontainers", Update) => &[service_account::check_ephemeral],
+        ("", "persistentvolumeclaims", "", Update) => &[classes::check_resize],
+        ("scheduling.k8s.io", "priorityclasses", "", Create | Update) => &[scheduling::check_one_default],
+        (CERTIFICATES, REQUESTS, "", Create) => &[certificates::check_subject],
+        (CERTIFICATES, REQUESTS, "approval", Update) => &[certificates::check_approver],
+        (CERTIFICATES, REQUESTS, "status", Update) => &[certificates::check_signer],
+        (ADMISSION, "validatingadmissionpolicies", "", Create | Update) => &[parameters::check_policy],
+        (ADMISSION, "validatingadmissionpolicybindings", "", Create | Update) => &[parameters::check_binding],
+        _ => &[],
+    }
+}

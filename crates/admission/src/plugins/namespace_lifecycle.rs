@@ -1,0 +1,62 @@
+//! `NamespaceLifecycle`. It is asked about nearly every create, so it is told a namespace's phase and reads none.
+
+use machinery::{ApiError, Cause};
+use serde_json::Value;
+
+use crate::{Operation, Request};
+
+/// Namespaces that are always there.
+const IMMORTAL: [&str; 3] = ["default", "kube-public", "kube-system"];
+
+/// Where a namespace is in its life.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    /// It is not there.
+    Missing,
+    /// It takes new objects.
+    Active,
+    /// It is being deleted.
+    Terminating,
+}
+
+/// Whether a request is subject to [`check_create`]. An access review is not: it would tell which namespaces exist.
+pub fn creates_content(request: &Request<'_>) -> bool {
+    request.operation == Operation::Create
+        && !request.namespace.is_empty()
+        && request.group != "authorization.k8s.io"
+}
+
+/// A new object needs a namespace that is there and is not going away.
+///
+/// # Errors
+/// 404 about the namespace, or 403 with the cause `NamespaceTerminating`.
+pub fn check_create(request: &Request<'_>, object: &Value, phase: Phase) -> Result<(), ApiError> {
+    let namespace = request.namespace;
+    match phase {
+        Phase::Active => Ok(()),
+        Phase::Missing => Err(ApiError::not_found("", "namespaces", namespace)),
+        Phase::Terminating => {
+            let why = format!(
+                "unable to create new content in namespace {namespace} because it is being terminated"
+            );
+            let mut error = request.forbidden(object, &why);
+            error.causes.push(Cause {
+                reason: "NamespaceTerminating".to_owned(),
+                message: format!("namespace {namespace} is being terminated"),
+                field: "metadata.namespace".to_owned(),
+            });
+            Err(error)
+        }
+    }
+}
+
+/// The system's namespaces stay.
+///
+/// # Errors
+/// 403 for a delete of one of them.
+pub fn check_delete(request: &Request<'_>) -> Result<(), ApiError> {
+    if request.is_namespace() && IMMORTAL.contains(&request.name) {
+        return Err(request.forbidden(&Value::Null, "this namespace may not be deleted"));
+    }
+    Ok(())
+}

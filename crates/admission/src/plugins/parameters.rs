@@ -1,0 +1,70 @@
+//! A policy can tell what is in its parameters, so who points it at objects must be allowed to read them.
+
+use machinery::resource::split_api_version;
+use machinery::{ApiError, Cause, meta};
+use serde_json::Value;
+
+use crate::json::text;
+use crate::{Access, Facts, Request, Stop};
+
+/// Setting `paramKind` takes the right to get all objects of that kind.
+pub(super) fn check_policy(request: &Request<'_>, policy: &Value, facts: &Facts) -> Result<(), Stop> {
+    let kind = &policy["spec"]["paramKind"];
+    if kind.is_null() || *kind == request.old["spec"]["paramKind"] || may_get(kind, "*", "*", facts)? {
+        return Ok(());
+    }
+    let why = format!(
+        "user {} must have \"get\" permission on all objects of the referenced paramKind (kind={}, apiVersion={})",
+        request.user,
+        text(&kind["kind"]),
+        text(&kind["apiVersion"])
+    );
+    Err(invalid(request, policy, "spec.paramKind", &why))
+}
+
+/// Setting `paramRef` takes the right to get what it refers to.
+pub(super) fn check_binding(request: &Request<'_>, binding: &Value, facts: &Facts) -> Result<(), Stop> {
+    const POLICY: (&str, &str) = ("admissionregistration.k8s.io/v1", "ValidatingAdmissionPolicy");
+    let (spec, old) = (&binding["spec"], &request.old["spec"]);
+    let reference = &spec["paramRef"];
+    if reference.is_null() || (*reference == old["paramRef"] && spec["policyName"] == old["policyName"]) {
+        return Ok(());
+    }
+    let policy = facts.object(POLICY, "", text(&spec["policyName"]))?;
+    let kind = &policy.unwrap_or(&Value::Null)["spec"]["paramKind"];
+    if may_get(
+        kind,
+        text(&reference["namespace"]),
+        text(&reference["name"]),
+        facts,
+    )? {
+        return Ok(());
+    }
+    let what = if facts.resource(kind)?.is_null() {
+        "for all resources, which it takes while the policy's paramKind is not known"
+    } else {
+        "on the object referenced by paramRef"
+    };
+    let why = format!("user {} does not have \"get\" permission {what}", request.user);
+    Err(invalid(request, binding, "spec.paramRef", &why))
+}
+
+/// What is not known of a kind yet may turn out to be anything.
+fn may_get(kind: &Value, namespace: &str, name: &str, facts: &Facts) -> Result<bool, Stop> {
+    let group = kind["apiVersion"]
+        .as_str()
+        .map_or("*", |both| split_api_version(both).0);
+    facts.allows(Access {
+        verb: "get".into(),
+        group: group.into(),
+        resource: facts.resource(kind)?["resource"].as_str().unwrap_or("*").into(),
+        namespace: namespace.into(),
+        name: name.into(),
+        ..Access::default()
+    })
+}
+
+fn invalid(request: &Request<'_>, object: &Value, field: &str, why: &str) -> Stop {
+    let causes = vec![Cause::forbidden(field, why)];
+    ApiError::invalid(request.group, meta::kind(object), request.name, causes).into()
+}

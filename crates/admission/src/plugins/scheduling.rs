@@ -1,0 +1,193 @@
+//! `Priority`, `DefaultTolerationSeconds` and `RuntimeClass`: what a scheduler must know of a pod.
+
+use machinery::meta;
+use machinery::quantity::Quantity;
+use serde_json::{Value, json};
+use strategy::{default_field, field_mut, set_field};
+
+use crate::json::{items, push, text};
+use crate::{Facts, Operation, Request, Stop, Which};
+
+const PRIORITY_CLASS: (&str, &str) = ("scheduling.k8s.io/v1", "PriorityClass");
+
+/// How long a pod stays on a node that has failed, unless it says otherwise.
+const TOLERATION_SECONDS: u32 = 300;
+
+/// Longer lists of tolerations are not searched for redundant ones, which compares each with each.
+const TOLERATIONS_COMPARED: usize = 256;
+
+/// Gives a new pod the priority and the preemption policy of its class.
+pub(super) fn resolve_priority(request: &Request<'_>, pod: &mut Value, facts: &Facts) -> Result<(), Stop> {
+    let class = match text(&pod["spec"]["priorityClassName"]) {
+        "" => default_class(facts)?.unwrap_or(&Value::Null),
+        name => facts
+            .object(PRIORITY_CLASS, "", name)?
+            .ok_or_else(|| request.forbidden(pod, &format!("no PriorityClass with name {name} was found")))?,
+    };
+    let priority = class["value"].as_i64().unwrap_or(0);
+    let policy = class["preemptionPolicy"]
+        .as_str()
+        .unwrap_or("PreemptLowerPriority");
+    let differs = |what: &str, given: &dyn std::fmt::Display, computed: &dyn std::fmt::Display| {
+        let why = format!(
+            "the {what} ({given}) must not be provided in pod spec; priority admission controller computed \
+             {computed} from the given PriorityClass name"
+        );
+        Err(request.forbidden(pod, &why).into())
+    };
+    if let Some(given) = pod["spec"]["priority"]
+        .as_i64()
+        .filter(|given| *given != priority)
+    {
+        return differs("integer value of priority", &given, &priority);
+    }
+    if let Some(given) = pod["spec"]["preemptionPolicy"]
+        .as_str()
+        .filter(|given| *given != policy)
+    {
+        return differs("string value of PreemptionPolicy", &given, &policy);
+    }
+    if let Some(spec) = field_mut(pod, "spec") {
+        default_field(spec, "priority", priority);
+        default_field(spec, "preemptionPolicy", policy);
+        if !class.is_null() {
+            set_field(spec, "priorityClassName", meta::name(class));
+        }
+    }
+    Ok(())
+}
+
+/// A client that leaves out what it never set does not mean to change it.
+pub(super) fn keep_priority(request: &Request<'_>, pod: &mut Value, _: &Facts) -> Result<(), Stop> {
+    for field in ["priority", "preemptionPolicy"] {
+        if let (Some(spec), Some(old)) = (pod.get_mut("spec"), request.old["spec"].get(field)) {
+            default_field(spec, field, old.clone());
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a second default PriorityClass.
+pub(super) fn check_one_default(request: &Request<'_>, class: &Value, facts: &Facts) -> Result<(), Stop> {
+    if class["globalDefault"] == true
+        && let Some(other) = default_class(facts)?.map(meta::name)
+        && (request.operation == Operation::Create || other != meta::name(class))
+    {
+        let why = format!("PriorityClass {other} is already marked as default. Only one default can exist");
+        return Err(request.forbidden(class, &why).into());
+    }
+    Ok(())
+}
+
+/// The default PriorityClass: the lowest, if a race has made several.
+fn default_class(facts: &Facts) -> Result<Option<&Value>, Stop> {
+    let classes = facts.objects(PRIORITY_CLASS, "", Which::Mentioning("globalDefault"))?;
+    let defaults = classes.iter().filter(|class| class["globalDefault"] == true);
+    Ok(defaults.min_by_key(|class| class["value"].as_i64().unwrap_or(0)))
+}
+
+/// Lets a pod outlast a short failure of its node.
+pub(super) fn default_tolerations(_: &Request<'_>, pod: &mut Value, _: &Facts) -> Result<(), Stop> {
+    let Some(spec) = field_mut(pod, "spec") else {
+        return Ok(());
+    };
+    for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
+        let is_said = items(&spec["tolerations"]).any(|toleration| {
+            ["", key].contains(&text(&toleration["key"]))
+                && matches!(text(&toleration["effect"]), "" | "NoExecute")
+        });
+        if !is_said {
+            let toleration = json!({
+                "key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": TOLERATION_SECONDS,
+            });
+            push(spec, "tolerations", toleration);
+        }
+    }
+    Ok(())
+}
+
+/// Gives a new pod the overhead, the node selector and the tolerations of its RuntimeClass.
+pub(super) fn apply_runtime_class(request: &Request<'_>, pod: &mut Value, facts: &Facts) -> Result<(), Stop> {
+    let class = runtime_class(request, pod, facts)?;
+    if let Some(overhead) = class["overhead"].get("podFixed") {
+        default_field(&mut pod["spec"], "overhead", overhead.clone());
+        check_overhead(request, pod, facts)?;
+    }
+    let Some(scheduling) = class.get("scheduling") else {
+        return Ok(());
+    };
+    for (key, wanted) in scheduling["nodeSelector"].as_object().into_iter().flatten() {
+        let Some(selector) = field_mut(&mut pod["spec"], "nodeSelector") else {
+            break;
+        };
+        default_field(selector, key, wanted.clone());
+        if let Some(given) = selector.get(key).filter(|given| *given != wanted) {
+            let (wanted, given) = (text(wanted), text(given));
+            let why = format!(
+                "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {wanted}; pod.spec.nodeSelector[{key}] = {given}"
+            );
+            return Err(request.forbidden(pod, &why).into());
+        }
+    }
+    if let Some(own) = pod.pointer_mut("/spec/tolerations").and_then(Value::as_array_mut) {
+        own.extend(items(&scheduling["tolerations"]).cloned());
+        if own.len() <= TOLERATIONS_COMPARED {
+            *own = widest(std::mem::take(own));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses an overhead that is not that of the pod's RuntimeClass.
+pub(super) fn check_overhead(request: &Request<'_>, pod: &Value, facts: &Facts) -> Result<(), Stop> {
+    fn amounts(list: &Value) -> impl Iterator<Item = (&String, Option<Quantity>)> {
+        let list = list.as_object().into_iter().flatten();
+        list.map(|(resource, amount)| (resource, Quantity::from_json(amount).ok()))
+    }
+    let defined = &runtime_class(request, pod, facts)?["overhead"];
+    if amounts(&pod["spec"]["overhead"]).eq(amounts(&defined["podFixed"])) {
+        return Ok(());
+    }
+    let why = if defined.is_null() {
+        "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"
+    } else {
+        "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead"
+    };
+    Err(request.forbidden(pod, why).into())
+}
+
+/// A pod's RuntimeClass, null if it names none.
+fn runtime_class<'a>(request: &Request<'_>, pod: &Value, facts: &'a Facts) -> Result<&'a Value, Stop> {
+    let Some(name) = pod["spec"]["runtimeClassName"].as_str() else {
+        return Ok(&Value::Null);
+    };
+    let missing = || request.forbidden(pod, &format!("pod rejected: RuntimeClass {name:?} not found"));
+    Ok(facts
+        .object(("node.k8s.io/v1", "RuntimeClass"), "", name)?
+        .ok_or_else(missing)?)
+}
+
+/// Tolerations without those that another of them covers.
+fn widest(tolerations: Vec<Value>) -> Vec<Value> {
+    let mut kept: Vec<Value> = Vec::new();
+    for next in tolerations {
+        if !kept.iter().any(|earlier| covers(earlier, &next)) {
+            kept.retain(|earlier| !covers(&next, earlier));
+            kept.push(next);
+        }
+    }
+    kept
+}
+
+/// Whether a toleration tolerates every taint that another does, and for as long.
+fn covers(wide: &Value, narrow: &Value) -> bool {
+    let same = |field: &str| text(&wide[field]) == text(&narrow[field]);
+    let any_or_same = |field: &str| text(&wide[field]).is_empty() || same(field);
+    let seconds = |toleration: &Value| toleration["tolerationSeconds"].as_i64().unwrap_or(i64::MAX);
+    let taints = if wide["operator"] == "Exists" {
+        any_or_same("key")
+    } else {
+        narrow["operator"] == "Equal" && same("key") && same("value")
+    };
+    wide == narrow || taints && any_or_same("effect") && seconds(wide) >= seconds(narrow)
+}

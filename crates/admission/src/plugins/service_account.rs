@@ -1,0 +1,194 @@
+//! `ServiceAccount`: every pod runs as an account, with its token and its pull secrets.
+
+use machinery::meta;
+use serde_json::{Value, json};
+use strategy::{field_mut, items_mut, set_field};
+
+use crate::json::{items, push, text};
+use crate::{Facts, Need, Request, Stop};
+
+const DEFAULT: &str = "default";
+const VOLUME_PREFIX: &str = "kube-api-access-";
+const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+/// Lists of containers, and what messages call their items.
+type Containers = &'static [(&'static str, &'static str)];
+const REGULAR: Containers = &[("initContainers", "init container"), ("containers", "container")];
+const EPHEMERAL: Containers = &[("ephemeralContainers", "ephemeral container")];
+
+/// Gives a new pod its account, the volume with its token, and its pull secrets.
+pub(super) fn assign(request: &Request<'_>, pod: &mut Value, facts: &Facts) -> Result<(), Stop> {
+    if is_mirror(pod) {
+        return check(request, pod, facts);
+    }
+    let account = account(request, pod, facts)?;
+    let Some(spec) = field_mut(pod, "spec") else {
+        return Ok(());
+    };
+    if spec["serviceAccountName"].is_null() || spec["serviceAccountName"] == "" {
+        set_field(spec, "serviceAccountName", DEFAULT);
+        set_field(spec, "serviceAccount", DEFAULT);
+    }
+    let wish = |of: &Value| of["automountServiceAccountToken"].as_bool();
+    if wish(spec).or(wish(account)).unwrap_or(true) {
+        mount_token(spec, facts)?;
+    }
+    if items(&spec["imagePullSecrets"]).next().is_none() {
+        for secret in items(&account["imagePullSecrets"]) {
+            push(spec, "imagePullSecrets", secret.clone());
+        }
+    }
+    check(request, pod, facts)
+}
+
+/// Refuses a new pod whose account is missing, or does not let it use its secrets.
+pub(super) fn check(request: &Request<'_>, pod: &Value, facts: &Facts) -> Result<(), Stop> {
+    let spec = &pod["spec"];
+    let fault = if is_mirror(pod) {
+        mirror_fault(spec).map(|what| format!("a mirror pod may not {what}"))
+    } else if spec["serviceAccountName"].is_null() && spec.is_object() {
+        Some(format!(
+            "no service account specified for pod {}/{}",
+            request.namespace,
+            meta::name(pod)
+        ))
+    } else {
+        let account = account(request, pod, facts)?;
+        let mounted = volume_secrets(spec).chain(variable_secrets(spec, REGULAR));
+        unlisted(account, "secrets", mounted)
+            .or_else(|| unlisted(account, "imagePullSecrets", pull_secrets(spec)))
+    };
+    fault.map_or(Ok(()), |why| Err(request.forbidden(pod, &why).into()))
+}
+
+/// The same for containers that are added to a pod.
+pub(super) fn check_ephemeral(request: &Request<'_>, pod: &Value, facts: &Facts) -> Result<(), Stop> {
+    let used = variable_secrets(&pod["spec"], EPHEMERAL);
+    let fault = unlisted(account(request, pod, facts)?, "secrets", used);
+    fault.map_or(Ok(()), |why| Err(request.forbidden(pod, &why).into()))
+}
+
+/// A pod's account. The one that every namespace gets may still be on its way, and is null then.
+fn account<'a>(request: &Request<'_>, pod: &Value, facts: &'a Facts) -> Result<&'a Value, Stop> {
+    let name = Some(text(&pod["spec"]["serviceAccountName"])).filter(|name| !name.is_empty());
+    let (namespace, name) = (request.namespace, name.unwrap_or(DEFAULT));
+    match facts.object(("v1", "ServiceAccount"), namespace, name)? {
+        Some(account) => Ok(account),
+        None if name == DEFAULT => Ok(&Value::Null),
+        None => {
+            let why = format!(
+                "error looking up service account {namespace}/{name}: serviceaccount {name:?} not found"
+            );
+            Err(request.forbidden(pod, &why).into())
+        }
+    }
+}
+
+/// Mounts the token in every container that has nothing at its place.
+fn mount_token(spec: &mut Value, facts: &Facts) -> Result<(), Stop> {
+    let mut names = items(&spec["volumes"]).map(|volume| text(&volume["name"]));
+    let (name, is_new) = match names.find(|name| name.starts_with(VOLUME_PREFIX)) {
+        Some(name) => (name.to_owned(), false),
+        None => (format!("{VOLUME_PREFIX}{}", text(facts.get(Need::Suffix)?)), true),
+    };
+    let mut is_used = false;
+    for (list, _) in REGULAR {
+        for container in items_mut(spec, &[list]) {
+            if !items(&container["volumeMounts"]).any(|mount| mount["mountPath"] == MOUNT_PATH) {
+                let mount = json!({"name": name, "readOnly": true, "mountPath": MOUNT_PATH});
+                push(container, "volumeMounts", mount);
+                is_used = true;
+            }
+        }
+    }
+    if is_new && is_used {
+        let volume = json!({"name": name, "projected": {"defaultMode": 0o644, "sources": [
+            {"serviceAccountToken": {"expirationSeconds": 3_607, "path": "token"}},
+            {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
+            {"downwardAPI": {"items": [
+                {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}},
+            ]}},
+        ]}});
+        push(spec, "volumes", volume);
+    }
+    Ok(())
+}
+
+/// Whether a pod only shows what a kubelet runs of its own accord.
+fn is_mirror(pod: &Value) -> bool {
+    meta::annotation(pod, "kubernetes.io/config.mirror").is_some()
+}
+
+/// What a mirror pod does by which its node would gain credentials.
+fn mirror_fault(spec: &Value) -> Option<&'static str> {
+    const SECRET_FIELDS: [&str; 3] = ["secretName", "secretRef", "nodePublishSecretRef"];
+    let projects = |what: &str| {
+        let mut sources = items(&spec["volumes"]).flat_map(|volume| items(&volume["projected"]["sources"]));
+        sources.any(|source| !source[what].is_null())
+    };
+    let mut sources = items(&spec["volumes"]).filter_map(Value::as_object).flatten();
+    let has_secrets = sources.any(|(_, source)| SECRET_FIELDS.iter().any(|field| !source[field].is_null()))
+        || projects("secret")
+        || variable_secrets(spec, REGULAR)
+            .chain(pull_secrets(spec))
+            .next()
+            .is_some();
+    let faults = [
+        (
+            !text(&spec["serviceAccountName"]).is_empty(),
+            "reference service accounts",
+        ),
+        (has_secrets, "reference secrets"),
+        (
+            projects("serviceAccountToken"),
+            "use ServiceAccountToken volume projections",
+        ),
+    ];
+    faults.into_iter().find_map(|(found, what)| found.then_some(what))
+}
+
+/// Where a secret is used, as messages say it, and its name.
+type Use<'a> = (String, &'a str);
+
+fn volume_secrets(spec: &Value) -> impl Iterator<Item = Use<'_>> {
+    let names = items(&spec["volumes"]).filter_map(|volume| volume["secret"]["secretName"].as_str());
+    names.map(|name| ("volume with secret.secretName".to_owned(), name))
+}
+
+fn pull_secrets(spec: &Value) -> impl Iterator<Item = Use<'_>> {
+    let secrets = items(&spec["imagePullSecrets"]).enumerate();
+    secrets.map(|(index, secret)| (format!("imagePullSecrets[{index}].name"), text(&secret["name"])))
+}
+
+fn variable_secrets(spec: &Value, lists: Containers) -> impl Iterator<Item = Use<'_>> {
+    let containers = lists
+        .iter()
+        .flat_map(|(list, noun)| items(&spec[*list]).map(move |container| (noun, container)));
+    containers.flat_map(|(noun, container)| {
+        let single = items(&container["env"]).filter_map(|variable| {
+            let secret = variable["valueFrom"]["secretKeyRef"]["name"].as_str()?;
+            Some((format!("envVar {}", text(&variable["name"])), secret))
+        });
+        let whole = items(&container["envFrom"])
+            .filter_map(|source| Some(("envFrom".to_owned(), source["secretRef"]["name"].as_str()?)));
+        let name = text(&container["name"]);
+        single.chain(whole).map(move |(how, secret)| {
+            (
+                format!("{noun} {name} with {how} referencing secret.secretName"),
+                secret,
+            )
+        })
+    })
+}
+
+/// The first use of a secret that is not in a list of an account which insists on its lists.
+fn unlisted<'a>(account: &Value, list: &str, mut uses: impl Iterator<Item = Use<'a>>) -> Option<String> {
+    meta::annotation(account, "kubernetes.io/enforce-mountable-secrets")
+        .filter(|value| matches!(*value, "1" | "t" | "T" | "true" | "True" | "TRUE"))?;
+    let (place, name) =
+        uses.find(|(_, name)| !items(&account[list]).any(|listed| listed["name"] == *name))?;
+    let (account, noun) = (meta::name(account), list.trim_end_matches('s'));
+    Some(format!(
+        "{place}=\"{name}\" is not allowed because service account {account} does not reference that {noun}"
+    ))
+}

@@ -1,0 +1,69 @@
+//! What is to be admitted.
+
+use machinery::{ApiError, Reason, meta};
+use serde_json::Value;
+
+/// What a request does. A patch is an update, or a create if there was nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Operation {
+    /// There is a new object.
+    Create,
+    /// There is a new object and an old one.
+    Update,
+    /// There is an old object.
+    Delete,
+    /// The object is the options of an exec, an attach, a port forward or a proxy.
+    Connect,
+}
+
+impl Operation {
+    /// As rules and reviews name it.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Create => "CREATE",
+            Self::Update => "UPDATE",
+            Self::Delete => "DELETE",
+            Self::Connect => "CONNECT",
+        }
+    }
+}
+
+/// What stays the same of a request while its object is changed.
+#[derive(Debug, Clone, Copy)]
+pub struct Request<'a> {
+    /// What it does.
+    pub operation: Operation,
+    /// The resource's group, empty for core.
+    pub group: &'a str,
+    /// The resource's plural.
+    pub resource: &'a str,
+    /// The subresource, empty for none.
+    pub subresource: &'a str,
+    /// The namespace, empty for what is cluster-scoped.
+    pub namespace: &'a str,
+    /// The object's name, empty while it is still to be generated, and for a collection.
+    pub name: &'a str,
+    /// The name of who asks.
+    pub user: &'a str,
+    /// The stored object, null if there is none.
+    pub old: &'a Value,
+}
+
+impl Request<'_> {
+    /// Whether it is about a Namespace itself.
+    pub fn is_namespace(&self) -> bool {
+        self.group.is_empty() && self.resource == "namespaces"
+    }
+
+    /// The 403 for it.
+    pub(crate) fn forbidden(&self, object: &Value, why: &str) -> ApiError {
+        let mut names = [self.name, meta::name(object), meta::generate_name(object)].into_iter();
+        let name = names.find(|name| !name.is_empty()).unwrap_or("Unknown");
+        let dot = if self.group.is_empty() { "" } else { "." };
+        let message = format!(
+            "{}{dot}{} {name:?} is forbidden: {why}",
+            self.resource, self.group
+        );
+        ApiError::new(Reason::Forbidden, message).about(self.group, self.resource, name)
+    }
+}

@@ -1,0 +1,131 @@
+//! Finding out what the decisions of admission need to know.
+
+use admission::{Access, Facts, Need, Stop, Which};
+use machinery::selector::LabelSelector;
+use machinery::{ApiError, Gvk};
+use serde_json::{Value, json};
+use source::{Key, ListRequest, Object};
+
+use crate::authz::Attributes;
+use crate::registry::Served;
+use crate::server::ApiServer;
+use crate::user::UserInfo;
+use crate::{error, object};
+
+/// Makes decisions about one request, and keeps what it has looked up for them.
+pub(super) struct Decider<'a> {
+    server: &'a ApiServer,
+    user: &'a UserInfo,
+    facts: Facts,
+}
+
+impl<'a> Decider<'a> {
+    pub(super) fn new(server: &'a ApiServer, user: &'a UserInfo) -> Self {
+        Self {
+            server,
+            user,
+            facts: Facts::default(),
+        }
+    }
+
+    /// Calls a function until it has all the facts that it needs.
+    pub(super) async fn decide<T>(
+        &mut self,
+        mut decision: impl FnMut(&Facts) -> Result<T, Stop>,
+    ) -> Result<T, ApiError> {
+        loop {
+            let need = match decision(&self.facts) {
+                Ok(decided) => return Ok(decided),
+                Err(Stop::Refused(error)) => return Err(*error),
+                Err(Stop::Needs(need)) => need,
+            };
+            let answer = self.find(&need).await?;
+            self.facts.learn(need, answer);
+        }
+    }
+
+    async fn find(&self, need: &Need) -> Result<Value, ApiError> {
+        let served = |api_version, kind| {
+            self.server
+                .registry
+                .snapshot()
+                .of_kind(&Gvk::new(api_version, kind))
+                .cloned()
+        };
+        Ok(match need {
+            Need::Objects {
+                api_version,
+                kind,
+                namespace,
+                which,
+            } => match served(api_version, kind) {
+                Some(served) => self.objects(&served, namespace, which).await?,
+                None => json!([]),
+            },
+            Need::Resource { api_version, kind } => served(api_version, kind)
+                .map(|served| json!({"resource": *served.plural, "namespaced": served.namespaced}))
+                .unwrap_or_default(),
+            Need::Access(access) => self.authorize(access).await,
+            Need::Suffix => Value::from(self.server.env().suffix(5)),
+        })
+    }
+
+    async fn objects(&self, served: &Served, namespace: &str, which: &Which) -> Result<Value, ApiError> {
+        let source = self.server.source();
+        let (selector, word) = match which {
+            Which::Named(name) => {
+                let found = source.get(&Key::new(&served.storage, namespace, name)).await;
+                let found = found.map_err(error::of_source)?;
+                return found
+                    .iter()
+                    .map(|stored| object::parse(served, &stored.json))
+                    .collect();
+            }
+            Which::Selected(selector) => (selector.as_str(), ""),
+            Which::Mentioning(word) => ("", *word),
+        };
+        let selector =
+            LabelSelector::parse(selector).map_err(|error| ApiError::internal(error.to_string()))?;
+        let request = ListRequest {
+            resource: &served.storage,
+            namespace: served.namespaced.then_some(namespace),
+            filter: &|stored: &Object| {
+                selector.matches(|key| stored.head.label(key))
+                    && memchr::memmem::find(&stored.json, word.as_bytes()).is_some()
+            },
+            at: None,
+            after: None,
+            limit: 0,
+        };
+        let found = source.list(&request).await.map_err(error::of_source)?.objects;
+        found
+            .iter()
+            .map(|stored| object::parse(served, &stored.json))
+            .collect()
+    }
+
+    async fn authorize(&self, access: &Access) -> Value {
+        let Access {
+            service_account,
+            verb,
+            path,
+            group,
+            resource,
+            namespace,
+            name,
+        } = access;
+        let account = service_account
+            .as_ref()
+            .map(|(namespace, name)| UserInfo::service_account(namespace, name));
+        let attributes = if path.is_empty() {
+            Attributes::resource(verb, group, resource, namespace, name)
+        } else {
+            Attributes::path(verb, path)
+        };
+        let user = account.as_ref().unwrap_or(self.user);
+        match self.server.gate.authorizer().authorize(user, &attributes).await {
+            Ok(decision) => json!({"allowed": decision.is_allowed(), "reason": decision.reason, "error": ""}),
+            Err(error) => json!({"allowed": false, "reason": "", "error": error.message}),
+        }
+    }
+}

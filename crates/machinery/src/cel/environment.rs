@@ -1,0 +1,140 @@
+//! Expressions over variables that no one schema describes, as admission control has them: any values by name,
+//! `variables.NAME` that are computed when they are first used, and an authorizer. The entry type is [`Environment`].
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use serde_json::Value;
+
+use super::meter::{Budget, Meter};
+use super::value::Val;
+use super::{CelError, Program, eval};
+use crate::schema::Schema;
+
+/// What asking the authorizer costs: an expression can afford it twice.
+const CHECK_COST: usize = 350_000;
+
+/// What is known of a variable before it has a value.
+#[derive(Debug, Clone, Copy)]
+pub enum Declared<'a> {
+    /// Nothing.
+    Dyn,
+    /// Its shape.
+    Shaped(&'a Schema),
+    /// It is an authorizer, whose value is `{"requestResource": QUESTION}`.
+    Authorizer,
+}
+
+/// Answers a question with `{allowed, reason, error}`; `None` if the answer is not at hand. A question has the
+/// arguments of each call that built it: `{"group": [""], "resource": ["pods"], "check": ["get"]}`.
+pub type Authorize<'a> = &'a dyn Fn(&Value) -> Option<&'a Value>;
+
+/// What expressions see. It keeps the variables that were computed.
+pub struct Environment<'a> {
+    values: &'a [(&'a str, &'a Value)],
+    variables: &'a [(String, Result<Program, CelError>)],
+    authorize: Authorize<'a>,
+    computed: BTreeMap<usize, Result<Val<'a>, CelError>>,
+    /// The variables that are waited for, each by the one before it.
+    wanted: Vec<usize>,
+}
+
+impl<'a> Environment<'a> {
+    /// With values by their names, and variables each of which sees those before it.
+    pub fn new(
+        values: &'a [(&'a str, &'a Value)],
+        variables: &'a [(String, Result<Program, CelError>)],
+        authorize: Authorize<'a>,
+    ) -> Self {
+        Self {
+            values,
+            variables,
+            authorize,
+            computed: BTreeMap::new(),
+            wanted: Vec::new(),
+        }
+    }
+
+    /// Evaluates an expression. One that meets a variable for the first time starts anew when that is computed, so
+    /// that a chain of variables takes no stack.
+    ///
+    /// # Errors
+    /// Those of [`Program::evaluate`], and [`CelError::Pending`] if the authorizer's answer is not at hand.
+    pub fn evaluate(&mut self, program: &'a Program, budget: &mut Budget) -> Result<Value, CelError> {
+        self.wanted.clear();
+        loop {
+            let (variables, turn) = (self.variables, self.wanted.last().copied());
+            let next = turn.map_or(Ok(program), |index| variables[index].1.as_ref());
+            let outcome = next.map_err(Clone::clone).and_then(|next| {
+                let names = self
+                    .values
+                    .iter()
+                    .map(|(name, value)| (*name, Val::of(value, None)));
+                eval::run(next, names.collect(), Some(self), budget)
+            });
+            if self.wanted.last().copied() != turn {
+                continue;
+            }
+            match (self.wanted.pop(), outcome) {
+                (None, outcome) => return outcome.map(Val::into_json),
+                (Some(_), Err(error)) if error.is_final() => return Err(error),
+                (Some(index), outcome) => self.computed.insert(index, outcome),
+            };
+        }
+    }
+
+    /// `variables`, as far as one field of it goes.
+    pub(super) fn variables_with(&mut self, name: &str) -> Result<Val<'a>, CelError> {
+        let visible = self.wanted.last().copied().unwrap_or(self.variables.len());
+        let Some(index) = self.variables[..visible]
+            .iter()
+            .rposition(|(known, _)| known == name)
+        else {
+            return Ok(Val::Map(Rc::default()));
+        };
+        match self.computed.get(&index) {
+            Some(Ok(value)) => Ok(Val::Map(Rc::new(vec![(Val::text(name), value.clone())]))),
+            Some(Err(error)) => Err(CelError::Evaluate(format!(
+                "composited variable {name:?} fails to evaluate: {:.1024}",
+                error.to_string()
+            ))),
+            None => {
+                self.wanted.push(index);
+                Err(CelError::Pending)
+            }
+        }
+    }
+
+    /// Calls a method of the authorizer, of a question to it or of its answer; `None` for other functions.
+    pub(super) fn call(
+        &self,
+        name: &str,
+        values: &[Val<'a>],
+        meter: &mut Meter<'_>,
+    ) -> Result<Option<Val<'a>>, CelError> {
+        let Some((on, arguments)) = values.split_first().filter(|(on, _)| on.is_map()) else {
+            return Ok(None);
+        };
+        let is_blank = |text: &Val<'_>| text.as_text().is_some_and(|text| text.trim().is_empty());
+        let question = || {
+            let this = (Val::text(name), Val::list(arguments.to_vec()));
+            Val::Map(Rc::new(on.each().into_iter().flatten().chain([this]).collect()))
+        };
+        Ok(match name {
+            _ if arguments.iter().any(|argument| argument.as_text().is_none()) => None,
+            "path" | "resource" if arguments.iter().any(is_blank) => {
+                return Err(CelError::Evaluate(format!("{name} must not be empty")));
+            }
+            "serviceAccount" | "path" | "group" | "resource" | "subresource" | "namespace" | "name"
+            | "fieldSelector" | "labelSelector" => Some(question()),
+            "check" => {
+                meter.step(CHECK_COST)?;
+                let answer = (self.authorize)(&question().into_json()).ok_or(CelError::Pending)?;
+                Some(Val::of(answer, None))
+            }
+            "allowed" | "reason" | "error" => on.field(name),
+            "errored" => on.field("error").map(|error| Val::Bool(!is_blank(&error))),
+            _ => None,
+        })
+    }
+}
