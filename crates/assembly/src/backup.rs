@@ -26,7 +26,7 @@ use tempfile::NamedTempFile;
 use tokio::sync::mpsc;
 
 use crate::plane::{KEYS, OBJECTS, Plane, serve_source};
-use crate::{DataDir, Error, data_dir};
+use crate::{DataDir, Error, Settings, data_dir};
 
 /// Where a hub that runs hands out its backup. It holds keys: only whoever may `get` this path is answered, which no
 /// role but `cluster-admin` says.
@@ -327,7 +327,7 @@ async fn fill(path: &Path, folder: &Path, env: &Env) -> Result<(Contents, usize)
 
 /// Marks all clusters: what they have and this hub does not know may be younger than the backup.
 async fn hold(store: &Arc<Store>, pki: &Pki, env: &Env) -> Result<usize, Error> {
-    let server = serve_source(store, pki, env, None, &[]).await?;
+    let server = serve_source(store, pki, env, None, &Settings::default()).await?;
     let client = Client::from_service(server.client_service(UserInfo::loopback()));
     let why = format!(
         "restored from a backup at {}",

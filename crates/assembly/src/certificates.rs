@@ -1,14 +1,17 @@
-//! Keeps the certificates of a running control plane young: what its listener shows, and what its kubeconfig holds.
+//! Keeps the certificates of a running control plane young: what its listener shows, and what its kubeconfigs hold.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use apiserver::pki::{Pki, PkiError, ServingCertificate, Step};
+use apiserver::bootstrap_policy::Components;
+use apiserver::pki::{Credential, Kubeconfig, LEAF_LIFETIME, Pki, PkiError, ServingCertificate, Step};
 use clock::Env;
 use clock::disk::Disk;
 use jiff::{SignedDuration, Timestamp};
 use runtime::{CancellationToken, Chain};
 use tokio::sync::watch;
+
+use crate::data_dir::{Files, KUBECONFIG};
 
 /// The longest time between two looks at the wall clock: it may jump (a machine that slept), and no timer tells.
 const LOOK_PERIOD: Duration = Duration::from_hours(1);
@@ -26,8 +29,10 @@ pub(crate) struct Certificates {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) env: Env,
     pub(crate) serving: Arc<ServingCertificate>,
-    /// The administrator's kubeconfig.
-    pub(crate) kubeconfig: watch::Sender<String>,
+    /// What the serving certificate is for, besides the usual.
+    pub(crate) names: Vec<String>,
+    pub(crate) components: Components,
+    pub(crate) kubeconfigs: watch::Sender<Files>,
     /// The authorities that are trusted, PEM.
     pub(crate) trusted: watch::Sender<String>,
     /// When this has run for [`SETTLING`].
@@ -67,7 +72,7 @@ impl Certificates {
 
     /// Renews, and puts the new ones where they are used. A handful of small files is written, a few times a year.
     fn renew(&self) -> Result<Timestamp, PkiError> {
-        let load = || Pki::load_or_create(&*self.disk, &[], &self.env);
+        let load = || Pki::load_or_create(&*self.disk, &self.names, &self.env);
         let mut pki = load()?;
         if self.step_at(&pki) <= self.env.now() {
             let step = Pki::succeed(&*self.disk, &self.env)?;
@@ -81,9 +86,29 @@ impl Certificates {
         self.trusted
             .send_if_modified(|now| std::mem::replace(now, pki.trusted_pem.clone()) != pki.trusted_pem);
         self.serving.replace(&pki.serving)?;
-        self.kubeconfig
-            .send_replace(pki.admin_kubeconfig(&self.name, &self.url).to_text());
+        self.hand_out(&pki)?;
         Ok(self.due(&pki))
+    }
+
+    /// Makes the kubeconfigs. The administrator's is the last: whoever finds it finds the others.
+    pub(crate) fn hand_out(&self, pki: &Pki) -> Result<(), PkiError> {
+        let admin = pki.admin_kubeconfig(&self.name, &self.url);
+        let mut files = Files::new();
+        if self.components == Components::Expected {
+            for program in ["kube-controller-manager", "kube-scheduler"] {
+                let user = format!("system:{program}");
+                let identity = pki.authority.issue_client(&user, &[], LEAF_LIFETIME, &self.env)?;
+                let kubeconfig = Kubeconfig {
+                    user,
+                    credential: Credential::Certificate(identity),
+                    ..admin.clone()
+                };
+                files.push((format!("{program}.{KUBECONFIG}"), kubeconfig.to_text()));
+            }
+        }
+        files.push((KUBECONFIG.to_owned(), admin.to_text()));
+        self.kubeconfigs.send_replace(files);
+        Ok(())
     }
 
     /// When the first thing is to be done about them.
@@ -149,7 +174,7 @@ mod tests {
             ServingCertificate::new(&pki.serving).unwrap(),
             CancellationToken::new(),
         );
-        let (sender, mut kubeconfig) = watch::channel(String::new());
+        let (sender, mut kubeconfig) = watch::channel(Files::new());
         let certificates = certificates(&disk, &env, &serving, sender, watch::channel(String::new()).0);
         let mut due = pki.renewal_at();
         let running = tokio::spawn(certificates.run(due, shutdown.clone()));
@@ -163,7 +188,7 @@ mod tests {
             kubeconfig.changed().await.unwrap();
             assert!(env.now() < due + SignedDuration::from_hours(1));
             assert_ne!(serving.current().cert, before.cert);
-            let text = kubeconfig.borrow_and_update().clone();
+            let (_, text) = kubeconfig.borrow_and_update().last().unwrap().clone();
             let renewed = Pki::load_or_create(&*disk, &[], &env).unwrap();
             assert_eq!(
                 text,
@@ -180,7 +205,7 @@ mod tests {
         disk: &Arc<SimDisk>,
         env: &Env,
         serving: &Arc<ServingCertificate>,
-        kubeconfig: watch::Sender<String>,
+        kubeconfigs: watch::Sender<Files>,
         trusted: watch::Sender<String>,
     ) -> Certificates {
         Certificates {
@@ -189,7 +214,9 @@ mod tests {
             disk: disk.clone(),
             env: env.clone(),
             serving: serving.clone(),
-            kubeconfig,
+            names: Vec::new(),
+            components: Components::Expected,
+            kubeconfigs,
             trusted,
             settled: env.now() + SETTLING,
         }
@@ -226,7 +253,7 @@ mod tests {
         let first = pki.trusted_pem.clone();
         let serving = ServingCertificate::new(&pki.serving).unwrap();
         let (sender, trusted) = watch::channel(first.clone());
-        let certificates = certificates(&disk, &env, &serving, watch::channel(String::new()).0, sender);
+        let certificates = certificates(&disk, &env, &serving, watch::channel(Files::new()).0, sender);
         let shutdown = CancellationToken::new();
         let due = certificates.due(&pki);
         let running = tokio::spawn(certificates.run(due, shutdown.clone()));

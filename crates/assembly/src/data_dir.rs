@@ -12,6 +12,12 @@ use crate::Error;
 /// Between two tries to rewrite a file.
 const REWRITE_PERIOD: Duration = Duration::from_mins(1);
 
+/// The name of the administrator's kubeconfig.
+pub(crate) const KUBECONFIG: &str = "kubeconfig";
+
+/// Names and texts of files, in the order in which they are written.
+pub(crate) type Files = Vec<(String, String)>;
+
 /// A data folder that nobody else uses while this value lives.
 #[derive(Debug)]
 pub struct DataDir {
@@ -66,7 +72,7 @@ impl DataDir {
 
     /// The administrator's kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
-        self.root.join("kubeconfig")
+        self.root.join(KUBECONFIG)
     }
 
     /// The folder of a member.
@@ -105,12 +111,19 @@ pub(crate) fn sync(path: &Path) -> std::io::Result<()> {
     File::open(if is_here { Path::new(".") } else { path })?.sync_all()
 }
 
-/// Writes a private file anew whenever its text changes.
-pub(crate) async fn rewrite_private(path: PathBuf, mut text: watch::Receiver<String>) {
-    while text.changed().await.is_ok() {
-        let now = text.borrow_and_update().clone();
-        while let Err(error) = write_private(&path, &now) {
-            tracing::error!(path = %path.display(), %error, "a file is not rewritten");
+/// Writes private files into a folder.
+pub(crate) fn write_all_private(folder: &Path, files: &Files) -> std::io::Result<()> {
+    files
+        .iter()
+        .try_for_each(|(name, text)| write_private(&folder.join(name), text))
+}
+
+/// Writes private files anew whenever they change.
+pub(crate) async fn rewrite_private(folder: PathBuf, mut files: watch::Receiver<Files>) {
+    while files.changed().await.is_ok() {
+        let now = files.borrow_and_update().clone();
+        while let Err(error) = write_all_private(&folder, &now) {
+            tracing::error!(path = %folder.display(), %error, "a file is not rewritten");
             tokio::time::sleep(REWRITE_PERIOD).await;
         }
     }
@@ -139,9 +152,9 @@ mod tests {
     async fn a_file_follows_its_text_also_after_it_could_not_be_written() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = folder.path().join("later").join("kubeconfig");
-        let (sender, text) = watch::channel("old".to_owned());
-        let rewriting = tokio::spawn(rewrite_private(path.clone(), text));
-        sender.send_replace("new".to_owned());
+        let (sender, files) = watch::channel(Files::new());
+        let rewriting = tokio::spawn(rewrite_private(folder.path().join("later"), files));
+        sender.send_replace(vec![(KUBECONFIG.to_owned(), "new".to_owned())]);
         tokio::time::sleep(REWRITE_PERIOD / 2).await;
         make(path.parent().expect("it has one")).expect("it can be made");
         tokio::time::sleep(REWRITE_PERIOD).await;

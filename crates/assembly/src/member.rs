@@ -16,7 +16,7 @@ use tunnel::TcpDialer;
 
 use crate::ensure::ensure;
 use crate::parent::manifest_resources;
-use crate::{Error, HttpsParent, Plane};
+use crate::{Error, HttpsParent, Plane, Settings};
 
 /// How often a member's agent reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -54,7 +54,7 @@ pub async fn start_member(
         listen,
         env,
         Some(Arc::new(SimulatedPods)),
-        &[],
+        &Settings::default(),
         planes,
     )
     .await?;

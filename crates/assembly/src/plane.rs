@@ -1,6 +1,6 @@
 //! An embedded control plane: store, keys, API server and listener of one cluster.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use api::install::limits;
 use apiserver::authn::{self, Anonymous, Authenticator, FrontProxy, FrontProxyHeaders};
 use apiserver::authz::Rbac;
-use apiserver::bootstrap_policy::Facts;
+use apiserver::bootstrap_policy::{Components, Facts};
 use apiserver::controllers::govern;
 use apiserver::listen::{self, Limits};
 use apiserver::pki::{Pki, ServingCertificate, Step, server_config};
@@ -24,7 +24,8 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::certificates::{Certificates, SETTLING};
-use crate::{Error, data_dir};
+use crate::data_dir::Files;
+use crate::{Error, Settings, data_dir};
 
 /// The folders of a control plane: its keys and its objects.
 pub(crate) const KEYS: &str = "pki";
@@ -44,15 +45,15 @@ pub struct Plane {
     pub url: String,
     /// The certificate authorities that it is known by, PEM, as they were when it started.
     pub authority_pem: String,
-    /// The administrator's kubeconfig, which changes when its certificate is renewed. It holds a key.
-    pub kubeconfig: watch::Receiver<String>,
+    /// Its kubeconfigs, which change when their certificates are renewed. They hold keys.
+    pub(crate) kubeconfigs: watch::Receiver<Files>,
     /// Where its keys are.
     pub(crate) keys: Arc<dyn Disk>,
 }
 
 impl Plane {
-    /// Opens what lies in `folder` (or makes it), and serves it on `listen`. Its children may change the labels of their
-    /// ManagedClusters that begin with one of `child_labels`.
+    /// Opens what lies in `folder` (or makes it), and serves it on `listen`. With `pods` it is a simulated cluster, to
+    /// which no kube-controller-manager and no kube-scheduler come.
     ///
     /// # Errors
     /// [`Error`] of the part that does not start.
@@ -62,7 +63,7 @@ impl Plane {
         listen: SocketAddr,
         env: &Env,
         pods: Option<Arc<dyn PodBackend>>,
-        child_labels: &[String],
+        settings: &Settings,
         tasks: &mut Supervisor,
     ) -> Result<Self, Error> {
         let open = |part: &str| {
@@ -72,29 +73,27 @@ impl Plane {
                 .map_err(|source| Error::Folder { path, source })
         };
         let keys: Arc<dyn Disk> = Arc::new(open(KEYS)?);
-        let pki = Pki::load_or_create(&*keys, &[], env)?;
+        let names = [&settings.tls_sans[..], &[reachable(listen).ip().to_string()]].concat();
+        let components = pods.as_ref().map_or(Components::Expected, |_| Components::Absent);
+        let pki = Pki::load_or_create(&*keys, &names, env)?;
         let store = Store::open(Arc::new(open(OBJECTS)?), Options::new(env.clone()), Mode::Thread).map_err(
             |source| Error::Store {
                 path: folder.join(OBJECTS),
                 source,
             },
         )?;
-        let server = serve_source(&store, &pki, env, pods, child_labels).await?;
+        let server = serve_source(&store, &pki, env, pods, settings).await?;
         let measured = store.clone();
         server
             .metrics()
             .hook(move |text| text.push_str(&measured.stats().to_metrics()));
 
-        let listener = TcpListener::bind(listen).await.map_err(|source| Error::Listen {
-            address: listen.to_string(),
-            source,
-        })?;
-        let address = listener.local_addr().map_err(|source| Error::Listen {
-            address: listen.to_string(),
-            source,
-        })?;
+        let (listener, address) = bind(listen).await?;
         let url = format!("https://{address}");
-        let facts = Facts::of(&pki, address.port());
+        let facts = Facts {
+            components,
+            ..Facts::of(&pki, address.port())
+        };
         let (trusted, trusts) = watch::channel(pki.trusted_pem.clone());
         let mut government = Government::begin(server.clone(), facts, tasks.shutdown()).await?;
         tasks.spawn(format!("{name}: garbage collection and namespaces"), async move {
@@ -118,17 +117,20 @@ impl Plane {
             closing.close().await;
             Ok::<(), Error>(())
         });
-        let (sender, kubeconfig) = watch::channel(pki.admin_kubeconfig(name, &url).to_text());
+        let (sender, kubeconfigs) = watch::channel(Files::new());
         let certificates = Certificates {
             name: name.to_owned(),
             url: url.clone(),
             disk: keys.clone(),
             env: env.clone(),
             serving: certificate,
-            kubeconfig: sender,
+            names,
+            components,
+            kubeconfigs: sender,
             trusted,
             settled: env.now().saturating_add(SETTLING).unwrap_or(Timestamp::MAX),
         };
+        certificates.hand_out(&pki)?;
         let due = certificates.due(&pki);
         let renewing = certificates.run(due, tasks.shutdown().clone());
         tasks.spawn(format!("{name}: certificates"), async move {
@@ -139,7 +141,7 @@ impl Plane {
             server,
             store,
             authority_pem: pki.trusted_pem,
-            kubeconfig,
+            kubeconfigs,
             keys,
             url,
         })
@@ -154,6 +156,26 @@ impl Plane {
     /// A client in this process that acts as the administrator.
     pub fn administrator(&self) -> Client {
         Client::from_service(self.server.client_service(UserInfo::loopback()))
+    }
+}
+
+/// A listener, and where a client on this machine finds it.
+async fn bind(listen: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
+    let failed = |source| Error::Listen {
+        address: listen.to_string(),
+        source,
+    };
+    let listener = TcpListener::bind(listen).await.map_err(failed)?;
+    let address = listener.local_addr().map_err(failed)?;
+    Ok((listener, reachable(address)))
+}
+
+/// Who listens on all addresses is reached by loopback.
+fn reachable(address: SocketAddr) -> SocketAddr {
+    match address.ip() {
+        ip if !ip.is_unspecified() => address,
+        IpAddr::V4(_) => (Ipv4Addr::LOCALHOST, address.port()).into(),
+        IpAddr::V6(_) => (Ipv6Addr::LOCALHOST, address.port()).into(),
     }
 }
 
@@ -247,7 +269,7 @@ pub(crate) async fn serve_source(
     pki: &Pki,
     env: &Env,
     pods: Option<Arc<dyn PodBackend>>,
-    child_labels: &[String],
+    settings: &Settings,
 ) -> Result<Arc<ApiServer>, Error> {
     let audiences = [DEFAULT_ISSUER.to_owned()];
     let tokens = TokenKeys::from_pem(pki.service_account_key.expose(), DEFAULT_ISSUER, &audiences)?;
@@ -268,7 +290,7 @@ pub(crate) async fn serve_source(
         authenticator: Some(Arc::new(authenticator)),
         pods,
         describe: Some(api::descriptions::describe),
-        guard: Some(guard(child_labels.to_vec())),
+        guard: Some(guard(settings.child_label_prefixes.clone())),
         ..apiserver::Config::new(store.clone(), env.clone(), Arc::new(Rbac::new(store.clone())))
     };
     Ok(ApiServer::start(config).await?)

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::demo::{self, Watcher, shown};
 use crate::member::{MemberConfig, start_member};
 use crate::parent::Role;
-use crate::{DataDir, Error, HttpsParent, Plane, backup, data_dir, parent, plane};
+use crate::{DataDir, Error, HttpsParent, Plane, Settings, backup, data_dir, parent, plane};
 
 /// How long the roles may take to stop: they give back their leases.
 const ROLES_DEADLINE: Duration = Duration::from_secs(4);
@@ -48,8 +48,8 @@ pub struct UpConfig {
     pub replace_authority: bool,
     /// What does not run in this process.
     pub without: Vec<Role>,
-    /// Prefixes of the labels of its ManagedCluster that a child may change.
-    pub child_label_prefixes: Vec<String>,
+    /// What is chosen about the hub's control plane.
+    pub settings: Settings,
 }
 
 /// Runs until the token is cancelled (or everything is ready, if that was asked for).
@@ -125,7 +125,7 @@ async fn start(
         config.listen,
         env,
         None,
-        &config.child_label_prefixes,
+        &config.settings,
         &mut tasks.planes,
     )
     .await?;
@@ -139,7 +139,7 @@ async fn start(
     let prepared = parent::prepare(&administrator).await?;
     let hub = parent::start_roles(&parent, env, &config.without, &mut tasks.roles);
     // Not before: whoever finds it finds everything behind it.
-    hand_out_kubeconfig(folder, &parent, &mut tasks.roles)?;
+    hand_out_kubeconfigs(folder, &parent, &mut tasks.roles)?;
     let (made, changed) = (prepared.created, prepared.changed);
     say(format!(
         "{:>8}  {} running ({made} objects made, {changed} changed)",
@@ -240,14 +240,16 @@ fn running(without: &[Role]) -> String {
     format!("{} and {last}", names.join(", "))
 }
 
-/// Writes the administrator's kubeconfig, now and whenever its certificate is renewed.
-fn hand_out_kubeconfig(folder: &DataDir, parent: &Plane, roles: &mut Supervisor) -> Result<(), Error> {
-    let text = parent.kubeconfig.borrow().clone();
-    data_dir::write_private(&folder.kubeconfig(), &text).map_err(|source| Error::Folder {
-        path: folder.root().to_owned(),
-        source,
+/// Writes the kubeconfigs, now and whenever their certificates are renewed.
+fn hand_out_kubeconfigs(folder: &DataDir, parent: &Plane, roles: &mut Supervisor) -> Result<(), Error> {
+    let mut files = parent.kubeconfigs.clone();
+    data_dir::write_all_private(folder.root(), &files.borrow_and_update()).map_err(|source| {
+        Error::Folder {
+            path: folder.root().to_owned(),
+            source,
+        }
     })?;
-    let rewriting = data_dir::rewrite_private(folder.kubeconfig(), parent.kubeconfig.clone());
+    let rewriting = data_dir::rewrite_private(folder.root().to_owned(), files);
     let shutdown = roles.shutdown().clone();
     roles.spawn("kubeconfig", async move {
         shutdown.run_until_cancelled(rewriting).await;

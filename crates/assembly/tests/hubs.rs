@@ -63,7 +63,7 @@ impl Hub {
             exit_when_ready: false,
             without: Vec::new(),
             replace_authority,
-            child_label_prefixes: Vec::new(),
+            settings: assembly::Settings::default(),
         };
         // It is written once it can be used.
         std::fs::remove_file(&kubeconfig).ok();

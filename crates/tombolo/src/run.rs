@@ -442,7 +442,7 @@ fn up_config(args: UpArgs) -> UpConfig {
         exit_when_ready: args.exit_when_ready,
         replace_authority: args.rotate_ca,
         without: args.without.into_iter().map(Into::into).collect(),
-        child_label_prefixes: args.children.child_label_prefix,
+        settings: args.plane.into(),
     }
 }
 

@@ -19,6 +19,7 @@ use crate::user::UserInfo;
 pub use escalation::{check_binding, check_role};
 
 pub use rbac::Rbac;
+pub(crate) use rules::missing;
 pub use rules::{Rule, RuleKind};
 
 /// What somebody wants to do.

@@ -197,7 +197,7 @@ impl Rule {
 }
 
 /// What of `wanted` is not covered by `held`: pieces, those that differ only in their verb joined.
-pub(super) fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
+pub(crate) fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
     let mut missing: Vec<Rule> = Vec::new();
     for piece in wanted.iter().flat_map(Rule::pieces) {
         if held.iter().any(|rule| rule.covers_piece(&piece)) {

@@ -11,6 +11,8 @@ use crate::authn::FrontProxyHeaders;
 use crate::controllers::Local;
 use crate::pki::{FRONT_PROXY, Pki};
 
+const EXTENSION_AUTHENTICATION: &str = "extension-apiserver-authentication";
+
 /// What differs between control planes.
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
@@ -26,6 +28,18 @@ pub struct Facts {
     pub service_address: Option<String>,
     /// The port at which the server listens.
     pub port: u16,
+    /// Whether kube-controller-manager and kube-scheduler get their roles.
+    pub components: Components,
+}
+
+/// Whether Kubernetes' own controller manager and scheduler may come. Their roles are two thirds of all default objects.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Components {
+    /// They may.
+    Expected,
+    /// They do not: the cluster is simulated.
+    #[default]
+    Absent,
 }
 
 /// A default object with its collection's path.
@@ -47,6 +61,7 @@ impl Facts {
             front_proxy_names: vec![FRONT_PROXY.to_owned()],
             service_address: None,
             port,
+            components: Components::Expected,
         }
     }
 }
@@ -63,7 +78,7 @@ pub fn objects(facts: &Facts) -> Vec<Vec<DefaultObject>> {
         collection: "/api/v1/namespaces".to_owned(),
         object: json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}),
     });
-    let mut rest = roles::all();
+    let mut rest: Vec<_> = roles::all(facts.components).collect();
     rest.extend(priority_classes());
     rest.push(extension_authentication(facts));
     rest.extend(kubernetes_service(facts));
@@ -116,7 +131,7 @@ fn extension_authentication(facts: &Facts) -> DefaultObject {
         collection: "/api/v1/namespaces/kube-system/configmaps".to_owned(),
         object: json!({
             "apiVersion": "v1", "kind": "ConfigMap",
-            "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system"}, "data": data,
+            "metadata": {"name": EXTENSION_AUTHENTICATION, "namespace": "kube-system"}, "data": data,
         }),
     }
 }
@@ -139,32 +154,27 @@ fn kubernetes_service(facts: &Facts) -> Option<DefaultObject> {
     })
 }
 
-/// What a stored object lacks of its default: the rules that an upgrade added to a role, the data that a new
-/// authority changed in the ConfigMap. `None` if nothing.
-pub(crate) fn refresh(wanted: &Value, found: &Value) -> Option<Value> {
+/// What is to be done about a default object that is there.
+#[derive(Debug, PartialEq)]
+enum Mend {
+    Nothing,
+    Replace(Value),
+    /// It differs in what cannot be changed.
+    Recreate,
+}
+
+/// What a stored object lacks of its default: rights that were taken away or came with an upgrade, a new authority.
+fn mend(wanted: &Value, found: &Value) -> Mend {
     match wanted["kind"].as_str() {
-        Some("ConfigMap") => (found["data"] != wanted["data"]).then(|| json!({"data": wanted["data"]})),
-        Some("ClusterRole" | "Role") => {
-            let annotations = &found["metadata"]["annotations"];
-            if annotations["rbac.authorization.kubernetes.io/autoupdate"] != "true"
-                || !wanted["aggregationRule"].is_null()
-            {
-                return None;
-            }
-            let held = found["rules"].as_array().cloned().unwrap_or_default();
-            let lacking: Vec<&Value> = wanted["rules"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter(|rule| !held.contains(rule))
-                .collect();
-            if lacking.is_empty() {
-                return None;
-            }
-            let all: Vec<&Value> = held.iter().chain(lacking).collect();
-            Some(json!({ "rules": all }))
+        Some("ConfigMap")
+            if wanted["metadata"]["name"] == EXTENSION_AUTHENTICATION && found["data"] != wanted["data"] =>
+        {
+            let mut mended = found.clone();
+            mended["data"] = wanted["data"].clone();
+            Mend::Replace(mended)
         }
-        _ => None,
+        Some("ClusterRole" | "Role" | "ClusterRoleBinding" | "RoleBinding") => roles::mend(wanted, found),
+        _ => Mend::Nothing,
     }
 }
 
@@ -188,9 +198,16 @@ pub async fn ensure(api: &Local, facts: &Facts) -> Result<(), ApiError> {
 async fn ensure_one(api: &Local, wanted: DefaultObject) -> Result<(), ApiError> {
     let path = format!("{}/{}", wanted.collection, wanted.name());
     match api.get(&path).await {
-        Ok(found) => match refresh(&wanted.object, &found) {
-            Some(patch) => api.merge(&path, &patch).await.map(drop),
-            None => Ok(()),
+        Ok(found) => match mend(&wanted.object, &found) {
+            Mend::Nothing => Ok(()),
+            Mend::Replace(mended) => api.replace(&path, &mended).await.map(drop),
+            Mend::Recreate => {
+                // A finalizer would keep the wrong one, and the control plane from starting.
+                api.merge(&path, &json!({"metadata": {"finalizers": null}}))
+                    .await?;
+                api.delete(&path, &json!({})).await?;
+                api.create(&wanted.collection, &wanted.object).await.map(drop)
+            }
         },
         Err(error) if error.code == 404 => match api.create(&wanted.collection, &wanted.object).await {
             // Somebody else was faster.
@@ -217,6 +234,7 @@ mod tests {
     fn every_default_has_its_own_path() {
         let facts = Facts {
             service_address: Some("10.96.0.1".into()),
+            components: Components::Expected,
             ..Facts::default()
         };
         let mut seen = BTreeSet::new();
@@ -227,7 +245,7 @@ mod tests {
                 "{default:?}"
             );
         }
-        assert!(seen.len() > 40);
+        assert!(seen.len() > 130);
     }
 
     #[test]
@@ -243,7 +261,7 @@ mod tests {
     }
 
     fn rules(name: &str) -> Vec<Rule> {
-        let all = roles::all();
+        let all: Vec<_> = roles::all(Components::Expected).collect();
         let role = all
             .iter()
             .find(|one| one.object["kind"] == "ClusterRole" && one.name() == name)
@@ -293,26 +311,39 @@ mod tests {
     }
 
     #[test]
-    fn refreshes_only_what_is_behind() {
-        let role = json!({"kind": "ClusterRole", "rules": [{"verbs": ["a"]}, {"verbs": ["b"]}]});
-        let auto = json!({"annotations": {"rbac.authorization.kubernetes.io/autoupdate": "true"}});
-        let found = json!({"rules": [{"verbs": ["mine"]}, {"verbs": ["a"]}], "metadata": auto});
-        let patch = refresh(&role, &found).unwrap();
-        assert_eq!(
-            patch["rules"],
-            json!([{"verbs": ["mine"]}, {"verbs": ["a"]}, {"verbs": ["b"]}])
-        );
-        assert_eq!(
-            refresh(&role, &json!({"rules": patch["rules"], "metadata": auto})),
-            None
-        );
-        assert_eq!(
-            refresh(&role, &json!({"rules": []})),
-            None,
-            "its owner switched the updates off"
-        );
-        let map = json!({"kind": "ConfigMap", "data": {"a": "1"}});
-        assert_eq!(refresh(&map, &json!({"data": {"a": "1"}})), None);
-        assert!(refresh(&map, &json!({"data": {"a": "0"}})).is_some());
+    fn a_simulated_cluster_has_no_roles_of_controllers() {
+        assert!(roles::all(Components::Absent).count() <= 40);
+    }
+
+    #[test]
+    fn gives_back_what_was_taken_and_keeps_what_was_added() {
+        let rule = |verb: &str| json!({"verbs": [verb], "nonResourceURLs": ["/"]});
+        let role = |verbs: &[&str]| json!({"kind": "Role", "rules": verbs.iter().copied().map(rule).collect::<Value>()});
+        let binding = |role: &str, subjects: &[&str]| json!({"kind": "RoleBinding", "roleRef": role, "subjects": subjects});
+        let map =
+            |name: &str, data: u8| json!({"kind": "ConfigMap", "metadata": {"name": name}, "data": data});
+        let trust = |data| map(EXTENSION_AUTHENTICATION, data);
+        let frozen =
+            json!({"metadata": {"annotations": {"rbac.authorization.kubernetes.io/autoupdate": "false"}}});
+        for (wanted, found, expected) in [
+            (
+                role(&["a", "b"]),
+                role(&["mine", "a"]),
+                Mend::Replace(role(&["mine", "a", "b"])),
+            ),
+            (role(&["a", "b"]), role(&["*"]), Mend::Nothing),
+            (role(&["a"]), frozen, Mend::Nothing),
+            (
+                binding("r", &["a"]),
+                binding("r", &["b"]),
+                Mend::Replace(binding("r", &["b", "a"])),
+            ),
+            (binding("r", &["a"]), binding("other", &["a"]), Mend::Recreate),
+            (trust(1), trust(0), Mend::Replace(trust(1))),
+            (trust(1), trust(1), Mend::Nothing),
+            (map("other", 1), map("other", 0), Mend::Nothing),
+        ] {
+            assert_eq!(mend(&wanted, &found), expected, "{found}");
+        }
     }
 }

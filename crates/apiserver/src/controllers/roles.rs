@@ -1,5 +1,5 @@
-//! Aggregated ClusterRoles: their rules are those of all ClusterRoles that their selectors choose, in the order of
-//! their names.
+//! Aggregated ClusterRoles: their rules are those of all ClusterRoles that their selectors choose, selector by selector
+//! in the order of their names. In any other order a kube-controller-manager would rewrite them for ever.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -46,12 +46,11 @@ impl Roles {
         let Some(selectors) = selectors(&role) else {
             return Ok(Next::Done);
         };
-        let chosen = |object: &Object| {
-            object.key.name != *name
-                && selectors
-                    .iter()
-                    .any(|selector| selector.matches(|label| object.head.label(label)))
+        let first_to_choose = |object: &Object| {
+            let mut selectors = selectors.iter();
+            selectors.position(|selector| selector.matches(|label| object.head.label(label)))
         };
+        let chosen = |object: &Object| object.key.name != *name && first_to_choose(object).is_some();
         let resource = resource();
         let request = ListRequest {
             resource: &resource,
@@ -61,7 +60,8 @@ impl Roles {
             after: None,
             limit: 0,
         };
-        let page = self.source.list(&request).await.map_err(error::of_source)?;
+        let mut page = self.source.list(&request).await.map_err(error::of_source)?;
+        page.objects.sort_by_key(|object| first_to_choose(object));
         let parts: Vec<Value> = page
             .objects
             .iter()

@@ -8,6 +8,8 @@ use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
 use jiff::SignedDuration;
 
+use super::plane::PlaneArgs;
+
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
     /// Joins simulated members and distributes a sample application to them.
@@ -43,7 +45,7 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "ROLE", value_enum, value_delimiter = ',')]
     pub(crate) without: Vec<RoleName>,
     #[command(flatten)]
-    pub(crate) children: ChildrenArgs,
+    pub(crate) plane: PlaneArgs,
 }
 
 /// What a hub lets its children do.

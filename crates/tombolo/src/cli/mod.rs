@@ -5,6 +5,7 @@ mod fleet;
 mod local;
 #[cfg(test)]
 mod page;
+mod plane;
 mod roles;
 
 use clap::{Parser, Subcommand};

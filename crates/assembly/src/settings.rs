@@ -1,0 +1,10 @@
+//! What can be chosen about an embedded control plane: values only, filled from the flags of `up`.
+
+/// How a [`Plane`](crate::Plane) differs from the default one.
+#[derive(Debug, Clone, Default)]
+pub struct Settings {
+    /// Prefixes of the labels of its ManagedCluster that a child may change.
+    pub child_label_prefixes: Vec<String>,
+    /// Host names and addresses of the serving certificate, besides the loopback ones and the one listened on.
+    pub tls_sans: Vec<String>,
+}

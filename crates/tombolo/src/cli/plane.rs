@@ -1,0 +1,38 @@
+//! The flags of `up` about its control plane. What kube-apiserver has too is named as it is there.
+
+use std::net::IpAddr;
+
+use assembly::Settings;
+use clap::Args;
+
+use super::local::ChildrenArgs;
+
+#[derive(Debug, Args)]
+pub(crate) struct PlaneArgs {
+    #[command(flatten)]
+    children: ChildrenArgs,
+    /// A further host name or address by which clients reach it, for its certificate. May be given several times.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = subject_name)]
+    tls_san: Vec<String>,
+}
+
+impl From<PlaneArgs> for Settings {
+    fn from(args: PlaneArgs) -> Self {
+        Self {
+            child_label_prefixes: args.children.child_label_prefix,
+            tls_sans: args.tls_san,
+        }
+    }
+}
+
+/// An address or a host name, as a certificate spells it.
+fn subject_name(text: &str) -> Result<String, &'static str> {
+    if let Ok(address) = text.parse::<IpAddr>() {
+        return Ok(address.to_string());
+    }
+    let name = text.to_ascii_lowercase();
+    let is_host = machinery::names::is_dns1123_subdomain(name.strip_prefix("*.").unwrap_or(&name)).is_ok();
+    is_host
+        .then_some(name)
+        .ok_or("it is neither an IP address nor a host name (no scheme, no port)")
+}
