@@ -4,6 +4,7 @@
 //! whose `bin/` holds the Kubernetes binaries, see `tests/realkube`). Without them the tests say loudly that they
 //! are skipped, and fail instead when `CI` is set. `cargo xtask test` sets both.
 
+mod cluster;
 mod fleet;
 mod joined;
 mod kubectl;
@@ -17,6 +18,7 @@ pub mod vault;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+pub use cluster::Cluster;
 pub use fleet::{Fleet, Make, Part, Settings};
 pub use joined::joined_agent;
 pub use kubectl::{Kubectl, Running};

@@ -73,6 +73,20 @@ impl Process {
         )))
     }
 
+    /// Holds it still (SIGSTOP) while something happens.
+    ///
+    /// # Panics
+    /// When it is gone.
+    pub fn held(&self, meanwhile: impl FnOnce()) {
+        let signal = |name: &str| {
+            let sent = Command::new("kill").args([name, &self.id().to_string()]).status();
+            assert!(sent.is_ok_and(|status| status.success()), "{} is gone", self.name);
+        };
+        signal("-STOP");
+        meanwhile();
+        signal("-CONT");
+    }
+
     /// Ends it at once (SIGKILL).
     pub fn kill(&mut self) {
         let _gone_already = self.child.kill();

@@ -20,6 +20,18 @@ fn scripts() -> PathBuf {
         .join("realkube")
 }
 
+/// Adds nodes for kwok to any cluster.
+pub(crate) fn add_nodes(bench: &Bench, kubeconfig: &Path, count: usize) {
+    let status = Command::new("bash")
+        .arg(scripts().join("fake-nodes.sh"))
+        .arg(count.to_string())
+        .arg(kubeconfig)
+        .arg(bench.realkube.join("bin/kubectl"))
+        .status()
+        .expect("bash starts");
+    assert!(status.success(), "fake-nodes.sh failed");
+}
+
 impl ControlPlane {
     /// Starts one with fresh data. `parts` besides etcd: `api kcm scheduler kwok`. It takes ports `port` to
     /// `port + 5` on loopback.
@@ -81,14 +93,7 @@ impl ControlPlane {
     /// # Panics
     /// When that fails.
     pub fn add_nodes(&self, count: usize) {
-        let status = Command::new("bash")
-            .arg(scripts().join("fake-nodes.sh"))
-            .arg(count.to_string())
-            .arg(self.kubeconfig())
-            .arg(self.bench.realkube.join("bin/kubectl"))
-            .status()
-            .expect("bash starts");
-        assert!(status.success(), "fake-nodes.sh failed");
+        add_nodes(&self.bench, &self.kubeconfig(), count);
     }
 
     /// Writes a kubeconfig that acts as a service account of this cluster, by a token that lasts an hour.

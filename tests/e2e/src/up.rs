@@ -19,7 +19,7 @@ pub struct Up {
 }
 
 impl Up {
-    /// Starts it with flags (with members, at least), and waits until they are ready, and with `--demo` the sample
+    /// Starts it with flags, and waits until it is ready with all its members, and with `--demo` the sample
     /// application.
     ///
     /// # Panics
@@ -96,11 +96,13 @@ impl Up {
     }
 
     fn wait_until_it_runs(&self) {
-        let demo = self.flags.iter().any(|flag| flag == "--demo");
-        self.wait_until_it_says(if demo {
+        let has = |wanted: &str| self.flags.iter().any(|flag| flag.starts_with(wanted));
+        self.wait_until_it_says(if has("--demo") {
             "nginx runs in all of them"
-        } else {
+        } else if has("--members") {
             "clusters, all ready"
+        } else {
+            "kubeconfig: "
         });
     }
 
