@@ -1,0 +1,216 @@
+//! Runs sequences against both servers, several at once, and gathers their differences by signature.
+
+use std::cell::RefCell;
+use std::fmt::Write as _;
+use std::ops::Range;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use futures::future::join_all;
+
+use crate::compare::Difference;
+use crate::generate::{Generator, LENGTH};
+use crate::report::{Finding, Report};
+use crate::server::{Answer, Server};
+use crate::session::{Site, Step, Verb};
+use crate::{Judge, Kind};
+
+/// So many sequences run at once: the real server spends most of a request waiting for etcd.
+const LANES: usize = 8;
+
+/// Both servers, ready for sequences of some kinds.
+#[derive(Debug)]
+pub struct Suite {
+    pub(crate) kinds: Vec<Kind>,
+    /// Kinds that cannot be compared.
+    pub(crate) without_samples: Vec<Kind>,
+    pub(crate) judge: Judge,
+    real: Site,
+    ours: Site,
+}
+
+/// A request with both answers.
+struct Exchange {
+    step: Step,
+    real: Answer,
+    ours: Answer,
+}
+
+/// Works through jobs in all lanes. A lane that fails does not cut the others short: they have things to clean up.
+pub(crate) async fn in_lanes<T>(
+    jobs: impl Iterator<Item = T>,
+    work: impl AsyncFn(usize, T) -> Result<()>,
+) -> Result<()> {
+    let jobs = RefCell::new(jobs);
+    let next = || jobs.borrow_mut().next();
+    let lane = async |lane| {
+        while let Some(job) = next() {
+            work(lane, job).await?;
+        }
+        Ok(())
+    };
+    join_all((0..LANES).map(|index| lane(index)))
+        .await
+        .into_iter()
+        .collect()
+}
+
+impl Suite {
+    /// Starts our server, and makes namespaces and definitions on both.
+    ///
+    /// # Errors
+    /// If a server does not answer, or refuses those.
+    pub async fn open(kubeconfig: &Path, kinds: Vec<Kind>, judge: Judge) -> Result<Self> {
+        let (kinds, without_samples): (Vec<_>, Vec<_>) = kinds.into_iter().partition(Kind::has_samples);
+        ensure!(
+            !kinds.is_empty(),
+            "none of these kinds has a sample for each of its versions"
+        );
+        let ours = Site::open(Server::ours().await?, &kinds, LANES).await?;
+        let real = Site::open(Server::real(kubeconfig)?, &kinds, LANES).await?;
+        Ok(Self {
+            kinds,
+            without_samples,
+            judge,
+            real,
+            ours,
+        })
+    }
+
+    /// Removes what was made on the real server.
+    ///
+    /// # Errors
+    /// If it does not answer.
+    pub async fn close(&self) -> Result<()> {
+        self.real.close().await
+    }
+
+    /// One sequence for each seed, of the kinds in turn.
+    ///
+    /// # Errors
+    /// If a server does not answer.
+    pub async fn run(&self, seeds: Range<u64>) -> Result<Report<'_>> {
+        let report = RefCell::new(Report::new(self, seeds.clone()));
+        let jobs = seeds.zip(self.kinds.iter().cycle());
+        in_lanes(jobs, async |lane, (seed, kind)| {
+            self.examine(lane, kind, seed, &report).await
+        })
+        .await?;
+        let mut report = report.into_inner();
+        in_lanes(report.findings.values_mut(), async |lane, finding| {
+            finding.drop_steps(self, lane).await
+        })
+        .await?;
+        Ok(report)
+    }
+
+    /// One sequence of each kind, told in full.
+    ///
+    /// # Errors
+    /// If a server does not answer.
+    pub async fn show(&self, seed: u64) -> Result<String> {
+        let mut told = String::new();
+        for kind in &self.kinds {
+            for Exchange { step, real, ours } in self.sequence(0, kind, seed).await? {
+                writeln!(
+                    told,
+                    "{:?} {}?{} {}",
+                    step.verb,
+                    step.path,
+                    step.query.join("&"),
+                    step.body
+                )?;
+                writeln!(told, "  real {} {}", real.code, real.body)?;
+                for difference in self.judge.compare(kind, &real, &ours).0 {
+                    writeln!(
+                        told,
+                        "  DIFFERENT {}\n    real {}\n    ours {}",
+                        difference.signature, difference.real, difference.ours
+                    )?;
+                }
+            }
+        }
+        Ok(told)
+    }
+
+    /// Ends early where the servers no longer hold the same.
+    async fn sequence(&self, lane: usize, kind: &Kind, seed: u64) -> Result<Vec<Exchange>> {
+        let mut generator = Generator::new(kind, seed);
+        let (mut there, mut here) = (self.real.session(lane), self.ours.session(lane));
+        let (mut exchanges, mut parted) = (Vec::new(), false);
+        while exchanges.len() < LENGTH && !parted {
+            let step = generator.step();
+            let (real, ours) = (there.step(kind, &step).await?, here.step(kind, &step).await?);
+            generator.observe(&step, &real);
+            parted = real.is_success() != ours.is_success()
+                || real.is_success() && !self.judge.compare(kind, &real, &ours).0.is_empty();
+            exchanges.push(Exchange { step, real, ours });
+        }
+        there.close().await?;
+        here.close().await?;
+        Ok(exchanges)
+    }
+
+    async fn examine<'a>(
+        &'a self,
+        lane: usize,
+        kind: &'a Kind,
+        seed: u64,
+        report: &RefCell<Report<'a>>,
+    ) -> Result<()> {
+        let mut steps = Vec::new();
+        report.borrow_mut().tally(kind).sequences += 1;
+        for Exchange { step, real, ours } in self.sequence(lane, kind, seed).await? {
+            let (mut faults, excused) = self.judge.compare(kind, &real, &ours);
+            let is_write = step.verb != Verb::Get;
+            steps.push(step);
+            // The real server is not always of one mind: its caches lag, and its own controllers race with clients.
+            let mut fleeting = Vec::new();
+            if faults
+                .iter()
+                .any(|fault| !report.borrow().findings.contains_key(&fault.signature))
+            {
+                let (_, again) = self.play(lane, kind, &steps).await?;
+                (faults, fleeting) = faults
+                    .into_iter()
+                    .partition(|fault| again.iter().any(|other| other.signature == fault.signature));
+            }
+            let mut report = report.borrow_mut();
+            let tally = report.tally(kind);
+            tally.requests += 1;
+            tally.writes += usize::from(is_write);
+            tally.accepted += usize::from(is_write && real.is_success());
+            tally.deliberate += usize::from(!excused.is_empty());
+            tally.different += usize::from(!faults.is_empty());
+            excused
+                .into_iter()
+                .for_each(|entry| report.deliberate[entry] += 1);
+            report.fleeting.extend(
+                fleeting
+                    .first()
+                    .map(|fault| format!("{} {seed}: `{}`", kind.id, fault.signature)),
+            );
+            for difference in faults {
+                report.add(Finding::new(kind, seed, steps.clone(), real.clone(), difference));
+            }
+            if !real.is_success() && !ours.is_success() {
+                steps.pop();
+            }
+        }
+        Ok(())
+    }
+
+    /// The real server's answer to the last of some steps, and how ours differs.
+    pub(crate) async fn play(
+        &self,
+        lane: usize,
+        kind: &Kind,
+        steps: &[Step],
+    ) -> Result<(Answer, Vec<Difference>)> {
+        let real = self.real.play(lane, kind, steps).await?;
+        let (faults, _) = self
+            .judge
+            .compare(kind, &real, &self.ours.play(lane, kind, steps).await?);
+        Ok((real, faults))
+    }
+}
