@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base64::Engine as _;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use smol_str::SmolStr;
@@ -203,8 +204,13 @@ fn old_resource(served: &Served) -> Value {
     put_words(&mut value, "shortNames", &served.short_names);
     put_words(&mut value, "categories", &served.categories);
     if served.allows("list") {
-        let hash = etag(served.storage.as_str());
-        value["storageVersionHash"] = json!(hash[1..17].to_owned());
+        let core = if served.storage_version.contains('/') {
+            ""
+        } else {
+            "/"
+        };
+        let hash = Sha256::digest(format!("{core}{}/{}", served.storage_version, served.kind));
+        value["storageVersionHash"] = json!(base64::prelude::BASE64_STANDARD.encode(&hash[..8]));
     }
     value
 }

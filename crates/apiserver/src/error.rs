@@ -19,6 +19,7 @@ pub(crate) fn of_object(served: &Served, name: &str, error: Error) -> ApiError {
         | Error::Future { .. }
         | Error::Full
         | Error::TooLarge { .. }
+        | Error::Unconvertible(_)
         | Error::Closed(_)) => of_source(other),
     }
 }
@@ -52,7 +53,7 @@ pub(crate) fn of_source(error: Error) -> ApiError {
             Reason::ServiceUnavailable,
             format!("the object store is closed: {why}"),
         ),
-        Error::AlreadyExists(_) | Error::NotFound(_) | Error::Conflict { .. } => {
+        Error::AlreadyExists(_) | Error::NotFound(_) | Error::Conflict { .. } | Error::Unconvertible(_) => {
             ApiError::internal(error.to_string())
         }
     }

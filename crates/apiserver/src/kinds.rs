@@ -31,9 +31,9 @@ impl Kind {
 
     /// What a custom resource definition serves in a version, once it is established.
     pub fn custom(definition: &Value, version: &str) -> Option<Self> {
-        let mut served = registry::custom::served(definition).into_iter();
+        let mut served = registry::custom::versions(definition).into_iter();
         let found = served.find(|served| served.version == version)?;
-        Some(Self(Arc::new(found)))
+        found.custom.as_ref()?.served.then(|| Self(Arc::new(found)))
     }
 
     /// A kind of which nothing but its names is known: it has a name and an age.

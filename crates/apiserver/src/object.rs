@@ -13,12 +13,13 @@ use crate::registry::Served;
 /// Writes an object for storage: `apiVersion` and `kind` first, so that another version's can be put there without
 /// parsing, and an empty `metadata.resourceVersion` at a known offset. The object's own is not looked at.
 pub(crate) fn draft(served: &Served, object: &Value) -> Draft {
-    draft_as(
-        &served.storage_version,
-        &served.kind,
-        object,
-        head(served, object),
-    )
+    // A custom resource gets into its storage version by way of its view.
+    let version = if served.custom.is_some() {
+        &served.api_version
+    } else {
+        &served.storage_version
+    };
+    draft_as(version, &served.kind, object, head(served, object))
 }
 
 /// The same for an object whose resource is not at hand.
@@ -88,10 +89,14 @@ pub(crate) fn head(served: &Served, object: &Value) -> Head {
     Head {
         uid: SmolStr::new(metadata["uid"].as_str().unwrap_or_default()),
         labels: labels.into_boxed_slice(),
-        fields: served
-            .selectable
-            .iter()
-            .map(|path| (path.clone(), field_text(object, path)))
+        fields: crate::definitions::stamp(served)
+            .into_iter()
+            .chain(
+                served
+                    .selectable
+                    .iter()
+                    .map(|path| (path.clone(), field_text(object, path))),
+            )
             .collect(),
         owners,
         deleting: !metadata["deletionTimestamp"].is_null(),

@@ -174,7 +174,7 @@ pub(crate) fn custom_kind(served: &Served) -> Option<CustomKind<'_>> {
         kind: &served.kind,
         list_kind: &served.list_kind,
         namespaced: served.namespaced,
-        schema: custom.openapi.as_ref(),
+        schema: custom.openapi.as_deref(),
         status: served.has_status,
         scale: served.scale.is_some(),
     })
@@ -220,17 +220,17 @@ mod tests {
     #[test]
     fn a_tag_changes_with_what_is_said_and_documents_go_with_it() {
         let registry = Registry::new();
-        let define = |revision: u64, kind: &str| {
+        let define = |kind: &str| {
             let definition = json!({
                 "spec": {"group": "example.com", "names": {"plural": "widgets", "kind": "Widget"}, "versions": [
                     {"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": kind}}}]},
                 "status": {"conditions": [{"type": "Established", "status": "True"}]},
             });
-            let served = custom::served(&definition);
-            registry.set_custom("widgets.example.com", source::Revision(revision), served);
+            let served = custom::versions(&definition);
+            registry.set_custom("widgets.example.com", served);
             registry.snapshot()
         };
-        let (first, second) = (define(1, "object"), define(2, "string"));
+        let (first, second) = (define("object"), define("string"));
         let tags =
             |snapshot: &Snapshot| ["example.com", "apps"].map(|group| tag(JSON, snapshot.of(group, "v1")));
         let ([one, apps], [two, same]) = (tags(&first), tags(&second));

@@ -31,7 +31,7 @@ use crate::metrics::{Known, Metrics};
 use crate::negotiate::{Encoding, Offer, negotiate};
 use crate::paths;
 use crate::query::Query;
-use crate::registry::{self, Registry, Served};
+use crate::registry::{Registry, Served};
 use crate::request_info::RequestInfo;
 use crate::respond;
 use crate::user::{Caller, Peer, UserInfo};
@@ -100,6 +100,7 @@ pub enum Error {
 pub struct ApiServer {
     pub(crate) config: Config,
     pub(crate) registry: Registry,
+    pub(crate) definitions: definitions::InEffect,
     pub(crate) gate: Gate,
     pub(crate) metrics: Metrics,
     health: Health,
@@ -125,12 +126,11 @@ impl ApiServer {
     /// # Errors
     /// [`Error::Source`] if they cannot be read.
     pub async fn start(config: Config) -> Result<Arc<Self>, Error> {
-        let registry = Registry::new();
-        definitions::load(&registry, config.source.as_ref()).await?;
         let gate = Gate::new(config.authenticator.clone(), config.authorizer.clone());
-        Ok(Arc::new(Self {
+        let server = Arc::new(Self {
             config,
-            registry,
+            registry: Registry::new(),
+            definitions: definitions::InEffect::default(),
             gate,
             metrics: Metrics::new(),
             health: Health::default(),
@@ -139,7 +139,9 @@ impl ApiServer {
             refused: Complaint::default(),
             groups: RwLock::default(),
             paths: RwLock::default(),
-        }))
+        });
+        definitions::load(&server).await?;
+        Ok(server)
     }
 
     /// Where the objects are: for the control plane's own controllers, past every rule.
@@ -265,23 +267,19 @@ impl ApiServer {
         }
     }
 
-    /// Writes to the source, and lets the server's own state follow.
-    pub(crate) async fn write(&self, write: Write) -> Result<Arc<Object>, source::Error> {
+    /// Writes to the source, or to a view of it, and lets the server's own state follow.
+    pub(crate) async fn write(
+        &self,
+        source: &dyn ObjectSource,
+        write: Write,
+    ) -> Result<Arc<Object>, source::Error> {
         let deleted = matches!(write.change, Change::Delete);
-        let object = self.config.source.write(write).await?;
+        let object = source.write(write).await?;
         let resource = &object.key.resource;
         // The write has happened: what is left to do for definitions is healed by their controller if it fails here.
-        let mut cleaned = Ok(());
+        let mut followed = Ok(false);
         if resource.as_str() == definitions::DEFINITIONS {
-            if deleted {
-                self.registry
-                    .set_custom(&object.key.name, object.revision, Vec::new());
-            } else {
-                definitions::take(&self.registry, &object);
-                if object.head.deleting {
-                    cleaned = definitions::clean_up(self, &object.key.name).await;
-                }
-            }
+            followed = Box::pin(definitions::follow(self, &object.key.name)).await;
         } else if resource.as_str() == "services" {
             if deleted {
                 self.addresses.release(&object.key);
@@ -290,15 +288,15 @@ impl ApiServer {
             }
         } else if deleted && self.registry.snapshot().is_terminating(resource) {
             let (group, plural) = resource.as_str().split_once('/').unwrap_or_default();
-            cleaned = definitions::clean_up(self, &format!("{plural}.{group}")).await;
+            followed = Box::pin(definitions::follow(self, &format!("{plural}.{group}"))).await;
         }
-        if let Err(error) = cleaned {
-            tracing::warn!(%error, key = %object.key, "a definition's objects could not all be cleared up");
+        if let Err(error) = followed {
+            tracing::warn!(%error, key = %object.key, "a definition could not be brought in order");
         }
         Ok(object)
     }
 
-    /// Gives an object what depends on others of its kind (addresses of services, accepted names of definitions),
+    /// Gives an object what depends on others of its kind (addresses of services),
     /// and refuses rights that the writer does not hold, and what the guard refuses.
     pub(crate) async fn settle(
         &self,
@@ -314,10 +312,6 @@ impl ApiServer {
             return Err(forbidden(&served.group, &served.plural, name, why));
         }
         match served.storage.as_str() {
-            definitions::DEFINITIONS => {
-                let now = handlers::timestamp(self.env().now());
-                registry::custom::settle(object, &self.registry.snapshot(), &now);
-            }
             "rbac.authorization.k8s.io/roles" | "rbac.authorization.k8s.io/clusterroles" => {
                 check_role(self.gate.authorizer(), user, &served.plural, old, object).await?;
             }

@@ -166,6 +166,9 @@ pub enum Error {
         /// The limit in bytes.
         limit: usize,
     },
+    /// A source that shows objects in another version than they are stored in cannot convert one; the text says why.
+    #[error("{0}")]
+    Unconvertible(String),
     /// The source is shutting down, or its disk failed.
     #[error("the object store is closed: {0}")]
     Closed(String),

@@ -197,6 +197,7 @@ fn describe(error: &Error) -> &'static str {
         Error::Future { .. } => "Future",
         Error::Full => "Full",
         Error::TooLarge { .. } => "TooLarge",
+        Error::Unconvertible(_) => "Unconvertible",
         Error::Closed(_) => "Closed",
     }
 }

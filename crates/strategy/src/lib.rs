@@ -7,6 +7,7 @@ mod autoscaler;
 mod claim;
 mod custom;
 mod defaults;
+pub mod definition;
 mod events;
 mod field;
 mod fields;
@@ -29,7 +30,7 @@ use serde_json::Value;
 pub use field::{Field, Rule, formats, lookup};
 pub use problems::Problems;
 
-pub use custom::{CLEANUP, CUSTOM};
+pub use custom::CUSTOM;
 pub use defaults::{at_mut, default_field, default_object, field_mut, items_mut, list_mut, set_field};
 
 /// Which changes count as a new generation.
@@ -164,7 +165,7 @@ pub fn of(group: &str, plural: &str) -> &'static Strategy {
         ("coordination.k8s.io", "leases") => &kubernetes::LEASE,
         ("rbac.authorization.k8s.io", "roles" | "clusterroles") => &kubernetes::ROLE,
         ("rbac.authorization.k8s.io", "rolebindings" | "clusterrolebindings") => &kubernetes::ROLE_BINDING,
-        ("apiextensions.k8s.io", "customresourcedefinitions") => &custom::DEFINITION,
+        ("apiextensions.k8s.io", "customresourcedefinitions") => &definition::DEFINITION,
         ("storage.k8s.io", "storageclasses") => &kubernetes::STORAGE_CLASS,
         ("scheduling.k8s.io", "priorityclasses") => &kubernetes::PRIORITY_CLASS,
         ("autoscaling", "horizontalpodautoscalers") => &autoscaler::AUTOSCALER,

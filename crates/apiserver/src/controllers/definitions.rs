@@ -1,16 +1,15 @@
-//! The end of a custom resource definition. The write that deletes it clears up at once; this heals what a crash in
-//! between left behind.
+//! Custom resource definitions. A write to one does at once what follows from it; this heals what a crash, or a client
+//! that went away, left undone.
 
 use std::sync::{Arc, Weak};
 
 use futures::future::BoxFuture;
 use machinery::ApiError;
 use smol_str::SmolStr;
-use source::{Key, Resource};
 
 use super::feed::Notice;
 use super::work::{Controller, Next};
-use crate::definitions::{DEFINITIONS, clean_up};
+use crate::definitions::follow;
 use crate::error;
 use crate::server::ApiServer;
 
@@ -26,14 +25,8 @@ impl Definitions {
         let Some(server) = self.0.upgrade() else {
             return Ok(Next::Done);
         };
-        clean_up(&server, name).await.map_err(error::of_source)?;
-        let key = Key::new(&Resource::from(DEFINITIONS), "", name);
-        let left = server.source().get(&key).await.map_err(error::of_source)?;
-        Ok(if left.is_some_and(|left| left.head.deleting) {
-            Next::Retry
-        } else {
-            Next::Done
-        })
+        let waits = follow(&server, name).await.map_err(error::of_source)?;
+        Ok(if waits { Next::Retry } else { Next::Done })
     }
 }
 
@@ -42,9 +35,7 @@ impl Controller for Definitions {
     const NAME: &'static str = "definitions";
 
     fn observe(&self, notice: &Notice, wanted: &mut Vec<SmolStr>) {
-        if let Notice::Put(object) = notice
-            && object.head.deleting
-        {
+        if let Notice::Put(object) | Notice::Gone(object) = notice {
             wanted.push(object.key.name.clone());
         }
     }

@@ -56,7 +56,7 @@ async fn assign(call: &Call<'_>, binding: &Value) -> Result<(), ApiError> {
             expect: Expect::Revision(stored.revision),
             change: Change::Put(object::draft(pods, &pod)),
         };
-        match call.server.write(write).await {
+        match call.write(write).await {
             Ok(_) => break,
             Err(Error::Conflict { .. }) if attempt < ATTEMPTS => {}
             Err(error) => return Err(error::of_object(pods, name, error)),

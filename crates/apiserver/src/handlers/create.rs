@@ -106,7 +106,7 @@ pub(super) async fn create_object(
             expect: Expect::Absent,
             change: Change::Put(object::draft(&served, &update::to_storage(&served, &object))),
         };
-        let error = match call.server.write(write).await {
+        let error = match call.write(write).await {
             Ok(stored) => return Ok(Outcome::Stored(stored)),
             Err(error) => error,
         };
@@ -146,7 +146,10 @@ async fn dry_create(call: &Call<'_>, name: &str, object: Value) -> Result<Outcom
             name,
         ));
     }
-    Ok(Outcome::Tree(object))
+    call.rehearse(object)
+        .await
+        .map(Outcome::Tree)
+        .map_err(error::of_source)
 }
 
 /// Sets what the server decides about a new object.

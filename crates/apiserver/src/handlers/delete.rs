@@ -85,9 +85,7 @@ pub(super) async fn remove(
     let key = call.key_of(name);
     for attempt in 1.. {
         let stored = call
-            .server
-            .config
-            .source
+            .source()
             .get(&key)
             .await
             .map_err(error::of_source)?
@@ -96,7 +94,11 @@ pub(super) async fn remove(
         admit::delete(call, &stored, options).await?;
         let (mut marked, mut holds) = (None, false);
         let is_graceful = served.strategy.grace_period.is_some();
-        if is_graceful || may_be_held(served.strategy, &stored, options) {
+        if served.storage.as_str() == crate::definitions::DEFINITIONS && !stored.head.deleting {
+            let definition = marked.insert(object::parse(served, &stored.json)?);
+            strategy::definition::begin_deletion(definition, &call.now());
+            holds = true;
+        } else if is_graceful || may_be_held(served.strategy, &stored, options) {
             let object = object::parse(served, &stored.json)?;
             let now = call.server.env().now();
             let Some(deadline) = Deadline::of(served.strategy, &object, options.grace_period_seconds, now)
@@ -127,7 +129,7 @@ pub(super) async fn remove(
             expect: Expect::Revision(stored.revision),
             change,
         };
-        match call.server.write(write).await {
+        match call.write(write).await {
             Ok(object) if holds => return Ok(Deleted::Going(object)),
             Ok(object) if marks => return finish(call, object).await,
             Ok(object) => return Ok(Deleted::Gone(object)),
@@ -145,7 +147,7 @@ async fn finish(call: &Call<'_>, marked: Arc<Object>) -> Result<Deleted, ApiErro
         expect: Expect::Revision(marked.revision),
         change: Change::Delete,
     };
-    match call.server.write(write).await {
+    match call.write(write).await {
         Ok(object) => Ok(Deleted::Gone(object)),
         Err(Error::Conflict { .. } | Error::NotFound(_)) => Ok(Deleted::Gone(marked)),
         Err(error) => Err(error::of_object(&call.served, &marked.key.name, error)),

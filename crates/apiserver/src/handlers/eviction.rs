@@ -93,7 +93,7 @@ async fn spend(call: &Call<'_>, served: &Served, pod: &Value, dry_run: bool) -> 
             expect: Expect::Revision(budget.revision),
             change: Change::Put(object::draft(served, &update::to_storage(served, &spent))),
         };
-        match call.server.write(write).await {
+        match call.write(write).await {
             Ok(_) => return Ok(()),
             Err(Error::Conflict { .. } | Error::NotFound(_)) if attempt < ATTEMPTS => {}
             Err(error) => return Err(error::of_object(served, &budget.key.name, error)),

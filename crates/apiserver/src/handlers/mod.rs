@@ -105,11 +105,30 @@ impl Call<'_> {
         }
     }
 
+    /// Where the resource's objects are.
+    pub(crate) fn source(&self) -> &dyn source::ObjectSource {
+        match self.served.view() {
+            Some(view) => view,
+            None => self.server.source().as_ref(),
+        }
+    }
+
+    /// Writes one of them.
+    pub(crate) async fn write(&self, write: source::Write) -> Result<Arc<Object>, source::Error> {
+        self.server.write(self.source(), write).await
+    }
+
+    /// What a dry run answers of an object that would be written.
+    pub(crate) async fn rehearse(&self, object: Value) -> Result<Value, source::Error> {
+        match self.served.view() {
+            Some(view) => Box::pin(view.rehearse(object)).await,
+            None => Ok(object),
+        }
+    }
+
     /// Reads the object that the path names.
     pub(crate) async fn existing(&self) -> Result<Arc<Object>, ApiError> {
-        self.server
-            .config
-            .source
+        self.source()
             .get(&self.key())
             .await
             .map_err(error::of_source)?

@@ -100,7 +100,7 @@ pub(super) async fn change(
         validate(&served, part, &new, &old, problems)?;
         warn(call, part, &new, Some(&old));
         admit::validate(call, Some(&old), &new).await?;
-        if is_unchanged(&new, &old) {
+        if is_unchanged(&new, &old) && !crate::definitions::is_outdated(&stored) {
             return Ok(Outcome::Stored(stored));
         }
         let grant = call
@@ -150,7 +150,7 @@ async fn store(call: &Call<'_>, stored: &Arc<Object>, old: &Value, new: Value) -
     let deleting = !old["metadata"]["deletionTimestamp"].is_null();
     let gone = deleting && !metadata::is_held(served, &new) && waits_for_nothing(&new);
     if call.options.dry_run {
-        return Ok(Outcome::Tree(new));
+        return call.rehearse(new).await.map(Outcome::Tree);
     }
     let write = Write {
         key: stored.key.clone(),
@@ -161,7 +161,7 @@ async fn store(call: &Call<'_>, stored: &Arc<Object>, old: &Value, new: Value) -
             Change::Put(object::draft(served, &to_storage(served, &new)))
         },
     };
-    let written = call.server.write(write).await?;
+    let written = call.write(write).await?;
     Ok(if gone {
         Outcome::Tree(new)
     } else {

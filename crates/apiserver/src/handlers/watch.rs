@@ -44,7 +44,7 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
     } else {
         Selection::name(&call.info.name)
     };
-    let source = &call.server.config.source;
+    let source = call.source();
     let namespace = match (call.served.namespaced, call.info.namespace.as_str()) {
         (false, _) => None,
         (true, "") => selection.exact_namespace().map(str::to_owned),

@@ -14,8 +14,8 @@ use machinery::resource::join_api_version;
 use machinery::schema::Schema;
 use serde_json::Value;
 use smol_str::SmolStr;
-use source::Revision;
 
+use crate::definitions::View;
 use crate::openapi::Documents;
 use custom::CustomColumn;
 use strategy::Strategy;
@@ -68,13 +68,19 @@ pub(crate) struct Custom {
     /// Why clients should leave this version, if they should.
     pub(crate) deprecation: Option<String>,
     /// The schema as its definition states it.
-    pub(crate) openapi: Option<Value>,
+    pub(crate) openapi: Option<Arc<Value>>,
+    /// Whether clients may ask for this version.
+    pub(crate) served: bool,
+    /// The generation of its definition.
+    pub(crate) generation: i64,
+    /// Its objects, where they are this server's.
+    pub(crate) view: Option<View>,
     /// Whether its definition is being deleted: nothing new may come.
     pub(crate) terminating: bool,
 }
 
 /// One resource in one version.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Served {
     pub(crate) group: SmolStr,
     pub(crate) version: SmolStr,
@@ -107,6 +113,11 @@ pub(crate) struct Served {
 }
 
 impl Served {
+    /// The objects of a custom resource, in this version.
+    pub(crate) fn view(&self) -> Option<&View> {
+        self.custom.as_ref()?.view.as_ref()
+    }
+
     /// Whether a verb is among those of the resource.
     pub(crate) fn allows(&self, verb: &str) -> bool {
         self.verbs.contains(&verb)
@@ -235,15 +246,12 @@ pub(crate) fn version_rank(version: &str) -> (u8, u64, u64, std::cmp::Reverse<St
     (stage, major, minor, std::cmp::Reverse(version.to_owned()))
 }
 
-/// What a definition serves, as of a revision.
-type Defined = (Revision, Vec<Arc<Served>>);
-
 /// The current snapshot, and the custom resources in it.
 #[derive(Debug)]
 pub(crate) struct Registry {
     builtin: Vec<Arc<Served>>,
-    /// By definition: at which revision it was seen last, and what it serves (nothing, if it is gone).
-    custom: RwLock<BTreeMap<String, Defined>>,
+    /// What each definition serves.
+    custom: RwLock<BTreeMap<String, Vec<Arc<Served>>>>,
     current: RwLock<Arc<Snapshot>>,
 }
 
@@ -264,16 +272,12 @@ impl Registry {
         self.current.read().expect("no holder panics").clone()
     }
 
-    /// Sets what a definition serves as of a revision: nothing, if it is gone or not accepted. What is older than
-    /// known already is left aside.
-    pub(crate) fn set_custom(&self, definition: &str, revision: Revision, served: Vec<Served>) {
+    /// Sets what a definition serves: nothing, if it is gone or not established.
+    pub(crate) fn set_custom(&self, definition: &str, served: Vec<Served>) {
         let mut custom = self.custom.write().expect("no holder panics");
-        if custom.get(definition).is_some_and(|(known, _)| *known > revision) {
-            return;
-        }
-        let served = served.into_iter().map(Arc::new).collect();
-        custom.insert(definition.to_owned(), (revision, served));
-        let defined = custom.values().flat_map(|(_, served)| served);
+        custom.insert(definition.to_owned(), served.into_iter().map(Arc::new).collect());
+        custom.retain(|_, served| !served.is_empty());
+        let defined = custom.values().flatten();
         let all = self.builtin.iter().chain(defined).cloned().collect();
         *self.current.write().expect("no holder panics") = Arc::new(Snapshot::new(all));
     }

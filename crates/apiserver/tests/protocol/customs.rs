@@ -38,7 +38,8 @@ fn widget(name: &str, size: i64) -> Value {
 async fn a_definition_takes_effect_at_once() {
     let it = Harness::new().await;
     it.post(WIDGETS, widget("a", 1)).await.expect(404);
-    let made = it.post(CRDS, definition()).await.expect(201);
+    it.post(CRDS, definition()).await.expect(201);
+    let made = it.get(&format!("{CRDS}/widgets.example.com")).await.expect(200);
     assert_eq!(made["status"]["conditions"][1]["type"], "Established");
     assert_eq!(made["status"]["conditions"][1]["status"], "True");
     assert_eq!(made["status"]["acceptedNames"]["listKind"], "WidgetList");
@@ -123,7 +124,7 @@ async fn status_and_scale_are_written_apart_and_versions_differ_in_name_only() {
     let old = it.get(&uri.replace("/v1/", "/v1beta1/")).await;
     assert_eq!(
         old.headers["warning"],
-        "299 - \"example.com/v1beta1 Widget is deprecated\""
+        "299 - \"example.com/v1beta1 Widget is deprecated; use example.com/v1 Widget\""
     );
     assert_eq!(old.expect(200)["apiVersion"], "example.com/v1beta1");
     let list = it.get("/apis/example.com/v1beta1/widgets").await.expect(200);

@@ -11,7 +11,16 @@ pub(crate) const BYTES: &str = "bytes or none";
 
 /// Whether a text has a format; true for a format that is not known.
 pub(crate) fn holds(format: &str, text: &str) -> bool {
-    match format.replace('-', "").as_str() {
+    verdict(format, text).unwrap_or(true)
+}
+
+/// Whether strings of a format are checked.
+pub fn is_known_format(format: &str) -> bool {
+    verdict(format, "").is_some()
+}
+
+fn verdict(format: &str, text: &str) -> Option<bool> {
+    Some(match format.replace('-', "").as_str() {
         "uri" => uri(text),
         "email" => email(text),
         "hostname" => hostname(text),
@@ -41,8 +50,9 @@ pub(crate) fn holds(format: &str, text: &str) -> bool {
         "bsonobjectid" => text.len() == 24 && text.bytes().all(|byte| byte.is_ascii_hexdigit()),
         "k8sshortname" => text.len() <= 63 && crate::names::is_dns1123_label(text).is_ok(),
         "k8slongname" => text.len() <= 253 && crate::names::is_dns1123_subdomain(text).is_ok(),
-        _ => true,
-    }
+        "password" => true,
+        _ => return None,
+    })
 }
 
 /// Standard base64 with padding.

@@ -52,6 +52,7 @@ use std::sync::{Arc, OnceLock};
 use serde_json::Value;
 use smol_str::SmolStr;
 
+pub use formats::is_known_format;
 pub(crate) use formats::{holds as has_format, uri as is_uri};
 pub use parse::{MAX_DEPTH, MAX_NODES, SchemaError};
 pub use pattern::Pattern;

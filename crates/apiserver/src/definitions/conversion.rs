@@ -1,0 +1,81 @@
+//! Custom objects from one version of their definition to another, as trees. Knows nothing of storage.
+
+use std::sync::Arc;
+
+use machinery::meta;
+use machinery::schema::Schema;
+use serde_json::Value;
+use source::{Error, ObjectSource};
+
+use super::webhook::Webhook;
+use crate::registry::{SchemaRef, Served, custom};
+
+/// The versions of a definition, served or not, and the way between them.
+#[derive(Debug)]
+pub(super) struct Conversion {
+    pub(super) versions: Vec<Served>,
+    /// Without one, only `apiVersion` changes.
+    pub(super) webhook: Option<Webhook>,
+}
+
+impl Conversion {
+    /// Of a definition; a webhook's Service is looked for in `source`.
+    pub(super) fn new(definition: &Value, source: &Arc<dyn ObjectSource>, env: &clock::Env) -> Self {
+        let conversion = &definition["spec"]["conversion"];
+        Self {
+            versions: custom::versions(definition),
+            webhook: (conversion["strategy"] == "Webhook")
+                .then(|| Webhook::new(conversion["webhook"].clone(), source.clone(), env.clone())),
+        }
+    }
+
+    pub(super) fn version(&self, api_version: &str) -> Result<&Served, Error> {
+        let found = self
+            .versions
+            .iter()
+            .find(|version| version.api_version == api_version);
+        found.ok_or_else(|| {
+            Error::Unconvertible(format!(
+                "request to convert CR from an invalid group/version: {api_version}"
+            ))
+        })
+    }
+
+    pub(super) fn schema(&self, api_version: &str) -> Result<Option<&Schema>, Error> {
+        Ok(self.version(api_version)?.schema.as_ref().map(SchemaRef::get))
+    }
+
+    /// Prunes an object and fills in its defaults, by the schema that its version has now.
+    pub(super) fn refresh(&self, object: &mut Value) -> Result<(), Error> {
+        if let Some(schema) = self.schema(meta::api_version(object))? {
+            schema.prune(object);
+            schema.fill_defaults(object);
+        }
+        Ok(())
+    }
+
+    /// Brings objects of any versions into one, with at most one call. They are pruned, and get no defaults.
+    pub(super) async fn convert(&self, objects: &mut [Value], api_version: &str) -> Result<(), Error> {
+        let schema = self.schema(api_version)?;
+        let mut foreign = Vec::from_iter(
+            objects
+                .iter_mut()
+                .filter(|object| object["apiVersion"] != api_version),
+        );
+        if let Some(webhook) = &self.webhook
+            && let Some(first) = foreign.first().map(|object| meta::gvk(object))
+        {
+            let converted = webhook.convert(&mut foreign, api_version).await;
+            converted.map_err(|failure| {
+                Error::Unconvertible(format!("conversion webhook for {first} {failure}"))
+            })?;
+        }
+        for object in foreign {
+            object["apiVersion"] = api_version.into();
+            if let Some(schema) = schema {
+                schema.prune(object);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,198 @@
+//! Custom resource definitions at run time. Before a write to one is answered its status is brought up to date and the
+//! registry serves what it says ([`follow`]); its objects are read and written through a [`View`] for each version.
+
+mod conversion;
+mod removal;
+mod view;
+mod webhook;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use machinery::managed::{self, FieldSet, Writer};
+use machinery::meta;
+use serde_json::Value;
+use smol_str::SmolStr;
+use source::{Change, Error, Expect, Key, ListRequest, Object, ObjectSource, Resource, Revision, Write};
+use strategy::definition::{self, Taken};
+use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use crate::registry::{SchemaRef, Snapshot};
+use crate::server::ApiServer;
+use crate::{handlers, object};
+use conversion::Conversion;
+pub(crate) use view::{View, is_outdated, stamp};
+
+/// The storage name of definitions.
+pub(crate) const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
+
+/// The definitions that are in effect, by name. One changes at a time, so that no name is given twice.
+#[derive(Debug, Default)]
+pub(crate) struct InEffect(Mutex<BTreeMap<SmolStr, Known>>);
+
+#[derive(Debug)]
+struct Known {
+    revision: Revision,
+    /// UID and generation: what tells one `spec` from another.
+    spec: (String, i64),
+    /// Whether it wants a name that another has.
+    waits: bool,
+    deleting: bool,
+    /// Ends the watches that began under this `spec`.
+    superseded: CancellationToken,
+}
+
+fn key(name: &str) -> Key {
+    Key::new(&Resource::from(DEFINITIONS), "", name)
+}
+
+fn tree(stored: &Object) -> Value {
+    serde_json::from_slice(&stored.json).unwrap_or_default()
+}
+
+async fn all(source: &dyn ObjectSource, resource: &Resource) -> Result<Vec<Arc<Object>>, Error> {
+    let request = ListRequest {
+        resource,
+        namespace: None,
+        filter: &|_| true,
+        at: None,
+        after: None,
+        limit: 0,
+    };
+    Ok(source.list(&request).await?.objects)
+}
+
+/// Serves every stored definition as its status says. Writes nothing: what a crash left undone is the controller's.
+pub(crate) async fn load(server: &ApiServer) -> Result<(), Error> {
+    let mut known = server.definitions.0.lock().await;
+    for stored in all(server.source().as_ref(), &Resource::from(DEFINITIONS)).await? {
+        let served = serve(server, &tree(&stored), stored.revision, None);
+        known.insert(stored.key.name.clone(), served);
+    }
+    Ok(())
+}
+
+/// Does all that follows from what is stored of a definition. Tells whether its deletion waits for objects.
+pub(crate) async fn follow(server: &ApiServer, name: &str) -> Result<bool, Error> {
+    if !take_in(server, name).await? {
+        return Ok(false);
+    }
+    let waits = removal::clean_up(server, name).await?;
+    take_in(server, name).await?;
+    Ok(waits)
+}
+
+/// Puts a definition into effect, and then those that may have waited for its names. Tells whether it is being deleted.
+async fn take_in(server: &ApiServer, name: &str) -> Result<bool, Error> {
+    let mut known = server.definitions.0.lock().await;
+    refresh(server, &mut known, name).await?;
+    let waiting = known
+        .iter()
+        .filter(|(other, known)| known.waits && *other != name);
+    for other in waiting.map(|(other, _)| other.clone()).collect::<Vec<_>>() {
+        refresh(server, &mut known, &other).await?;
+    }
+    Ok(known.get(name).is_some_and(|known| known.deleting))
+}
+
+async fn refresh(server: &ApiServer, known: &mut BTreeMap<SmolStr, Known>, name: &str) -> Result<(), Error> {
+    while let Some(stored) = server.source().get(&key(name)).await? {
+        let before = known.get(name);
+        if before.is_some_and(|known| known.revision == stored.revision && !known.waits) {
+            return Ok(());
+        }
+        let mut definition = tree(&stored);
+        let status = definition["status"].clone();
+        let snapshot = server.registry.snapshot();
+        let now = handlers::timestamp(server.env().now());
+        definition::settle(&mut definition, &taken(&snapshot, name), &now);
+        let is_settled = definition["status"] == status;
+        if is_settled && before.is_some_and(|known| known.revision == stored.revision) {
+            return Ok(());
+        }
+        // It is served before anybody can read that it is established, and looked at again until that is written.
+        let mut served = serve(server, &definition, Revision::default(), before);
+        let written = if is_settled {
+            Ok(stored)
+        } else {
+            write_status(server, &stored, definition).await
+        };
+        served.revision = written
+            .as_ref()
+            .map_or(served.revision, |written| written.revision);
+        known.insert(name.into(), served);
+        if !matches!(written, Err(Error::Conflict { .. } | Error::NotFound(_))) {
+            return written.map(drop);
+        }
+    }
+    if let Some(gone) = known.remove(name) {
+        server.registry.set_custom(name, Vec::new());
+        gone.superseded.cancel();
+    }
+    Ok(())
+}
+
+/// The names that the other resources in a definition's group have.
+fn taken<'a>(snapshot: &'a Snapshot, definition: &str) -> Taken<'a> {
+    let (plural, group) = definition.split_once('.').unwrap_or_default();
+    let mut taken = Taken::default();
+    for other in snapshot.all().iter().filter(|other| other.group == group) {
+        if other.plural != plural || other.custom.is_none() {
+            let names = [&other.plural, &other.singular]
+                .into_iter()
+                .chain(&other.short_names);
+            taken.resources.extend(names.map(SmolStr::as_str));
+            taken
+                .kinds
+                .extend([other.kind.as_str(), other.list_kind.as_str()]);
+        }
+    }
+    taken
+}
+
+fn serve(server: &ApiServer, definition: &Value, revision: Revision, before: Option<&Known>) -> Known {
+    let spec = (meta::uid(definition).to_owned(), meta::generation(definition));
+    let same = before.filter(|before| before.spec == spec);
+    let superseded = same.map(|same| same.superseded.clone()).unwrap_or_default();
+    let conversion = Conversion::new(definition, server.source(), server.env());
+    let served = View::attach(conversion, server.source(), &superseded);
+    server.registry.set_custom(meta::name(definition), served);
+    if let (Some(before), None) = (before, same) {
+        before.superseded.cancel();
+    }
+    Known {
+        revision,
+        spec,
+        waits: definition["spec"]["names"] != definition["status"]["acceptedNames"]
+            || !definition::is(definition, "Established"),
+        deleting: meta::is_deleting(definition),
+        superseded,
+    }
+}
+
+/// Stores what the server itself says of a definition.
+async fn write_status(server: &ApiServer, stored: &Object, definition: Value) -> Result<Arc<Object>, Error> {
+    let snapshot = server.registry.snapshot();
+    let served = snapshot.find("apiextensions.k8s.io", "v1", "customresourcedefinitions");
+    let served = served.expect("definitions are built in");
+    let writer = Writer {
+        schema: served.schema.as_ref().map(SchemaRef::get),
+        manager: "kube-apiserver",
+        api_version: &served.api_version,
+        subresource: "status",
+        reset: &FieldSet::default(),
+        now: server.env().now(),
+    };
+    let draft = object::draft(served, &managed::update(&tree(stored), definition, &writer));
+    replace(server, stored, Change::Put(draft)).await
+}
+
+async fn replace(server: &ApiServer, stored: &Object, change: Change) -> Result<Arc<Object>, Error> {
+    let write = Write {
+        key: stored.key.clone(),
+        expect: Expect::Revision(stored.revision),
+        change,
+    };
+    server.source().write(write).await
+}

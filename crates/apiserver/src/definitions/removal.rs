@@ -1,0 +1,82 @@
+//! The end of a definition: its objects go first, each in the version in which it is stored, so that no conversion
+//! webhook is needed.
+
+use machinery::meta;
+use serde_json::Value;
+use source::{Change, Error, Object, Resource};
+use strategy::definition::{self, CLEANUP};
+
+use super::{all, key, replace, tree, write_status};
+use crate::server::ApiServer;
+use crate::{handlers, object};
+
+/// Deletes the objects of a definition that is being deleted, and lets it go once there is none. Tells whether this
+/// must be tried again.
+pub(super) async fn clean_up(server: &ApiServer, name: &str) -> Result<bool, Error> {
+    let Some(stored) = server.source().get(&key(name)).await? else {
+        return Ok(false);
+    };
+    let mut definition = tree(&stored);
+    if !stored.head.deleting || !meta::has_finalizer(&definition, CLEANUP) {
+        return Ok(false);
+    }
+    let (plural, group) = name.split_once('.').unwrap_or_default();
+    // The objects of a built-in resource are not those of a definition that is named like it.
+    let mut built_in = machinery::builtin::resources().iter();
+    let has_objects = !built_in.any(|resource| resource.group == group && resource.plural == plural);
+    let now = handlers::timestamp(server.env().now());
+    if has_objects && !remove_objects(server, &Resource::new(group, plural), &now).await? {
+        return Ok(true);
+    }
+    definition::end_deletion(&mut definition, &now);
+    let is_held = meta::finalizers(&definition).next().is_some();
+    let written = if is_held {
+        write_status(server, &stored, definition).await
+    } else {
+        replace(server, &stored, Change::Delete).await
+    };
+    lost_a_race(written)
+}
+
+fn lost_a_race<T>(written: Result<T, Error>) -> Result<bool, Error> {
+    match written {
+        Ok(_) | Err(Error::NotFound(_)) => Ok(false),
+        Err(Error::Conflict { .. }) => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
+/// Deletes all objects of a resource; whether none is left.
+async fn remove_objects(server: &ApiServer, resource: &Resource, now: &str) -> Result<bool, Error> {
+    let mut left = false;
+    for stored in all(server.source().as_ref(), resource).await? {
+        if stored.head.deleting {
+            left = true;
+            continue;
+        }
+        let value = tree(&stored);
+        let is_held = meta::finalizers(&value).next().is_some();
+        let change = if is_held {
+            mark(&stored, value, now)
+        } else {
+            Change::Delete
+        };
+        left |= lost_a_race(replace(server, &stored, change).await)? || is_held;
+    }
+    Ok(!left)
+}
+
+/// An object of any version with a deletion timestamp, its selectable fields as they were.
+fn mark(stored: &Object, mut value: Value, now: &str) -> Change {
+    value["metadata"]["deletionTimestamp"] = Value::from(now);
+    value["metadata"]["deletionGracePeriodSeconds"] = Value::from(0);
+    value["metadata"]["generation"] = Value::from(meta::generation(&value) + 1);
+    let mut draft = object::draft_as(
+        meta::api_version(&value),
+        meta::kind(&value),
+        &value,
+        stored.head.unpack(),
+    );
+    draft.head.deleting = true;
+    Change::Put(draft)
+}

@@ -1,0 +1,383 @@
+//! [`View`]: the objects of a custom resource as one version shows them. It is an [`ObjectSource`] over the store, so
+//! that handlers never meet another version, nor an object that was pruned and defaulted by an earlier schema.
+//!
+//! The head of a stored object tells under which generation of its definition it was written ([`stamp`]). If that is
+//! the present one, the storage version shows its bytes as they are.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures::future::BoxFuture;
+use machinery::meta;
+use serde_json::Value;
+use smol_str::{SmolStr, ToSmolStr as _};
+use source::{
+    Change, Error, Event, Forms, Key, ListRequest, Object, ObjectSource, Page, Revision, Watch, WatchRequest,
+    Write,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::conversion::Conversion;
+use super::tree;
+use crate::object;
+use crate::registry::Served;
+
+/// The field of a head that holds the generation: the first in order, and none that a selector can name.
+const STAMP: &str = "";
+/// The generation that a shown object has if what is stored of it is not what would be stored now.
+const OUTDATED: &str = "0";
+/// So many objects are trees at a time, and go to a webhook in one call.
+const BATCH: usize = 64;
+
+/// The field for the head of an object that is written now. The first generation goes without saying.
+pub(crate) fn stamp(served: &Served) -> Option<(SmolStr, SmolStr)> {
+    let generation = served.custom.as_ref()?.generation;
+    (generation > 1).then(|| (STAMP.into(), generation.to_smolstr()))
+}
+
+/// Whether an object that a view showed is to be stored anew even by an update that changes nothing: that is how objects
+/// are migrated to another storage version.
+pub(crate) fn is_outdated(shown: &Object) -> bool {
+    shown.head.field(STAMP) == Some(OUTDATED)
+}
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub(crate) struct View {
+    shared: Arc<Shared>,
+    /// Which of the conversion's versions it shows.
+    index: usize,
+}
+
+#[derive(Debug)]
+struct Shared {
+    conversion: Conversion,
+    store: Arc<dyn ObjectSource>,
+    superseded: CancellationToken,
+    /// Objects of earlier generations to which the present one was found to make no difference.
+    unaffected: Mutex<BTreeSet<Revision>>,
+}
+
+impl View {
+    /// The versions that are served, each with its view. Their watches end with `superseded`.
+    pub(super) fn attach(
+        conversion: Conversion,
+        store: &Arc<dyn ObjectSource>,
+        superseded: &CancellationToken,
+    ) -> Vec<Served> {
+        let shared = Arc::new(Shared {
+            conversion,
+            store: store.clone(),
+            superseded: superseded.clone(),
+            unaffected: Mutex::default(),
+        });
+        let attach = |(index, mut version): (usize, Served)| {
+            version.custom.as_mut().filter(|custom| custom.served)?.view = Some(Self {
+                shared: shared.clone(),
+                index,
+            });
+            Some(version)
+        };
+        shared
+            .conversion
+            .versions
+            .iter()
+            .cloned()
+            .enumerate()
+            .filter_map(attach)
+            .collect()
+    }
+
+    /// Objects of the resource in another of its versions.
+    pub(crate) async fn convert(
+        &self,
+        mut objects: Vec<Value>,
+        api_version: &str,
+    ) -> Result<Vec<Value>, Error> {
+        self.shared.conversion.convert(&mut objects, api_version).await?;
+        Ok(objects)
+    }
+
+    /// What would be read after an object was written.
+    pub(crate) async fn rehearse(&self, object: Value) -> Result<Value, Error> {
+        let stored = self.for_storage(object).await?;
+        Ok(self
+            .convert(vec![stored], &self.version().api_version)
+            .await?
+            .remove(0))
+    }
+
+    async fn for_storage(&self, object: Value) -> Result<Value, Error> {
+        let mut object = self
+            .convert(vec![object], &self.version().storage_version)
+            .await?
+            .remove(0);
+        self.shared.conversion.refresh(&mut object)?;
+        Ok(object)
+    }
+
+    fn version(&self) -> &Served {
+        &self.shared.conversion.versions[self.index]
+    }
+
+    fn is_storage_version(&self) -> bool {
+        self.version().api_version == self.version().storage_version
+    }
+
+    /// Whether every object is shown as it is stored.
+    fn is_transparent(&self) -> bool {
+        self.is_storage_version() && stamp(self.version()).is_none()
+    }
+
+    fn unaffected(&self) -> MutexGuard<'_, BTreeSet<Revision>> {
+        self.shared
+            .unaffected
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether an object is known to be stored as it would be now.
+    fn is_current(&self, stored: &Object) -> bool {
+        stamp(self.version()).is_none_or(|(field, generation)| {
+            stored.head.field(&field) == Some(&generation) || self.unaffected().contains(&stored.revision)
+        })
+    }
+
+    fn shows_as_stored(&self, stored: &Object) -> bool {
+        self.is_storage_version() && self.is_current(stored)
+    }
+
+    /// A stored object as its own version has it now.
+    fn read(&self, stored: &Object) -> Result<Value, Error> {
+        let mut value = tree(stored);
+        if self.is_current(stored) {
+            return Ok(value);
+        }
+        let before = value.clone();
+        self.shared.conversion.refresh(&mut value)?;
+        let version = self.shared.conversion.version(meta::api_version(&value))?;
+        let is_indexed = version
+            .selectable
+            .iter()
+            .all(|path| stored.head.field(path).is_some());
+        if version.api_version == version.storage_version && is_indexed && value == before {
+            self.unaffected().insert(stored.revision);
+        }
+        Ok(value)
+    }
+
+    /// Replaces stored objects by what this version shows of them.
+    async fn show(&self, mut objects: Vec<&mut Arc<Object>>) -> Result<(), Error> {
+        objects.retain(|stored| !self.shows_as_stored(stored));
+        for batch in objects.chunks_mut(BATCH) {
+            let values = batch
+                .iter()
+                .map(|stored| self.read(stored))
+                .collect::<Result<_, _>>()?;
+            let values = Box::pin(self.convert(values, &self.version().api_version)).await?;
+            for (stored, value) in batch.iter_mut().zip(values) {
+                let mut draft = object::draft(self.version(), &value);
+                if !self.is_current(stored)
+                    && let Some((_, generation)) = draft.head.fields.first_mut()
+                {
+                    *generation = OUTDATED.into();
+                }
+                **stored = Arc::new(Object::new(stored.key.clone(), stored.revision, &draft));
+            }
+            if batch.len() == BATCH {
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// A filter sees objects as they are shown, so the store may have to be asked several times for one page.
+    async fn page(&self, request: &ListRequest<'_>) -> Result<Page, Error> {
+        let filter = |stored: &Object| !self.shows_as_stored(stored) || (request.filter)(stored);
+        let (mut selected, mut at, mut last) = (Vec::new(), request.at, None::<Key>);
+        loop {
+            let after = last
+                .as_ref()
+                .map(|key| (key.namespace.as_str(), key.name.as_str()))
+                .or(request.after);
+            let mut page = self
+                .shared
+                .store
+                .list(&ListRequest {
+                    filter: &filter,
+                    at,
+                    after,
+                    ..*request
+                })
+                .await?;
+            (at, last) = (
+                Some(page.revision),
+                page.objects.last().map(|object| object.key.clone()),
+            );
+            self.show(page.objects.iter_mut().collect()).await?;
+            for object in page.objects.drain(..) {
+                if !(request.filter)(&object) {
+                    page.remaining = None;
+                } else if request.limit == 0 || selected.len() < request.limit {
+                    selected.push(object);
+                } else {
+                    (page.more, page.remaining) = (true, None);
+                }
+            }
+            if !page.more || selected.len() == request.limit {
+                return Ok(Page {
+                    objects: selected,
+                    ..page
+                });
+            }
+        }
+    }
+
+    async fn events(self, stored: Vec<Arc<Event>>) -> Result<Vec<Arc<Event>>, Error> {
+        let copy = |event: &Arc<Event>| Event {
+            kind: event.kind,
+            object: event.object.clone(),
+            previous: event.previous.clone(),
+            forms: Forms::default(),
+        };
+        let mut events: Vec<Event> = stored.iter().map(copy).collect();
+        let mut objects = Vec::new();
+        for event in &mut events {
+            objects.push(&mut event.object);
+            objects.extend(&mut event.previous);
+        }
+        self.show(objects).await?;
+        Ok(events.into_iter().map(Arc::new).collect())
+    }
+}
+
+impl ObjectSource for View {
+    fn revision(&self) -> Revision {
+        self.shared.store.revision()
+    }
+
+    fn get<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Arc<Object>>, Error>> {
+        let found = self.shared.store.get(key);
+        if self.is_transparent() {
+            return found;
+        }
+        Box::pin(async move {
+            let mut found = found.await?;
+            self.show(found.iter_mut().collect()).await?;
+            Ok(found)
+        })
+    }
+
+    fn list<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {
+        if self.is_transparent() {
+            return self.shared.store.list(request);
+        }
+        Box::pin(self.page(request))
+    }
+
+    fn watch<'a>(&'a self, request: &'a WatchRequest<'a>) -> BoxFuture<'a, Result<Box<dyn Watch>, Error>> {
+        Box::pin(async move {
+            let stored = self.shared.store.watch(request).await?;
+            let superseded = Box::pin(self.shared.superseded.clone().cancelled_owned());
+            Ok(Box::new(Shown {
+                view: self.clone(),
+                stored,
+                superseded,
+                converting: None,
+                ended: false,
+            }) as Box<dyn Watch>)
+        })
+    }
+
+    fn write(&self, mut write: Write) -> BoxFuture<'_, Result<Arc<Object>, Error>> {
+        if self.is_transparent() {
+            return self.shared.store.write(write);
+        }
+        Box::pin(async move {
+            if let Change::Put(draft) = &mut write.change
+                && !self.is_storage_version()
+            {
+                let object = serde_json::from_slice(&draft.json).unwrap_or_default();
+                let storage = self.shared.conversion.version(&self.version().storage_version)?;
+                *draft = object::draft(storage, &Box::pin(self.for_storage(object)).await?);
+            }
+            let mut written = self.shared.store.write(write).await?;
+            self.show(vec![&mut written]).await?;
+            Ok(written)
+        })
+    }
+}
+
+type NextEvents<'a> = BoxFuture<'a, Result<Vec<Arc<Event>>, Error>>;
+
+/// A watch of a view.
+struct Shown {
+    view: View,
+    stored: Box<dyn Watch>,
+    superseded: BoxFuture<'static, ()>,
+    /// Events that are taken from the store and not yet handed on, and what was seen before them. They are kept here
+    /// because whoever waits for them may stop to send a bookmark.
+    converting: Option<(Revision, NextEvents<'static>)>,
+    ended: bool,
+}
+
+impl Shown {
+    /// The next events of the store that belong to this `spec` of the definition.
+    async fn stored_events(&mut self) -> Result<Vec<Arc<Event>>, Error> {
+        if !self.ended {
+            tokio::select! {
+                biased;
+                events = self.stored.next() => {
+                    let mut events = events?;
+                    // The deletions that a definition's end brings are told; the rest is for the client's next watch.
+                    if self.view.shared.superseded.is_cancelled()
+                        && let Some(at) = events.iter().position(|event| event.kind != source::EventKind::Deleted)
+                    {
+                        events.truncate(at);
+                        self.ended = true;
+                    }
+                    if !events.is_empty() {
+                        return Ok(events);
+                    }
+                }
+                () = &mut self.superseded => self.ended = true,
+            }
+        }
+        Err(Error::Closed("the definition has changed".to_owned()))
+    }
+}
+
+impl Watch for Shown {
+    fn next(&mut self) -> NextEvents<'_> {
+        Box::pin(async move {
+            loop {
+                if let Some((_, converting)) = &mut self.converting {
+                    let events = converting.await;
+                    self.converting = None;
+                    return events;
+                }
+                let events = self.stored_events().await?;
+                let is_shown = |event: &Arc<Event>| {
+                    event
+                        .previous
+                        .iter()
+                        .chain([&event.object])
+                        .all(|stored| self.view.shows_as_stored(stored))
+                };
+                if events.iter().all(is_shown) {
+                    return Ok(events);
+                }
+                let before = Revision(events[0].revision().0 - 1);
+                self.converting = Some((before, Box::pin(self.view.clone().events(events))));
+            }
+        })
+    }
+
+    fn seen(&self) -> Revision {
+        match &self.converting {
+            Some((before, _)) => *before,
+            None if self.ended => Revision::default(),
+            None => self.stored.seen(),
+        }
+    }
+}

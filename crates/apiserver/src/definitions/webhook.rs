@@ -1,0 +1,261 @@
+//! A conversion webhook: the `ConversionReview` that it is sent, and how far its answer is believed.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use machinery::{meta, names};
+use serde_json::{Value, json};
+use source::ObjectSource;
+use strategy::definition::REVIEW_VERSIONS;
+use tokio::sync::Mutex;
+
+use crate::handlers::BODY_LIMIT;
+use crate::outbound::{self, Remote};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// A call that took so long to fail found nobody there.
+const SLOW_FAILURE: Duration = Duration::from_secs(5);
+/// What the annotations of an object may weigh together, in bytes.
+const ANNOTATIONS_LIMIT: usize = 256 * 1_024;
+
+/// What went wrong, as the end of a sentence about the webhook.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error("failed: {0}")]
+    Call(String),
+    #[error("returned {found} objects, expected {expected}")]
+    Count { found: usize, expected: usize },
+    #[error("returned invalid object: {0}")]
+    Object(String),
+    #[error("returned invalid metadata: {0}")]
+    Metadata(String),
+}
+
+#[derive(Debug)]
+pub(super) struct Webhook {
+    /// `spec.conversion.webhook`
+    config: Value,
+    source: Arc<dyn ObjectSource>,
+    env: clock::Env,
+    /// The peer and its path, from the first call on.
+    remote: OnceLock<Result<(Remote, String), outbound::Error>>,
+    /// Whether the last call waited in vain. Until one succeeds only the holder of `probe` waits, and the others fail at
+    /// once: a webhook that hangs must not tie up the garbage collector's workers, or seats of other requests.
+    stalled: AtomicBool,
+    probe: Mutex<()>,
+}
+
+impl Webhook {
+    pub(super) fn new(config: Value, source: Arc<dyn ObjectSource>, env: clock::Env) -> Self {
+        Self {
+            config,
+            source,
+            env,
+            remote: OnceLock::new(),
+            stalled: AtomicBool::new(false),
+            probe: Mutex::new(()),
+        }
+    }
+
+    /// Replaces objects by what the webhook makes of them.
+    pub(super) async fn convert(&self, objects: &mut [&mut Value], api_version: &str) -> Result<(), Failure> {
+        let offered = self.config["conversionReviewVersions"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        let version = offered
+            .filter_map(Value::as_str)
+            .find(|version| REVIEW_VERSIONS.contains(version));
+        let version =
+            version.ok_or_else(|| Failure::Call("no supported conversion review versions".to_owned()))?;
+        let review = json!({
+            "apiVersion": format!("apiextensions.k8s.io/{version}"), "kind": "ConversionReview",
+            "request": {"uid": self.env.uuid(), "desiredAPIVersion": api_version, "objects": objects},
+        });
+        let answer = self
+            .call(&review, objects.len() * BODY_LIMIT)
+            .await
+            .map_err(Failure::Call)?;
+        let converted = converted_objects(&review, answer).map_err(Failure::Call)?;
+        if converted.len() != objects.len() {
+            return Err(Failure::Count {
+                found: converted.len(),
+                expected: objects.len(),
+            });
+        }
+        for (object, converted) in objects.iter_mut().zip(converted) {
+            **object = believed(object, converted, api_version)?;
+        }
+        Ok(())
+    }
+
+    async fn call(&self, review: &Value, limit: usize) -> Result<Value, String> {
+        let remote = self
+            .remote
+            .get_or_init(|| Remote::of_webhook(self.source.clone(), &self.config["clientConfig"]));
+        let (remote, path) = remote.as_ref().map_err(outbound::Error::told)?;
+        let probe = self
+            .stalled
+            .load(Ordering::Relaxed)
+            .then(|| self.probe.try_lock());
+        let _probe = probe.transpose().map_err(|_| "it has stopped answering")?;
+        let began = tokio::time::Instant::now();
+        let path = format!("{path}?timeout={}s", TIMEOUT.as_secs());
+        let answer = remote.json(&path, Some(review), TIMEOUT, limit).await;
+        self.stalled.store(
+            answer.is_err() && began.elapsed() >= SLOW_FAILURE,
+            Ordering::Relaxed,
+        );
+        answer.map_err(|error| error.told())
+    }
+}
+
+/// The objects of a successful answer to a review.
+fn converted_objects(review: &Value, mut answer: Value) -> Result<Vec<Value>, String> {
+    // The beta version asked less of webhooks.
+    let is_strict = review["apiVersion"] == "apiextensions.k8s.io/v1";
+    let (expected, found) = (meta::gvk(review), meta::gvk(&answer));
+    if is_strict && expected != found {
+        return Err(format!("expected webhook response of {expected}, got {found}"));
+    }
+    let response = answer.get_mut("response").filter(|response| response.is_object());
+    let response = response.ok_or("no response provided")?;
+    let (expected, found) = (&review["request"]["uid"], &response["uid"]);
+    if is_strict && expected != found {
+        return Err(format!("expected response.uid={expected}, got {found}"));
+    }
+    match ["status", "message"].map(|field| response["result"][field].as_str().unwrap_or_default()) {
+        ["Success", _] => {}
+        [status, ""] => return Err(format!("response.result.status was '{status}', not 'Success'")),
+        [_, message] => return Err(message.to_owned()),
+    }
+    Ok(response["convertedObjects"]
+        .as_array_mut()
+        .map(std::mem::take)
+        .unwrap_or_default())
+}
+
+/// A converted object, which must be the same one. Of its metadata only labels and annotations are the webhook's.
+fn believed(original: &Value, mut converted: Value, api_version: &str) -> Result<Value, Failure> {
+    let found = meta::api_version(&converted);
+    if found != api_version {
+        return Err(Failure::Object(format!(
+            "invalid groupVersion (expected {api_version}, received {found})"
+        )));
+    }
+    let kind: fn(&Value) -> &str = meta::kind;
+    for (what, of) in [
+        ("kind", kind),
+        ("name", meta::name),
+        ("namespace", meta::namespace),
+        ("UID", meta::uid),
+    ] {
+        let (expected, found) = (of(original), of(&converted));
+        if expected != found {
+            return Err(Failure::Object(format!(
+                "must have the same {what}: {expected} != {found}"
+            )));
+        }
+    }
+    let mut metadata = original["metadata"].as_object().cloned().unwrap_or_default();
+    for field in ["labels", "annotations"] {
+        let given = &converted["metadata"][field];
+        if given.is_null() {
+            metadata.remove(field);
+        } else if *given != original["metadata"][field] {
+            check_entries(field, given)
+                .map_err(|why| Failure::Metadata(format!("metadata.{field}: {why}")))?;
+            metadata.insert(field.to_owned(), given.clone());
+        }
+    }
+    converted["metadata"] = metadata.into();
+    Ok(converted)
+}
+
+fn check_entries(field: &str, entries: &Value) -> Result<(), String> {
+    let mut annotated = 0;
+    for (key, value) in entries.as_object().ok_or("must be an object")? {
+        let value = value.as_str().ok_or("values must be strings")?;
+        if field == "labels" {
+            names::validate_label_key(key).and(names::validate_label_value(value))?;
+        } else {
+            names::validate_annotation_key(key)?;
+            annotated += key.len() + value.len();
+        }
+    }
+    if annotated > ANNOTATIONS_LIMIT {
+        return Err(format!("may not be more than {ANNOTATIONS_LIMIT} bytes"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use machinery::patch::merge_patch;
+
+    use super::*;
+
+    fn patched(value: &Value, patch: &Value) -> Value {
+        let mut value = value.clone();
+        merge_patch(&mut value, patch);
+        value
+    }
+
+    #[test]
+    fn of_metadata_a_webhook_changes_only_labels_and_annotations() {
+        let original = json!({"apiVersion": "a/v2", "kind": "K", "metadata": {
+            "name": "n", "uid": "u", "finalizers": ["a/f"], "annotations": {"a": "b"}}});
+        let allowed = patched(
+            &original,
+            &json!({"x": 1, "metadata": {"labels": {"l": "1"}, "annotations": null}}),
+        );
+        let sent = patched(
+            &allowed,
+            &json!({"metadata": {"finalizers": null, "generation": 9}}),
+        );
+        assert_eq!(believed(&original, sent, "a/v2").unwrap(), allowed);
+        for (patch, want) in [
+            (json!(7), "invalid groupVersion"),
+            (json!({"apiVersion": "a/v1"}), "invalid groupVersion"),
+            (json!({"kind": "L"}), "same kind"),
+            (json!({"metadata": []}), "same name"),
+            (json!({"metadata": {"namespace": "other"}}), "same namespace"),
+            (json!({"metadata": {"uid": "v"}}), "same UID"),
+            (
+                json!({"metadata": {"labels": {"l": "not a value"}}}),
+                "metadata.labels",
+            ),
+            (
+                json!({"metadata": {"annotations": {"a": 1}}}),
+                "metadata.annotations",
+            ),
+        ] {
+            let failure = believed(&original, patched(&original, &patch), "a/v2").unwrap_err();
+            assert!(failure.to_string().contains(want), "{patch}: {failure}");
+        }
+    }
+
+    #[test]
+    fn an_answer_is_a_success_and_belongs_to_its_review() {
+        let review = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview", "request": {"uid": "1"},
+            "response": {"uid": "1", "result": {"status": "Success"}, "convertedObjects": [{}]}});
+        assert_eq!(converted_objects(&review, review.clone()), Ok(vec![json!({})]));
+        for (patch, want) in [
+            (json!({"kind": "Status"}), "expected webhook response of"),
+            (json!({"response": 1}), "no response provided"),
+            (json!({"response": {"uid": "2"}}), "expected response.uid"),
+            (
+                json!({"response": {"result": null}}),
+                "response.result.status was ''",
+            ),
+            (
+                json!({"response": {"result": {"status": "Failure", "message": "no port"}}}),
+                "no port",
+            ),
+        ] {
+            let why = converted_objects(&review, patched(&review, &patch)).unwrap_err();
+            assert!(why.starts_with(want), "{patch}: {why}");
+        }
+    }
+}

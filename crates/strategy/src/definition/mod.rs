@@ -1,0 +1,242 @@
+//! CustomResourceDefinitions: their names, versions and conversion, and what their status says.
+
+mod status;
+mod versions;
+
+use std::collections::BTreeSet;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use machinery::names;
+use serde_json::{Value, json};
+
+use crate::{Field, Generation, Strategy, default_field, field_mut, lookup};
+use status::{APPROVAL, Approval};
+pub use status::{CLEANUP, Taken, begin_deletion, end_deletion, is, settle};
+
+/// The versions of `ConversionReview` that are spoken.
+pub const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
+
+pub(crate) static DEFINITION: Strategy = Strategy {
+    default: Some(default),
+    create: Some(|definition| {
+        definition["status"] = json!({"acceptedNames": {"plural": "", "kind": ""}});
+        note_storage_version(definition);
+    }),
+    update: Some(|definition, _| note_storage_version(definition)),
+    validate: Some(validate),
+    validate_status: Some(|definition| validate_names(definition.at("status.acceptedNames"))),
+    warn: Some(versions::warn_of_formats),
+    generation: Generation::Spec,
+    unconditional_update: false,
+    ..Strategy::PLAIN
+};
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+/// The name of the version in which objects are written.
+pub fn storage_version(definition: &Value) -> Option<&str> {
+    let mut versions = items(&definition["spec"]["versions"]).iter();
+    Some(
+        versions.find(|version| version["storage"] == true)?["name"]
+            .as_str()
+            .unwrap_or_default(),
+    )
+}
+
+fn default(definition: &mut Value) {
+    if items(&definition["status"]["storedVersions"]).is_empty() {
+        note_storage_version(definition);
+    }
+    let Some(spec) = field_mut(definition, "spec") else {
+        return;
+    };
+    default_field(spec, "conversion", json!({"strategy": "None"}));
+    if let Some(service) = spec.pointer_mut("/conversion/webhook/clientConfig/service") {
+        default_field(service, "port", 443);
+    }
+    if let Some(names) = field_mut(spec, "names") {
+        let kind = names["kind"].as_str().unwrap_or_default().to_owned();
+        if !kind.is_empty() {
+            default_field(names, "singular", kind.to_lowercase());
+            default_field(names, "listKind", format!("{kind}List"));
+        }
+    }
+}
+
+fn note_storage_version(definition: &mut Value) {
+    let mut stored = items(&definition["status"]["storedVersions"]).to_vec();
+    if let Some(version) = storage_version(definition).map(Value::from)
+        && !stored.contains(&version)
+    {
+        stored.push(version);
+        machinery::meta::ensure_map(definition, "status").insert("storedVersions".to_owned(), stored.into());
+    }
+}
+
+fn validate(definition: Field<'_>) {
+    let spec = definition.at("spec");
+    let (group, names) = (spec.at("group"), spec.at("names"));
+    if !definition.is_update() {
+        let wanted = format!("{}.{}", names.at("plural").text(), group.text());
+        for path in ["metadata.generateName", "metadata.name"] {
+            let name = definition.at(path);
+            name.must(
+                name.is_empty() || name.text() == wanted,
+                "must be spec.names.plural+\".\"+spec.group",
+            );
+        }
+    }
+    group.required().is(domain);
+    spec.at("scope").required().one_of(&["Cluster", "Namespaced"]);
+    versions::validate(spec);
+    for name in ["plural", "singular", "kind", "listKind"] {
+        names.at(name).required();
+    }
+    validate_names(names);
+    validate_conversion(spec.at("conversion"));
+    if is(definition.old(), "Established") {
+        spec.at("scope").or_empty().immutable();
+        names.at("kind").or_empty().immutable();
+    }
+    group.or_empty().immutable();
+    names.at("plural").or_empty().immutable();
+    validate_stored_versions(definition);
+    validate_approval(definition);
+    let preserve = spec.at("preserveUnknownFields");
+    preserve.must(
+        !preserve.is_true(),
+        "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead",
+    );
+}
+
+/// Several problems of a name as one.
+fn together(lead: &str, problems: &[String]) -> Vec<String> {
+    Vec::from_iter((!problems.is_empty()).then(|| format!("{lead}{}", problems.join(","))))
+}
+
+fn label(text: &str) -> Vec<String> {
+    together("", &names::dns1035_label_problems(text))
+}
+
+fn kind_name(text: &str) -> Vec<String> {
+    let problems = names::dns1035_label_problems(&text.to_lowercase());
+    together("may have mixed case, but should otherwise match: ", &problems)
+}
+
+fn domain(text: &str) -> Vec<String> {
+    match names::dns1123_subdomain_problems(text).as_slice() {
+        [] => crate::formats::unless(text.contains('.'), "should be a domain with at least one dot"),
+        problems => together("", problems),
+    }
+}
+
+fn validate_names(names: Field<'_>) {
+    names.at("plural").optional().is(label);
+    names.at("singular").optional().is(label);
+    let kind = names.at("kind").optional().is(kind_name);
+    let list = names.at("listKind").optional().is(kind_name);
+    list.must(
+        !kind.is_set() || kind.value != list.value,
+        "kind and listKind may not be the same",
+    );
+    for words in ["shortNames", "categories"] {
+        names.at(words).each(|word| {
+            word.is(label);
+        });
+    }
+}
+
+fn validate_conversion(conversion: Field<'_>) {
+    let strategy = conversion.at("strategy");
+    let preserves = conversion.root().at("spec.preserveUnknownFields").is_true();
+    strategy.must(
+        !preserves || strategy.text() == "None",
+        "must be None if spec.preserveUnknownFields is true",
+    );
+    strategy.required().one_of(&["None", "Webhook"]);
+    let client = conversion
+        .at("webhook.clientConfig")
+        .called("webhookClientConfig");
+    let reviews = conversion
+        .at("webhook.conversionReviewVersions")
+        .called("conversionReviewVersions");
+    if strategy.text() != "Webhook" {
+        for field in [client, reviews.optional()] {
+            field.absent("should not be set when strategy is not set to Webhook");
+        }
+        return;
+    }
+    client.required_as("required when strategy is set to Webhook");
+    // A new definition may hold a placeholder until a certificate is injected; it is not established meanwhile.
+    let definition = conversion.root();
+    if is(definition.old(), "Established") && has_usable_bundle(definition.old()) {
+        let why = "unable to load root certificates: unable to parse bytes as PEM block";
+        client
+            .at("caBundle")
+            .must(has_usable_bundle(definition.value), why);
+    }
+    let mut seen = BTreeSet::new();
+    for version in reviews.items() {
+        if seen.insert(version.text()) {
+            version.is(names::dns1035_label_problems);
+        } else {
+            version.invalid("duplicate version");
+        }
+    }
+    let is_spoken = seen.is_empty() || REVIEW_VERSIONS.iter().any(|known| seen.contains(known));
+    reviews
+        .required()
+        .must(is_spoken, "must include at least one of v1, v1beta1");
+}
+
+/// Whether the authorities of the conversion webhook, if any are named, are certificates in PEM.
+fn has_usable_bundle(definition: &Value) -> bool {
+    let bundle = lookup(definition, "spec.conversion.webhook.clientConfig.caBundle");
+    let pem = STANDARD
+        .decode(bundle.as_str().unwrap_or_default())
+        .unwrap_or_default();
+    pem.is_empty() || String::from_utf8_lossy(&pem).contains("-----BEGIN CERTIFICATE-----")
+}
+
+fn validate_stored_versions(definition: Field<'_>) {
+    let (stored, versions) = (
+        definition.at("status.storedVersions"),
+        definition.at("spec.versions"),
+    );
+    if stored.is_empty() {
+        return stored.invalid("must have at least one stored version");
+    }
+    let mut unknown: BTreeSet<&str> = stored.items().map(|name| name.text()).collect();
+    for version in versions.list() {
+        let name = version["name"].as_str().unwrap_or_default();
+        let holds = unknown.remove(name) || version["storage"] != true;
+        stored.must(holds, format_args!("must have the storage version {name}"));
+    }
+    for version in stored.items().filter(|version| unknown.remove(version.text())) {
+        let name = version.text();
+        version.invalid(format_args!(
+            "missing from spec.versions; {name} was previously a storage version, and must remain in spec.versions \
+             until a storage migration ensures no data remains persisted in {name} and removes {name} from \
+             status.storedVersions"
+        ));
+    }
+}
+
+fn validate_approval(definition: Field<'_>) {
+    let Some(approval) = Approval::of(definition.value) else {
+        return;
+    };
+    let annotations = definition.at("metadata.annotations");
+    let annotation = annotations.key(APPROVAL);
+    if Approval::of(definition.old()) == Some(approval) {
+        return;
+    }
+    match approval {
+        Approval::Missing => annotation.missing(&approval.message("")),
+        Approval::Invalid => annotation.invalid(approval.message("")),
+        Approval::Approved | Approval::Unapproved => {}
+    }
+}

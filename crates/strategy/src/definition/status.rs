@@ -1,0 +1,218 @@
+//! What the server says of a definition: which of its names are accepted, whether it is served, how far its deletion is.
+
+use std::collections::BTreeSet;
+
+use machinery::{conditions, meta};
+use serde_json::{Map, Value, json};
+
+use super::{has_usable_bundle, items};
+
+/// Keeps a definition until its objects are gone.
+pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
+/// The annotation that a definition in one of Kubernetes' own groups needs.
+pub(super) const APPROVAL: &str = "api-approved.kubernetes.io";
+
+/// Status, reason and message of a condition.
+type State<'a> = (&'a str, &'a str, &'a str);
+
+/// The names that other resources of a group have.
+#[derive(Debug, Default)]
+pub struct Taken<'a> {
+    /// Plurals, singulars and short names.
+    pub resources: BTreeSet<&'a str>,
+    /// Kinds of objects and of lists.
+    pub kinds: BTreeSet<&'a str>,
+}
+
+/// Whether a condition of a definition is true.
+pub fn is(definition: &Value, condition: &str) -> bool {
+    let mut conditions = items(&definition["status"]["conditions"]).iter();
+    conditions.any(|found| found["type"] == condition && found["status"] == "True")
+}
+
+fn set(definition: &mut Value, condition: &str, (status, reason, message): State<'_>, now: &str) {
+    let condition = json!({
+        "type": condition, "status": status, "reason": reason, "message": message, "lastTransitionTime": now,
+    });
+    let merged = conditions::merge(items(&definition["status"]["conditions"]), condition);
+    meta::ensure_map(definition, "status").insert("conditions".to_owned(), merged.into());
+}
+
+/// Brings the status up to date. `now` is the time of conditions that change.
+pub fn settle(definition: &mut Value, taken: &Taken<'_>, now: &str) {
+    if let Some(approval) = Approval::of(definition) {
+        let message = approval.message(meta::annotation(definition, APPROVAL).unwrap_or_default());
+        let status = if approval == Approval::Approved {
+            "True"
+        } else {
+            "False"
+        };
+        let state = (status, &*format!("{approval:?}Annotation"), &*message);
+        set(definition, "KubernetesAPIApprovalPolicyConformant", state, now);
+    }
+    let conflict = accept_names(definition, taken);
+    let names = match &conflict {
+        Some((reason, message)) => ("False", *reason, message.as_str()),
+        None => ("True", "NoConflicts", "no conflicts found"),
+    };
+    set(definition, "NamesAccepted", names, now);
+    if !is(definition, "Established") {
+        let state = if conflict.is_some() {
+            ("False", "NotAccepted", "not all names are accepted")
+        } else if has_usable_bundle(definition) {
+            (
+                "True",
+                "InitialNamesAccepted",
+                "the initial names have been accepted",
+            )
+        } else {
+            (
+                "False",
+                "InvalidCABundle",
+                "The conversion webhook CABundle is invalid",
+            )
+        };
+        set(definition, "Established", state, now);
+    }
+    if meta::is_deleting(definition) && meta::has_finalizer(definition, CLEANUP) {
+        let state = (
+            "True",
+            "InstanceDeletionInProgress",
+            "CustomResource deletion is in progress",
+        );
+        set(definition, "Terminating", state, now);
+    }
+}
+
+/// Accepts each name that is free or the definition's already. Tells of the last that is neither.
+fn accept_names(definition: &mut Value, taken: &Taken<'_>) -> Option<(&'static str, String)> {
+    fn words(value: &Value) -> impl Iterator<Item = &str> {
+        items(value).iter().chain([value]).filter_map(Value::as_str)
+    }
+    let (wanted, had) = (
+        &definition["spec"]["names"],
+        &definition["status"]["acceptedNames"],
+    );
+    let (mut accepted, mut conflict) = (Map::new(), None);
+    for (field, reason, taken) in [
+        ("plural", "PluralConflict", &taken.resources),
+        ("singular", "SingularConflict", &taken.resources),
+        ("shortNames", "ShortNamesConflict", &taken.resources),
+        ("kind", "KindConflict", &taken.kinds),
+        ("listKind", "ListKindConflict", &taken.kinds),
+        ("categories", "", &BTreeSet::new()),
+    ] {
+        let own: BTreeSet<&str> = words(&had[field]).collect();
+        let in_use = words(&wanted[field]).filter(|name| taken.contains(name) && !own.contains(name));
+        let in_use: Vec<String> = in_use.map(|name| format!("{name:?} is already in use")).collect();
+        match in_use.as_slice() {
+            [] => {}
+            [one] => conflict = Some((reason, one.clone())),
+            many => conflict = Some((reason, format!("[{}]", many.join(", ")))),
+        }
+        let names = if in_use.is_empty() { wanted } else { had };
+        accepted.extend(names.get(field).map(|name| (field.to_owned(), name.clone())));
+    }
+    meta::ensure_map(definition, "status").insert("acceptedNames".to_owned(), accepted.into());
+    conflict
+}
+
+/// Marks a definition as being deleted: it stays until its objects are gone.
+pub fn begin_deletion(definition: &mut Value, now: &str) {
+    meta::set_text(definition, "deletionTimestamp", now);
+    meta::add_finalizer(definition, CLEANUP);
+    let message = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
+    set(
+        definition,
+        "Terminating",
+        ("True", "InstanceDeletionPending", message),
+        now,
+    );
+}
+
+/// Says that its objects are gone.
+pub fn end_deletion(definition: &mut Value, now: &str) {
+    meta::remove_finalizer(definition, CLEANUP);
+    set(
+        definition,
+        "Terminating",
+        ("False", "InstanceDeletionCompleted", "removed all instances"),
+        now,
+    );
+}
+
+/// What the annotation [`APPROVAL`] says; the names are those in the reasons of its condition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Approval {
+    Missing,
+    Invalid,
+    Approved,
+    Unapproved,
+}
+
+impl Approval {
+    /// `None` where the group needs none.
+    pub(super) fn of(definition: &Value) -> Option<Self> {
+        let group = format!(".{}", definition["spec"]["group"].as_str()?);
+        let is_url = |text: &str| {
+            let parts = text.split_once("://");
+            parts.is_some_and(|(scheme, rest)| {
+                !scheme.is_empty() && !rest.is_empty() && !rest.starts_with('/')
+            })
+        };
+        let approval = match meta::annotation(definition, APPROVAL).unwrap_or_default() {
+            "" => Self::Missing,
+            text if text.starts_with("unapproved") => Self::Unapproved,
+            text if is_url(text) => Self::Approved,
+            _ => Self::Invalid,
+        };
+        (group.ends_with(".k8s.io") || group.ends_with(".kubernetes.io")).then_some(approval)
+    }
+
+    pub(super) fn message(self, annotation: &str) -> String {
+        let needed = |how: &str| {
+            format!(
+                "protected groups must have approval annotation {APPROVAL:?}{how}, see \
+                 https://github.com/kubernetes/enhancements/pull/1111"
+            )
+        };
+        match self {
+            Self::Missing => needed(""),
+            Self::Invalid => needed(" with either a URL or a reason starting with \"unapproved\""),
+            Self::Approved => format!("approved in {annotation}"),
+            Self::Unapproved => format!("not approved: {annotation:?}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_definition_is_established_once_all_its_names_were_free_and_stays_so() {
+        let mut definition =
+            json!({"spec": {"group": "example.com", "names": {"plural": "wheels", "kind": "Wheel"}}});
+        for (short, taken, want, accepted) in [
+            ("w", "w", ["ShortNamesConflict", "NotAccepted"], json!(null)),
+            ("w", "x", ["NoConflicts", "InitialNamesAccepted"], json!(["w"])),
+            (
+                "x",
+                "x",
+                ["ShortNamesConflict", "InitialNamesAccepted"],
+                json!(["w"]),
+            ),
+        ] {
+            definition["spec"]["names"]["shortNames"] = json!([short]);
+            let taken = Taken {
+                resources: [taken].into(),
+                ..Taken::default()
+            };
+            settle(&mut definition, &taken, "now");
+            let status = &definition["status"];
+            assert_eq!([0, 1].map(|at| status["conditions"][at]["reason"].clone()), want);
+            assert_eq!(status["acceptedNames"]["shortNames"], accepted);
+            assert_eq!(status["acceptedNames"]["plural"], "wheels");
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! The versions of a definition: schemas, subresources, printer columns and selectable fields.
+
+use std::collections::BTreeSet;
+
+use machinery::Cause;
+use machinery::schema::structural_problems;
+use serde_json::Value;
+
+use super::{items, label};
+use crate::Field;
+
+const MAX_SELECTABLE_FIELDS: usize = 8;
+
+/// A rule about a part of some versions, which all have it alike.
+type PartRule = fn(Field<'_>, &[Value]);
+
+/// The parts of a version, each with the field of `spec` under which it is reported when all versions agree on it.
+const PARTS: [(&str, &str, PartRule); 4] = [
+    ("schema", "validation", schema),
+    ("subresources", "subresources", subresources),
+    ("additionalPrinterColumns", "additionalPrinterColumns", columns),
+    ("selectableFields", "selectableFields", selectable_fields),
+];
+
+fn agree(versions: &[Value], part: &str) -> bool {
+    versions.windows(2).all(|pair| pair[0][part] == pair[1][part])
+}
+
+pub(super) fn validate(spec: Field<'_>) {
+    let versions = spec.at("versions").each(|version| {
+        version.at("schema.openAPIV3Schema").required();
+        version.at("name").or_empty().is(label);
+        deprecation(version);
+    });
+    let all = versions.list();
+    let preserve = spec.at("preserveUnknownFields");
+    if preserve.is_true() && nodes(all).any(|node| !node["default"].is_null()) {
+        preserve.invalid("must be false in order to use defaults in the schema");
+    }
+    let names: BTreeSet<_> = all.iter().map(|version| version["name"].as_str()).collect();
+    let stored = all.iter().filter(|version| version["storage"] == true).count();
+    versions
+        .must(names.len() == all.len(), "must contain unique version names")
+        .must(
+            stored == 1,
+            "must have exactly one version marked as storage version",
+        );
+    let first = &versions.value[0];
+    spec.at("version").holding(&first["name"]).optional().is(label);
+    for (part, shared, rule) in PARTS {
+        if agree(all, part) {
+            spec.at(shared).holding(&first[part]).then(|part| rule(part, all));
+        } else {
+            for version in versions.items() {
+                version
+                    .at(part)
+                    .then(|part| rule(part, std::slice::from_ref(version.value)));
+            }
+        }
+    }
+}
+
+fn deprecation(version: Field<'_>) {
+    let Some(warning) = version.get("deprecationWarning") else {
+        return;
+    };
+    if !version.at("deprecated").is_true() {
+        return warning.invalid("can only be set for deprecated versions");
+    }
+    warning
+        .must(warning.len() <= 256, "must be <= 256 characters long")
+        .must(!warning.is_empty(), "must not be an empty string");
+    if let Some(at) = warning
+        .text()
+        .find(|c: char| c.is_control() || (c.is_whitespace() && c != ' '))
+    {
+        warning.invalid(format_args!(
+            "must only contain printable UTF-8 characters; non-printable character found at index {at}"
+        ));
+    }
+}
+
+fn schema(part: Field<'_>, versions: &[Value]) {
+    let Some(schema) = part.get("openAPIV3Schema") else {
+        return;
+    };
+    if versions
+        .iter()
+        .any(|version| !version["subresources"]["status"].is_null())
+    {
+        root_with_status(schema);
+    }
+    // What was accepted stays so, also by a release that looks closer.
+    let mut stored = items(&part.root().old()["spec"]["versions"]).iter();
+    if !stored.any(|old| old["schema"] == *part.value) {
+        schema.report(|problems| problems.extend(structural_problems(schema.value, &schema.to_string())));
+    }
+}
+
+/// `status` is written and validated by itself, so the root may say nothing that ties it to the other fields.
+fn root_with_status(schema: Field<'_>) {
+    const ALLOWED: &str = "Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength \
+        MinLength Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties ExternalDocs Example \
+        XPreserveUnknownFields XValidations";
+    const WHERE: &str = "at the root of the schema if the status subresource is enabled";
+    let is_allowed = |keyword: &str| {
+        let name = keyword.replace("-kubernetes-", "").replace('-', "");
+        ALLOWED
+            .split(' ')
+            .any(|allowed| allowed.eq_ignore_ascii_case(&name))
+    };
+    let kind = schema.at("type");
+    if !matches!(kind.text(), "" | "object") {
+        kind.invalid(format_args!("only \"object\" is allowed as the type {WHERE}"));
+    } else if !schema.entries().all(|(keyword, _)| is_allowed(keyword)) {
+        schema.invalid(format_args!("only [{ALLOWED}] fields are allowed {WHERE}"));
+    }
+}
+
+/// A path from the root of an object that leads below one of some fields, if any are given.
+fn json_path(path: Field<'_>, below: &[&str]) {
+    if !path.is_set() {
+        return;
+    }
+    let is_below = |field: &&str| {
+        path.text()
+            .strip_prefix(field)
+            .is_some_and(|rest| rest.starts_with('.'))
+    };
+    if !path.text().starts_with('.') {
+        path.invalid("must be a simple json path starting with .");
+    } else if !below.is_empty() && !below.iter().any(is_below) {
+        let either = if below.len() > 1 { "either " } else { "" };
+        path.invalid(format_args!(
+            "should be a json path under {either}{}",
+            below.join(" or ")
+        ));
+    }
+}
+
+fn subresources(subresources: Field<'_>, _: &[Value]) {
+    let Some(scale) = subresources.get("scale") else {
+        return;
+    };
+    json_path(scale.at("specReplicasPath").required(), &[".spec"]);
+    json_path(scale.at("statusReplicasPath").required(), &[".status"]);
+    json_path(scale.at("labelSelectorPath").optional(), &[".spec", ".status"]);
+}
+
+fn columns(columns: Field<'_>, _: &[Value]) {
+    const TYPES: &str = "boolean,date,integer,number,string";
+    const FORMATS: &str = "byte,date,date-time,double,float,int32,int64,password";
+    columns.each(|column| {
+        column.at("name").required();
+        column.at("type").required_as(&format!("must be one of {TYPES}"));
+        for (field, known) in [(column.at("type"), TYPES), (column.at("format"), FORMATS)] {
+            let holds = field.is_empty() || known.split(',').any(|word| word == field.text());
+            field.must(holds, format_args!("must be one of {known}"));
+        }
+        json_path(column.at("jsonPath").called("JSONPath").required(), &[]);
+    });
+}
+
+fn selectable_fields(fields: Field<'_>, versions: &[Value]) {
+    // Kubernetes finds the schema only if it is shared by all versions, or not, just as the fields are.
+    let all = items(&fields.root().value["spec"]["versions"]);
+    let is_shared = versions.len() == all.len();
+    let schema = &versions[0]["schema"]["openAPIV3Schema"];
+    if schema.is_null() || is_shared != agree(all, "schema") {
+        return fields.holding(&Value::from("")).invalid(if is_shared {
+            "may only be set when validations.schema is included"
+        } else {
+            "may only be set when `version.schema.openAPIV3Schema` is not included"
+        });
+    }
+    let mut seen = BTreeSet::new();
+    for field in fields.items() {
+        field.at("jsonPath").required().then(|path| match selected(schema, path.text()) {
+            Err(why) => path.invalid(format_args!("is an invalid path: {why}")),
+            Ok(node) => {
+                path.must(path.text().split('.').nth(1) != Some("metadata"), "must not point to fields in metadata");
+                path.must(
+                    matches!(node["type"].as_str(), Some("string" | "boolean" | "integer")),
+                    "must point to a field of type string, boolean or integer. Enum string fields and strings with \
+                     formats are allowed.",
+                );
+                if !seen.insert(path.text().to_owned()) {
+                    path.duplicate();
+                }
+            }
+        });
+    }
+    if seen.len() > MAX_SELECTABLE_FIELDS {
+        let cause = Cause::too_many(
+            &fields.to_string(),
+            seen.len() as u64,
+            MAX_SELECTABLE_FIELDS as u64,
+        );
+        fields.report(|problems| problems.extend(vec![cause]));
+    }
+}
+
+/// The node of a schema that a path such as `.spec.color` leads to.
+fn selected<'a>(schema: &'a Value, path: &str) -> Result<&'a Value, String> {
+    if path.contains('[') {
+        return Err("array notation is not allowed".to_owned());
+    }
+    let mut names = path.split('.');
+    if let Some(stray) = names.next().filter(|first| !first.is_empty()) {
+        return Err(format!("expected [ or . but got: {stray}"));
+    }
+    names.try_fold(schema, |node, name| {
+        let mut below = [&node["properties"][name], &node["additionalProperties"]].into_iter();
+        below
+            .find(|node| node.is_object())
+            .ok_or_else(|| "does not refer to a valid field".to_owned())
+    })
+}
+
+/// The nodes that describe fields, of the schemas of some versions.
+fn nodes(versions: &[Value]) -> impl Iterator<Item = &Value> {
+    let mut left: Vec<&Value> = versions
+        .iter()
+        .map(|version| &version["schema"]["openAPIV3Schema"])
+        .collect();
+    std::iter::from_fn(move || {
+        let node = left.pop()?;
+        left.extend(
+            node["properties"]
+                .as_object()
+                .into_iter()
+                .flat_map(|fields| fields.values()),
+        );
+        left.extend(
+            node.get("items")
+                .into_iter()
+                .chain(node.get("additionalProperties")),
+        );
+        Some(node)
+    })
+}
+
+/// Warns of formats of strings that are new in the definition, and that nothing checks.
+pub(super) fn warn_of_formats(definition: Field<'_>) {
+    fn formats(definition: &Value) -> BTreeSet<&str> {
+        let strings = nodes(items(&definition["spec"]["versions"])).filter(|node| node["type"] == "string");
+        strings.filter_map(|node| node["format"].as_str()).collect()
+    }
+    for format in formats(definition.value).difference(&formats(definition.old())) {
+        if !machinery::schema::is_known_format(format) {
+            definition.warn(format_args!("unrecognized format {format:?}"));
+        }
+    }
+}
