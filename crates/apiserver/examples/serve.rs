@@ -45,8 +45,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let shutdown = CancellationToken::new();
     let listener = tokio::net::TcpListener::bind(&address).await?;
     let url = format!("https://{}", listener.local_addr()?);
-    let tasks =
-        controllers::govern(&server, Facts::of(&pki, listener.local_addr()?.port()), &shutdown).await?;
+    let facts = Facts {
+        front_proxy: Some(ServingCertificate::new(&pki.front_proxy)?),
+        ..Facts::of(&pki, listener.local_addr()?.port())
+    };
+    let tasks = controllers::govern(&server, facts, &shutdown).await?;
     std::fs::write(&file, pki.admin_kubeconfig("example", &url).to_text())?;
     let tls = server_config(
         ServingCertificate::new(&pki.serving)?,

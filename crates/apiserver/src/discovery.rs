@@ -1,5 +1,6 @@
 //! What a client can find out about the server: groups, versions and resources, in the old and the aggregated form.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -8,31 +9,9 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use smol_str::SmolStr;
 
+use crate::aggregation::{Priority, Registration, local};
 use crate::group::GroupHandler;
 use crate::registry::{Served, Snapshot, Subresource, version_rank};
-
-/// Groups that clients see first, in this order; the others follow by name.
-const FIRST: &[&str] = &[
-    "apiregistration.k8s.io",
-    "apps",
-    "events.k8s.io",
-    "authentication.k8s.io",
-    "authorization.k8s.io",
-    "autoscaling",
-    "batch",
-    "certificates.k8s.io",
-    "networking.k8s.io",
-    "policy",
-    "rbac.authorization.k8s.io",
-    "storage.k8s.io",
-    "admissionregistration.k8s.io",
-    "apiextensions.k8s.io",
-    "scheduling.k8s.io",
-    "coordination.k8s.io",
-    "node.k8s.io",
-    "discovery.k8s.io",
-    "flowcontrol.apiserver.k8s.io",
-];
 
 /// The content type of the aggregated form.
 pub(crate) const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -41,11 +20,30 @@ pub(crate) const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2
 pub(crate) struct Discovery {
     snapshot: Arc<Snapshot>,
     handlers: Vec<Arc<dyn GroupHandler>>,
+    registered: Vec<Arc<Registration>>,
 }
 
 impl Discovery {
     pub(crate) fn new(snapshot: Arc<Snapshot>, handlers: Vec<Arc<dyn GroupHandler>>) -> Self {
-        Self { snapshot, handlers }
+        Self {
+            snapshot,
+            handlers,
+            registered: Vec::new(),
+        }
+    }
+
+    /// With what APIServices register.
+    pub(crate) fn with(self, registered: Vec<Arc<Registration>>) -> Self {
+        Self { registered, ..self }
+    }
+
+    fn registration(&self, group: &str, version: &str) -> Option<&Arc<Registration>> {
+        self.registered.iter().find(|one| one.is(group, version))
+    }
+
+    fn priority(&self, group: &str, version: &str) -> Priority {
+        self.registration(group, version)
+            .map_or_else(|| local::priority(group, version), |one| one.priority)
     }
 
     /// `/api`.
@@ -60,20 +58,29 @@ impl Discovery {
     fn groups(&self) -> Vec<(SmolStr, Vec<SmolStr>)> {
         let mut groups: BTreeMap<SmolStr, Vec<SmolStr>> = self.snapshot.groups();
         groups.remove("");
-        for handler in &self.handlers {
-            let versions = groups.entry(SmolStr::new(handler.group())).or_default();
-            if !versions.iter().any(|version| version == handler.version()) {
-                versions.push(SmolStr::new(handler.version()));
-                versions.sort_by_key(|version| std::cmp::Reverse(version_rank(version)));
-            }
+        let computed = self
+            .handlers
+            .iter()
+            .map(|handler| (handler.group(), handler.version()));
+        let proxied = self.registered.iter().filter(|one| one.backend.is_some());
+        for (group, version) in computed.chain(proxied.map(|one| (one.group.as_str(), one.version.as_str())))
+        {
+            groups.entry(group.into()).or_default().push(version.into());
+        }
+        for (group, versions) in &mut groups {
+            versions.sort_by_key(|version| {
+                Reverse((self.priority(group, version).version, version_rank(version)))
+            });
+            versions.dedup();
         }
         let mut groups: Vec<_> = groups.into_iter().collect();
-        groups.sort_by_key(|(name, _)| {
-            let place = FIRST
-                .iter()
-                .position(|first| first == name)
-                .unwrap_or(FIRST.len());
-            (place, name.clone())
+        groups.sort_by_cached_key(|(group, versions)| {
+            Reverse(
+                versions
+                    .iter()
+                    .map(|version| self.priority(group, version).group)
+                    .max(),
+            )
         });
         groups
     }
@@ -154,6 +161,16 @@ impl Discovery {
     }
 
     fn version(&self, group: &str, version: &str) -> Value {
+        if let Some(proxied) = self
+            .registration(group, version)
+            .filter(|one| one.backend.is_some())
+        {
+            let Some(offer) = proxied.offer() else {
+                return json!({"version": version, "freshness": "Stale"});
+            };
+            let resources = converted(group, version, &json!({"resources": offer.resources}));
+            return json!({"version": version, "freshness": "Current", "resources": resources});
+        }
         let mut resources: Vec<Value> = self
             .snapshot
             .of(group, version)

@@ -6,6 +6,7 @@
 
 mod addresses;
 mod admission;
+mod aggregation;
 pub mod authn;
 pub mod authz;
 pub mod body;
@@ -37,6 +38,7 @@ mod paths;
 pub mod pki;
 pub mod query;
 mod registry;
+pub mod relay;
 pub mod request_info;
 pub mod respond;
 pub mod reviews;

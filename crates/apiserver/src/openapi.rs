@@ -65,12 +65,24 @@ pub(crate) async fn answer(
 
 /// Documents that were asked for, by name.
 #[derive(Debug, Default)]
-pub(crate) struct Documents(Mutex<BTreeMap<String, Arc<OnceLock<Bytes>>>>);
+pub(crate) struct Documents(Mutex<BTreeMap<String, Edition>>);
+
+/// A document, and what it depends on besides the resources that are served.
+type Edition = (String, Arc<OnceLock<Bytes>>);
 
 impl Documents {
     fn get(&self, name: &str, make: impl FnOnce() -> Bytes) -> Bytes {
+        self.edition(name, "", make)
+    }
+
+    /// Only the edition that was last asked for is kept.
+    fn edition(&self, name: &str, edition: &str, make: impl FnOnce() -> Bytes) -> Bytes {
         let mut documents = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let document = documents.entry(name.to_owned()).or_default().clone();
+        let kept = documents.entry(name.to_owned()).or_default();
+        if kept.0 != edition {
+            *kept = (edition.to_owned(), Arc::default());
+        }
+        let document = kept.1.clone();
         // One that takes long keeps nobody from the others.
         drop(documents);
         document.get_or_init(make).clone()
@@ -101,6 +113,12 @@ fn index(server: &ApiServer, snapshot: &Snapshot) -> Value {
         }
     }
     documents.extend(server.groups().iter().map(|handler| place(handler.as_ref())));
+    documents.extend(server.aggregator.all().iter().filter_map(|one| {
+        Some((
+            path_of(&one.group, &one.version),
+            one.offer()?.openapi_hash.clone()?,
+        ))
+    }));
     listed(&documents)
 }
 
@@ -191,9 +209,12 @@ fn version_two(
         .unwrap_or_default();
     let chosen = media_type(accept, &[JSON, CONTENT_TYPE, ANSWER_CONTENT_TYPE])?;
     let content_type = if chosen == JSON { JSON } else { ANSWER_CONTENT_TYPE };
-    let tag = tag(content_type, snapshot.all().iter());
+    let registered = server.aggregator.all();
+    let fragments = || registered.iter().filter_map(|one| one.offer()?.swagger.as_ref());
+    let edition: String = fragments().map(|fragment| fragment.tag.as_str()).collect();
+    let tag = tag(&format!("{content_type}{edition}"), snapshot.all().iter());
     Ok(unless_known(headers, content_type, &tag, || {
-        snapshot.documents.get(content_type, || {
+        snapshot.documents.edition(content_type, &edition, || {
             let custom: Vec<CustomKind<'_>> = snapshot
                 .all()
                 .iter()
@@ -201,6 +222,7 @@ fn version_two(
                 .collect();
             let mut document = v2(&custom);
             describe(server, document.get_mut("definitions"));
+            fragments().for_each(|fragment| fragment.add_to(&mut document));
             Bytes::from(if content_type == JSON {
                 document.to_string().into_bytes()
             } else {

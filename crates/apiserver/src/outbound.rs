@@ -23,6 +23,11 @@ use crate::pki::{self, Identity, PkiError};
 
 /// A peer that has not taken the connection by then is not there.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// After so long a silence TCP asks whether the peer is still there: a watch would wait for ever.
+const KEEPALIVE: Duration = Duration::from_secs(30);
+
+/// The label by which an EndpointSlice names its Service.
+pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// Why a call was not answered as it should.
 #[derive(Debug, thiserror::Error)]
@@ -34,14 +39,17 @@ pub enum Error {
     #[error("the certificate authorities cannot be used")]
     Trust(#[from] PkiError),
     /// The Service is not there.
-    #[error("service {0:?} not found")]
-    NoService(String),
+    #[error("service {:?} not found", .0.name)]
+    NoService(Key),
     /// The Service has no such port.
-    #[error("service {0:?} has no port {1}")]
-    NoPort(String, u16),
-    /// Nothing that is ready stands behind the Service.
-    #[error("no endpoints available for service {0:?}")]
-    NoEndpoints(String),
+    #[error("service {name:?} has no port {1}", name = .0.name)]
+    NoPort(Key, u16),
+    /// The Service has no EndpointSlices.
+    #[error("no endpoints available for service {:?}", .0.name)]
+    NoSlices(Key),
+    /// Nothing that is ready stands behind the Service's port of this name.
+    #[error("no endpoints available for service {:?}", .0.name)]
+    NoEndpoints(Key, String),
     /// The Service cannot be read.
     #[error("the object store does not answer")]
     Source(#[from] source::Error),
@@ -130,6 +138,7 @@ impl Remote {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
+        tcp.set_keepalive(Some(KEEPALIVE));
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
@@ -188,12 +197,25 @@ impl Remote {
             .header(header::CONTENT_TYPE, "application/json")
             .body(body.map_or_else(Body::empty, |body| Bytes::from(body.to_string()).into()))
             .map_err(|_| Error::Address(path.to_owned()))?;
+        self.ask(request, timeout, limit).await
+    }
+
+    /// Sends a request; takes an answer of JSON of at most `limit` bytes, whose tree is bounded as that of a request is.
+    pub(crate) async fn ask(
+        &self,
+        request: Request<Body>,
+        timeout: Duration,
+        limit: usize,
+    ) -> Result<Value, Error> {
         let call = async {
             let response = self.send(request).await?;
             if !response.status().is_success() {
                 return Err(Error::Status(response.status()));
             }
-            Ok(serde_json::from_slice(&response.into_body().read(limit).await?)?)
+            let read = crate::decode::json(&response.into_body().read(limit).await?);
+            Ok(read
+                .map_err(|error| Error::Json(serde::de::Error::custom(error.message)))?
+                .0)
         };
         tokio::time::timeout(timeout, call)
             .await
@@ -206,36 +228,44 @@ impl Remote {
             Address::Host(host) => return Ok(host.clone()),
             Address::Service { key, port } => (key, *port),
         };
-        let name = || key.name.to_string();
+
         let service = self
             .source
             .get(key)
             .await?
-            .ok_or_else(|| Error::NoService(name()))?;
+            .ok_or_else(|| Error::NoService(key.clone()))?;
         let spec = &serde_json::from_slice::<Value>(&service.json)?["spec"];
         if let (Some("ExternalName"), Some(host)) = (spec["type"].as_str(), spec["externalName"].as_str()) {
             return Ok(format!("{host}:{port}"));
         }
         let served = items(&spec["ports"]).find(|served| served["port"] == port);
-        let served = served.ok_or_else(|| Error::NoPort(name(), port))?;
+        let served = served.ok_or_else(|| Error::NoPort(key.clone(), port))?;
         let slices = ListRequest {
             resource: &Resource::new("discovery.k8s.io", "endpointslices"),
             namespace: Some(&key.namespace),
-            filter: &|slice| slice.head.label("kubernetes.io/service-name") == Some(&key.name),
+            filter: &|slice| slice.head.label(SERVICE_NAME) == Some(&key.name),
             at: None,
             after: None,
             limit: 0,
         };
+        let slices = self.source.list(&slices).await?.objects;
+        if slices.is_empty() {
+            return Err(Error::NoSlices(key.clone()));
+        }
         let mut ready = Vec::new();
-        for slice in self.source.list(&slices).await?.objects {
+        for slice in slices {
             ready.extend(ready_endpoints(&serde_json::from_slice(&slice.json)?, served));
         }
         let turn = self
             .calls
             .fetch_add(1, Ordering::Relaxed)
             .checked_rem(ready.len());
-        turn.map(|turn| ready[turn].to_string())
-            .ok_or_else(|| Error::NoEndpoints(name()))
+        turn.map(|turn| ready[turn].to_string()).ok_or_else(|| {
+            Error::NoEndpoints(
+                key.clone(),
+                served["name"].as_str().unwrap_or_default().to_owned(),
+            )
+        })
     }
 }
 
@@ -267,15 +297,16 @@ pub(crate) fn trusting(
     authorities_pem: Option<&str>,
     identity: Option<&Identity>,
 ) -> Result<ClientConfig, Error> {
-    let roots = match authorities_pem {
-        Some(pem) => pki::roots(pem)?,
-        None => {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            roots
-        }
+    let mut roots = RootCertStore::empty();
+    let Some(pem) = authorities_pem else {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        return Ok(pki::client_config_of(roots, identity)?);
     };
-    Ok(pki::client_config_of(roots, identity)?)
+    let mut config = pki::client_config_of(roots, identity)?;
+    config
+        .dangerous()
+        .set_certificate_verifier(Arc::new(pki::Bundle::new(pem)?));
+    Ok(config)
 }
 
 #[cfg(test)]

@@ -45,7 +45,8 @@ pub(crate) async fn answer(
     let headers = &request.headers;
     let path = info.path.trim_matches('/');
     let segments: Vec<&str> = path.split('/').collect();
-    let discovery = || Discovery::new(server.registry.snapshot(), server.groups());
+    let discovery =
+        || Discovery::new(server.registry.snapshot(), server.groups()).with(server.aggregator.all());
     let document = match segments[..] {
         ["api" | "apis"] if wants_aggregated(headers) => {
             let document = discovery().aggregated(path == "api");

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use source::{Change, Key, Object, ObjectSource, Write};
 
 use crate::addresses::{Addresses, Grant};
+use crate::aggregation::Aggregator;
 use crate::authn::{Authenticator, Gate};
 use crate::authz::{Authorizer, check_binding, check_role, forbidden};
 use crate::body::{Body, BoxError};
@@ -101,6 +102,7 @@ pub struct ApiServer {
     pub(crate) config: Config,
     pub(crate) registry: Registry,
     pub(crate) definitions: definitions::InEffect,
+    pub(crate) aggregator: Aggregator,
     pub(crate) gate: Gate,
     pub(crate) metrics: Metrics,
     health: Health,
@@ -131,6 +133,7 @@ impl ApiServer {
             config,
             registry: Registry::new(),
             definitions: definitions::InEffect::default(),
+            aggregator: Aggregator::default(),
             gate,
             metrics: Metrics::new(),
             health: Health::default(),
@@ -257,6 +260,9 @@ impl ApiServer {
         caller: Caller,
     ) -> Result<Response<Body>, ApiError> {
         let user = self.gate.admit(caller, request.headers_mut(), info).await?;
+        if let Some(backend) = self.aggregator.backend_for(info) {
+            return Box::pin(backend.forward(user, request)).await;
+        }
         if !info.is_resource_request {
             let (parts, _) = request.into_parts();
             return paths::answer(self, info, query, &parts).await;

@@ -33,6 +33,8 @@ pub(crate) struct Certificates {
     pub(crate) names: Vec<String>,
     pub(crate) components: Components,
     pub(crate) kubeconfigs: watch::Sender<Files>,
+    /// What aggregated API servers are shown.
+    pub(crate) front_proxy: Arc<ServingCertificate>,
     /// The authorities that are trusted, PEM.
     pub(crate) trusted: watch::Sender<String>,
     /// When this has run for [`SETTLING`].
@@ -86,6 +88,7 @@ impl Certificates {
         self.trusted
             .send_if_modified(|now| std::mem::replace(now, pki.trusted_pem.clone()) != pki.trusted_pem);
         self.serving.replace(&pki.serving)?;
+        self.front_proxy.replace(&pki.front_proxy)?;
         self.hand_out(&pki)?;
         Ok(self.due(&pki))
     }
@@ -217,6 +220,7 @@ mod tests {
             names: Vec::new(),
             components: Components::Expected,
             kubeconfigs,
+            front_proxy: ServingCertificate::new(&Pki::ephemeral(&[], env).unwrap().front_proxy).unwrap(),
             trusted,
             settled: env.now() + SETTLING,
         }

@@ -90,8 +90,10 @@ impl Plane {
 
         let (listener, address) = bind(listen).await?;
         let url = format!("https://{address}");
+        let front_proxy = ServingCertificate::new(&pki.front_proxy)?;
         let facts = Facts {
             components,
+            front_proxy: Some(front_proxy.clone()),
             ..Facts::of(&pki, address.port())
         };
         let (trusted, trusts) = watch::channel(pki.trusted_pem.clone());
@@ -127,6 +129,7 @@ impl Plane {
             names,
             components,
             kubeconfigs: sender,
+            front_proxy,
             trusted,
             settled: env.now().saturating_add(SETTLING).unwrap_or(Timestamp::MAX),
         };

@@ -3,13 +3,15 @@
 
 mod roles;
 
+use std::sync::Arc;
+
 use futures::StreamExt as _;
 use machinery::ApiError;
 use serde_json::{Value, json};
 
 use crate::authn::FrontProxyHeaders;
 use crate::controllers::Local;
-use crate::pki::{FRONT_PROXY, Pki};
+use crate::pki::{FRONT_PROXY, Pki, ServingCertificate};
 
 const EXTENSION_AUTHENTICATION: &str = "extension-apiserver-authentication";
 
@@ -24,6 +26,8 @@ pub struct Facts {
     pub front_proxy_authorities_pem: Option<String>,
     /// The common names of front proxies.
     pub front_proxy_names: Vec<String>,
+    /// What the server shows to the backends of APIServices; without it those are only stored.
+    pub front_proxy: Option<Arc<ServingCertificate>>,
     /// The address of the `kubernetes` Service; without one it is not made.
     pub service_address: Option<String>,
     /// The port at which the server listens.
@@ -59,6 +63,7 @@ impl Facts {
             client_authorities_pem: Some(pki.trusted_pem.clone()),
             front_proxy_authorities_pem: Some(pki.front_proxy_authority.certificate_pem().to_owned()),
             front_proxy_names: vec![FRONT_PROXY.to_owned()],
+            front_proxy: None,
             service_address: None,
             port,
             components: Components::Expected,

@@ -1,14 +1,16 @@
 //! Controllers that belong to the control plane itself: garbage collection, namespaces, custom resource definitions,
-//! aggregated roles, service accounts and their tokens, expired bootstrap tokens and events. All are level-triggered
-//! and change only what is not as it should be, so they do no harm beside a kube-controller-manager.
+//! APIServices, aggregated roles, service accounts and their tokens, expired bootstrap tokens and events. All are
+//! level-triggered and change only what is not as it should be, so they do no harm beside a kube-controller-manager.
 
 mod accounts;
+mod api_services;
 mod bootstrap_tokens;
 mod definitions;
 mod events;
 mod feed;
 mod garbage;
 mod local;
+mod local_services;
 mod namespaces;
 mod roles;
 mod token_secrets;
@@ -43,12 +45,17 @@ pub async fn govern(
     shutdown: &CancellationToken,
 ) -> Result<TaskTracker, ApiError> {
     bootstrap_policy::ensure(&Local::new(server), &facts).await?;
-    Ok(start(server, facts.authority_pem, shutdown))
+    let aggregation = match facts.front_proxy {
+        Some(certificate) => Some(api_services::ApiServices::load(server, certificate).await?),
+        None => None,
+    };
+    Ok(start(server, facts.authority_pem, aggregation, shutdown))
 }
 
 fn start(
     server: &Arc<ApiServer>,
     authority_pem: Option<String>,
+    aggregation: Option<api_services::ApiServices>,
     shutdown: &CancellationToken,
 ) -> TaskTracker {
     let tasks = TaskTracker::new();
@@ -64,6 +71,16 @@ fn start(
         &[core("namespaces")],
     );
     let crds = Resource::new("apiextensions.k8s.io", "customresourcedefinitions");
+    if let Some(controller) = aggregation {
+        let registrations = Resource::from(crate::aggregation::API_SERVICES);
+        let slices = Resource::new("discovery.k8s.io", "endpointslices");
+        start.one(controller, &[registrations.clone(), core("services"), slices]);
+        let (source, api) = (server.source().clone(), api.clone());
+        start.one(
+            local_services::LocalServices { source, api },
+            &[registrations, crds.clone()],
+        );
+    }
     start.one(definitions::Definitions::new(server), &[crds]);
     let roles = Resource::new("rbac.authorization.k8s.io", "clusterroles");
     start.one(roles::Roles::new(server, api.clone()), &[roles]);

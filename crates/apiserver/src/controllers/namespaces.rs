@@ -1,7 +1,9 @@
-//! The end of a namespace: everything in it is deleted, custom resources too, then its `kubernetes` finalizer goes.
+//! The end of a namespace: everything in it is deleted, custom and aggregated resources too, then its
+//! `kubernetes` finalizer goes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use machinery::{ApiError, meta};
@@ -13,12 +15,25 @@ use super::feed::Notice;
 use super::garbage::{RegistryOf, served_from};
 use super::local::{Local, path};
 use super::work::{Controller, Next};
+use crate::aggregation::probe;
 use crate::error;
 use crate::handlers::timestamp;
 use crate::server::ApiServer;
 
 /// The finalizer in `spec.finalizers` that is ours.
 const FINALIZER: &str = "kubernetes";
+
+/// How long an aggregated API server has for one resource of one namespace, before it is asked again.
+const BACKEND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What keeps us from knowing that a namespace is empty.
+#[derive(Debug, Default)]
+struct Failures {
+    /// The aggregated versions that are not available.
+    discovery: Vec<String>,
+    /// The aggregated resources that could not be deleted.
+    deletion: Vec<String>,
+}
 
 /// What is left of one resource in a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,6 +47,7 @@ struct Left {
 pub(super) struct Namespaces {
     source: Arc<dyn ObjectSource>,
     registry: RegistryOf,
+    server: Weak<ApiServer>,
     api: Local,
     env: clock::Env,
 }
@@ -41,6 +57,7 @@ impl Namespaces {
         Self {
             source: server.source().clone(),
             registry: RegistryOf::new(server),
+            server: Arc::downgrade(server),
             api,
             env: server.env().clone(),
         }
@@ -75,14 +92,16 @@ impl Namespaces {
         if !meta::is_deleting(&namespace) || !ours {
             return Ok(Next::Done);
         }
-        let left = self.empty(name).await?;
-        if left.is_empty() {
+        let mut left = self.empty(name).await?;
+        let failures = self.empty_aggregated(name, &mut left).await;
+        if left.is_empty() && failures.discovery.is_empty() && failures.deletion.is_empty() {
             self.finalize(namespace, name).await?;
             return Ok(Next::Done);
         }
         let conditions = conditions(
             &namespace["status"]["conditions"],
             &left,
+            &failures,
             &timestamp(self.env.now()),
         );
         if conditions != namespace["status"]["conditions"] {
@@ -122,10 +141,73 @@ impl Namespaces {
             }
             let content = self.content(resource, name).await?;
             if !content.is_empty() {
-                left.insert(served.qualified(), count(&content));
+                let objects = content
+                    .iter()
+                    .map(|object| serde_json::from_slice(&object.json).unwrap_or_default());
+                left.insert(served.qualified(), count(objects));
             }
         }
         Ok(left)
+    }
+
+    /// The same for what other servers hold. One that is never called, or is known to have nothing to delete, is not
+    /// waited for.
+    async fn empty_aggregated(&self, name: &str, left: &mut BTreeMap<String, Left>) -> Failures {
+        let mut failures = Failures::default();
+        let registered = self.server.upgrade().map(|server| server.aggregator.all());
+        for registration in registered.unwrap_or_default() {
+            let Some(backend) = registration
+                .backend
+                .as_ref()
+                .filter(|backend| backend.remote.is_ok())
+            else {
+                continue;
+            };
+            let (group, version) = (&registration.group, &registration.version);
+            let resources: Vec<&probe::Resource> = backend
+                .offer
+                .iter()
+                .flat_map(|offer| &offer.resources)
+                .filter(|one| {
+                    one.namespaced && !one.name.contains('/') && one.allows("list") && one.allows("delete")
+                })
+                .collect();
+            if !backend.available && (backend.offer.is_none() || !resources.is_empty()) {
+                failures.discovery.push(format!(
+                    "{group}/{version}: stale GroupVersion discovery: {group}/{version}"
+                ));
+                continue;
+            }
+            for resource in resources {
+                let qualified = format!("{}.{group}", resource.name);
+                let collection = format!("/apis/{group}/{version}/namespaces/{name}/{}", resource.name);
+                let emptied = tokio::time::timeout(BACKEND_TIMEOUT, self.empty_collection(&collection)).await;
+                match emptied.unwrap_or_else(|late| Err(ApiError::internal(late.to_string()))) {
+                    Ok(rest) => left.extend((rest.count > 0).then_some((qualified, rest))),
+                    Err(error) => {
+                        failures
+                            .deletion
+                            .push(format!("{qualified}: {:.256}", error.message));
+                        break;
+                    }
+                }
+            }
+        }
+        failures
+    }
+
+    /// Deletes one by one, which every server can; says what was there. The next look finds out what still is.
+    async fn empty_collection(&self, collection: &str) -> Result<Left, ApiError> {
+        let list = self.api.get(collection).await?;
+        let objects = list["items"].as_array().map_or(&[][..], Vec::as_slice);
+        for object in objects {
+            if let (Some(name), false) = (object["metadata"]["name"].as_str(), meta::is_deleting(object)) {
+                let options =
+                    json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"});
+                self.api.delete(&format!("{collection}/{name}"), &options).await?;
+            }
+        }
+        Ok(count(objects.iter().cloned()))
     }
 
     async fn finalize(&self, mut namespace: Value, name: &str) -> Result<(), ApiError> {
@@ -143,13 +225,10 @@ impl Namespaces {
     }
 }
 
-fn count(content: &[Arc<Object>]) -> Left {
-    let mut left = Left {
-        count: content.len(),
-        ..Left::default()
-    };
-    for object in content {
-        let value: Value = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
+fn count(objects: impl Iterator<Item = Value>) -> Left {
+    let mut left = Left::default();
+    for value in objects {
+        left.count += 1;
         for finalizer in meta::finalizers(&value) {
             *left.finalizers.entry(finalizer.to_owned()).or_default() += 1;
         }
@@ -158,7 +237,7 @@ fn count(content: &[Arc<Object>]) -> Left {
 }
 
 /// The conditions of a namespace that is not empty yet; those that say the same keep their time.
-fn conditions(old: &Value, left: &BTreeMap<String, Left>, now: &str) -> Value {
+fn conditions(old: &Value, left: &BTreeMap<String, Left>, failures: &Failures, now: &str) -> Value {
     let remaining: Vec<String> = left
         .iter()
         .map(|(resource, left)| {
@@ -176,53 +255,55 @@ fn conditions(old: &Value, left: &BTreeMap<String, Left>, now: &str) -> Value {
         .iter()
         .map(|(finalizer, count)| format!("{finalizer} in {count} resource instances"))
         .collect();
-    let holds = if held.is_empty() {
-        (
-            "False",
-            "ContentHasNoFinalizers",
-            "All content-preserving finalizers finished".to_owned(),
-        )
-    } else {
-        let message = format!(
-            "Some content in the namespace has finalizers remaining: {}",
-            held.join(", ")
-        );
-        ("True", "SomeFinalizersRemain", message)
+    let fine = |reason, message: &str| ("False", reason, message.to_owned());
+    let unless = |found: &[String], reason, opening: &str| {
+        (!found.is_empty()).then(|| ("True", reason, format!("{opening}: {}", found.join(", "))))
     };
+    let Failures { discovery, deletion } = failures;
+    let undiscovered = format!(
+        "Discovery failed for some groups, {} failing: unable to retrieve the complete list of server APIs",
+        discovery.len()
+    );
+    let undeleted = format!(
+        "Failed to delete all resource types, {} remaining",
+        deletion.len()
+    );
     let wanted = [
         (
             "NamespaceDeletionDiscoveryFailure",
-            (
-                "False",
+            unless(discovery, "DiscoveryFailed", &undiscovered).unwrap_or(fine(
                 "ResourcesDiscovered",
-                "All resources successfully discovered".to_owned(),
-            ),
+                "All resources successfully discovered",
+            )),
         ),
         (
             "NamespaceDeletionGroupVersionParsingFailure",
-            (
-                "False",
-                "ParsedGroupVersions",
-                "All legacy kube types successfully parsed".to_owned(),
-            ),
+            fine("ParsedGroupVersions", "All legacy kube types successfully parsed"),
         ),
         (
             "NamespaceDeletionContentFailure",
-            (
-                "False",
+            unless(deletion, "ContentDeletionFailed", &undeleted).unwrap_or(fine(
                 "ContentDeleted",
-                "All content successfully deleted, may be waiting on finalization".to_owned(),
-            ),
+                "All content successfully deleted, may be waiting on finalization",
+            )),
         ),
         (
             "NamespaceContentRemaining",
-            (
-                "True",
-                "SomeResourcesRemain",
-                format!("Some resources are remaining: {}", remaining.join(", ")),
-            ),
+            unless(&remaining, "SomeResourcesRemain", "Some resources are remaining")
+                .unwrap_or(fine("ContentRemoved", "All content successfully removed")),
         ),
-        ("NamespaceFinalizersRemaining", holds),
+        (
+            "NamespaceFinalizersRemaining",
+            unless(
+                &held,
+                "SomeFinalizersRemain",
+                "Some content in the namespace has finalizers remaining",
+            )
+            .unwrap_or(fine(
+                "ContentHasNoFinalizers",
+                "All content-preserving finalizers finished",
+            )),
+        ),
     ];
     wanted
         .into_iter()
@@ -283,7 +364,7 @@ mod tests {
                 },
             ),
         ]);
-        let first = conditions(&Value::Null, &left, "t1");
+        let first = conditions(&Value::Null, &left, &Failures::default(), "t1");
         assert_eq!(
             first[3]["message"],
             "Some resources are remaining: pods. has 2 resource instances, things.example.com has 1 resource instances"
@@ -293,7 +374,7 @@ mod tests {
             "Some content in the namespace has finalizers remaining: a/b in 2 resource instances"
         );
         assert_eq!(
-            conditions(&first, &left, "t2"),
+            conditions(&first, &left, &Failures::default(), "t2"),
             first,
             "nothing new, nothing to write"
         );

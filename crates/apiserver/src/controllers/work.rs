@@ -58,6 +58,8 @@ struct Queue<K> {
     places: BTreeMap<K, u64>,
     next_place: u64,
     later: BTreeSet<(Instant, K)>,
+    /// The time of each key in `later`.
+    due: BTreeMap<K, Instant>,
     running: BTreeSet<K>,
     /// Running keys to look at again once they are done.
     again: BTreeSet<K>,
@@ -71,6 +73,7 @@ impl<K: Ord + Clone> Queue<K> {
             places: BTreeMap::new(),
             next_place: 0,
             later: BTreeSet::new(),
+            due: BTreeMap::new(),
             running: BTreeSet::new(),
             again: BTreeSet::new(),
             retries: BTreeMap::new(),
@@ -87,6 +90,11 @@ impl<K: Ord + Clone> Queue<K> {
         }
     }
 
+    fn add_at(&mut self, key: &K, at: Instant) {
+        self.due.insert(key.clone(), at);
+        self.later.insert((at, key.clone()));
+    }
+
     fn take(&mut self, now: Instant) -> Option<K> {
         while self.later.first().is_some_and(|(at, _)| *at <= now) {
             if let Some((_, key)) = self.later.pop_first() {
@@ -98,6 +106,10 @@ impl<K: Ord + Clone> Queue<K> {
         }
         let (_, key) = self.ready.pop_first()?;
         self.places.remove(&key);
+        // This look says when the next is due: else every notice would start a series of its own.
+        if let Some(at) = self.due.remove(&key) {
+            self.later.remove(&(at, key.clone()));
+        }
         self.running.insert(key.clone());
         Some(key)
     }
@@ -110,7 +122,7 @@ impl<K: Ord + Clone> Queue<K> {
             }
             Next::After(delay) => {
                 self.retries.remove(&key);
-                self.later.insert((now + delay, key.clone()));
+                self.add_at(&key, now + delay);
             }
             Next::Retry => {
                 let backoff = self
@@ -118,7 +130,7 @@ impl<K: Ord + Clone> Queue<K> {
                     .entry(key.clone())
                     .or_insert_with(|| Backoff::new(Duration::from_millis(50), Duration::from_secs(10)));
                 let delay = backoff.next_delay(random);
-                self.later.insert((now + delay, key.clone()));
+                self.add_at(&key, now + delay);
             }
         }
         if self.again.remove(&key) {
@@ -217,6 +229,18 @@ mod tests {
             last = wake - now;
             now = wake;
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_last_look_says_when_the_next_is_due() {
+        let mut queue = Queue::new();
+        let now = Instant::now();
+        for seconds in [5, 7] {
+            queue.add("a");
+            assert_eq!(queue.take(now), Some("a"));
+            queue.done("a", Next::After(Duration::from_secs(seconds)), now, 0);
+        }
+        assert_eq!(queue.wake_at(), Some(now + Duration::from_secs(7)));
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,6 +2,7 @@
 //! ones. Knows files only through [`clock::disk::Disk`] (which makes them 0600) and knows nothing of requests.
 //! The entry type is [`Pki`].
 
+mod bundle;
 mod files;
 mod issue;
 mod kubeconfig;
@@ -14,6 +15,7 @@ use clock::Env;
 use clock::disk::Disk;
 use jiff::{SignedDuration, Timestamp};
 
+pub(crate) use bundle::Bundle;
 pub use issue::{Authority, Identity};
 pub use kubeconfig::{Credential, Kubeconfig};
 pub use succession::{Phase, Step};

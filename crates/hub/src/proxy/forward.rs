@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use apiserver::{Body, BoxError};
+use apiserver::{Body, BoxError, relay};
 use bytes::Bytes;
 use http::header::HOST;
 use http::uri::PathAndQuery;
@@ -22,7 +22,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tunnel::{BoxIo, DialFailure, Registry};
 
 use super::credentials::Credentials;
-use super::headers;
 use super::pool::{Key, Pool};
 use super::target::Destination;
 use crate::peers::Peers;
@@ -82,7 +81,7 @@ pub(crate) async fn forward(
     call: &Call<'_>,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
-    let upgrading = headers::upgrade(request.headers()).is_some();
+    let upgrading = relay::upgrade(request.headers()).is_some();
     let caller = upgrading.then(|| hyper::upgrade::on(&mut request));
     let request = prepare(call, request)?;
     let key = Key {
@@ -104,7 +103,7 @@ fn prepare(call: &Call<'_>, request: Request<Body>) -> Result<Request<Body>, Api
     let path = PathAndQuery::try_from(call.destination.path_and_query.as_str())
         .map_err(|error| ApiError::bad_request(format!("the path cannot be passed on: {error}")))?;
     parts.uri = Uri::from(path);
-    headers::for_cluster(&mut parts.headers);
+    relay::for_backend(&mut parts.headers, &["clusternet-"]);
     let host = HeaderValue::try_from(call.destination.authority.as_str())
         .map_err(|_| ApiError::bad_request("the host cannot be passed on"))?;
     parts.headers.insert(HOST, host);
@@ -208,9 +207,9 @@ fn answer(
     let switching = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let (true, Some(caller)) = (switching, caller) {
         let cluster = hyper::upgrade::on(&mut response);
-        tokio::spawn(carry(caller, cluster));
+        tokio::spawn(relay::carry(caller, cluster));
     }
-    headers::for_caller(response.headers_mut(), switching);
+    relay::for_caller(&mut response);
     let (mut parts, body) = response.into_parts();
     parts.version = Version::HTTP_11;
     parts.extensions.clear();
@@ -222,20 +221,6 @@ fn answer(
         done: Some((pool, key, sender)),
     };
     Response::from_parts(parts, Body::new(body))
-}
-
-/// Carries an upgraded connection's bytes until either end closes.
-async fn carry(caller: OnUpgrade, cluster: OnUpgrade) {
-    let (caller, cluster) = match futures::future::try_join(caller, cluster).await {
-        Ok(both) => both,
-        Err(error) => return tracing::debug!(%error, "proxied upgrade failed"),
-    };
-    let (mut caller, mut cluster) = (TokioIo::new(caller), TokioIo::new(cluster));
-    let size = 64 << 10;
-    if let Err(error) = tokio::io::copy_bidirectional_with_sizes(&mut caller, &mut cluster, size, size).await
-    {
-        tracing::debug!(%error, "proxied upgrade broke");
-    }
 }
 
 /// An answer's body; at its end the connection waits in the pool for the next request. Dropped earlier, it closes.

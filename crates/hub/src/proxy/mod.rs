@@ -9,7 +9,6 @@
 mod clusters;
 mod credentials;
 mod forward;
-mod headers;
 mod payloads;
 mod pool;
 mod target;

@@ -1,13 +1,15 @@
-//! Which headers pass through the proxy.
+//! What every proxy here does: which headers pass, and carrying a connection that was upgraded.
 
 use http::header::{
     CONNECTION, CONTENT_LENGTH, EXPECT, HOST, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER,
     TRANSFER_ENCODING, UPGRADE,
 };
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
 
 /// Whether a header is about the connection it came on (RFC 9110, 7.6.1), or frames the message.
-pub(crate) fn belongs_to_connection(name: &HeaderName) -> bool {
+pub fn belongs_to_connection(name: &HeaderName) -> bool {
     [
         CONNECTION,
         PROXY_AUTHENTICATE,
@@ -27,14 +29,15 @@ pub(crate) fn belongs_to_connection(name: &HeaderName) -> bool {
         )
 }
 
-/// Takes out what is the caller's credential on the parent, or about the caller's connection. An upgrade stays.
-pub(crate) fn for_cluster(headers: &mut HeaderMap) {
+/// Takes out the caller's credentials, what is about its connection, and what begins with one of `private`. An upgrade
+/// stays.
+pub fn for_backend(headers: &mut HeaderMap, private: &[&str]) {
     let upgrade = upgrade(headers);
     let length = headers.get(CONTENT_LENGTH).cloned();
     let named = named_by_connection(headers);
     let gone: Vec<HeaderName> = headers
         .keys()
-        .filter(|name| belongs_to_connection(name) || is_credential(name) || named.contains(name))
+        .filter(|name| belongs_to_connection(name) || is_credential(name, private) || named.contains(name))
         .cloned()
         .collect();
     for name in gone {
@@ -49,8 +52,10 @@ pub(crate) fn for_cluster(headers: &mut HeaderMap) {
     }
 }
 
-/// Takes out of an answer what is about the cluster's connection. A switch of protocols stays.
-pub(crate) fn for_caller(headers: &mut HeaderMap, switching: bool) {
+/// Takes out of an answer what is about the backend's connection. A switch of protocols stays.
+pub fn for_caller<B>(response: &mut Response<B>) {
+    let switching = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+    let headers = response.headers_mut();
     let length = headers.get(CONTENT_LENGTH).cloned();
     let upgrade = headers.get(UPGRADE).cloned().filter(|_| switching);
     let named = named_by_connection(headers);
@@ -72,11 +77,25 @@ pub(crate) fn for_caller(headers: &mut HeaderMap, switching: bool) {
 }
 
 /// The protocol that a request asks to switch to.
-pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
+pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     named_by_connection(headers)
         .contains(&UPGRADE)
         .then(|| headers.get(UPGRADE).cloned())
         .flatten()
+}
+
+/// Carries an upgraded connection's bytes until either end closes.
+pub async fn carry(caller: OnUpgrade, backend: OnUpgrade) {
+    let (caller, backend) = match futures::future::try_join(caller, backend).await {
+        Ok(both) => both,
+        Err(error) => return tracing::debug!(%error, "proxied upgrade failed"),
+    };
+    let (mut caller, mut backend) = (TokioIo::new(caller), TokioIo::new(backend));
+    let size = 64 << 10;
+    if let Err(error) = tokio::io::copy_bidirectional_with_sizes(&mut caller, &mut backend, size, size).await
+    {
+        tracing::debug!(%error, "proxied upgrade broke");
+    }
 }
 
 fn named_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
@@ -89,11 +108,12 @@ fn named_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
         .collect()
 }
 
-fn is_credential(name: &HeaderName) -> bool {
+fn is_credential(name: &HeaderName, private: &[&str]) -> bool {
     let name = name.as_str();
     name == "authorization"
-        || ["x-remote-", "impersonate-", "clusternet-"]
+        || ["x-remote-", "impersonate-"]
             .iter()
+            .chain(private)
             .any(|prefix| name.starts_with(prefix))
 }
 
@@ -134,7 +154,7 @@ mod tests {
             ("content-length", "5"),
             ("accept", "application/json"),
         ]);
-        for_cluster(&mut sent);
+        for_backend(&mut sent, &["clusternet-"]);
         assert_eq!(names(&sent), ["accept=application/json", "content-length=5"]);
     }
 
@@ -145,16 +165,22 @@ mod tests {
             ("upgrade", "SPDY/3.1"),
             ("x-stream-protocol-version", "v4.channel.k8s.io"),
         ]);
-        for_cluster(&mut sent);
+        for_backend(&mut sent, &["clusternet-"]);
         let expected = [
             "connection=Upgrade",
             "upgrade=SPDY/3.1",
             "x-stream-protocol-version=v4.channel.k8s.io",
         ];
         assert_eq!(names(&sent), expected);
-        for_caller(&mut sent, true);
-        assert_eq!(names(&sent), expected);
-        for_caller(&mut sent, false);
-        assert_eq!(names(&sent), ["x-stream-protocol-version=v4.channel.k8s.io"]);
+        let mut answer = Response::builder().status(101).body(()).unwrap();
+        *answer.headers_mut() = sent;
+        for_caller(&mut answer);
+        assert_eq!(names(answer.headers()), expected);
+        *answer.status_mut() = StatusCode::OK;
+        for_caller(&mut answer);
+        assert_eq!(
+            names(answer.headers()),
+            ["x-stream-protocol-version=v4.channel.k8s.io"]
+        );
     }
 }

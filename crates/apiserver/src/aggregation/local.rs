@@ -1,0 +1,73 @@
+//! The Local APIServices: one for each version that this server serves itself, built in or by a definition.
+
+use serde_json::{Value, json};
+
+use super::Priority;
+
+/// The label of the APIServices that the server makes, and removes.
+pub(crate) const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
+
+/// The group of APIServices comes first, and has none itself.
+const OWN_GROUP: &str = "apiregistration.k8s.io";
+
+/// Group, version and the priorities of both.
+const BUILT_IN: [(&str, &str, i64, i64); 22] = [
+    ("", "v1", 18_000, 1),
+    (OWN_GROUP, "v1", i64::MAX, 15),
+    ("apps", "v1", 17_800, 15),
+    ("events.k8s.io", "v1", 17_750, 15),
+    ("authentication.k8s.io", "v1", 17_700, 15),
+    ("authorization.k8s.io", "v1", 17_600, 15),
+    ("autoscaling", "v2", 17_500, 30),
+    ("autoscaling", "v1", 17_500, 15),
+    ("batch", "v1", 17_400, 15),
+    ("certificates.k8s.io", "v1", 17_300, 15),
+    ("networking.k8s.io", "v1", 17_200, 15),
+    ("policy", "v1", 17_100, 15),
+    ("rbac.authorization.k8s.io", "v1", 17_000, 15),
+    ("storage.k8s.io", "v1", 16_800, 15),
+    ("admissionregistration.k8s.io", "v1", 16_700, 15),
+    ("apiextensions.k8s.io", "v1", 16_700, 15),
+    ("scheduling.k8s.io", "v1", 16_600, 15),
+    ("coordination.k8s.io", "v1", 16_500, 15),
+    ("node.k8s.io", "v1", 16_300, 15),
+    ("discovery.k8s.io", "v1", 16_200, 15),
+    ("resource.k8s.io", "v1", 16_200, 21),
+    ("flowcontrol.apiserver.k8s.io", "v1", 16_100, 21),
+];
+
+/// The priority of a built-in version; `None` for any other.
+pub(crate) fn built_in(group: &str, version: &str) -> Option<Priority> {
+    let &(.., group, version) = BUILT_IN.iter().find(|row| (row.0, row.1) == (group, version))?;
+    Some(Priority { group, version })
+}
+
+/// The priority of a version unless its APIService says another.
+pub(crate) fn priority(group: &str, version: &str) -> Priority {
+    built_in(group, version).unwrap_or(Priority {
+        group: 1_000,
+        version: 100,
+    })
+}
+
+/// The built-in groups and versions that have an APIService.
+pub(crate) fn registered() -> impl Iterator<Item = (&'static str, &'static str)> {
+    BUILT_IN
+        .iter()
+        .map(|&(group, version, ..)| (group, version))
+        .filter(|(group, _)| *group != OWN_GROUP)
+}
+
+/// The APIService of a version.
+pub(crate) fn api_service(group: &str, version: &str) -> Value {
+    let managed = built_in(group, version).map_or("true", |_| "onstart");
+    let priority = priority(group, version);
+    let mut spec = json!({"version": version, "groupPriorityMinimum": priority.group, "versionPriority": priority.version});
+    if !group.is_empty() {
+        spec["group"] = group.into();
+    }
+    json!({
+        "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
+        "metadata": {"name": format!("{version}.{group}"), "labels": {MANAGED: managed}}, "spec": spec,
+    })
+}

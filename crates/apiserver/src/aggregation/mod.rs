@@ -1,0 +1,171 @@
+//! API groups that other servers serve: what APIServices register, and what was last seen of their backends.
+//!
+//! The entry type is [`Aggregator`]. Discovery and the OpenAPI index are answered from what it remembers, so only a
+//! request to a backend's own group ever waits for that backend. `controllers::api_services` keeps it current.
+
+pub(crate) mod local;
+pub(crate) mod probe;
+mod proxy;
+pub(crate) mod swagger;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use serde_json::Value;
+use smol_str::SmolStr;
+use source::ObjectSource;
+use tokio::sync::Semaphore;
+
+use crate::outbound::{self, Address, Remote};
+use crate::pki::ServingCertificate;
+use crate::request_info::RequestInfo;
+use probe::{Offer, Unavailable};
+
+/// The storage name of APIServices.
+pub(crate) const API_SERVICES: &str = "apiregistration.k8s.io/apiservices";
+/// Their collection.
+pub(crate) const COLLECTION: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
+
+/// How many requests may be open to one backend, watches among them: each takes a connection.
+const OPEN_REQUESTS: usize = 2_048;
+
+/// The place of a version in discovery: the higher, the earlier.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Priority {
+    /// A group has the highest of its versions'.
+    pub(crate) group: i64,
+    pub(crate) version: i64,
+}
+
+/// The server behind an APIService, as of one look at it.
+#[derive(Debug, Clone)]
+pub(crate) struct Backend {
+    /// The way to it, or why it is never called.
+    pub(crate) remote: Result<Arc<Remote>, Unavailable>,
+    room: Arc<Semaphore>,
+    pub(crate) available: bool,
+    /// What it served when it last answered; `None` if it has not since this process started.
+    pub(crate) offer: Option<Arc<Offer>>,
+}
+
+impl Backend {
+    /// The backend of an APIService's spec, not yet looked at. It is shown `certificate`.
+    pub(crate) fn new(
+        spec: &Value,
+        source: Arc<dyn ObjectSource>,
+        certificate: Arc<ServingCertificate>,
+    ) -> Self {
+        let connect = || {
+            let mut tls = outbound::trusting(outbound::bundle(&spec["caBundle"]).as_deref(), None)?;
+            tls.client_auth_cert_resolver = certificate;
+            Remote::new(source, Address::of_service(&spec["service"]), tls)
+        };
+        let remote = if spec["insecureSkipTLSVerify"] == true {
+            Err(Unavailable {
+                reason: "InsecureSkipTLSVerify",
+                message: "a backend whose certificate is not verified is not called: unset spec.insecureSkipTLSVerify \
+                          and put the certificate, or its authority, into spec.caBundle".to_owned(),
+            })
+        } else {
+            connect().map(Arc::new).map_err(Unavailable::from)
+        };
+        Self {
+            remote,
+            room: Arc::new(Semaphore::new(OPEN_REQUESTS)),
+            available: false,
+            offer: None,
+        }
+    }
+}
+
+/// What one APIService registers.
+#[derive(Debug, Clone)]
+pub(crate) struct Registration {
+    pub(crate) group: SmolStr,
+    pub(crate) version: SmolStr,
+    pub(crate) priority: Priority,
+    /// What it was made of.
+    pub(crate) spec: Value,
+    /// `None` if this server serves the version.
+    pub(crate) backend: Option<Backend>,
+}
+
+impl Registration {
+    /// Of an APIService's spec, without a backend.
+    pub(crate) fn new(spec: &Value) -> Self {
+        let text = |field: &str| SmolStr::new(spec[field].as_str().unwrap_or_default());
+        let number = |field: &str| spec[field].as_i64().unwrap_or_default();
+        Self {
+            group: text("group"),
+            version: text("version"),
+            priority: Priority {
+                group: number("groupPriorityMinimum"),
+                version: number("versionPriority"),
+            },
+            spec: spec.clone(),
+            backend: None,
+        }
+    }
+
+    pub(crate) fn is(&self, group: &str, version: &str) -> bool {
+        self.group == group && self.version == version
+    }
+
+    /// What its backend serves, while that is available.
+    pub(crate) fn offer(&self) -> Option<&Offer> {
+        self.backend
+            .as_ref()
+            .filter(|backend| backend.available)?
+            .offer
+            .as_deref()
+    }
+}
+
+/// The APIServices that make a difference, by name: those with a backend, or with priorities of their own.
+#[derive(Debug, Default)]
+pub(crate) struct Aggregator(RwLock<BTreeMap<SmolStr, Arc<Registration>>>);
+
+impl Aggregator {
+    pub(crate) fn all(&self) -> Vec<Arc<Registration>> {
+        self.0
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .values()
+            .cloned()
+            .collect()
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<Arc<Registration>> {
+        self.0
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(name)
+            .cloned()
+    }
+
+    /// Sets what an APIService registers: nothing, if it is gone.
+    pub(crate) fn set(&self, name: &str, registration: Option<Registration>) {
+        let matters = |one: &Registration| {
+            one.backend.is_some() || one.priority != local::priority(&one.group, &one.version)
+        };
+        let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        match registration.filter(matters) {
+            Some(registration) => all.insert(name.into(), Arc::new(registration)),
+            None => all.remove(name),
+        };
+    }
+
+    /// The backend that a request is for: one about its resources, their list or their OpenAPI v3 document.
+    pub(crate) fn backend_for(&self, info: &RequestInfo) -> Option<Backend> {
+        let (group, version) = if info.is_resource_request {
+            (info.group.as_str(), info.version.as_str())
+        } else {
+            let path = info.path.strip_prefix("/openapi/v3").unwrap_or(&info.path);
+            path.strip_prefix("/apis/")?
+                .trim_end_matches('/')
+                .split_once('/')?
+        };
+        let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        all.values().find(|one| one.is(group, version))?.backend.clone()
+    }
+}

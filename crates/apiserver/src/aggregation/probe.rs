@@ -1,0 +1,170 @@
+//! A look at a backend: whether it is available, and what it serves. All clients read what it says in documents that
+//! they share, so it is bounded and checked here before it is kept.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Request;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::swagger::Fragment;
+use super::{Backend, proxy};
+use crate::body::Body;
+use crate::outbound::{Error, Remote};
+use crate::user::{MASTERS, UserInfo};
+
+/// How long a backend has for one document.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const LIST_LIMIT: usize = 1 << 20;
+const SWAGGER_LIMIT: usize = 16 << 20;
+const MESSAGE_CHARS: usize = 1_024;
+
+/// Why a backend is not available, as the condition says it.
+#[derive(Debug, Clone)]
+pub(crate) struct Unavailable {
+    pub(crate) reason: &'static str,
+    pub(crate) message: String,
+}
+
+impl From<Error> for Unavailable {
+    fn from(error: Error) -> Self {
+        let named = |service: &source::Key| format!("service/{} in {:?}", service.name, service.namespace);
+        let (reason, message) = match &error {
+            Error::NoService(service) => ("ServiceNotFound", format!("{} is not present", named(service))),
+            Error::NoPort(service, port) => (
+                "ServicePortError",
+                format!("{} is not listening on port {port}", named(service)),
+            ),
+            Error::NoSlices(service) => (
+                "EndpointsNotFound",
+                format!("cannot find endpointslices for {}", named(service)),
+            ),
+            Error::NoEndpoints(service, port) => (
+                "MissingEndpoints",
+                format!(
+                    "endpointslices for {} have no addresses with port name {port:?}",
+                    named(service)
+                ),
+            ),
+            Error::Source(_) => ("ServiceAccessError", error.told()),
+            Error::Address(_)
+            | Error::Trust(_)
+            | Error::Call(..)
+            | Error::Status(_)
+            | Error::Body(_)
+            | Error::Json(_)
+            | Error::Timeout(_) => (
+                "FailedDiscoveryCheck",
+                format!("failing or missing response: {:.MESSAGE_CHARS$}", error.told()),
+            ),
+        };
+        Self { reason, message }
+    }
+}
+
+/// An `APIResource`.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Resource {
+    pub(crate) name: String,
+    pub(crate) namespaced: bool,
+    singular_name: String,
+    group: String,
+    version: String,
+    kind: String,
+    verbs: Option<Vec<String>>,
+    short_names: Option<Vec<String>>,
+    categories: Option<Vec<String>>,
+}
+
+impl Resource {
+    pub(crate) fn allows(&self, verb: &str) -> bool {
+        self.verbs.iter().flatten().any(|allowed| allowed == verb)
+    }
+}
+
+/// No version has more resources than this; what a backend lists beyond is not discovered.
+const RESOURCES: usize = 1_024;
+
+/// What a backend serves in one version.
+#[derive(Debug)]
+pub(crate) struct Offer {
+    pub(crate) resources: Vec<Resource>,
+    /// The hash of its OpenAPI v3 document, if it has one.
+    pub(crate) openapi_hash: Option<String>,
+    /// Its part of the OpenAPI v2 document, if it has one.
+    pub(crate) swagger: Option<Fragment>,
+}
+
+impl Backend {
+    /// Asks what it serves.
+    pub(crate) async fn probe(&self, group: &str, version: &str) -> Result<Arc<Offer>, Unavailable> {
+        let remote = self.remote.clone()?;
+        let path = format!("/apis/{group}/{version}");
+        // Endpoints are called in turn, and one that answers is enough.
+        let tries = [(); 3].map(|()| Box::pin(get(&remote, &path, LIST_LIMIT)));
+        let (list, _) = futures::future::select_ok(tries).await?;
+        let listed = list["resources"].as_array().into_iter().flatten().take(RESOURCES);
+        let resources: Vec<Resource> = listed
+            .map(Resource::deserialize)
+            .collect::<Result<_, _>>()
+            .map_err(Error::Json)?;
+        // A server without OpenAPI documents is available all the same.
+        let index = get(&remote, "/openapi/v3", LIST_LIMIT).await.unwrap_or_default();
+        let openapi_hash = index["paths"][&path[1..]]["serverRelativeURL"]
+            .as_str()
+            .map(|url| {
+                let (_, hash) = url.split_once("hash=").unwrap_or_default();
+                hash.chars()
+                    .take_while(char::is_ascii_alphanumeric)
+                    .take(256)
+                    .collect()
+            });
+        if let Some(known) = &self.offer
+            && known.swagger.is_some()
+            && (&known.resources, &known.openapi_hash) == (&resources, &openapi_hash)
+        {
+            return Ok(known.clone());
+        }
+        let swagger = get(&remote, "/openapi/v2", SWAGGER_LIMIT).await.ok();
+        let swagger = swagger.and_then(|document| Fragment::of(document, group, version));
+        Ok(Arc::new(Offer {
+            resources,
+            openapi_hash,
+            swagger,
+        }))
+    }
+}
+
+async fn get(remote: &Remote, path: &str, limit: usize) -> Result<Value, Error> {
+    let request = Request::get(path).header(http::header::ACCEPT, "application/json");
+    let request = proxy::on_behalf_of(request, &UserInfo::new("system:kube-aggregator", &[MASTERS]));
+    let request = request
+        .body(Body::empty())
+        .map_err(|_| Error::Address(path.to_owned()))?;
+    remote.ask(request, TIMEOUT, limit).await
+}
+
+/// An APIService's conditions with `Available` as found; `None` if they say so already.
+pub(crate) fn conditions(old: &Value, mut found: Value, now: &str) -> Option<Vec<Value>> {
+    let mut all = old.as_array().cloned().unwrap_or_default();
+    found["type"] = json!("Available");
+    found["lastTransitionTime"] = json!(now);
+    match all.iter_mut().find(|condition| condition["type"] == "Available") {
+        Some(known) => {
+            if ["status", "reason", "message"]
+                .iter()
+                .all(|field| known[field] == found[field])
+            {
+                return None;
+            }
+            if known["status"] == found["status"] {
+                found["lastTransitionTime"] = known["lastTransitionTime"].take();
+            }
+            *known = found;
+        }
+        None => all.push(found),
+    }
+    Some(all)
+}

@@ -1,0 +1,117 @@
+//! Passing a request on to a backend: the front proxy's certificate vouches for the user that the headers name.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use http::request::Builder;
+use http::{Request, Response, StatusCode, header};
+use http_body_util::BodyExt as _;
+use machinery::{ApiError, Reason};
+
+use super::Backend;
+use crate::body::Body;
+use crate::relay;
+use crate::user::UserInfo;
+
+/// How long a backend may take to begin its answer.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Backend {
+    /// The backend's answer to a request that is authorized already. Both stream; an upgrade is carried as bytes.
+    pub(crate) async fn forward(
+        self,
+        user: UserInfo,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, ApiError> {
+        let (Ok(remote), true) = (self.remote, self.available) else {
+            return Err(ApiError::new(Reason::ServiceUnavailable, "service unavailable"));
+        };
+        let seat = self.room.try_acquire_owned().map_err(|_| {
+            let mut error = ApiError::new(
+                Reason::TooManyRequests,
+                "too many requests are open to this API service",
+            );
+            error.retry_after_seconds = 1;
+            error
+        })?;
+        let caller = relay::upgrade(request.headers()).map(|_| hyper::upgrade::on(&mut request));
+        let sent = tokio::time::timeout(HEAD_TIMEOUT, remote.send(outgoing(&user, request)?)).await;
+        let mut response = sent
+            .map_err(|_| ApiError::new(Reason::Timeout, "the API service did not answer in time"))?
+            .map_err(|error| {
+                let message = format!("error trying to reach service: {}", error.told());
+                ApiError::new(Reason::ServiceUnavailable, message)
+            })?;
+        // A client that follows would take its credentials wherever the backend says.
+        if response.status().is_redirection() && response.headers().contains_key(header::LOCATION) {
+            return Err(bad_gateway(
+                "the backend attempted to redirect this request, which is not permitted",
+            ));
+        }
+        relay::for_caller(&mut response);
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let caller = caller.ok_or_else(|| bad_gateway("the backend switched protocols unasked"))?;
+            let backend = hyper::upgrade::on(&mut response);
+            tokio::spawn(async move {
+                relay::carry(caller, backend).await;
+                drop(seat);
+            });
+            return Ok(response);
+        }
+        Ok(response.map(|body| {
+            Body::new(body.map_err(move |error| {
+                let _held_as_long_as_the_body = &seat;
+                error
+            }))
+        }))
+    }
+}
+
+fn bad_gateway(message: &str) -> ApiError {
+    let mut error = ApiError::new(Reason::InternalError, message);
+    error.code = StatusCode::BAD_GATEWAY.as_u16();
+    error
+}
+
+fn outgoing(user: &UserInfo, request: Request<Body>) -> Result<Request<Body>, ApiError> {
+    let (mut parts, body) = request.into_parts();
+    relay::for_backend(&mut parts.headers, &[]);
+    let mut request = Request::builder().method(parts.method).uri(parts.uri);
+    if let Some(headers) = request.headers_mut() {
+        *headers = parts.headers;
+    }
+    // HTTP drops the blanks around a value: " system:masters" would arrive as another group.
+    let intact = user
+        .groups
+        .iter()
+        .chain([&user.name])
+        .all(|name| name.trim_ascii() == name);
+    let request = on_behalf_of(request, user).body(body).ok().filter(|_| intact);
+    request.ok_or_else(|| {
+        ApiError::bad_request("the user cannot be named in the headers of a request to an API service")
+    })
+}
+
+/// Names the user of a request, in the headers that `extension-apiserver-authentication` announces.
+pub(super) fn on_behalf_of(mut request: Builder, user: &UserInfo) -> Builder {
+    request = request.header("x-remote-user", &user.name);
+    if !user.uid.is_empty() {
+        request = request.header("x-remote-uid", &user.uid);
+    }
+    for group in &user.groups {
+        request = request.header("x-remote-group", group);
+    }
+    for (key, values) in &user.extra {
+        let mut name = "x-remote-extra-".to_owned();
+        for byte in key.bytes() {
+            match byte {
+                b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' => name.push(byte.into()),
+                _ => write!(name, "%{byte:02x}").expect("a String takes any text"),
+            }
+        }
+        for value in values {
+            request = request.header(&name, value);
+        }
+    }
+    request
+}

@@ -1,0 +1,83 @@
+//! A backend's part of the one OpenAPI v2 document. Clients refuse the whole document for a single schema that they
+//! cannot read, so a backend adds only what is sound, only about its own version, and replaces nothing.
+
+use serde_json::{Map, Value, json};
+
+use crate::discovery::etag;
+
+const KINDS: &str = "x-kubernetes-group-version-kind";
+const SECTIONS: [&str; 3] = ["paths", "definitions", "parameters"];
+
+/// What a backend adds. It is rarely asked for, and kept as text.
+#[derive(Debug)]
+pub(crate) struct Fragment {
+    json: String,
+    /// Changes with it.
+    pub(crate) tag: String,
+}
+
+impl Fragment {
+    /// Of a backend's whole document; `None` if that is not sound.
+    pub(super) fn of(mut document: Value, group: &str, version: &str) -> Option<Self> {
+        let [mut paths, mut definitions, parameters] = SECTIONS.map(|section| {
+            let section = document.get_mut(section).and_then(Value::as_object_mut);
+            section.map(std::mem::take).unwrap_or_default()
+        });
+        if !definitions.values().all(|schema| is_sound(schema, &definitions)) {
+            return None;
+        }
+        let own = format!("/apis/{group}/{version}/");
+        paths.retain(|path, item| path.starts_with(&own) && item.is_object());
+        for schema in definitions.values_mut().filter_map(Value::as_object_mut) {
+            if let Some(Value::Array(mut kinds)) = schema.remove(KINDS) {
+                kinds.retain(|kind| kind["group"] == group);
+                schema.insert(KINDS.to_owned(), kinds.into());
+            }
+        }
+        let json = json!({"paths": paths, "definitions": definitions, "parameters": parameters}).to_string();
+        Some(Self {
+            tag: etag(&json),
+            json,
+        })
+    }
+
+    /// Adds it to the server's own document.
+    pub(crate) fn add_to(&self, document: &mut Value) {
+        let mut fragment: Map<String, Value> = serde_json::from_str(&self.json).unwrap_or_default();
+        for section in SECTIONS {
+            let Some(Value::Object(entries)) = fragment.remove(section) else {
+                continue;
+            };
+            for (name, entry) in entries {
+                let place = &mut document[section][name];
+                if place.is_null() {
+                    *place = entry;
+                }
+            }
+        }
+    }
+}
+
+fn is_sound(schema: &Value, definitions: &Map<String, Value>) -> bool {
+    let sound = |schema: &Value| is_sound(schema, definitions);
+    if let Some(reference) = schema.get("$ref") {
+        let name = reference
+            .as_str()
+            .and_then(|text| text.strip_prefix("#/definitions/"));
+        return name.is_some_and(|name| definitions.contains_key(name))
+            && schema["type"].is_null()
+            && schema["properties"].is_null();
+    }
+    match schema.get("type").map_or(Some("object"), Value::as_str) {
+        Some("object") => {
+            let mut properties = schema["properties"].as_object().into_iter().flat_map(Map::values);
+            let others = schema.get("additionalProperties");
+            schema.is_object()
+                && properties.all(sound)
+                && others.is_none_or(|others| others.is_boolean() || sound(others))
+        }
+        Some("array") => sound(&schema["items"]),
+        Some("string" | "integer" | "number" | "boolean") => true,
+        Some(_) | None => false,
+    }
+}
