@@ -1,195 +1,212 @@
 //! PersistentVolumeClaims: what storage a pod asks for, and what of that may change.
 
-use machinery::names;
-use serde_json::{Map, Value, json};
+use machinery::quantity::Quantity;
+use serde_json::{Value, json};
 
-use super::fields::{amount, items, named, one_of, selector, text};
-use super::{Strategy, default_field, field_mut};
-use crate::problems::Problems;
+use crate::formats::{dns_label, dns_subdomain, qualified_name};
+use crate::pattern::{drop_at, visit};
+use crate::{Field, Strategy, default_field, field_mut, set_field};
+
+/// What named the class before `storageClassName` did.
+const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// The rules of PersistentVolumeClaims.
 pub(crate) static PERSISTENT_VOLUME_CLAIM: Strategy = Strategy {
-    default: Some(|object| {
-        if let Some(spec) = field_mut(object, "spec") {
-            default_field(spec, "volumeMode", "Filesystem");
-        }
+    default: Some(|claim| {
+        visit(claim, "spec", &mut default_spec);
+        default_phase(claim);
     }),
-    create: Some(|object| object["status"] = json!({"phase": "Pending"})),
-    validate: Some(|object| object.check_with(|object, problems| validate(&object["spec"], problems))),
-    validate_update: Some(|object| object.check_change_with(validate_change)),
+    create: Some(|claim| {
+        default_phase(claim);
+        visit(claim, "spec", &mut |spec| pair_sources(spec, &Value::Null));
+    }),
+    update: Some(|claim, old| visit(claim, "spec", &mut |spec| pair_sources(spec, &old["spec"]))),
+    validate: Some(|claim| validate_spec(claim.at("spec"))),
+    validate_update: Some(validate_change),
+    validate_status: Some(|claim| validate_status(claim.at("status"))),
+    warn: Some(|claim| {
+        warn_of_class_annotation(claim);
+        warn_spec(claim.at("spec"));
+    }),
     returns_deleted: true,
     ..Strategy::PLAIN
 };
 
-fn validate(spec: &Value, problems: &mut Problems) {
-    const MODES: [&str; 4] = [
-        "ReadOnlyMany",
-        "ReadWriteMany",
-        "ReadWriteOnce",
-        "ReadWriteOncePod",
-    ];
-    const STORAGE: &str = "spec.resources[storage]";
-    let modes: Vec<&Value> = items(&spec["accessModes"]).map(|(_, mode)| mode).collect();
-    if modes.is_empty() {
-        problems.required("spec.accessModes", "at least 1 access mode is required");
-    }
-    for mode in &modes {
-        one_of(mode, "spec.accessModes", &MODES, problems);
-    }
-    if modes.len() > 1 && modes.iter().any(|mode| **mode == "ReadWriteOncePod") {
-        problems.forbidden(
-            "spec.accessModes",
-            "may not use ReadWriteOncePod with other access modes",
-        );
-    }
-    let wanted = &spec["resources"]["requests"]["storage"];
-    match amount(wanted) {
-        None => problems.required(STORAGE, ""),
-        Some(amount) if amount.signum() <= 0 => {
-            problems.invalid(STORAGE, wanted, "must be greater than zero");
-        }
-        Some(_) => {}
-    }
-    one_of(
-        &spec["volumeMode"],
-        "spec.volumeMode",
-        &["Block", "Filesystem"],
-        problems,
-    );
-    named(
-        &spec["storageClassName"],
-        "spec.storageClassName",
-        names::dns1123_subdomain_problems,
-        problems,
-    );
-    selector(&spec["selector"], "spec.selector", problems);
+/// Fills in the spec of a claim, or of a template of claims.
+pub(crate) fn default_spec(spec: &mut Value) {
+    default_field(spec, "volumeMode", "Filesystem");
 }
 
-/// A claim stays as it is, but for the volume and the class that it gets, and for its size once it is bound.
-fn validate_change(new: &Value, old: &Value, problems: &mut Problems) {
-    let bound = old["status"]["phase"] == "Bound";
-    let (before, after) = (&old["spec"], &new["spec"]);
-    let rest = |spec: &Value| {
-        let mut spec = spec.as_object().cloned().unwrap_or_default();
-        if text(&before["volumeName"]).is_empty() {
-            spec.remove("volumeName");
+/// Claims and volumes alike begin as pending.
+pub(crate) fn default_phase(object: &mut Value) {
+    if let Some(status) = field_mut(object, "status") {
+        default_field(status, "phase", "Pending");
+    }
+}
+
+/// `dataSource` and `dataSourceRef` say the same. The older field alone can only name a claim or a snapshot, and sources
+/// in other namespaces are behind a feature gate.
+fn pair_sources(spec: &mut Value, old: &Value) {
+    if old["dataSourceRef"].is_null() && is_foreign(&spec["dataSourceRef"]) {
+        set_field(spec, "dataSourceRef", Value::Null);
+    }
+    let (source, reference) = (spec["dataSource"].clone(), &spec["dataSourceRef"]);
+    if reference.is_null() {
+        let kind = (source["apiGroup"].as_str().unwrap_or_default(), source["kind"].as_str().unwrap_or_default());
+        let known = matches!(kind, ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot"));
+        if known || !old["dataSource"].is_null() {
+            set_field(spec, "dataSourceRef", source);
+        } else {
+            set_field(spec, "dataSource", Value::Null);
         }
-        if before["storageClassName"].is_null() {
-            spec.remove("storageClassName");
+    } else if source.is_null() && !is_foreign(reference) {
+        let source = without_namespace(reference);
+        set_field(spec, "dataSource", source);
+    }
+}
+
+fn is_foreign(reference: &Value) -> bool {
+    reference["namespace"].as_str().is_some_and(|name| !name.is_empty())
+}
+
+fn without_namespace(reference: &Value) -> Value {
+    let mut source = reference.clone();
+    set_field(&mut source, "namespace", Value::Null);
+    source
+}
+
+/// The spec of a claim, or of a template of claims.
+pub(crate) fn validate_spec(spec: Field) {
+    access_modes(spec.at("accessModes").required_as("at least 1 access mode is required"));
+    spec.at("selector").label_selector();
+    spec.at("resources.requests.storage").called("resources[storage]").required().positive();
+    spec.at("storageClassName").optional().is(dns_subdomain);
+    spec.at("volumeMode").one_of(&["Block", "Filesystem"]);
+    let [source, reference] = ["dataSource", "dataSourceRef"].map(|name| spec.at(name).then(data_source));
+    if source.is_set() && reference.is_set() {
+        let place = spec.holding(source.value);
+        if is_foreign(reference.value) {
+            place.invalid("may not be specified when dataSourceRef.namespace is specified");
+        } else if *source.value != without_namespace(reference.value) {
+            place.invalid("must match dataSourceRef");
         }
-        if bound {
-            spec.remove("volumeAttributesClassName");
-            if let Some(resources) = spec.get_mut("resources").and_then(Value::as_object_mut) {
-                resources.remove("requests");
-            }
-            spec.retain(|field, value| field != "resources" || !value.as_object().is_some_and(Map::is_empty));
+    }
+    spec.at("volumeAttributesClassName").optional().is(dns_subdomain);
+}
+
+/// The access modes of a claim or a volume.
+pub(crate) fn access_modes(modes: Field) {
+    const MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
+    for mode in modes.list() {
+        modes.holding(mode).one_of(&MODES);
+    }
+    let [shared @ .., exclusive] = MODES.map(|known| modes.list().iter().any(|mode| mode == known));
+    if exclusive && shared.contains(&true) {
+        modes.forbidden("may not use ReadWriteOncePod with other access modes");
+    }
+}
+
+fn data_source(source: Field) {
+    source.at("name").required();
+    let kind = source.at("kind").required().or_empty();
+    let group = source.at("apiGroup").optional().is(dns_subdomain);
+    source.holding(kind.value).must(
+        group.is_set() || kind.text() == "PersistentVolumeClaim",
+        "must be 'PersistentVolumeClaim' when referencing the default apiGroup",
+    );
+    source.at("namespace").optional().is(dns_label);
+}
+
+/// A claim stays as it is, but for the volume and the class that it gets, and for its size and attributes once it is
+/// bound.
+fn validate_change(claim: Field) {
+    let (spec, annotations) = (claim.at("spec"), claim.at("metadata.annotations"));
+    let (class, annotated) = (spec.at("storageClassName"), annotations.key(CLASS_ANNOTATION));
+    let gets_class = class.old().is_null() && (annotated.old().is_null() || annotated.old() == class.value);
+    let moved_into_field = gets_class && !annotated.is_set();
+    if !moved_into_field && annotated.text() != annotated.old().as_str().unwrap_or_default() {
+        annotated.or_empty().called(CLASS_ANNOTATION).invalid("field is immutable");
+    }
+    let amount = |value: &Value| Quantity::from_json(value).unwrap_or_else(|_| Quantity::zero());
+    let size = spec.at("resources.requests.storage");
+    let (wanted, before) = (amount(size.value), amount(size.old()));
+    let bound = claim.at("status.phase").text() == "Bound";
+    let free = [
+        ("", "volumeName", spec.at("volumeName").old().is_null()),
+        ("", "storageClassName", gets_class),
+        ("", "volumeAttributesClassName", bound),
+        ("resources.requests", "storage", bound || wanted == before),
+    ];
+    let fixed = |spec: &Value| {
+        let mut spec = spec.clone();
+        for (place, field, _) in free.iter().filter(|(.., is_free)| *is_free) {
+            drop_at(&mut spec, place, &[field]);
         }
         spec
     };
-    if rest(after) != rest(before) {
-        problems.forbidden(
-            "spec",
-            "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims",
-        );
+    if fixed(spec.value) != fixed(spec.old()) {
+        spec.forbidden("spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims");
     }
-    let size = |spec: &Value| amount(&spec["resources"]["requests"]["storage"]);
-    let less = size(after)
-        .zip(size(before))
-        .is_some_and(|(after, before)| after < before);
-    let too_small = size(after)
-        .zip(amount(&old["status"]["capacity"]["storage"]))
-        .is_some_and(|(after, has)| after < has);
-    if bound && less && too_small {
-        problems.forbidden(
-            "spec.resources.requests.storage",
-            "field can not be less than status.capacity",
-        );
+    if wanted < before && wanted <= amount(claim.at("status.capacity.storage").value) {
+        size.forbidden("field can not be less than status.capacity");
+    }
+    same_volume_mode(claim);
+    let attributes = spec.at("volumeAttributesClassName");
+    if attributes.changed() && attributes.is_empty() && claim.has("status.currentVolumeAttributesClassName") {
+        let to = if attributes.is_set() { "empty string" } else { "nil" };
+        attributes.forbidden(format_args!("update to {to} is forbidden when status.currentVolumeAttributesClassName is not nil"));
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::super::tests::{check, check_change};
-    use super::*;
+/// Neither a claim nor a volume changes its mode.
+pub(crate) fn same_volume_mode(object: Field) {
+    let mode = object.at("spec.volumeMode");
+    mode.called("volumeMode").must(!mode.changed(), "field is immutable");
+}
 
-    fn claim(field: &str, value: Value) -> Value {
-        let mut claim = json!({"spec": {"accessModes": ["ReadWriteOnce"], "volumeMode": "Filesystem",
-            "resources": {"requests": {"storage": "1Gi"}}}});
-        claim["spec"][field] = value;
-        claim
+fn validate_status(status: Field) {
+    const STATES: [&str; 5] = ["ControllerResizeInProgress", "ControllerResizeInfeasible", "NodeResizeInProgress", "NodeResizeInfeasible", "NodeResizePending"];
+    status.at("capacity").entries().for_each(|(_, amount)| capacity(amount));
+    let states = status.at("allocatedResourceStatuses");
+    for (name, state) in states.entries() {
+        let name = json!(name);
+        resource_name(states.holding(&name));
+        if !STATES.contains(&state.text()) {
+            states.holding(&name).unsupported(&STATES);
+        }
     }
-
-    fn sized(size: &str) -> Value {
-        json!({"requests": {"storage": size}})
+    let allocated = status.at("allocatedResources");
+    for (name, amount) in allocated.entries() {
+        if allocated.holding(&json!(name)).passes(resource_name) {
+            capacity(amount);
+        }
     }
+}
 
-    #[test]
-    fn asks_for_storage() {
-        check(
-            PERSISTENT_VOLUME_CLAIM.validate,
-            vec![
-                (claim("storageClassName", json!("")), vec![]),
-                (
-                    claim("accessModes", json!([])),
-                    vec![("spec.accessModes", "at least 1 access mode")],
-                ),
-                (
-                    claim("accessModes", json!(["X"])),
-                    vec![("spec.accessModes", "Unsupported value: \"X\"")],
-                ),
-                (
-                    claim("accessModes", json!(["ReadWriteOncePod", "ReadWriteMany"])),
-                    vec![("spec.accessModes", "may not use ReadWriteOncePod")],
-                ),
-                (
-                    claim("resources", json!({})),
-                    vec![("spec.resources[storage]", "Required value")],
-                ),
-                (
-                    claim("resources", sized("0")),
-                    vec![("spec.resources[storage]", "greater than zero")],
-                ),
-                (
-                    claim("volumeMode", json!("X")),
-                    vec![("spec.volumeMode", "Unsupported value")],
-                ),
-                (
-                    claim("storageClassName", json!("A_")),
-                    vec![("spec.storageClassName", "RFC 1123")],
-                ),
-                (
-                    claim("selector", json!({"matchLabels": {"a b": "c"}})),
-                    vec![("spec.selector.matchLabels", "name part")],
-                ),
-            ],
-        );
+/// An amount of storage that something has.
+pub(crate) fn capacity(amount: Field) {
+    amount.must(amount.quantity().is_none_or(|amount| amount.signum() >= 0), "must be a valid resource quantity");
+}
+
+/// Of Kubernetes' own resources a claim has only one.
+fn resource_name(name: Field) {
+    let text = name.is(qualified_name).text();
+    if qualified_name(text).is_empty() && (!text.contains('/') || text.contains("kubernetes.io/")) {
+        name.one_of(&["storage"]);
     }
+}
 
-    #[test]
-    fn changes_little() {
-        const SPEC: (&str, &str) = ("spec", "spec is immutable after creation");
-        let pending = claim("resources", sized("1Gi"));
-        let mut bound = pending.clone();
-        bound["status"] = json!({"phase": "Bound", "capacity": {"storage": "1Gi"}});
-        check_change(
-            PERSISTENT_VOLUME_CLAIM.validate_update,
-            vec![
-                (&pending, claim("volumeName", json!("v")), vec![]),
-                (&pending, claim("storageClassName", json!("s")), vec![]),
-                (
-                    &pending,
-                    claim("accessModes", json!(["ReadWriteMany"])),
-                    vec![SPEC],
-                ),
-                (&pending, claim("resources", sized("2Gi")), vec![SPEC]),
-                (&bound, claim("resources", sized("2Gi")), vec![]),
-                (
-                    &bound,
-                    claim("resources", sized("1Mi")),
-                    vec![("spec.resources.requests.storage", "can not be less")],
-                ),
-                (&bound, claim("volumeMode", json!("Block")), vec![SPEC]),
-            ],
-        );
+/// Warns of a claim or a volume that names its class in the old way.
+pub(crate) fn warn_of_class_annotation(object: Field) {
+    object.at("metadata.annotations").key(CLASS_ANNOTATION).then(|class| class.warn("deprecated since v1.8; use \"storageClassName\" attribute instead"));
+}
+
+/// Warns of fractions of bytes in the spec of a claim, or of a template of claims.
+pub(crate) fn warn_spec(spec: Field) {
+    for list in ["resources.requests", "resources.limits"].map(|path| spec.at(path)) {
+        let size = list.key("storage");
+        if size.quantity().is_some_and(|size| size.milli() % 1_000 != 0) {
+            size.warn(format_args!("fractional byte value {} is invalid, must be an integer", size.value));
+        }
     }
 }

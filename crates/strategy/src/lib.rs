@@ -14,10 +14,10 @@ mod fields;
 mod identity;
 mod ingress;
 mod kubernetes;
+mod paths;
+mod pattern;
 mod pod;
-pub mod pod_parts;
 mod problems;
-mod resources;
 mod scaling;
 mod schedule;
 mod service;
@@ -28,6 +28,7 @@ mod workload;
 use serde_json::Value;
 
 pub use field::{Field, Rule, formats, lookup};
+pub use pod::subresources as pod_parts;
 pub use problems::Problems;
 
 pub use custom::CUSTOM;
@@ -155,13 +156,15 @@ pub fn of(group: &str, plural: &str) -> &'static Strategy {
         ("", "events") => &events::EVENT,
         ("", "persistentvolumes") => &kubernetes::PERSISTENT_VOLUME,
         ("", "persistentvolumeclaims") => &claim::PERSISTENT_VOLUME_CLAIM,
-        ("", "replicationcontrollers") => &WITH_GENERATION,
-        ("apps", "deployments") => &workload::DEPLOYMENT,
-        ("apps", "replicasets") => &workload::REPLICA_SET,
-        ("apps", "statefulsets") => &workload::STATEFUL_SET,
-        ("apps", "daemonsets") => &workload::DAEMON_SET,
-        ("batch", "jobs") => &workload::JOB,
-        ("batch", "cronjobs") => &workload::CRON_JOB,
+        ("", "podtemplates") => &pod::POD_TEMPLATE,
+        ("", "replicationcontrollers") => &workload::replica_set::REPLICATION_CONTROLLER,
+        ("apps", "controllerrevisions") => &workload::CONTROLLER_REVISION,
+        ("apps", "deployments") => &workload::deployment::DEPLOYMENT,
+        ("apps", "replicasets") => &workload::replica_set::REPLICA_SET,
+        ("apps", "statefulsets") => &workload::stateful_set::STATEFUL_SET,
+        ("apps", "daemonsets") => &workload::daemon_set::DAEMON_SET,
+        ("batch", "jobs") => &workload::job::JOB,
+        ("batch", "cronjobs") => &workload::cron_job::CRON_JOB,
         ("coordination.k8s.io", "leases") => &kubernetes::LEASE,
         ("rbac.authorization.k8s.io", "roles" | "clusterroles") => &kubernetes::ROLE,
         ("rbac.authorization.k8s.io", "rolebindings" | "clusterrolebindings") => &kubernetes::ROLE_BINDING,
@@ -175,7 +178,7 @@ pub fn of(group: &str, plural: &str) -> &'static Strategy {
         ("networking.k8s.io", "ingressclasses") => &WITH_GENERATION,
         ("policy", "poddisruptionbudgets") => &kubernetes::DISRUPTION_BUDGET,
         ("", "endpoints") => &kubernetes::ENDPOINTS,
-        ("", "resourcequotas" | "podtemplates") => &kubernetes::RETURNED,
+        ("", "resourcequotas") => &kubernetes::RETURNED,
         ("admissionregistration.k8s.io", _) => &WEBHOOKS,
         ("flowcontrol.apiserver.k8s.io", _) => &WITH_GENERATION,
         ("discovery.k8s.io", "endpointslices") => &kubernetes::ENDPOINT_SLICE,

@@ -32,6 +32,39 @@ impl Field<'_> {
         }
     }
 
+    /// Takes 0 for absent.
+    pub fn nonzero(self) -> Self {
+        if self.int() == Some(0) {
+            self.holding(&NULL)
+        } else {
+            self
+        }
+    }
+
+    /// None of some fields is there.
+    pub fn without(self, names: &[&str], why: &str) -> Self {
+        for name in names {
+            self.at(name).absent(why);
+        }
+        self
+    }
+
+    /// None of some fields is below zero.
+    pub fn counts(self, names: &[&str]) -> Self {
+        for name in names {
+            self.at(name).not_negative();
+        }
+        self
+    }
+
+    /// Every text of a list has a format.
+    pub fn all(self, format: Format) -> Self {
+        for item in self.items() {
+            item.is(format);
+        }
+        self
+    }
+
     /// It is there, and no empty text or list. If not, the checks that follow pass over it.
     pub fn required(self) -> Self {
         self.required_as("")

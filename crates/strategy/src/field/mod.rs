@@ -192,6 +192,16 @@ impl<'a> Field<'a> {
         self.value.as_str().unwrap_or_default()
     }
 
+    /// The text at a dotted path below, empty where there is none.
+    pub fn text_at(&self, path: &str) -> &'a str {
+        lookup(self.value, path).as_str().unwrap_or_default()
+    }
+
+    /// The integer at a dotted path below, 0 where there is none.
+    pub fn int_at(&self, path: &str) -> i64 {
+        lookup(self.value, path).as_i64().unwrap_or(0)
+    }
+
     /// The integer, if there is one.
     pub fn int(&self) -> Option<i64> {
         self.value.as_i64()

@@ -1,0 +1,77 @@
+//! Editing objects by tables of dotted paths, in which `*` stands for every item of a list.
+
+use serde_json::{Map, Value};
+
+/// A default in a table.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Literal {
+    Text(&'static str),
+    Int(i64),
+    Bool(bool),
+    /// `{}`, which later rows may fill.
+    Object,
+}
+
+impl From<Literal> for Value {
+    fn from(literal: Literal) -> Self {
+        match literal {
+            Literal::Text(text) => text.into(),
+            Literal::Int(number) => number.into(),
+            Literal::Bool(flag) => flag.into(),
+            Literal::Object => Map::new().into(),
+        }
+    }
+}
+
+/// Fields by their paths, with their defaults.
+pub(crate) type Defaults = [(&'static str, Literal)];
+
+/// Edits every object that is there at a path.
+pub(crate) fn edit(value: &mut Value, path: &str, mut change: impl FnMut(&mut Value)) {
+    walk(value, path, &mut change);
+}
+
+fn walk(value: &mut Value, path: &str, change: &mut dyn FnMut(&mut Value)) {
+    let (step, rest) = path.split_once('.').unwrap_or((path, ""));
+    if step == "*" {
+        for item in value.as_array_mut().into_iter().flatten() {
+            walk(item, rest, change);
+        }
+    } else if step.is_empty() {
+        if value.is_object() {
+            change(value);
+        }
+    } else if let Some(field) = value.get_mut(step) {
+        walk(field, rest, change);
+    }
+}
+
+/// Sets each field that is absent from an object that is there.
+pub(crate) fn fill(value: &mut Value, defaults: &Defaults) {
+    for (path, default) in defaults {
+        let (parent, name) = path.rsplit_once('.').unwrap_or(("", path));
+        edit(value, parent, |parent| {
+            crate::default_field(parent, name, *default)
+        });
+    }
+}
+
+/// Removes fields.
+pub(crate) fn remove(value: &mut Value, paths: &[&str]) {
+    for path in paths {
+        let (parent, name) = path.rsplit_once('.').unwrap_or(("", path));
+        edit(value, parent, |parent| {
+            crate::set_field(parent, name, Value::Null)
+        });
+    }
+}
+
+/// Whether two values differ in anything but some fields.
+pub(crate) fn differ_beyond(one: &Value, other: &Value, paths: &[&str]) -> bool {
+    let rest = |value: &Value| {
+        let mut value = value.clone();
+        remove(&mut value, paths);
+        value
+    };
+    one != other && rest(one) != rest(other)
+}

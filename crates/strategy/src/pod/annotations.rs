@@ -1,0 +1,181 @@
+//! The annotations that mean something on a pod, most of them forerunners of fields.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::{CONTAINER_LISTS, each_container, names, scheduling, security, volumes};
+use crate::{Field, Problems, default_field, field_mut, items_mut};
+
+pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
+pub(super) const POD_SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
+/// Before a container's name.
+pub(super) const SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
+/// Before a container's name.
+pub(super) const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
+const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
+/// The tolerations of an annotation are read up to this size, beyond which annotations are refused anyway.
+const TOLERATIONS_LIMIT: usize = 256 * 1_024;
+
+pub(super) fn validate(annotations: Field, spec: Field) {
+    if annotations.is_empty() {
+        return;
+    }
+    let containers: BTreeSet<&str> = CONTAINER_LISTS
+        .iter()
+        .flat_map(|list| names(&spec.value[list]))
+        .collect();
+    for (key, entry) in annotations.entries() {
+        let text = entry.text();
+        if key == MIRROR {
+            entry.must(
+                spec.has("nodeName"),
+                "must set spec.nodeName if mirror pod annotation is set",
+            );
+        } else if key == DELETION_COST {
+            let is_plain = text == "0" || !text.starts_with(['+', '0']);
+            entry.must(is_plain && text.parse::<i32>().is_ok(), "must be a 32bit integer");
+        } else if key == TOLERATIONS && (1..=TOLERATIONS_LIMIT).contains(&text.len()) {
+            match serde_json::from_str::<Vec<Value>>(text) {
+                Ok(list) => scheduling::tolerations(entry.called(key).holding(&list.into())),
+                Err(error) => annotations.holding(&key.into()).invalid(error),
+            }
+        } else if key == POD_SECCOMP || key.starts_with(SECCOMP) {
+            entry
+                .called(key)
+                .must(seccomp_profile(text).is_some(), "must be a valid seccomp profile")
+                .with_text(
+                    text.strip_prefix("localhost/").unwrap_or_default(),
+                    volumes::relative_path,
+                );
+        } else if let Some(container) = key.strip_prefix(APP_ARMOR) {
+            entry
+                .holding(&container.into())
+                .must(containers.contains(container), "container not found");
+            entry.must(
+                text.is_empty() || profile(text).is_some(),
+                format_args!("invalid AppArmor profile name: {text:?}"),
+            );
+        }
+    }
+}
+
+/// What a kubelet has acted on stays as it is.
+pub(super) fn validate_update(annotations: Field) {
+    let old = annotations.holding(annotations.old());
+    let removed = old
+        .entries()
+        .filter(|(key, _)| annotations.value.get(key).is_none());
+    for (key, _) in annotations.entries().chain(removed) {
+        let what = match key {
+            MIRROR => "mirror pod annotation",
+            _ if key.starts_with(APP_ARMOR) => "AppArmor annotations",
+            _ => continue,
+        };
+        let entry = annotations.key(key);
+        if entry.changed() {
+            let verb = if entry.old().is_null() {
+                "add"
+            } else {
+                "remove or update"
+            };
+            entry.forbidden(format_args!("may not {verb} {what}"));
+        }
+    }
+}
+
+/// The field that an annotation's value stands for.
+pub(super) fn profile(annotation: &str) -> Option<Value> {
+    Some(match annotation {
+        "unconfined" => json!({"type": "Unconfined"}),
+        "runtime/default" => json!({"type": "RuntimeDefault"}),
+        _ => json!({"type": "Localhost", "localhostProfile": annotation.strip_prefix("localhost/")?}),
+    })
+}
+
+fn seccomp_profile(annotation: &str) -> Option<Value> {
+    profile(if annotation == "docker/default" {
+        "runtime/default"
+    } else {
+        annotation
+    })
+}
+
+/// A profile that is given both ways is the same both ways.
+pub(super) fn agree_with_fields(pod: Field) {
+    let (Some(annotations), spec) = (pod.get("metadata.annotations"), pod.at("spec")) else {
+        return;
+    };
+    let agree = |field: Field, key: &str, what: &str, read: fn(&str) -> Option<Value>| {
+        let Some(annotated) = annotations.value[key]
+            .as_str()
+            .map(|text| read(text).unwrap_or_default())
+        else {
+            return;
+        };
+        match field.text_at("type") {
+            kind @ ("Localhost" | "RuntimeDefault" | "Unconfined") if annotated["type"] != kind => {
+                field
+                    .at("type")
+                    .forbidden(format_args!("{what} type in annotation and field must match"));
+            }
+            "Localhost" if annotated != *field.value => {
+                field
+                    .at("localhostProfile")
+                    .forbidden(format_args!("{what} profile in annotation and field must match"));
+            }
+            _ => {}
+        }
+    };
+    agree(
+        spec.at("securityContext.seccompProfile"),
+        POD_SECCOMP,
+        "seccomp",
+        seccomp_profile,
+    );
+    each_container(spec, |container| {
+        let name = container.text_at("name");
+        agree(
+            container.at("securityContext.seccompProfile"),
+            &format!("{SECCOMP}{name}"),
+            "seccomp",
+            seccomp_profile,
+        );
+        if spec.text_at("os.name") != "windows" {
+            let [own, inherited] =
+                [&container, &spec].map(|holder| holder.at("securityContext.appArmorProfile"));
+            let field = if own.is_set() {
+                own
+            } else {
+                own.holding(inherited.value)
+            };
+            agree(field, &format!("{APP_ARMOR}{name}"), "apparmor", profile);
+        }
+    });
+}
+
+/// Gives the containers of a new pod the AppArmor profiles that only its annotations name.
+pub(super) fn app_armor_to_fields(pod: &mut Value) {
+    if pod["spec"]["os"]["name"] == "windows" {
+        return;
+    }
+    let annotations = pod["metadata"]["annotations"].as_object().into_iter().flatten();
+    let mut profiles: serde_json::Map<String, Value> = annotations
+        .filter_map(|(key, value)| Some((key.strip_prefix(APP_ARMOR)?.to_owned(), profile(value.as_str()?)?)))
+        .filter(|(_, profile)| {
+            let mut problems = Problems::default();
+            problems.check(profile, None, security::app_armor);
+            problems.count() == 0 && *profile != pod["spec"]["securityContext"]["appArmorProfile"]
+        })
+        .collect();
+    for list in CONTAINER_LISTS {
+        for container in items_mut(pod, &["spec", list]) {
+            if let Some(profile) = container["name"].as_str().and_then(|name| profiles.remove(name))
+                && let Some(context) = field_mut(container, "securityContext")
+            {
+                default_field(context, "appArmorProfile", profile);
+            }
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! One container: its ports, variables and mounts, and what its place in the pod allows it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use machinery::names::mask_trailing_dash;
+use serde_json::Value;
+
+use super::volumes::{no_backsteps, relative_path};
+use super::{downward, is_sidecar, probes, resources, security};
+use crate::Field;
+use crate::formats::{config_key, dns_label, dns_subdomain, env_name, port_name};
+
+const LONG_RUNNING: [&str; 4] = ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"];
+
+/// What the containers of a pod may refer to.
+pub(super) struct Scope<'a> {
+    pub(super) spec: Field<'a>,
+    /// The volumes that are valid, by name.
+    pub(super) volumes: BTreeMap<&'a str, &'a Value>,
+    pub(super) claims: BTreeSet<&'a str>,
+}
+
+impl Scope<'_> {
+    pub(super) fn regular(&self, container: Field) {
+        self.common(container);
+        probes::validate(container, self.spec);
+        container
+            .at("restartPolicy")
+            .absent("may not be set for non-init containers");
+    }
+
+    pub(super) fn init(&self, container: Field) {
+        self.common(container);
+        container.at("restartPolicy").one_of(&["Always"]);
+        if is_sidecar(container.value) {
+            probes::validate(container, self.spec);
+        } else {
+            container.without(
+                &LONG_RUNNING,
+                "may not be set for init containers without restartPolicy=Always",
+            );
+        }
+    }
+
+    pub(super) fn ephemeral(&self, container: Field) {
+        const WHY: &str = "cannot be set for an Ephemeral Container";
+        self.common(container);
+        container.at("resources").optional().absent(WHY);
+        container
+            .without(&["ports", "resizePolicy", "restartPolicy"], WHY)
+            .without(&LONG_RUNNING, WHY);
+        for mount in container.at("volumeMounts").items() {
+            mount.without(&["subPath", "subPathExpr"], WHY);
+        }
+    }
+
+    fn common(&self, container: Field) {
+        container.at("name").required().is(dns_label);
+        container.at("image").required();
+        container
+            .at("terminationMessagePolicy")
+            .one_of(&["File", "FallbackToLogsOnError"]);
+        container.at("ports").unique_by("name").each(port);
+        container.at("env").each(variable);
+        variable_sources(container.at("envFrom"));
+        self.mounts(container);
+        self.devices(container);
+        container
+            .at("imagePullPolicy")
+            .one_of(&["Always", "IfNotPresent", "Never"]);
+        resources::container(container.at("resources"), &self.claims);
+        self.resize_policy(container.at("resizePolicy"));
+        container
+            .at("securityContext")
+            .then(|context| security::container(context, self.spec));
+    }
+
+    fn mounts(&self, container: Field) {
+        let (mounts, devices) = (container.at("volumeMounts"), container.at("volumeDevices"));
+        let (device_names, device_paths) = taken(devices, "devicePath");
+        let mut paths = BTreeSet::new();
+        for mount in mounts.items() {
+            let name = mount.at("name").required().or_empty();
+            if !self.volumes.contains_key(name.text()) {
+                name.not_found();
+            }
+            name.must(
+                !device_names.contains(name.text()),
+                "must not already exist in volumeDevices",
+            );
+            let path = mount.text_at("mountPath");
+            mount
+                .at("mountPath")
+                .required()
+                .or_empty()
+                .must(paths.insert(path), "must be unique")
+                .must(
+                    !device_paths.contains(path),
+                    "must not already exist as a path in volumeDevices",
+                );
+            if let Some(expression) = mount.get("subPathExpr") {
+                expression.must(
+                    !mount.has("subPath"),
+                    "subPathExpr and subPath are mutually exclusive",
+                );
+            }
+            mount_options(mounts.holding(mount.value), container);
+        }
+    }
+
+    fn devices(&self, container: Field) {
+        let Some(devices) = container.get("volumeDevices") else {
+            return;
+        };
+        let (mount_names, mount_paths) = taken(container.at("volumeMounts"), "mountPath");
+        let (mut names, mut paths) = (BTreeSet::new(), BTreeSet::new());
+        for device in devices.items() {
+            let name = device.at("name").required().or_empty();
+            name.must(names.insert(device.text_at("name")), "must be unique")
+                .must(
+                    !mount_names.contains(name.text()),
+                    "must not already exist in volumeMounts",
+                );
+            match self.volumes.get(name.text()) {
+                None => name.not_found(),
+                Some(volume)
+                    if volume["persistentVolumeClaim"].is_null() && volume["ephemeral"].is_null() =>
+                {
+                    name.invalid("can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode");
+                }
+                Some(_) => {}
+            }
+            let path = device.text_at("devicePath");
+            device
+                .at("devicePath")
+                .required()
+                .or_empty()
+                .must(paths.insert(path), "must be unique")
+                .must(no_backsteps(path).is_empty(), "can not contain backsteps ('..')")
+                .must(
+                    !mount_paths.contains(path),
+                    "must not already exist as a path in volumeMounts",
+                );
+        }
+    }
+
+    fn resize_policy(&self, policies: Field) {
+        let mut seen = BTreeSet::new();
+        for policy in policies.items() {
+            let [resource, restart] =
+                ["resourceName", "restartPolicy"].map(|name| policies.holding(&policy.value[name]));
+            if !seen.insert(resource.text()) {
+                policy.holding(resource.value).duplicate();
+            }
+            resource.required().one_of(&["cpu", "memory"]);
+            restart.required().one_of(&["NotRequired", "RestartContainer"]);
+            if self.spec.text_at("restartPolicy") == "Never" && restart.text() != "NotRequired" {
+                restart
+                    .or_empty()
+                    .invalid("must be 'NotRequired' when `restartPolicy` is 'Never'");
+            }
+        }
+    }
+}
+
+/// The names of mounts or devices, and the last path of each name.
+fn taken<'a>(list: Field<'a>, path: &str) -> (BTreeSet<&'a str>, BTreeSet<&'a str>) {
+    let items = list.list().iter().map(|item| list.holding(item));
+    let by_name: BTreeMap<_, _> = items
+        .map(|item| (item.text_at("name"), item.text_at(path)))
+        .collect();
+    by_name.into_iter().unzip()
+}
+
+/// What Kubernetes reports of a mount without its index.
+fn mount_options(mount: Field, container: Field) {
+    mount.at("subPath").is(relative_path);
+    mount.at("subPathExpr").is(relative_path);
+    let propagation = mount
+        .at("mountPropagation")
+        .one_of(&["Bidirectional", "HostToContainer", "None"]);
+    if propagation.text() == "Bidirectional" && !container.at("securityContext.privileged").is_true() {
+        propagation.forbidden("Bidirectional mount propagation is available only to privileged containers");
+    }
+    let recursive = mount
+        .at("recursiveReadOnly")
+        .one_of(&["Disabled", "Enabled", "IfPossible"]);
+    if matches!(recursive.text(), "Enabled" | "IfPossible") {
+        if !mount.at("readOnly").is_true() {
+            recursive.forbidden("may only be specified when readOnly is true");
+        }
+        if propagation.is_set() && propagation.text() != "None" {
+            recursive.forbidden("may only be specified when mountPropagation is None or not specified");
+        }
+    }
+}
+
+fn port(port: Field) {
+    port.at("name").is(port_name);
+    port.at("containerPort").nonzero().required().port();
+    port.at("hostPort").port();
+    port.at("protocol").one_of(&["SCTP", "TCP", "UDP"]);
+}
+
+fn variable(variable: Field) {
+    variable.at("name").required().is(env_name);
+    let Some(source) = variable.get("valueFrom") else {
+        return;
+    };
+    source
+        .at("fieldRef")
+        .then(|reference| downward::field_ref(reference, downward::IN_VARIABLES));
+    source.at("resourceFieldRef").then(downward::resource_ref);
+    for reference in ["configMapKeyRef", "secretKeyRef"]
+        .into_iter()
+        .filter_map(|name| source.get(name))
+    {
+        reference.at("name").or_empty().is(dns_subdomain);
+        reference.at("key").required().is(config_key);
+    }
+    let why = match source.len() {
+        0 => "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`",
+        _ if variable.has("value") => "may not be specified when `value` is not empty",
+        1 => return,
+        _ => "may not have more than one field specified at a time",
+    };
+    source.holding(&Value::from("")).invalid(why);
+}
+
+fn variable_sources(sources: Field) {
+    const KINDS: [&str; 2] = ["configMapRef", "secretRef"];
+    for source in sources.items() {
+        source.at("prefix").is(env_name);
+        for reference in KINDS.into_iter().filter_map(|name| source.get(name)) {
+            reference
+                .at("name")
+                .required()
+                .is(|name| dns_subdomain(&mask_trailing_dash(name)));
+        }
+        let why = match source.count_of(&KINDS) {
+            0 => "must specify one of: `configMapRef` or `secretRef`",
+            1 => continue,
+            _ => "may not have more than one field specified at a time",
+        };
+        sources.holding(&Value::from("")).invalid(why);
+    }
+}

@@ -1,0 +1,174 @@
+//! What is filled into pods and their templates, and what is dropped from them because its feature gate is off.
+
+use serde_json::{Value, json};
+
+use super::{CONTAINER_LISTS, resources, volumes};
+use crate::paths::Literal::{Bool, Int, Object, Text};
+use crate::paths::{Defaults, edit, fill, remove};
+use crate::{default_field, items_mut, set_field};
+
+const SPEC: &Defaults = &[
+    ("dnsPolicy", Text("ClusterFirst")),
+    ("restartPolicy", Text("Always")),
+    ("schedulerName", Text("default-scheduler")),
+    ("securityContext", Object),
+    ("terminationGracePeriodSeconds", Int(30)),
+];
+const CONTAINER: &Defaults = &[
+    ("env.*.valueFrom.fieldRef.apiVersion", Text("v1")),
+    ("env.*.valueFrom.fileKeyRef.optional", Bool(false)),
+    ("ports.*.protocol", Text("TCP")),
+    ("resources", Object),
+    ("terminationMessagePath", Text("/dev/termination-log")),
+    ("terminationMessagePolicy", Text("File")),
+];
+const PROBE: &Defaults = &[
+    ("failureThreshold", Int(3)),
+    ("periodSeconds", Int(10)),
+    ("successThreshold", Int(1)),
+    ("timeoutSeconds", Int(1)),
+];
+const HANDLER: &Defaults = &[
+    ("grpc.service", Text("")),
+    ("httpGet.path", Text("/")),
+    ("httpGet.scheme", Text("HTTP")),
+];
+
+const DISABLED_IN_SPEC: [&str; 4] = [
+    "hostnameOverride",
+    "volumes.*.image",
+    "volumes.*.projected.sources.*.clusterTrustBundle",
+    "volumes.*.projected.sources.*.podCertificate",
+];
+const DISABLED_IN_CONTAINER: [&str; 2] = ["env.*.valueFrom.fileKeyRef", "restartPolicyRules"];
+
+/// Fills in a pod, which gets more than a template does.
+pub(super) fn pod(pod: &mut Value) {
+    fill(pod, &[("spec", Object), ("spec.enableServiceLinks", Bool(true))]);
+    edit(pod, "status", pod_ips);
+    edit(pod, "spec", |spec| {
+        pod_spec(spec);
+        resources::default_requests(spec);
+        if spec["terminationGracePeriodSeconds"]
+            .as_i64()
+            .is_some_and(i64::is_negative)
+        {
+            set_field(spec, "terminationGracePeriodSeconds", 1);
+        }
+        if spec["hostNetwork"] == true {
+            edit(spec, "containers.*.ports.*", host_port);
+            edit(spec, "initContainers.*.ports.*", host_port);
+        }
+    });
+}
+
+fn host_port(port: &mut Value) {
+    if let Some(number) = port["containerPort"].as_i64().filter(|number| *number != 0) {
+        default_field(port, "hostPort", number);
+    }
+}
+
+/// A pod's address is the first of its addresses, which it replaces if they disagree.
+fn pod_ips(status: &mut Value) {
+    let (address, first) = (status["podIP"].clone(), status["podIPs"][0]["ip"].clone());
+    if !address.is_null() && address != first {
+        set_field(status, "podIPs", json!([{"ip": address}]));
+    } else if first != "" {
+        set_field(status, "podIP", first);
+    }
+}
+
+/// Fills in the field `template` of an object.
+pub(crate) fn template_of(owner: &mut Value) {
+    fill(
+        owner,
+        &[
+            ("template", Object),
+            ("template.metadata", Object),
+            ("template.spec", Object),
+        ],
+    );
+    edit(owner, "template.spec", pod_spec);
+}
+
+fn pod_spec(spec: &mut Value) {
+    fill(spec, SPEC);
+    // One field under two names, of which the newer wins.
+    if let Some(account) = spec
+        .get("serviceAccountName")
+        .or(spec.get("serviceAccount"))
+        .cloned()
+    {
+        set_field(spec, "serviceAccount", account.clone());
+        set_field(spec, "serviceAccountName", account);
+    }
+    for list in CONTAINER_LISTS {
+        items_mut(spec, &[list]).for_each(container);
+    }
+    edit(spec, "volumes.*", volumes::default_volume);
+}
+
+fn container(container: &mut Value) {
+    fill(container, CONTAINER);
+    if container["imagePullPolicy"].is_null() {
+        let is_latest = is_latest(container["image"].as_str().unwrap_or_default());
+        set_field(
+            container,
+            "imagePullPolicy",
+            if is_latest { "Always" } else { "IfNotPresent" },
+        );
+    }
+    for probe in ["livenessProbe", "readinessProbe", "startupProbe"] {
+        edit(container, probe, |probe| {
+            fill(probe, PROBE);
+            fill(probe, HANDLER);
+        });
+    }
+    for hook in ["lifecycle.postStart", "lifecycle.preStop"] {
+        edit(container, hook, |handler| fill(handler, HANDLER));
+    }
+}
+
+/// Whether a text is an image's reference with the tag `latest`, or with neither tag nor digest.
+fn is_latest(image: &str) -> bool {
+    let is_hash = |text: &str| text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let name = match image.split_once(":latest@sha256:") {
+        Some((name, digest)) if is_hash(digest) => name,
+        Some(_) | None => image.strip_suffix(":latest").unwrap_or(image),
+    };
+    let path = name
+        .split_once('/')
+        .filter(|(host, _)| is_registry(host))
+        .map_or(name, |(_, path)| path);
+    let implied = if name.contains('/') { "" } else { "library/" };
+    !is_hash(image) && implied.len() + path.len() <= 255 && path.split('/').all(is_repository_part)
+}
+
+fn is_registry(text: &str) -> bool {
+    let (host, port) = text.split_once(':').unwrap_or((text, "0"));
+    port.parse::<u32>().is_ok() && crate::formats::dns_subdomain(&host.to_ascii_lowercase()).is_empty()
+}
+
+fn is_repository_part(part: &str) -> bool {
+    let is_plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
+    let separates = |text: &str| matches!(text, "." | "_" | "__") || text.bytes().all(|byte| byte == b'-');
+    part.starts_with(is_plain) && part.ends_with(is_plain) && part.split(is_plain).all(separates)
+}
+
+/// Drops from a pod or a template what belongs to features that are off by default.
+pub(crate) fn drop_disabled(pod: &mut Value) {
+    edit(pod, "spec", |spec| {
+        remove(spec, &DISABLED_IN_SPEC);
+        for list in CONTAINER_LISTS {
+            for container in items_mut(spec, &[list]) {
+                remove(container, &DISABLED_IN_CONTAINER);
+                if let Some(lifecycle) = container.get_mut("lifecycle").and_then(Value::as_object_mut)
+                    && lifecycle.remove("stopSignal").is_some()
+                    && lifecycle.is_empty()
+                {
+                    remove(container, &["lifecycle"]);
+                }
+            }
+        }
+    });
+}

@@ -1,0 +1,123 @@
+//! The downward API: what variables and files may be told about their own pod.
+
+use crate::Field;
+use crate::formats::{annotation_key, qualified_name};
+
+pub(super) const IN_VARIABLES: &[&str] = &[
+    "metadata.name",
+    "metadata.namespace",
+    "metadata.uid",
+    "spec.nodeName",
+    "spec.serviceAccountName",
+    "status.hostIP",
+    "status.hostIPs",
+    "status.podIP",
+    "status.podIPs",
+];
+const IN_FILES: &[&str] = &[
+    "metadata.annotations",
+    "metadata.labels",
+    "metadata.name",
+    "metadata.namespace",
+    "metadata.uid",
+];
+/// Paths that Kubernetes knows and serves to neither.
+const IN_NEITHER: &[&str] = &["spec.restartPolicy", "spec.schedulerName", "status.phase"];
+const RESOURCES: &[&str] = &[
+    "limits.cpu",
+    "limits.ephemeral-storage",
+    "limits.memory",
+    "requests.cpu",
+    "requests.ephemeral-storage",
+    "requests.memory",
+];
+const BYTES: &str = "1, 1k, 1M, 1G, 1T, 1P, 1E, 1Ki, 1Mi, 1Gi, 1Ti, 1Pi, 1Ei";
+
+/// An `ObjectFieldSelector`.
+pub(super) fn field_ref(reference: Field, supported: &[&str]) {
+    let field = reference.at("fieldPath").required();
+    let path = match field.text() {
+        "" => return,
+        "spec.host" => "spec.nodeName",
+        path => path,
+    };
+    let refuse =
+        |why: &str, what: &str| field.invalid(format_args!("error converting fieldPath: {why}: {what}"));
+    let version = reference.text_at("apiVersion");
+    match path.strip_suffix("']").and_then(|path| path.split_once("['")) {
+        _ if version != "v1" => refuse("unsupported pod version", version),
+        Some(("metadata.annotations", key)) => {
+            reference.with_text(key, annotation_key);
+        }
+        Some(("metadata.labels", key)) => {
+            reference.with_text(key, qualified_name);
+        }
+        Some(_) => refuse("field label does not support subscript", path),
+        None if supported.contains(&path) => {}
+        None if [IN_VARIABLES, IN_FILES, IN_NEITHER]
+            .iter()
+            .any(|known| known.contains(&path)) =>
+        {
+            field.unsupported(supported)
+        }
+        None => refuse("field label not supported", path),
+    }
+}
+
+/// A `ResourceFieldSelector`.
+pub(super) fn resource_ref(reference: Field) {
+    let resource = reference.at("resource").required();
+    if resource.is_set() && divisors(resource.text()).is_none() {
+        resource.unsupported(RESOURCES);
+    }
+    divisor(reference);
+}
+
+fn divisor(reference: Field) {
+    let (resource, divisor) = (reference.at("resource"), reference.text_at("divisor"));
+    if let Some((what, allowed)) = divisors(resource.text())
+        && !allowed
+            .split([',', ' '])
+            .chain(["", "0"])
+            .any(|one| one == divisor)
+    {
+        resource.called("divisor").invalid(format_args!(
+            "only divisor's values {allowed} are supported with the {what} resource"
+        ));
+    }
+}
+
+/// What a resource is called, and what it may be divided by.
+fn divisors(resource: &str) -> Option<(&'static str, &'static str)> {
+    match resource
+        .strip_prefix("limits.")
+        .or(resource.strip_prefix("requests."))?
+    {
+        "cpu" => Some(("cpu", "1m and 1")),
+        "memory" => Some(("memory", BYTES)),
+        "ephemeral-storage" => Some(("local ephemeral storage", BYTES)),
+        other => other.starts_with("hugepages-").then_some(("hugepages", BYTES)),
+    }
+}
+
+/// The files of a volume or a projection, which Kubernetes reports without their index.
+pub(super) fn files(source: Field) {
+    for file in super::items(&source.value["items"]).map(|file| source.holding(file)) {
+        super::volumes::file(file);
+        match (file.get("fieldRef"), file.get("resourceFieldRef")) {
+            (Some(reference), other) => {
+                field_ref(reference, IN_FILES);
+                file.must(
+                    other.is_none(),
+                    "fieldRef and resourceFieldRef can not be specified simultaneously",
+                );
+            }
+            (None, Some(reference)) if reference.has("containerName") => resource_ref(reference),
+            (None, Some(reference)) => {
+                reference.at("containerName").missing("");
+                divisor(reference);
+            }
+            (None, None) => file.missing("one of fieldRef and resourceFieldRef is required"),
+        }
+    }
+}

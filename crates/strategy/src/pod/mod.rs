@@ -1,0 +1,187 @@
+//! Pods, and the pod templates of everything that makes pods. What admission adds to a pod is not here.
+
+mod annotations;
+mod container;
+pub(crate) mod defaults;
+mod downward;
+mod probes;
+pub(crate) mod resources;
+pub(crate) mod scheduling;
+mod security;
+mod spec;
+mod status;
+pub mod subresources;
+#[cfg(test)]
+mod tests;
+pub(crate) mod update;
+pub(crate) mod volumes;
+pub(crate) mod warnings;
+
+use serde_json::{Value, json};
+
+use crate::formats::dns_subdomain;
+use crate::paths::edit;
+use crate::{Field, Generation, Strategy, set_field};
+
+/// The lists of containers in a pod's spec.
+const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+
+/// The rules of pods.
+pub(crate) static POD: Strategy = Strategy {
+    default: Some(defaults::pod),
+    create: Some(create),
+    update: Some(|pod, _| defaults::drop_disabled(pod)),
+    update_status: Some(|pod, old, _| status::prepare(pod, old)),
+    validate: Some(validate),
+    validate_update: Some(update::validate),
+    validate_status: Some(status::validate),
+    warn: Some(warnings::pod),
+    status_resets: &["spec", "metadata.deletionTimestamp", "metadata.ownerReferences"],
+    grace_period: Some(grace_period),
+    generation: Generation::Spec,
+    returns_deleted: true,
+    ..Strategy::PLAIN
+};
+
+/// The rules of PodTemplates.
+pub(crate) static POD_TEMPLATE: Strategy = Strategy {
+    default: Some(defaults::template_of),
+    create: Some(|object| edit(object, "template", defaults::drop_disabled)),
+    update: Some(|object, _| edit(object, "template", defaults::drop_disabled)),
+    validate: Some(|object| template(object.at("template"))),
+    warn: Some(|object| warnings::template(object.at("template"))),
+    generation: Generation::Content,
+    returns_deleted: true,
+    ..Strategy::PLAIN
+};
+
+fn create(pod: &mut Value) {
+    let mut status = json!({"phase": "Pending", "qosClass": resources::qos_class(&pod["spec"])});
+    if !pod["spec"]["schedulingGates"].is_null() {
+        status["conditions"] = json!([{
+            "type": "PodScheduled", "status": "False", "reason": "SchedulingGated",
+            "message": "Scheduling is blocked due to non-empty scheduling gates",
+            "lastProbeTime": null, "lastTransitionTime": pod["metadata"]["creationTimestamp"],
+        }]);
+    }
+    set_field(pod, "status", status);
+    defaults::drop_disabled(pod);
+    scheduling::merge_label_keys(pod);
+    annotations::app_armor_to_fields(pod);
+}
+
+/// Only a pod that may be running somewhere needs time to end.
+fn grace_period(pod: &Value, asked: Option<i64>) -> i64 {
+    let has_ended = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+    if has_ended || pod["spec"]["nodeName"].is_null() {
+        return 0;
+    }
+    asked
+        .or(pod["spec"]["terminationGracePeriodSeconds"].as_i64())
+        .unwrap_or(0)
+}
+
+fn validate(pod: Field) {
+    let spec = pod.at("spec");
+    annotations::validate(pod.at("metadata.annotations"), spec);
+    if spec.changed() {
+        spec::validate(spec);
+        runnable(spec, pod.text_at("metadata.name"));
+    }
+    if !pod.is_update() {
+        spec.at("ephemeralContainers")
+            .absent("cannot be set on create; use the ephemeralcontainers updates instead");
+        if spec.has("schedulingGates") {
+            spec.at("nodeName")
+                .absent("cannot be set until all schedulingGates have been cleared");
+        }
+        annotations::agree_with_fields(pod);
+    }
+}
+
+/// What a template may leave to admission, or cannot know, but a pod must have right.
+fn runnable(spec: Field, pod_name: &str) {
+    each_container(spec, |container| {
+        let image = container.at("image");
+        image.must(
+            image.text().trim() == image.text(),
+            "must not have leading or trailing whitespace",
+        );
+    });
+    let volumes = spec.at("volumes");
+    let mut own_claims = std::collections::BTreeSet::new();
+    for volume in volumes
+        .items()
+        .filter(|volume| volume.has("ephemeral") && !volume.at("name").is_empty())
+    {
+        // A longer name is refused anyway, and need not be copied for each volume.
+        let claim = format!("{pod_name:.254}-{}", volume.text_at("name"));
+        for problem in dns_subdomain(&claim).iter().filter(|_| !pod_name.is_empty()) {
+            volume
+                .at("name")
+                .invalid(format_args!("PVC name {claim:?}: {problem}"));
+        }
+        own_claims.insert(claim);
+    }
+    for volume in volumes.items() {
+        let claim = volume.at("persistentVolumeClaim.claimName");
+        claim.must(
+            !own_claims.contains(claim.text()),
+            "must not reference a PVC that gets created for an ephemeral volume",
+        );
+        for source in volume
+            .at("projected.sources")
+            .items()
+            .filter(|_| !spec.has("serviceAccountName"))
+        {
+            source
+                .at("serviceAccountToken")
+                .absent("must not be specified when serviceAccountName is not set");
+        }
+    }
+}
+
+/// A `PodTemplateSpec`; one that an update leaves as it is has passed before.
+pub(crate) fn template(template: Field) {
+    if template.changed() {
+        new_template(template);
+    }
+}
+
+/// A `PodTemplateSpec`, whatever was stored.
+pub(crate) fn new_template(template: Field) {
+    let spec = template.at("spec");
+    template.at("metadata.labels").called("labels").labels();
+    annotations::validate(
+        template
+            .at("metadata.annotations")
+            .called("annotations")
+            .annotations(),
+        spec,
+    );
+    spec::validate(spec);
+    annotations::agree_with_fields(template);
+    spec.at("ephemeralContainers")
+        .absent("ephemeral containers not allowed in pod template");
+}
+
+fn each_container(spec: Field, mut rule: impl FnMut(Field)) {
+    for list in CONTAINER_LISTS {
+        spec.at(list).each(&mut rule);
+    }
+}
+
+/// The items of a list, none where there is none.
+pub(crate) fn items(list: &Value) -> std::slice::Iter<'_, Value> {
+    list.as_array().map(Vec::as_slice).unwrap_or_default().iter()
+}
+
+/// The names of a list's items.
+fn names(list: &Value) -> impl Iterator<Item = &str> {
+    items(list).map(|item| item["name"].as_str().unwrap_or_default())
+}
+
+/// Whether an init container goes on running beside the others.
+fn is_sidecar(container: &Value) -> bool {
+    container["restartPolicy"] == "Always"
+}

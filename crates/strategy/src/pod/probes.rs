@@ -1,0 +1,81 @@
+//! A container's probes and lifecycle hooks.
+
+use crate::formats::unless;
+use crate::{Field, Rule};
+
+/// Of these, the schema gives probes no `sleep` and hooks no `grpc`.
+const HANDLERS: [(&str, Rule); 5] = [
+    ("exec", exec),
+    ("httpGet", http_get),
+    ("tcpSocket", socket),
+    ("grpc", socket),
+    ("sleep", |_| {}),
+];
+const COUNTS: [&str; 5] = [
+    "initialDelaySeconds",
+    "timeoutSeconds",
+    "periodSeconds",
+    "successThreshold",
+    "failureThreshold",
+];
+
+pub(super) fn validate(container: Field, spec: Field) {
+    for hook in ["lifecycle.postStart", "lifecycle.preStop"]
+        .into_iter()
+        .filter_map(|name| container.get(name))
+    {
+        hook.exactly_one_of("handler type", &HANDLERS);
+        let (seconds, grace) = (
+            hook.at("sleep.seconds").called("sleep"),
+            spec.int_at("terminationGracePeriodSeconds"),
+        );
+        if hook.has("sleep") && hook.len() == 1 && !(0..=grace).contains(&seconds.int().unwrap_or(0)) {
+            seconds.invalid(format_args!(
+                "must be non-negative and less than terminationGracePeriodSeconds ({grace})"
+            ));
+        }
+    }
+    for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
+        let Some(probe) = container.get(name) else {
+            continue;
+        };
+        probe.exactly_one_of("handler type", &HANDLERS).counts(&COUNTS);
+        let grace = probe.at("terminationGracePeriodSeconds");
+        grace.must(grace.int().is_none_or(i64::is_positive), "must be greater than 0");
+        if name == "readinessProbe" {
+            grace.must(!grace.is_set(), "must not be set for readinessProbes");
+        } else {
+            probe
+                .at("successThreshold")
+                .must(probe.int_at("successThreshold") == 1, "must be 1");
+        }
+    }
+}
+
+fn exec(action: Field) {
+    action.at("command").required();
+}
+
+fn socket(action: Field) {
+    action.at("port").or_zero().port();
+}
+
+fn http_get(action: Field) {
+    socket(action);
+    action.at("scheme").one_of(&["HTTP", "HTTPS"]);
+    let headers = action.at("httpHeaders");
+    for name in super::names(headers.value) {
+        headers.with_text(name, header_name);
+    }
+}
+
+fn header_name(text: &str) -> Vec<String> {
+    unless(
+        !text.is_empty()
+            && text
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-'),
+        "a valid HTTP header must consist of alphanumeric characters or '-' (e.g. 'X-Header-Name', regex used for \
+         validation is '[-A-Za-z0-9]+')",
+    )
+}

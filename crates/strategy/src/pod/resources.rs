@@ -1,0 +1,311 @@
+//! Requests and limits, of containers and of whole pods, and the QoS class that follows from them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use machinery::quantity::Quantity;
+use serde_json::{Value, json};
+
+use super::{is_sidecar, items};
+use crate::formats::{dns_label, qualified_name, unless};
+use crate::paths::edit;
+use crate::{Field, default_field, field_mut};
+
+const HUGE_PAGES: &str = "hugepages-";
+/// What a QoS class is decided by, and what can be resized.
+const COMPUTE: [&str; 2] = ["cpu", "memory"];
+/// What quotas count in whole objects.
+const COUNTED: [&str; 9] = [
+    "configmaps",
+    "persistentvolumeclaims",
+    "pods",
+    "replicationcontrollers",
+    "resourcequotas",
+    "secrets",
+    "services",
+    "services.loadbalancers",
+    "services.nodeports",
+];
+
+type Amounts = BTreeMap<String, Quantity>;
+
+fn is_native(name: &str) -> bool {
+    !name.contains('/') || name.contains("kubernetes.io/")
+}
+
+/// Whether a resource is somebody else's than Kubernetes', such as `example.com/gpu`.
+pub(crate) fn is_extended(name: &str) -> bool {
+    !is_native(name)
+        && !name.starts_with("requests.")
+        && qualified_name(&format!("requests.{name}")).is_empty()
+}
+
+fn is_pod_level(name: &str) -> bool {
+    COMPUTE.contains(&name) || name.starts_with(HUGE_PAGES)
+}
+
+/// An amount of a resource.
+pub(crate) fn quantity(name: &str, amount: Field) {
+    amount.not_negative();
+    if COUNTED.contains(&name) || is_extended(name) {
+        amount.must(!is_fraction(amount), "must be an integer");
+    }
+}
+
+pub(super) fn is_fraction(amount: Field) -> bool {
+    amount
+        .quantity()
+        .is_some_and(|amount| amount.milli() % 1_000 != 0)
+}
+
+/// The name of any resource.
+pub(crate) fn resource_name(name: &str) -> Vec<String> {
+    let problems = qualified_name(name);
+    if !problems.is_empty() || name.contains('/') {
+        return problems;
+    }
+    let bare = name.strip_prefix("requests.").unwrap_or(name);
+    let is_standard = is_pod_level(bare)
+        || COUNTED.contains(&name)
+        || matches!(bare, "storage" | "ephemeral-storage")
+        || matches!(name, "limits.cpu" | "limits.memory" | "limits.ephemeral-storage");
+    unless(is_standard, "must be a standard resource type or fully qualified")
+}
+
+/// The name of a resource that a container can have.
+pub(crate) fn container_resource(name: &str) -> Vec<String> {
+    let narrower = if name.contains('/') {
+        unless(
+            is_native(name) || is_extended(name),
+            "doesn't follow extended resource name standard",
+        )
+    } else {
+        unless(
+            is_pod_level(name) || name == "ephemeral-storage",
+            "must be a standard resource for containers",
+        )
+    };
+    [resource_name(name), narrower].concat()
+}
+
+fn of_container(name: &str, amount: Field) {
+    amount.with_text(name, container_resource);
+}
+
+fn of_pod(name: &str, amount: Field) {
+    amount.with_text(name, resource_name);
+    if !is_pod_level(name) && resource_name(name).is_empty() {
+        amount
+            .holding(&Value::from(name))
+            .unsupported(&["cpu", HUGE_PAGES, "memory"]);
+    }
+}
+
+/// A container's `ResourceRequirements`, given the names of its pod's claims.
+pub(super) fn container(resources: Field, known: &BTreeSet<&str>) {
+    requirements(resources, of_container);
+    claims(resources.at("claims"), known);
+}
+
+/// What running a pod costs besides its containers, which Kubernetes reports as limits.
+pub(crate) fn overhead(overhead: Field) {
+    requirements(overhead.holding(&json!({"limits": overhead.value})), of_container);
+}
+
+fn requirements(resources: Field, allowed: fn(&str, Field)) {
+    let (limits, requests) = (resources.at("limits"), resources.at("requests"));
+    let all = || limits.entries().chain(requests.entries());
+    for (name, amount) in all() {
+        allowed(name, amount);
+        quantity(name, amount);
+        if let Some(size) = name.strip_prefix(HUGE_PAGES) {
+            let size = Quantity::parse(size)
+                .ok()
+                .filter(|size| size.signum() > 0 && size.milli() % 1_000 == 0);
+            let rest = size
+                .zip(amount.quantity())
+                .and_then(|(size, amount)| amount.value().checked_rem(size.value()));
+            amount.must(
+                rest == Some(0),
+                format_args!("{} is not positive integer multiple of {name}", amount.text()),
+            );
+        }
+    }
+    for (name, request) in requests.entries() {
+        let is_exact = !is_native(name) || name.starts_with(HUGE_PAGES);
+        let request = requests.holding(request.value);
+        match (request.quantity(), limits.key(name).quantity()) {
+            (_, None) if is_exact => limits.missing("Limit must be set for non overcommitable resources"),
+            (Some(asked), Some(limit)) if is_exact && asked != limit => {
+                request.invalid(format_args!("must be equal to {name} limit of {limit}"))
+            }
+            (Some(asked), Some(limit)) if asked > limit => request.invalid(format_args!(
+                "must be less than or equal to {name} limit of {limit}"
+            )),
+            _ => {}
+        }
+    }
+    if all().any(|(name, _)| name.starts_with(HUGE_PAGES)) && !all().any(|(name, _)| COMPUTE.contains(&name))
+    {
+        resources.forbidden("HugePages require cpu or memory");
+    }
+}
+
+/// A claim is used whole, or request by request.
+fn claims(claims: Field, known: &BTreeSet<&str>) {
+    let mut used: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for claim in claims.items() {
+        let (name, request) = (
+            claim.holding(&claim.value["name"]).required(),
+            claim.text_at("request"),
+        );
+        if !name.is_set() {
+            continue;
+        }
+        claim.at("request").is(dns_label);
+        let requests = used.entry(name.text()).or_default();
+        if !requests.insert(request) || requests.len() > 1 && requests.contains("") {
+            name.duplicate();
+        }
+        if !known.contains(name.text()) {
+            name.not_found();
+        }
+    }
+}
+
+/// A pod's own resources, which must cover those of its containers.
+pub(super) fn pod_level(spec: Field, known: &BTreeSet<&str>) {
+    let Some(resources) = spec.get("resources") else {
+        return;
+    };
+    if spec.text_at("os.name") == "windows" {
+        return resources.forbidden("may not be set for a windows pod");
+    }
+    claims(
+        resources
+            .at("claims")
+            .absent("claims may not be set for Resources at pod-level"),
+        known,
+    );
+    requirements(resources, of_pod);
+    for (list, prefix) in [("requests", ""), ("limits", HUGE_PAGES)] {
+        let peak = peak(spec.value, list);
+        for (name, amount) in resources
+            .at(list)
+            .entries()
+            .filter(|(name, _)| name.starts_with(prefix))
+        {
+            if let Some(needed) = peak.get(name)
+                && amount.quantity().is_some_and(|amount| amount < *needed)
+            {
+                amount.invalid(format_args!(
+                    "must be greater than or equal to aggregate container {list} of {needed}"
+                ));
+            }
+        }
+    }
+    for container in resources
+        .at("containers")
+        .holding(&spec.value["containers"])
+        .items()
+    {
+        for (name, limit) in container.at("resources.limits").entries() {
+            if let Some(most) = resources.at("limits").key(name).quantity()
+                && limit.quantity().is_some_and(|limit| limit > most)
+            {
+                container
+                    .key(name)
+                    .at("limits")
+                    .holding(limit.value)
+                    .invalid(format_args!("must be less than or equal to pod limits of {most}"));
+            }
+        }
+    }
+}
+
+/// The most that a pod's containers request, or are limited to, at any one time.
+fn peak(spec: &Value, list: &str) -> Amounts {
+    let (mut running, mut peak) = (Amounts::new(), Amounts::new());
+    let init = items(&spec["initContainers"]).map(|container| (container, is_sidecar(container)));
+    for (container, stays) in init.chain(items(&spec["containers"]).map(|container| (container, true))) {
+        for (name, amount) in container["resources"][list].as_object().into_iter().flatten() {
+            let amount = Quantity::from_json(amount).unwrap_or_default();
+            let sum = running
+                .get(name)
+                .and_then(|others| amount.checked_add(others))
+                .unwrap_or(amount);
+            if stays {
+                running.insert(name.clone(), sum.clone());
+            }
+            if peak.get(name).is_none_or(|peak| *peak <= sum) {
+                peak.insert(name.clone(), sum);
+            }
+        }
+    }
+    peak
+}
+
+/// What has limits and says nothing else requests as much; a whole pod, what its containers do.
+pub(super) fn default_requests(spec: &mut Value) {
+    for path in ["containers.*.resources", "initContainers.*.resources"] {
+        edit(spec, path, |resources| request_limits(resources, |_| true));
+    }
+    if spec["resources"]["limits"].is_null() && spec["resources"]["requests"].is_null() {
+        return;
+    }
+    let (limits, requests) = (peak(spec, "limits"), peak(spec, "requests"));
+    edit(spec, "resources", |resources| {
+        for (name, amount) in &limits {
+            if name.starts_with(HUGE_PAGES) && resources["requests"][name].is_null() {
+                default_amount(resources, "limits", name, amount.to_string());
+            }
+        }
+        for (name, amount) in &requests {
+            if COMPUTE.contains(&name.as_str()) && !resources["limits"].is_null() {
+                default_amount(resources, "requests", name, amount.to_string());
+            }
+        }
+        request_limits(resources, is_pod_level);
+    });
+}
+
+fn request_limits(resources: &mut Value, applies: fn(&str) -> bool) {
+    let limits = resources["limits"].as_object().cloned().unwrap_or_default();
+    for (name, limit) in limits.into_iter().filter(|(name, _)| applies(name)) {
+        default_amount(resources, "requests", &name, limit);
+    }
+}
+
+fn default_amount(resources: &mut Value, list: &str, name: &str, amount: impl Into<Value>) {
+    if let Some(list) = field_mut(resources, list) {
+        default_field(list, name, amount);
+    }
+}
+
+/// What a pod's requests and limits make of it when its node runs out of something.
+pub(super) fn qos_class(spec: &Value) -> &'static str {
+    let holders: Vec<&Value> = if spec["resources"].is_null() {
+        items(&spec["containers"])
+            .chain(items(&spec["initContainers"]))
+            .collect()
+    } else {
+        vec![spec]
+    };
+    let (mut any, mut all) = (false, true);
+    for (holder, name) in holders
+        .iter()
+        .flat_map(|holder| COMPUTE.map(|name| (holder, name)))
+    {
+        let [request, limit] = ["requests", "limits"].map(|list| {
+            Quantity::from_json(holder["resources"][list].get(name)?)
+                .ok()
+                .filter(|amount| amount.signum() > 0)
+        });
+        any |= request.is_some() || limit.is_some();
+        all &= limit.is_some() && request == limit;
+    }
+    match (any, all) {
+        (false, _) => "BestEffort",
+        (true, false) => "Burstable",
+        (true, true) => "Guaranteed",
+    }
+}

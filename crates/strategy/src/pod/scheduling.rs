@@ -1,0 +1,251 @@
+//! Where a pod may go: node selectors, affinities, spread, tolerations and scheduling gates.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use super::items;
+use crate::formats::{dns_label, dns_subdomain, label_value, qualified_name};
+use crate::paths::edit;
+use crate::{Field, list_mut};
+
+pub(super) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+pub(super) const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+const POD_AFFINITIES: [&str; 2] = ["affinity.podAffinity", "affinity.podAntiAffinity"];
+/// Lists of keys of the pod's own labels, and how each goes into a selector.
+const LABEL_KEYS: [(&str, &str); 2] = [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")];
+/// So many label keys of one pod become requirements, each of which is a hundred times its key's size in memory.
+const MERGE_LIMIT: usize = 10_000;
+
+pub(super) fn validate(spec: Field) {
+    spec.at("nodeSelector").labels();
+    let node = spec.at("affinity.nodeAffinity");
+    node.at(REQUIRED).then(node_selector);
+    for preferred in node.at(PREFERRED).each(weight).items() {
+        preference(preferred.at("preference"));
+    }
+    for affinity in POD_AFFINITIES {
+        spec.at(affinity).at(PREFERRED).each(weight);
+    }
+    each_affinity_term(spec, affinity_term);
+    gates(spec.at("schedulingGates"));
+    spread(spec.at("topologySpreadConstraints"));
+    tolerations(spec.at("tolerations"));
+    if let Some(policy) = spec.get("preemptionPolicy") {
+        policy.required().one_of(&["PreemptLowerPriority", "Never"]);
+    }
+}
+
+pub(super) fn each_affinity_term(spec: Field, rule: crate::Rule) {
+    for affinity in POD_AFFINITIES.map(|path| spec.at(path)) {
+        affinity.at(REQUIRED).each(rule);
+        affinity
+            .at(PREFERRED)
+            .each(|preferred| rule(preferred.at("podAffinityTerm")));
+    }
+}
+
+fn weight(preferred: Field) {
+    preferred.at("weight").or_zero().must(
+        (1..=100).contains(&preferred.int_at("weight")),
+        "must be in the range 1-100",
+    );
+}
+
+/// A `NodeSelector`.
+pub(crate) fn node_selector(selector: Field) {
+    selector
+        .at("nodeSelectorTerms")
+        .required_as("must have at least one node selector term")
+        .each(node_selector_term);
+}
+
+/// A `NodeSelectorTerm`.
+pub(crate) fn node_selector_term(term: Field) {
+    preference(term);
+    for requirement in term.at("matchExpressions").items() {
+        requirement.at("values").all(label_value);
+    }
+}
+
+/// A term whose values need not be those of labels.
+fn preference(term: Field) {
+    term.at("matchExpressions").each(label_requirement);
+    term.at("matchFields").each(field_requirement);
+}
+
+fn label_requirement(requirement: Field) {
+    let (operator, values) = (requirement.at("operator").or_empty(), requirement.at("values"));
+    match (operator.text(), values.len()) {
+        ("In" | "NotIn", 1..) | ("Exists" | "DoesNotExist", 0) | ("Gt" | "Lt", 1) => {}
+        ("In" | "NotIn", _) => values.missing("must be specified when `operator` is 'In' or 'NotIn'"),
+        ("Exists" | "DoesNotExist", _) => {
+            values.forbidden("may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
+        }
+        ("Gt" | "Lt", _) => values.missing("must be specified single value when `operator` is 'Lt' or 'Gt'"),
+        _ => operator.invalid("not a valid selector operator"),
+    }
+    requirement.at("key").or_empty().is(qualified_name);
+}
+
+fn field_requirement(requirement: Field) {
+    let (operator, values) = (requirement.at("operator").or_empty(), requirement.at("values"));
+    match (operator.text(), values.len()) {
+        ("In" | "NotIn", 1) => {}
+        ("In" | "NotIn", _) => values
+            .missing("must be only one value when `operator` is 'In' or 'NotIn' for node field selector"),
+        _ => operator.invalid("not a valid selector operator"),
+    }
+    if requirement.text_at("key") == "metadata.name" {
+        values.all(dns_subdomain);
+    } else {
+        requirement
+            .at("key")
+            .or_empty()
+            .invalid("not a valid field selector key");
+    }
+}
+
+fn affinity_term(term: Field) {
+    selector_with_keys(term);
+    term.at("namespaceSelector").label_selector();
+    for namespace in term.at("namespaces").list() {
+        term.at("namespace").holding(namespace).is(dns_label);
+    }
+    term.at("topologyKey")
+        .required_as("can not be empty")
+        .or_empty()
+        .is(qualified_name);
+}
+
+fn selector_with_keys(term: Field) {
+    let selector = term.at("labelSelector").label_selector();
+    let [matching, mismatching] = LABEL_KEYS.map(|(name, _)| term.at(name));
+    for keys in [matching, mismatching] {
+        if selector.is_set() {
+            keys.all(qualified_name);
+        } else {
+            keys.absent("must not be specified when labelSelector is not set");
+        }
+    }
+    // A pod's selector has each key once from the merge; only a second mention is the client's.
+    let mut mentions: BTreeMap<&str, usize> = BTreeMap::new();
+    let (labels, expressions) = (selector.at("matchLabels"), selector.at("matchExpressions"));
+    for key in labels
+        .entries()
+        .map(|(key, _)| key)
+        .chain(expressions.items().map(|item| item.text_at("key")))
+    {
+        *mentions.entry(key).or_default() += 1;
+    }
+    let opposed: BTreeSet<&str> = mismatching.items().map(|key| key.text()).collect();
+    for index in (0..matching.list().len()).rev() {
+        let key = matching.item(index);
+        term.item(index).holding(key.value).must(
+            mentions.remove(key.text()) < Some(2),
+            "exists in both matchLabelKeys and labelSelector",
+        );
+        key.must(
+            !opposed.contains(key.text()),
+            "exists in both matchLabelKeys and mismatchLabelKeys",
+        );
+    }
+}
+
+/// Writes what a new pod's label keys stand for into the selectors beside them.
+pub(super) fn merge_label_keys(pod: &mut Value) {
+    let labels = pod["metadata"]["labels"].clone();
+    let mut room = MERGE_LIMIT;
+    let mut merge = |term: &mut Value| {
+        for (list, operator) in LABEL_KEYS {
+            // A longer value is refused as a label.
+            let value = |key| labels.get(key)?.as_str().filter(|value| value.len() < 300);
+            let mut added: Vec<Value> = items(&term[list])
+                .filter_map(Value::as_str)
+                .filter_map(|key| Some(json!({"key": key, "operator": operator, "values": [value(key)?]})))
+                .take(room)
+                .collect();
+            room -= added.len();
+            let selector = term.get_mut("labelSelector").filter(|_| !added.is_empty());
+            if let Some(expressions) = selector.and_then(|selector| list_mut(selector, "matchExpressions")) {
+                expressions.append(&mut added);
+            }
+        }
+    };
+    edit(pod, "spec", |spec| {
+        edit(spec, "topologySpreadConstraints.*", &mut merge);
+        for path in POD_AFFINITIES {
+            edit(spec, path, |affinity| {
+                edit(affinity, &format!("{REQUIRED}.*"), &mut merge);
+                edit(affinity, &format!("{PREFERRED}.*.podAffinityTerm"), &mut merge);
+            });
+        }
+    });
+}
+
+fn gates(gates: Field) {
+    let mut seen = BTreeSet::new();
+    for name in gates
+        .items()
+        .map(|gate| gate.holding(&gate.value["name"]).or_empty())
+    {
+        if !seen.insert(name.is(qualified_name).text()) {
+            name.duplicate();
+        }
+    }
+}
+
+fn spread(constraints: Field) {
+    let mut seen = BTreeMap::new();
+    for constraint in constraints.items() {
+        constraint.at("maxSkew").or_zero().positive();
+        constraint.at("topologyKey").required_as("can not be empty");
+        constraint
+            .at("whenUnsatisfiable")
+            .or_empty()
+            .one_of(&["DoNotSchedule", "ScheduleAnyway"]);
+        let (key, action) = (
+            constraint.text_at("topologyKey"),
+            constraint.text_at("whenUnsatisfiable"),
+        );
+        if let Some(earlier) = seen.insert((key, action), constraint) {
+            earlier
+                .at("{topologyKey, whenUnsatisfiable}")
+                .holding(&Value::from(format!("{{{key}, {action}}}")))
+                .duplicate();
+        }
+        if let Some(domains) = constraint.get("minDomains") {
+            domains.positive().must(
+                action == "DoNotSchedule",
+                format_args!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}"),
+            );
+        }
+        constraint.at("nodeAffinityPolicy").one_of(&["Honor", "Ignore"]);
+        constraint.at("nodeTaintsPolicy").one_of(&["Honor", "Ignore"]);
+        selector_with_keys(constraint);
+    }
+}
+
+/// A list of `Toleration`s.
+pub(crate) fn tolerations(tolerations: Field) {
+    for toleration in tolerations.items() {
+        let [key, operator, effect, value] =
+            ["key", "operator", "effect", "value"].map(|name| toleration.at(name).optional());
+        key.is(qualified_name);
+        operator.or_empty().must(
+            key.is_set() || operator.text() == "Exists",
+            "operator must be Exists when `key` is empty, which means \"match all values and all keys\"",
+        );
+        effect.or_empty().must(
+            effect.text() == "NoExecute" || !toleration.has("tolerationSeconds"),
+            "effect must be 'NoExecute' when `tolerationSeconds` is set",
+        );
+        let value = value.called("operator");
+        match operator.text() {
+            "" | "Equal" => value.is(label_value),
+            "Exists" => value.must(!value.is_set(), "value must be empty when `operator` is 'Exists'"),
+            _ => operator.one_of(&["Equal", "Exists"]),
+        };
+        effect.one_of(&["NoSchedule", "PreferNoSchedule", "NoExecute"]);
+    }
+}

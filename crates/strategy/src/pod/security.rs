@@ -1,0 +1,289 @@
+//! Security contexts, host namespaces, and what each operating system does not have.
+
+use super::each_container;
+use super::volumes::relative_path;
+use crate::Field;
+use crate::formats::unless;
+
+const NOT_IN_WINDOWS_SPEC: [&str; 4] = ["hostUsers", "hostPID", "hostIPC", "shareProcessNamespace"];
+/// Of the security contexts of pods and of containers.
+const NOT_IN_WINDOWS_CONTEXT: [&str; 16] = [
+    "appArmorProfile",
+    "seLinuxOptions",
+    "seccompProfile",
+    "fsGroup",
+    "fsGroupChangePolicy",
+    "sysctls",
+    "capabilities",
+    "readOnlyRootFilesystem",
+    "privileged",
+    "allowPrivilegeEscalation",
+    "procMount",
+    "runAsUser",
+    "runAsGroup",
+    "supplementalGroups",
+    "supplementalGroupsPolicy",
+    "seLinuxChangePolicy",
+];
+/// The sysctls under `kernel.` that belong to the IPC namespace.
+const IPC_SYSCTLS: [&str; 10] = [
+    "msg",
+    "msgmax",
+    "msgmnb",
+    "msgmni",
+    "sem",
+    "shm",
+    "shm_rmid_forced",
+    "shmall",
+    "shmmax",
+    "shmmni",
+];
+const PROFILE_TYPES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
+const HOST_PROCESS: &str = "securityContext.windowsOptions.hostProcess";
+
+pub(super) fn pod(spec: Field) {
+    let context = spec.at("securityContext");
+    common(context);
+    id(context.at("fsGroup"));
+    context.at("supplementalGroups").each(id);
+    context
+        .at("sysctls")
+        .unique_by("name")
+        .each(|entry| sysctl(entry.at("name"), spec));
+    context
+        .at("fsGroupChangePolicy")
+        .one_of(&["Always", "OnRootMismatch"]);
+    context
+        .at("supplementalGroupsPolicy")
+        .one_of(&["Merge", "Strict"]);
+    context.at("seLinuxChangePolicy").one_of(&["Recursive"]);
+    let shared = spec.at("shareProcessNamespace");
+    if shared.is_true() && spec.has("hostPID") {
+        shared
+            .called("securityContext.shareProcessNamespace")
+            .invalid("ShareProcessNamespace and HostPID cannot both be enabled");
+    }
+    if spec.value["hostUsers"] == false {
+        const WHY: &str = "when `hostUsers` is false";
+        for (name, shown) in [
+            ("hostNetwork", "hostNetwork"),
+            ("hostPID", "HostPID"),
+            ("hostIPC", "HostIPC"),
+        ] {
+            spec.at(name).called(shown).absent(WHY);
+        }
+        each_container(spec, |container| {
+            container.at("volumeDevices").absent(WHY);
+        });
+    }
+    host_processes(spec);
+    operating_system(spec);
+}
+
+pub(super) fn container(context: Field, spec: Field) {
+    common(context);
+    let mount = context.at("procMount").one_of(&["Default", "Unmasked"]);
+    mount.must(
+        mount.text() != "Unmasked" || spec.value["hostUsers"] == false,
+        "`hostUsers` must be false to use `Unmasked`",
+    );
+    if context.value["allowPrivilegeEscalation"] == false {
+        let is_admin = context
+            .at("capabilities.add")
+            .list()
+            .iter()
+            .any(|name| name == "CAP_SYS_ADMIN");
+        context
+            .must(
+                !context.at("privileged").is_true(),
+                "cannot set `allowPrivilegeEscalation` to false and `privileged` to true",
+            )
+            .must(
+                !is_admin,
+                "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN",
+            );
+    }
+}
+
+fn common(context: Field) {
+    id(context.at("runAsUser"));
+    id(context.at("runAsGroup"));
+    context.at("seccompProfile").then(seccomp);
+    context.at("appArmorProfile").then(app_armor);
+    context.at("windowsOptions").then(windows_options);
+}
+
+/// A user's or a group's number.
+pub(super) fn id(id: Field) {
+    id.between(0, i32::MAX.into());
+}
+
+fn sysctl(name: Field, spec: Field) {
+    let dotted = name.required().is(sysctl_name).text().replace('/', ".");
+    let is_ipc = dotted.starts_with("fs.mqueue.")
+        || dotted
+            .strip_prefix("kernel.")
+            .is_some_and(|rest| IPC_SYSCTLS.contains(&rest));
+    for (host, applies) in [("hostNetwork", dotted.starts_with("net.")), ("hostIPC", is_ipc)] {
+        name.must(
+            !(applies && spec.has(host)),
+            format_args!("may not be specified when '{host}' is true"),
+        );
+    }
+}
+
+fn sysctl_name(name: &str) -> Vec<String> {
+    unless(
+        crate::formats::dns_subdomain(&name.replace('/', ".").replace('_', "-")).is_empty(),
+        "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$",
+    )
+}
+
+fn seccomp(profile: Field) {
+    let kind = profile
+        .at("type")
+        .required_as("type is required when seccompProfile is set")
+        .one_of(&PROFILE_TYPES);
+    let file = profile.at("localhostProfile");
+    match (kind.text(), file.is_set()) {
+        ("Localhost", true) => file.is(relative_path),
+        ("Localhost", false) => file.required_as("must be set when seccomp type is Localhost"),
+        (_, is_set) => file.must(!is_set, "can only be set when seccomp type is Localhost"),
+    };
+}
+
+pub(super) fn app_armor(profile: Field) {
+    let kind = profile
+        .at("type")
+        .required_as("type is required when appArmorProfile is set")
+        .one_of(&PROFILE_TYPES);
+    let name = profile.at("localhostProfile");
+    if kind.text() == "Localhost" {
+        name.required_as("must be set when AppArmor type is Localhost")
+            .must(
+                name.text().trim() == name.text(),
+                "must not be padded with whitespace",
+            )
+            .max_length(4_095);
+    } else if PROFILE_TYPES.contains(&kind.text()) {
+        name.must(!name.is_set(), "can only be set when AppArmor type is Localhost");
+    }
+}
+
+fn windows_options(options: Field) {
+    options
+        .at("gmsaCredentialSpecName")
+        .is(crate::formats::dns_subdomain);
+    if let Some(credential) = options.get("gmsaCredentialSpec") {
+        credential
+            .must(
+                !credential.is_empty(),
+                "gmsaCredentialSpec cannot be an empty string",
+            )
+            .must(
+                credential.len() <= 64 * 1_024,
+                "gmsaCredentialSpec size must be under 64 KiB",
+            );
+    }
+    options.at("runAsUserName").is(windows_user);
+}
+
+/// `user` or `domain\user`.
+fn windows_user(name: &str) -> Vec<String> {
+    let (domain, user) = name.split_once('\\').unwrap_or(("", name));
+    let is_netbios = (1..=15).contains(&domain.chars().count())
+        && !domain.starts_with('.')
+        && !domain.contains(|letter| "/:*?\"<>|".contains(letter));
+    let is_dns = domain
+        .to_ascii_lowercase()
+        .split('.')
+        .all(|label| crate::formats::dns_label(label).is_empty());
+    let faults = [
+        (name.is_empty(), " cannot be an empty string"),
+        (
+            name.contains(|letter: char| letter.is_ascii_control()),
+            " cannot contain control characters",
+        ),
+        (user.contains('\\'), " cannot contain more than one backslash"),
+        (
+            domain.len() >= 256,
+            "'s Domain length must be under 256 characters",
+        ),
+        (
+            user != name && !is_netbios && !is_dns,
+            "'s Domain doesn't match the NetBios nor the DNS format",
+        ),
+        (user.is_empty(), "'s User cannot be empty"),
+        (
+            user.len() > 104,
+            "'s User length must not be longer than 104 characters",
+        ),
+        (
+            user.trim_matches(['.', ' ']).is_empty(),
+            "'s User cannot contain only periods or spaces",
+        ),
+        (
+            user.contains(|letter| "\"/:;|=,+*?<>@[]".contains(letter)),
+            "'s User cannot contain the following characters: \"/\\:;|=,+*?<>@[]",
+        ),
+    ];
+    let first = faults.into_iter().find(|(found, _)| *found);
+    first
+        .map(|(_, what)| format!("runAsUserName{what}"))
+        .into_iter()
+        .collect()
+}
+
+/// All containers of a pod are processes of the host, on its network, or none is.
+fn host_processes(spec: Field) {
+    let of_pod = spec.at(HOST_PROCESS).value.as_bool();
+    let (mut any, mut all) = (false, true);
+    each_container(spec, |container| {
+        let own = container.at(HOST_PROCESS);
+        let is_one = own.value.as_bool().or(of_pod).unwrap_or(false);
+        own.must(
+            of_pod != Some(!is_one),
+            format_args!(
+                "pod hostProcess value must be identical if both are specified, was {}",
+                !is_one
+            ),
+        );
+        any |= is_one;
+        all &= is_one;
+    });
+    if any {
+        spec.must(
+            all,
+            "If pod contains any hostProcess containers then all containers must be HostProcess containers",
+        );
+        spec.at("hostNetwork").must(
+            spec.has("hostNetwork"),
+            "hostNetwork must be true if pod contains any hostProcess containers",
+        );
+    }
+}
+
+fn operating_system(spec: Field) {
+    let Some(system) = spec.get("os") else { return };
+    let name = system.at("name").required_as("cannot be empty");
+    let (in_spec, in_context, why): (&[&str], &[&str], _) = match name.text() {
+        "" => return,
+        "linux" => (
+            &[],
+            &["windowsOptions"],
+            "windows options cannot be set for a linux pod",
+        ),
+        "windows" => (
+            &NOT_IN_WINDOWS_SPEC,
+            &NOT_IN_WINDOWS_CONTEXT,
+            "cannot be set for a windows pod",
+        ),
+        _ => return system.holding(name.value).unsupported(&["linux", "windows"]),
+    };
+    spec.without(in_spec, why)
+        .at("securityContext")
+        .without(in_context, why);
+    each_container(spec, |container| {
+        container.at("securityContext").without(in_context, why);
+    });
+}

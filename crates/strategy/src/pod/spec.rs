@@ -1,0 +1,164 @@
+//! A `PodSpec` as a whole: its own fields, and what holds between its containers.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::container::Scope;
+use super::{names, resources, scheduling, security, volumes};
+use crate::Field;
+use crate::formats::{Format, dns_label, dns_subdomain, ip, qualified_name};
+
+const NAMES: [(&str, Format); 6] = [
+    ("serviceAccountName", dns_subdomain),
+    ("nodeName", dns_subdomain),
+    ("hostname", dns_label),
+    ("subdomain", dns_label),
+    ("priorityClassName", dns_subdomain),
+    ("runtimeClassName", dns_subdomain),
+];
+
+pub(super) fn validate(spec: Field) {
+    let scope = Scope {
+        spec,
+        volumes: volumes::validate(spec.at("volumes")),
+        claims: names(&spec.value["resourceClaims"])
+            .filter(|name| !name.is_empty())
+            .collect(),
+    };
+    spec.at("resourceClaims").unique_by("name").each(resource_claim);
+    containers(spec, &scope);
+    resources::pod_level(spec, &scope.claims);
+    spec.at("restartPolicy").one_of(&["Always", "OnFailure", "Never"]);
+    dns(spec);
+    security::pod(spec);
+    scheduling::validate(spec);
+    for (name, format) in NAMES {
+        spec.at(name).is(format);
+    }
+    for gate in spec.at("readinessGates").items() {
+        gate.at("conditionType").or_empty().is(qualified_name);
+    }
+    spec.at("activeDeadlineSeconds").between(1, i32::MAX.into());
+    spec.at("overhead").then(resources::overhead);
+}
+
+fn resource_claim(claim: Field) {
+    claim.at("name").required().is(dns_label);
+    let sources = ["resourceClaimName", "resourceClaimTemplateName"];
+    match claim.count_of(&sources) {
+        0 => claim.invalid("must specify one of: `resourceClaimName`, `resourceClaimTemplateName`"),
+        1 => {}
+        _ => claim
+            .invalid("at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified"),
+    }
+    for source in sources {
+        claim.at(source).is(dns_subdomain);
+    }
+}
+
+fn containers(spec: Field, scope: &Scope) {
+    let [regular, init, ephemeral] =
+        ["containers", "initContainers", "ephemeralContainers"].map(|list| spec.at(list));
+    let mut taken = BTreeSet::new();
+    for container in regular.required().items() {
+        scope.regular(container);
+        host_ports(container, &mut taken);
+        if spec.at("hostNetwork").is_true() {
+            container.at("ports").each(port_on_host_network);
+        }
+    }
+    for container in init.items() {
+        scope.init(container);
+        // They run one after the other, and Kubernetes reports each as if it were the first.
+        host_ports(init.item(0).holding(container.value), &mut BTreeSet::new());
+    }
+    let mut seen = BTreeSet::new();
+    for container in regular.items().chain(init.items()).chain(ephemeral.items()) {
+        if !seen.insert(container.text_at("name")) {
+            container.at("name").or_empty().duplicate();
+        }
+    }
+    let targets: BTreeSet<&str> = names(regular.value).chain(names(init.value)).collect();
+    for container in ephemeral.items() {
+        scope.ephemeral(container);
+        if let Some(target) = container.get("targetContainerName")
+            && !targets.contains(target.text())
+        {
+            target.not_found();
+        }
+    }
+}
+
+fn host_ports(container: Field, taken: &mut BTreeSet<String>) {
+    for port in container.at("ports").items() {
+        let Some(number) = port.get("hostPort") else {
+            continue;
+        };
+        let key = format!(
+            "{}/{}/{}",
+            port.text_at("protocol"),
+            port.text_at("hostIP"),
+            number.value
+        );
+        if let Some(key) = taken.replace(key) {
+            number.holding(&Value::from(key)).duplicate();
+        }
+    }
+}
+
+fn port_on_host_network(port: Field) {
+    if let Some(number) = port.get("hostPort")
+        && number.value != port.at("containerPort").value
+    {
+        number.invalid("must match `containerPort` when `hostNetwork` is true");
+    }
+}
+
+fn dns(spec: Field) {
+    for alias in spec.at("hostAliases").items() {
+        alias.at("ip").or_empty().is(ip);
+        alias.at("hostnames").all(dns_subdomain);
+    }
+    let policy = spec
+        .at("dnsPolicy")
+        .one_of(&["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"]);
+    let config = spec.at("dnsConfig");
+    let (servers, searches) = (config.at("nameservers"), config.at("searches"));
+    if policy.text() == "None" && !config.is_set() {
+        return config.missing("must provide `dnsConfig` when `dnsPolicy` is None");
+    }
+    if policy.text() == "None" && servers.is_empty() {
+        return servers.missing("must provide at least one DNS nameserver when `dnsPolicy` is None");
+    }
+    servers
+        .must(servers.len() <= 3, "must not have more than 3 nameservers")
+        .all(ip);
+    let with_spaces: usize = searches.items().map(|search| search.len() + 1).sum();
+    searches
+        .must(searches.len() <= 32, "must not have more than 32 search paths")
+        .must(
+            with_spaces <= 2_049,
+            "must not have more than 2048 characters (including spaces) in the search list",
+        )
+        .all(search_domain);
+    for option in config
+        .at("options")
+        .items()
+        .filter(|option| option.at("name").is_empty())
+    {
+        option.missing("must not be empty");
+    }
+}
+
+/// The root, or a subdomain that may end in a dot and whose labels may have underscores, but for their ends.
+fn search_domain(text: &str) -> Vec<String> {
+    if text == "." {
+        return Vec::new();
+    }
+    let labels = text.strip_suffix('.').unwrap_or(text).split('.');
+    let plain: Vec<&str> = labels
+        .map(|label| label.strip_prefix('_').unwrap_or(label))
+        .collect();
+    dns_subdomain(&plain.join(".").replace('_', "-"))
+}

@@ -1,0 +1,144 @@
+//! A pod's status, as kubelets and schedulers write it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::{annotations, is_sidecar, items, names, security};
+use crate::formats::{dns_subdomain, ip, parse_ip, qualified_name};
+use crate::paths::{edit, remove};
+use crate::{Field, default_field, field_mut};
+
+const DISABLED: [&str; 4] = [
+    "extendedResourceClaimStatus",
+    "containerStatuses.*.allocatedResourcesStatus",
+    "initContainerStatuses.*.allocatedResourcesStatus",
+    "ephemeralContainerStatuses.*.allocatedResourcesStatus",
+];
+
+/// Keeps what older clients leave out because they do not know it.
+pub(super) fn prepare(pod: &mut Value, old: &Value) {
+    let (Some(status), old) = (field_mut(pod, "status"), &old["status"]) else {
+        return;
+    };
+    let keep = |new: &mut Value, old: &Value, name: &str| {
+        if let Some(value) = old.get(name) {
+            default_field(new, name, value.clone());
+        }
+    };
+    remove(status, &DISABLED);
+    keep(status, old, "qosClass");
+    keep(status, old, "observedGeneration");
+    let mut before: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
+    for condition in items(&old["conditions"]).rev() {
+        before
+            .entry(condition["type"].as_str().unwrap_or_default())
+            .or_default()
+            .push(condition);
+    }
+    edit(status, "conditions.*", |condition| {
+        if let Some(old) = condition["type"]
+            .as_str()
+            .and_then(|kind| before.get_mut(kind)?.pop())
+        {
+            keep(condition, old, "observedGeneration");
+        }
+    });
+}
+
+pub(super) fn validate(pod: Field) {
+    let (spec, status) = (pod.at("spec"), pod.at("status"));
+    annotations::validate_update(pod.at("metadata.annotations"));
+    annotations::validate(pod.at("metadata.annotations"), spec);
+    for condition in status.at("conditions").each(observed_generation).items() {
+        condition.at("type").called("Type").or_empty().is(qualified_name);
+    }
+    status.at("nominatedNodeName").is(dns_subdomain);
+    observed_generation(status);
+    status.at("qosClass").immutable();
+    let policy = spec.text_at("restartPolicy");
+    for (list, policy) in [
+        ("containerStatuses", policy),
+        ("initContainerStatuses", policy),
+        ("ephemeralContainerStatuses", "Never"),
+    ] {
+        stay_terminated(status.at(list), policy, spec);
+        status
+            .at(list)
+            .each(|container| user(container.at("user.linux"), spec));
+    }
+    let claims: BTreeSet<&str> = names(&spec.value["resourceClaims"]).collect();
+    for claim in status.at("resourceClaimStatuses").unique_by("name").items() {
+        let name = claim.at("name").or_empty();
+        name.must(
+            claims.contains(name.text()),
+            "must match the name of an entry in `spec.resourceClaims`",
+        );
+        claim.at("resourceClaimName").called("name").is(dns_subdomain);
+    }
+    addresses(status.at("podIPs"));
+    addresses(status.at("hostIPs"));
+    for first in status.at("hostIPs").items().take(1) {
+        first.at("ip").must(
+            first.text_at("ip") == status.text_at("hostIP"),
+            "must be equal to `hostIP`",
+        );
+    }
+}
+
+fn observed_generation(holder: Field) {
+    holder.at("observedGeneration").must(
+        holder.int_at("observedGeneration") >= 0,
+        "must be a non-negative integer",
+    );
+}
+
+/// A container that ended and is not to be restarted does not come back.
+fn stay_terminated(statuses: Field, policy: &str, spec: Field) {
+    if policy == "Always" {
+        return;
+    }
+    let mut alive: BTreeSet<&str> = statuses
+        .items()
+        .filter(|status| !status.has("state.terminated"))
+        .map(|status| status.text_at("name"))
+        .collect();
+    for sidecar in items(&spec.value["initContainers"]).filter(|container| is_sidecar(container)) {
+        alive.remove(sidecar["name"].as_str().unwrap_or_default());
+    }
+    for old in statuses
+        .holding(statuses.old())
+        .items()
+        .filter(|old| old.has("state.terminated"))
+    {
+        let is_retried = policy == "OnFailure" && old.int_at("state.terminated.exitCode") != 0;
+        if !is_retried && alive.contains(old.text_at("name")) {
+            old.at("state")
+                .forbidden("may not be transitioned to non-terminated state");
+        }
+    }
+}
+
+fn user(linux: Field, spec: Field) {
+    if spec.text_at("os.name") == "windows" {
+        linux.absent("cannot be set for a windows pod");
+    } else {
+        security::id(linux.at("uid"));
+        security::id(linux.at("gid"));
+        linux.at("supplementalGroups").each(security::id);
+    }
+}
+
+fn addresses(list: Field) {
+    for entry in list.items() {
+        entry.with_text(entry.text_at("ip"), ip);
+    }
+    let families: BTreeSet<bool> = list
+        .items()
+        .filter_map(|entry| Some(parse_ip(entry.text_at("ip"))?.is_ipv4()))
+        .collect();
+    list.must(
+        list.len() <= families.len().max(1),
+        "may specify no more than one IP for each IP family",
+    );
+}

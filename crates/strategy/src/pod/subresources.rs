@@ -1,0 +1,237 @@
+//! What the subresources of pods may change: `ephemeralcontainers` adds those, `resize` gives containers other
+//! requests and limits, `binding` names the node. All else stays as it is stored.
+
+use std::collections::BTreeMap;
+
+use machinery::{ApiError, meta};
+use serde_json::{Value, json};
+
+use super::annotations::MIRROR;
+use super::{defaults, is_sidecar, items, names, resources};
+use crate::formats::dns_subdomain;
+use crate::paths::edit;
+use crate::{Field, field_mut, items_mut, list_mut, set_field};
+
+const RESIZABLE: [&str; 2] = ["containers", "initContainers"];
+
+/// The stored pod with the ephemeral containers of a new version.
+pub fn with_ephemeral(new: &Value, old: &Value) -> Value {
+    let mut pod = old.clone();
+    edit(&mut pod, "spec", |spec| {
+        set_field(
+            spec,
+            "ephemeralContainers",
+            new["spec"]["ephemeralContainers"].clone(),
+        )
+    });
+    defaults::drop_disabled(&mut pod);
+    pod
+}
+
+/// Refuses ephemeral containers that are none, and changes of those that are there.
+pub fn validate_ephemeral(pod: Field) {
+    if is_static(pod) {
+        return pod
+            .key("")
+            .forbidden("static pods do not support ephemeral containers");
+    }
+    super::validate(pod);
+    let list = pod.at("spec.ephemeralContainers");
+    let now: BTreeMap<&str, &Value> = names(list.value).zip(list.list()).collect();
+    for (name, before) in names(list.old()).zip(items(list.old())) {
+        let what = match now.get(name) {
+            Some(container) if *container == before => continue,
+            Some(_) => "changed",
+            None => "removed",
+        };
+        list.forbidden(format_args!(
+            "existing ephemeral containers {name:?} may not be {what}"
+        ));
+    }
+}
+
+fn is_static(pod: Field) -> bool {
+    pod.at("metadata.annotations").key(MIRROR).is_set()
+}
+
+/// The stored pod with the resources that a new version gives its containers; with all of its containers if they are
+/// others, which is refused.
+pub fn with_resources(new: &Value, old: &Value) -> Value {
+    let is_recounted = RESIZABLE
+        .iter()
+        .any(|list| items(&new["spec"][list]).len() != items(&old["spec"][list]).len());
+    let mut pod = if is_recounted { new.clone() } else { old.clone() };
+    for list in RESIZABLE {
+        let wanted = &new["spec"][list];
+        if names(wanted).ne(names(&old["spec"][list])) {
+            edit(&mut pod, "spec", |spec| set_field(spec, list, wanted.clone()));
+        }
+        for (container, wanted) in items_mut(&mut pod, &["spec", list]).zip(items(wanted)) {
+            for field in ["resources", "resizePolicy"] {
+                set_field(container, field, wanted[field].clone());
+            }
+        }
+    }
+    defaults::drop_disabled(&mut pod);
+    pod
+}
+
+/// Refuses to change more than processors and memory, to take requests and limits away, and to change the pod's class.
+pub fn validate_resize(pod: Field) {
+    let (spec, old) = (pod.at("spec"), pod.holding(pod.old()));
+    let fixed = [
+        (
+            [pod, old]
+                .iter()
+                .any(|pod| pod.count_of(&["spec.resources.requests", "spec.resources.limits"]) > 0),
+            "pods with pod-level resources",
+        ),
+        (is_static(old), "static pods"),
+        (old.text_at("spec.os.name") == "windows", "windows pods"),
+    ];
+    if let Some((_, which)) = fixed.iter().find(|(applies, _)| *applies) {
+        return pod.key("").forbidden(format_args!("{which} cannot be resized"));
+    }
+    super::validate(pod);
+    let class = old.at("status.qosClass").called("spec");
+    class.must(
+        class.text() == resources::qos_class(spec.value),
+        "Pod QOS Class may not change as a result of resizing",
+    );
+    // A kubelet that can resize tells what running containers have.
+    let statuses = old.at("status.containerStatuses");
+    if statuses
+        .items()
+        .find(|status| status.has("state.running"))
+        .is_some_and(|status| !status.has("resources"))
+    {
+        spec.forbidden("Pod running on node without support for resize");
+    }
+    if !spec.passes(same_containers) {
+        return;
+    }
+    spec.at("containers")
+        .each(|container| resized(container, spec, ""));
+    for container in spec.at("initContainers").items() {
+        if is_sidecar(container.value) {
+            resized(container, spec, " for sidecar containers");
+        } else if container.changed() {
+            spec.forbidden("resources for non-sidecar init containers are immutable");
+        }
+    }
+}
+
+fn same_containers(spec: Field) {
+    for name in RESIZABLE {
+        let list = spec.at(name);
+        if list.len() != items(list.old()).len() {
+            list.forbidden(format_args!("{name} may not be added or removed on resize"));
+            continue;
+        }
+        for container in list.items().filter(|container| container.at("name").changed()) {
+            container
+                .at("name")
+                .forbidden(format_args!("{name} may not be renamed or reordered on resize"));
+        }
+    }
+}
+
+fn resized(container: Field, spec: Field, whose: &str) {
+    let resources = container.at("resources");
+    let mut changes_more = container.at("resizePolicy").changed() || !resources.at("claims").old().is_null();
+    for name in ["requests", "limits"] {
+        let list = resources.at(name);
+        let old = list.holding(list.old());
+        if old.entries().any(|(resource, _)| !list.key(resource).is_set()) {
+            list.forbidden(format_args!("resource {name} cannot be removed"));
+        }
+        let mut others = old
+            .entries()
+            .chain(list.entries())
+            .filter(|(resource, _)| !matches!(*resource, "cpu" | "memory"));
+        changes_more |= old.is_set()
+            && others.any(|(resource, _)| list.key(resource).quantity() != old.key(resource).quantity());
+    }
+    if changes_more {
+        spec.forbidden(format_args!("only cpu and memory resources{whose} are mutable"));
+    }
+}
+
+/// Refuses a `Binding` that names no node, or would leave a pod that no update is taken of.
+pub fn validate_binding(binding: Field) {
+    let kind = binding.at("target.kind");
+    if !matches!(kind.text(), "" | "Node") {
+        kind.unsupported(&["Node", "<empty>"]);
+    }
+    let node = binding.at("target.name");
+    if node.text().is_empty() {
+        node.missing("");
+    }
+    node.optional().is(dns_subdomain);
+    binding.at("metadata.annotations").annotations();
+}
+
+/// Puts a pod on the node of a `Binding`, whose annotations it takes.
+///
+/// # Errors
+/// 409 if it is not the pod that is meant, or cannot be scheduled now.
+pub fn bind(pod: &mut Value, binding: &Value, now: &str) -> Result<(), ApiError> {
+    may_bind(pod, binding)?;
+    set_field(&mut pod["spec"], "nodeName", binding["target"]["name"].clone());
+    for (key, value) in binding["metadata"]["annotations"]
+        .as_object()
+        .into_iter()
+        .flatten()
+    {
+        if let Some(annotations) = field_mut(&mut pod["metadata"], "annotations") {
+            set_field(annotations, key, value.as_str().unwrap_or_default());
+        }
+    }
+    let mut scheduled =
+        json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": now});
+    let Some(conditions) = field_mut(pod, "status").and_then(|status| list_mut(status, "conditions")) else {
+        return Ok(());
+    };
+    match conditions
+        .iter_mut()
+        .find(|condition| condition["type"] == "PodScheduled")
+    {
+        Some(condition) => {
+            if condition["status"] == "True" {
+                scheduled["lastTransitionTime"] = condition["lastTransitionTime"].take();
+            }
+            *condition = scheduled;
+        }
+        None => conditions.push(scheduled),
+    }
+    Ok(())
+}
+
+fn may_bind(pod: &Value, binding: &Value) -> Result<(), ApiError> {
+    let name = meta::name(pod);
+    for (field, word) in [("uid", "UID"), ("resourceVersion", "ResourceVersion")] {
+        let [wanted, found] =
+            [binding, pod].map(|object| object["metadata"][field].as_str().unwrap_or_default());
+        if !wanted.is_empty() && wanted != found {
+            let why = format!(
+                "Precondition failed: {word} in precondition: {wanted}, {word} in object meta: {found}"
+            );
+            return Err(ApiError::conflict("", "pods", name, &why));
+        }
+    }
+    let why = if !pod["metadata"]["deletionTimestamp"].is_null() {
+        "is being deleted, cannot be assigned to a host".to_owned()
+    } else if let Some(node) = pod["spec"].get("nodeName") {
+        format!("is already assigned to node {node}")
+    } else if !pod["spec"]["schedulingGates"].is_null() {
+        "has non-empty .spec.schedulingGates".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::conflict(
+        "",
+        "pods/binding",
+        name,
+        &format!("pod {name} {why}"),
+    ))
+}

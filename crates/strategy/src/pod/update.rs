@@ -1,0 +1,131 @@
+//! The little that an update may change of a pod's spec.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::{annotations, items, names};
+use crate::Field;
+use crate::paths::{differ_beyond, remove};
+
+const MUTABLE: [&str; 5] = [
+    "containers.*.image",
+    "initContainers.*.image",
+    "activeDeadlineSeconds",
+    "tolerations",
+    "schedulingGates",
+];
+const NODE_TERMS: &str =
+    "affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
+
+pub(super) fn validate(pod: Field) {
+    annotations::validate_update(pod.at("metadata.annotations"));
+    let spec = pod.at("spec");
+    if !spec.changed() {
+        return;
+    }
+    for list in ["containers", "initContainers"].map(|list| spec.at(list)) {
+        if list.len() != items(list.old()).len() {
+            return list.forbidden("pod updates may not add or remove containers");
+        }
+    }
+    let deadline = spec.at("activeDeadlineSeconds");
+    match (deadline.int(), deadline.old().as_i64()) {
+        (Some(new), _) if new < 0 || new > i32::MAX.into() => return,
+        (Some(new), Some(old)) if new > old => {
+            return deadline.invalid("must be less than or equal to previous value");
+        }
+        (None, Some(_)) => deadline.invalid("must not update from a positive integer to nil value"),
+        _ => {}
+    }
+    tolerations_only_grow(spec.at("tolerations"));
+    let gates = spec.at("schedulingGates");
+    gates_only_shrink(gates);
+    let differs = if gates.old().is_null() {
+        differ_beyond(spec.value, spec.old(), &MUTABLE)
+    } else {
+        nodes_only_narrow(spec);
+        differ_beyond(
+            &without_node_choice(spec.value),
+            &without_node_choice(spec.old()),
+            &MUTABLE,
+        )
+    };
+    if differs {
+        spec.forbidden(
+            "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,\
+             `spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),\
+             `spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)",
+        );
+    }
+}
+
+/// A pod's spec without its node selector and node affinity.
+pub(crate) fn without_node_choice(spec: &Value) -> Value {
+    let mut spec = spec.clone();
+    remove(&mut spec, &["nodeSelector", "affinity.nodeAffinity"]);
+    if spec["affinity"]
+        .as_object()
+        .is_some_and(serde_json::Map::is_empty)
+    {
+        remove(&mut spec, &["affinity"]);
+    }
+    spec
+}
+
+fn tolerations_only_grow(tolerations: Field) {
+    let [new, old] = [tolerations.value, tolerations.old()].map(|list| {
+        items(list)
+            .map(|one| ["key", "operator", "value", "effect"].map(|name| one[name].as_str()))
+            .collect::<BTreeSet<_>>()
+    });
+    if !old.is_subset(&new) {
+        tolerations.forbidden("existing toleration can not be modified except its tolerationSeconds");
+    }
+}
+
+fn gates_only_shrink(gates: Field) {
+    let mut known: BTreeSet<&str> = names(gates.old()).collect();
+    for gate in (0..gates.list().len()).rev().map(|index| gates.item(index)) {
+        let name = gate.text_at("name");
+        if known.insert(name) {
+            gate.at("name").forbidden(format_args!(
+                "only deletion is allowed, but found new scheduling gate '{name}'"
+            ));
+        }
+    }
+}
+
+/// While a pod is gated, the nodes that it may go to can become fewer.
+fn nodes_only_narrow(spec: Field) {
+    let selector = spec.at("nodeSelector");
+    let is_kept = selector
+        .old()
+        .as_object()
+        .into_iter()
+        .flatten()
+        .all(|(key, old)| selector.value[key] == *old);
+    selector.must(
+        is_kept,
+        "only additions to spec.nodeSelector are allowed (no mutations or deletions)",
+    );
+    let terms = spec.at(NODE_TERMS);
+    if terms.old().is_null() {
+        return;
+    }
+    if terms.len() != items(terms.old()).len() {
+        return terms.invalid("no additions/deletions to non-empty NodeSelectorTerms list are allowed");
+    }
+    for term in terms.items() {
+        let lists = ["matchExpressions", "matchFields"].map(|name| term.at(name));
+        let is_extended = lists
+            .iter()
+            .all(|list| list.list().starts_with(items(list.old()).as_slice()));
+        // An empty term matches no node, so that anything in it would match more.
+        let widens = term.changed() && term.holding(term.old()).is_empty();
+        term.must(
+            is_extended && !widens,
+            "only additions are allowed (no mutations or deletions)",
+        );
+    }
+}

@@ -1,0 +1,464 @@
+//! A pod's volumes, and the sources that they share with PersistentVolumes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::downward;
+use crate::formats::{dns_label, dns_subdomain, unless};
+use crate::paths::Literal::{Bool, Int, Object, Text};
+use crate::paths::{Defaults, edit, fill};
+use crate::{Field, Rule, claim, default_field};
+
+/// Of several sources the first in this order counts, and the others are refused.
+const SOURCES: [(&str, Rule); 29] = [
+    ("emptyDir", empty_dir),
+    ("hostPath", host_path),
+    ("gitRepo", git_repo),
+    ("gcePersistentDisk", gce_persistent_disk),
+    ("awsElasticBlockStore", aws_elastic_block_store),
+    ("secret", |source| keyed(source, "secretName")),
+    ("nfs", nfs),
+    ("iscsi", iscsi),
+    ("glusterfs", glusterfs),
+    ("flocker", flocker),
+    ("persistentVolumeClaim", |source| needs(source, &["claimName"])),
+    ("rbd", rbd),
+    ("cinder", cinder),
+    ("cephfs", cephfs),
+    ("quobyte", quobyte),
+    ("downwardAPI", downward_api),
+    ("fc", fc),
+    ("flexVolume", flex_volume),
+    ("configMap", |source| keyed(source, "name")),
+    ("azureFile", azure_file),
+    ("vsphereVolume", vsphere_volume),
+    ("photonPersistentDisk", photon_persistent_disk),
+    ("portworxVolume", portworx_volume),
+    ("azureDisk", azure_disk),
+    ("storageos", storageos),
+    ("projected", projected),
+    ("scaleIO", scale_io),
+    ("csi", csi),
+    ("ephemeral", ephemeral),
+];
+
+const DEFAULTS: &Defaults = &[
+    ("azureDisk.cachingMode", Text("ReadWrite")),
+    ("azureDisk.fsType", Text("ext4")),
+    ("azureDisk.kind", Text("Shared")),
+    ("azureDisk.readOnly", Bool(false)),
+    ("configMap.defaultMode", Int(0o644)),
+    ("downwardAPI.defaultMode", Int(0o644)),
+    ("downwardAPI.items.*.fieldRef.apiVersion", Text("v1")),
+    ("ephemeral.volumeClaimTemplate.spec", Object),
+    ("hostPath.type", Text("")),
+    ("iscsi.iscsiInterface", Text("default")),
+    ("projected.defaultMode", Int(0o644)),
+    (
+        "projected.sources.*.downwardAPI.items.*.fieldRef.apiVersion",
+        Text("v1"),
+    ),
+    (
+        "projected.sources.*.serviceAccountToken.expirationSeconds",
+        Int(3_600),
+    ),
+    ("rbd.keyring", Text("/etc/ceph/keyring")),
+    ("rbd.pool", Text("rbd")),
+    ("rbd.user", Text("admin")),
+    ("scaleIO.fsType", Text("xfs")),
+    ("scaleIO.storageMode", Text("ThinProvisioned")),
+    ("secret.defaultMode", Int(0o644)),
+];
+
+/// Fills in whichever source a volume, or a PersistentVolume's spec, has.
+pub(crate) fn default_source(volume: &mut Value) {
+    fill(volume, DEFAULTS);
+}
+
+pub(super) fn default_volume(volume: &mut Value) {
+    if volume
+        .as_object()
+        .is_some_and(|fields| fields.keys().all(|field| field == "name"))
+    {
+        default_field(volume, "emptyDir", Object);
+    }
+    default_source(volume);
+    edit(volume, "ephemeral.volumeClaimTemplate.spec", claim::default_spec);
+}
+
+/// Checks a pod's volumes; gives those that are valid.
+pub(super) fn validate(volumes: Field<'_>) -> BTreeMap<&str, &Value> {
+    let mut valid = BTreeMap::new();
+    for ((volume, value), name) in volumes
+        .items()
+        .zip(volumes.list())
+        .zip(super::names(volumes.value))
+    {
+        let is_valid = volume.passes(|volume| {
+            source(volume);
+            volume.at("name").required().is(dns_label);
+            if valid.contains_key(name) {
+                volume.at("name").duplicate();
+            }
+        });
+        if is_valid {
+            valid.insert(name, value);
+        }
+    }
+    valid
+}
+
+fn source(volume: Field) {
+    let mut present = SOURCES.iter().filter(|(name, _)| volume.has(name));
+    match present.next() {
+        Some(("gcePersistentDisk", rule)) => rule(volume.at("gcePersistentDisk").called("persistentDisk")),
+        Some((name, rule)) => rule(volume.at(name)),
+        None => volume.missing("must specify a volume type"),
+    }
+    for (name, _) in present {
+        // Clients see these spellings.
+        let name = match *name {
+            "cephfs" => "cephFS",
+            "downwardAPI" => "downwarAPI",
+            name => name,
+        };
+        volume
+            .at(name)
+            .forbidden("may not specify more than 1 volume type");
+    }
+    if volume.has("iscsi.initiatorName")
+        && volume.at("name").len() + volume.at("iscsi.targetPortal").len() >= 64
+    {
+        volume.at("name").invalid(
+            "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if iscsi.initiatorName is \
+             specified.",
+        );
+    }
+}
+
+/// A path without `..`.
+pub(crate) fn no_backsteps(path: &str) -> Vec<String> {
+    unless(path.split('/').all(|step| step != ".."), "must not contain '..'")
+}
+
+/// A path that stays below where it starts.
+pub(super) fn relative_path(path: &str) -> Vec<String> {
+    [
+        unless(!path.starts_with('/'), "must be a relative path"),
+        no_backsteps(path),
+    ]
+    .concat()
+}
+
+fn needs(source: Field, fields: &[&str]) {
+    for field in fields {
+        source.at(field).required();
+    }
+}
+
+fn secret_ref(reference: Field) {
+    reference.then(|reference| needs(reference, &["name"]));
+}
+
+fn mode(mode: Field) {
+    mode.must(
+        (0..=0o777).contains(&mode.int().unwrap_or(0)),
+        "must be a number between 0 and 0777 (octal), both inclusive",
+    );
+}
+
+/// A file that the kubelet writes; names that start with two dots are its own.
+pub(super) fn file(file: Field) {
+    let path = file.at("path").required().is(relative_path);
+    path.must(
+        !path.text().starts_with("..") || path.text().starts_with("../"),
+        "must not start with '..'",
+    );
+    mode(file.at("mode"));
+}
+
+/// The keys of a Secret or a ConfigMap as files.
+fn keyed(source: Field, name: &str) {
+    source.at(name).required();
+    mode(source.at("defaultMode"));
+    for item in source.at("items").items() {
+        item.at("key").required();
+        file(item);
+    }
+}
+
+fn downward_api(source: Field) {
+    mode(source.at("defaultMode"));
+    downward::files(source);
+}
+
+fn projected(volume: Field) {
+    mode(volume.at("defaultMode"));
+    let sources = volume.at("sources");
+    let mut paths = BTreeSet::new();
+    for source in sources.items() {
+        source.at("secret").then(|secret| keyed(secret, "name"));
+        source.at("configMap").then(|map| keyed(map, "name"));
+        source.at("downwardAPI").then(downward::files);
+        for (_, projection) in source.value.as_object().into_iter().flatten() {
+            for path in super::items(&projection["items"]).map(|item| volume.holding(&item["path"])) {
+                path.must(
+                    path.is_empty() || paths.insert(path.text()),
+                    "conflicting duplicate paths",
+                );
+            }
+        }
+        if let Some(token) = source.get("serviceAccountToken") {
+            let seconds = token.int_at("expirationSeconds");
+            token
+                .at("expirationSeconds")
+                .must(seconds >= 600, "may not specify a duration less than 10 minutes")
+                .must(
+                    seconds <= 1 << 32,
+                    "may not specify a duration larger than 2^32 seconds",
+                );
+            file(volume.holding(token.value));
+        }
+        if source.len() > 1 {
+            source.forbidden("may not specify more than 1 volume type per source");
+        }
+    }
+}
+
+fn empty_dir(source: Field) {
+    let limit = source.at("sizeLimit");
+    if limit.quantity().is_some_and(|limit| limit.signum() < 0) {
+        limit.forbidden("SizeLimit field must be a valid resource quantity");
+    }
+}
+
+fn ephemeral(source: Field) {
+    source.at("volumeClaimTemplate").required().then(|template| {
+        let metadata = template.at("metadata");
+        metadata.at("annotations").annotations();
+        metadata.at("labels").labels();
+        for (name, _) in metadata
+            .entries()
+            .filter(|(name, _)| !matches!(*name, "annotations" | "labels"))
+        {
+            metadata.at(name).absent("cannot be set");
+        }
+        claim::validate_spec(template.at("spec"));
+    });
+}
+
+fn git_repo(source: Field) {
+    source.at("repository").required();
+    source.at("directory").is(relative_path);
+}
+
+fn csi(source: Field) {
+    csi_driver_name(source.at("driver"));
+    if let Some(secret) = source.get("nodePublishSecretRef") {
+        secret.at("name").required();
+        source.at("name").holding(&secret.value["name"]).is(dns_subdomain);
+    }
+}
+
+pub(crate) fn csi_driver_name(name: Field) {
+    name.required()
+        .max_length(63)
+        .is(|name| dns_subdomain(&name.to_lowercase()));
+}
+
+pub(crate) fn host_path(source: Field) {
+    if source.at("path").required().is(no_backsteps).is_set() {
+        source.at("type").one_of(&[
+            "",
+            "BlockDevice",
+            "CharDevice",
+            "Directory",
+            "DirectoryOrCreate",
+            "File",
+            "FileOrCreate",
+            "Socket",
+        ]);
+    }
+}
+
+pub(crate) fn nfs(source: Field) {
+    needs(source, &["server", "path"]);
+    source.at("path").or_empty().must(
+        source.text_at("path").starts_with('/'),
+        "must be an absolute path",
+    );
+}
+
+pub(crate) fn iscsi(source: Field) {
+    source.at("targetPortal").required();
+    source.at("iqn").required().is(iscsi_name);
+    source.at("lun").between(0, 255);
+    if source.count_of(&["chapAuthDiscovery", "chapAuthSession"]) > 0 {
+        source.at("secretRef").required();
+    }
+    source.at("initiatorName").called("initiatorname").is(iscsi_name);
+}
+
+/// RFC 3720, 3.2.6.3, and RFC 3980.
+fn iscsi_name(name: &str) -> Vec<String> {
+    let is_id = |length| {
+        name.get(4..)
+            .is_some_and(|id| id.len() == length && id.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+    };
+    let is_valid = match name.get(..3) {
+        Some("iqn") => is_iqn(name),
+        Some("eui") => is_id(16),
+        Some("naa") => is_id(32),
+        _ => return vec!["must be valid format starting with iqn, eui, or naa".to_owned()],
+    };
+    unless(is_valid, "must be valid format")
+}
+
+fn is_iqn(name: &str) -> bool {
+    const HEAD: &str = "iqn.0000-00.";
+    let Some((head, rest)) = name.split_at_checked(HEAD.len()) else {
+        return false;
+    };
+    let (authority, target) = rest.split_once(':').unwrap_or_default();
+    head.replace(|letter: char| letter.is_ascii_digit(), "0") == HEAD
+        && !authority.is_empty()
+        && authority
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
+        && !target.is_empty()
+        && !target
+            .bytes()
+            .any(|byte| byte.is_ascii_whitespace() || b",;*&$|".contains(&byte))
+}
+
+pub(crate) fn fc(source: Field) {
+    let targets = source.at("targetWWNs");
+    if targets.is_set() {
+        targets.must(
+            !source.has("wwids"),
+            "targetWWNs and wwids can not be specified simultaneously",
+        );
+        source
+            .at("lun")
+            .required_as("lun is required if targetWWNs is specified")
+            .between(0, 255);
+    } else if !source.has("wwids") {
+        targets.missing("must specify either targetWWNs or wwids, but not both");
+    }
+}
+
+pub(crate) fn gce_persistent_disk(source: Field) {
+    source.at("pdName").required();
+    source.at("partition").between(1, 255);
+}
+
+pub(crate) fn aws_elastic_block_store(source: Field) {
+    source.at("volumeID").required();
+    source.at("partition").between(1, 255);
+}
+
+pub(crate) fn flocker(source: Field) {
+    match source.count_of(&["datasetName", "datasetUUID"]) {
+        0 => source.missing("one of datasetName and datasetUUID is required"),
+        1 => {}
+        _ => source.invalid("datasetName and datasetUUID can not be specified simultaneously"),
+    }
+    source
+        .at("datasetName")
+        .is(|name| unless(!name.contains('/'), "must not contain '/'"));
+}
+
+pub(crate) fn quobyte(source: Field) {
+    const PAIRS: &str = "must be a host:port pair or multiple pairs separated by commas";
+    let is_pair = |pair: &str| {
+        pair.rsplit_once(':')
+            .is_some_and(|(host, _)| !host.contains(':') || host.starts_with('[') && host.ends_with(']'))
+    };
+    source.at("registry").required_as(PAIRS).then(|registry| {
+        if source.at("tenant").len() > 64 {
+            source
+                .at("tenant")
+                .missing("must be a UUID and may not exceed a length of 64 characters");
+        } else {
+            registry.must(registry.text().split(',').all(is_pair), PAIRS);
+        }
+    });
+    source.at("volume").required();
+}
+
+pub(crate) fn flex_volume(source: Field) {
+    source.at("driver").required();
+    for (key, option) in source.at("options").entries() {
+        let domain = format!(".{}", key.split('/').next().unwrap_or_default().to_lowercase());
+        if domain.ends_with(".kubernetes.io") || domain.ends_with(".k8s.io") {
+            option
+                .holding(&Value::from(key))
+                .invalid("kubernetes.io and k8s.io namespaces are reserved");
+        }
+    }
+}
+
+pub(crate) fn azure_disk(source: Field) {
+    needs(source, &["diskName", "diskURI"]);
+    source
+        .at("cachingMode")
+        .one_of(&["None", "ReadOnly", "ReadWrite"]);
+    let form = match source
+        .at("kind")
+        .one_of(&["Dedicated", "Managed", "Shared"])
+        .text()
+    {
+        "Managed" => {
+            "/subscriptions/{sub-id}/resourcegroups/{group-name}/providers/microsoft.compute/disks/{disk-id}"
+        }
+        _ => "https://{account-name}.blob.core.windows.net/{container-name}/{disk-name}.vhd",
+    };
+    let uri = source.at("diskURI").or_empty();
+    if !uri.text().starts_with(form.split('{').next().unwrap_or_default()) {
+        uri.unsupported(&[form]);
+    }
+}
+
+pub(crate) fn cinder(source: Field) {
+    source.at("volumeID").required();
+    secret_ref(source.at("secretRef"));
+}
+
+pub(crate) fn storageos(source: Field) {
+    source.at("volumeName").required().is(dns_label);
+    source.at("volumeNamespace").is(dns_label);
+    secret_ref(source.at("secretRef"));
+}
+
+pub(crate) fn azure_file(source: Field) {
+    needs(source, &["secretName", "shareName"]);
+}
+
+pub(crate) fn cephfs(source: Field) {
+    needs(source, &["monitors"]);
+}
+
+pub(crate) fn glusterfs(source: Field) {
+    needs(source, &["endpoints", "path"]);
+}
+
+pub(crate) fn photon_persistent_disk(source: Field) {
+    needs(source, &["pdID"]);
+}
+
+pub(crate) fn portworx_volume(source: Field) {
+    needs(source, &["volumeID"]);
+}
+
+pub(crate) fn rbd(source: Field) {
+    needs(source, &["monitors", "image"]);
+}
+
+pub(crate) fn scale_io(source: Field) {
+    needs(source, &["gateway", "system", "volumeName"]);
+}
+
+pub(crate) fn vsphere_volume(source: Field) {
+    needs(source, &["volumePath"]);
+}

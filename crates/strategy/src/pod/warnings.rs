@@ -1,0 +1,254 @@
+//! What is allowed in a pod or a template, but is deprecated or most likely a mistake.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::annotations::{APP_ARMOR, POD_SECCOMP, SECCOMP, profile};
+use super::scheduling::{PREFERRED, REQUIRED, each_affinity_term};
+use super::{each_container, resources};
+use crate::Field;
+use crate::formats::dns_label;
+
+/// Labels of nodes, since when they are deprecated, and what follows them.
+const NODE_LABELS: [(&str, &str, &str); 5] = [
+    ("beta.kubernetes.io/arch", "v1.14", "kubernetes.io/arch"),
+    ("beta.kubernetes.io/os", "v1.14", "kubernetes.io/os"),
+    (
+        "beta.kubernetes.io/instance-type",
+        "v1.17",
+        "node.kubernetes.io/instance-type",
+    ),
+    (
+        "failure-domain.beta.kubernetes.io/region",
+        "v1.17",
+        "topology.kubernetes.io/region",
+    ),
+    (
+        "failure-domain.beta.kubernetes.io/zone",
+        "v1.17",
+        "topology.kubernetes.io/zone",
+    ),
+];
+const VOLUMES: [(&str, &str); 9] = [
+    ("cephfs", "v1.28, non-functional in v1.31+"),
+    ("flocker", "v1.22, non-functional in v1.25+"),
+    ("gitRepo", "v1.11, and disabled by default in v1.33+"),
+    ("glusterfs", "v1.25, non-functional in v1.26+"),
+    ("photonPersistentDisk", "v1.11, non-functional in v1.16+"),
+    ("quobyte", "v1.22, non-functional in v1.25+"),
+    ("rbd", "v1.28, non-functional in v1.31+"),
+    ("scaleIO", "v1.16, non-functional in v1.22+"),
+    ("storageos", "v1.22, non-functional in v1.25+"),
+];
+/// Annotations, since when they do nothing, and the field that does it.
+const ANNOTATIONS: [(&str, &str, &str); 3] = [
+    (
+        "scheduler.alpha.kubernetes.io/critical-pod",
+        "v1.16",
+        "priorityClassName",
+    ),
+    ("security.alpha.kubernetes.io/sysctls", "v1.11", "sysctls"),
+    ("security.alpha.kubernetes.io/unsafe-sysctls", "v1.11", "sysctls"),
+];
+
+/// A pod is warned of once: what could be wrong cannot be changed later.
+pub(super) fn pod(pod: Field) {
+    if !pod.is_update() {
+        name(pod, "the Pod's hostname");
+        template(pod);
+    }
+}
+
+/// The name of a new object from which host names are made.
+pub(crate) fn name(object: Field, used_in: &str) {
+    let name = object.at("metadata.name");
+    let problems = dns_label(name.text());
+    if !object.is_update() && !problems.is_empty() {
+        name.warn(format_args!("this is used in {used_in}, which can result in surprising behavior; a DNS label is recommended: [{}]", problems.join(" ")));
+    }
+}
+
+/// A template, when its owner is new or of a new generation.
+pub(crate) fn template(template: Field) {
+    if !template.root().at("metadata.generation").changed() {
+        return;
+    }
+    let spec = template.at("spec");
+    placement(spec);
+    template
+        .at("metadata.annotations")
+        .then(|found| annotations(found, spec));
+    for volume in spec.at("volumes").items() {
+        for (source, when) in VOLUMES.into_iter().filter(|(source, _)| volume.has(source)) {
+            volume
+                .at(if source == "storageos" {
+                    "storageOS"
+                } else {
+                    source
+                })
+                .warn(format_args!("deprecated in {when}"));
+        }
+    }
+    for (list, key) in [("hostAliases", "ip"), ("imagePullSecrets", "name")] {
+        for item in repeated(&spec.at(list), key) {
+            item.at(key)
+                .warn(format_args!("duplicate {key} {:?}", item.text_at(key)));
+        }
+    }
+    for secret in spec
+        .at("imagePullSecrets")
+        .items()
+        .filter(|secret| secret.at("name").is_empty())
+    {
+        secret.at("name").warn("invalid empty name \"\"");
+    }
+    whole_bytes(spec.at("overhead"));
+    each_container(spec, container);
+    ports(spec);
+    if spec.int_at("terminationGracePeriodSeconds") < 0 {
+        spec.at("terminationGracePeriodSeconds")
+            .warn("must be >= 0; negative values are invalid and will be treated as 1");
+    }
+}
+
+/// The items of a list whose key an earlier one has.
+fn repeated<'a>(list: &'a Field, key: &'a str) -> impl Iterator<Item = Field<'a>> {
+    let mut seen = BTreeSet::new();
+    list.items().filter(move |item| !seen.insert(item.text_at(key)))
+}
+
+/// What is said of a node's label that is deprecated.
+pub(crate) fn node_label(key: &str) -> Option<String> {
+    if key == "node-role.kubernetes.io/master" {
+        return Some("use \"node-role.kubernetes.io/control-plane\" instead".to_owned());
+    }
+    let (_, since, successor) = NODE_LABELS.iter().find(|(label, ..)| *label == key)?;
+    Some(format!("deprecated since {since}; use {successor:?} instead"))
+}
+
+fn label_key(key: Field) {
+    if let Some(advice) = node_label(key.text()) {
+        key.warn(format_args!("{} is {advice}", key.text()));
+    }
+}
+
+/// A `NodeSelectorTerm`.
+pub(crate) fn node_selector_term(term: Field) {
+    term.at("matchExpressions")
+        .each(|requirement| label_key(requirement.at("key")));
+}
+
+fn placement(spec: Field) {
+    for (key, entry) in spec.at("nodeSelector").entries() {
+        if let Some(advice) = node_label(key) {
+            entry.warn(advice);
+        }
+    }
+    let node = spec.at("affinity.nodeAffinity");
+    node.at(REQUIRED).at("nodeSelectorTerms").each(node_selector_term);
+    node.at(PREFERRED)
+        .each(|preferred| node_selector_term(preferred.at("preference")));
+    spec.at("topologySpreadConstraints")
+        .each(|constraint| label_key(constraint.at("topologyKey")))
+        .each(selects_pods);
+    each_affinity_term(spec, selects_pods);
+}
+
+fn selects_pods(term: Field) {
+    if !term.has("labelSelector") {
+        term.at("labelSelector")
+            .warn("a null labelSelector results in matching no pod");
+    }
+}
+
+fn annotations(annotations: Field, spec: Field) {
+    let replaced = |key: &str, since: &str, field: &str| {
+        annotations.key(key).then(|entry| {
+            entry.warn(format_args!(
+                "non-functional in {since}+; use the {field:?} field instead"
+            ))
+        });
+    };
+    let seccomp = |holder: Field, key: &str| {
+        if !holder.has("securityContext.seccompProfile") {
+            replaced(key, "v1.27", "seccompProfile");
+        }
+    };
+    for (key, since, field) in ANNOTATIONS {
+        replaced(key, since, field);
+    }
+    seccomp(spec, POD_SECCOMP);
+    // A pod's field may have been filled from the annotation by now.
+    let is_pod = spec.root().text_at("kind") == "Pod";
+    each_container(spec, |container| {
+        const FIELD: &str = "securityContext.appArmorProfile";
+        let name = container.text_at("name");
+        seccomp(container, &format!("{SECCOMP}{name}"));
+        annotations.key(&format!("{APP_ARMOR}{name}")).then(|entry| {
+            if (is_pod || !container.has(FIELD))
+                && profile(entry.text()).as_ref() != Some(spec.at(FIELD).value)
+            {
+                entry.warn("deprecated since v1.30; use the \"appArmorProfile\" field instead");
+            }
+        });
+    });
+}
+
+fn whole_bytes(list: Field) {
+    for amount in ["memory", "ephemeral-storage"].map(|name| list.key(name)) {
+        if resources::is_fraction(amount) {
+            amount.warn(format_args!(
+                "fractional byte value {} is invalid, must be an integer",
+                amount.value
+            ));
+        }
+    }
+}
+
+fn container(container: Field) {
+    whole_bytes(container.at("resources.limits"));
+    whole_bytes(container.at("resources.requests"));
+    for variable in repeated(&container.at("env"), "name") {
+        let (name, value) = (variable.text_at("name"), variable.text_at("value"));
+        let reference = format!("$({name})");
+        let extends = value != reference && value.contains(&reference);
+        if !extends {
+            variable.warn(format_args!(
+                "hides previous definition of {name:?}, which may be dropped when using apply"
+            ));
+        }
+    }
+}
+
+/// Each port against the first of its number, and of its name, in the pod.
+fn ports(spec: Field) {
+    let lists = super::CONTAINER_LISTS.map(|list| spec.at(list));
+    let containers: Vec<Field> = lists.iter().flat_map(Field::items).collect();
+    let ports: Vec<Field> = containers
+        .iter()
+        .filter_map(|container| container.get("ports"))
+        .collect();
+    let (mut numbers, mut names) = (BTreeMap::new(), BTreeMap::new());
+    for port in ports.iter().flat_map(Field::items) {
+        let is_other = |first: Field| !std::ptr::eq(first.value, port.value);
+        let first = *numbers
+            .entry((port.int_at("containerPort"), port.text_at("protocol")))
+            .or_insert(port);
+        if let Some(how) = clash(port, first).filter(|_| is_other(first)) {
+            port.warn(format_args!("{how} port definition with {first}"));
+        }
+        let name = port.text_at("name");
+        let first = *names.entry(name).or_insert(port);
+        if !name.is_empty() && is_other(first) {
+            port.warn(format_args!("duplicate port name {name:?} with {first}, services and probes that select ports by name will use {first}"));
+        }
+    }
+}
+
+fn clash(one: Field, other: Field) -> Option<&'static str> {
+    match [one, other].map(|port| (port.text_at("hostIP"), port.int_at("hostPort"))) {
+        [one, other] if one == other => Some("duplicate"),
+        [(_, 0), _] | [_, (_, 0)] => Some("overlapping"),
+        [("", one), (_, other)] | [(_, one), ("", other)] if one == other => Some("dangerously ambiguous"),
+        _ => None,
+    }
+}

@@ -1,0 +1,94 @@
+//! DaemonSets.
+
+use serde_json::Value;
+
+use super::{
+    WORKLOAD, collisions, default_rolling, default_spec, drop_disabled, is_zero, keeps_selector,
+    runs_forever, selects_something, selects_template,
+};
+use crate::paths::Literal::{Int, Object, Text};
+use crate::paths::{Defaults, edit};
+use crate::{Field, Strategy, field_mut, pod, set_field};
+
+/// Counts the templates that a set has had; its controller labels pods with the number.
+const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
+const SPEC: &Defaults = &[
+    ("revisionHistoryLimit", Int(10)),
+    ("updateStrategy", Object),
+    ("updateStrategy.type", Text("RollingUpdate")),
+];
+const ROLLING: &Defaults = &[("maxSurge", Int(0)), ("maxUnavailable", Int(1))];
+const COUNTS: [&str; 8] = [
+    "currentNumberScheduled",
+    "numberMisscheduled",
+    "desiredNumberScheduled",
+    "numberReady",
+    "observedGeneration",
+    "updatedNumberScheduled",
+    "numberAvailable",
+    "numberUnavailable",
+];
+
+pub(crate) static DAEMON_SET: Strategy = Strategy {
+    default: Some(default),
+    create: Some(|set| {
+        drop_disabled(set);
+        set_template_generation(set, template_generation(set));
+    }),
+    update: Some(|set, old| {
+        drop_disabled(set);
+        let is_new = set["spec"]["template"] != old["spec"]["template"];
+        set_template_generation(set, template_generation(old).saturating_add(is_new.into()));
+    }),
+    update_status: Some(|set, old, _| set_template_generation(set, template_generation(old))),
+    validate: Some(validate),
+    validate_update: Some(keeps_selector),
+    validate_status: Some(|set| collisions(set.at("status").counts(&COUNTS))),
+    warn: Some(|set| pod::warnings::template(set.at("spec.template"))),
+    ..WORKLOAD
+};
+
+fn default(set: &mut Value) {
+    default_spec(set, SPEC);
+    edit(set, "spec.updateStrategy", |strategy| {
+        default_rolling(strategy, ROLLING)
+    });
+}
+
+fn template_generation(set: &Value) -> i64 {
+    let text = set["metadata"]["annotations"][TEMPLATE_GENERATION].as_str();
+    text.and_then(|text| text.parse().ok()).unwrap_or(1).max(1)
+}
+
+fn set_template_generation(set: &mut Value, generation: i64) {
+    if let Some(annotations) =
+        field_mut(set, "metadata").and_then(|metadata| field_mut(metadata, "annotations"))
+    {
+        set_field(annotations, TEMPLATE_GENERATION, generation.to_string());
+    }
+}
+
+fn validate(set: Field) {
+    let spec = set.at("spec");
+    let selector = spec.at("selector").label_selector();
+    selects_template(selector.value, spec);
+    selects_something(selector, "daemonset");
+    pod::template(spec.at("template"));
+    runs_forever(spec, "DaemonSet");
+    spec.counts(&["minReadySeconds", "revisionHistoryLimit"]);
+    let strategy = spec.at("updateStrategy");
+    match strategy.text_at("type") {
+        "OnDelete" => {}
+        "RollingUpdate" => rolling_update(strategy.at("rollingUpdate")),
+        _ => strategy.unsupported(&["RollingUpdate", "OnDelete"]),
+    }
+}
+
+fn rolling_update(rolling: Field) {
+    let [unavailable, surge] = ["maxUnavailable", "maxSurge"].map(|name| rolling.at(name).count_or_percent());
+    match (is_zero(unavailable), is_zero(surge)) {
+        (false, false) => surge.invalid("may not be set when maxUnavailable is non-zero"),
+        (true, true) => unavailable.missing("cannot be 0 when maxSurge is 0"),
+        (true, false) | (false, true) => {}
+    }
+}

@@ -1,0 +1,72 @@
+//! Deployments.
+
+use serde_json::Value;
+
+use super::{
+    WORKLOAD, default_rolling, default_spec, drop_disabled_status, is_zero, keeps_selector, replica_counts,
+    replica_set,
+};
+use crate::formats::percent;
+use crate::paths::Literal::{Int, Object, Text};
+use crate::paths::{Defaults, edit};
+use crate::{Field, Generation, Strategy};
+
+const SPEC: &Defaults = &[
+    ("progressDeadlineSeconds", Int(600)),
+    ("replicas", Int(1)),
+    ("revisionHistoryLimit", Int(10)),
+    ("strategy", Object),
+    ("strategy.type", Text("RollingUpdate")),
+];
+const ROLLING: &Defaults = &[("maxSurge", Text("25%")), ("maxUnavailable", Text("25%"))];
+
+pub(crate) static DEPLOYMENT: Strategy = Strategy {
+    default: Some(default),
+    update_status: Some(drop_disabled_status),
+    validate: Some(validate),
+    validate_update: Some(keeps_selector),
+    validate_status: Some(|deployment| replica_counts(deployment.at("status"), &["updatedReplicas"])),
+    status_resets: &["spec", "metadata.labels"],
+    // Its ReplicaSets get its annotations.
+    generation: Generation::When(|new, old| {
+        new["spec"] != old["spec"] || new["metadata"]["annotations"] != old["metadata"]["annotations"]
+    }),
+    ..WORKLOAD
+};
+
+fn default(deployment: &mut Value) {
+    default_spec(deployment, SPEC);
+    edit(deployment, "spec.strategy", |strategy| {
+        default_rolling(strategy, ROLLING)
+    });
+}
+
+fn validate(deployment: Field) {
+    let spec = deployment.at("spec");
+    replica_set::replicated(spec);
+    strategy(spec.at("strategy"));
+    spec.at("revisionHistoryLimit").not_negative();
+    let deadline = spec.at("progressDeadlineSeconds").not_negative();
+    deadline.must(
+        deadline.int() > Some(spec.int_at("minReadySeconds")),
+        "must be greater than minReadySeconds",
+    );
+}
+
+fn strategy(strategy: Field) {
+    let rolling = strategy.at("rollingUpdate");
+    match strategy.text_at("type") {
+        "Recreate" => {
+            rolling.absent("may not be specified when strategy `type` is 'Recreate'");
+        }
+        "RollingUpdate" => {
+            let unavailable = rolling.at("maxUnavailable").count_or_percent();
+            let surge = rolling.at("maxSurge").at_least(0).is(percent);
+            unavailable.must(
+                !is_zero(unavailable) || !is_zero(surge),
+                "may not be 0 when `maxSurge` is 0",
+            );
+        }
+        _ => strategy.unsupported(&["Recreate", "RollingUpdate"]),
+    }
+}

@@ -1,0 +1,343 @@
+//! Jobs: their generated selectors, indexes, and policies of failure and success.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::{WORKLOAD, default_spec, drop_disabled, inherit_labels, job_status, selects, selects_template};
+use crate::formats::{dns_label, dns_subdomain, qualified_name, unless};
+use crate::paths::Literal::{Bool, Int, Object, Text};
+use crate::paths::{Defaults, differ_beyond, edit, fill};
+use crate::{Dependents, Field, Strategy, default_field, default_object, pod, set_field};
+
+const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
+/// The labels that tell a job's pods from others, with the field of its metadata that each holds.
+const OWN_LABELS: [(&str, &str); 4] = [
+    ("controller-uid", "uid"),
+    ("job-name", "name"),
+    (UID_LABEL, "uid"),
+    ("batch.kubernetes.io/job-name", "name"),
+];
+const SPEC: &Defaults = &[
+    ("completionMode", Text("NonIndexed")),
+    ("manualSelector", Bool(false)),
+    ("suspend", Bool(false)),
+];
+const COUNTS: [&str; 7] = [
+    "parallelism",
+    "completions",
+    "activeDeadlineSeconds",
+    "backoffLimit",
+    "ttlSecondsAfterFinished",
+    "backoffLimitPerIndex",
+    "maxFailedIndexes",
+];
+const IMMUTABLE: [&str; 6] = [
+    "selector",
+    "completionMode",
+    "podFailurePolicy",
+    "backoffLimitPerIndex",
+    "managedBy",
+    "successPolicy",
+];
+/// So many indexes fit the lists of a status, whichever they are.
+const MANY_INDEXES: i64 = 100_000;
+const RULES_LIMIT: usize = 20;
+
+pub(crate) static JOB: Strategy = Strategy {
+    default: Some(default),
+    create: Some(create),
+    validate: Some(validate),
+    validate_update: Some(validate_update),
+    validate_status: Some(job_status::validate),
+    dependents: Dependents::Orphaned,
+    ..WORKLOAD
+};
+
+fn default(job: &mut Value) {
+    default_spec(job, SPEC);
+    inherit_labels(job);
+    edit(job, "spec", |spec| {
+        if spec["parallelism"].is_null() {
+            fill(spec, &[("completions", Int(1)), ("parallelism", Int(1))]);
+        }
+        let retries = if spec["backoffLimitPerIndex"].is_null() {
+            6
+        } else {
+            i32::MAX
+        };
+        default_field(spec, "backoffLimit", retries);
+        let replaced = if spec["podFailurePolicy"].is_null() {
+            "TerminatingOrFailed"
+        } else {
+            "Failed"
+        };
+        default_field(spec, "podReplacementPolicy", replaced);
+        default_failure_policy(spec);
+    });
+}
+
+pub(super) fn default_failure_policy(spec: &mut Value) {
+    edit(spec, "podFailurePolicy.rules.*.onPodConditions.*", |pattern| {
+        if pattern["status"].is_null() || pattern["status"] == "" {
+            set_field(pattern, "status", "True");
+        }
+    });
+}
+
+fn own_labels(job: &Value) -> Value {
+    OWN_LABELS
+        .into_iter()
+        .map(|(label, field)| (label, job["metadata"][field].as_str().unwrap_or_default()))
+        .collect()
+}
+
+fn create(job: &mut Value) {
+    drop_disabled(job);
+    if job["spec"]["manualSelector"] == true {
+        return;
+    }
+    // Labels that a job has from its template go on following it; only their being the same still tells that.
+    let inherits = job["metadata"]["labels"] == job["spec"]["template"]["metadata"]["labels"];
+    let own = own_labels(job);
+    fill(
+        job,
+        &[
+            ("spec.template.metadata.labels", Object),
+            ("spec.selector", Object),
+            ("spec.selector.matchLabels", Object),
+        ],
+    );
+    edit(job, "spec.template.metadata.labels", |labels| {
+        default_object(labels, own.clone())
+    });
+    edit(job, "spec.selector.matchLabels", |labels| {
+        default_field(labels, UID_LABEL, own[UID_LABEL].clone())
+    });
+    if inherits {
+        crate::paths::remove(job, &["metadata.labels"]);
+        inherit_labels(job);
+    }
+}
+
+fn validate(job: Field) {
+    let spec = job.at("spec");
+    let selector = spec.at("selector").required().label_selector();
+    if selector.is_set() && !spec.at("manualSelector").is_true() {
+        let own = own_labels(job.value);
+        let labels = spec.at("template.metadata.labels");
+        for (key, wanted) in labels.holding(&own).entries() {
+            let label = labels.key(key);
+            if !label.is_set() {
+                label.missing(&format!("must be '{}'", wanted.text()));
+            } else if label.value != wanted.value {
+                label.invalid(format_args!("must be '{}'", wanted.text()));
+            }
+        }
+        selector.must(
+            selects(selector.value, &own) != Some(false),
+            "`selector` not auto-generated",
+        );
+    }
+    validate_spec(spec);
+    selects_template(selector.value, spec);
+    if is_indexed(spec) && spec.int_at("completions") > 0 {
+        let name = job.at("metadata.name");
+        let last = format!("{}-{}", name.text(), spec.int_at("completions") - 1);
+        name.must(
+            dns_label(&last).is_empty(),
+            format_args!("will not able to create pod with invalid DNS label: {last}"),
+        );
+    }
+}
+
+pub(super) fn is_indexed(spec: Field) -> bool {
+    spec.text_at("completionMode") == "Indexed"
+}
+
+/// A `JobSpec` but for its selector.
+pub(super) fn validate_spec(spec: Field) {
+    spec.counts(&COUNTS);
+    if spec.has("maxFailedIndexes") {
+        spec.at("backoffLimitPerIndex")
+            .required_as("when maxFailedIndexes is specified");
+    }
+    if let Some(manager) = spec.get("managedBy") {
+        manager.required().is(domain_prefixed_path).max_length(63);
+    }
+    spec.at("completionMode").one_of(&["NonIndexed", "Indexed"]);
+    if is_indexed(spec) {
+        indexed(spec);
+    } else {
+        for name in ["backoffLimitPerIndex", "maxFailedIndexes", "successPolicy"] {
+            spec.at(name)
+                .then(|field| field.invalid("requires indexed completion mode"));
+        }
+    }
+    let has_policy = spec
+        .at("podFailurePolicy")
+        .then(|policy| failure_policy(policy, spec))
+        .is_set();
+    spec.at("podReplacementPolicy").one_of(if has_policy {
+        &["Failed"]
+    } else {
+        &["Failed", "TerminatingOrFailed"]
+    });
+    pod::template(spec.at("template"));
+    let restart = spec.at("template.spec.restartPolicy");
+    match restart.text() {
+        "Always" => restart.missing("valid values: \"OnFailure\", \"Never\""),
+        "OnFailure" if has_policy => {
+            restart.invalid("only \"Never\" is supported when podFailurePolicy is specified")
+        }
+        "OnFailure" | "Never" => {}
+        _ => restart.unsupported(&["OnFailure", "Never"]),
+    }
+}
+
+fn domain_prefixed_path(text: &str) -> Vec<String> {
+    let Some((domain, path)) = text
+        .split_once('/')
+        .filter(|(domain, path)| !domain.is_empty() && !path.is_empty())
+    else {
+        return vec!["must be a domain-prefixed path (such as \"acme.io/foo\")".to_owned()];
+    };
+    let is_path = path
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte));
+    [
+        dns_subdomain(domain),
+        unless(
+            is_path,
+            "Invalid path (regex used for validation is '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')",
+        ),
+    ]
+    .concat()
+}
+
+fn indexed(spec: Field) {
+    let completions = spec
+        .at("completions")
+        .required_as("when completion mode is Indexed")
+        .int();
+    let [parallelism, failures] =
+        ["parallelism", "maxFailedIndexes"].map(|name| spec.at(name).at_most(MANY_INDEXES));
+    let Some(completions) = completions else { return };
+    failures.must(
+        failures.int() <= Some(completions),
+        "must be less than or equal to completions",
+    );
+    if completions > MANY_INDEXES && spec.has("backoffLimitPerIndex") {
+        failures
+            .required_as("must be specified when completions is above 100000")
+            .at_most(MANY_INDEXES / 10);
+        parallelism.at_most(MANY_INDEXES / 10);
+    }
+    if let Some(policy) = spec.get("successPolicy") {
+        policy
+            .at("rules")
+            .required_as("at least one rules must be specified when the successPolicy is specified")
+            .max_items(RULES_LIMIT)
+            .each(|rule| success_rule(rule, completions));
+    }
+}
+
+fn success_rule(rule: Field, completions: i64) {
+    rule.optional()
+        .required_as("at least one of succeededCount or succeededIndexes must be specified");
+    let count = rule.at("succeededCount").not_negative().at_most(completions);
+    if let Some(indexes) = rule.get("succeededIndexes") {
+        indexes.max_length(64 * 1_024);
+        let ranges = job_status::indexes(rule, "succeededIndexes", completions);
+        count.at_most(ranges.iter().map(|(first, last)| last - first + 1).sum());
+    }
+}
+
+fn failure_policy(policy: Field, spec: Field) {
+    let lists = ["template.spec.containers", "template.spec.initContainers"].map(|list| spec.at(list));
+    let containers: BTreeSet<&str> = lists
+        .iter()
+        .flat_map(Field::items)
+        .map(|container| container.text_at("name"))
+        .collect();
+    for rule in policy.at("rules").max_items(RULES_LIMIT).items() {
+        let action = choice(rule.at("action"), &["Count", "FailIndex", "FailJob", "Ignore"]);
+        action.must(
+            action.text() != "FailIndex" || spec.has("backoffLimitPerIndex"),
+            "requires the backoffLimitPerIndex to be set",
+        );
+        rule.at("onExitCodes")
+            .then(|codes| exit_codes(codes, &containers));
+        let patterns = rule.at("onPodConditions").max_items(RULES_LIMIT);
+        for pattern in patterns.items() {
+            pattern.at("type").or_empty().is(qualified_name);
+            choice(pattern.at("status"), &["False", "True", "Unknown"]);
+        }
+        match (rule.has("onExitCodes"), !patterns.is_empty()) {
+            (true, true) => rule.invalid("specifying both OnExitCodes and OnPodConditions is not supported"),
+            (false, false) => rule.invalid("specifying one of OnExitCodes and OnPodConditions is required"),
+            (true, false) | (false, true) => {}
+        }
+    }
+}
+
+/// One of a few words, which are named also where none is given.
+fn choice<'a>(field: Field<'a>, words: &[&str]) -> Field<'a> {
+    if field.is_empty() {
+        field.missing(&format!("valid values: [\"{}\"]", words.join("\" \"")));
+    }
+    field.optional().one_of(words)
+}
+
+fn exit_codes(codes: Field, containers: &BTreeSet<&str>) {
+    let operator = choice(codes.at("operator"), &["In", "NotIn"]);
+    if let Some(name) = codes.get("containerName") {
+        name.must(
+            containers.contains(name.text()),
+            "must be one of the container or initContainer names in the pod template",
+        );
+    }
+    let values = codes.at("values");
+    values
+        .must(!values.is_empty(), "at least one value is required")
+        .max_items(255)
+        .must(values.list().is_sorted_by_key(Value::as_i64), "must be ordered");
+    let mut seen = BTreeSet::new();
+    for code in values.items() {
+        code.must(
+            code.int() != Some(0) || operator.text() != "In",
+            "must not be 0 for the In operator",
+        );
+        if !seen.insert(code.int()) {
+            code.duplicate();
+        }
+    }
+}
+
+fn validate_update(job: Field) {
+    let spec = job.at("spec");
+    let completions = spec.at("completions");
+    if !is_indexed(spec) {
+        completions.immutable();
+    } else if completions.is_set() && completions.changed() {
+        completions.must(
+            completions.value == spec.at("parallelism").value,
+            "can only be modified in tandem with spec.parallelism",
+        );
+    }
+    for name in IMMUTABLE {
+        spec.at(name).immutable();
+    }
+    let template = spec.at("template");
+    if spec.at("suspend").old() == true && !job.has("status.startTime") {
+        // Until it first runs, a queue may steer where its pods go.
+        let (new, old) = (template.value, template.old());
+        let [new_spec, old_spec] =
+            [new, old].map(|template| pod::update::without_node_choice(&template["spec"]));
+        let differs = differ_beyond(&new_spec, &old_spec, &["tolerations", "schedulingGates"])
+            || differ_beyond(&new["metadata"], &old["metadata"], &["labels", "annotations"]);
+        template.must(!differs, "field is immutable");
+    } else {
+        template.immutable();
+    }
+}

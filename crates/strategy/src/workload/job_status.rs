@@ -1,0 +1,194 @@
+//! A Job's status, which any controller may write (`spec.managedBy`) and which only ever moves towards its end.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::job::is_indexed;
+use crate::Field;
+use crate::pod::items;
+
+const COMPLETE: &str = "Complete";
+const FAILED: &str = "Failed";
+const SUCCEEDING: &str = "SuccessCriteriaMet";
+const FAILING: &str = "FailureTarget";
+
+pub(super) fn validate(job: Field) {
+    let (spec, status) = (job.at("spec"), job.at("status"));
+    conditions(status.at("conditions"));
+    counts(status, spec);
+    times(status, spec);
+    finished_indexes(status, spec);
+    if [COMPLETE, FAILED]
+        .iter()
+        .any(|end| holds(&status.value["conditions"], end))
+    {
+        finished(status, spec);
+    }
+}
+
+fn holds(conditions: &Value, kind: &str) -> bool {
+    items(conditions).any(|condition| condition["type"] == kind && condition["status"] == "True")
+}
+
+/// A job heads for success or for failure, then arrives, and never turns back.
+fn conditions(conditions: Field) {
+    let is = |kind| holds(conditions.value, kind);
+    for good in [COMPLETE, SUCCEEDING] {
+        for bad in [FAILED, FAILING] {
+            conditions.must(
+                !(is(good) && is(bad)),
+                format_args!("cannot set {good}=True and {bad}=true conditions"),
+            );
+        }
+    }
+    for (end, herald) in [(FAILED, FAILING), (COMPLETE, SUCCEEDING)] {
+        conditions.must(
+            !is(end) || is(herald),
+            format_args!("cannot set {end}=True condition without the {herald}=true condition"),
+        );
+        for kind in [end, herald] {
+            conditions.must(
+                is(kind) || !holds(conditions.old(), kind),
+                format_args!("cannot disable the terminal {kind}=True condition"),
+            );
+        }
+    }
+}
+
+fn counts(status: Field, spec: Field) {
+    status.counts(&["active", "succeeded", "failed", "ready", "terminating"]);
+    let ready = status.at("ready");
+    ready.must(
+        ready.int() <= Some(status.int_at("active")),
+        "cannot set more ready pods than active",
+    );
+    // Such a job can be scaled down, which takes indexes away that have succeeded.
+    let is_elastic = is_indexed(spec) && spec.value["completions"] == spec.value["parallelism"];
+    for (name, may_fall) in [("failed", false), ("succeeded", is_elastic)] {
+        let count = status.at(name).or_zero();
+        count.must(
+            may_fall || status.int_at(name) >= count.old().as_i64().unwrap_or(0),
+            format_args!("cannot decrease the {name} counter"),
+        );
+    }
+    let lists = [
+        "uncountedTerminatedPods.succeeded",
+        "uncountedTerminatedPods.failed",
+    ]
+    .map(|list| status.at(list));
+    let mut seen = BTreeSet::new();
+    for uid in lists.iter().flat_map(Field::items) {
+        if uid.is_empty() {
+            uid.invalid("must not be empty");
+        } else if !seen.insert(uid.text()) {
+            uid.duplicate();
+        }
+    }
+}
+
+fn times(status: Field, spec: Field) {
+    let time = |value: &Value| value.as_str()?.parse::<Timestamp>().ok();
+    let moved = |field: Field| time(field.old()).is_some_and(|old| time(field.value) != Some(old));
+    let (start, end) = (status.at("startTime"), status.at("completionTime"));
+    let is_complete = holds(&status.value["conditions"], COMPLETE);
+    if end.is_set() {
+        end.must(
+            is_complete,
+            "cannot set completionTime when there is no Complete=True condition",
+        )
+        .must(
+            time(end.value) >= time(start.value),
+            "must be equal to or after `startTime`",
+        )
+        .must(!moved(end), "field is immutable");
+    } else if is_complete {
+        end.missing("completionTime is required for Complete jobs");
+    }
+    if moved(start) && !spec.at("suspend").is_true() {
+        start.missing("startTime cannot be removed for unsuspended job");
+    }
+}
+
+fn finished(status: Field, spec: Field) {
+    for name in ["active", "terminating"] {
+        status.at(name).must(
+            status.int_at(name) <= 0,
+            format_args!("{name}>0 is invalid for finished job"),
+        );
+    }
+    let uncounted = status.at("uncountedTerminatedPods");
+    uncounted.must(uncounted.is_empty(), "must be empty for finished job");
+    let never_ran = spec.at("suspend").is_true() && spec.value["completions"] == 0;
+    if !never_ran {
+        status
+            .at("startTime")
+            .required_as("startTime is required for finished job");
+    }
+}
+
+/// Lists that stay as they are may name indexes that scaling has taken away since.
+fn finished_indexes(status: Field, spec: Field) {
+    let (completed, failed) = (status.at("completedIndexes"), status.at("failedIndexes"));
+    completed.must(
+        !completed.is_set() || is_indexed(spec),
+        "cannot set non-empty completedIndexes when non-indexed completion mode",
+    );
+    failed.must(
+        !failed.is_set() || spec.has("backoffLimitPerIndex"),
+        "cannot set non-null failedIndexes when backoffLimitPerIndex is null",
+    );
+    let Some(completions) = spec.at("completions").int() else {
+        return;
+    };
+    let mut all = ["completedIndexes", "failedIndexes"]
+        .map(|name| {
+            if status.at(name).changed() {
+                indexes(status, name, completions)
+            } else {
+                ranges(status.text_at(name), completions).unwrap_or_default()
+            }
+        })
+        .concat();
+    all.sort_unstable();
+    if let Some(pair) = all.windows(2).find(|pair| pair[0].1 >= pair[1].0) {
+        failed.invalid(format_args!(
+            "failedIndexes and completedIndexes overlap at index: {}",
+            pair[1].0
+        ));
+    }
+}
+
+/// The first and last index of each range in a field such as `1,3-5`; none if it is refused.
+pub(super) fn indexes(parent: Field, name: &str, completions: i64) -> Vec<(i64, i64)> {
+    ranges(parent.text_at(name), completions)
+        .inspect_err(|why| {
+            parent
+                .at(name)
+                .invalid(format_args!("error parsing {name}: {why}"))
+        })
+        .unwrap_or_default()
+}
+
+fn ranges(text: &str, completions: i64) -> Result<Vec<(i64, i64)>, String> {
+    let mut previous = -1;
+    let mut next = |digits: &str| match digits.parse::<i64>() {
+        Err(_) => Err(format!("cannot convert string to integer for index: {digits:?}")),
+        Ok(index) if index >= completions => Err(format!("too large index: {digits:?}")),
+        Ok(index) if index <= previous => Err(format!(
+            "non-increasing order, previous: {previous}, current: {index}"
+        )),
+        Ok(index) => {
+            previous = index;
+            Ok(index)
+        }
+    };
+    let parts = text.split(',').filter(|_| !text.is_empty());
+    parts
+        .map(|part| match part.split_once('-') {
+            Some((first, last)) => Ok((next(first)?, next(last)?)),
+            None => next(part).map(|index| (index, index)),
+        })
+        .collect()
+}

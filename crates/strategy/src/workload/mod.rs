@@ -1,0 +1,168 @@
+//! The kinds that make pods from a template, and what their rules share.
+
+pub(crate) mod cron_job;
+pub(crate) mod daemon_set;
+pub(crate) mod deployment;
+pub(crate) mod job;
+mod job_status;
+pub(crate) mod replica_set;
+pub(crate) mod stateful_set;
+#[cfg(test)]
+mod tests;
+
+use machinery::selector::LabelSelector;
+use serde_json::Value;
+
+use crate::formats::percentage;
+use crate::paths::{Defaults, Literal, edit, fill};
+use crate::pod::{defaults, warnings};
+use crate::{Field, Generation, Rule, Strategy, default_field, set_field};
+
+/// What holds for every kind with a `spec.template`.
+const WORKLOAD: Strategy = Strategy {
+    create: Some(drop_disabled),
+    update: Some(|object, _| drop_disabled(object)),
+    warn: Some(warn),
+    generation: Generation::Spec,
+    ..Strategy::PLAIN
+};
+
+/// The rules of ControllerRevisions, in which StatefulSets and DaemonSets keep their history.
+pub(crate) static CONTROLLER_REVISION: Strategy = Strategy {
+    validate: Some(|object| {
+        object.at("revision").not_negative();
+        let data = object.at("data");
+        if !object.is_update() && !data.value.is_object() {
+            data.missing(if data.is_set() {
+                "data must be a valid JSON object"
+            } else {
+                "data is mandatory"
+            });
+        }
+    }),
+    validate_update: Some(|object| {
+        object.at("data").immutable();
+    }),
+    ..Strategy::PLAIN
+};
+
+/// Fills in `spec` from a table, and its template.
+fn default_spec(object: &mut Value, table: &Defaults) {
+    default_field(object, "spec", Literal::Object);
+    edit(object, "spec", |spec| {
+        fill(spec, table);
+        defaults::template_of(spec);
+    });
+}
+
+/// Fills in `rollingUpdate` of a strategy of that type.
+fn default_rolling(strategy: &mut Value, table: &Defaults) {
+    if strategy["type"] == "RollingUpdate" {
+        default_field(strategy, "rollingUpdate", Literal::Object);
+        edit(strategy, "rollingUpdate", |rolling| fill(rolling, table));
+    }
+}
+
+/// Gives an object without labels those of its template.
+fn inherit_labels(object: &mut Value) {
+    if object["metadata"]["labels"].is_null() {
+        let labels = object["spec"]["template"]["metadata"]["labels"].clone();
+        edit(object, "metadata", |metadata| {
+            set_field(metadata, "labels", labels.clone())
+        });
+    }
+}
+
+fn drop_disabled(object: &mut Value) {
+    edit(object, "spec.template", defaults::drop_disabled);
+}
+
+fn warn(object: Field) {
+    warnings::name(object, "Pod names and hostnames");
+    warnings::template(object.at("spec.template"));
+}
+
+fn keeps_selector(object: Field) {
+    object.at("spec.selector").immutable();
+}
+
+/// Whether a selector matches labels; `None` if it cannot be read.
+fn selects(selector: &Value, labels: &Value) -> Option<bool> {
+    if selector.is_null() {
+        return Some(false);
+    }
+    Some(LabelSelector::from_value(selector).ok()?.matches_labels(labels))
+}
+
+/// The template's pods are among those that a selector finds. Tells whether that can be read.
+fn selects_template(selector: &Value, spec: Field) -> bool {
+    let labels = spec.at("template.metadata.labels");
+    let matches = selects(selector, labels.value);
+    labels.must(
+        matches != Some(false),
+        "`selector` does not match template `labels`",
+    );
+    matches.is_some()
+}
+
+/// A selector that asks for something; only with one is the rule about the spec's template applied.
+fn selected_pods(spec: Field, kind: &str, template: Rule) {
+    let selector = spec.at("selector").required().label_selector();
+    selects_something(selector, kind);
+    if selects_template(selector.value, spec) {
+        template(spec);
+    } else {
+        selector.invalid("invalid label selector");
+    }
+}
+
+fn selects_something(selector: Field, kind: &str) {
+    selector.must(
+        !selector.is_set() || !selector.is_empty(),
+        format_args!("empty selector is invalid for {kind}"),
+    );
+}
+
+/// The template's pods run until they are deleted.
+fn runs_forever(spec: Field, kind: &str) {
+    spec.at("template.spec.restartPolicy").one_of(&["Always"]);
+    spec.at("template.spec.activeDeadlineSeconds")
+        .absent(format_args!("activeDeadlineSeconds in {kind} is not Supported"));
+}
+
+/// Whether a count or a percentage allows nothing.
+fn is_zero(amount: Field) -> bool {
+    let number = amount.int().or(amount.text().parse().ok());
+    number.unwrap_or(0) == 0 && percentage(amount.text()).unwrap_or(0) == 0
+}
+
+/// A status that counts replicas, and parts of them.
+fn replica_counts(status: Field, own_parts: &[&str]) {
+    status.counts(&["replicas", "unavailableReplicas", "observedGeneration"]);
+    let within = |part: &str, whole: &str| status.int_at(part) <= status.int_at(whole);
+    for part in own_parts.iter().chain(&["readyReplicas", "availableReplicas"]) {
+        status
+            .at(part)
+            .or_zero()
+            .not_negative()
+            .must(within(part, "replicas"), "cannot be greater than status.replicas");
+    }
+    status.at("availableReplicas").or_zero().must(
+        within("availableReplicas", "readyReplicas"),
+        "cannot be greater than readyReplicas",
+    );
+    collisions(status);
+}
+
+fn collisions(status: Field) {
+    let count = status.at("collisionCount");
+    count
+        .or_zero()
+        .not_negative()
+        .must(count.int() >= count.old().as_i64(), "cannot be decremented");
+}
+
+/// The count of terminating replicas is behind a feature gate that is off by default.
+fn drop_disabled_status(object: &mut Value, _: &Value, _: jiff::Timestamp) {
+    crate::paths::remove(object, &["status.terminatingReplicas"]);
+}

@@ -1,0 +1,142 @@
+//! StatefulSets.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::{WORKLOAD, default_spec, replica_counts, runs_forever, selected_pods};
+use crate::formats::dns_label;
+use crate::paths::Literal::{Int, Object, Text};
+use crate::paths::{Defaults, differ_beyond, edit, fill, remove};
+use crate::{Field, Strategy, claim, list_mut, pod, set_field};
+
+const SPEC: &Defaults = &[
+    ("persistentVolumeClaimRetentionPolicy", Object),
+    ("persistentVolumeClaimRetentionPolicy.whenDeleted", Text("Retain")),
+    ("persistentVolumeClaimRetentionPolicy.whenScaled", Text("Retain")),
+    ("podManagementPolicy", Text("OrderedReady")),
+    ("replicas", Int(1)),
+    ("revisionHistoryLimit", Int(10)),
+    ("updateStrategy", Object),
+];
+const CLAIM: &Defaults = &[
+    ("spec", Object),
+    ("status", Object),
+    ("status.phase", Text("Pending")),
+];
+const MUTABLE: [&str; 7] = [
+    "replicas",
+    "ordinals",
+    "template",
+    "updateStrategy",
+    "revisionHistoryLimit",
+    "persistentVolumeClaimRetentionPolicy",
+    "minReadySeconds",
+];
+
+pub(crate) static STATEFUL_SET: Strategy = Strategy {
+    name: dns_label,
+    default: Some(default),
+    create: Some(drop_disabled),
+    update: Some(|set, _| drop_disabled(set)),
+    validate: Some(validate),
+    validate_update: Some(validate_update),
+    validate_status: Some(|set| replica_counts(set.at("status"), &["currentReplicas", "updatedReplicas"])),
+    ..WORKLOAD
+};
+
+fn default(set: &mut Value) {
+    default_spec(set, SPEC);
+    edit(set, "spec.updateStrategy", |strategy| {
+        if strategy["type"].is_null() {
+            fill(
+                strategy,
+                &[("type", Text("RollingUpdate")), ("rollingUpdate", Object)],
+            );
+        }
+        if strategy["type"] == "RollingUpdate" {
+            fill(strategy, &[("rollingUpdate.partition", Int(0))]);
+        }
+    });
+    edit(set, "spec.volumeClaimTemplates.*", |template| {
+        set_field(template, "apiVersion", "v1");
+        set_field(template, "kind", "PersistentVolumeClaim");
+        fill(template, CLAIM);
+        edit(template, "spec", claim::default_spec);
+    });
+}
+
+fn drop_disabled(set: &mut Value) {
+    super::drop_disabled(set);
+    remove(set, &["spec.updateStrategy.rollingUpdate.maxUnavailable"]);
+}
+
+fn validate(set: Field) {
+    let spec = set
+        .at("spec")
+        .counts(&["replicas", "minReadySeconds", "ordinals.start"]);
+    let policy = spec.at("podManagementPolicy");
+    policy.must(
+        matches!(policy.text(), "OrderedReady" | "Parallel"),
+        "must be 'OrderedReady' or 'Parallel'",
+    );
+    strategy(spec.at("updateStrategy"));
+    for when in ["whenDeleted", "whenScaled"] {
+        spec.at("persistentVolumeClaimRetentionPolicy")
+            .at(when)
+            .one_of(&["Retain", "Delete"]);
+    }
+    if !set.is_update() {
+        spec.at("volumeClaimTemplates")
+            .each(|template| claim::validate_spec(template.at("spec")));
+        spec.at("serviceName").optional().is(dns_label);
+    }
+    selected_pods(spec, "statefulset", template);
+    runs_forever(spec, "StatefulSet");
+}
+
+fn strategy(strategy: Field) {
+    let rolling = strategy.at("rollingUpdate");
+    match strategy.text_at("type") {
+        "OnDelete" if rolling.is_set() => rolling.invalid("only allowed for updateStrategy 'RollingUpdate'"),
+        "OnDelete" | "RollingUpdate" => {
+            rolling.at("partition").not_negative();
+        }
+        _ => strategy.invalid("must be 'RollingUpdate' or 'OnDelete'"),
+    }
+}
+
+/// The template as the controller uses it: with a volume for each claim, and host names of its own choice.
+fn template(spec: Field) {
+    let (template, claims) = (spec.at("template"), spec.at("volumeClaimTemplates"));
+    if !template.changed() && !claims.changed() {
+        return;
+    }
+    let names: BTreeSet<&str> = claims
+        .items()
+        .map(|claim| claim.text_at("metadata.name"))
+        .collect();
+    let mut used = template.value.clone();
+    remove(&mut used, &["spec.hostname", "spec.subdomain"]);
+    if let Some(volumes) = used.get_mut("spec").and_then(|spec| list_mut(spec, "volumes")) {
+        volumes.retain(|volume| !names.contains(volume["name"].as_str().unwrap_or_default()));
+        volumes.splice(
+            ..0,
+            names
+                .iter()
+                .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})),
+        );
+    }
+    pod::new_template(template.holding(&used));
+}
+
+fn validate_update(set: Field) {
+    let spec = set.at("spec");
+    if differ_beyond(spec.value, spec.old(), &MUTABLE) {
+        let [most @ .., last] = MUTABLE;
+        spec.forbidden(format_args!(
+            "updates to statefulset spec for fields other than '{}' and '{last}' are forbidden",
+            most.join("', '")
+        ));
+    }
+}
