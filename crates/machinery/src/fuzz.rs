@@ -183,6 +183,8 @@ pub fn fuzz_apply(bytes: &[u8]) {
         api_version: "v1",
         subresource: "",
         reset: &reset,
+        others: &[],
+        empty: &Value::Null,
         now: Timestamp::UNIX_EPOCH,
     };
     let updated = managed::update(&live, config.clone(), &writer);

@@ -43,7 +43,7 @@ pub enum Reason {
     Timeout,
     /// 507: no room left.
     InsufficientStorage,
-    /// A reason that this build does not know.
+    /// None, or one that this build does not know.
     Unknown,
 }
 
@@ -246,8 +246,11 @@ impl ApiError {
     pub fn to_value(&self) -> Value {
         let mut status = json!({
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
-            "message": self.message, "reason": self.reason.as_str(), "code": self.code,
+            "message": self.message, "code": self.code,
         });
+        if self.reason != Reason::Unknown {
+            status["reason"] = json!(self.reason.as_str());
+        }
         let mut details = serde_json::Map::new();
         for (key, text) in [
             ("name", &self.name),

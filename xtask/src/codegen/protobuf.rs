@@ -142,7 +142,8 @@ fn flags(tag: &go::Tag) -> String {
     let mut flags = String::new();
     if tag.pointer {
         flags.push('?');
-    } else if !tag.omitempty && !tag.omitzero {
+    }
+    if !tag.omitempty && !tag.omitzero {
         flags.push('!');
     }
     if tag.omitzero {

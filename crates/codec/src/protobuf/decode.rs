@@ -47,7 +47,7 @@ fn set(
             let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
             let left_out = match field.zero {
                 Zero::OmittedMessage => empty,
-                Zero::Set => value.is_null(),
+                Zero::Set | Zero::SetOrNull => value.is_null(),
                 Zero::Omitted | Zero::Shown => value.is_null() && is_raw(table, place),
             };
             if !left_out {
@@ -111,7 +111,7 @@ fn is_raw(table: &Table, place: usize) -> bool {
     matches!(table.message(place).shape, Shape::RawExtension | Shape::Json)
 }
 
-fn is_zero(value: &Value) -> bool {
+pub(super) fn is_zero(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => true,
         Value::Bool(true) => false,

@@ -17,6 +17,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::{Map, Value};
 
 use crate::wire;
+use normal::Normalizer;
 pub use normal::Quantities;
 use table::Table;
 
@@ -227,18 +228,21 @@ pub fn encode(object: &Value) -> Result<Bytes, Error> {
     Ok(Bytes::from(out))
 }
 
-/// Brings an object of a built-in kind into the form in which Kubernetes stores and shows it: fields that Go leaves out
-/// where they are empty (`omitempty`) are removed, and quantities are written in their one form. Fields that tell empty
-/// from absent (pointers), items of lists, values of maps and embedded JSON stay, as do other kinds' objects and values
-/// of wrong types.
+/// Brings an object into the form in which Kubernetes stores and shows it: fields that Go leaves out where they are
+/// empty (`omitempty`) are removed, those that it always writes get their zero, and quantities, times and bytes have
+/// their one spelling. Unknown fields and embedded JSON stay. Of a kind that is not built in, `metadata` alone is known.
 ///
 /// # Errors
-/// [`Error::Field`] for what is no quantity, [`Error::TooDeep`].
+/// [`Error::Field`] for a value that its field's type cannot hold, [`Error::TooDeep`].
 pub fn normalize(object: &mut Value, quantities: Quantities) -> Result<(), Error> {
     let text = |name: &str| object.get(name).and_then(Value::as_str).unwrap_or_default();
     let table = Table::get();
-    match (table.kind(text("apiVersion"), text("kind")), object) {
-        (Some(place), Value::Object(fields)) => normal::message(table, place, fields, quantities, DEPTH),
+    let own = table.own_kind(text("apiVersion"), text("kind"));
+    match (
+        own.or_else(|| table.own_kind("meta.k8s.io/v1", "PartialObjectMetadata")),
+        object,
+    ) {
+        (Some(place), Value::Object(fields)) => Normalizer::new(quantities).message(place, fields, DEPTH),
         _ => Ok(()),
     }
 }

@@ -1,10 +1,16 @@
-//! The form in which Kubernetes stores and shows an object, whatever a client wrote: Go's types know no difference
-//! between a value's zero and its absence, unless the table says that they do.
+//! The form in which Kubernetes stores and shows an object, whatever a client wrote: what is left of it once it has
+//! been a value of Go's types, which know no difference between zero and absence unless the table says that they do.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use serde_json::{Map, Value};
 
 use super::table::{Field, Kind, Many, Shape, Table, Zero};
-use super::{Error, special};
+use super::{Error, encode, special};
+
+/// So many zeros are filled into one object: a long list of `{}` must not grow a hundredfold.
+const MOST_ZEROS: usize = 100_000;
 
 /// How quantities are written; `None` for what is no quantity.
 #[derive(Debug, Clone, Copy)]
@@ -15,102 +21,195 @@ pub struct Quantities {
     pub of_resource: fn(&Value) -> Option<String>,
 }
 
-/// Removes from a message's object what Go leaves out, and writes quantities as Kubernetes does. Values of wrong types
-/// stay as they are.
-pub(super) fn message(
-    table: &Table,
-    place: usize,
-    object: &mut Map<String, Value>,
+/// One pass over one object.
+pub(super) struct Normalizer {
+    table: &'static Table,
     quantities: Quantities,
-    depth: usize,
-) -> Result<(), Error> {
-    let depth = depth.checked_sub(1).ok_or(Error::TooDeep)?;
-    for field in &table.message(place).fields {
-        if let (true, Kind::Message(inner)) = (field.is_inline(), field.kind) {
-            message(table, inner, object, quantities, depth)?;
-            continue;
-        }
-        let Some(value) = object.get_mut(field.json) else {
-            continue;
-        };
-        if let Kind::Message(inner) = field.kind {
-            messages(table, field.many, inner, value, quantities, depth)
-                .map_err(|error| error.within(field.json))?;
-        }
-        if is_left_out(field, value) {
-            object.remove(field.json);
-        }
-    }
-    Ok(())
+    zeros_left: usize,
 }
 
-fn messages(
-    table: &Table,
-    many: Many,
-    place: usize,
-    value: &mut Value,
-    quantities: Quantities,
-    depth: usize,
-) -> Result<(), Error> {
-    match (many, value) {
-        (Many::One, value) => single(table, place, value, quantities.single, quantities, depth),
-        (Many::List, Value::Array(items)) => items.iter_mut().enumerate().try_for_each(|(at, item)| {
-            single(table, place, item, quantities.single, quantities, depth).map_err(|error| error.at(at))
-        }),
-        (Many::Map, Value::Object(entries)) => entries.iter_mut().try_for_each(|(key, item)| {
-            single(table, place, item, quantities.of_resource, quantities, depth)
-                .map_err(|error| error.within(key))
-        }),
-        (Many::List | Many::Map, _) => Ok(()),
+impl Normalizer {
+    pub(super) fn new(quantities: Quantities) -> Self {
+        Self {
+            table: Table::get(),
+            quantities,
+            zeros_left: MOST_ZEROS,
+        }
+    }
+
+    /// Brings a message's object into its form.
+    pub(super) fn message(
+        &mut self,
+        place: usize,
+        object: &mut Map<String, Value>,
+        depth: usize,
+    ) -> Result<(), Error> {
+        let depth = depth.checked_sub(1).ok_or(Error::TooDeep)?;
+        for field in &self.table.message(place).fields {
+            if let (true, Kind::Message(inner)) = (field.is_inline(), field.kind) {
+                self.message(inner, object, depth)?;
+            } else if let Some(value) = object.get_mut(field.json) {
+                self.field(field, value, depth)
+                    .map_err(|error| error.within(field.json))?;
+                if is_left_out(field, value) {
+                    object.remove(field.json);
+                }
+            } else if is_always_shown(field) {
+                self.zeros_left = self
+                    .zeros_left
+                    .checked_sub(1)
+                    .ok_or(Error::field("is one empty item too many"))?;
+                let mut zero = Value::Null;
+                self.field(field, &mut zero, depth)?;
+                object.insert(field.json.to_owned(), zero);
+            }
+        }
+        Ok(())
+    }
+
+    /// Empty lists and maps become null.
+    fn field(&mut self, field: &Field, value: &mut Value, depth: usize) -> Result<(), Error> {
+        let may_be_nil = matches!(field.zero, Zero::Set | Zero::SetOrNull) || field.kind == Kind::Bytes;
+        match (field.many, &mut *value) {
+            (Many::One, Value::Null) if may_be_nil => {}
+            (Many::One, value) => self.single(field, value, depth)?,
+            (Many::List | Many::Map, Value::Null) => {}
+            (Many::List, Value::Array(items)) if items.is_empty() => *value = Value::Null,
+            (Many::Map, Value::Object(entries)) if entries.is_empty() => *value = Value::Null,
+            (Many::List, Value::Array(items)) => {
+                for (at, item) in items.iter_mut().enumerate() {
+                    self.single(field, item, depth).map_err(|error| error.at(at))?;
+                }
+            }
+            (Many::Map, Value::Object(entries)) => {
+                for (key, item) in entries {
+                    self.single(field, item, depth)
+                        .map_err(|error| error.within(key))?;
+                }
+            }
+            (Many::List, _) => return Err(Error::field("must be a list")),
+            (Many::Map, _) => return Err(Error::field("must be an object")),
+        }
+        Ok(())
+    }
+
+    fn single(&mut self, field: &Field, value: &mut Value, depth: usize) -> Result<(), Error> {
+        match (field.kind, &mut *value) {
+            (Kind::Message(place), _) => self.shaped(place, field.many, value, depth)?,
+            (Kind::Text, Value::String(_))
+            | (Kind::Bool, Value::Bool(_))
+            | (Kind::Double, Value::Number(_)) => {}
+            (Kind::Text | Kind::Bytes, Value::Null) => *value = "".into(),
+            (Kind::Bool, Value::Null) => *value = false.into(),
+            (Kind::Int32 | Kind::Int64 | Kind::Double, Value::Null) => *value = 0.into(),
+            (Kind::Bytes, _) => *value = bytes(value).ok_or(Error::field("must be base64"))?.into(),
+            (Kind::Int32, _) => {
+                *value = int32(value)
+                    .ok_or(Error::field("must be an integer of 32 bits"))?
+                    .into()
+            }
+            (Kind::Int64, _) => {
+                *value = encode::integer(value)
+                    .ok_or(Error::field("must be an integer"))?
+                    .into()
+            }
+            (Kind::Text, _) => return Err(Error::field("must be a string")),
+            (Kind::Bool, _) => return Err(Error::field("must be a boolean")),
+            (Kind::Double, _) => return Err(Error::field("must be a number")),
+        }
+        Ok(())
+    }
+
+    fn shaped(&mut self, place: usize, many: Many, value: &mut Value, depth: usize) -> Result<(), Error> {
+        const QUANTITY: &str =
+            "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
+        let shape = self.table.message(place).shape;
+        match (shape, &mut *value) {
+            (Shape::Object, Value::Object(object)) => self.message(place, object, depth)?,
+            (Shape::Object, Value::Null) => {
+                *value = Map::new().into();
+                self.shaped(place, many, value, depth)?;
+            }
+            (Shape::Quantity, _) => {
+                let Quantities { single, of_resource } = self.quantities;
+                let written = if many == Many::Map {
+                    of_resource(value)
+                } else {
+                    single(value)
+                };
+                *value = written.ok_or(Error::field(QUANTITY))?.into();
+            }
+            (Shape::SchemaOrArray | Shape::SchemaOrBool | Shape::SchemaOrTexts, Value::Object(object)) => {
+                self.message(special::schema_of(self.table, place)?, object, depth)?;
+            }
+            (Shape::SchemaOrArray, Value::Array(items)) => {
+                let schema = special::schema_of(self.table, place)?;
+                for (at, item) in items.iter_mut().enumerate() {
+                    self.shaped(schema, many, item, depth)
+                        .map_err(|error| error.at(at))?;
+                }
+            }
+            (Shape::Json | Shape::RawExtension, _) => {}
+            (Shape::Time, Value::String(text)) if is_plain_time(text) => {}
+            (Shape::Time | Shape::MicroTime, Value::String(text)) if text.starts_with(ZERO_TIME) => {
+                *value = Value::Null
+            }
+            // What is rarer has the one form that it has after the wire.
+            (_, _) => {
+                let mut wire = Vec::new();
+                special::write(self.table, place, shape, value, &mut wire, depth)?;
+                *value = special::read(self.table, place, shape, &wire, depth)?;
+            }
+        }
+        Ok(())
     }
 }
 
-fn single(
-    table: &Table,
-    place: usize,
-    value: &mut Value,
-    quantity: fn(&Value) -> Option<String>,
-    quantities: Quantities,
-    depth: usize,
-) -> Result<(), Error> {
-    const QUANTITY: &str =
-        "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
-    let shape = table.message(place).shape;
-    match (shape, value) {
-        (Shape::Object, Value::Object(object)) => message(table, place, object, quantities, depth),
-        (Shape::Quantity, value) => {
-            *value = Value::from(quantity(value).ok_or(Error::field(QUANTITY))?);
-            Ok(())
-        }
-        (Shape::SchemaOrArray | Shape::SchemaOrBool | Shape::SchemaOrTexts, Value::Object(object)) => {
-            message(
-                table,
-                special::schema_of(table, place)?,
-                object,
-                quantities,
-                depth,
-            )
-        }
-        (Shape::SchemaOrArray, value) => {
-            let schema = special::schema_of(table, place)?;
-            messages(table, Many::List, schema, value, quantities, depth)
-        }
-        _ => Ok(()),
+/// Go's, which is shown as null.
+const ZERO_TIME: &str = "0001-01-01T00:00:00";
+
+fn is_plain_time(text: &str) -> bool {
+    matches!(
+        text.as_bytes(),
+        [b'1'..=b'9', .., b'T', _, _, b':', _, _, b':', ..=b'5', _, b'Z']
+    ) && text.len() == ZERO_TIME.len() + 1
+        && text.parse::<jiff::Timestamp>().is_ok()
+}
+
+fn int32(value: &Value) -> Option<i32> {
+    encode::integer(value)?.try_into().ok()
+}
+
+/// Base64 in one line. Go passes over line ends and spare bits, and takes a list of numbers too.
+fn bytes(value: &Value) -> Option<String> {
+    const LENIENT: GeneralPurpose = GeneralPurpose::new(
+        &base64::alphabet::STANDARD,
+        GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
+    );
+    let bytes = match value.as_str() {
+        Some(text) => LENIENT
+            .decode(text)
+            .or_else(|_| LENIENT.decode(text.replace(['\r', '\n'], "")))
+            .ok()?,
+        None => value
+            .as_array()?
+            .iter()
+            .map(|byte| u8::try_from(byte.as_u64()?).ok())
+            .collect::<Option<_>>()?,
+    };
+    Some(STANDARD.encode(bytes))
+}
+
+/// Whether a field is written even if it holds nothing: `omitempty` has no effect on a struct.
+fn is_always_shown(field: &Field) -> bool {
+    match field.zero {
+        Zero::Shown | Zero::SetOrNull => true,
+        Zero::Omitted => field.many == Many::One && matches!(field.kind, Kind::Message(_)),
+        Zero::Set | Zero::OmittedMessage => false,
     }
 }
 
 /// Whether a field says no more than if it were not there.
 fn is_left_out(field: &Field, value: &Value) -> bool {
-    match (field.zero, field.many, field.kind, value) {
-        (Zero::Set | Zero::Shown, ..) => false,
-        (_, Many::List, _, Value::Array(items)) => items.is_empty(),
-        (_, Many::Map, _, Value::Object(entries)) => entries.is_empty(),
-        (_, Many::One, Kind::Text | Kind::Bytes, Value::String(text)) => text.is_empty(),
-        (_, Many::One, Kind::Bool, Value::Bool(set)) => !set,
-        (_, Many::One, Kind::Int32 | Kind::Int64 | Kind::Double, Value::Number(number)) => {
-            number.as_f64() == Some(0.0)
-        }
-        (Zero::OmittedMessage, Many::One, Kind::Message(_), Value::Object(fields)) => fields.is_empty(),
-        _ => false,
-    }
+    !is_always_shown(field) && (value.is_null() || field.zero != Zero::Set && super::decode::is_zero(value))
 }

@@ -94,6 +94,8 @@ pub(super) enum Many {
 pub(super) enum Zero {
     /// A pointer: whatever is on the wire was set.
     Set,
+    /// A pointer that is shown as null where it is not set.
+    SetOrNull,
     /// Required: always shown.
     Shown,
     /// Left out; messages that are empty are shown all the same.
@@ -158,8 +160,13 @@ impl Table {
 
     /// Where the message of a kind is.
     pub(super) fn kind(&self, api_version: &str, kind: &str) -> Option<usize> {
-        let own = self.kinds.get(api_version).and_then(|kinds| kinds.get(kind));
-        own.or_else(|| self.everywhere.get(kind)).copied()
+        self.own_kind(api_version, kind)
+            .or_else(|| self.everywhere.get(kind).copied())
+    }
+
+    /// The same without the kinds that stand in any group's version.
+    pub(super) fn own_kind(&self, api_version: &str, kind: &str) -> Option<usize> {
+        self.kinds.get(api_version)?.get(kind).copied()
     }
 
     fn read(text: &'static str) -> Self {
@@ -248,6 +255,7 @@ fn field(text: &'static str, package: &'static str, places: &HashMap<(&str, &str
     let name = code.trim_end_matches(['?', '!', 'z', '^']);
     let zero = match &code[name.len()..] {
         "?" | "?z" => Zero::Set,
+        "?!" => Zero::SetOrNull,
         "!" => Zero::Shown,
         "z" => Zero::OmittedMessage,
         _ => Zero::Omitted,

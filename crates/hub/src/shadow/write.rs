@@ -379,6 +379,8 @@ fn tracked_by_difference(call: &Call<'_>, current: &Value, object: Value) -> Val
         api_version: &api_version,
         subresource: &call.info.subresource,
         reset: &never_managed(),
+        others: &[],
+        empty: &Value::Null,
         now: call.now,
     };
     managed::update(current, object, &writer)
@@ -396,6 +398,8 @@ fn applied(call: &Call<'_>, current: &Value, config: &Value) -> Result<Value, Ap
         api_version: meta::api_version(&config),
         subresource: "",
         reset: &never_managed(),
+        others: &[],
+        empty: &Value::Null,
         now: call.now,
     };
     let ApiResource { group, plural, .. } = call.resource();

@@ -6,8 +6,7 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use super::set::FieldSet;
-use super::shape::Type;
-use super::walk;
+use super::{Writer, walk};
 use crate::{field, meta};
 
 /// How many managers by update are kept apart; the oldest beyond are put together.
@@ -182,9 +181,9 @@ pub(super) fn is_reset(object: &Value) -> bool {
 }
 
 /// Fits every set to a schema that may have changed.
-pub(super) fn reconcile(managers: &mut Managers, of: Type<'_>) {
+pub(super) fn reconcile(managers: &mut Managers, writer: &Writer<'_>) {
     for managed in managers.values_mut() {
-        walk::reconcile(&mut managed.set, of);
+        walk::reconcile(&mut managed.set, writer.version(&managed.api_version).of());
     }
 }
 

@@ -3,19 +3,19 @@
 //! How an API server calls it, with `schema` the served version's (`None` where there is none), after conversion to
 //! that version and before defaulting of the result, validation and storage:
 //! - **create, update, patch** (all but apply), also of a subresource: [`update`] with the stored object (for a create
-//!   an object of the same kind without a uid and without anything else) and the object about to be stored, after
-//!   admission.
+//!   the kind's empty object) and the object that the client wants, before admission.
 //! - **apply**: [`apply`] with the stored object (or the same empty one) and the configuration as the client sent it;
 //!   the answer is the object about to be stored.
 //!
 //! `reset` names the fields that a request on this resource or subresource cannot change (`status` for the main
 //! resource with a status subresource, `spec` for `/status`): they are not tracked for its manager. Sets recorded
-//! under other versions are read as if of this version.
+//! under other versions are read in those, as far as [`Writer::others`] knows them.
 
 mod entries;
 mod last_applied;
 mod merge;
 mod path;
+pub mod scale;
 mod set;
 mod shape;
 #[cfg(test)]
@@ -51,11 +51,71 @@ pub struct Writer<'a> {
     pub subresource: &'a str,
     /// Fields that this request cannot change.
     pub reset: &'a FieldSet,
+    /// The kind's other versions. What is managed under one that is not listed is read as if of the request's.
+    pub others: &'a [Version<'a>],
+    /// An object of the kind in which nothing is set; null if that has no fields at all.
+    pub empty: &'a Value,
     /// Now.
     pub now: Timestamp,
 }
 
+/// A version of a kind, under which fields may be managed.
+#[derive(Debug, Clone, Copy)]
+pub struct Version<'a> {
+    /// Its `apiVersion`.
+    pub api_version: &'a str,
+    /// The type of its objects.
+    pub schema: Option<&'a Schema>,
+    /// Fields whose changes do not concern its managers.
+    pub reset: &'a FieldSet,
+    /// Turns an object of any version into one of a given `apiVersion`, where they differ in more than that.
+    pub convert: Option<fn(&mut Value, &str)>,
+}
+
+impl<'a> Version<'a> {
+    fn of(&self) -> Type<'a> {
+        Type::root(self.schema)
+    }
+
+    /// An object in this version.
+    fn view<'v>(&self, object: &'v Value) -> Cow<'v, Value> {
+        let Some(convert) = self
+            .convert
+            .filter(|_| meta::api_version(object) != self.api_version)
+        else {
+            return Cow::Borrowed(object);
+        };
+        let mut object = object.clone();
+        convert(&mut object, self.api_version);
+        if let Some(fields) = object.as_object_mut() {
+            fields.insert("apiVersion".to_owned(), self.api_version.into());
+        }
+        Cow::Owned(object)
+    }
+
+    /// What differs between two objects, as its managers see it.
+    fn compare(&self, live: &Value, new: &Value) -> Comparison {
+        let found = walk::compare(&self.view(live), &self.view(new), self.of());
+        if self.reset.is_empty() {
+            found
+        } else {
+            found.without(self.reset)
+        }
+    }
+}
+
 impl<'a> Writer<'a> {
+    /// The version in which what is managed under an `apiVersion` is read.
+    fn version(&self, api_version: &str) -> Version<'a> {
+        let other = self.others.iter().find(|other| other.api_version == api_version);
+        other.copied().unwrap_or(Version {
+            api_version: self.api_version,
+            schema: self.schema,
+            reset: self.reset,
+            convert: self.others.iter().find_map(|other| other.convert),
+        })
+    }
+
     fn of(&self) -> Type<'a> {
         Type::root(self.schema)
     }
@@ -140,7 +200,7 @@ impl From<ApplyError> for ApiError {
                 api
             }
             ApplyError::BadRequest(_) => ApiError::bad_request(message),
-            ApplyError::Typed(_) => ApiError::internal(message),
+            ApplyError::Typed(_) => ApiError::new(Reason::Unknown, message),
         }
     }
 }
@@ -178,61 +238,20 @@ pub fn update(live: &Value, mut object: Value, writer: &Writer<'_>) -> Value {
         }
     };
     entries::strip(&mut object);
-    if !meta::uid(live).is_empty() {
-        // Objects from before there were managers are not tracked until somebody applies.
-        if managers.is_empty() {
-            return object;
-        }
-        // The managers of `live` differ from none at all, but they are nobody's field.
-        track(live, &object, &mut managers, writer);
-    } else {
-        let mut empty = live.clone();
-        entries::strip(&mut empty);
-        add_structs(&mut empty, &object, writer.schema);
-        track(&empty, &object, &mut managers, writer);
+    // Objects from before there were managers are not tracked until somebody applies.
+    if managers.is_empty() && !meta::uid(live).is_empty() {
+        return object;
     }
+    // The managers of `live` differ from none at all, but they are nobody's field.
+    track(live, &object, &mut managers, writer);
     entries::cap(&mut managers);
     entries::encode(&mut object, &managers);
     object
 }
 
-/// In Go, an empty object of a built-in kind has its embedded structs, so that nobody sets them as such.
-fn add_structs(live: &mut Value, new: &Value, schema: Option<&Schema>) {
-    const STRUCTS: [&str; 8] = [
-        "spec",
-        "status",
-        "metadata",
-        "template",
-        "strategy",
-        "updateStrategy",
-        "jobTemplate",
-        "loadBalancer",
-    ];
-    let (Some(schema), Some(new)) = (schema, new.as_object()) else {
-        return;
-    };
-    if schema.name.is_empty() || !live.is_object() {
-        return;
-    }
-    for name in STRUCTS {
-        if let (Some(value), Some(node)) = (new.get(name), schema.properties.get(name))
-            && value.is_object()
-        {
-            meta::ensure_map(live, name);
-            add_structs(&mut live[name], value, Some(node));
-        }
-    }
-    // Lists that are written even if empty.
-    for name in ["containers", "rules"] {
-        if new.get(name).is_some_and(Value::is_array) && live.get(name).is_none() {
-            live[name] = Value::Null;
-        }
-    }
-}
-
 /// Gives the writer what differs.
 fn track(live: &Value, new: &Value, managers: &mut Managers, writer: &Writer<'_>) {
-    entries::reconcile(managers, writer.of());
+    entries::reconcile(managers, writer);
     let found = take_over(live, new, managers, None, true, writer).unwrap_or_default();
     let Comparison { modified, added, .. } = found;
     let mut taken = if modified.is_empty() {
@@ -240,9 +259,6 @@ fn track(live: &Value, new: &Value, managers: &mut Managers, writer: &Writer<'_>
     } else {
         modified.union(&added)
     };
-    if !writer.reset.is_empty() {
-        taken = taken.recursive_difference(writer.reset);
-    }
     taken.subtract(&NEVER_TRACKED);
     if taken.is_empty() {
         return;
@@ -276,46 +292,38 @@ fn take_over(
     force: bool,
     writer: &Writer<'_>,
 ) -> Result<Comparison, ApplyError> {
-    let found = walk::compare(live, new, writer.of());
-    if managers.keys().all(|manager| Some(manager) == but) {
-        managers.retain(|_, managed| !managed.set.is_empty());
-        return Ok(found);
-    }
-    let counted = if writer.reset.is_empty() {
-        Cow::Borrowed(&found)
-    } else {
-        Cow::Owned(found.without(writer.reset))
-    };
-    let mut conflicts: BTreeMap<Manager, FieldSet> = BTreeMap::new();
-    for (manager, managed) in managers.iter().filter(|(manager, _)| Some(*manager) != but) {
-        let modified = managed.set.intersection(&counted.modified);
-        let conflict = modified.union(&managed.set.intersection(&counted.added));
-        if !conflict.is_empty() {
-            conflicts.insert(manager.clone(), conflict);
-        }
-    }
-    if !force && !conflicts.is_empty() {
-        let list = conflicts.iter().flat_map(|(manager, set)| {
-            set.paths().into_iter().map(|steps| Conflict {
+    let own = writer.version(writer.api_version).compare(live, new);
+    let mut elsewhere = BTreeMap::new();
+    let mut conflicts = Vec::new();
+    for (manager, managed) in managers.iter_mut().filter(|(manager, _)| Some(*manager) != but) {
+        let version = writer.version(&managed.api_version);
+        let found = if version.api_version == writer.api_version {
+            &own
+        } else {
+            &*elsewhere
+                .entry(version.api_version)
+                .or_insert_with(|| version.compare(live, new))
+        };
+        let lost = managed
+            .set
+            .intersection(&found.modified)
+            .union(&managed.set.intersection(&found.added));
+        if !force {
+            conflicts.extend(lost.paths().into_iter().map(|steps| Conflict {
                 manager: manager.describe(),
                 path: path::show(&steps),
                 steps,
-            })
-        });
-        return Err(ApplyError::Conflict(list.collect()));
-    }
-    for (manager, managed) in managers.iter_mut() {
-        if Some(manager) == but {
-            continue;
+            }));
         }
-        if let Some(conflict) = conflicts.get(manager) {
-            managed.set.subtract(conflict);
-        }
-        managed.set.subtract(&counted.removed);
+        managed.set.subtract(&lost);
+        managed.set.subtract(&found.removed);
     }
     managers.retain(|_, managed| !managed.set.is_empty());
-    drop(counted);
-    Ok(found)
+    if conflicts.is_empty() {
+        Ok(own)
+    } else {
+        Err(ApplyError::Conflict(conflicts))
+    }
 }
 
 /// The live object with a configuration applied: the configuration's fields are set and become the writer's, by the
@@ -373,14 +381,11 @@ fn apply_once(
     let of = writer.of();
     let mut managers = managers.clone();
     if managers.is_empty() {
-        let empty = json!({
-            "apiVersion": meta::api_version(live), "kind": meta::kind(live), "metadata": {},
-        });
         let before = Writer {
             manager: "before-first-apply",
             ..*writer
         };
-        track(&empty, live, &mut managers, &before);
+        track(writer.empty, live, &mut managers, &before);
     }
     let mut problems = Vec::new();
     walk::validate(config, of, "", &mut problems);
@@ -393,7 +398,7 @@ fn apply_once(
             listed(&problems)
         )));
     }
-    entries::reconcile(&mut managers, of);
+    entries::reconcile(&mut managers, writer);
     let merged = merge::merge(live, config, of)
         .map_err(|problem| ApplyError::Typed(format!("failed to merge config: {problem}")))?;
     let manager = Manager::new(
@@ -413,14 +418,14 @@ fn apply_once(
         },
     );
     let mut object = match &last {
-        Some(last) if !last.set.is_empty() => prune(&merged, &managers, &last.set, of),
+        Some(last) if !last.set.is_empty() => prune(&merged, &managers, last, writer),
         Some(_) | None => merged.clone(),
     };
     take_over(live, &object, &mut managers, Some(&manager), force, writer)?;
     let changed = !walk::same(live, &object);
     if let Some(managed) = managers.get_mut(&manager) {
         managed.set = managed.set.difference(&NEVER_TRACKED);
-        if changed || managed.time.is_none() {
+        if changed {
             managed.time = Some(writer.now);
         }
     }
@@ -449,20 +454,34 @@ fn listed(problems: &[String]) -> String {
 }
 
 /// Takes out what was applied last time, is not applied now, and is managed by nobody else.
-fn prune(merged: &Value, managers: &Managers, last: &FieldSet, of: Type<'_>) -> Value {
-    let named = |set: &FieldSet| walk::with_named_fields(set, Some(of));
-    let fields = |value: &Value| named(&walk::field_set(value, of));
-    let last = named(last);
-    let all = fields(merged);
-    let pruned = merge::remove(merged, &last, of);
-    // Back comes what somebody manages…
-    let managed = managers
-        .values()
-        .fold(FieldSet::default(), |all, managed| all.union(&managed.set));
-    let kept = fields(&pruned).union(&named(&managed));
-    let pruned = merge::remove(merged, &all.difference(&kept), of);
+fn prune(merged: &Value, managers: &Managers, last: &Managed, writer: &Writer<'_>) -> Value {
+    let named = |set: &FieldSet, version: Version<'_>| walk::with_named_fields(set, Some(version.of()));
+    let fields = |value: &Value, version: Version<'_>| {
+        named(&walk::field_set(&version.view(value), version.of()), version)
+    };
+    let without =
+        |set: &FieldSet, version: Version<'_>| merge::remove(&version.view(merged), set, version.of());
+    let then = writer.version(&last.api_version);
+    let (last, all) = (named(&last.set, then), fields(merged, then));
+    let mut pruned = without(&last, then);
+    // Back comes what somebody manages, first in the version of last time…
+    let mut managed: BTreeMap<(bool, &str), FieldSet> = BTreeMap::new();
+    for Managed { set, api_version, .. } in managers.values() {
+        let version = writer.version(api_version).api_version;
+        let sum = managed.entry((version != then.api_version, version)).or_default();
+        *sum = std::mem::take(sum).union(set);
+    }
+    for ((is_other, version), managed) in managed {
+        let version = writer.version(version);
+        let kept = fields(&pruned, version).union(&named(&managed, version));
+        let all = if is_other { &fields(merged, version) } else { &all };
+        pruned = without(&all.difference(&kept), version);
+    }
     // …and what was never the applier's.
-    let gone = all.difference(&fields(&pruned)).intersection(&last);
-    let result = merge::remove(merged, &gone, of);
-    if result.is_object() { result } else { json!({}) }
+    let result = without(&all.difference(&fields(&pruned, then)).intersection(&last), then);
+    match writer.version(writer.api_version).view(&result) {
+        Cow::Owned(converted) => converted,
+        Cow::Borrowed(Value::Object(_)) => result,
+        Cow::Borrowed(_) => json!({}),
+    }
 }

@@ -54,6 +54,8 @@ impl World {
             api_version: "apps/v1",
             subresource,
             reset: &reset,
+            others: &[],
+            empty: &Value::Null,
             now: now(self.clock),
         };
         run(&self.object, &writer)
@@ -373,6 +375,8 @@ fn structs_of_built_in_kinds_are_nobodys() {
         api_version: "apps/v1",
         subresource: "",
         reset: &reset,
+        others: &[],
+        empty: &Value::Null,
         now: now(0),
     };
     let object = update(&empty, new.clone(), &writer);

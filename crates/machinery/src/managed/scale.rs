@@ -1,0 +1,59 @@
+//! Who manages an object's replicas, as seen through its `scale` subresource: the managers are lent to the `Scale`,
+//! which is then updated or applied to like any object, and taken back from it.
+
+use serde_json::Value;
+
+use super::entries::{self, Managed, Managers};
+use super::{FieldSet, PathElement};
+use crate::meta;
+
+fn in_scale() -> FieldSet {
+    FieldSet::of(&["spec.replicas"])
+}
+
+fn in_object(replicas: &[String]) -> FieldSet {
+    let mut set = FieldSet::default();
+    set.insert(
+        &replicas
+            .iter()
+            .map(|name| PathElement::field(name))
+            .collect::<Vec<_>>(),
+    );
+    set
+}
+
+/// The managers of a field of one object, as managers of a field of another.
+fn moved((from, field): (&Value, &FieldSet), (to, set): (&Value, &FieldSet)) -> Managers {
+    let mut managers = entries::read(from);
+    managers.retain(|_, managed| !managed.set.intersection(field).is_empty());
+    for managed in managers.values_mut() {
+        *managed = Managed {
+            set: set.clone(),
+            api_version: meta::api_version(to).to_owned(),
+            time: None,
+        };
+    }
+    managers
+}
+
+/// Makes those who manage the field `replicas` of an object the managers of its `Scale`.
+pub fn lend(object: &Value, replicas: &[String], scale: &mut Value) {
+    let managers = moved((object, &in_object(replicas)), (scale, &in_scale()));
+    entries::encode(scale, &managers);
+}
+
+/// Leaves the field `replicas` of an object to those who manage it in its `Scale`. As in Kubernetes, new entries have
+/// no time, and an updater who keeps the field keeps it in an entry of its own.
+pub fn take_back(object: &mut Value, replicas: &[String], scale: &Value) {
+    let field = in_object(replicas);
+    let mut holders = moved((scale, &in_scale()), (object, &field));
+    let mut managers = entries::read(object);
+    managers.retain(|manager, managed| {
+        if holders.remove(manager).is_none() {
+            managed.set.subtract(&field);
+        }
+        !managed.set.is_empty()
+    });
+    managers.append(&mut holders);
+    entries::encode(object, &managers);
+}
