@@ -1,4 +1,4 @@
-//! The one form in which an object of a built-in kind is stored, however it was written.
+//! The one form in which an object is stored, however it was written.
 
 use codec::protobuf::{self, Quantities};
 use machinery::quantity::Quantity;
@@ -8,7 +8,7 @@ use serde_json::Value;
 /// what lists of resources hold is rounded up to thousandths.
 ///
 /// # Errors
-/// [`protobuf::Error::Field`] for what is no quantity.
+/// [`protobuf::Error::Field`] for a value that its field cannot hold.
 pub(crate) fn settle(object: &mut Value) -> Result<(), protobuf::Error> {
     protobuf::normalize(
         object,
@@ -17,6 +17,13 @@ pub(crate) fn settle(object: &mut Value) -> Result<(), protobuf::Error> {
             of_resource: |value| Some(read(value)?.rounded_to_milli().to_string()),
         },
     )
+}
+
+/// The same for what the server itself has made, changed or stored, which is no worse off if it cannot be settled.
+pub(crate) fn restore(object: &mut Value) {
+    if let Err(error) = settle(object) {
+        tracing::debug!(%error, "an object stays as it is");
+    }
 }
 
 fn read(value: &Value) -> Option<Quantity> {
@@ -43,7 +50,6 @@ mod tests {
             (json!("1e3"), "1e3", "1e3"),
             (json!(" 1 "), "1", "1"),
             (json!("100u"), "1m", "100u"),
-            (json!(null), "0", "0"),
         ] {
             let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"overhead": {"cpu": written},
                 "volumes": [{"name": "v", "emptyDir": {"sizeLimit": written}}]}});

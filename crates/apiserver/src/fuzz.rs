@@ -190,6 +190,7 @@ pub fn fuzz_options(bytes: &[u8]) {
 /// A delete's options as a body.
 fn delete_body(options: &DeleteOptions) -> Value {
     let DeleteOptions {
+        orphan_dependents: _,
         uid,
         revision,
         propagation,

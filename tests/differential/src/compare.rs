@@ -157,7 +157,10 @@ fn summary(answer: &Answer) -> String {
 }
 
 fn causes(answer: &Answer) -> BTreeSet<String> {
-    let causes = items(&answer.body["details"]["causes"]).iter();
+    // One without a type only repeats the message.
+    let causes = items(&answer.body["details"]["causes"])
+        .iter()
+        .filter(|cause| !text(&cause["reason"]).is_empty());
     causes
         .map(|cause| format!("{} {}", text(&cause["reason"]), text(&cause["field"])))
         .collect()
@@ -173,7 +176,7 @@ fn messages(answer: &Answer) -> BTreeSet<&str> {
 
 /// What a refusal is about, without its particulars.
 fn gist(answer: &Answer) -> String {
-    match causes(answer).first().filter(|cause| *cause != " ") {
+    match causes(answer).first() {
         Some(cause) => general(cause),
         None => plain_words(text(&answer.body["message"])),
     }

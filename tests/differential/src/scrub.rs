@@ -2,10 +2,13 @@
 //! addresses and ports, tokens. Values are numbered as they first appear (`$REVISION2`), so that it still shows
 //! whether one has changed. What a client sent is never scrubbed.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
+use machinery::patch::equal_except;
 use serde_json::Value;
 
-use crate::text;
+use crate::{items, text};
 
 /// How the volume of a pod's token is called, before its random end.
 const TOKEN_VOLUME: &str = "kube-api-access-";
@@ -23,6 +26,8 @@ pub(crate) struct Placeholders {
     /// No time that a server tells is earlier.
     since: Timestamp,
     last_time: String,
+    /// The newest version of an object that was answered.
+    newest: Value,
 }
 
 impl Placeholders {
@@ -34,6 +39,7 @@ impl Placeholders {
                 .collect(),
             values: Vec::new(),
             sent: String::new(),
+            newest: Value::Null,
             since: now - jiff::SignedDuration::from_hours(1),
             last_time: now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
         }
@@ -78,8 +84,36 @@ impl Placeholders {
         if let Some(token) = body.pointer_mut("/status/token").filter(|token| **token != "") {
             *token = "$TOKEN".into();
         }
+        self.follow_clock(&body);
         self.walk("", &mut body);
         serde_json::from_str(&self.scrub_text(&body.to_string()))
+    }
+
+    /// A write whose changes are all undone still stamps its manager with the time: whether that makes a new revision
+    /// depends on whether a second has passed. Such a revision takes over the placeholder of the one before.
+    fn follow_clock(&mut self, object: &Value) {
+        let revision = &object["metadata"]["resourceVersion"];
+        if object["metadata"]["managedFields"].is_null()
+            || revision.is_null()
+            || self.values.iter().any(|(_, known)| known == revision)
+        {
+            return;
+        }
+        let before = std::mem::replace(&mut self.newest, object.clone());
+        let only_times = before["metadata"]["managedFields"] != object["metadata"]["managedFields"]
+            && equal_except(
+                &before,
+                object,
+                &["/metadata/resourceVersion", "/metadata/managedFields"],
+            )
+            && timeless_managers(&before) == timeless_managers(object);
+        let known = self
+            .values
+            .iter_mut()
+            .find(|(_, known)| *known == before["metadata"]["resourceVersion"]);
+        if let Some((_, known)) = known.filter(|_| only_times) {
+            *known = revision.clone();
+        }
     }
 
     fn walk(&mut self, field: &str, value: &mut Value) {
@@ -143,6 +177,16 @@ impl Placeholders {
                 .push((name.clone(), std::mem::replace(value, name.into())));
         }
     }
+}
+
+fn timeless_managers(object: &Value) -> BTreeSet<String> {
+    let entries = items(&object["metadata"]["managedFields"]).iter().cloned();
+    entries
+        .map(|mut entry| {
+            entry["time"] = entry["time"].is_string().into();
+            entry.to_string()
+        })
+        .collect()
 }
 
 fn next_name<T>(class: &str, known: &[(String, T)]) -> String {

@@ -182,6 +182,8 @@ async fn write_status(server: &ApiServer, stored: &Object, definition: Value) ->
         api_version: &served.api_version,
         subresource: "status",
         reset: &FieldSet::default(),
+        others: &[],
+        empty: &Value::Null,
         now: server.env().now(),
     };
     let draft = object::draft(served, &managed::update(&tree(stored), definition, &writer));

@@ -10,11 +10,11 @@ use smol_str::SmolStr;
 use source::{Change, Error, Expect, Key, Object, Write};
 
 use super::update::Tracked;
-use super::{Call, Part, admit, metadata, present, update};
+use super::{Call, Part, admit, managers, metadata, present, update};
 use crate::authz::{Attributes, require};
 use crate::body::Body;
 use crate::registry::Served;
-use crate::{error, object};
+use crate::{canonical, error, object};
 use strategy::Problems;
 
 /// How often a generated name is tried anew.
@@ -27,6 +27,7 @@ pub(super) async fn create(call: &mut Call<'_>, body: Bytes) -> Result<Response<
     let mut object = call.decode(&body)?;
     drop(body);
     metadata::admit(&call.served, call.namespace(), &mut object, None)?;
+    update::check_whole(call, &mut object)?;
     let outcome = create_object(call, object, Tracked::ByDifference).await?;
     outcome.respond(call, StatusCode::CREATED)
 }
@@ -49,7 +50,7 @@ impl Outcome {
     }
 }
 
-/// Creates an object that is admitted.
+/// Creates an object that is admitted and has its defaults.
 pub(super) async fn create_object(
     call: &mut Call<'_>,
     mut object: Value,
@@ -59,21 +60,17 @@ pub(super) async fn create_object(
     may_create(call).await?;
     let text =
         |object: &Value, field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
-    if !text(&object, "resourceVersion").is_empty() {
-        return Err(ApiError::bad_request(
-            "resourceVersion should not be set on objects to be created",
-        ));
-    }
     if served.custom.as_ref().is_some_and(|custom| custom.terminating) {
         return Err(ApiError::new(
             Reason::MethodNotAllowed,
             "create not allowed while custom resource definition is terminating",
         ));
     }
-    update::check_whole(call, &mut object)?;
+
     // What admission and the server itself decide is nobody's.
     if tracked == Tracked::ByDifference {
-        update::track(call, None, &mut object, Part::Main);
+        metadata::wipe_system_fields(&mut object);
+        managers::track(call, Part::Main, None, &mut object);
     }
     admit::mutate(call, None, &mut object).await?;
     let prefix = text(&object, "generateName");
@@ -100,6 +97,12 @@ pub(super) async fn create_object(
         if call.options.dry_run {
             call.server.addresses.give_back(&key, grant);
             return dry_create(call, &name, object).await;
+        }
+        if call.info.verb == "create" && update::revision(&object).is_some() {
+            return Err(ApiError::new(
+                Reason::Unknown,
+                "resourceVersion should not be set on objects to be created",
+            ));
         }
         let write = Write {
             key: key.clone(),
@@ -160,14 +163,8 @@ pub(super) fn prepare(served: &Served, now: String, uid: String, object: &mut Va
     {
         map.remove("status");
     }
+    metadata::wipe_system_fields(object);
     if let Some(metadata) = object["metadata"].as_object_mut() {
-        for field in [
-            "deletionTimestamp",
-            "deletionGracePeriodSeconds",
-            "resourceVersion",
-        ] {
-            metadata.remove(field);
-        }
         metadata.insert("uid".to_owned(), Value::from(uid));
         metadata.insert("creationTimestamp".to_owned(), Value::from(now));
         if served.strategy.generation.is_counted() {
@@ -177,14 +174,19 @@ pub(super) fn prepare(served: &Served, now: String, uid: String, object: &mut Va
     if let Some(create) = served.strategy.create {
         create(object);
     }
+    if served.custom.is_none() {
+        canonical::restore(object);
+    }
 }
 
 /// Refuses a new object that breaks its kind's rules.
 pub(super) fn validate(served: &Served, object: &Value) -> Result<(), ApiError> {
     let mut problems = Problems::default();
-    metadata::validate(served, object, &mut problems);
-    if let Some(schema) = &served.schema {
-        problems.extend(update::refused(served, schema.get().validate(object)));
+    problems.check(object, None, |object| {
+        metadata::validate(served, Part::Main, object.at("metadata"))
+    });
+    if let (Some(schema), Some(_)) = (&served.schema, &served.custom) {
+        problems.extend(schema.get().validate(object));
     }
     if let Some(rule) = served.strategy.validate {
         problems.check(object, None, rule);

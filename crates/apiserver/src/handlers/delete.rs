@@ -47,12 +47,17 @@ pub(super) enum Deleted {
 pub(super) async fn delete(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let options = options(call, &body)?;
     let name = call.info.name.clone();
+    let pending = if options.orphan_dependents == Some(false) {
+        StatusCode::ACCEPTED
+    } else {
+        StatusCode::OK
+    };
     match remove(call, &name, &options).await? {
         Deleted::Gone(object) if call.served.strategy.returns_deleted => {
             present::stored(call, StatusCode::OK, &object)
         }
         Deleted::Gone(object) => present::deleted(call, &name, object.head.uid()),
-        Deleted::Going(object) => present::stored(call, StatusCode::OK, &object),
+        Deleted::Going(object) => present::stored(call, pending, &object),
         Deleted::WouldGo(object) => present::tree(call, StatusCode::OK, object),
     }
 }
@@ -232,7 +237,10 @@ fn mark(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadline: Dead
     let Some(metadata) = marked["metadata"].as_object_mut() else {
         return marked;
     };
-    if wanted != finalizers {
+    if wanted.is_empty() {
+        metadata.remove("finalizers");
+    } else if wanted.len() != finalizers.len() || wanted.last().is_some_and(|last| !finalizers.contains(last))
+    {
         metadata.insert("finalizers".to_owned(), json!(wanted));
     }
     if call.served.storage.as_str() != "namespaces" {
@@ -240,7 +248,7 @@ fn mark(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadline: Dead
     }
     let at = Value::from(super::timestamp(deadline.at));
     if metadata.insert("deletionTimestamp".to_owned(), at).is_none() {
-        if call.served.strategy.generation.is_counted()
+        if call.served.storage.as_str() != "namespaces"
             && let Some(generation) = metadata.get("generation").and_then(Value::as_i64)
         {
             metadata.insert("generation".to_owned(), json!(generation + 1));

@@ -103,7 +103,7 @@ fn updated(served: &Served, part: Part, mut new: Value, old: &Value) -> Result<V
     let name = old["metadata"]["name"].as_str().unwrap_or_default();
     admit(served, &mut new, Some(name))?;
     update::fill(served, &mut new)?;
-    update::keep_managers(&mut new, old);
+
     let problems = update::prepare(served, part, &mut new, old, jiff::Timestamp::UNIX_EPOCH);
     update::validate(served, part, &new, old, problems)?;
     Ok(new)

@@ -1,30 +1,18 @@
 //! `metadata`: what the server decides, what it refuses.
 
+use std::collections::BTreeSet;
+
 use machinery::ApiError;
 use machinery::{meta, names};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
-use super::Call;
+use super::{Call, Part};
 use crate::identity::{check_name, check_namespace, check_type};
 use crate::registry::Served;
-use strategy::Problems;
-
-/// All annotations of an object together may have this many bytes.
-const ANNOTATIONS_LIMIT: usize = 256 * 1_024;
+use strategy::{Field, Problems};
 
 /// Objects may not nest deeper: what is stored must be readable again.
 const DEPTH_LIMIT: usize = 120;
-
-/// What is left out of `metadata` where it holds nothing, as Go's `omitempty` does.
-const OMITTED_IF_EMPTY: [&str; 4] = ["labels", "annotations", "finalizers", "ownerReferences"];
-
-fn is_empty(value: &Value) -> bool {
-    match (value.as_object(), value.as_array()) {
-        (Some(map), _) => map.is_empty(),
-        (None, Some(list)) => list.is_empty(),
-        (None, None) => false,
-    }
-}
 
 /// Whether a value nests deeper than so many levels.
 fn is_deeper(value: &Value, levels: usize) -> bool {
@@ -38,6 +26,16 @@ fn is_deeper(value: &Value, levels: usize) -> bool {
     }
 }
 
+/// Refuses what could not be read again.
+pub(super) fn check_depth(object: &Value) -> Result<(), ApiError> {
+    if is_deeper(object, DEPTH_LIMIT) {
+        return Err(ApiError::bad_request(format!(
+            "the object nests deeper than {DEPTH_LIMIT} levels"
+        )));
+    }
+    Ok(())
+}
+
 /// A body's object: checks that it is one of the resource, of the `name` that the path has and of its namespace, which
 /// alone may be left out.
 pub(super) fn admit(
@@ -46,11 +44,7 @@ pub(super) fn admit(
     object: &mut Value,
     name: Option<&str>,
 ) -> Result<(), ApiError> {
-    if is_deeper(object, DEPTH_LIMIT) {
-        return Err(ApiError::bad_request(format!(
-            "the object nests deeper than {DEPTH_LIMIT} levels"
-        )));
-    }
+    check_depth(object)?;
     check_kind(served, object)?;
     let map = object.as_object_mut().expect("checked to be an object");
     let metadata = map.entry("metadata").or_insert(Value::Null);
@@ -61,12 +55,18 @@ pub(super) fn admit(
         return Err(ApiError::bad_request("metadata must be an object"));
     };
     metadata.remove("selfLink");
-    metadata.retain(|field, value| {
-        let left_out = value.is_null() || OMITTED_IF_EMPTY.contains(&field.as_str()) && is_empty(value);
-        !left_out
-    });
-    for field in ["name", "generateName", "namespace", "resourceVersion", "uid"] {
-        if metadata.get(field).is_some_and(|value| !value.is_string()) {
+    // Both ask to forget all managers, but an empty list does not outlast the normal form.
+    if let Some(managers) = metadata
+        .get_mut("managedFields")
+        .filter(|managers| **managers == json!([]))
+    {
+        *managers = json!([{}]);
+    }
+    for field in ["name", "namespace"] {
+        if metadata
+            .get(field)
+            .is_some_and(|value| !value.is_string() && !value.is_null())
+        {
             return Err(ApiError::bad_request(format!(
                 "metadata.{field} must be a string"
             )));
@@ -128,134 +128,145 @@ fn check_kind(served: &Served, object: &mut Value) -> Result<(), ApiError> {
 }
 
 /// Checks a new or changed object's metadata.
-pub(super) fn validate(served: &Served, object: &Value, problems: &mut Problems) {
-    let metadata = &object["metadata"];
-    let name = metadata["name"].as_str().unwrap_or_default();
-    if name.is_empty() {
-        problems.required("metadata.name", "name or generateName is required");
-    } else {
-        for problem in (served.strategy.name)(name) {
-            problems.invalid("metadata.name", &metadata["name"], problem);
+pub(super) fn validate(served: &Served, part: Part, metadata: Field<'_>) {
+    let (name, prefix) = (metadata.at("name"), metadata.at("generateName"));
+    let checks = Checks::of(served, part, metadata);
+    if !metadata.is_update() {
+        name.required_as("name or generateName is required")
+            .is(served.strategy.name);
+    }
+    if checks.prefix && prefix.is_set() {
+        // A name goes on behind its prefix.
+        let longer = prefix.text().strip_suffix('-').map(|rest| format!("{rest}a"));
+        for problem in (served.strategy.name)(longer.as_deref().unwrap_or(prefix.text())) {
+            prefix.invalid(problem);
         }
     }
-    text_map(
-        &metadata["labels"],
-        "metadata.labels",
-        problems,
-        |key, value, problems| {
-            for problem in names::qualified_name_problems(key) {
-                problems.invalid("metadata.labels", &Value::from(key), problem);
-            }
-            for problem in names::label_value_problems(value) {
-                problems.invalid("metadata.labels", &Value::from(value), problem);
-            }
-        },
-    );
-    let mut size = 0;
-    text_map(
-        &metadata["annotations"],
-        "metadata.annotations",
-        problems,
-        |key, value, problems| {
-            size += key.len() + value.len();
-            if let Err(problem) = names::validate_annotation_key(key) {
-                problems.invalid("metadata.annotations", &Value::from(key), problem);
-            }
-        },
-    );
-    if size > ANNOTATIONS_LIMIT {
-        problems.too_long(
-            "metadata.annotations",
-            &format!("may not be more than {ANNOTATIONS_LIMIT} bytes"),
+    metadata.at("generation").not_negative();
+    metadata.at("labels").labels();
+    metadata.at("annotations").annotations();
+    metadata.at("ownerReferences").then(owners);
+    let list = metadata.at("finalizers").then(finalizers);
+    for finalizer in list.items().filter(|_| checks.domains) {
+        finalizer.is(names::qualified_name_problems).must(
+            finalizer.text().contains('/') || STANDARD_FINALIZERS.contains(&finalizer.text()),
+            "name is neither a standard finalizer name nor is it fully qualified",
         );
     }
-    finalizers(served, &metadata["finalizers"], problems);
-    owners(&metadata["ownerReferences"], problems);
-}
-
-fn text_map(
-    value: &Value,
-    field: &str,
-    problems: &mut Problems,
-    mut check: impl FnMut(&str, &str, &mut Problems),
-) {
-    let Some(map) = value.as_object() else {
-        if !value.is_null() {
-            problems.invalid(field, value, "must be an object of strings");
-        }
-        return;
-    };
-    for (key, value) in map {
-        match value.as_str() {
-            Some(text) => check(key, text, problems),
-            None => problems.invalid(format!("{field}.{key}"), value, "must be a string"),
-        }
+    if !metadata.old()["deletionTimestamp"].is_null() {
+        no_new_finalizers(list);
     }
 }
 
-fn finalizers(served: &Served, value: &Value, problems: &mut Problems) {
-    let Some(list) = value.as_array() else {
-        if !value.is_null() {
-            problems.invalid("metadata.finalizers", value, "must be a list of strings");
+/// What Kubernetes asks of some writes of some kinds only.
+struct Checks {
+    /// `generateName` begins a name of the kind.
+    prefix: bool,
+    /// Finalizers have a domain.
+    domains: bool,
+}
+
+impl Checks {
+    fn of(served: &Served, part: Part, metadata: Field<'_>) -> Self {
+        let whole = part == Part::Main && !(metadata.is_update() && served.custom.is_some());
+        Self {
+            prefix: whole,
+            domains: whole
+                && served.custom.is_none()
+                && !matches!(&*served.group, "apiextensions.k8s.io" | "apiregistration.k8s.io"),
         }
-        return;
-    };
-    // Definitions come from another program's code, and Kubernetes' own finalizer of theirs has none.
-    let needs_domain = served.custom.is_none()
-        && !matches!(&*served.group, "apiextensions.k8s.io" | "apiregistration.k8s.io");
-    for (index, finalizer) in list.iter().enumerate() {
-        match finalizer.as_str() {
-            Some(text) => {
-                for problem in names::qualified_name_problems(text) {
-                    problems.invalid("metadata.finalizers", finalizer, problem);
-                }
-                let is_fine = text.contains('/') || STANDARD_FINALIZERS.contains(&text);
-                if !is_fine && needs_domain {
-                    let why = "name is neither a standard finalizer name nor is it fully qualified";
-                    problems.invalid(format!("metadata.finalizers[{index}]"), finalizer, why);
-                }
-            }
-            None => problems.invalid("metadata.finalizers", finalizer, "must be a string"),
-        }
-    }
-    if ["orphan", "foregroundDeletion"]
-        .iter()
-        .all(|one| list.iter().any(|other| other == one))
-    {
-        let why = "finalizer orphan and foregroundDeletion cannot be both set";
-        problems.invalid("metadata.finalizers", value, why);
     }
 }
 
 /// What only Kubernetes itself means, and may leave without a domain.
 const STANDARD_FINALIZERS: [&str; 3] = ["orphan", "foregroundDeletion", "kubernetes"];
 
-fn owners(value: &Value, problems: &mut Problems) {
-    let Some(list) = value.as_array() else {
-        if !value.is_null() {
-            problems.invalid("metadata.ownerReferences", value, "must be a list");
-        }
-        return;
-    };
-    let mut controllers = 0;
-    for (index, owner) in list.iter().enumerate() {
-        for field in ["apiVersion", "kind", "name", "uid"] {
-            if owner[field].as_str().unwrap_or_default().is_empty() {
-                problems.invalid(
-                    format!("metadata.ownerReferences[{index}].{field}"),
-                    &owner[field],
-                    "must not be empty",
-                );
-            }
-        }
-        controllers += usize::from(owner["controller"] == true);
+fn finalizers(list: Field<'_>) {
+    for finalizer in list.list() {
+        list.holding(finalizer).is(names::qualified_name_problems);
     }
-    if controllers > 1 {
-        problems.invalid(
-            "metadata.ownerReferences",
-            value,
-            "Only one reference can have Controller set to true",
+    let has = |name: &str| list.list().iter().any(|finalizer| finalizer == name);
+    list.must(
+        !(has("orphan") && has("foregroundDeletion")),
+        "finalizer orphan and foregroundDeletion cannot be both set",
+    );
+}
+
+fn no_new_finalizers(list: Field<'_>) {
+    let [now, before] = [list.value, list.old()].map(|list| {
+        list.as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+            .collect::<BTreeSet<_>>()
+    });
+    let added: Vec<String> = now.difference(&before).map(|name| format!("{name:?}")).collect();
+    if !added.is_empty() {
+        list.forbidden(format!(
+            "no new finalizers can be added if the object is being deleted, found new finalizers []string{{{}}}",
+            added.join(", ")
+        ));
+    }
+}
+
+fn owners(list: Field<'_>) {
+    for owner in list.list() {
+        let owner = list.holding(owner);
+        let version = owner.at("apiVersion");
+        let parts: Vec<&str> = version.text().splitn(3, '/').collect();
+        version.must(
+            matches!(parts[..], [version] | [_, version] if !version.is_empty()),
+            "version must not be empty",
         );
+        for field in ["kind", "name", "uid"].map(|field| owner.at(field)) {
+            field.must(!field.is_empty(), "must not be empty");
+        }
+        owner.must(
+            version.text() != "v1" || owner.value["kind"] != "Event",
+            "/v1, Kind=Event is disallowed from being an owner",
+        );
+    }
+    let controllers = list.items().filter(|owner| owner.at("controller").is_true());
+    let mut controllers =
+        controllers.map(|owner| format!("{}/{}", owner.at("kind").text(), owner.at("name").text()));
+    if let (Some(first), Some(second)) = (controllers.next(), controllers.next()) {
+        list.invalid(format!(
+            "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {second}"
+        ));
+    }
+}
+
+/// Keeps one of owner references that are the same in all; the warning, if there were such.
+pub(super) fn drop_repeated_owners(object: &mut Value) -> Option<String> {
+    let owners = strategy::at_mut(object, &["metadata", "ownerReferences"])?
+        .as_array_mut()
+        .filter(|owners| owners.len() > 1)?;
+    let mut seen = BTreeSet::new();
+    let repeated: Vec<Value> = owners
+        .extract_if(.., |owner| !seen.insert(owner.to_string()))
+        .collect();
+    let uids: Vec<&str> = repeated
+        .iter()
+        .filter_map(|owner| owner["uid"].as_str())
+        .collect();
+    (!uids.is_empty()).then(|| format!(
+        ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may \
+         reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
+        uids.join(", ")
+    ))
+}
+
+/// Removes from a new object what only the server may say.
+pub(super) fn wipe_system_fields(object: &mut Value) {
+    if let Some(metadata) = object["metadata"].as_object_mut() {
+        for field in [
+            "uid",
+            "creationTimestamp",
+            "deletionTimestamp",
+            "deletionGracePeriodSeconds",
+        ] {
+            metadata.remove(field);
+        }
     }
 }
 
@@ -293,33 +304,6 @@ pub(super) fn keep_system_fields(new: &mut Value, old: &Value) {
                 metadata.insert(field.to_owned(), value.clone());
             }
         }
-    }
-}
-
-/// Refuses finalizers that are new on an object that is going away.
-pub(super) fn no_new_finalizers(new: &Value, old: &Value, problems: &mut Problems) {
-    if old["metadata"]["deletionTimestamp"].is_null() {
-        return;
-    }
-    let list = |object: &Value| {
-        object["metadata"]["finalizers"]
-            .as_array()
-            .cloned()
-            .unwrap_or_default()
-    };
-    let before = list(old);
-    let added: Vec<Value> = list(new)
-        .into_iter()
-        .filter(|finalizer| !before.contains(finalizer))
-        .collect();
-    if !added.is_empty() {
-        problems.forbidden(
-            "metadata.finalizers",
-            &format!(
-                "no new finalizers can be added if the object is being deleted, found new finalizers {}",
-                Value::Array(added)
-            ),
-        );
     }
 }
 

@@ -7,6 +7,7 @@ mod delete;
 mod eviction;
 pub(crate) mod fuzz;
 mod list;
+mod managers;
 mod metadata;
 mod patch;
 mod present;
@@ -330,7 +331,7 @@ pub(crate) async fn dispatch(
     {
         call.warnings.push(deprecation);
     }
-    let mut response = if connects {
+    let answer = if connects {
         if call.served.subresource(&info.subresource).is_none() {
             return Err(error::no_such_path());
         }
@@ -353,7 +354,11 @@ pub(crate) async fn dispatch(
                 Box::pin(subresources::answer(&mut call, body)).await
             }
         });
-        server.bulk.run(size, answer).await?
+        server.bulk.run(size, answer).await
+    };
+    let mut response = match answer {
+        Err(error) if !call.warnings.is_empty() => respond::error(&error, call.accepted.encoding),
+        answer => answer?,
     };
     respond::add_warnings(&mut response, &call.warnings);
     Ok(response)

@@ -2,17 +2,17 @@
 
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
+use machinery::meta;
 use machinery::patch::{json_patch, merge_patch, strategic_merge};
 use machinery::schema::Schema;
 use machinery::{ApiError, Reason};
-use machinery::{managed, meta};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::update::Tracked;
-use super::{Call, Part, create, duplicates, metadata, unknowns, update};
+use super::{Call, Part, create, duplicates, managers, metadata, update};
 use crate::body::Body;
 use crate::decode::{self, BodyFormat};
-use crate::options::WriteOptions;
+
 use crate::registry::SchemaRef;
 use crate::{error, identity};
 
@@ -55,7 +55,8 @@ pub(super) async fn patch(call: &mut Call<'_>, part: Part, body: Bytes) -> Resul
         return Box::pin(apply(call, part, &body)).await;
     }
     let (patch, repeated) = decode::json(&body)?;
-    call.report_fields(duplicates(repeated))?;
+    call.report_fields(duplicates(repeated))
+        .map_err(|error| unreadable(kind, &call.served.kind, &call.info.name, &error))?;
     check(kind, &patch)?;
     let named = match kind {
         Kind::Json => false,
@@ -68,7 +69,7 @@ pub(super) async fn patch(call: &mut Call<'_>, part: Part, body: Bytes) -> Resul
         let schema = served.schema.as_ref().map(SchemaRef::get);
         let about = (&*served.group, &*served.kind, &*call.info.name);
         let mut new = patched(kind, schema, about, old, &patch)?;
-        finish(call, &mut new)?;
+        finish(call, kind, &mut new)?;
         Ok(new)
     })
     .await?;
@@ -123,8 +124,8 @@ pub(super) fn patched(
     }
 }
 
-/// Says why a JSON patch does not fit its object. kubectl prints nothing but the causes of such an answer.
-fn unfit(group: &str, kind: &str, name: &str, why: &dyn std::error::Error) -> ApiError {
+/// Says why a patch does not fit its object. kubectl prints nothing but the causes of such an answer.
+fn unfit(group: &str, kind: &str, name: &str, why: &dyn std::fmt::Display) -> ApiError {
     let cause = machinery::Cause {
         reason: "FieldValueInvalid".to_owned(),
         message: why.to_string(),
@@ -140,7 +141,7 @@ fn merged(old: &Value, patch: &Value) -> Value {
 }
 
 /// Checks a patched object as if it had been sent whole.
-fn finish(call: &mut Call<'_>, new: &mut Value) -> Result<(), ApiError> {
+fn finish(call: &mut Call<'_>, kind: Kind, new: &mut Value) -> Result<(), ApiError> {
     let name = call.info.name.clone();
     // Kubernetes reads a body without a version as one of no version that it knows, and finds nothing in it.
     if call.served.custom.is_none() && meta::api_version(new).is_empty() {
@@ -153,7 +154,15 @@ fn finish(call: &mut Call<'_>, new: &mut Value) -> Result<(), ApiError> {
     let mut seen = call.warnings.split_off(warnings);
     seen.retain(|warning| !call.warnings.contains(warning));
     call.warnings.extend(seen);
-    checked
+    checked.map_err(|error| unreadable(kind, &call.served.kind, &name, &error))
+}
+
+/// What is answered where a patch makes something that would be refused as a body.
+pub(super) fn unreadable(kind: Kind, of_kind: &str, name: &str, error: &ApiError) -> ApiError {
+    match kind {
+        Kind::Apply => ApiError::new(Reason::Unknown, &error.message),
+        Kind::Json | Kind::Merge | Kind::Strategic => unfit("", of_kind, name, &error.message),
+    }
 }
 
 /// Answers a server-side apply.
@@ -163,8 +172,6 @@ async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response
     if !config.is_object() {
         return Err(ApiError::bad_request("the body is no object"));
     }
-    let WriteOptions { manager, force, .. } = call.options.clone();
-    let mut config = config;
     let name = call.info.name.clone();
     identity::check_applied(&config, |gvk| {
         gvk.api_version() == *call.served.api_version && gvk.kind == *call.served.kind
@@ -173,12 +180,7 @@ async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response
     if config["metadata"].get("name").is_some_and(Value::is_null) {
         return Err(identity::undeterminable(&name));
     }
-    metadata::admit(&call.served, call.namespace(), &mut config, None)?;
-    if let Some(schema) = &call.served.schema {
-        let unknown = schema.get().unknown_fields(&config);
-        call.report_fields(unknowns(unknown))?;
-    }
-    let reset = &update::reset_fields(&call.served, part);
+    metadata::check_depth(&config)?;
     let found = call
         .server
         .config
@@ -187,16 +189,11 @@ async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response
         .await
         .map_err(error::of_source)?;
     if found.is_none() && part == Part::Main && call.info.subresource.is_empty() {
-        return create_applied(call, &config, &manager, force).await;
+        return create_applied(call, &config).await;
     }
     let outcome = update::change(call, part, true, Tracked::Already, |call, old| {
-        let mut new = {
-            let writer = update::writer(call, &manager, reset);
-            managed::apply(old, &config, force, &writer).map_err(|error| {
-                ApiError::from(error).about(&call.served.group, &call.served.plural, &name)
-            })?
-        };
-        finish(call, &mut new)?;
+        let mut new = managers::apply(call, part, Some(old), &config)?;
+        finish(call, Kind::Apply, &mut new)?;
         Ok(new)
     })
     .await?;
@@ -204,14 +201,11 @@ async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response
 }
 
 /// Creates the object that is applied and not there.
-async fn create_applied(
-    call: &mut Call<'_>,
-    config: &Value,
-    manager: &str,
-    force: bool,
-) -> Result<Response<Body>, ApiError> {
+async fn create_applied(call: &mut Call<'_>, config: &Value) -> Result<Response<Body>, ApiError> {
     let name = call.info.name.clone();
-    if let Some(uid) = config["metadata"]["uid"].as_str() {
+    let mut object = managers::apply(call, Part::Main, None, config)?;
+    finish(call, Kind::Apply, &mut object)?;
+    if let Some(uid) = object["metadata"]["uid"].as_str() {
         return Err(ApiError::conflict(
             &call.served.group,
             &call.served.plural,
@@ -221,16 +215,7 @@ async fn create_applied(
             ),
         ));
     }
-    let reset = &update::reset_fields(&call.served, Part::Main);
-    let empty = json!({
-        "apiVersion": call.served.api_version.as_str(), "kind": call.served.kind.as_str(),
-        "metadata": {},
-    });
-    let mut object = {
-        let writer = update::writer(call, manager, reset);
-        managed::apply(&empty, config, force, &writer)?
-    };
-    metadata::admit(&call.served, call.namespace(), &mut object, Some(&name))?;
+
     let outcome = create::create_object(call, object, Tracked::Already).await?;
     outcome.respond(call, StatusCode::CREATED)
 }

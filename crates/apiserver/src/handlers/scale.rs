@@ -2,18 +2,19 @@
 
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
+use machinery::managed::{self, FieldSet, Writer};
 use machinery::selector::LabelSelector;
 use machinery::{ApiError, Gvk, builtin, meta};
 use serde_json::{Map, Value, json};
 
 use super::create::Outcome;
 use super::update::Tracked;
-use super::{Call, Part, metadata, patch, present, update};
+use super::{Call, Part, managers, metadata, patch, present, unknowns, update};
 use crate::body::Body;
 use crate::decode::{self, BodyFormat};
 use crate::object;
 use crate::registry::ScalePaths;
-use crate::{error, identity};
+use crate::{canonical, error, identity};
 use strategy::Problems;
 
 const VERSION: &str = "autoscaling/v1";
@@ -35,80 +36,108 @@ pub(super) async fn answer(call: &mut Call<'_>, body: Bytes) -> Result<Response<
                     "Internal error occurred: the spec replicas field \".{path}\" does not exist"
                 )));
             }
-            let scale = scale_of(&paths, &object);
+            let scale = shown(&paths, &object);
             present::tree(call, StatusCode::OK, scale)
         }
         "update" => {
             let format = BodyFormat::from_content_type(call.header(header::CONTENT_TYPE))?;
             let (wanted, _) = decode::decode(format, &body)?;
-            write(call, &paths, true, |_| Ok(wanted.clone())).await
+            write(call, &paths, None, &wanted).await
         }
         "patch" => {
-            let kind = patch::Kind::from_content_type(call.header(header::CONTENT_TYPE), false)?;
-            let name = call.info.name.clone();
+            let kind = patch::Kind::from_content_type(
+                call.header(header::CONTENT_TYPE),
+                call.served.custom.is_some(),
+            )?;
             let patch = if kind == patch::Kind::Apply {
-                let (mut config, _) = decode::decode(BodyFormat::Yaml, &body)?;
+                let (config, _) = decode::decode(BodyFormat::Yaml, &body)?;
                 identity::check_applied(&config, |gvk| gvk.api_version() == VERSION && gvk.kind == KIND)?;
-                // Applied is what it has, and this is nothing.
-                if let Some(map) = config.as_object_mut() {
-                    map.retain(|_, value| !value.is_null());
-                }
                 config
             } else {
                 decode::json(&body)?.0
             };
             patch::check(kind, &patch)?;
-            let schema = builtin::schema(&Gvk::new(VERSION, KIND));
-            write(call, &paths, false, |scale| {
-                patch::patched(kind, schema, ("autoscaling", KIND, &name), scale, &patch)
-            })
-            .await
+            write(call, &paths, Some(kind), &patch).await
         }
         _ => Err(error::no_such_verb()),
     }
 }
 
+/// The scale that a body asks for, whole or as a patch, with its managers.
+fn wanted(
+    call: &mut Call<'_>,
+    live: &Value,
+    kind: Option<patch::Kind>,
+    body: &Value,
+) -> Result<Value, ApiError> {
+    let (name, schema) = (&call.info.name, builtin::schema(&Gvk::new(VERSION, KIND)));
+    let writer = Writer {
+        schema,
+        manager: &call.manager(),
+        api_version: VERSION,
+        subresource: "scale",
+        reset: &FieldSet::default(),
+        others: &[],
+        empty: &managers::empty(VERSION, KIND),
+        now: call.server.env().now(),
+    };
+    let mut scale = match kind {
+        None => body.clone(),
+        Some(patch::Kind::Apply) => managed::apply(live, body, call.options.force, &writer)?,
+        Some(kind) => patch::patched(kind, schema, ("autoscaling", KIND, name), live, body)?,
+    };
+    if kind.is_some() && meta::api_version(&scale).is_empty() {
+        return Err(identity::undeterminable(name));
+    }
+    metadata::admit_other(call, &mut scale, VERSION, KIND)?;
+    let unknown = schema.map(|schema| schema.prune(&mut scale)).unwrap_or_default();
+    canonical::settle(&mut scale)
+        .map_err(|error| ApiError::bad_request(error.to_string()))
+        .and_then(|()| call.report_fields(unknowns(unknown)))
+        .map_err(|error| match kind {
+            Some(kind) => patch::unreadable(kind, KIND, name, &error),
+            None => error,
+        })?;
+    identity::check_name(meta::name(&scale), name)?;
+    Ok(if kind == Some(patch::Kind::Apply) {
+        scale
+    } else {
+        managed::update(live, scale, &writer)
+    })
+}
+
 async fn write(
     call: &mut Call<'_>,
     paths: &ScalePaths,
-    whole: bool,
-    make: impl Fn(&Value) -> Result<Value, ApiError> + Send + Sync,
+    kind: Option<patch::Kind>,
+    body: &Value,
 ) -> Result<Response<Body>, ApiError> {
-    let name = call.info.name.clone();
-    let outcome = update::change(call, Part::Main, true, Tracked::ByDifference, |call, old| {
-        let mut scale = make(&scale_of(paths, old))?;
-        if !whole && meta::api_version(&scale).is_empty() {
-            return Err(identity::undeterminable(&name));
-        }
-        metadata::admit_other(call, &mut scale, VERSION, KIND)?;
-        identity::check_name(meta::name(&scale), &name)?;
-        let replicas = &scale["spec"]["replicas"];
-        let replicas = if replicas.is_null() {
-            json!(0)
-        } else {
-            replicas.clone()
-        };
-        if !replicas
-            .as_i64()
-            .is_some_and(|count| (0..=i64::from(i32::MAX)).contains(&count))
-        {
+    let outcome = update::change(call, Part::Main, true, Tracked::Already, |call, old| {
+        let mut live = shown(paths, old);
+        managed::scale::lend(old, &paths.replicas, &mut live);
+        let scale = wanted(call, &live, kind, body)?;
+        let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
+        if replicas < 0 {
             let mut problems = Problems::default();
-            problems.invalid("spec.replicas", &replicas, "must be greater than or equal to 0");
+            problems.invalid(
+                "spec.replicas",
+                &replicas.into(),
+                "must be greater than or equal to 0",
+            );
             return Err(ApiError::invalid(
                 "autoscaling",
-                "Scale",
-                &name,
+                KIND,
+                &call.info.name,
                 problems.into_causes(),
             ));
         }
         let mut new = old.clone();
-        set(&mut new, &paths.replicas, replicas);
-        let revision = &scale["metadata"]["resourceVersion"];
-        if whole || !revision.is_null() {
-            new["metadata"]["resourceVersion"] = revision.clone();
-        }
-        if let Some(uid) = scale["metadata"]["uid"].as_str() {
-            new["metadata"]["uid"] = Value::from(uid);
+        set(&mut new, &paths.replicas, replicas.into());
+        managed::scale::take_back(&mut new, &paths.replicas, &scale);
+        for field in ["resourceVersion", "uid"] {
+            if let Some(value) = scale["metadata"].get(field) {
+                new["metadata"][field] = value.clone();
+            }
         }
         Ok(new)
     })
@@ -117,8 +146,15 @@ async fn write(
         Outcome::Stored(stored) => object::parse(&call.served, &stored.json)?,
         Outcome::Tree(value) => value,
     };
-    let scale = scale_of(paths, &object);
+    let scale = shown(paths, &object);
     present::tree(call, StatusCode::OK, scale)
+}
+
+/// An object's scale as clients see it.
+fn shown(paths: &ScalePaths, object: &Value) -> Value {
+    let mut scale = scale_of(paths, object);
+    canonical::restore(&mut scale);
+    scale
 }
 
 /// An object's scale.

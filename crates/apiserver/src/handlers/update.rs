@@ -6,14 +6,14 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use machinery::ApiError;
-use machinery::managed::{self, FieldSet, Writer};
+use machinery::managed::FieldSet;
 use serde_json::{Value, json};
 use source::{Change, Error, Expect, Object, Write};
 
 use super::create::{self, Outcome};
-use super::{Call, Part, STRICT, admit, metadata, unknowns};
+use super::{Call, Part, STRICT, admit, managers, metadata, unknowns};
 use crate::body::Body;
-use crate::registry::{SchemaRef, Served};
+use crate::registry::Served;
 use crate::{canonical, error, object};
 use strategy::Problems;
 use strategy::{Generation, pod_parts};
@@ -41,28 +41,11 @@ pub(super) async fn replace(
             .await
             .map_err(error::of_source)?;
         if found.is_none() {
-            wanted["metadata"]
-                .as_object_mut()
-                .map(|metadata| metadata.remove("resourceVersion"));
             let outcome = create::create_object(call, wanted, Tracked::ByDifference).await?;
             return outcome.respond(call, StatusCode::CREATED);
         }
     }
-    let named = wanted["metadata"]["resourceVersion"]
-        .as_str()
-        .is_some_and(|revision| !revision.is_empty() && revision != "0");
-    if !named && part == Part::Main && !call.served.strategy.unconditional_update {
-        return Err(ApiError::invalid(
-            &call.served.group,
-            &call.served.kind,
-            &name,
-            vec![machinery::Cause {
-                reason: "FieldValueInvalid".to_owned(),
-                message: "Invalid value: 0x0: must be specified for an update".to_owned(),
-                field: "metadata.resourceVersion".to_owned(),
-            }],
-        ));
-    }
+    let named = revision(&wanted).is_some();
     let outcome = change(call, part, !named, Tracked::ByDifference, |_, _| {
         // What names its version is tried once.
         Ok(if named { wanted.take() } else { wanted.clone() })
@@ -85,22 +68,23 @@ pub(super) async fn change(
     for attempt in 1.. {
         let stored = call.existing().await?;
         let mut old = object::parse(&served, &stored.json)?;
-        if served.custom.is_none() {
-            // What an earlier release stored is read as it would be stored now, and no worse if it cannot be.
-            canonical::settle(&mut old).ok();
-        }
+        // What an earlier release stored is read as it would be stored now.
+        canonical::restore(&mut old);
         let mut new = make(call, &old)?;
         check_preconditions(call, &new, &old)?;
         if tracked == Tracked::ByDifference {
-            keep_managers(&mut new, &old);
-            track(call, Some(&old), &mut new, part);
+            managers::track(call, part, Some(&old), &mut new);
+        }
+        if managers::same_but_for_times(&new, &old) {
+            copy(&mut new["metadata"], &old["metadata"], "managedFields");
         }
         admit::mutate(call, Some(&old), &mut new).await?;
+        call.warnings.extend(metadata::drop_repeated_owners(&mut new));
         let problems = prepare(&served, part, &mut new, &old, call.server.env().now());
         validate(&served, part, &new, &old, problems)?;
         warn(call, part, &new, Some(&old));
         admit::validate(call, Some(&old), &new).await?;
-        if is_unchanged(&new, &old) && !crate::definitions::is_outdated(&stored) {
+        if managers::is_unchanged(&new, &old) && !crate::definitions::is_outdated(&stored) {
             return Ok(Outcome::Stored(stored));
         }
         let grant = call
@@ -127,21 +111,6 @@ pub(super) enum Tracked {
     ByDifference,
     /// The new version says so already, as apply makes it.
     Already,
-}
-
-/// A client that leaves out who manages which fields does not mean to change that.
-pub(super) fn keep_managers(new: &mut Value, old: &Value) {
-    let managers = &old["metadata"]["managedFields"];
-    if managers.is_null()
-        || new["metadata"]["managedFields"]
-            .as_array()
-            .is_some_and(|list| !list.is_empty())
-    {
-        return;
-    }
-    if let Some(metadata) = new["metadata"].as_object_mut() {
-        metadata.insert("managedFields".to_owned(), managers.clone());
-    }
 }
 
 /// Stores a new version, or removes the object if nothing holds it any longer.
@@ -191,21 +160,43 @@ fn check_preconditions(call: &Call<'_>, new: &Value, old: &Value) -> Result<(), 
             &format!("Precondition failed: UID in precondition: {wanted}, UID in object meta: {found}"),
         ));
     }
-    let wanted = text(new, "resourceVersion");
-    if !wanted.is_empty() && wanted != "0" && wanted != text(old, "resourceVersion") {
-        return Err(ApiError::conflict(
+    match revision(new) {
+        Some(wanted) if Some(wanted) != revision(old) => Err(ApiError::conflict(
             &served.group,
             &served.plural,
             name,
             error::MODIFIED,
-        ));
+        )),
+        None if !served.strategy.unconditional_update => {
+            let mut problems = Problems::default();
+            problems.invalid(
+                "metadata.resourceVersion",
+                &json!(0),
+                "must be specified for an update",
+            );
+            Err(ApiError::invalid(
+                &served.group,
+                &served.plural,
+                name,
+                problems.into_causes(),
+            ))
+        }
+        Some(_) | None => Ok(()),
     }
-    Ok(())
+}
+
+/// The resource version that an object names.
+pub(super) fn revision(object: &Value) -> Option<&str> {
+    object["metadata"]["resourceVersion"]
+        .as_str()
+        .filter(|revision| !matches!(*revision, "" | "0"))
 }
 
 /// The same for an object that was sent whole.
 pub(super) fn check_whole(call: &mut Call<'_>, object: &mut Value) -> Result<(), ApiError> {
-    check_schema(call, object).map_err(|error| unfit_fields(&call.served, error))
+    check_schema(call, object).map_err(|error| unfit_fields(&call.served, error))?;
+    call.warnings.extend(metadata::drop_repeated_owners(object));
+    Ok(())
 }
 
 /// A refusal of fields, with what the body cannot be for their sake; other errors as they are.
@@ -229,12 +220,10 @@ pub(super) fn fill(served: &Served, object: &mut Value) -> Result<Vec<String>, A
         unknown = schema.get().prune(object);
         if served.custom.is_some() {
             schema.get().fill_defaults(object);
-        } else {
-            schema.get().drop_nulls(object);
-            canonical::settle(object)
-                .map_err(|error| ApiError::bad_request(format!("{}: {error}", unfit(served))))?;
         }
     }
+    canonical::settle(object)
+        .map_err(|error| ApiError::bad_request(format!("{}: {error}", unfit(served))))?;
     if let Some(default) = served.strategy.default {
         default(object);
     }
@@ -312,6 +301,9 @@ pub(super) fn prepare(
     {
         update(new, old, now);
     }
+    if served.custom.is_none() {
+        canonical::restore(new);
+    }
     if matches!(part, Part::Main | Part::EphemeralContainers | Part::Resize) {
         let changed = match served.strategy.generation {
             Generation::None => false,
@@ -335,29 +327,8 @@ fn content_differs(served: &Served, new: &Value, old: &Value) -> bool {
 }
 
 /// An object's fields, in the order of their names.
-fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+pub(super) fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     object.as_object().into_iter().flatten()
-}
-
-/// Whether two versions differ in nothing but when their managers wrote: what was sent may have been undone since.
-fn is_unchanged(new: &Value, old: &Value) -> bool {
-    fn same_but(one: &Value, other: &Value, left_out: &str) -> bool {
-        let rest = |object| fields(object).filter(|(field, _)| *field != left_out);
-        rest(one).eq(rest(other))
-    }
-    let [now, before] = [new, old].map(|object| {
-        object["metadata"]["managedFields"]
-            .as_array()
-            .map(Vec::as_slice)
-            .unwrap_or_default()
-    });
-    same_but(new, old, "metadata")
-        && same_but(&new["metadata"], &old["metadata"], "managedFields")
-        && now.len() == before.len()
-        && now
-            .iter()
-            .zip(before)
-            .all(|(now, before)| same_but(now, before, "time"))
 }
 
 /// A copy of an object without some of its fields.
@@ -394,17 +365,11 @@ pub(super) fn validate(
     old: &Value,
     mut problems: Problems,
 ) -> Result<(), ApiError> {
-    metadata::validate(served, new, &mut problems);
-    metadata::no_new_finalizers(new, old, &mut problems);
-    if let Some(schema) = &served.schema {
-        let schema = schema.get();
-        // A definition may have become stricter than what is stored, a built-in kind has not.
-        let causes = if served.custom.is_some() {
-            schema.validate_update(new, old)
-        } else {
-            schema.validate(new)
-        };
-        problems.extend(refused(served, causes));
+    problems.check(new, Some(old), |object| {
+        metadata::validate(served, part, object.at("metadata"))
+    });
+    if let (Some(schema), Some(_)) = (&served.schema, &served.custom) {
+        problems.extend(schema.get().validate_update(new, old));
     }
     let rules: [Option<strategy::Rule>; 2] = match part {
         Part::Main => [served.strategy.validate, served.strategy.validate_update],
@@ -437,31 +402,11 @@ pub(super) fn warn(call: &mut Call<'_>, part: Part, object: &Value, old: Option<
     }
 }
 
-/// What of a schema's complaints a write is refused for: of a built-in kind only wrong types, the rest is its rules'.
-pub(super) fn refused(served: &Served, mut causes: Vec<machinery::Cause>) -> Vec<machinery::Cause> {
-    if served.custom.is_none() {
-        causes.retain(|cause| cause.reason == WRONG_TYPE);
-    }
-    causes
-}
-
 /// 422 if there are problems.
 pub(crate) fn verdict(served: &Served, object: &Value, problems: Problems) -> Result<(), ApiError> {
     let mut causes = problems.into_causes();
     if causes.is_empty() {
         return Ok(());
-    }
-    // A built-in kind's body of wrong types is no object of that kind at all.
-    if served.custom.is_none() && causes.iter().any(|cause| cause.reason == WRONG_TYPE) {
-        causes.retain(|cause| cause.reason == WRONG_TYPE);
-        causes.truncate(CAUSES_LIMIT);
-        let list: Vec<String> = causes
-            .iter()
-            .map(|cause| format!("{}: {}", cause.field, cause.message))
-            .collect();
-        let mut error = ApiError::bad_request(format!("{}: {}", unfit(served), list.join(", ")));
-        error.causes = causes;
-        return Err(error);
     }
     // A hostile body is not answered with a multiple of itself.
     if let Some(more) = causes.len().checked_sub(CAUSES_LIMIT).filter(|more| *more > 0) {
@@ -478,7 +423,6 @@ pub(crate) fn verdict(served: &Served, object: &Value, problems: Problems) -> Re
 
 /// So many problems of one object are told.
 const CAUSES_LIMIT: usize = 100;
-const WRONG_TYPE: &str = "FieldValueTypeInvalid";
 
 /// How messages about bodies begin that are no objects of their kind.
 pub(super) fn unfit(served: &Served) -> String {
@@ -494,36 +438,14 @@ pub(super) fn reset_fields(served: &Served, part: Part) -> Cow<'static, FieldSet
     static NONE: LazyLock<FieldSet> = LazyLock::new(FieldSet::default);
     static STATUS: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of(&["status"]));
     static SPEC: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of(&["spec"]));
-    static ALL_BUT_STATUS: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of(&["spec", "metadata"]));
     Cow::Borrowed(match part {
         Part::Main if served.has_status => &*STATUS,
         Part::Main => &NONE,
-        Part::Status if served.custom.is_some() => &ALL_BUT_STATUS,
+
         Part::Status => return Cow::Owned(FieldSet::of(served.strategy.status_resets)),
         Part::Finalize | Part::EphemeralContainers | Part::Resize => &STATUS,
         Part::Approval => &SPEC,
     })
-}
-
-/// Who a request writes as.
-pub(super) fn writer<'a>(call: &'a Call<'_>, manager: &'a str, reset: &'a FieldSet) -> Writer<'a> {
-    Writer {
-        schema: call.served.schema.as_ref().map(SchemaRef::get),
-        manager,
-        api_version: &call.served.api_version,
-        subresource: &call.info.subresource,
-        reset,
-        now: call.server.env().now(),
-    }
-}
-
-/// Notes who set which fields.
-pub(super) fn track(call: &Call<'_>, old: Option<&Value>, new: &mut Value, part: Part) {
-    let manager = call.manager();
-    let reset = reset_fields(&call.served, part);
-    let writer = writer(call, &manager, &reset);
-    let empty = json!({"apiVersion": new["apiVersion"], "kind": new["kind"], "metadata": {}});
-    *new = managed::update(old.unwrap_or(&empty), std::mem::take(new), &writer);
 }
 
 /// An object in the version in which it is stored.

@@ -27,6 +27,8 @@ pub struct DeleteOptions {
     pub revision: Option<String>,
     /// What becomes of its dependents.
     pub propagation: Option<Propagation>,
+    /// The older way to say so, which is answered with 202 while the object stays.
+    pub orphan_dependents: Option<bool>,
     /// How long a pod has to end.
     pub grace_period_seconds: Option<i64>,
     /// Whether it is only tried.
@@ -125,6 +127,7 @@ impl DeleteOptions {
             uid: given.uid.map(str::to_owned),
             revision: given.revision.map(str::to_owned),
             propagation,
+            orphan_dependents: given.orphan,
             grace_period_seconds: given.grace_period_seconds,
             dry_run,
         })

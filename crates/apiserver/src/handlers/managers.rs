@@ -1,0 +1,130 @@
+//! Who a request writes as, for `metadata.managedFields`. What follows from it is [`machinery::managed`]'s.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use machinery::managed::{self, FieldSet, Version, Writer};
+use machinery::{ApiError, Gvk};
+use serde_json::{Value, json};
+
+use super::{Call, Part, update};
+use crate::canonical;
+use crate::registry::{SchemaRef, Served};
+
+/// Notes that what differs from before is the writer's.
+pub(super) fn track(call: &Call<'_>, part: Part, old: Option<&Value>, new: &mut Value) {
+    let live = match old {
+        Some(old) => old,
+        None => &empty(&call.served.api_version, &call.served.kind),
+    };
+    *new = as_writer(call, part, live, |writer| {
+        managed::update(live, new.take(), &writer)
+    });
+}
+
+/// The object with a configuration applied.
+pub(super) fn apply(
+    call: &Call<'_>,
+    part: Part,
+    old: Option<&Value>,
+    config: &Value,
+) -> Result<Value, ApiError> {
+    let served = &call.served;
+    let empty = &empty(&served.api_version, &served.kind);
+    let live = old.unwrap_or(empty);
+    as_writer(call, part, live, |writer| {
+        managed::apply(live, config, call.options.force, &Writer { empty, ..writer })
+    })
+    .map_err(|error| ApiError::from(error).about(&served.group, &served.plural, &call.info.name))
+}
+
+/// An object in which nothing is set. What it has all the same, nobody comes to manage by creating one.
+pub(super) fn empty(api_version: &str, kind: &str) -> Value {
+    let mut empty = json!({"apiVersion": api_version, "kind": kind});
+    canonical::restore(&mut empty);
+    empty
+}
+
+fn as_writer<T>(call: &Call<'_>, part: Part, live: &Value, write: impl FnOnce(Writer<'_>) -> T) -> T {
+    let served = &call.served;
+    let (reset, nothing) = (update::reset_fields(served, part), FieldSet::default());
+    let others = other_versions(call, live);
+    let others = others.iter().map(|other| Version {
+        api_version: &other.api_version,
+        schema: other.schema.as_ref().map(SchemaRef::get),
+        // For a custom resource Kubernetes knows such fields in the request's version alone.
+        reset: if served.custom.is_some() { &nothing } else { &reset },
+        convert: served.strategy.convert.or(other.strategy.convert),
+    });
+    write(Writer {
+        schema: served.schema.as_ref().map(SchemaRef::get),
+        manager: &call.manager(),
+        api_version: &served.api_version,
+        subresource: &call.info.subresource,
+        reset: &reset,
+        others: &others.collect::<Vec<_>>(),
+        empty: &Value::Null,
+        now: call.server.env().now(),
+    })
+}
+
+/// The other versions of its kind under which fields of an object are managed.
+fn other_versions(call: &Call<'_>, object: &Value) -> Vec<Arc<Served>> {
+    let named = entries(object)
+        .iter()
+        .filter_map(|entry| entry["apiVersion"].as_str());
+    let named: BTreeSet<&str> = named
+        .filter(|version| *version != call.served.api_version)
+        .collect();
+    let served = |version| {
+        call.server
+            .registry
+            .snapshot()
+            .of_kind(&Gvk::new(version, &call.served.kind))
+            .cloned()
+    };
+    named
+        .into_iter()
+        .filter_map(served)
+        .filter(|other| other.storage == call.served.storage)
+        .collect()
+}
+
+fn entries(object: &Value) -> &[Value] {
+    object["metadata"]["managedFields"]
+        .as_array()
+        .map_or(&[], Vec::as_slice)
+}
+
+/// Whether two versions differ in nothing but when their managers wrote.
+pub(super) fn same_but_for_times(new: &Value, old: &Value) -> bool {
+    fn same_but(one: &Value, other: &Value, left_out: &str) -> bool {
+        let rest = |object| update::fields(object).filter(|(field, _)| *field != left_out);
+        rest(one).eq(rest(other))
+    }
+    fn by_manager(object: &Value) -> Vec<&Value> {
+        let mut sorted: Vec<&Value> = entries(object).iter().collect();
+        sorted.sort_by_key(|&entry| {
+            ["manager", "operation", "subresource", "apiVersion"].map(|field| entry[field].as_str())
+        });
+        sorted
+    }
+    same_but(new, old, "metadata")
+        && same_but(&new["metadata"], &old["metadata"], "managedFields")
+        && entries(new).len() == entries(old).len()
+        && by_manager(new)
+            .into_iter()
+            .zip(by_manager(old))
+            .all(|(now, before)| same_but(now, before, "time"))
+}
+
+/// Whether a new version is not worth storing: what was sent has been undone, and no manager has got its first time.
+pub(super) fn is_unchanged(new: &Value, old: &Value) -> bool {
+    let timed = |object| {
+        entries(object)
+            .iter()
+            .filter(|entry| entry["time"].is_string())
+            .count()
+    };
+    same_but_for_times(new, old) && timed(new) == timed(old)
+}
