@@ -52,8 +52,14 @@ fn pair_sources(spec: &mut Value, old: &Value) {
     }
     let (source, reference) = (spec["dataSource"].clone(), &spec["dataSourceRef"]);
     if reference.is_null() {
-        let kind = (source["apiGroup"].as_str().unwrap_or_default(), source["kind"].as_str().unwrap_or_default());
-        let known = matches!(kind, ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot"));
+        let kind = (
+            source["apiGroup"].as_str().unwrap_or_default(),
+            source["kind"].as_str().unwrap_or_default(),
+        );
+        let known = matches!(
+            kind,
+            ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot")
+        );
         if known || !old["dataSource"].is_null() {
             set_field(spec, "dataSourceRef", source);
         } else {
@@ -66,7 +72,9 @@ fn pair_sources(spec: &mut Value, old: &Value) {
 }
 
 fn is_foreign(reference: &Value) -> bool {
-    reference["namespace"].as_str().is_some_and(|name| !name.is_empty())
+    reference["namespace"]
+        .as_str()
+        .is_some_and(|name| !name.is_empty())
 }
 
 fn without_namespace(reference: &Value) -> Value {
@@ -77,9 +85,15 @@ fn without_namespace(reference: &Value) -> Value {
 
 /// The spec of a claim, or of a template of claims.
 pub(crate) fn validate_spec(spec: Field) {
-    access_modes(spec.at("accessModes").required_as("at least 1 access mode is required"));
+    access_modes(
+        spec.at("accessModes")
+            .required_as("at least 1 access mode is required"),
+    );
     spec.at("selector").label_selector();
-    spec.at("resources.requests.storage").called("resources[storage]").required().positive();
+    spec.at("resources.requests.storage")
+        .called("resources[storage]")
+        .required()
+        .positive();
     spec.at("storageClassName").optional().is(dns_subdomain);
     spec.at("volumeMode").one_of(&["Block", "Filesystem"]);
     let [source, reference] = ["dataSource", "dataSourceRef"].map(|name| spec.at(name).then(data_source));
@@ -96,7 +110,12 @@ pub(crate) fn validate_spec(spec: Field) {
 
 /// The access modes of a claim or a volume.
 pub(crate) fn access_modes(modes: Field) {
-    const MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
+    const MODES: [&str; 4] = [
+        "ReadOnlyMany",
+        "ReadWriteMany",
+        "ReadWriteOnce",
+        "ReadWriteOncePod",
+    ];
     for mode in modes.list() {
         modes.holding(mode).one_of(&MODES);
     }
@@ -125,7 +144,10 @@ fn validate_change(claim: Field) {
     let gets_class = class.old().is_null() && (annotated.old().is_null() || annotated.old() == class.value);
     let moved_into_field = gets_class && !annotated.is_set();
     if !moved_into_field && annotated.text() != annotated.old().as_str().unwrap_or_default() {
-        annotated.or_empty().called(CLASS_ANNOTATION).invalid("field is immutable");
+        annotated
+            .or_empty()
+            .called(CLASS_ANNOTATION)
+            .invalid("field is immutable");
     }
     let amount = |value: &Value| Quantity::from_json(value).unwrap_or_else(|_| Quantity::zero());
     let size = spec.at("resources.requests.storage");
@@ -153,20 +175,36 @@ fn validate_change(claim: Field) {
     same_volume_mode(claim);
     let attributes = spec.at("volumeAttributesClassName");
     if attributes.changed() && attributes.is_empty() && claim.has("status.currentVolumeAttributesClassName") {
-        let to = if attributes.is_set() { "empty string" } else { "nil" };
-        attributes.forbidden(format_args!("update to {to} is forbidden when status.currentVolumeAttributesClassName is not nil"));
+        let to = if attributes.is_set() {
+            "empty string"
+        } else {
+            "nil"
+        };
+        attributes.forbidden(format_args!(
+            "update to {to} is forbidden when status.currentVolumeAttributesClassName is not nil"
+        ));
     }
 }
 
 /// Neither a claim nor a volume changes its mode.
 pub(crate) fn same_volume_mode(object: Field) {
     let mode = object.at("spec.volumeMode");
-    mode.called("volumeMode").must(!mode.changed(), "field is immutable");
+    mode.called("volumeMode")
+        .must(!mode.changed(), "field is immutable");
 }
 
 fn validate_status(status: Field) {
-    const STATES: [&str; 5] = ["ControllerResizeInProgress", "ControllerResizeInfeasible", "NodeResizeInProgress", "NodeResizeInfeasible", "NodeResizePending"];
-    status.at("capacity").entries().for_each(|(_, amount)| capacity(amount));
+    const STATES: [&str; 5] = [
+        "ControllerResizeInProgress",
+        "ControllerResizeInfeasible",
+        "NodeResizeInProgress",
+        "NodeResizeInfeasible",
+        "NodeResizePending",
+    ];
+    status
+        .at("capacity")
+        .entries()
+        .for_each(|(_, amount)| capacity(amount));
     let states = status.at("allocatedResourceStatuses");
     for (name, state) in states.entries() {
         let name = json!(name);
@@ -185,7 +223,10 @@ fn validate_status(status: Field) {
 
 /// An amount of storage that something has.
 pub(crate) fn capacity(amount: Field) {
-    amount.must(amount.quantity().is_none_or(|amount| amount.signum() >= 0), "must be a valid resource quantity");
+    amount.must(
+        amount.quantity().is_none_or(|amount| amount.signum() >= 0),
+        "must be a valid resource quantity",
+    );
 }
 
 /// Of Kubernetes' own resources a claim has only one.
@@ -198,7 +239,10 @@ fn resource_name(name: Field) {
 
 /// Warns of a claim or a volume that names its class in the old way.
 pub(crate) fn warn_of_class_annotation(object: Field) {
-    object.at("metadata.annotations").key(CLASS_ANNOTATION).then(|class| class.warn("deprecated since v1.8; use \"storageClassName\" attribute instead"));
+    object
+        .at("metadata.annotations")
+        .key(CLASS_ANNOTATION)
+        .then(|class| class.warn("deprecated since v1.8; use \"storageClassName\" attribute instead"));
 }
 
 /// Warns of fractions of bytes in the spec of a claim, or of a template of claims.
@@ -206,7 +250,10 @@ pub(crate) fn warn_spec(spec: Field) {
     for list in ["resources.requests", "resources.limits"].map(|path| spec.at(path)) {
         let size = list.key("storage");
         if size.quantity().is_some_and(|size| size.milli() % 1_000 != 0) {
-            size.warn(format_args!("fractional byte value {} is invalid, must be an integer", size.value));
+            size.warn(format_args!(
+                "fractional byte value {} is invalid, must be an integer",
+                size.value
+            ));
         }
     }
 }

@@ -21,7 +21,9 @@ pub(crate) fn visit(value: &mut Value, pattern: &str, change: &mut dyn FnMut(&mu
 
 /// Fills in what those places leave out.
 pub(crate) fn default_at(value: &mut Value, pattern: &str, defaults: &Value) {
-    visit(value, pattern, &mut |place| default_object(place, defaults.clone()));
+    visit(value, pattern, &mut |place| {
+        default_object(place, defaults.clone())
+    });
 }
 
 /// Removes fields of those places.

@@ -1,1 +1,114 @@
-//! Tables of rules.
+//! What the server decides about pods. What it refuses is in `workload/refusals.txt`.
+
+use super::*;
+use crate::Problems;
+
+fn created(spec: Value) -> Value {
+    let mut pod = json!({"metadata": {"name": "p", "generation": 1, "labels": {"app": "web"}}, "spec": spec});
+    defaults::pod(&mut pod);
+    create(&mut pod);
+    pod
+}
+
+#[test]
+fn only_the_latest_image_is_always_pulled() {
+    for (policy, images) in [
+        ("Always", ["nginx", "nginx:latest", "Host:5000/a__b/c--d"]),
+        (
+            "IfNotPresent",
+            ["host:5000/nginx:1", "nginx@sha256:0", "Not Valid"],
+        ),
+    ] {
+        for image in images {
+            let pod = created(json!({"containers": [{"image": image}]}));
+            assert_eq!(pod["spec"]["containers"][0]["imagePullPolicy"], policy, "{image}");
+        }
+    }
+}
+
+#[test]
+fn the_class_follows_from_requests_and_limits() {
+    for (limits, class) in [
+        (json!({"cpu": "0", "ephemeral-storage": "1"}), "BestEffort"),
+        (json!({"cpu": "1"}), "Burstable"),
+        (json!({"cpu": "1", "memory": "1"}), "Guaranteed"),
+    ] {
+        let pod = created(json!({"containers": [{"resources": {"limits": limits}}]}));
+        assert_eq!(pod["status"]["qosClass"], class);
+    }
+}
+
+#[test]
+fn a_pod_requests_what_its_containers_need_at_once() {
+    let asking = |cpu, policy| json!({"restartPolicy": policy, "resources": {"requests": {"cpu": cpu}}});
+    for (init, wanted) in [("1", "3"), ("5", "6")] {
+        let pod = created(json!({
+            "resources": {"limits": {"cpu": "9"}},
+            "initContainers": [asking("1", Some("Always")), asking(init, None)],
+            "containers": [asking("2", None)],
+        }));
+        assert_eq!(pod["spec"]["resources"]["requests"]["cpu"], wanted);
+    }
+}
+
+#[test]
+fn label_keys_become_requirements() {
+    let spread = json!({"labelSelector": {}, "matchLabelKeys": ["app", "absent"]});
+    let pod = created(json!({"topologySpreadConstraints": [spread]}));
+    assert_eq!(
+        pod["spec"]["topologySpreadConstraints"][0]["labelSelector"]["matchExpressions"],
+        json!([{"key": "app", "operator": "In", "values": ["web"]}])
+    );
+}
+
+#[test]
+fn only_a_pod_that_may_run_has_a_grace_period() {
+    assert_eq!(grace_period(&created(json!({})), Some(5)), 0);
+    let mut bound = created(json!({"nodeName": "n"}));
+    assert_eq!([None, Some(5)].map(|asked| grace_period(&bound, asked)), [30, 5]);
+    bound["status"]["phase"] = json!("Failed");
+    assert_eq!(grace_period(&bound, None), 0);
+}
+
+#[test]
+fn a_pod_is_bound_once_and_not_while_it_is_gated() {
+    let binding = json!({"metadata": {"annotations": {"by": "me"}}, "target": {"name": "n"}});
+    let mut pod = created(json!({}));
+    subresources::bind(&mut pod, &binding, "now").unwrap();
+    assert_eq!(pod["spec"]["nodeName"], "n");
+    assert_eq!(pod["metadata"]["annotations"]["by"], "me");
+    assert_eq!(pod["status"]["conditions"][0]["type"], "PodScheduled");
+    for mut pod in [pod, created(json!({"schedulingGates": [{"name": "g"}]}))] {
+        assert_eq!(
+            subresources::bind(&mut pod, &binding, "now").unwrap_err().code,
+            409
+        );
+    }
+}
+
+#[test]
+fn warns_of_likely_mistakes() {
+    let pod = created(
+        json!({"nodeSelector": {"beta.kubernetes.io/os": "linux"}, "containers": [{
+            "env": [{"name": "A"}, {"name": "A", "value": "$(A):b"}, {"name": "A"}],
+            "ports": [{"containerPort": 1}, {"containerPort": 1}],
+            "resources": {"requests": {"memory": "100m"}},
+        }]}),
+    );
+    let mut problems = Problems::default();
+    problems.check(&pod, None, warnings::pod);
+    let warnings = problems.take_warnings();
+    let paths: Vec<&str> = warnings
+        .iter()
+        .filter_map(|warning| warning.split(':').next())
+        .collect();
+    assert_eq!(
+        paths,
+        [
+            "spec.nodeSelector[beta.kubernetes.io/os]",
+            "spec.containers[0].resources.requests[memory]",
+            "spec.containers[0].env[2]",
+            "spec.containers[0].ports[1]"
+        ]
+    );
+}
