@@ -136,7 +136,7 @@ impl Namespaces {
             if content.iter().any(|object| !object.head.deleting) {
                 let collection = path(served, name, "");
                 self.api
-                    .delete(&collection, &json!({"kind": "DeleteOptions", "apiVersion": "v1"}))
+                    .delete(&collection, &json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"}))
                     .await?;
             }
             let content = self.content(resource, name).await?;

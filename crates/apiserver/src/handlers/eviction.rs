@@ -20,7 +20,7 @@ use crate::{error, object, respond};
 const ATTEMPTS: u32 = 16;
 /// So many evictions may wait to be seen by who keeps the budget.
 const WAITING_LIMIT: usize = 2_000;
-/// When to try again, in seconds.
+/// When to ask a budget again that is not counted yet, in seconds. One that is spent names no time: clients would wait.
 const RETRY_AFTER: u32 = 10;
 
 /// Evicts a pod: deletes it as the eviction's own options say, if its budget allows it.
@@ -137,7 +137,10 @@ fn judge(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<(usize, Va
     let generation = budget["metadata"]["generation"].as_i64().unwrap_or(0);
     if number("observedGeneration") < generation {
         let why = format!("The disruption budget {budget_name} is still being processed by the server.");
-        return Err(too_many(why));
+        return Err(ApiError {
+            retry_after_seconds: RETRY_AFTER,
+            ..too_many(why)
+        });
     }
     let forbidden = |why: &str| {
         let pod_name = pod["metadata"]["name"].as_str().unwrap_or_default();
@@ -166,7 +169,22 @@ fn judge(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<(usize, Va
     if let Some(pod_name) = pod["metadata"]["name"].as_str() {
         spent["status"]["disruptedPods"][pod_name] = json!(now);
     }
+    if number("disruptionsAllowed") == 1 {
+        mark_spent(&mut spent["status"], now);
+    }
     Ok(Some((index, spent)))
+}
+
+/// Says in a budget's status that it allows no more disruptions.
+fn mark_spent(status: &mut Value, now: &str) {
+    let spent = json!({
+        "type": "DisruptionAllowed", "status": "False", "reason": "InsufficientPods", "message": "",
+        "observedGeneration": status["observedGeneration"], "lastTransitionTime": now,
+    });
+    if let Some(conditions) = strategy::list_mut(status, "conditions") {
+        conditions.retain(|condition| condition["type"] != spent["type"]);
+        conditions.push(spent);
+    }
 }
 
 fn is_ready(pod: &Value) -> bool {
@@ -184,7 +202,6 @@ fn too_many(why: String) -> ApiError {
             message: why,
             field: String::new(),
         }],
-        retry_after_seconds: RETRY_AFTER,
         ..ApiError::new(Reason::TooManyRequests, text)
     }
 }
@@ -215,6 +232,10 @@ mod tests {
             Ok(None) => "free".to_owned(),
             Ok(Some((_, spent))) => {
                 assert_eq!(spent["status"]["disruptedPods"], json!({"p": "now"}));
+                assert_eq!(
+                    spent["status"]["conditions"][0]["status"] == "False",
+                    spent["status"]["disruptionsAllowed"] == 0
+                );
                 format!("left {}", spent["status"]["disruptionsAllowed"])
             }
             Err(error) => {
@@ -260,6 +281,12 @@ mod tests {
             let found = outcome(pod, &[&budget(policy, allowed, current, desired, observed)]);
             assert!(found.starts_with(says), "{policy} {numbers:?}: {found}");
         }
+        let wait = |observed| {
+            judge(&ready, &[&budget("", 0, 2, 2, observed)], "now")
+                .unwrap_err()
+                .retry_after_seconds
+        };
+        assert_eq!([1, 2].map(wait), [RETRY_AFTER, 0]);
         let one = budget("", 1, 3, 2, 2);
         assert!(outcome(&ready, &[&one, &one]).starts_with("500 This pod has more than one"));
         let mut of_others = one.clone();

@@ -274,13 +274,21 @@ async fn evictions_keep_to_the_budget_and_note_what_they_took() {
 async fn a_bound_pod_stays_for_its_grace_period_which_only_shrinks() {
     let (it, _) = with_pod().await;
     let binding = json!({"metadata": {"name": "p"}, "target": {"name": "n"}});
-    it.post("/api/v1/namespaces/default/bindings", binding).await.expect(201);
+    it.post("/api/v1/namespaces/default/bindings", binding)
+        .await
+        .expect(201);
     let uri = format!("{PODS}/p");
-    for (query, left) in [("", 30), ("gracePeriodSeconds=60", 30), ("gracePeriodSeconds=20", 20)] {
+    for (query, left) in [
+        ("", 30),
+        ("gracePeriodSeconds=60", 30),
+        ("gracePeriodSeconds=20", 20),
+    ] {
         it.delete(&format!("{uri}?{query}")).await.expect(200);
         let pod = it.get(&uri).await.expect(200);
         assert_eq!(pod["metadata"]["deletionGracePeriodSeconds"], left, "{query}");
     }
-    it.delete(&format!("{uri}?gracePeriodSeconds=0")).await.expect(200);
+    it.delete(&format!("{uri}?gracePeriodSeconds=0"))
+        .await
+        .expect(200);
     it.get(&uri).await.expect(404);
 }
