@@ -5,8 +5,14 @@
 use source::packed::{self, Malformed, Reader};
 use source::{Key, Object, PackedHead, Resource, Revision};
 
+use crate::encryption::{Encryption, NamedKey};
+use crate::error::KeyError;
+
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
+/// As [`PUT`], but behind the object's key come the name of an encryption key and the rest as its ciphertext, which is
+/// bound to all that stands before it.
+const ENCRYPTED: u8 = 3;
 
 /// A record as read back.
 #[derive(Debug)]
@@ -17,27 +23,54 @@ pub(crate) enum Record {
     Delete(Key, Revision),
 }
 
+/// Why a record is not read.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Unreadable {
+    /// It is none.
+    Malformed,
+    /// The keys do not fit.
+    Key(KeyError),
+}
+
+impl From<Malformed> for Unreadable {
+    fn from(Malformed: Malformed) -> Self {
+        Self::Malformed
+    }
+}
+
 /// Appends a stored version.
-pub(crate) fn put(out: &mut Vec<u8>, object: &Object) {
+pub(crate) fn put(out: &mut Vec<u8>, object: &Object, encryption: &Encryption) {
+    let Some(secret) = encryption.key(&object.key.resource) else {
+        begin(out, PUT, &object.key, object.revision);
+        return put_content(out, object);
+    };
+    let start = out.len();
+    begin(out, ENCRYPTED, &object.key, object.revision);
+    packed::text(out, secret.name());
+    let mut content = Vec::with_capacity(put_size(object) as usize);
+    put_content(&mut content, object);
+    secret.encrypt(object.revision, &out[start..], &mut content);
+    packed::number(out, content.len() as u64);
+    out.extend_from_slice(&content);
+}
+
+fn put_content(out: &mut Vec<u8>, object: &Object) {
     // Destructured so that a new field cannot be forgotten.
     let Object {
-        key,
-        revision,
+        key: _,
+        revision: _,
         json,
         splice,
         head,
         forms: _,
     } = object;
-    out.push(PUT);
-    packed::number(out, revision.0);
-    put_key(out, key);
     out.extend_from_slice(head.as_bytes());
     packed::number(out, *splice as u64);
     packed::number(out, json.len() as u64);
     out.extend_from_slice(json);
 }
 
-/// How many bytes [`put`] appends, at most a few more.
+/// How many bytes [`put`] appends, at most a few more, without [`Encryption::overhead`].
 pub(crate) fn put_size(object: &Object) -> u64 {
     /// What the length of a text takes.
     const LENGTH: usize = 2;
@@ -58,30 +91,65 @@ pub(crate) fn put_size(object: &Object) -> u64 {
 
 /// Appends a removal.
 pub(crate) fn delete(out: &mut Vec<u8>, key: &Key, revision: Revision) {
-    out.push(DELETE);
-    packed::number(out, revision.0);
-    put_key(out, key);
+    begin(out, DELETE, key, revision);
 }
 
-fn put_key(out: &mut Vec<u8>, key: &Key) {
+fn begin(out: &mut Vec<u8>, kind: u8, key: &Key, revision: Revision) {
+    out.push(kind);
+    packed::number(out, revision.0);
     packed::text(out, key.resource.as_str());
     packed::text(out, &key.namespace);
     packed::text(out, &key.name);
 }
 
 /// Reads what the functions above append.
-pub(crate) fn record(reader: &mut Reader<'_>) -> Result<Record, Malformed> {
-    let kind = reader.byte()?;
-    let revision = Revision(reader.number()?);
-    let key = Key {
-        resource: Resource::from(reader.text()?),
-        namespace: reader.text()?.into(),
-        name: reader.text()?.into(),
-    };
-    match kind {
-        DELETE => Ok(Record::Delete(key, revision)),
-        PUT => object(reader, key, revision).map(Record::Put),
-        _ => Err(Malformed),
+#[derive(Debug, Default)]
+pub(crate) struct Decoder {
+    encryption: Encryption,
+    /// How many records were read that would be written with another provider now.
+    pub(crate) stale: u64,
+}
+
+impl Decoder {
+    pub(crate) fn new(encryption: Encryption) -> Self {
+        Self { encryption, stale: 0 }
+    }
+
+    /// The next record.
+    pub(crate) fn record(&mut self, reader: &mut Reader<'_>) -> Result<Record, Unreadable> {
+        let whole = reader.rest();
+        let kind = reader.byte()?;
+        let revision = Revision(reader.number()?);
+        let key = Key {
+            resource: Resource::from(reader.text()?),
+            namespace: reader.text()?.into(),
+            name: reader.text()?.into(),
+        };
+        let name = match kind {
+            DELETE => return Ok(Record::Delete(key, revision)),
+            PUT => None,
+            ENCRYPTED => Some(reader.text()?),
+            _ => return Err(Unreadable::Malformed),
+        };
+        let providers = self.encryption.providers(&key.resource);
+        let Some(place) = providers
+            .iter()
+            .position(|it| it.key().map(NamedKey::name) == name)
+        else {
+            return Err(Unreadable::Key(match name {
+                Some(name) => KeyError::Missing(key, name.to_owned()),
+                None => KeyError::Plain(key),
+            }));
+        };
+        self.stale += u64::from(place > 0);
+        let Some(secret) = providers[place].key() else {
+            return Ok(Record::Put(object(reader, key, revision)?));
+        };
+        let context = &whole[..whole.len() - reader.rest().len()];
+        match secret.decrypt(revision, context, reader.slice()?) {
+            Some(content) => Ok(Record::Put(object(&mut Reader::new(&content), key, revision)?)),
+            None => Err(Unreadable::Key(KeyError::Wrong(key, secret.name().to_owned()))),
+        }
     }
 }
 
@@ -105,6 +173,15 @@ mod tests {
     use source::{Draft, Head};
 
     use super::*;
+    use crate::encryption::{Provider, Resources, Rule};
+
+    fn put(out: &mut Vec<u8>, object: &Object) {
+        super::put(out, object, &Encryption::default());
+    }
+
+    fn record(reader: &mut Reader<'_>) -> Result<Record, Unreadable> {
+        Decoder::default().record(reader)
+    }
 
     fn sample() -> Object {
         let draft = Draft {
@@ -158,13 +235,34 @@ mod tests {
     }
 
     #[test]
+    fn no_byte_of_an_encrypted_record_can_be_changed_not_even_whose_it_is() {
+        let encryption = Encryption::new(vec![Rule {
+            resources: Resources::All,
+            providers: [Provider::Key(NamedKey::new("one", &[7; 32]))].into(),
+        }]);
+        let (object, mut bytes) = (sample(), Vec::new());
+        super::put(&mut bytes, &object, &encryption);
+        assert!(bytes.len() as u64 <= put_size(&object) + encryption.overhead());
+        // Data that is stored today must be read tomorrow.
+        assert_eq!(crc32fast::hash(&bytes), 0x0);
+        let mut decoder = Decoder::new(encryption);
+        let read = decoder.record(&mut Reader::new(&bytes));
+        assert!(matches!(read, Ok(Record::Put(read)) if read.json == object.json));
+        for index in 0..bytes.len() {
+            let mut forged = bytes.clone();
+            forged[index] ^= 2;
+            assert!(decoder.record(&mut Reader::new(&forged)).is_err(), "byte {index}");
+        }
+    }
+
+    #[test]
     fn a_cut_record_is_malformed_at_every_byte() {
         let mut bytes = Vec::new();
         put(&mut bytes, &sample());
         for cut in 0..bytes.len() {
             assert_eq!(
                 record(&mut Reader::new(&bytes[..cut])).map(|_| ()),
-                Err(Malformed),
+                Err(Unreadable::Malformed),
                 "cut at {cut}"
             );
         }

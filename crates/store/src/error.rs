@@ -2,6 +2,8 @@
 
 use std::io;
 
+use source::Key;
+
 /// Why a store does not open. Nothing was changed on disk then.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
@@ -33,6 +35,9 @@ pub enum OpenError {
         /// The newest that this program reads.
         known: u32,
     },
+    /// The files are whole, but the keys do not fit them.
+    #[error(transparent)]
+    Key(#[from] KeyError),
     /// Bytes that were durable have changed or vanished. Opening would lose acknowledged writes.
     #[error(
         "\"{file}\" is damaged at byte {offset}: {reason}; restore a backup, or move the file away to go without it"
@@ -45,4 +50,22 @@ pub enum OpenError {
         /// What is wrong.
         reason: String,
     },
+}
+
+/// Why an object cannot be read with the providers of its resource.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KeyError {
+    /// No key has the name.
+    #[error("{0} is encrypted with the key {1:?}: give an encryption configuration that has this key for it")]
+    Missing(Key, String),
+    /// The key of this name does not decrypt it.
+    #[error(
+        "{0} cannot be decrypted with the key {1:?}: its secret is not the one that it was written with, or the file was tampered with"
+    )]
+    Wrong(Key, String),
+    /// Plain text is not accepted.
+    #[error(
+        "{0} is not encrypted yet: start once with the provider `identity` behind the keys in the encryption configuration"
+    )]
+    Plain(Key),
 }

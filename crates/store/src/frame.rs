@@ -6,7 +6,7 @@
 /// The format that this program writes, and the newest that it reads.
 pub(crate) const VERSION: u32 = 1;
 
-/// Not UTF-8, so it is never part of an object's JSON.
+/// Not UTF-8, so it is never part of an object's JSON, and of a ciphertext only by chance.
 const MARK: [u8; 4] = [0xf8, b'f', b'r', 0xff];
 
 /// Bytes in front of a frame's payload.

@@ -1,6 +1,7 @@
 //! Bodies for fuzzers: each takes any bytes, and must neither panic nor allocate without bound.
 
 use crate::archive;
+use crate::codec::Decoder;
 use crate::frame::{Header, Kind};
 use crate::recover::{self, Log};
 use crate::state::Limits;
@@ -18,7 +19,7 @@ pub fn fuzz_segment(bytes: &[u8]) {
     for is_last in [true, false] {
         // Any bytes may be refused; what matters is how.
         Log::at(&header, LIMITS)
-            .replay(header.segment, bytes, is_last)
+            .replay(header.segment, bytes, is_last, &mut Decoder::default())
             .ok();
     }
 }
@@ -30,7 +31,14 @@ pub fn fuzz_snapshot(bytes: &[u8]) {
         revision.copy_from_slice(part);
     }
     // Any bytes may be refused; what matters is how.
-    recover::load("fuzz", u64::from_le_bytes(revision), bytes, LIMITS).ok();
+    recover::load(
+        "fuzz",
+        u64::from_le_bytes(revision),
+        bytes,
+        LIMITS,
+        &mut Decoder::default(),
+    )
+    .ok();
 }
 
 /// Reads the bytes as an archive of which nothing is kept.

@@ -46,17 +46,23 @@ impl Lane {
         }
     }
 
-    /// The first events behind a revision, at most `limit`.
+    /// The first events behind a revision: one, or as many as have at most so many bytes of JSON.
     ///
     /// # Errors
     /// [`Error::Expired`]: some of them are gone.
-    pub(crate) fn after(&self, asked: Revision, limit: usize) -> Result<Vec<Arc<Event>>, Error> {
+    pub(crate) fn after(&self, asked: Revision, bytes: usize) -> Result<Vec<Arc<Event>>, Error> {
         let oldest = self.evicted;
         if asked < oldest {
             return Err(Error::Expired { asked, oldest });
         }
         let first = self.events.partition_point(|event| event.revision() <= asked);
-        Ok(self.events.range(first..).take(limit).cloned().collect())
+        let mut taken = 0;
+        let fitting = self.events.range(first..).take_while(|event| {
+            let is_first = taken == 0;
+            taken += event.object.json.len();
+            is_first || taken <= bytes
+        });
+        Ok(fitting.cloned().collect())
     }
 
     /// Whether nothing has happened behind a revision.

@@ -7,6 +7,7 @@
 pub mod archive;
 mod codec;
 mod decide;
+pub mod encryption;
 mod error;
 mod frame;
 pub mod fuzz;
@@ -23,7 +24,7 @@ mod store;
 mod watch;
 mod writer;
 
-pub use error::OpenError;
+pub use error::{KeyError, OpenError};
 pub use options::{Mode, Options};
 pub use stats::Stats;
 pub use store::{Copied, Store};

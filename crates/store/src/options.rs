@@ -2,6 +2,8 @@
 
 use clock::Env;
 
+use crate::encryption::Encryption;
+
 /// How a store is set up.
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -28,6 +30,8 @@ pub struct Options {
     /// Begin a new incarnation, as after a backup was restored: the revision jumps by 2^32, everything before is
     /// expired. There must be a store (or a whole backup of one). Default false.
     pub new_incarnation: bool,
+    /// What is encrypted in log, snapshots and backups. Default nothing.
+    pub encryption: Encryption,
 }
 
 impl Options {
@@ -43,6 +47,7 @@ impl Options {
             reserve_bytes: 512 << 10,
             queue: 4_096,
             new_incarnation: false,
+            encryption: Encryption::default(),
         }
     }
 }

@@ -7,10 +7,10 @@ use std::io;
 use std::sync::Arc;
 
 use clock::disk::Disk;
-use source::packed::{Malformed, Reader};
+use source::packed::Reader;
 use source::{Event, EventKind, Forms, Key, Object, Revision};
 
-use crate::codec::{self, Record};
+use crate::codec::{Decoder, Record, Unreadable};
 use crate::error::OpenError;
 use crate::frame::{self, BadHeader, FRAME, HEADER, Header, Kind};
 use crate::state::{Dropped, Limits, State};
@@ -92,7 +92,8 @@ pub(crate) fn disk_error(action: &'static str, file: &str) -> impl FnOnce(io::Er
     }
 }
 
-fn damaged(file: &str, offset: usize, reason: String) -> OpenError {
+/// What is wrong where in a file.
+pub(crate) fn damaged(file: &str, offset: usize, reason: String) -> OpenError {
     OpenError::Damaged {
         file: file.to_owned(),
         offset: offset as u64,
@@ -112,10 +113,14 @@ fn bad_header(file: &str, bad: BadHeader) -> OpenError {
 }
 
 /// Reads everything; changes nothing on disk.
-pub(crate) fn recover(disk: &dyn Disk, limits: Limits) -> Result<Recovered, OpenError> {
+pub(crate) fn recover(
+    disk: &dyn Disk,
+    limits: Limits,
+    decoder: &mut Decoder,
+) -> Result<Recovered, OpenError> {
     disk.sync_directory().map_err(disk_error("sync", ""))?;
     let files = files(disk).map_err(disk_error("list", ""))?;
-    let base = newest_snapshot(disk, &files, limits)?;
+    let base = newest_snapshot(disk, &files, limits, decoder)?;
     let snapshot_size = base.bytes;
     let mut log = Log::new(base, limits);
     let mut segments: Vec<u64> = files
@@ -132,7 +137,7 @@ pub(crate) fn recover(disk: &dyn Disk, limits: Limits) -> Result<Recovered, Open
     let count = segments.len();
     for (index, number) in segments.into_iter().enumerate() {
         let bytes = read(disk, &segment::name(number))?;
-        log.replay(number, &bytes, index + 1 == count)?;
+        log.replay(number, &bytes, index + 1 == count, decoder)?;
     }
     let Log {
         state,
@@ -144,7 +149,6 @@ pub(crate) fn recover(disk: &dyn Disk, limits: Limits) -> Result<Recovered, Open
         base,
         damage,
         ended: _,
-        dropped: _,
     } = log;
     if let Some((revision, damage)) = damage {
         if tail.is_none() || state.revision().0 < revision {
@@ -185,7 +189,12 @@ struct Base {
     damage: Option<(u64, OpenError)>,
 }
 
-fn newest_snapshot(disk: &dyn Disk, files: &Files, limits: Limits) -> Result<Base, OpenError> {
+fn newest_snapshot(
+    disk: &dyn Disk,
+    files: &Files,
+    limits: Limits,
+    decoder: &mut Decoder,
+) -> Result<Base, OpenError> {
     let mut base = Base {
         found: None,
         bytes: 0,
@@ -194,13 +203,13 @@ fn newest_snapshot(disk: &dyn Disk, files: &Files, limits: Limits) -> Result<Bas
     for revision in files.snapshots.iter().rev() {
         let name = snapshot::name(Revision(*revision));
         let bytes = read(disk, &name)?;
-        match load(&name, *revision, &bytes, limits) {
+        match load(&name, *revision, &bytes, limits, decoder) {
             Ok(found) => {
                 base.found = Some(found);
                 base.bytes = bytes.len() as u64;
                 break;
             }
-            Err(error @ OpenError::Format { .. }) => return Err(error),
+            Err(error @ (OpenError::Format { .. } | OpenError::Key(_))) => return Err(error),
             Err(error @ (OpenError::Damaged { .. } | OpenError::Disk { .. } | OpenError::Missing)) => {
                 base.damage.get_or_insert((*revision, error));
             }
@@ -215,6 +224,7 @@ pub(crate) fn load(
     revision: u64,
     bytes: &[u8],
     limits: Limits,
+    decoder: &mut Decoder,
 ) -> Result<(Header, State), OpenError> {
     let (header, salt) = Header::decode(Kind::Snapshot, bytes).map_err(|bad| bad_header(name, bad))?;
     if header.revision != revision {
@@ -223,17 +233,12 @@ pub(crate) fn load(
     }
     let mut state = State::new(Revision(revision), limits);
     let mut stray = None;
-    snapshot::read(bytes, &header, salt, |object| {
+    snapshot::read(bytes, &header, salt, decoder, |object| {
         if object.revision.0 > revision || state.get(&object.key).is_some() {
             stray.get_or_insert_with(|| object.key.to_string());
         } else {
             state.load(Arc::new(object));
         }
-    })
-    .map_err(|(offset, reason)| OpenError::Damaged {
-        file: name.to_owned(),
-        offset,
-        reason,
     })?;
     match stray {
         Some(key) => Err(damaged(name, 0, format!("{key} does not belong here"))),
@@ -254,7 +259,6 @@ pub(crate) struct Log {
     damage: Option<(u64, OpenError)>,
     /// Where the last segment's frames ended.
     ended: Option<(String, usize)>,
-    dropped: Dropped,
 }
 
 impl Log {
@@ -278,7 +282,6 @@ impl Log {
             log_bytes: 0,
             damage,
             ended: None,
-            dropped: Dropped::default(),
         }
     }
 
@@ -294,15 +297,22 @@ impl Log {
     }
 
     /// Replays one segment.
-    pub(crate) fn replay(&mut self, number: u64, bytes: &[u8], is_last: bool) -> Result<(), OpenError> {
+    pub(crate) fn replay(
+        &mut self,
+        number: u64,
+        bytes: &[u8],
+        is_last: bool,
+        decoder: &mut Decoder,
+    ) -> Result<(), OpenError> {
         let name = segment::name(number);
         let (header, salt) = Header::decode(Kind::Segment, bytes).map_err(|bad| bad_header(&name, bad))?;
         self.check_header(&name, number, &header)?;
         let mut last = 0..HEADER;
         let mut offset = HEADER;
         while let Some(payload) = frame::read(bytes, offset, salt) {
-            self.batch(payload)
-                .map_err(|reason| damaged(&name, offset, reason.to_owned()))?;
+            self.batch(payload, decoder, |reason| {
+                damaged(&name, offset, reason.to_owned())
+            })?;
             let end = offset + FRAME + payload.len();
             last = offset..end;
             offset = end;
@@ -311,7 +321,6 @@ impl Log {
             let reason = format!("a checksum is wrong, but the log goes on at byte {found}");
             return Err(damaged(&name, offset, reason));
         }
-        self.dropped = Dropped::default();
         if bytes.len() > offset {
             self.untrimmed.push((number, offset as u64));
         }
@@ -349,21 +358,30 @@ impl Log {
             .map_or_else(|| damaged(&file, offset, reason), |(_, damage)| damage))
     }
 
-    fn batch(&mut self, payload: &[u8]) -> Result<(), &'static str> {
-        let unreadable = |Malformed| "a batch cannot be read though its checksum is right";
+    fn batch(
+        &mut self,
+        payload: &[u8],
+        decoder: &mut Decoder,
+        damage: impl Fn(&str) -> OpenError,
+    ) -> Result<(), OpenError> {
         let mut reader = Reader::new(payload);
-        if reader.byte().map_err(unreadable)? != BATCH {
-            return Err("a batch is of an unknown kind");
+        if reader.byte() != Ok(BATCH) {
+            return Err(damage("a batch is of an unknown kind"));
         }
+        let mut dropped = Dropped::default();
         while !reader.is_done() {
-            let event = match codec::record(&mut reader).map_err(unreadable)? {
-                Record::Put(object) => self.put(object),
-                Record::Delete(key, revision) => self.delete(&key, revision)?,
+            let event = match decoder.record(&mut reader) {
+                Ok(Record::Put(object)) => self.put(object),
+                Ok(Record::Delete(key, revision)) => self.delete(&key, revision).map_err(&damage)?,
+                Err(Unreadable::Key(error)) => return Err(error.into()),
+                Err(Unreadable::Malformed) => {
+                    return Err(damage("a batch cannot be read though its checksum is right"));
+                }
             };
             if Some(event.revision().0) != self.state.revision().0.checked_add(1) {
-                return Err("revisions do not follow one another");
+                return Err(damage("revisions do not follow one another"));
             }
-            self.state.apply(Arc::new(event), &mut self.dropped);
+            self.state.apply(Arc::new(event), &mut dropped);
         }
         Ok(())
     }

@@ -26,7 +26,7 @@ impl Shortage {
 impl Writer {
     /// After opening: keeps room back, and makes a snapshot if the log is much longer than what is alive.
     pub(crate) fn begin(&mut self) -> Result<(), Failure> {
-        let stored = self.shared.read().stored();
+        let stored = self.stored();
         if !self.segment.keep_back(self.room(0).all())? {
             self.relieve()?;
         } else if room::is_long(self.snapshot_bytes, stored, self.log_bytes) {
@@ -38,9 +38,15 @@ impl Writer {
         Ok(())
     }
 
+    /// About how many bytes a snapshot takes, rather more than less.
+    fn stored(&self) -> u64 {
+        let state = self.shared.read();
+        state.stored() + state.size().0 as u64 * self.encryption.overhead()
+    }
+
     /// What is to be kept back once `more` bytes are stored.
     pub(crate) fn room(&self, more: u64) -> Room {
-        Room::new(self.reserve_bytes, self.shared.read().stored() + more)
+        Room::new(self.reserve_bytes, self.stored() + more)
     }
 
     /// Makes the frame in the buffer durable, if need be after making room.
@@ -100,7 +106,7 @@ impl Writer {
         let waited = self.is_snapshotting();
         // It may just be about to remove what it replaces.
         self.reap()?;
-        let stored = self.shared.read().stored();
+        let stored = self.stored();
         let replaced = self.log_bytes + self.snapshot_size;
         let is_hopeless = self.shortage.hopeless.is_some_and(|tried| stored > tried / 4 * 3);
         if is_hopeless || !room::is_worthwhile(self.reserve_bytes, stored, replaced) {
@@ -134,7 +140,7 @@ impl Writer {
         let objects = self.shared.read().all();
         header.kind = Kind::Snapshot;
         header.count = objects.len() as u64;
-        match make_snapshot(self.disk.as_ref(), &header, &objects) {
+        match make_snapshot(self.disk.as_ref(), &header, &objects, &self.encryption) {
             Ok(bytes) => {
                 tracing::debug!(bytes, "made a snapshot of the object store to free room");
                 self.shared.counters.snapshots.add(1);

@@ -7,8 +7,11 @@ use clock::disk::Disk;
 use source::packed::{Malformed, Reader};
 use source::{Object, Revision};
 
-use crate::codec::{self, Record};
+use crate::codec::{self, Decoder, Record, Unreadable};
+use crate::encryption::Encryption;
+use crate::error::OpenError;
 use crate::frame::{self, HEADER, Header};
+use crate::recover::damaged;
 use crate::segment::{Failure, failure, fatal};
 
 /// Where a snapshot is made before it gets its name.
@@ -27,8 +30,13 @@ pub(crate) fn name(revision: Revision) -> String {
 
 /// Writes a snapshot durably: temporary file, sync, rename, sync of the directory. Its size in bytes is the answer.
 /// When there is no room nothing is left of it.
-pub(crate) fn write(disk: &dyn Disk, header: &Header, objects: &[Arc<Object>]) -> Result<u64, Failure> {
-    let result = write_temporary(disk, header, objects);
+pub(crate) fn write(
+    disk: &dyn Disk,
+    header: &Header,
+    objects: &[Arc<Object>],
+    encryption: &Encryption,
+) -> Result<u64, Failure> {
+    let result = write_temporary(disk, header, objects, encryption);
     if matches!(result, Err(Failure::Full)) {
         match disk.remove(TEMPORARY) {
             Ok(()) => {}
@@ -45,7 +53,12 @@ pub(crate) fn write(disk: &dyn Disk, header: &Header, objects: &[Arc<Object>]) -
     Ok(bytes)
 }
 
-fn write_temporary(disk: &dyn Disk, header: &Header, objects: &[Arc<Object>]) -> Result<u64, Failure> {
+fn write_temporary(
+    disk: &dyn Disk,
+    header: &Header,
+    objects: &[Arc<Object>],
+    encryption: &Encryption,
+) -> Result<u64, Failure> {
     let mut file = disk
         .create(TEMPORARY)
         .map_err(|error| failure("create", TEMPORARY, &error))?;
@@ -67,7 +80,7 @@ fn write_temporary(disk: &dyn Disk, header: &Header, objects: &[Arc<Object>]) ->
             if buffer.len() >= CHUNK {
                 break;
             }
-            codec::put(&mut buffer, object);
+            codec::put(&mut buffer, object, encryption);
             rest = behind;
         }
         frame::end(&mut buffer, salt);
@@ -81,37 +94,38 @@ fn write_temporary(disk: &dyn Disk, header: &Header, objects: &[Arc<Object>]) ->
     Ok(offset)
 }
 
-/// What is wrong with a snapshot: where, and what.
-pub(crate) type Damage = (u64, String);
-
 /// Reads the objects of a snapshot whose header is already read.
 pub(crate) fn read(
     file: &[u8],
     header: &Header,
     salt: u32,
+    decoder: &mut Decoder,
     mut load: impl FnMut(Object),
-) -> Result<(), Damage> {
+) -> Result<(), OpenError> {
     let mut offset = HEADER;
     let mut count = 0;
     loop {
-        let damage = |reason: &str| (offset as u64, reason.to_owned());
+        let damage = |reason: &str| damaged(&name(Revision(header.revision)), offset, reason.to_owned());
         let payload =
             frame::read(file, offset, salt).ok_or_else(|| damage("a checksum of the snapshot is wrong"))?;
         let mut reader = Reader::new(payload);
         match reader.byte() {
             Ok(OBJECTS) => {
                 while !reader.is_done() {
-                    let Ok(Record::Put(object)) = codec::record(&mut reader) else {
-                        return Err(damage("an object of the snapshot cannot be read"));
-                    };
+                    match decoder.record(&mut reader) {
+                        Ok(Record::Put(object)) => load(object),
+                        Err(Unreadable::Key(error)) => return Err(error.into()),
+                        Ok(Record::Delete(..)) | Err(Unreadable::Malformed) => {
+                            return Err(damage("an object of the snapshot cannot be read"));
+                        }
+                    }
                     count += 1;
-                    load(object);
                 }
             }
             Ok(END) if count == header.count => return Ok(()),
             Ok(END) => {
                 let reason = format!("the snapshot has {count} objects of {}", header.count);
-                return Err((offset as u64, reason));
+                return Err(damage(&reason));
             }
             Ok(_) | Err(Malformed) => return Err(damage("a part of the snapshot is of an unknown kind")),
         }

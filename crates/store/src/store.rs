@@ -12,11 +12,13 @@ use source::{
 };
 use tokio::sync::{mpsc, oneshot};
 
+use crate::codec::Decoder;
+use crate::encryption::Encryption;
 use crate::error::OpenError;
 use crate::frame::{Header, Kind};
 use crate::options::{Mode, Options};
 use crate::recover::{self, Recovered, disk_error};
-use crate::segment::{Failure, Segment};
+use crate::segment::{Failure, Segment, fatal};
 use crate::snapshot;
 use crate::state::{Limits, Progress, Scan};
 use crate::stats::Stats;
@@ -41,6 +43,7 @@ pub struct Store {
     backend: Backend,
     object_limit: usize,
     incarnation: u128,
+    encryption: Encryption,
 }
 
 enum Backend {
@@ -63,24 +66,35 @@ enum Command {
 }
 
 impl Store {
-    /// Opens the store on a disk, or makes a new one there. Blocks while it reads.
+    /// Opens the store on a disk, or makes a new one there. Blocks while it reads. Once it is open, no file holds
+    /// anything that is not encrypted as [`Options::encryption`] says.
     ///
     /// # Errors
     /// [`OpenError::Damaged`] if acknowledged writes would be lost, [`OpenError::Format`] if a newer program wrote
     /// the files, [`OpenError::Missing`] if a new incarnation shall begin of nothing (as of a backup that was not
-    /// finished), [`OpenError::Disk`] if the disk refuses.
+    /// finished), [`OpenError::Key`] if the keys do not fit, [`OpenError::Disk`] if the disk refuses.
     pub fn open(disk: Arc<dyn Disk>, options: Options, mode: Mode) -> Result<Arc<Self>, OpenError> {
         let limits = Limits {
             events: options.window_events,
             bytes: options.window_bytes,
         };
-        let mut recovered = recover::recover(disk.as_ref(), limits)?;
+        let mut decoder = Decoder::new(options.encryption.clone());
+        let mut recovered = recover::recover(disk.as_ref(), limits, &mut decoder)?;
         if options.new_incarnation && recovered.incarnation.is_none() {
             return Err(OpenError::Missing);
         }
         writer::tidy(disk.as_ref(), recovered.base.as_ref(), &recovered.untrimmed)
             .map_err(disk_error("tidy", ""))?;
         let incarnation = match (recovered.incarnation, options.new_incarnation) {
+            (Some(incarnation), false) if decoder.stale > 0 => {
+                rewrite(disk.as_ref(), incarnation, &options, &mut recovered)
+                    .map_err(open_failure("change the encryption of"))?;
+                tracing::info!(
+                    records = decoder.stale,
+                    "the object store was rewritten with the first encryption providers"
+                );
+                incarnation
+            }
             (Some(incarnation), false) => incarnation,
             (Some(_), true) => begin_incarnation(disk.as_ref(), &options, &mut recovered)?,
             (None, _) => random(&options),
@@ -132,6 +146,7 @@ impl Store {
             log_bytes,
             snapshot_size,
             reserve_bytes: options.reserve_bytes,
+            encryption: options.encryption.clone(),
         });
         writer.begin().map_err(open_failure("prepare the log"))?;
         let backend = match mode {
@@ -143,6 +158,7 @@ impl Store {
             backend,
             object_limit: options.object_limit,
             incarnation,
+            encryption: options.encryption,
         }))
     }
 
@@ -217,21 +233,27 @@ impl Store {
             let state = self.shared.read();
             (state.all(), state.revision())
         };
-        copy(disk, self.incarnation, &objects, revision)
+        copy(disk, self.incarnation, &objects, revision, &self.encryption)
     }
 
     /// The same of a store that nobody has open, which is only read.
     ///
     /// # Errors
     /// As [`Store::open`]; [`OpenError::Missing`] if there is none.
-    pub fn backup_closed(from: &dyn Disk, to: &dyn Disk) -> Result<Copied, OpenError> {
-        let recovered = recover::recover(from, Limits { events: 1, bytes: 1 })?;
+    pub fn backup_closed(
+        from: &dyn Disk,
+        to: &dyn Disk,
+        encryption: &Encryption,
+    ) -> Result<Copied, OpenError> {
+        let mut decoder = Decoder::new(encryption.clone());
+        let recovered = recover::recover(from, Limits { events: 1, bytes: 1 }, &mut decoder)?;
         let incarnation = recovered.incarnation.ok_or(OpenError::Missing)?;
         copy(
             to,
             incarnation,
             &recovered.state.all(),
             recovered.state.revision(),
+            encryption,
         )
     }
 
@@ -329,6 +351,7 @@ fn copy(
     incarnation: u128,
     objects: &[Arc<Object>],
     revision: Revision,
+    encryption: &Encryption,
 ) -> Result<Copied, OpenError> {
     let header = Header {
         kind: Kind::Snapshot,
@@ -337,7 +360,7 @@ fn copy(
         revision: revision.0,
         count: objects.len() as u64,
     };
-    snapshot::write(disk, &header, objects).map_err(open_failure("write a backup"))?;
+    snapshot::write(disk, &header, objects, encryption).map_err(open_failure("write a backup"))?;
     Ok(Copied {
         revision,
         objects: header.count,
@@ -379,19 +402,30 @@ fn begin_incarnation(
     let incarnation = random(options);
     let revision = Revision(recovered.state.revision().0 + JUMP);
     recovered.state.jump(revision);
+    rewrite(disk, incarnation, options, recovered).map_err(open_failure("begin a new incarnation"))?;
+    Ok(incarnation)
+}
+
+/// Replaces all files by a snapshot of what was recovered from them, for good.
+fn rewrite(
+    disk: &dyn Disk,
+    incarnation: u128,
+    options: &Options,
+    recovered: &mut Recovered,
+) -> Result<(), Failure> {
     let objects = recovered.state.all();
     let header = Header {
         kind: Kind::Snapshot,
         incarnation,
         segment: recovered.next_segment,
-        revision: revision.0,
+        revision: recovered.state.revision().0,
         count: objects.len() as u64,
     };
-    recovered.snapshot_size =
-        make_snapshot(disk, &header, &objects).map_err(open_failure("begin a new incarnation"))?;
+    recovered.snapshot_size = make_snapshot(disk, &header, &objects, &options.encryption)?;
     recovered.tail = None;
     recovered.log_bytes = 0;
-    Ok(incarnation)
+    disk.sync_directory()
+        .map_err(|error| fatal("sync the directory of", "a snapshot", &error))
 }
 
 fn start(writer: Writer, queue: usize) -> std::io::Result<Backend> {

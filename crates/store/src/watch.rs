@@ -11,8 +11,8 @@ use crate::history::Lane;
 use crate::state::State;
 use crate::writer::Shared;
 
-/// Events taken under one lock.
-const AT_ONCE: usize = 512;
+/// Bytes of events taken at once: all that a watcher who stalls keeps from leaving the window.
+const AT_ONCE: usize = 48 << 10;
 
 /// A cursor: everything of a resource up to a revision is seen.
 #[derive(Debug)]

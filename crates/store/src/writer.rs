@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 
 use crate::codec;
 use crate::decide::decide;
+use crate::encryption::Encryption;
 use crate::frame::{self, Header, Kind};
 use crate::options::Mode;
 use crate::recover::{self, BATCH};
@@ -110,6 +111,7 @@ pub(crate) struct Writer {
     /// Bytes of the newest snapshot.
     pub(crate) snapshot_size: u64,
     pub(crate) reserve_bytes: u64,
+    pub(crate) encryption: Encryption,
     pub(crate) shortage: Shortage,
     pub(crate) buffer: Vec<u8>,
     snapshotting: Option<Snapshotting>,
@@ -128,6 +130,7 @@ pub(crate) struct Parts {
     pub(crate) log_bytes: u64,
     pub(crate) snapshot_size: u64,
     pub(crate) reserve_bytes: u64,
+    pub(crate) encryption: Encryption,
 }
 
 impl Writer {
@@ -144,6 +147,7 @@ impl Writer {
             log_bytes,
             snapshot_size,
             reserve_bytes,
+            encryption,
         } = parts;
         Self {
             shared,
@@ -156,6 +160,7 @@ impl Writer {
             log_bytes,
             snapshot_size,
             reserve_bytes,
+            encryption,
             shortage: Shortage::default(),
             buffer: Vec::new(),
             snapshotting: None,
@@ -242,7 +247,7 @@ impl Writer {
                     let object = event.object.clone();
                     let newest = match event.kind {
                         EventKind::Added | EventKind::Modified => {
-                            codec::put(&mut self.buffer, &object);
+                            codec::put(&mut self.buffer, &object, &self.encryption);
                             let is_update = event.kind == EventKind::Modified;
                             need = need.max(Need::of_put(is_update, object.json.len()));
                             Some(object.clone())
@@ -355,8 +360,8 @@ impl Writer {
             count: objects.len() as u64,
         };
         let log_bytes = std::mem::take(&mut self.log_bytes);
-        let disk = self.disk.clone();
-        let job = move || make_snapshot(disk.as_ref(), &header, &objects);
+        let (disk, encryption) = (self.disk.clone(), self.encryption.clone());
+        let job = move || make_snapshot(disk.as_ref(), &header, &objects, &encryption);
         match self.mode {
             Mode::Inline => self.settle(job(), log_bytes),
             Mode::Thread => {
@@ -442,8 +447,9 @@ pub(crate) fn make_snapshot(
     disk: &dyn Disk,
     header: &Header,
     objects: &[Arc<Object>],
+    encryption: &Encryption,
 ) -> Result<u64, Failure> {
-    let bytes = snapshot::write(disk, header, objects)?;
+    let bytes = snapshot::write(disk, header, objects, encryption)?;
     remove_old(disk, header).map_err(|error| fatal("remove", "what a snapshot replaces", &error))?;
     Ok(bytes)
 }
@@ -460,7 +466,8 @@ pub(crate) fn tidy(disk: &dyn Disk, base: Option<&Header>, untrimmed: &[(u64, u6
     for (number, end) in untrimmed {
         disk.open(&segment::name(*number))?.truncate(*end)?;
     }
-    Ok(())
+    // What was removed may hold what is encrypted since: it must not come back.
+    base.map_or(Ok(()), |_| disk.sync_directory())
 }
 
 /// Removes segments and snapshots that a durable snapshot replaces.

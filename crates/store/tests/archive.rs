@@ -11,6 +11,7 @@ use clock::disk::{Disk, SimDisk};
 use common::{content, open, put, small};
 use source::{ObjectSource, Revision};
 use store::archive::{Archive, ArchiveError, Contents, unpack};
+use store::encryption::Encryption;
 use store::{Copied, Mode, Options, Store};
 
 #[derive(Clone, Default)]
@@ -154,7 +155,9 @@ async fn a_store_goes_through_an_archive_running_or_closed() {
     let revision = store.revision();
     drop(store);
     let files = disk.list().unwrap();
-    let closed = archive(|archive| Store::backup_closed(&disk, &archive.folder("store").unwrap()).unwrap());
+    let closed = archive(|archive| {
+        Store::backup_closed(&disk, &archive.folder("store").unwrap(), &Encryption::default()).unwrap()
+    });
     assert_eq!(disk.list().unwrap(), files, "it is only read");
     for bytes in [running, closed] {
         let (contents, copy) = read(&bytes, "store").unwrap();
@@ -169,6 +172,6 @@ async fn a_store_goes_through_an_archive_running_or_closed() {
         let restored = open(&*copy, options, Mode::Inline).unwrap();
         assert_eq!(content(&restored).await, before);
     }
-    let nothing = Store::backup_closed(&SimDisk::new(1), &SimDisk::new(2));
+    let nothing = Store::backup_closed(&SimDisk::new(1), &SimDisk::new(2), &Encryption::default());
     assert!(matches!(nothing, Err(store::OpenError::Missing)));
 }

@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use clock::disk::SimDisk;
 use common::asking::{Ask, AskingDisk, Change};
-use common::{Outcome, check, content, open, put, run, small, workload};
+use common::{Outcome, check, content, encrypted, open, put, run, small, workload};
 use source::{Error, ObjectSource};
-use store::{Mode, OpenError};
+use store::{Mode, OpenError, Options};
 
 /// How many steps the workload takes on a good disk.
-async fn steps() -> u64 {
+async fn steps(options: &Options) -> u64 {
     let disk = SimDisk::new(0);
-    let store = open(&disk, small(), Mode::Inline).unwrap();
+    let store = open(&disk, options.clone(), Mode::Inline).unwrap();
     let mut outcome = Outcome::default();
     run(&store, &workload(), &mut outcome).await;
     assert!(outcome.error.is_none());
@@ -26,12 +26,12 @@ async fn steps() -> u64 {
 }
 
 /// Crashes at a step, opens again (crashing now and then while it opens), writes on, opens once more.
-async fn crash_at(step: u64, seed: u64, mode: Mode) {
+async fn crash_at(step: u64, seed: u64, mode: Mode, options: &Options) {
     let disk = SimDisk::new(seed);
     disk.crash_at(step);
     let mut outcome = Outcome::default();
     let context = format!("step {step}, seed {seed}, {mode:?}");
-    if let Ok(store) = open(&disk, small(), mode) {
+    if let Ok(store) = open(&disk, options.clone(), mode) {
         run(&store, &workload(), &mut outcome).await;
         if let Some(error) = &outcome.error {
             assert!(matches!(error, Error::Closed(_)), "{context}: {error}");
@@ -44,7 +44,7 @@ async fn crash_at(step: u64, seed: u64, mode: Mode) {
             disk.crash_at(disk.steps() + crashes);
             crashes -= 1;
         }
-        match open(&disk, small(), Mode::Inline) {
+        match open(&disk, options.clone(), Mode::Inline) {
             Ok(store) if !disk.is_crashed() => break store,
             Ok(_) => {}
             Err(OpenError::Disk { .. }) if disk.is_crashed() => {}
@@ -57,16 +57,50 @@ async fn crash_at(step: u64, seed: u64, mode: Mode) {
     assert!(outcome.error.is_none(), "{context}: {:?}", outcome.error);
     drop(store);
     disk.restart();
-    let store = open(&disk, small(), Mode::Inline).unwrap_or_else(|error| panic!("{context}: {error}"));
+    let store =
+        open(&disk, options.clone(), Mode::Inline).unwrap_or_else(|error| panic!("{context}: {error}"));
     check(&store, &mut outcome, &context).await;
 }
 
 #[tokio::test]
 async fn a_crash_at_any_step_loses_nothing_acknowledged() {
-    let steps = steps().await;
+    let steps = steps(&small()).await;
     for step in 1..=steps {
         for seed in 0..6 {
-            crash_at(step, seed * 1_000_003 + step, Mode::Inline).await;
+            crash_at(step, seed * 1_000_003 + step, Mode::Inline, &small()).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_crash_at_any_step_of_an_encrypted_store_loses_nothing_acknowledged() {
+    let options = encrypted("key=1");
+    for step in 1..=steps(&options).await {
+        for mode in [Mode::Inline, Mode::Thread] {
+            crash_at(step, step, mode, &options).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_crash_at_any_step_of_the_recovery_from_any_crash_loses_nothing_acknowledged() {
+    for first in 1..=steps(&small()).await {
+        let disk = SimDisk::new(first);
+        disk.crash_at(first);
+        let mut outcome = Outcome::default();
+        if let Ok(store) = open(&disk, small(), Mode::Inline) {
+            run(&store, &workload(), &mut outcome).await;
+        }
+        for second in 1.. {
+            let context = format!("steps {first} and {second}");
+            let copy = disk.after_crash(first);
+            copy.crash_at(copy.steps() + second);
+            let is_through = open(&copy, small(), Mode::Inline).is_ok() && !copy.is_crashed();
+            let store = open(&copy.after_crash(second), small(), Mode::Inline).expect(&context);
+            check(&store, &mut outcome.clone(), &context).await;
+            if is_through {
+                break;
+            }
         }
     }
 }
@@ -74,8 +108,8 @@ async fn a_crash_at_any_step_loses_nothing_acknowledged() {
 /// With a thread of its own a snapshot's steps fall between those of later writes, each time otherwise.
 #[tokio::test]
 async fn a_crash_while_a_snapshot_is_made_beside_writes_loses_nothing_acknowledged() {
-    for step in 1..=steps().await {
-        crash_at(step, step, Mode::Thread).await;
+    for step in 1..=steps(&small()).await {
+        crash_at(step, step, Mode::Thread, &small()).await;
     }
 }
 
@@ -116,7 +150,7 @@ async fn sync_fails_at(step: u64, mode: Mode) {
 
 #[tokio::test]
 async fn a_sync_that_fails_at_any_step_closes_the_store_for_good() {
-    for step in 1..steps().await {
+    for step in 1..steps(&small()).await {
         for mode in [Mode::Inline, Mode::Thread] {
             sync_fails_at(step, mode).await;
         }
@@ -247,7 +281,7 @@ async fn any_capacity_and_a_crash_lose_nothing() {
 /// Some file systems need room even to overwrite what was reserved.
 #[tokio::test]
 async fn a_write_that_finds_no_room_at_any_step_leaves_nothing_behind() {
-    let steps = steps().await;
+    let steps = steps(&small()).await;
     for step in 1..steps {
         for seed in 0..6 {
             let context = format!("step {step}, seed {seed}");

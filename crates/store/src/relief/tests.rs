@@ -5,6 +5,7 @@ use source::conformance::draft;
 use source::{Change, Expect, Key, Resource, Revision};
 
 use super::*;
+use crate::encryption::Encryption;
 use crate::options::Mode;
 use crate::state::{Limits, State};
 use crate::writer::{Parts, Shared};
@@ -44,6 +45,7 @@ fn full(names: &[&str]) -> (SimDisk, Writer) {
         shared: Arc::new(Shared::new(State::new(Revision(1), limits))),
         disk: Arc::new(disk.clone()),
         mode: Mode::Inline,
+        encryption: Encryption::default(),
         segment_bytes: 1 << 20,
         snapshot_bytes: 1 << 20,
         incarnation: 1,

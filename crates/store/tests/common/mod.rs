@@ -12,6 +12,7 @@ use clock::disk::Disk;
 use futures::future::{join, join_all, maybe_done};
 use source::conformance::draft;
 use source::{Change, Error, Expect, Key, ListRequest, Object, ObjectSource, Resource, Revision, Write};
+use store::encryption::{Encryption, NamedKey, Provider, Resources, Rule};
 use store::{Mode, OpenError, Options, Store};
 
 use asking::Gate;
@@ -23,6 +24,22 @@ pub(crate) fn small() -> Options {
         snapshot_bytes: 4_000,
         reserve_bytes: 600,
         ..Options::default()
+    }
+}
+
+/// The same with these providers for everything: `identity`, or `NAME=SECRET`.
+pub(crate) fn encrypted(providers: &str) -> Options {
+    let provider = |word: &str| match word.split_once('=') {
+        Some((name, secret)) => Provider::Key(NamedKey::new(name, secret.as_bytes())),
+        None => Provider::Identity,
+    };
+    let rule = Rule {
+        resources: Resources::All,
+        providers: providers.split(' ').map(provider).collect(),
+    };
+    Options {
+        encryption: Encryption::new(vec![rule]),
+        ..small()
     }
 }
 
@@ -125,7 +142,7 @@ pub(crate) async fn content(store: &Store) -> Expected {
 }
 
 /// What a run of a workload came to.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(crate) struct Outcome {
     pub(crate) expected: Expected,
     pub(crate) revision: Revision,
