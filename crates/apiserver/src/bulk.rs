@@ -2,8 +2,10 @@
 //! worked on a few at a time, and away from the threads that answer everybody else. Those that wait for that, and those
 //! that are still coming in, have a bounded [`Room`].
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -15,6 +17,8 @@ pub(crate) const LARGE: usize = 128 * 1_024;
 const ROOM: usize = 64 * 1_024 * 1_024;
 /// So many are worked on at a time.
 const AT_A_TIME: usize = 2;
+/// One that still waits for something after this long, as for a slow webhook, no longer counts among them.
+const TURN: Duration = Duration::from_secs(1);
 
 /// Admits large bodies.
 #[derive(Debug)]
@@ -32,15 +36,24 @@ impl Bulk {
         if size < LARGE {
             return work.await;
         }
-        let permit = self.0.acquire().await;
+        let turn = self.0.acquire().await;
         let many_threads = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
-        let done = if many_threads {
-            tokio::task::block_in_place(|| Handle::current().block_on(work))
-        } else {
-            work.await
-        };
-        drop(permit);
-        done
+        let mut work = pin!(work);
+        // Step by step, so that it can be dropped while it waits.
+        let mut steps = poll_fn(|context| {
+            let mut step = || work.as_mut().poll(context);
+            if many_threads {
+                tokio::task::block_in_place(step)
+            } else {
+                step()
+            }
+        });
+        let done = tokio::time::timeout(TURN, &mut steps).await;
+        drop(turn);
+        match done {
+            Ok(done) => done,
+            Err(_) => steps.await,
+        }
     }
 }
 
@@ -121,6 +134,17 @@ mod tests {
         assert_eq!(most.swap(0, Ordering::SeqCst), AT_A_TIME);
         futures::future::join_all((0..9).map(|_| work(LARGE - 1))).await;
         assert_eq!(most.into_inner(), 9);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn work_that_waits_for_ever_lets_others_have_their_turn() {
+        let bulk = Bulk::default();
+        let stuck = (0..AT_A_TIME).map(|_| bulk.run(LARGE, std::future::pending::<()>()));
+        let mut stuck = futures::future::join_all(stuck);
+        assert!(futures::poll!(&mut stuck).is_pending());
+        tokio::time::advance(2 * TURN).await;
+        assert!(futures::poll!(&mut stuck).is_pending());
+        assert!(futures::poll!(pin!(bulk.run(LARGE, async {}))).is_ready());
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

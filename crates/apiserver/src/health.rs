@@ -109,6 +109,11 @@ impl Health {
     }
 }
 
+/// Whether a path is one of these.
+pub(crate) fn is_probe(path: &str) -> bool {
+    split(path).is_some()
+}
+
 /// The endpoint and the single check of a path.
 fn split(path: &str) -> Option<(&str, &str)> {
     let path = path.strip_prefix('/')?;

@@ -20,6 +20,7 @@ mod definitions;
 pub mod delegated;
 mod discovery;
 mod error;
+mod flow;
 pub mod fuzz;
 pub mod group;
 mod handlers;

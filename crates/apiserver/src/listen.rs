@@ -28,6 +28,9 @@ use crate::complaint::Complaint;
 use crate::server::ApiServer;
 use crate::user::{Caller, Peer};
 
+/// How much of a body an HTTP/2 client may send before it is read.
+const STREAM_WINDOW: u32 = 128 * 1024;
+
 /// Answers the requests of a listener.
 pub trait Handle: Send + Sync + 'static {
     /// Answers one request of a peer.
@@ -256,8 +259,9 @@ impl<H: Handle> Door<H> {
             // Clients cancel watches in bursts; a flood of resets beyond that ends the connection.
             .max_pending_accept_reset_streams(200)
             .max_local_error_reset_streams(200)
-            .initial_stream_window_size(256 * 1024)
-            .initial_connection_window_size(1024 * 1024)
+            .initial_stream_window_size(STREAM_WINDOW)
+            // Room for all streams: the unread bodies of requests in a queue must not hold up those they wait for.
+            .initial_connection_window_size(STREAM_WINDOW.saturating_mul(self.limits.streams).min(1 << 30))
             .max_send_buf_size(64 * 1024)
             .keep_alive_interval(Duration::from_secs(30))
             .keep_alive_timeout(Duration::from_secs(20));

@@ -166,7 +166,7 @@ impl Metrics {
             subresource,
             scope,
         } = labels(info, known);
-        if !is_long_running(info) {
+        if !info.is_long_running() {
             let labels = RequestLabels {
                 verb: verb.clone(),
                 group: group.clone(),
@@ -250,14 +250,6 @@ impl Drop for InFlight {
     fn drop(&mut self) {
         self.0.dec();
     }
-}
-
-fn is_long_running(info: &RequestInfo) -> bool {
-    info.verb == "watch"
-        || matches!(
-            info.subresource.as_str(),
-            "exec" | "attach" | "portforward" | "log" | "proxy"
-        )
 }
 
 fn labels(info: &RequestInfo, known: Known) -> RequestLabels {

@@ -100,6 +100,15 @@ impl RequestInfo {
         info
     }
 
+    /// Whether it is meant to stay open: a watch, or a connection to something else.
+    pub(crate) fn is_long_running(&self) -> bool {
+        (self.is_resource_request && self.verb == "watch")
+            || matches!(
+                self.subresource.as_str(),
+                "exec" | "attach" | "portforward" | "log" | "proxy"
+            )
+    }
+
     /// The resource with its subresource, as RBAC rules write it: `pods/log`.
     pub fn qualified_resource(&self) -> String {
         if self.subresource.is_empty() {

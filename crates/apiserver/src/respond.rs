@@ -5,6 +5,7 @@ use std::io::Write as _;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use futures::stream;
 use http::header::{
     ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, RETRY_AFTER, VARY, WARNING,
 };
@@ -12,11 +13,13 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use machinery::ApiError;
 use serde_json::Value;
 
-use crate::body::Body;
+use crate::body::{Body, BoxError};
 use crate::negotiate::{Encoding, accepts_gzip};
 
 /// Smaller answers are not compressed.
 const GZIP_FROM: usize = 128 * 1_024;
+/// So much of a long answer is made at once.
+const CHUNK: usize = 256 * 1_024;
 
 /// An answer of some bytes.
 pub fn bytes(status: StatusCode, content_type: &'static str, body: Bytes) -> Response<Body> {
@@ -30,23 +33,85 @@ pub fn bytes(status: StatusCode, content_type: &'static str, body: Bytes) -> Res
 
 /// An answer of some bytes, compressed if they are many and the client takes that.
 pub fn large_bytes(content_type: &'static str, body: Bytes, request: &HeaderMap) -> Response<Body> {
-    let accepted = request
-        .get(ACCEPT_ENCODING)
-        .and_then(|value| value.to_str().ok())
-        .unwrap_or_default();
-    if body.len() < GZIP_FROM || !accepts_gzip(accepted) {
+    if body.len() < GZIP_FROM || !takes_gzip(request) {
         return bytes(StatusCode::OK, content_type, body);
     }
-    let mut encoder = GzEncoder::new(Vec::with_capacity(body.len() / 4), Compression::new(1));
-    let compressed = encoder.write_all(&body).and_then(|()| encoder.finish());
-    let Ok(compressed) = compressed else {
-        return bytes(StatusCode::OK, content_type, body);
+    let starts = (0..body.len()).step_by(CHUNK);
+    streamed(
+        content_type,
+        starts.map(move |start| body.slice(start..body.len().min(start + CHUNK))),
+        request,
+    )
+}
+
+/// An answer of parts. If they are many bytes, they are made, and compressed, only as fast as the client reads.
+pub(crate) fn parts(
+    content_type: &'static str,
+    parts: impl Iterator<Item = Bytes> + Send + 'static,
+    request: &HeaderMap,
+) -> Response<Body> {
+    let mut chunks = gather(parts, CHUNK);
+    let first = chunks.next().unwrap_or_default();
+    if first.len() < CHUNK {
+        return large_bytes(content_type, first, request);
+    }
+    streamed(content_type, std::iter::once(first).chain(chunks), request)
+}
+
+/// Joins parts to chunks, all but the last of at least `size` bytes.
+pub(crate) fn gather(parts: impl Iterator<Item = Bytes>, size: usize) -> impl Iterator<Item = Bytes> {
+    let (mut parts, mut taken) = (parts.fuse(), Vec::new());
+    std::iter::from_fn(move || {
+        let mut length = 0;
+        while length < size
+            && let Some(part) = parts.next()
+        {
+            length += part.len();
+            taken.push(part);
+        }
+        let chunk = (length > 0).then(|| Bytes::from(taken.concat()));
+        taken.clear();
+        chunk
+    })
+}
+
+fn takes_gzip(request: &HeaderMap) -> bool {
+    request
+        .get(ACCEPT_ENCODING)
+        .and_then(|value| value.to_str().ok())
+        .is_some_and(accepts_gzip)
+}
+
+fn streamed(
+    content_type: &'static str,
+    chunks: impl Iterator<Item = Bytes> + Send + 'static,
+    request: &HeaderMap,
+) -> Response<Body> {
+    let mut response = bytes(StatusCode::OK, content_type, Bytes::new());
+    *response.body_mut() = if takes_gzip(request) {
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+        headers.insert(VARY, HeaderValue::from_static("Accept-Encoding"));
+        Body::from_stream(stream::iter(gzip(chunks)))
+    } else {
+        Body::from_stream(stream::iter(chunks.map(Ok)))
     };
-    let mut response = bytes(StatusCode::OK, content_type, Bytes::from(compressed));
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    headers.insert(VARY, HeaderValue::from_static("Accept-Encoding"));
     response
+}
+
+fn gzip(mut chunks: impl Iterator<Item = Bytes>) -> impl Iterator<Item = Result<Bytes, BoxError>> {
+    let mut encoder = Some(GzEncoder::new(Vec::new(), Compression::fast()));
+    std::iter::from_fn(move || {
+        let open = encoder.as_mut()?;
+        let compressed = match chunks.next() {
+            Some(chunk) => open
+                .write_all(&chunk)
+                .and_then(|()| open.flush())
+                .map(|()| std::mem::take(open.get_mut())),
+            None => encoder.take()?.finish(),
+        };
+        Some(compressed.map(Bytes::from).map_err(BoxError::from))
+    })
 }
 
 /// A tree in some encoding.

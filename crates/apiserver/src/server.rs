@@ -24,6 +24,7 @@ use crate::bulk::Bulk;
 use crate::complaint::Complaint;
 use crate::definitions;
 use crate::error;
+use crate::flow::{Class, FlowControl, Terms};
 use crate::group::{GroupHandler, PodBackend};
 use crate::handlers;
 use crate::health::Health;
@@ -108,6 +109,7 @@ pub struct ApiServer {
     health: Health,
     pub(crate) addresses: Addresses,
     pub(crate) bulk: Bulk,
+    pub(crate) flow: Arc<FlowControl>,
     refused: Complaint,
     groups: RwLock<Vec<Arc<dyn GroupHandler>>>,
     paths: RwLock<BTreeMap<&'static str, PathHandler>>,
@@ -129,16 +131,20 @@ impl ApiServer {
     /// [`Error::Source`] if they cannot be read.
     pub async fn start(config: Config) -> Result<Arc<Self>, Error> {
         let gate = Gate::new(config.authenticator.clone(), config.authorizer.clone());
+        let (metrics, flow) = (Metrics::new(), Arc::new(FlowControl::default()));
+        let measured = flow.clone();
+        metrics.hook(move |text| measured.write_metrics(text));
         let server = Arc::new(Self {
             config,
             registry: Registry::new(),
             definitions: definitions::InEffect::default(),
             aggregator: Aggregator::default(),
             gate,
-            metrics: Metrics::new(),
+            metrics,
             health: Health::default(),
             addresses: Addresses::default(),
             bulk: Bulk::default(),
+            flow,
             refused: Complaint::default(),
             groups: RwLock::default(),
             paths: RwLock::default(),
@@ -207,10 +213,11 @@ impl ApiServer {
         let accept = request.headers().get(http::header::ACCEPT).cloned();
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let info = RequestInfo::parse(request.method(), request.uri().path(), &query);
-        let answer = AssertUnwindSafe(self.answer(&info, &query, request, caller))
+        let mut class = None;
+        let answer = AssertUnwindSafe(self.answer(&info, &query, request, caller, &mut class))
             .catch_unwind()
             .await;
-        let response = match answer {
+        let mut response = match answer {
             Ok(Ok(response)) => response,
             Ok(Err(error)) => respond::error(&error, error_encoding(accept.as_ref())),
             Err(_) => {
@@ -221,6 +228,9 @@ impl ApiServer {
                 )
             }
         };
+        if let Some(class) = class {
+            class.mark(response.headers_mut());
+        }
         let status = response.status();
         if is_bad_input(status) {
             // No word of the body: it may be a secret.
@@ -258,8 +268,24 @@ impl ApiServer {
         query: &Query,
         mut request: Request<Body>,
         caller: Caller,
+        class: &mut Option<Arc<Class>>,
     ) -> Result<Response<Body>, ApiError> {
+        let terms = Terms::of(&caller, info, query, request.body())?;
         let user = self.gate.admit(caller, request.headers_mut(), info).await?;
+        *class = self.flow.classify(info, &user);
+        let mut pass = self.flow.admit(terms, class.as_deref(), info, &user).await?;
+        // Boxed, so that requests that wait in a queue are small.
+        pass.run(info, Box::pin(self.route(info, query, user, request)))
+            .await
+    }
+
+    async fn route(
+        self: &Arc<Self>,
+        info: &RequestInfo,
+        query: &Query,
+        user: UserInfo,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, ApiError> {
         if let Some(backend) = self.aggregator.backend_for(info) {
             return Box::pin(backend.forward(user, request)).await;
         }

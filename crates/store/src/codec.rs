@@ -244,7 +244,7 @@ mod tests {
         super::put(&mut bytes, &object, &encryption);
         assert!(bytes.len() as u64 <= put_size(&object) + encryption.overhead());
         // Data that is stored today must be read tomorrow.
-        assert_eq!(crc32fast::hash(&bytes), 0x0);
+        assert_eq!(crc32fast::hash(&bytes), 1_101_735_708);
         let mut decoder = Decoder::new(encryption);
         let read = decoder.record(&mut Reader::new(&bytes));
         assert!(matches!(read, Ok(Record::Put(read)) if read.json == object.json));

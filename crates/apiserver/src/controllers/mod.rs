@@ -8,10 +8,12 @@ mod bootstrap_tokens;
 mod definitions;
 mod events;
 mod feed;
+mod flow;
 mod garbage;
 mod local;
 mod local_services;
 mod namespaces;
+mod probes;
 mod roles;
 mod token_secrets;
 mod work;
@@ -49,6 +51,8 @@ pub async fn govern(
         Some(certificate) => Some(api_services::ApiServices::load(server, certificate).await?),
         None => None,
     };
+    flow::Flows::new(server).tend().await?;
+    probes::add(server);
     Ok(start(server, facts.authority_pem, aggregation, shutdown))
 }
 
@@ -99,6 +103,7 @@ fn start(
         bootstrap_tokens::BootstrapTokens::new(server, api.clone()),
         &[core("secrets")],
     );
+    start.one(flow::Flows::new(server), &flow::Flows::resources());
     let observer = start.run(garbage::Garbage::new(server, api));
     tasks.spawn(feed::feed_all(
         Arc::downgrade(server),

@@ -78,7 +78,7 @@ pub(super) async fn collection(call: &mut Call<'_>, body: Bytes) -> Result<Respo
             Err(error) => return Err(error),
         }
     }
-    present::list(call, &page.objects, &meta)
+    present::list(call, page.objects, &meta).await
 }
 
 pub(super) async fn remove(

@@ -14,17 +14,24 @@ use crate::error;
 use crate::options::{ListOptions, Match};
 use crate::selection::Selection;
 
+/// For so long after its first page a list may show a state that is no longer the newest: Kubernetes' interval of
+/// compaction.
+const TOKEN_SECONDS: i64 = 300;
+
 /// Where a list goes on: behind an object, at a revision (0 for the newest).
 #[derive(Debug, PartialEq, Eq)]
 struct Token {
     revision: u64,
+    /// When the first page was read, in seconds since 1970.
+    began: i64,
     namespace: String,
     name: String,
 }
 
 impl Token {
     fn encode(&self) -> String {
-        let value = json!({"v": "meta.k8s.io/v1", "rv": self.revision, "start": [self.namespace, self.name]});
+        let value = json!({"v": "meta.k8s.io/v1", "rv": self.revision, "began": self.began,
+            "start": [self.namespace, self.name]});
         URL_SAFE_NO_PAD.encode(value.to_string())
     }
 
@@ -33,6 +40,7 @@ impl Token {
         let value: Value = serde_json::from_slice(&bytes).ok()?;
         Some(Self {
             revision: value["rv"].as_u64()?,
+            began: value["began"].as_i64().unwrap_or(0),
             namespace: value["start"][0].as_str()?.to_owned(),
             name: value["start"][1].as_str()?.to_owned(),
         })
@@ -97,7 +105,7 @@ pub(super) async fn list(call: &mut Call<'_>) -> Result<Response<Body>, ApiError
     let options = ListOptions::of_query(false, call.query)?;
     let selection = Selection::new(&call.served, &options)?;
     match page(call, &options, &selection).await? {
-        Read::Page(page, meta) => present::list(call, &page.objects, &meta),
+        Read::Page(page, meta) => present::list(call, page.objects, &meta).await,
         Read::Expired(answer) => Ok(answer),
     }
 }
@@ -128,6 +136,14 @@ pub(super) async fn page(
         Some(token) => Some(Revision(token.revision)).filter(|revision| revision.0 > 0),
         None => at(call, options)?,
     };
+    let now = call.server.env().now().as_second();
+    let began = token
+        .as_ref()
+        .filter(|_| at.is_some())
+        .map_or(now, |token| token.began);
+    if now.saturating_sub(began) >= TOKEN_SECONDS && at < Some(call.server.source().revision()) {
+        return Ok(Read::Expired(expired_token(call, token.as_ref())));
+    }
     let namespace = match (call.served.namespaced, call.info.namespace.as_str()) {
         (false, _) => None,
         (true, "") => selection.exact_namespace(),
@@ -162,6 +178,7 @@ pub(super) async fn page(
         Some(last) if page.more => Some(
             Token {
                 revision: page.revision.0,
+                began,
                 namespace: last.key.namespace.to_string(),
                 name: last.key.name.to_string(),
             }
@@ -191,6 +208,7 @@ fn expired_token(call: &Call<'_>, token: Option<&Token>) -> Response<Body> {
     if let Some(token) = token {
         let next = Token {
             revision: 0,
+            began: 0,
             namespace: token.namespace.clone(),
             name: token.name.clone(),
         };
@@ -207,6 +225,7 @@ mod tests {
     fn tokens_come_back_as_they_were() {
         let token = Token {
             revision: 7,
+            began: 9,
             namespace: "a".to_owned(),
             name: "b/c".to_owned(),
         };

@@ -1,8 +1,10 @@
 //! Objects and lists in the form that the client accepts.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use http::{Response, StatusCode};
 use machinery::ApiError;
 use serde::Deserialize;
@@ -32,10 +34,7 @@ pub(super) fn stored(
     let served = &call.served;
     let body = match (call.accepted.form, call.accepted.encoding) {
         _ if call.accepted.beta => return tree(call, status, object::parse(served, &object.json)?),
-        (Form::Object, Encoding::Json) => match object::in_version(served, object) {
-            std::borrow::Cow::Borrowed(_) => object.json.clone(),
-            std::borrow::Cow::Owned(bytes) => Bytes::from(bytes),
-        },
+        (Form::Object, Encoding::Json) => json_of(served, object),
         (Form::Object, Encoding::Protobuf) => protobuf(served, object)?,
         (Form::Metadata, Encoding::Json) => metadata(object),
         _ => return tree(call, status, object::parse(served, &object.json)?),
@@ -97,79 +96,100 @@ impl ListMeta {
 }
 
 /// A list of stored objects.
-pub(super) fn list(
+pub(super) async fn list(
     call: &Call<'_>,
-    objects: &[std::sync::Arc<Object>],
+    objects: Vec<Arc<Object>>,
     meta: &ListMeta,
 ) -> Result<Response<Body>, ApiError> {
-    let served = &call.served;
-    let content_type = call.accepted.encoding.content_type();
-    let body = match (call.accepted.form, call.accepted.encoding) {
-        (Form::Object, Encoding::Json) => stitch(
-            &served.api_version,
-            &served.list_kind,
-            meta,
-            objects.iter().map(|object| object::in_version(served, object)),
-        ),
-        (Form::Metadata, Encoding::Json) if !call.accepted.beta => stitch(
-            "meta.k8s.io/v1",
-            "PartialObjectMetadataList",
-            meta,
-            objects.iter().map(|object| metadata(object)),
-        ),
-        (form, encoding) => {
-            let mut items = Vec::with_capacity(objects.len());
-            for object in objects {
-                items.push(object::parse(served, &object.json)?);
-            }
-            let value = match form {
-                Form::Table => {
-                    let include = IncludeObject::from_query(call.query)?;
-                    table::table(
-                        served,
-                        items,
-                        meta.to_value(),
-                        include,
-                        call.server.env().now(),
-                        true,
-                    )
-                }
-                Form::Metadata => json!({
-                    "apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadataList",
-                    "metadata": meta.to_value(), "items": items.iter().map(partial).collect::<Vec<_>>(),
-                }),
-                Form::Object => json!({
-                    "apiVersion": served.api_version.as_str(), "kind": served.list_kind.as_str(),
-                    "metadata": meta.to_value(), "items": items,
-                }),
-            };
-            respond::encode(encoding, &call.accepted.in_version(&value))?
+    let served = call.served.clone();
+    match (call.accepted.form, call.accepted.encoding) {
+        (Form::Object, Encoding::Json) => {
+            let items = objects.into_iter().map(move |object| json_of(&served, &object));
+            Ok(stitch(
+                call,
+                &call.served.api_version,
+                &call.served.list_kind,
+                meta,
+                items,
+            ))
         }
-    };
-    Ok(respond::large_bytes(content_type, body, call.headers))
+        (Form::Metadata, Encoding::Json) if !call.accepted.beta => {
+            let items = objects.into_iter().map(|object| metadata(&object));
+            Ok(stitch(
+                call,
+                "meta.k8s.io/v1",
+                "PartialObjectMetadataList",
+                meta,
+                items,
+            ))
+        }
+        (_, encoding) => {
+            let size = objects.iter().map(|object| object.json.len()).sum();
+            let encoded = async {
+                respond::encode(
+                    encoding,
+                    &call.accepted.in_version(&list_tree(call, &objects, meta)?),
+                )
+            };
+            let body = call.server.bulk.run(size, encoded).await?;
+            Ok(respond::large_bytes(encoding.content_type(), body, call.headers))
+        }
+    }
 }
 
-/// Writes a list around items that are bytes already.
-fn stitch<I, B>(api_version: &str, kind: &str, meta: &ListMeta, items: I) -> Bytes
-where
-    I: ExactSizeIterator<Item = B> + Clone,
-    B: AsRef<[u8]>,
-{
-    let size: usize = items.clone().take(1).map(|item| item.as_ref().len() + 64).sum();
-    let mut body = BytesMut::with_capacity(256 + size * items.len());
-    body.put_slice(
-        format!("{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\",\"metadata\":").as_bytes(),
-    );
-    body.put_slice(meta.to_value().to_string().as_bytes());
-    body.put_slice(b",\"items\":[");
-    for (index, item) in items.enumerate() {
-        if index > 0 {
-            body.put_u8(b',');
+fn list_tree(call: &Call<'_>, objects: &[Arc<Object>], meta: &ListMeta) -> Result<Value, ApiError> {
+    let served = &call.served;
+    let items = objects.iter().map(|object| object::parse(served, &object.json));
+    let (api_version, kind, items): (&str, &str, Result<Value, ApiError>) = match call.accepted.form {
+        Form::Table => {
+            let (items, include) = (
+                items.collect::<Result<Vec<_>, _>>()?,
+                IncludeObject::from_query(call.query)?,
+            );
+            return Ok(table::table(
+                served,
+                items,
+                meta.to_value(),
+                include,
+                call.server.env().now(),
+                true,
+            ));
         }
-        body.put_slice(item.as_ref());
+        Form::Metadata => (
+            "meta.k8s.io/v1",
+            "PartialObjectMetadataList",
+            items.map(|item| Ok(partial(&item?))).collect(),
+        ),
+        Form::Object => (&served.api_version, &served.list_kind, items.collect()),
+    };
+    let mut list = json!({"apiVersion": api_version, "kind": kind, "metadata": meta.to_value()});
+    list["items"] = items?;
+    Ok(list)
+}
+
+/// Writes a list around items that are JSON already.
+fn stitch(
+    call: &Call<'_>,
+    api_version: &str,
+    kind: &str,
+    meta: &ListMeta,
+    items: impl Iterator<Item = Bytes> + Send + 'static,
+) -> Response<Body> {
+    let meta = meta.to_value();
+    let head = format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{meta},"items":["#);
+    let items = items.flat_map(|item| [Bytes::from_static(b","), item]).skip(1);
+    let parts = std::iter::once(Bytes::from(head))
+        .chain(items)
+        .chain([Bytes::from_static(b"]}\n")]);
+    respond::parts(Encoding::Json.content_type(), parts, call.headers)
+}
+
+/// A stored object in JSON.
+fn json_of(served: &Served, object: &Object) -> Bytes {
+    match object::in_version(served, object) {
+        Cow::Borrowed(_) => object.json.clone(),
+        Cow::Owned(bytes) => Bytes::from(bytes),
     }
-    body.put_slice(b"]}\n");
-    body.freeze()
 }
 
 /// A stored object in protobuf, made once for its stored version.

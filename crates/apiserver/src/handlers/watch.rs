@@ -1,7 +1,7 @@
 //! Watches: the source's events, selected, framed and bookmarked.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -21,7 +21,7 @@ use crate::options::ListOptions;
 use crate::registry::Served;
 use crate::selection::Selection;
 use crate::table::{self, IncludeObject};
-use crate::{error, object};
+use crate::{error, object, respond};
 
 /// The number of an event's JSON frame.
 const JSON_FRAME: usize = 0;
@@ -29,6 +29,8 @@ const JSON_FRAME: usize = 0;
 const PROTOBUF_FRAME: usize = 1;
 /// The number of an event's frame with metadata alone.
 const METADATA_FRAME: usize = 2;
+/// So much of the initial state is sent at once.
+const CHUNK: usize = 32 * 1_024;
 /// How often a quiet watch says up to where it has seen everything.
 const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
 /// A watch without a timeout ends after this long, and up to as long again.
@@ -62,9 +64,10 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
             Form::Object | Form::Metadata => IncludeObject::Metadata,
         },
         env: call.server.env().clone(),
+        told_columns: AtomicBool::new(false),
     };
     let send_state = options.initial.unwrap_or(after.is_none());
-    let mut first = Vec::new();
+    let (mut state, mut last) = (Vec::new(), None);
     let from = if send_state {
         if let Some(after) = after
             && after > source.revision()
@@ -86,11 +89,9 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
             })
             .await
             .map_err(error::of_source)?;
-        for object in &page.objects {
-            first.push(framer.object("ADDED", object));
-        }
+        state = page.objects;
         if options.initial == Some(true) && options.bookmarks {
-            first.push(framer.bookmark(page.revision, true));
+            last = Some(framer.bookmark(page.revision, true));
         }
         page.revision
     } else {
@@ -107,8 +108,8 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
         Ok(watch) => Some(watch),
         // Clients expect this one inside the stream.
         Err(expired @ Error::Expired { .. }) => {
-            first.clear();
-            first.push(framer.failure(&error::of_source(expired)));
+            state.clear();
+            last = Some(framer.failure(&error::of_source(expired)));
             None
         }
         Err(other) => return Err(error::of_source(other)),
@@ -117,7 +118,7 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
     let now = Instant::now();
     let feed = Feed {
         watch,
-        framer,
+        framer: Arc::new(framer),
         selection,
         deadline: Box::pin(tokio::time::sleep_until(now + lifetime)),
         bookmark: options
@@ -133,12 +134,18 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
             .metrics
             .long_running(&call.served.group, &call.served.plural),
     };
-    Ok(stream_of(call, first, feed))
+    Ok(stream_of(call, state, last, feed))
 }
 
-/// An answer that goes on: the first frames, then those of a feed.
-fn stream_of(call: &Call<'_>, first: Vec<Bytes>, feed: Feed) -> Response<Body> {
-    let head = stream::iter(first.into_iter().map(Ok::<Bytes, BoxError>));
+/// An answer that goes on: objects as they are and a frame behind them, then the frames of a feed. None is made
+/// before the client has room for it.
+fn stream_of(call: &Call<'_>, state: Vec<Arc<Object>>, last: Option<Bytes>, feed: Feed) -> Response<Body> {
+    let framer = feed.framer.clone();
+    let first = state
+        .into_iter()
+        .map(move |object| framer.object("ADDED", &object))
+        .chain(last);
+    let head = stream::iter(respond::gather(first, CHUNK).map(Ok::<Bytes, BoxError>));
     let tail = stream::unfold(feed, |mut feed| async move {
         let frames = feed.next().await?;
         Some((Ok::<Bytes, BoxError>(frames), feed))
@@ -169,7 +176,7 @@ fn timeout(call: &Call<'_>, options: &ListOptions) -> Duration {
 struct Feed {
     /// `None` once there is nothing more to come.
     watch: Option<Box<dyn Watch>>,
-    framer: Framer,
+    framer: Arc<Framer>,
     selection: Selection,
     deadline: std::pin::Pin<Box<Sleep>>,
     bookmark: Option<std::pin::Pin<Box<Sleep>>>,
@@ -193,7 +200,8 @@ impl Feed {
             };
             tokio::select! {
                 biased;
-                events = watch.next() => match events {
+                // A watch that always has events must end too.
+                events = watch.next(), if Instant::now() < self.deadline.deadline() => match events {
                     Ok(events) => {
                         if let Some(frames) = self.frames(&events) {
                             return Some(frames);
@@ -279,6 +287,8 @@ struct Framer {
     accepted: Accepted,
     include: IncludeObject,
     env: clock::Env,
+    /// Only the first Table of a watch names its columns.
+    told_columns: AtomicBool,
 }
 
 impl Framer {
@@ -336,7 +346,15 @@ impl Framer {
             Form::Metadata => present::partial(&value),
             Form::Table => {
                 let meta = json!({"resourceVersion": value["metadata"]["resourceVersion"]});
-                table::table(&self.served, [value], meta, self.include, self.env.now(), true)
+                let is_first = !self.told_columns.swap(true, Ordering::Relaxed);
+                table::table(
+                    &self.served,
+                    [value],
+                    meta,
+                    self.include,
+                    self.env.now(),
+                    is_first,
+                )
             }
         };
         self.raw(word, &value)

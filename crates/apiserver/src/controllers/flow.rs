@@ -1,0 +1,125 @@
+//! FlowSchemas and PriorityLevelConfigurations: the default ones are there, flow control goes by all of them, and each
+//! schema says whether its level exists.
+
+use std::sync::Arc;
+
+use fairness::{FlowSchema, defaults};
+use futures::future::{BoxFuture, try_join_all};
+use machinery::{ApiError, conditions, meta};
+use serde_json::{Value, json};
+use source::{ListRequest, ObjectSource, Resource};
+
+use super::feed::Notice;
+use super::local::Local;
+use super::work::{Controller, Next};
+use crate::error;
+use crate::flow::FlowControl;
+use crate::server::ApiServer;
+
+const GROUP: &str = "flowcontrol.apiserver.k8s.io";
+const SCHEMAS: &str = "flowschemas";
+const LEVELS: &str = "prioritylevelconfigurations";
+
+/// See the module.
+pub(super) struct Flows {
+    source: Arc<dyn ObjectSource>,
+    control: Arc<FlowControl>,
+    env: clock::Env,
+    api: Local,
+}
+
+impl Flows {
+    pub(super) fn new(server: &Arc<ApiServer>) -> Self {
+        Self {
+            source: server.source().clone(),
+            control: server.flow.clone(),
+            env: server.env().clone(),
+            api: Local::new(server),
+        }
+    }
+
+    /// What it follows.
+    pub(super) fn resources() -> [Resource; 2] {
+        [SCHEMAS, LEVELS].map(|plural| Resource::new(GROUP, plural))
+    }
+
+    pub(super) async fn tend(&self) -> Result<Next, ApiError> {
+        let (schemas, levels) = (defaults::schemas(), defaults::levels());
+        let made = futures::try_join!(self.make(SCHEMAS, &schemas), self.make(LEVELS, &levels));
+        // What is there counts even while nothing can be written.
+        let (schemas, levels) = (self.all(SCHEMAS).await?, self.all(LEVELS).await?);
+        self.control.configure(&schemas, &levels);
+        made?;
+        try_join_all(schemas.iter().map(|schema| self.report(schema, &levels))).await?;
+        Ok(Next::Done)
+    }
+
+    async fn all(&self, plural: &str) -> Result<Vec<Value>, ApiError> {
+        let request = ListRequest {
+            resource: &Resource::new(GROUP, plural),
+            namespace: None,
+            filter: &|_| true,
+            at: None,
+            after: None,
+            limit: 0,
+        };
+        let page = self.source.list(&request).await.map_err(error::of_source)?;
+        Ok(page
+            .objects
+            .iter()
+            .filter_map(|object| serde_json::from_slice(&object.json).ok())
+            .collect())
+    }
+
+    /// Creates those that are missing.
+    async fn make(&self, plural: &str, wanted: &[Value]) -> Result<(), ApiError> {
+        let (found, path) = (self.all(plural).await?, format!("/apis/{GROUP}/v1/{plural}"));
+        let missing = wanted.iter().filter(|object| !has(&found, meta::name(object)));
+        try_join_all(missing.map(|object| self.api.create(&path, object))).await?;
+        Ok(())
+    }
+
+    async fn report(&self, schema: &Value, levels: &[Value]) -> Result<(), ApiError> {
+        let spec = FlowSchema::of(schema);
+        let level = spec.level();
+        let (status, reason, end) = if has(levels, level) {
+            ("False", "Found", "and it exists")
+        } else {
+            ("True", "NotFound", "but there is no such object")
+        };
+        let dangling = json!({
+            "type": "Dangling", "status": status, "reason": reason,
+            "message": format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {end}"),
+            "lastTransitionTime": conditions::time(self.env.now()),
+        });
+        let before = schema["status"]["conditions"]
+            .as_array()
+            .map(Vec::as_slice)
+            .unwrap_or_default();
+        let after = conditions::merge(before, dangling);
+        if after != before {
+            let revision = &schema["metadata"]["resourceVersion"];
+            let patch = json!({"metadata": {"resourceVersion": revision}, "status": {"conditions": after}});
+            let path = format!("/apis/{GROUP}/v1/{SCHEMAS}/{}/status", meta::name(schema));
+            self.api.merge(&path, &patch).await?;
+        }
+        Ok(())
+    }
+}
+
+fn has(objects: &[Value], name: &str) -> bool {
+    objects.iter().any(|object| meta::name(object) == name)
+}
+
+impl Controller for Flows {
+    type Key = ();
+    const NAME: &'static str = "flow control";
+
+    fn observe(&self, _: &Notice, wanted: &mut Vec<()>) {
+        wanted.push(());
+    }
+
+    fn look<'a>(&'a self, (): &'a (), _: &'a mut Vec<()>) -> BoxFuture<'a, Result<Next, ApiError>> {
+        Box::pin(self.tend())
+    }
+}

@@ -1,0 +1,245 @@
+//! Flow control: the shell around [`fairness`]. A request gets its [`Terms`], is classified, waits for a seat, and is
+//! answered under a [`Pass`]. Where the configuration comes from is `controllers::flow`'s matter; a server without that
+//! controller has deadlines and no queues. The entry type is [`FlowControl`].
+
+mod level;
+mod pass;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::Duration;
+
+use fairness::{FlowSchema, Target, Weight};
+use http::{HeaderMap, HeaderName, HeaderValue};
+use http_body::Body as _;
+use machinery::{ApiError, Reason, meta};
+use serde_json::Value;
+use smol_str::SmolStr;
+use tokio::time::Instant;
+
+use crate::body::Body;
+use crate::bulk::LARGE;
+use crate::health;
+use crate::query::Query;
+use crate::request_info::RequestInfo;
+use crate::user::{Caller, UserInfo};
+use level::Level;
+use pass::{Pass, Streams};
+
+/// How long a request may take; `?timeout=` can only shorten it.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long it waits for a seat: a client that is told to come again has time left for that.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
+
+static SCHEMA_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
+static LEVEL_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
+
+/// On what terms a request is answered.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Terms {
+    deadline: Option<Instant>,
+    /// `None` if it takes no seat.
+    weight: Option<Weight>,
+    /// Whether it counts among its user's long-running requests.
+    is_stream: bool,
+}
+
+impl Terms {
+    /// Parts of this process are not limited: they call from within other requests, whose seats they would wait for.
+    ///
+    /// # Errors
+    /// 400 for a timeout that is no duration.
+    pub(crate) fn of(
+        caller: &Caller,
+        info: &RequestInfo,
+        query: &Query,
+        body: &Body,
+    ) -> Result<Self, ApiError> {
+        let is_limited = matches!(caller, Caller::Peer(_)) && !health::is_probe(&info.path);
+        let is_long_running = info.is_long_running();
+        let timeout = if is_long_running {
+            None
+        } else {
+            asked_timeout(query)?.or(is_limited.then_some(TIMEOUT))
+        };
+        let is_small = body.size_hint().upper().is_some_and(|size| size < LARGE as u64);
+        let weight = match info.verb.as_str() {
+            "list" | "watch" | "deletecollection" => Some(Weight::Heavy),
+            _ if is_long_running => None,
+            _ if is_small => Some(Weight::Light),
+            _ => Some(Weight::Heavy),
+        };
+        Ok(Self {
+            deadline: timeout.map(|timeout| Instant::now() + timeout.min(TIMEOUT)),
+            weight: weight.filter(|_| is_limited),
+            is_stream: is_limited && is_long_running,
+        })
+    }
+}
+
+fn asked_timeout(query: &Query) -> Result<Option<Duration>, ApiError> {
+    let Some(text) = query.get("timeout").filter(|text| !text.is_empty()) else {
+        return Ok(None);
+    };
+    let timeout = machinery::cel::duration(text).ok_or_else(|| {
+        ApiError::bad_request(format!(
+            "invalid timeout specified in the request URL - time: invalid duration {text:?}"
+        ))
+    })?;
+    Ok(timeout.is_positive().then(|| timeout.unsigned_abs()))
+}
+
+/// A FlowSchema with the priority level that it names.
+#[derive(Debug)]
+pub(crate) struct Class {
+    name: SmolStr,
+    schema: FlowSchema,
+    /// `None` for an exempt one.
+    level: Option<Arc<Level>>,
+    schema_uid: HeaderValue,
+    level_uid: HeaderValue,
+}
+
+impl Class {
+    /// Tells a client how its request was classified.
+    pub(crate) fn mark(&self, headers: &mut HeaderMap) {
+        headers.insert(&SCHEMA_HEADER, self.schema_uid.clone());
+        headers.insert(&LEVEL_HEADER, self.level_uid.clone());
+    }
+}
+
+/// A server's priority levels, and who is in them.
+#[derive(Debug, Default)]
+pub(crate) struct FlowControl {
+    /// By precedence.
+    classes: RwLock<Vec<Arc<Class>>>,
+    /// The limited levels by name.
+    levels: Mutex<BTreeMap<String, Arc<Level>>>,
+    streams: Arc<Streams>,
+}
+
+impl FlowControl {
+    /// Goes by these FlowSchemas and PriorityLevelConfigurations from now on. Requests stay where they are: those of
+    /// a level that is gone are still answered.
+    pub(crate) fn configure(&self, schemas: &[Value], configurations: &[Value]) {
+        let mut levels = lock(&self.levels);
+        let mut before = std::mem::take(&mut *levels);
+        for (configuration, limits) in configurations.iter().zip(fairness::limits(configurations)) {
+            let Some(limits) = limits else { continue };
+            let name = meta::name(configuration);
+            let level = before.remove(name).unwrap_or_else(|| Level::new(limits));
+            level.set_limits(limits);
+            levels.insert(name.to_owned(), level);
+        }
+        let uid = |object: &Value| HeaderValue::from_str(object["metadata"]["uid"].as_str()?).ok();
+        let class = |object: &Value| {
+            let schema = FlowSchema::of(object);
+            let configuration = configurations
+                .iter()
+                .find(|it| meta::name(it) == schema.level())?;
+            Some(Arc::new(Class {
+                name: meta::name(object).into(),
+                level: levels.get(schema.level()).cloned(),
+                schema,
+                schema_uid: uid(object)?,
+                level_uid: uid(configuration)?,
+            }))
+        };
+        let mut classes: Vec<_> = schemas.iter().filter_map(class).collect();
+        classes.sort_by_key(|class| (class.schema.matching_precedence, class.name.clone()));
+        *self.classes.write().unwrap_or_else(PoisonError::into_inner) = classes;
+    }
+
+    /// The class of a request.
+    pub(crate) fn classify(&self, info: &RequestInfo, user: &UserInfo) -> Option<Arc<Class>> {
+        let request = digest(info, user);
+        let classes = self.classes.read().unwrap_or_else(PoisonError::into_inner);
+        classes
+            .iter()
+            .find(|class| class.schema.matches(&request))
+            .cloned()
+    }
+
+    /// Waits until it is a request's turn.
+    ///
+    /// # Errors
+    /// 429 if its flow or its user holds too much already, or its turn does not come in time.
+    pub(crate) async fn admit(
+        &self,
+        terms: Terms,
+        class: Option<&Class>,
+        info: &RequestInfo,
+        user: &UserInfo,
+    ) -> Result<Pass, ApiError> {
+        let mut pass = Pass {
+            deadline: terms.deadline,
+            seat: None,
+            stream: None,
+        };
+        let Some(Class {
+            name,
+            schema,
+            level: Some(level),
+            ..
+        }) = class
+        else {
+            return Ok(pass);
+        };
+        if terms.is_stream {
+            pass.stream = Some(
+                self.streams
+                    .open(&user.name)
+                    .inspect_err(|_| level.reject("long-running-limit"))?,
+            );
+        }
+        if let Some(weight) = terms.weight {
+            let flow = (name.clone(), schema.flow(&digest(info, user)).into());
+            let latest = Instant::now() + QUEUE_TIMEOUT;
+            let until = terms.deadline.map_or(latest, |deadline| deadline.min(latest));
+            pass.seat = Some(level.seat(flow, weight, until).await?);
+            if info.verb != "get" {
+                // Work that never waits would be done before the next request is even looked at, and a flood would
+                // stand in the runtime's queue, which knows no users, instead of in its own.
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(pass)
+    }
+
+    /// Appends its metrics in the text format.
+    pub(crate) fn write_metrics(&self, text: &mut String) {
+        level::write_metrics(&lock(&self.levels), text);
+    }
+}
+
+fn digest<'a>(info: &'a RequestInfo, user: &'a UserInfo) -> fairness::Request<'a> {
+    let target = if info.is_resource_request {
+        Target::Resource {
+            group: &info.group,
+            resource: &info.resource,
+            subresource: &info.subresource,
+            namespace: &info.namespace,
+        }
+    } else {
+        Target::Path(&info.path)
+    };
+    fairness::Request {
+        user: &user.name,
+        groups: &user.groups,
+        verb: &info.verb,
+        target,
+    }
+}
+
+fn too_many(why: &str) -> ApiError {
+    let mut error = ApiError::new(
+        Reason::TooManyRequests,
+        format!("Too many requests, please try again later: {why}"),
+    );
+    error.retry_after_seconds = 1;
+    error
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

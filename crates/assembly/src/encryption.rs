@@ -1,0 +1,166 @@
+//! Kubernetes' `EncryptionConfiguration`, read into what the store encrypts by. No error quotes a secret.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use api::{apps, clusters};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
+use source::Resource;
+use store::encryption::{Encryption, NamedKey, Provider, Resources, Rule};
+
+use crate::Error;
+
+/// Reads the configuration for the hub in a folder; without a file nothing is encrypted.
+///
+/// # Errors
+/// [`Error::File`] if it cannot be read, [`Error::Encryption`] if it lies in the folder or cannot be followed.
+pub fn read_encryption(file: Option<&Path>, data_dir: &Path) -> Result<Encryption, Error> {
+    let Some(path) = file else {
+        return Ok(Encryption::default());
+    };
+    let unreadable = |source| Error::File { path: path.to_owned(), source };
+    let refused = |problem| Error::Encryption { path: path.to_owned(), problem };
+    let text = std::fs::read_to_string(path).map_err(unreadable)?;
+    if let (Ok(path), Ok(folder)) = (path.canonicalize(), data_dir.canonicalize()) && path.starts_with(folder) {
+        return Err(refused("it lies in the data folder, where whoever gets the data gets the keys: move it".to_owned()));
+    }
+    parse(&text).map_err(refused)
+}
+
+fn parse(text: &str) -> Result<Encryption, String> {
+    let config = codec::yaml::parse_one(text).ok().ok_or("it is neither YAML nor JSON")?;
+    if config["kind"] != "EncryptionConfiguration" || config["apiVersion"] != "apiserver.config.k8s.io/v1" {
+        return Err("it is no EncryptionConfiguration of apiserver.config.k8s.io/v1".to_owned());
+    }
+    let mut rules: Vec<Rule> = Vec::new();
+    for (path, entry) in items("", &config, "resources")? {
+        let providers = providers(&path, entry)?;
+        for (path, name) in items(&path, entry, "resources")? {
+            let resources = name.as_str().and_then(resources);
+            let resources = resources.ok_or_else(|| format!("{path}: must be PLURAL, PLURAL.GROUP, *.GROUP, *. or *.*, in lower case"))?;
+            if rules.iter().any(|earlier| covers(&earlier.resources, &resources)) {
+                return Err(format!("{path}: has no effect, an earlier entry includes it"));
+            }
+            rules.push(Rule { resources, providers: providers.clone() });
+        }
+    }
+    let of_secrets = rules.iter().find(|rule| rule.resources.include(&Resource::new("", "secrets")));
+    if let Some(providers) = of_secrets.map(|rule| rule.providers.clone()) {
+        // Before `*.*`, which can only be the last: what is said of them by name or group counts first.
+        let place = rules.partition_point(|rule| rule.resources != Resources::All);
+        let carried = carriers().map(|resource| Rule { resources: Resources::One(resource), providers: providers.clone() });
+        rules.splice(place..place, carried);
+    }
+    Ok(Encryption::new(rules))
+}
+
+/// Our resources that carry Secrets, overrides of them, values of charts or tokens: they are treated as Secrets are.
+fn carriers() -> [Resource; 7] {
+    [apps::MANIFESTS, apps::DESCRIPTIONS, apps::LOCALIZATIONS, apps::GLOBALIZATIONS, apps::HELM_CHARTS, apps::HELM_RELEASES, clusters::REGISTRATION_REQUESTS]
+        .map(|it| Resource::new(&it.group, &it.plural))
+}
+
+/// The items of a list that must have some, with their field paths.
+fn items<'a>(path: &str, parent: &'a Value, field: &str) -> Result<impl Iterator<Item = (String, &'a Value)> + use<'a>, String> {
+    let path = format!("{path}.{field}");
+    let list = parent[field].as_array().filter(|list| !list.is_empty());
+    let list = list.ok_or_else(|| format!("{path}: at least one is required"))?;
+    Ok(list.iter().enumerate().map(move |(index, item)| (format!("{path}[{index}]"), item)))
+}
+
+fn resources(name: &str) -> Option<Resources> {
+    let is_name = |text: &str| machinery::names::is_dns1123_subdomain(text).is_ok();
+    match name.split_once('.') {
+        Some(("*", "*")) => Some(Resources::All),
+        Some(("*", group)) => (group.is_empty() || is_name(group)).then(|| Resources::Group(group.to_owned())),
+        parts => {
+            let (plural, group) = parts.unwrap_or((name, ""));
+            is_name(name).then(|| Resources::One(Resource::new(group, plural)))
+        }
+    }
+}
+
+fn covers(earlier: &Resources, later: &Resources) -> bool {
+    match later {
+        Resources::One(resource) => earlier.include(resource),
+        Resources::All | Resources::Group(_) => earlier == later || *earlier == Resources::All,
+    }
+}
+
+fn providers(path: &str, entry: &Value) -> Result<Arc<[Provider]>, String> {
+    let (mut providers, mut names) = (Vec::new(), BTreeSet::new());
+    for (path, provider) in items(path, entry, "providers")? {
+        let kinds: Vec<&str> = provider.as_object().into_iter().flatten().map(|(kind, _)| kind.as_str()).collect();
+        match kinds[..] {
+            ["identity"] => providers.push(Provider::Identity),
+            ["aesgcm"] => {
+                for (path, key) in items(&format!("{path}.aesgcm"), &provider["aesgcm"], "keys")? {
+                    let name = key["name"].as_str().filter(|name| !name.is_empty() && names.insert(*name));
+                    let name = name.ok_or_else(|| format!("{path}.name: is required, and must be unique"))?;
+                    let secret = key["secret"].as_str().and_then(|text| STANDARD.decode(text).ok());
+                    let secret = secret.filter(|secret| matches!(secret.len(), 16 | 24 | 32));
+                    let secret = secret.ok_or_else(|| format!("{path}.secret: must be 16, 24 or 32 bytes in base64"))?;
+                    providers.push(Provider::Key(NamedKey::new(name, &secret)));
+                }
+            }
+            [kind @ ("aescbc" | "secretbox" | "kms")] => return Err(format!("{path}: {kind} is not supported, use aesgcm")),
+            _ => return Err(format!("{path}: must have exactly one of aesgcm and identity")),
+        }
+    }
+    Ok(providers.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECRET: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
+
+    /// The keys of Secrets, Manifests, ConfigMaps and Deployments under entries of resources and providers.
+    fn keys(entries: &[(&str, &str)]) -> Result<String, String> {
+        let mut text = "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n".to_owned();
+        for (resources, providers) in entries {
+            text.push_str(&format!("- {{resources: [{resources}], providers: [{providers}]}}\n"));
+        }
+        let text = text.replace("KEY", "aesgcm: {keys: [{name: k, secret: SECRET}]}").replace("SECRET", SECRET);
+        let encryption = parse(&text)?;
+        let resources = ["secrets", "apps.clusternet.io/manifests", "configmaps", "apps/deployments"];
+        Ok(resources.map(|it| encryption.key(&it.into()).map_or("-", NamedKey::name)).concat())
+    }
+
+    #[test]
+    fn the_first_entry_for_a_resource_counts_and_templates_go_with_secrets() {
+        for (entries, expected) in [
+            (&[("secrets", "KEY, identity: {}")][..], "kk--"),
+            (&[("secrets", "identity: {}, KEY")], "----"),
+            (&[("'*.'", "KEY")], "kkk-"),
+            (&[("'*.apps', configmaps", "KEY")], "--kk"),
+            (&[("deployments.apps", "identity: {}"), ("'*.*'", "KEY")], "kkk-"),
+            (&[("secrets", "KEY"), ("'*.*'", "identity: {}")], "kk--"),
+            (&[("secrets", "KEY"), ("manifests.apps.clusternet.io", "identity: {}")], "k---"),
+        ] {
+            assert_eq!(keys(entries).as_deref(), Ok(expected), "{entries:?}");
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_followed_is_refused_without_a_word_of_the_secret() {
+        for (resources, providers, expected) in [
+            ("", "KEY", ".resources[0].resources: at least one"),
+            ("Secrets", "KEY", "resources[0]: must be PLURAL"),
+            ("'*'", "KEY", "resources[0]: must be PLURAL"),
+            ("'*.', secrets", "KEY", "resources[1]: has no effect"),
+            ("secrets", "kms: {}", "providers[0]: kms is not supported"),
+            ("secrets", "SECRET", "providers[0]: must have exactly one"),
+            ("secrets", "KEY, KEY", "providers[1].aesgcm.keys[0].name"),
+            ("secrets", "aesgcm: {keys: [{name: k, secret: AAAASECRET}]}", "keys[0].secret: must be"),
+            ("secrets", "'SECRET", "neither YAML"),
+        ] {
+            let told = keys(&[(resources, providers)]).unwrap_err();
+            assert!(told.contains(expected) && !told.contains(SECRET), "{told}");
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The objects that every server has. `exempt` and `catch-all` are those that Kubernetes makes mandatory.
+
+use serde_json::{Value, json};
+
+/// The PriorityLevelConfigurations.
+pub fn levels() -> [Value; 3] {
+    let limited = |shares: u32, response: Value| {
+        json!({"type": "Limited", "limited": {
+            "nominalConcurrencyShares": shares, "lendablePercent": 0, "limitResponse": response,
+        }})
+    };
+    let exempt = json!({"type": "Exempt", "exempt": {"nominalConcurrencyShares": 0, "lendablePercent": 0}});
+    // Room for five requests of each of 5,000 agents, which all come at once after a restart.
+    let queuing = json!({"queues": 512, "handSize": 6, "queueLengthLimit": 50});
+    [
+        ("exempt", exempt),
+        ("catch-all", limited(5, json!({"type": "Reject"}))),
+        (
+            "global-default",
+            limited(100, json!({"type": "Queue", "queuing": queuing})),
+        ),
+    ]
+    .map(|(name, spec)| object("PriorityLevelConfiguration", name, &spec))
+}
+
+/// The FlowSchemas.
+pub fn schemas() -> [Value; 4] {
+    let group = |name: &str| json!({"kind": "Group", "group": {"name": name}});
+    let everybody = [group("system:unauthenticated"), group("system:authenticated")];
+    let resources = |group: &str, plural: &str| json!([{"verbs": ["*"], "apiGroups": [group], "resources": [plural], "clusterScope": true, "namespaces": ["*"]}]);
+    let everything = |subjects: &[Value]| {
+        json!({
+            "subjects": subjects, "resourceRules": resources("*", "*"),
+            "nonResourceRules": [{"verbs": ["*"], "nonResourceURLs": ["*"]}],
+        })
+    };
+    // A flow of their own, so that a busy client's heartbeats do not wait behind its other requests.
+    let leases = json!({"subjects": everybody, "resourceRules": resources("coordination.k8s.io", "leases")});
+    [
+        ("exempt", 1, "exempt", everything(&[group("system:masters")])),
+        ("leases", 9_800, "global-default", leases),
+        ("global-default", 9_900, "global-default", everything(&everybody)),
+        ("catch-all", 10_000, "catch-all", everything(&everybody)),
+    ]
+    .map(|(name, precedence, level, rule)| {
+        let mut spec = json!({
+            "matchingPrecedence": precedence, "priorityLevelConfiguration": {"name": level}, "rules": [rule],
+        });
+        if level != "exempt" {
+            spec["distinguisherMethod"] = json!({"type": "ByUser"});
+        }
+        object("FlowSchema", name, &spec)
+    })
+}
+
+fn object(kind: &str, name: &str, spec: &Value) -> Value {
+    json!({"apiVersion": "flowcontrol.apiserver.k8s.io/v1", "kind": kind, "metadata": {"name": name}, "spec": spec})
+}

@@ -1,0 +1,61 @@
+//! PriorityLevelConfigurations: how a server's seats are shared out.
+
+use serde_json::Value;
+
+/// How many requests all limited levels answer at once; kube-apiserver's default.
+const SEATS: u64 = 600;
+
+/// What a priority level may hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Limits {
+    /// Requests that are answered at once; at least 1.
+    pub seats: u64,
+    /// Requests that wait; 0 for a level that rejects instead.
+    pub waiting: u64,
+    /// Those of them that are one flow's.
+    pub waiting_per_flow: u64,
+}
+
+/// The limits of each of all PriorityLevelConfigurations; `None` for exempt ones.
+pub fn limits(levels: &[Value]) -> Vec<Option<Limits>> {
+    let number = |value: &Value| value.as_u64().unwrap_or(0).min(u32::MAX.into());
+    let shares = |level: &Value, part: &str| number(&level["spec"][part]["nominalConcurrencyShares"]);
+    let total: u64 = levels
+        .iter()
+        .map(|level| shares(level, "limited") + shares(level, "exempt"))
+        .sum();
+    let of = |level: &Value| {
+        let queuing = &level["spec"]["limited"]["limitResponse"]["queuing"];
+        let length = number(&queuing["queueLengthLimit"]);
+        (level["spec"]["type"] != "Exempt").then(|| Limits {
+            seats: (SEATS * shares(level, "limited")).div_ceil(total.max(1)).max(1),
+            waiting: length * number(&queuing["queues"]),
+            waiting_per_flow: length * number(&queuing["handSize"]),
+        })
+    };
+    levels.iter().map(of).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn seats_go_by_shares_and_no_level_is_without_one() {
+        let mut levels = crate::defaults::levels().to_vec();
+        levels.push(json!({"spec": {"type": "Limited", "limited": {"nominalConcurrencyShares": 0}}}));
+        let of = |seats, waiting, waiting_per_flow| {
+            Some(Limits {
+                seats,
+                waiting,
+                waiting_per_flow,
+            })
+        };
+        assert_eq!(
+            limits(&levels),
+            [None, of(29, 0, 0), of(572, 25_600, 300), of(1, 0, 0)]
+        );
+    }
+}

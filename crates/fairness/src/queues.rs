@@ -1,0 +1,269 @@
+//! The seats of one priority level, and a queue for each flow that waits for one.
+//!
+//! Two rules make it fair without knowing how long a request will take:
+//!
+//! - A flow gets more, of the seats as of the places to wait in, only while it holds less than is free (dynamic
+//!   thresholds; Choudhury and Hahne, 1998). So one flow never holds more than half, however slow its requests are.
+//! - A seat goes to the waiting flow that holds least; equals take turns.
+
+use std::collections::BTreeMap;
+
+use crate::level::Limits;
+
+/// A flow gets no more seats once its running requests weigh this much: enough writes to share a sync.
+const FLOW_LOAD: u64 = 64;
+
+/// How much a request counts against its flow. It takes one seat either way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Weight {
+    /// It is about one small object.
+    Light = 1,
+    /// It is about many objects, or has a large body.
+    Heavy = 16,
+}
+
+/// Why a request is not answered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refusal {
+    /// There is no seat for its flow, and the level lets nobody wait.
+    NoSeat,
+    /// There is no place to wait for its flow.
+    QueueFull,
+}
+
+/// Names a request that was taken in, until it is given to [`Queues::leave`].
+#[derive(Debug)]
+pub struct Ticket<F> {
+    flow: F,
+    number: u64,
+    weight: Weight,
+}
+
+/// One level's requests, by flows `F`; with each that waits a `W` is kept. An idle flow takes no memory.
+#[derive(Debug)]
+pub struct Queues<F, W> {
+    /// When they shrink, nobody loses a seat or a place.
+    pub limits: Limits,
+    flows: BTreeMap<F, Flow<W>>,
+    /// The flows that wait, by [`Flow::rank`].
+    line: BTreeMap<(u64, u64), F>,
+    running: u64,
+    waiting: u64,
+    /// Numbers requests and turns.
+    counter: u64,
+}
+
+#[derive(Debug)]
+struct Flow<W> {
+    /// The weight of its running requests.
+    load: u64,
+    /// When it came, or last got a seat that it waited for.
+    turn: u64,
+    queue: BTreeMap<u64, (Weight, W)>,
+}
+
+impl<W> Flow<W> {
+    fn rank(&self) -> (u64, u64) {
+        (self.load, self.turn)
+    }
+}
+
+impl<F: Ord + Clone, W> Queues<F, W> {
+    /// Without requests.
+    pub fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            flows: BTreeMap::new(),
+            line: BTreeMap::new(),
+            running: 0,
+            waiting: 0,
+            counter: 0,
+        }
+    }
+
+    /// How many requests have a seat.
+    pub fn running(&self) -> u64 {
+        self.running
+    }
+
+    /// How many wait for one.
+    pub fn waiting(&self) -> u64 {
+        self.waiting
+    }
+
+    /// Takes a request in. It has a seat, unless `waiter` is called: then it waits until [`Queues::seat_next`] gives
+    /// that back.
+    ///
+    /// # Errors
+    /// [`Refusal`]; nothing is kept of it then.
+    pub fn arrive(
+        &mut self,
+        flow: F,
+        weight: Weight,
+        waiter: impl FnOnce() -> W,
+    ) -> Result<Ticket<F>, Refusal> {
+        let (load, queued) = self
+            .flows
+            .get(&flow)
+            .map_or((0, 0), |it| (it.load, it.queue.len() as u64));
+        let places = self.limits.waiting.saturating_sub(self.waiting);
+        self.counter += 1;
+        let number = self.counter;
+        if queued == 0 && self.has_seat_for(load) {
+            self.running += 1;
+            self.change(&flow, |it| it.load += weight as u64);
+        } else if queued < places.min(self.limits.waiting_per_flow) {
+            self.waiting += 1;
+            self.change(&flow, |it| it.queue.insert(number, (weight, waiter())));
+        } else if self.limits.waiting == 0 {
+            return Err(Refusal::NoSeat);
+        } else {
+            return Err(Refusal::QueueFull);
+        }
+        Ok(Ticket { flow, number, weight })
+    }
+
+    /// Lets a request go, whether it runs or still waits.
+    pub fn leave(&mut self, ticket: Ticket<F>) {
+        let waited = self.change(&ticket.flow, |it| {
+            let waited = it.queue.remove(&ticket.number).is_some();
+            if !waited {
+                it.load -= ticket.weight as u64;
+            }
+            waited
+        });
+        if waited {
+            self.waiting -= 1;
+        } else {
+            self.running -= 1;
+        }
+    }
+
+    /// Gives a waiting request its seat. Drain until `None` after [`Queues::leave`] and after a change of limits.
+    pub fn seat_next(&mut self) -> Option<W> {
+        let ((load, _), flow) = self.line.first_key_value()?;
+        let flow = self.has_seat_for(*load).then(|| flow.clone())?;
+        self.counter += 1;
+        self.waiting -= 1;
+        self.running += 1;
+        let turn = self.counter;
+        self.change(&flow, |it| {
+            let (_, (weight, waiter)) = it.queue.pop_first()?;
+            it.load += weight as u64;
+            it.turn = turn;
+            Some(waiter)
+        })
+    }
+
+    fn has_seat_for(&self, load: u64) -> bool {
+        load < self.limits.seats.saturating_sub(self.running).min(FLOW_LOAD)
+    }
+
+    /// Changes a flow, and its place in the line with it.
+    fn change<T>(&mut self, name: &F, change: impl FnOnce(&mut Flow<W>) -> T) -> T {
+        let flow = self.flows.entry(name.clone()).or_insert_with(|| Flow {
+            load: 0,
+            turn: self.counter,
+            queue: BTreeMap::new(),
+        });
+        self.line.remove(&flow.rank());
+        let outcome = change(flow);
+        if !flow.queue.is_empty() {
+            self.line.insert(flow.rank(), name.clone());
+        } else if flow.load == 0 {
+            self.flows.remove(name);
+        }
+        outcome
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Plays a script: a letter is a request of that flow (a capital one is heavy), `-` lets the oldest go. It says the
+    /// same letter for each that is seated, `.` for each that has to wait, and `!` for each that is refused.
+    fn play(seats: u64, waiting: u64, script: &str) -> String {
+        let mut queues = Queues::new(Limits {
+            seats,
+            waiting,
+            waiting_per_flow: 3,
+        });
+        let (mut tickets, mut said) = (Vec::new(), String::new());
+        for letter in script.chars() {
+            if letter == '-' {
+                queues.leave(tickets.remove(0));
+                said.extend(std::iter::from_fn(|| queues.seat_next()));
+                continue;
+            }
+            let weight = if letter.is_uppercase() {
+                Weight::Heavy
+            } else {
+                Weight::Light
+            };
+            let mut outcome = letter;
+            match queues.arrive(letter.to_ascii_lowercase(), weight, || {
+                std::mem::replace(&mut outcome, '.')
+            }) {
+                Ok(ticket) => tickets.push(ticket),
+                Err(_) => outcome = '!',
+            }
+            said.push(outcome);
+        }
+        said
+    }
+
+    #[test]
+    fn no_flow_takes_what_another_needs() {
+        for (seats, waiting, script, expected, why) in [
+            (
+                4,
+                99,
+                "aaaaaabc",
+                "aa...!bc",
+                "half of the seats and a bounded queue",
+            ),
+            (4, 0, "aaab", "aa!b", "a level that rejects"),
+            (1, 4, "aaaabcd", "a..!..!", "half of the places to wait in"),
+            (
+                500,
+                99,
+                "AAAAAaB-",
+                "AAAA..BA",
+                "few heavy ones, and a flow keeps its order",
+            ),
+            (1, 99, "aaaab--", "a....ab", "flows take turns"),
+            (4, 99, "baacad-", "baac..d", "who holds least is first"),
+        ] {
+            assert_eq!(play(seats, waiting, script), expected, "{why}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn limits_hold_nobody_waits_in_vain_and_nothing_is_left(
+            seats in 1..40_u64,
+            steps in prop::collection::vec((0..5_u8, 0..6_u8, any::<prop::sample::Index>()), 0..200),
+        ) {
+            let mut queues = Queues::new(Limits { seats, waiting: 12, waiting_per_flow: 4 });
+            let mut tickets = Vec::new();
+            for (step, flow, index) in steps {
+                match step {
+                    0 | 1 if !tickets.is_empty() => queues.leave(tickets.swap_remove(index.index(tickets.len()))),
+                    2 => tickets.extend(queues.arrive(flow, Weight::Heavy, || ())),
+                    _ => tickets.extend(queues.arrive(flow, Weight::Light, || ())),
+                }
+                while queues.seat_next().is_some() {}
+                prop_assert!(queues.running() <= seats && queues.waiting() <= 12);
+                prop_assert_eq!(queues.running() + queues.waiting(), tickets.len() as u64);
+                prop_assert!(queues.running() == seats || queues.flows.values().all(|flow| flow.load > 0));
+            }
+            for ticket in tickets {
+                queues.leave(ticket);
+            }
+            prop_assert!(queues.flows.is_empty() && queues.line.is_empty());
+        }
+    }
+}

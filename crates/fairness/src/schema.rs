@@ -1,0 +1,233 @@
+//! FlowSchemas: which requests one matches, and what tells their flows apart.
+
+use serde::Deserialize;
+use serde_json::Value;
+
+/// What FlowSchemas see of a request.
+#[derive(Debug, Clone, Copy)]
+pub struct Request<'a> {
+    /// The user's name.
+    pub user: &'a str,
+    /// The user's groups.
+    pub groups: &'a [String],
+    /// As authorization knows it.
+    pub verb: &'a str,
+    /// What it is about.
+    pub target: Target<'a>,
+}
+
+/// What a request is about.
+#[derive(Debug, Clone, Copy)]
+pub enum Target<'a> {
+    /// Objects.
+    Resource {
+        /// Empty for the core group.
+        group: &'a str,
+        /// The plural name.
+        resource: &'a str,
+        /// Empty for none.
+        subresource: &'a str,
+        /// Empty for none, and for all.
+        namespace: &'a str,
+    },
+    /// A path that is no resource.
+    Path(&'a str),
+}
+
+/// A FlowSchema's spec.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct FlowSchema {
+    /// Of those that match, the lowest wins; among equals, the first by name.
+    pub matching_precedence: i32,
+    priority_level_configuration: Name,
+    distinguisher_method: Option<Distinguisher>,
+    rules: Vec<Rule>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Name {
+    namespace: String,
+    name: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(tag = "type")]
+enum Distinguisher {
+    ByUser,
+    ByNamespace,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Rule {
+    subjects: Vec<Subject>,
+    resource_rules: Vec<Requests>,
+    non_resource_rules: Vec<Requests>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(tag = "kind", rename_all_fields = "camelCase")]
+enum Subject {
+    User { user: Name },
+    Group { group: Name },
+    ServiceAccount { service_account: Name },
+}
+
+/// A rule about resources or one about paths: each leaves the other's fields empty.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Requests {
+    verbs: Vec<String>,
+    api_groups: Vec<String>,
+    resources: Vec<String>,
+    cluster_scope: bool,
+    namespaces: Vec<String>,
+    #[serde(rename = "nonResourceURLs")]
+    paths: Vec<String>,
+}
+
+impl FlowSchema {
+    /// Of a whole object. One that cannot be read matches nothing.
+    pub fn of(object: &Value) -> Self {
+        Self::deserialize(&object["spec"]).unwrap_or_default()
+    }
+
+    /// The name of its PriorityLevelConfiguration.
+    pub fn level(&self) -> &str {
+        &self.priority_level_configuration.name
+    }
+
+    /// Whether one of its rules has both the request's user and what it asks.
+    pub fn matches(&self, request: &Request<'_>) -> bool {
+        self.rules.iter().any(|rule| {
+            let mut asked = rule.resource_rules.iter().chain(&rule.non_resource_rules);
+            rule.subjects.iter().any(|subject| subject.matches(request))
+                && asked.any(|it| it.include(request))
+        })
+    }
+
+    /// Which of its flows a request belongs to.
+    pub fn flow<'a>(&self, request: &Request<'a>) -> &'a str {
+        match (&self.distinguisher_method, request.target) {
+            (None | Some(Distinguisher::ByUser), _) => request.user,
+            (Some(Distinguisher::ByNamespace), Target::Resource { namespace, .. }) => namespace,
+            (Some(Distinguisher::ByNamespace), Target::Path(_)) => "",
+        }
+    }
+}
+
+impl Subject {
+    fn matches(&self, request: &Request<'_>) -> bool {
+        match self {
+            Self::User { user } => fits(&user.name, request.user),
+            Self::Group { group } => group.name == "*" || request.groups.contains(&group.name),
+            Self::ServiceAccount {
+                service_account: wanted,
+            } => request
+                .user
+                .strip_prefix("system:serviceaccount:")
+                .and_then(|account| account.split_once(':'))
+                .is_some_and(|(namespace, name)| namespace == wanted.namespace && fits(&wanted.name, name)),
+        }
+    }
+}
+
+impl Requests {
+    fn include(&self, request: &Request<'_>) -> bool {
+        let has = |patterns: &[String], text: &str| patterns.iter().any(|pattern| fits(pattern, text));
+        let is_target = match request.target {
+            Target::Path(path) => self.paths.iter().any(|pattern| is_below(path, pattern)),
+            Target::Resource {
+                group,
+                resource,
+                subresource,
+                namespace,
+            } => {
+                let is_it = |it: &String| {
+                    it == "*" || it.split_once('/').unwrap_or((it, "")) == (resource, subresource)
+                };
+                let in_scope = if namespace.is_empty() {
+                    self.cluster_scope
+                } else {
+                    has(&self.namespaces, namespace)
+                };
+                in_scope && has(&self.api_groups, group) && self.resources.iter().any(is_it)
+            }
+        };
+        is_target && has(&self.verbs, request.verb)
+    }
+}
+
+fn fits(pattern: &str, text: &str) -> bool {
+    pattern == "*" || pattern == text
+}
+
+/// Whether a path is the pattern's, or lies below it.
+fn is_below(path: &str, pattern: &str) -> bool {
+    let rest = path.strip_prefix(pattern.trim_end_matches(['*', '/']));
+    path == pattern || rest.is_some_and(|rest| rest.starts_with('/'))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_request_matches_by_who_asks_and_what() {
+        let schema = FlowSchema::of(
+            &json!({"spec": {"distinguisherMethod": {"type": "ByNamespace"}, "rules": [{
+                "subjects": [
+                    {"kind": "User", "user": {"name": "ann"}},
+                    {"kind": "Group", "group": {"name": "of-bob"}},
+                    {"kind": "ServiceAccount", "serviceAccount": {"namespace": "web", "name": "*"}},
+                ],
+                "resourceRules": [
+                    {"verbs": ["get"], "apiGroups": [""], "resources": ["pods", "jobs/status"], "namespaces": ["*"]},
+                    {"verbs": ["*"], "apiGroups": ["apps"], "resources": ["*"], "clusterScope": true},
+                ],
+                "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/version", "/apis/*"]}],
+            }]}}),
+        );
+        let of = |group, resource, subresource, namespace| Target::Resource {
+            group,
+            resource,
+            subresource,
+            namespace,
+        };
+        let pods = of("", "pods", "", "a");
+        for (user, verb, target, flow) in [
+            ("ann", "get", pods, Some("a")),
+            ("bob", "get", pods, Some("a")),
+            ("eve", "get", pods, None),
+            ("system:serviceaccount:web:x", "get", pods, Some("a")),
+            ("system:serviceaccount:webs:x", "get", pods, None),
+            ("ann", "list", pods, None),
+            ("ann", "get", of("", "pods", "", ""), None),
+            ("ann", "get", of("", "pods", "log", "a"), None),
+            ("ann", "get", of("", "jobs", "status", "b"), Some("b")),
+            ("ann", "list", of("apps", "any", "", ""), Some("")),
+            ("ann", "list", of("apps", "any", "", "a"), None),
+            ("ann", "get", Target::Path("/version"), Some("")),
+            ("ann", "get", Target::Path("/versions"), None),
+            ("ann", "get", Target::Path("/apis/apps"), Some("")),
+            ("ann", "get", Target::Path("/apis"), None),
+        ] {
+            let groups = &[format!("of-{user}")];
+            let request = Request {
+                user,
+                groups,
+                verb,
+                target,
+            };
+            assert_eq!(
+                schema.matches(&request).then(|| schema.flow(&request)),
+                flow,
+                "{request:?}"
+            );
+        }
+    }
+}
