@@ -83,6 +83,7 @@ impl Target {
         tokio::spawn(connection);
         Ok(Client {
             sender,
+            user: None,
             authority: self.authority.clone(),
         })
     }
@@ -93,9 +94,18 @@ impl Target {
 pub(crate) struct Client {
     sender: SendRequest<Full<Bytes>>,
     authority: String,
+    user: Option<&'static str>,
 }
 
 impl Client {
+    /// The same connection, impersonating a user.
+    pub(crate) fn acting_as(self, user: &'static str) -> Self {
+        Self {
+            user: Some(user),
+            ..self
+        }
+    }
+
     /// Sends a request; the body of the answer is not read yet.
     pub(crate) async fn send(
         &mut self,
@@ -104,13 +114,16 @@ impl Client {
         content_type: &str,
         body: Bytes,
     ) -> anyhow::Result<Response<Incoming>> {
-        let request = Request::builder()
+        let mut request = Request::builder()
             .method(method)
             .uri(format!("https://{}{path}", self.authority))
             .header(http::header::ACCEPT, "application/json")
             .header(http::header::ACCEPT_ENCODING, "identity")
             .header(http::header::CONTENT_TYPE, content_type)
             .body(Full::new(body))?;
+        if let Some(user) = self.user {
+            request.headers_mut().insert("impersonate-user", user.try_into()?);
+        }
         self.sender.ready().await?;
         Ok(self.sender.send_request(request).await?)
     }

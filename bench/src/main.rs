@@ -12,7 +12,9 @@ mod fleet;
 mod hop;
 mod null;
 mod phases;
+mod plane;
 mod report;
+mod scale;
 mod servers;
 mod tunnels;
 
@@ -20,8 +22,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-
-use crate::report::Report;
 
 /// The same as the program under test has: neither the client nor the null server shall be slower for want of it.
 #[global_allocator]
@@ -40,15 +40,8 @@ fn main() -> ExitCode {
     };
     let outcome = match words.as_slice() {
         ["null-server", folder] => runtime.block_on(null::serve(&PathBuf::from(folder))),
-        ["api" | "apiserver"] | [] => runtime.block_on(api_server(&servers::Kind::ALL)),
-        ["api", chosen @ ..] => match chosen
-            .iter()
-            .map(|name| servers::Kind::parse(name))
-            .collect::<Option<Vec<_>>>()
-        {
-            Some(kinds) => runtime.block_on(api_server(&kinds)),
-            None => Err(anyhow::anyhow!("known servers: null, tombolo, kubernetes")),
-        },
+        [] => runtime.block_on(the_plane(&[])),
+        ["api" | "apiserver", names @ ..] => runtime.block_on(the_plane(names)),
         ["hop"] => runtime.block_on(the_hop()),
         ["tunnels"] => runtime.block_on(the_tunnels(tunnels::CLUSTERS)),
         ["tunnels", count] => match count.parse() {
@@ -61,7 +54,7 @@ fn main() -> ExitCode {
         },
         ["fleet", parts @ ..] => runtime.block_on(the_fleet(parts)),
         _ => Err(anyhow::anyhow!(
-            "known benchmarks: api [SERVER…], fleet [PART…], tunnels [CLUSTERS], hop"
+            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], tunnels [CLUSTERS], hop"
         )),
     };
     match outcome {
@@ -103,20 +96,7 @@ async fn the_hop() -> anyhow::Result<()> {
     hop::run(&scratch).await
 }
 
-async fn api_server(kinds: &[servers::Kind]) -> anyhow::Result<()> {
+async fn the_plane(names: &[&str]) -> anyhow::Result<()> {
     let (realkube, scratch) = folders()?;
-    let mut report = Report::default();
-    for kind in kinds.iter().copied() {
-        let server = servers::Server::start(kind, &realkube, &scratch).await?;
-        phases::run(&server, &mut report)
-            .await
-            .with_context(|| format!("measuring {kind:?}"))?;
-    }
-    if kinds.contains(&servers::Kind::Tombolo) {
-        demo::run(&scratch, &mut report)
-            .await
-            .context("measuring the demo")?;
-    }
-    report.print();
-    Ok(())
+    plane::run(names, &realkube, &scratch).await
 }

@@ -10,7 +10,8 @@ use http::Method;
 use http_body_util::BodyExt as _;
 use tokio::sync::Notify;
 
-use crate::client::Client;
+use crate::client::{Client, Target};
+use crate::figures::quantile;
 use crate::report::{Metric, Report};
 use crate::servers::{Kind, Server};
 
@@ -21,7 +22,7 @@ pub(crate) const LISTED: usize = 4_000;
 /// How many objects there are when memory is read.
 const STORED: usize = 10_000;
 /// A phase ends after this long…
-const PHASE: Duration = Duration::from_secs(6);
+const PHASE: Duration = Duration::from_secs(4);
 /// …or after this many requests, which bounds what is stored meanwhile.
 const PHASE_REQUESTS: usize = 60_000;
 /// Memory is read after this long without requests: what was needed for the last ones is not what lies there.
@@ -29,8 +30,8 @@ pub(crate) const REST: Duration = Duration::from_secs(3);
 const WATCHERS: usize = 1_000;
 const WATCHED_CREATES: usize = 1_000;
 /// When waiting for the watchers' events ends.
-const WATCH_LIMIT: Duration = Duration::from_secs(120);
-const JSON: &str = "application/json";
+const WATCH_LIMIT: Duration = Duration::from_secs(25);
+pub(crate) const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
 
 /// A ConfigMap of about 1 KiB.
@@ -42,13 +43,18 @@ pub(crate) fn object(name: &str) -> String {
     )
 }
 
-fn path(namespace: &str, name: Option<&str>) -> String {
+pub(crate) fn path(namespace: &str, name: Option<&str>) -> String {
     let collection = format!("/api/v1/namespaces/{namespace}/configmaps");
     name.map_or(collection.clone(), |name| format!("{collection}/{name}"))
 }
 
 fn name(index: usize) -> String {
     format!("object-{index}")
+}
+
+/// The usual number of connections.
+pub(crate) async fn clients(target: &Target) -> anyhow::Result<Vec<Client>> {
+    try_join_all((0..CLIENTS).map(|_| target.connect())).await
 }
 
 /// Takes all measurements of one server that was just started and is empty.
@@ -58,7 +64,7 @@ pub(crate) async fn run(server: &Server, report: &mut Report) -> anyhow::Result<
         server.kind,
         server.start_to_ready.as_secs_f64(),
     );
-    let clients = try_join_all((0..CLIENTS).map(|_| server.target.connect())).await?;
+    let clients = clients(&server.target).await?;
     let mut admin = server.target.connect().await?;
     if server.kind != Kind::Null {
         for namespace in ["bench", "listed", "stored", "watched"] {
@@ -102,6 +108,7 @@ async fn requests(server: &Server, clients: &[Client], report: &mut Report) -> a
     })
     .await?;
     report.add(Metric::Creates, server.kind, creates.per_second);
+    report.add(Metric::CreateP99Ms, server.kind, creates.p99_ms);
     let count = creates.done;
     let patches = flood(clients, PHASE_REQUESTS, None, move |index| {
         let body = format!("{{\"data\":{{\"key\":\"value-{index}\"}}}}");
@@ -148,7 +155,7 @@ async fn requests(server: &Server, clients: &[Client], report: &mut Report) -> a
 
 pub(crate) type Call = (Method, String, &'static str, Bytes);
 
-async fn fill(clients: &[Client], namespace: &'static str, count: usize) -> anyhow::Result<()> {
+pub(crate) async fn fill(clients: &[Client], namespace: &'static str, count: usize) -> anyhow::Result<()> {
     each(clients, 0..count, move |index| {
         let body = Bytes::from(object(&format!("filled-{index}")));
         (Method::POST, path(namespace, None), JSON, body)
@@ -166,14 +173,40 @@ where
     F: Fn(usize) -> Call + Send + Sync + 'static,
 {
     let first = range.start;
-    send(clients, range.len(), None, None, move |index| {
+    send(clients, range.len(), Pace::All, None, move |index| {
         request(first + index)
     })
     .await?;
     Ok(())
 }
 
+/// Sends so many requests, one after each `gap`.
+pub(crate) async fn paced<F>(
+    clients: &[Client],
+    count: usize,
+    gap: Duration,
+    request: F,
+) -> anyhow::Result<()>
+where
+    F: Fn(usize) -> Call + Send + Sync + 'static,
+{
+    send(clients, count, Pace::Every(gap), None, request)
+        .await
+        .map(drop)
+}
+
+#[derive(Clone, Copy)]
+enum Pace {
+    /// As fast as they are answered.
+    All,
+    /// The same, but for no longer than this.
+    For(Duration),
+    /// With this gap, unless the server falls behind.
+    Every(Duration),
+}
+
 struct Flood {
+    p99_ms: f64,
     per_second: f64,
     /// All requests below this number were answered.
     done: usize,
@@ -185,13 +218,13 @@ async fn flood<F>(clients: &[Client], count: usize, least: Option<usize>, reques
 where
     F: Fn(usize) -> Call + Send + Sync + 'static,
 {
-    send(clients, count, Some(PHASE), least, request).await
+    send(clients, count, Pace::For(PHASE), least, request).await
 }
 
 async fn send<F>(
     clients: &[Client],
     count: usize,
-    limit: Option<Duration>,
+    pace: Pace,
     least: Option<usize>,
     request: F,
 ) -> anyhow::Result<Flood>
@@ -203,27 +236,35 @@ where
     let tasks = clients.iter().cloned().map(|mut client| {
         let (next, request) = (next.clone(), request.clone());
         tokio::spawn(async move {
-            while limit.is_none_or(|limit| start.elapsed() < limit) {
+            let mut times = Vec::new();
+            while !matches!(pace, Pace::For(limit) if start.elapsed() >= limit) {
                 let index = next.fetch_add(1, Ordering::Relaxed);
                 if index >= count {
                     break;
                 }
                 let (method, path, content_type, body) = request(index);
+                if let Pace::Every(gap) = pace {
+                    tokio::time::sleep_until((start + gap * u32::try_from(index)?).into()).await;
+                }
+                let sent = Instant::now();
                 let length = client.drain(method, &path, content_type, body).await?;
+                times.push(sent.elapsed().as_secs_f64() * 1e3);
                 anyhow::ensure!(
                     least.is_none_or(|least| length >= least),
                     "{path}: an answer of {length} bytes"
                 );
             }
-            anyhow::Ok(())
+            anyhow::Ok(times)
         })
     });
+    let mut times = Vec::new();
     for done in try_join_all(tasks).await? {
-        done?;
+        times.extend(done?);
     }
     let done = next.load(Ordering::Relaxed).min(count);
     Ok(Flood {
         per_second: done as f64 / start.elapsed().as_secs_f64(),
+        p99_ms: quantile(&times, 0.99),
         done,
     })
 }
@@ -245,7 +286,7 @@ async fn watchers(
     let seen = Arc::new(AtomicU64::new(0));
     let all = u64::try_from(WATCHERS * WATCHED_CREATES)?;
     let done = Arc::new(Notify::new());
-    let connections = try_join_all((0..CLIENTS).map(|_| server.target.connect())).await?;
+    let connections = self::clients(&server.target).await?;
     let mut tasks = Vec::with_capacity(WATCHERS);
     for index in 0..WATCHERS {
         let mut client = connections[index % CLIENTS].clone();

@@ -7,6 +7,7 @@ use crate::servers::Kind;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Metric {
     Creates,
+    CreateP99Ms,
     Patches,
     Deletes,
     Gets,
@@ -16,6 +17,14 @@ pub(crate) enum Metric {
     ResidentLaterMib,
     WatchSeconds,
     WatchPercent,
+    ObjectsMb,
+    RestartSeconds,
+    RestartedMb,
+    WatchesMb,
+    WatchesEventMs,
+    HeartbeatSeconds,
+    QuietMs,
+    FloodedMs,
     DemoSeconds,
     DemoPeakMb,
 }
@@ -35,63 +44,32 @@ pub(crate) enum Goal {
 const SHARE: f64 = 70.0;
 
 impl Metric {
-    const ALL: [Self; 12] = [
-        Self::Creates,
-        Self::Patches,
-        Self::Deletes,
-        Self::Gets,
-        Self::Lists,
-        Self::StartToReady,
-        Self::ResidentMib,
-        Self::ResidentLaterMib,
-        Self::WatchSeconds,
-        Self::WatchPercent,
-        Self::DemoSeconds,
-        Self::DemoPeakMb,
-    ];
-
-    fn title(self) -> &'static str {
+    fn title_and_goal(self) -> (&'static str, Goal) {
         match self {
-            Self::Creates => "durable creates / s",
-            Self::Patches => "durable merge patches / s",
-            Self::Deletes => "durable deletes / s",
-            Self::Gets => "gets / s",
-            Self::Lists => "lists of 4,000 objects / s",
-            Self::StartToReady => "first start to ready, s",
-            Self::ResidentMib => "resident with 10,000 objects, MiB",
-            Self::ResidentLaterMib => "the same after the load above, MiB",
-            Self::WatchSeconds => "1,000 watchers x 1,000 creates, s",
-            Self::WatchPercent => "  events that arrived, %",
-            Self::DemoSeconds => "up --demo: 3 clusters ready, s",
-            Self::DemoPeakMb => "  memory at its peak, MB",
-        }
-    }
-
-    fn goal(self) -> Goal {
-        match self {
-            Self::Creates | Self::Patches | Self::Deletes => Goal::Times(10.0),
-            Self::Gets | Self::Lists => Goal::Times(5.0),
-            Self::StartToReady => Goal::AtMost(0.3),
-            Self::ResidentMib => Goal::TimesLess(10.0),
-            Self::ResidentLaterMib => Goal::None,
-            Self::WatchSeconds => Goal::AtMost(20.0),
-            Self::WatchPercent => Goal::AtLeast(100.0),
-            Self::DemoSeconds => Goal::AtMost(5.0),
-            Self::DemoPeakMb => Goal::AtMost(120.0),
-        }
-    }
-
-    fn more_is_better(self) -> bool {
-        match self {
-            Self::Creates | Self::Patches | Self::Gets | Self::Deletes | Self::Lists | Self::WatchPercent => {
-                true
-            }
-            Self::StartToReady
-            | Self::ResidentMib
-            | Self::ResidentLaterMib
-            | Self::WatchSeconds
-            | Self::DemoSeconds
-            | Self::DemoPeakMb => false,
+            Self::Creates => ("durable creates / s", Goal::Times(10.0)),
+            Self::CreateP99Ms => ("p99 of a create under 32 writers, ms", Goal::TimesLess(5.0)),
+            Self::Patches => ("durable merge patches / s", Goal::Times(10.0)),
+            Self::Deletes => ("durable deletes / s", Goal::Times(10.0)),
+            Self::Gets => ("gets / s", Goal::Times(5.0)),
+            Self::Lists => ("lists of 4,000 objects / s", Goal::Times(5.0)),
+            Self::StartToReady => ("first start to ready, s", Goal::AtMost(0.3)),
+            Self::ResidentMib => ("resident with 10,000 objects, MiB", Goal::TimesLess(10.0)),
+            Self::ResidentLaterMib => ("… after the load above, MiB", Goal::None),
+            Self::WatchSeconds => (
+                "1,000 watchers x 1,000 creates, s (25 at most)",
+                Goal::AtMost(20.0),
+            ),
+            Self::WatchPercent => ("… events that arrived, %", Goal::AtLeast(100.0)),
+            Self::ObjectsMb => ("resident with 100,000 objects, MB", Goal::AtMost(300.0)),
+            Self::RestartSeconds => ("… served again after a kill, s", Goal::AtMost(1.0)),
+            Self::RestartedMb => ("… resident then, MB", Goal::AtMost(300.0)),
+            Self::WatchesMb => ("resident with 10,000 watches, MB", Goal::AtMost(300.0)),
+            Self::WatchesEventMs => ("… a create reaches all of them, ms", Goal::None),
+            Self::HeartbeatSeconds => ("10,000 Lease heartbeats, processor s", Goal::None),
+            Self::QuietMs => ("p99 of a quiet user's gets, ms", Goal::None),
+            Self::FloodedMs => ("… beside a user with 256 lists under way, ms", Goal::None),
+            Self::DemoSeconds => ("up --demo: 3 clusters ready, s", Goal::AtMost(5.0)),
+            Self::DemoPeakMb => ("… memory at its peak, MB", Goal::AtMost(120.0)),
         }
     }
 }
@@ -150,54 +128,68 @@ pub(crate) fn shown(figure: Option<f64>) -> String {
 
 /// Figures by metric and server.
 #[derive(Debug, Default)]
-pub(crate) struct Report(BTreeMap<(Metric, Kind), f64>);
+pub(crate) struct Report(BTreeMap<Metric, BTreeMap<Kind, f64>>);
 
 impl Report {
     #[expect(clippy::print_stderr, reason = "progress of a run of minutes")]
     pub(crate) fn add(&mut self, metric: Metric, kind: Kind, figure: f64) {
-        eprintln!("{kind:?}: {}: {figure:.2}", metric.title().trim());
-        self.0.insert((metric, kind), figure);
+        eprintln!("{kind:?}: {}: {figure:.2}", metric.title_and_goal().0);
+        self.0.entry(metric).or_default().insert(kind, figure);
     }
 
-    #[expect(clippy::print_stdout, reason = "the result of a command line tool")]
-    pub(crate) fn print(&self) {
-        println!(
-            "32 clients, 1 KiB objects, HTTP/2 over TLS with client certificates, identity encoding; all on one machine"
-        );
-        println!(
-            "{:36} {:>11} {:>10} {:>14} {:>9} {:>9}   {:14}",
-            "", "null server", "tombolo", "etcd+apiserver", "x theirs", "% of null", "goal"
-        );
-        for metric in Metric::ALL {
-            let figure = |kind: Kind| self.0.get(&(metric, kind)).copied();
-            let (null, ours, theirs) = (
-                figure(Kind::Null),
-                figure(Kind::Tombolo),
-                figure(Kind::Kubernetes),
-            );
-            let ratio = ours.zip(theirs).map(|(ours, theirs)| {
-                if metric.more_is_better() {
-                    ours / theirs
-                } else {
-                    theirs / ours
-                }
-            });
-            let share = ours
-                .zip(null)
-                .filter(|_| metric.more_is_better())
-                .map(|(ours, null)| ours / null * 100.0);
-            let goal = metric.goal();
-            let verdict = goal.verdict(ours, ratio, share);
-            println!(
-                "{:36} {:>11} {:>10} {:>14} {:>9} {:>9}   {:14} {verdict}",
-                metric.title(),
-                shown(null),
-                shown(ours),
-                shown(theirs),
-                shown(ratio),
-                shown(share),
-                goal.text(),
-            );
+    /// What was measured, in Markdown whose columns also line up in a terminal.
+    pub(crate) fn table(&self) -> String {
+        let heads = [
+            "",
+            "goal",
+            "tombolo",
+            "peer",
+            "ratio",
+            "null server",
+            "% of null",
+            "verdict",
+        ];
+        let rule = ["---", "---", "--:", "--:", "--:", "--:", "--:", "---"];
+        let rows = self.0.iter().map(|(metric, figures)| row(*metric, figures));
+        let mut table = String::new();
+        for cells in [heads, rule]
+            .map(|cells| cells.map(str::to_owned))
+            .into_iter()
+            .chain(rows)
+        {
+            let [title, goal, ours, theirs, ratio, null, share, verdict] = cells;
+            table.push_str(&format!(
+                "| {title:46} | {goal:11} | {ours:>7} | {theirs:>6} | {ratio:>5} | {null:>11} | {share:>9} | {verdict:7} |\n"
+            ));
         }
+        table
     }
+}
+
+fn row(metric: Metric, figures: &BTreeMap<Kind, f64>) -> [String; 8] {
+    let (title, goal) = metric.title_and_goal();
+    let [null, ours, theirs] = Kind::ALL.map(|kind| figures.get(&kind).copied());
+    let more_is_better = matches!(goal, Goal::Times(_) | Goal::AtLeast(_));
+    let ratio = ours.zip(theirs).map(|(ours, theirs)| {
+        if more_is_better {
+            ours / theirs
+        } else {
+            theirs / ours
+        }
+    });
+    let share = ours
+        .zip(null)
+        .filter(|_| more_is_better)
+        .map(|(ours, null)| ours / null * 100.0);
+    let verdict = goal.verdict(ours, ratio, share);
+    [
+        title.to_owned(),
+        goal.text(),
+        shown(ours),
+        shown(theirs),
+        shown(ratio),
+        shown(null),
+        shown(share),
+        verdict.to_owned(),
+    ]
 }

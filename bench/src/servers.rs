@@ -167,24 +167,26 @@ impl Server {
         })
     }
 
-    /// How long processors worked for its own processes.
+    /// A figure of each of its processes, added up.
+    fn sum(&self, figure: impl Fn(u32) -> anyhow::Result<f64>) -> anyhow::Result<f64> {
+        let mut pids: Vec<u32> = self.processes.iter().map(Process::id).collect();
+        if self.kind == Kind::Kubernetes {
+            for part in ["etcd", "api"] {
+                let path = self.realkube.join(format!("cp/bench/{part}.pid"));
+                pids.push(std::fs::read_to_string(path)?.trim().parse()?);
+            }
+        }
+        pids.into_iter().map(figure).sum()
+    }
+
+    /// How long processors worked for its processes.
     pub(crate) fn processor_seconds(&self) -> anyhow::Result<f64> {
-        self.processes.iter().map(Process::processor_seconds).sum()
+        self.sum(processor_seconds)
     }
 
     /// Resident memory of its processes.
     pub(crate) fn resident_mib(&self) -> anyhow::Result<f64> {
-        let mut sum_kib = 0.0;
-        for process in &self.processes {
-            sum_kib += process.memory_kib("VmRSS")?;
-        }
-        if self.kind == Kind::Kubernetes {
-            for part in ["etcd", "api"] {
-                let path = self.realkube.join(format!("cp/bench/{part}.pid"));
-                sum_kib += memory_kib(std::fs::read_to_string(path)?.trim().parse()?, "VmRSS")?;
-            }
-        }
-        Ok(sum_kib / 1_024.0)
+        Ok(self.sum(|pid| memory_kib(pid, "VmRSS"))? / 1_024.0)
     }
 }
 
