@@ -1,7 +1,8 @@
 //! Backups of a hub: made by the hub that runs, or of its folder at rest, and the folder that one becomes again.
 //!
 //! A backup holds what makes a hub this hub to its agents: all objects at one revision, and its keys. It does not hold
-//! the simulated members of `up`, which are clusters of their own.
+//! the simulated members of `up`, which are clusters of their own, nor the keys of encryption at rest: what is encrypted
+//! in the store is encrypted in the backup.
 
 use std::fs::File;
 use std::io::{self, Seek as _, Write};
@@ -21,12 +22,13 @@ use kubeio::{Client, ListOptions, Patch};
 use machinery::meta;
 use serde_json::json;
 use store::archive::{Archive, ArchiveError, Contents, unpack};
+use store::encryption::Encryption;
 use store::{Copied, Mode, OpenError, Options, Store};
 use tempfile::NamedTempFile;
 use tokio::sync::mpsc;
 
 use crate::plane::{KEYS, OBJECTS, Plane, serve_source};
-use crate::{DataDir, Error, Settings, data_dir};
+use crate::{DataDir, Error, Settings, data_dir, encryption};
 
 /// Where a hub that runs hands out its backup. It holds keys: only whoever may `get` this path is answered, which no
 /// role but `cluster-admin` says.
@@ -44,8 +46,8 @@ const NEEDED: [&str; 3] = ["ca.key", "ca.crt", "sa.key"];
 pub enum Origin {
     /// A hub that runs.
     Running(Client),
-    /// The folder of one that does not.
-    AtRest(DataDir),
+    /// The folder of one that does not, and how it is encrypted.
+    AtRest(DataDir, Encryption),
 }
 
 impl Origin {
@@ -53,14 +55,17 @@ impl Origin {
     ///
     /// # Errors
     /// [`Error::NoHub`] if no hub ever was there, [`Error::Folder`] if the folder cannot be used.
-    pub fn at_rest(root: &Path) -> Result<Option<Self>, Error> {
+    pub fn at_rest(root: &Path, encryption_config: Option<&Path>) -> Result<Option<Self>, Error> {
         if !root.join(OBJECTS).is_dir() {
             return Err(Error::NoHub {
                 path: root.to_owned(),
             });
         }
         match DataDir::lock(root) {
-            Ok(folder) => Ok(Some(Self::AtRest(folder))),
+            Ok(folder) => Ok(Some(Self::AtRest(
+                folder,
+                encryption::read(encryption_config, root)?,
+            ))),
             Err(Error::Locked { .. }) => Ok(None),
             Err(error) => Err(error),
         }
@@ -182,12 +187,14 @@ pub async fn backup(
                 progress(bytes);
             }
         }
-        Origin::AtRest(folder) => {
+        Origin::AtRest(folder, encryption) => {
             let open = |part| SystemDisk::open(&folder.root().join(part)).map_err(failed);
             let (keys, objects) = (open(KEYS)?, open(OBJECTS)?);
             let out = io::BufWriter::new(file.reopen().map_err(failed)?);
-            write(out, &keys, |disk| Store::backup_closed(&objects, disk))
-                .map_err(|error| failed(io::Error::other(error)))?;
+            write(out, &keys, |disk| {
+                Store::backup_closed(&objects, disk, &encryption)
+            })
+            .map_err(|error| failed(io::Error::other(error)))?;
         }
     }
     file.as_file().sync_all().map_err(failed)?;
@@ -234,13 +241,19 @@ pub struct Restored {
 /// # Errors
 /// [`Error::NotEmpty`] if something is in the folder, [`Error::Archive`] and [`Error::Incomplete`] for what is no whole
 /// backup of a hub, and what the parts of a hub say that cannot be opened.
-pub async fn restore(path: &Path, root: &Path, env: &Env) -> Result<Restored, Error> {
+pub async fn restore(
+    path: &Path,
+    root: &Path,
+    encryption_config: Option<&Path>,
+    env: &Env,
+) -> Result<Restored, Error> {
     let unusable = |source| Error::File {
         path: path.to_owned(),
         source,
     };
     refuse_what_is_there(root)?;
     check(&mut File::open(path).map_err(unusable)?, path)?;
+    let encryption = encryption::read(encryption_config, root)?;
     let beside = beside(root)?;
     let folder = DataDir::lock(&beside)?;
     let failed = |source| Error::Folder {
@@ -254,7 +267,7 @@ pub async fn restore(path: &Path, root: &Path, env: &Env) -> Result<Restored, Er
             _ => {}
         }
     }
-    let filled = fill(path, &beside, env).await.and_then(|filled| {
+    let filled = fill(path, &beside, encryption, env).await.and_then(|filled| {
         refuse_what_is_there(root)?;
         std::fs::rename(&beside, root)
             .and_then(|()| data_dir::sync(root.parent().unwrap_or(Path::new(""))))
@@ -271,7 +284,12 @@ pub async fn restore(path: &Path, root: &Path, env: &Env) -> Result<Restored, Er
 }
 
 /// Puts what a backup holds into a folder, and opens it once.
-async fn fill(path: &Path, folder: &Path, env: &Env) -> Result<(Contents, usize), Error> {
+async fn fill(
+    path: &Path,
+    folder: &Path,
+    encryption: Encryption,
+    env: &Env,
+) -> Result<(Contents, usize), Error> {
     let mut disks: Vec<(String, Arc<SystemDisk>)> = Vec::new();
     let mut file = io::BufReader::new(File::open(path).map_err(|source| Error::File {
         path: path.to_owned(),
@@ -314,6 +332,7 @@ async fn fill(path: &Path, folder: &Path, env: &Env) -> Result<(Contents, usize)
     let pki = Pki::load_or_create(keys.as_ref(), &[], env)?;
     let options = Options {
         new_incarnation: true,
+        encryption,
         ..Options::new(env.clone())
     };
     let store = Store::open(objects, options, Mode::Inline).map_err(|source| Error::Store {
@@ -425,7 +444,7 @@ mod tests {
                 disk.create("sa.key").expect("it is written");
             }
             archive.end(copied).expect("it is written");
-            let error = restore(&file, &root, &Env::system())
+            let error = restore(&file, &root, None, &Env::system())
                 .await
                 .expect_err("it is no hub");
             let told = runtime::Chain(&error).to_string();

@@ -17,21 +17,33 @@ use crate::Error;
 ///
 /// # Errors
 /// [`Error::File`] if it cannot be read, [`Error::Encryption`] if it lies in the folder or cannot be followed.
-pub fn read_encryption(file: Option<&Path>, data_dir: &Path) -> Result<Encryption, Error> {
+pub(crate) fn read(file: Option<&Path>, data_dir: &Path) -> Result<Encryption, Error> {
     let Some(path) = file else {
         return Ok(Encryption::default());
     };
-    let unreadable = |source| Error::File { path: path.to_owned(), source };
-    let refused = |problem| Error::Encryption { path: path.to_owned(), problem };
+    let unreadable = |source| Error::File {
+        path: path.to_owned(),
+        source,
+    };
+    let refused = |problem| Error::Encryption {
+        path: path.to_owned(),
+        problem,
+    };
     let text = std::fs::read_to_string(path).map_err(unreadable)?;
-    if let (Ok(path), Ok(folder)) = (path.canonicalize(), data_dir.canonicalize()) && path.starts_with(folder) {
-        return Err(refused("it lies in the data folder, where whoever gets the data gets the keys: move it".to_owned()));
+    if let (Ok(path), Ok(folder)) = (path.canonicalize(), data_dir.canonicalize())
+        && path.starts_with(folder)
+    {
+        return Err(refused(
+            "it lies in the data folder, where whoever gets the data gets the keys: move it".to_owned(),
+        ));
     }
     parse(&text).map_err(refused)
 }
 
 fn parse(text: &str) -> Result<Encryption, String> {
-    let config = codec::yaml::parse_one(text).ok().ok_or("it is neither YAML nor JSON")?;
+    let config = codec::yaml::parse_one(text)
+        .ok()
+        .ok_or("it is neither YAML nor JSON")?;
     if config["kind"] != "EncryptionConfiguration" || config["apiVersion"] != "apiserver.config.k8s.io/v1" {
         return Err("it is no EncryptionConfiguration of apiserver.config.k8s.io/v1".to_owned());
     }
@@ -40,18 +52,28 @@ fn parse(text: &str) -> Result<Encryption, String> {
         let providers = providers(&path, entry)?;
         for (path, name) in items(&path, entry, "resources")? {
             let resources = name.as_str().and_then(resources);
-            let resources = resources.ok_or_else(|| format!("{path}: must be PLURAL, PLURAL.GROUP, *.GROUP, *. or *.*, in lower case"))?;
+            let resources = resources.ok_or_else(|| {
+                format!("{path}: must be PLURAL, PLURAL.GROUP, *.GROUP, *. or *.*, in lower case")
+            })?;
             if rules.iter().any(|earlier| covers(&earlier.resources, &resources)) {
                 return Err(format!("{path}: has no effect, an earlier entry includes it"));
             }
-            rules.push(Rule { resources, providers: providers.clone() });
+            rules.push(Rule {
+                resources,
+                providers: providers.clone(),
+            });
         }
     }
-    let of_secrets = rules.iter().find(|rule| rule.resources.include(&Resource::new("", "secrets")));
+    let of_secrets = rules
+        .iter()
+        .find(|rule| rule.resources.include(&Resource::new("", "secrets")));
     if let Some(providers) = of_secrets.map(|rule| rule.providers.clone()) {
         // Before `*.*`, which can only be the last: what is said of them by name or group counts first.
         let place = rules.partition_point(|rule| rule.resources != Resources::All);
-        let carried = carriers().map(|resource| Rule { resources: Resources::One(resource), providers: providers.clone() });
+        let carried = carriers().map(|resource| Rule {
+            resources: Resources::One(resource),
+            providers: providers.clone(),
+        });
         rules.splice(place..place, carried);
     }
     Ok(Encryption::new(rules))
@@ -59,23 +81,40 @@ fn parse(text: &str) -> Result<Encryption, String> {
 
 /// Our resources that carry Secrets, overrides of them, values of charts or tokens: they are treated as Secrets are.
 fn carriers() -> [Resource; 7] {
-    [apps::MANIFESTS, apps::DESCRIPTIONS, apps::LOCALIZATIONS, apps::GLOBALIZATIONS, apps::HELM_CHARTS, apps::HELM_RELEASES, clusters::REGISTRATION_REQUESTS]
-        .map(|it| Resource::new(&it.group, &it.plural))
+    [
+        apps::MANIFESTS,
+        apps::DESCRIPTIONS,
+        apps::LOCALIZATIONS,
+        apps::GLOBALIZATIONS,
+        apps::HELM_CHARTS,
+        apps::HELM_RELEASES,
+        clusters::REGISTRATION_REQUESTS,
+    ]
+    .map(|it| Resource::new(&it.group, &it.plural))
 }
 
 /// The items of a list that must have some, with their field paths.
-fn items<'a>(path: &str, parent: &'a Value, field: &str) -> Result<impl Iterator<Item = (String, &'a Value)> + use<'a>, String> {
+fn items<'a>(
+    path: &str,
+    parent: &'a Value,
+    field: &str,
+) -> Result<impl Iterator<Item = (String, &'a Value)> + use<'a>, String> {
     let path = format!("{path}.{field}");
     let list = parent[field].as_array().filter(|list| !list.is_empty());
     let list = list.ok_or_else(|| format!("{path}: at least one is required"))?;
-    Ok(list.iter().enumerate().map(move |(index, item)| (format!("{path}[{index}]"), item)))
+    Ok(list
+        .iter()
+        .enumerate()
+        .map(move |(index, item)| (format!("{path}[{index}]"), item)))
 }
 
 fn resources(name: &str) -> Option<Resources> {
     let is_name = |text: &str| machinery::names::is_dns1123_subdomain(text).is_ok();
     match name.split_once('.') {
         Some(("*", "*")) => Some(Resources::All),
-        Some(("*", group)) => (group.is_empty() || is_name(group)).then(|| Resources::Group(group.to_owned())),
+        Some(("*", group)) => {
+            (group.is_empty() || is_name(group)).then(|| Resources::Group(group.to_owned()))
+        }
         parts => {
             let (plural, group) = parts.unwrap_or((name, ""));
             is_name(name).then(|| Resources::One(Resource::new(group, plural)))
@@ -93,20 +132,30 @@ fn covers(earlier: &Resources, later: &Resources) -> bool {
 fn providers(path: &str, entry: &Value) -> Result<Arc<[Provider]>, String> {
     let (mut providers, mut names) = (Vec::new(), BTreeSet::new());
     for (path, provider) in items(path, entry, "providers")? {
-        let kinds: Vec<&str> = provider.as_object().into_iter().flatten().map(|(kind, _)| kind.as_str()).collect();
+        let kinds: Vec<&str> = provider
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(kind, _)| kind.as_str())
+            .collect();
         match kinds[..] {
             ["identity"] => providers.push(Provider::Identity),
             ["aesgcm"] => {
                 for (path, key) in items(&format!("{path}.aesgcm"), &provider["aesgcm"], "keys")? {
-                    let name = key["name"].as_str().filter(|name| !name.is_empty() && names.insert(*name));
+                    let name = key["name"]
+                        .as_str()
+                        .filter(|name| !name.is_empty() && names.insert(*name));
                     let name = name.ok_or_else(|| format!("{path}.name: is required, and must be unique"))?;
                     let secret = key["secret"].as_str().and_then(|text| STANDARD.decode(text).ok());
                     let secret = secret.filter(|secret| matches!(secret.len(), 16 | 24 | 32));
-                    let secret = secret.ok_or_else(|| format!("{path}.secret: must be 16, 24 or 32 bytes in base64"))?;
+                    let secret = secret
+                        .ok_or_else(|| format!("{path}.secret: must be 16, 24 or 32 bytes in base64"))?;
                     providers.push(Provider::Key(NamedKey::new(name, &secret)));
                 }
             }
-            [kind @ ("aescbc" | "secretbox" | "kms")] => return Err(format!("{path}: {kind} is not supported, use aesgcm")),
+            [kind @ ("aescbc" | "secretbox" | "kms")] => {
+                return Err(format!("{path}: {kind} is not supported, use aesgcm"));
+            }
             _ => return Err(format!("{path}: must have exactly one of aesgcm and identity")),
         }
     }
@@ -121,14 +170,26 @@ mod tests {
 
     /// The keys of Secrets, Manifests, ConfigMaps and Deployments under entries of resources and providers.
     fn keys(entries: &[(&str, &str)]) -> Result<String, String> {
-        let mut text = "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n".to_owned();
+        let mut text =
+            "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n".to_owned();
         for (resources, providers) in entries {
-            text.push_str(&format!("- {{resources: [{resources}], providers: [{providers}]}}\n"));
+            text.push_str(&format!(
+                "- {{resources: [{resources}], providers: [{providers}]}}\n"
+            ));
         }
-        let text = text.replace("KEY", "aesgcm: {keys: [{name: k, secret: SECRET}]}").replace("SECRET", SECRET);
+        let text = text
+            .replace("KEY", "aesgcm: {keys: [{name: k, secret: SECRET}]}")
+            .replace("SECRET", SECRET);
         let encryption = parse(&text)?;
-        let resources = ["secrets", "apps.clusternet.io/manifests", "configmaps", "apps/deployments"];
-        Ok(resources.map(|it| encryption.key(&it.into()).map_or("-", NamedKey::name)).concat())
+        let resources = [
+            "secrets",
+            "apps.clusternet.io/manifests",
+            "configmaps",
+            "apps/deployments",
+        ];
+        Ok(resources
+            .map(|it| encryption.key(&it.into()).map_or("-", NamedKey::name))
+            .concat())
     }
 
     #[test]
@@ -140,7 +201,13 @@ mod tests {
             (&[("'*.apps', configmaps", "KEY")], "--kk"),
             (&[("deployments.apps", "identity: {}"), ("'*.*'", "KEY")], "kkk-"),
             (&[("secrets", "KEY"), ("'*.*'", "identity: {}")], "kk--"),
-            (&[("secrets", "KEY"), ("manifests.apps.clusternet.io", "identity: {}")], "k---"),
+            (
+                &[
+                    ("secrets", "KEY"),
+                    ("manifests.apps.clusternet.io", "identity: {}"),
+                ],
+                "k---",
+            ),
         ] {
             assert_eq!(keys(entries).as_deref(), Ok(expected), "{entries:?}");
         }
@@ -156,7 +223,11 @@ mod tests {
             ("secrets", "kms: {}", "providers[0]: kms is not supported"),
             ("secrets", "SECRET", "providers[0]: must have exactly one"),
             ("secrets", "KEY, KEY", "providers[1].aesgcm.keys[0].name"),
-            ("secrets", "aesgcm: {keys: [{name: k, secret: AAAASECRET}]}", "keys[0].secret: must be"),
+            (
+                "secrets",
+                "aesgcm: {keys: [{name: k, secret: AAAASECRET}]}",
+                "keys[0].secret: must be",
+            ),
             ("secrets", "'SECRET", "neither YAML"),
         ] {
             let told = keys(&[(resources, providers)]).unwrap_err();

@@ -32,6 +32,14 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
+    /// An `EncryptionConfiguration` is refused.
+    #[error("the encryption configuration {path:?} cannot be used: {problem}")]
+    Encryption {
+        /// Which file.
+        path: PathBuf,
+        /// What is wrong, and in which field.
+        problem: String,
+    },
     /// The file of a backup is there already.
     #[error("the file {path:?} is there already: name another, or replace it with --force")]
     Exists {

@@ -4,6 +4,7 @@ mod backup;
 mod certificates;
 mod data_dir;
 mod demo;
+mod encryption;
 mod ensure;
 mod error;
 pub mod fleet;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +32,8 @@ pub struct MemberConfig {
     pub labels: BTreeMap<String, String>,
     /// A bootstrap token of the parent.
     pub token: String,
+    /// As [`Settings::encryption_config`]: the Secrets that are distributed to it lie in its folder too.
+    pub encryption_config: Option<PathBuf>,
 }
 
 /// Starts a member in a folder; it joins `parent`.
@@ -54,7 +56,10 @@ pub async fn start_member(
         listen,
         env,
         Some(Arc::new(SimulatedPods)),
-        &Settings::default(),
+        &Settings {
+            encryption_config: config.encryption_config.clone(),
+            ..Settings::default()
+        },
         planes,
     )
     .await?;

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 use crate::certificates::{Certificates, SETTLING};
 use crate::data_dir::Files;
-use crate::{Error, Settings, data_dir};
+use crate::{Error, Settings, data_dir, encryption};
 
 /// The folders of a control plane: its keys and its objects.
 pub(crate) const KEYS: &str = "pki";
@@ -76,12 +76,15 @@ impl Plane {
         let names = [&settings.tls_sans[..], &[reachable(listen).ip().to_string()]].concat();
         let components = pods.as_ref().map_or(Components::Expected, |_| Components::Absent);
         let pki = Pki::load_or_create(&*keys, &names, env)?;
-        let store = Store::open(Arc::new(open(OBJECTS)?), Options::new(env.clone()), Mode::Thread).map_err(
-            |source| Error::Store {
+        let options = Options {
+            encryption: encryption::read(settings.encryption_config.as_deref(), folder)?,
+            ..Options::new(env.clone())
+        };
+        let store =
+            Store::open(Arc::new(open(OBJECTS)?), options, Mode::Thread).map_err(|source| Error::Store {
                 path: folder.join(OBJECTS),
                 source,
-            },
-        )?;
+            })?;
         let server = serve_source(&store, &pki, env, pods, settings).await?;
         let measured = store.clone();
         server

@@ -161,6 +161,7 @@ async fn start(
             nodes: NODES,
             labels: [(demo::LABEL.0.to_owned(), demo::LABEL.1.to_owned())].into(),
             token: token.clone(),
+            encryption_config: config.settings.encryption_config.clone(),
         };
         let to_parent = HttpsParent {
             url: parent.url.clone(),

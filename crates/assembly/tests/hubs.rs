@@ -191,6 +191,7 @@ impl Member {
 
     async fn named(name: &str, folder: &Path, parent: &HttpsParent, token: String) -> Self {
         let config = MemberConfig {
+            encryption_config: None,
             name: name.to_owned(),
             nodes: 2,
             labels: BTreeMap::from([("demo".to_owned(), "nginx".to_owned())]),
@@ -414,7 +415,9 @@ async fn agents_that_never_stopped_come_back_to_a_restored_hub_by_themselves() {
 
     // Into a folder that is there, and empty.
     let env = Env::system();
-    let made = assembly::restore(&backup, restored.path(), &env).await.unwrap();
+    let made = assembly::restore(&backup, restored.path(), None, &env)
+        .await
+        .unwrap();
     assert_eq!(made.clusters, 1);
     let hub = Hub::start(restored.path(), &listen, false).await;
     wait_for("both clusters are ready", async || {

@@ -14,7 +14,12 @@ use crate::run::{Failure, hub};
 const PROGRESS_PERIOD: Duration = Duration::from_millis(200);
 
 pub(crate) async fn backup(args: BackupArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
-    let at_rest = args.hub.data_dir.as_deref().map(Origin::at_rest);
+    let encryption = args.encryption.encryption_provider_config.as_deref();
+    let at_rest = args
+        .hub
+        .data_dir
+        .as_deref()
+        .map(|root| Origin::at_rest(root, encryption));
     let origin = match at_rest.transpose()?.flatten() {
         Some(origin) => origin,
         None => Origin::Running(hub(&args.hub).await?.client),
@@ -56,8 +61,9 @@ pub(crate) async fn backup(args: BackupArgs, out: &mut (dyn Write + Send)) -> Re
 }
 
 pub(crate) async fn restore(args: RestoreArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+    let encryption = args.encryption.encryption_provider_config.as_deref();
     let Restored { contents, clusters } =
-        assembly::restore(&args.file, &args.data_dir, &Env::system()).await?;
+        assembly::restore(&args.file, &args.data_dir, encryption, &Env::system()).await?;
     let Contents { copied, bytes } = contents;
     let (revision, objects, folder) = (copied.revision.0, copied.objects, args.data_dir.display());
     match args.summary.output {

@@ -240,3 +240,71 @@ fn a_cluster_leaves_one_hub_for_another_with_what_runs_in_it() {
     assert_eq!(before, after);
     drop(agent);
 }
+
+/// Whether a file, or one below a folder, holds a text.
+fn shows(path: &Path, wanted: &str) -> bool {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|entry| shows(&entry.path(), wanted)),
+        Err(_) => std::fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(wanted)),
+    }
+}
+
+#[test]
+fn a_distributed_secret_is_encrypted_everywhere_at_rest_and_is_restored_with_the_key() {
+    const VALUE: &str = "dGhlIHBhc3N3b3JkIG9mIHRoZSBzaG9w";
+    const KEYS: &str = "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n\
+        - resources: [secrets]\n  providers:\n  - aesgcm: {keys: [{name: first, secret: MDEyMzQ1Njc4OWFiY2RlZg==}]}\n  \
+        - identity: {}\n";
+    let Some(bench) =
+        Bench::find("a_distributed_secret_is_encrypted_everywhere_at_rest_and_is_restored_with_the_key")
+    else {
+        return;
+    };
+    let mut up = Up::start(&bench, &["--demo", "--members", "1"]);
+    apply(
+        &up,
+        "secret.yaml",
+        &SETTINGS
+            .replace("ConfigMap", "Secret")
+            .replace("a: b", &format!("a: {VALUE}")),
+    );
+    up.kubectl().run(&ADD_SETTINGS.replace("ConfigMap", "Secret"));
+    let member = up.member("member-1");
+    wait_for("the Secret arrives", LIMIT, || {
+        member.json("-n web secret settings")
+    });
+    let (data, keys) = (up.data(), up.folder.path().join("keys.yaml"));
+    assert!(shows(&data, VALUE));
+
+    std::fs::write(&keys, KEYS).expect("a file can be written");
+    let flag = format!("--encryption-provider-config={}", text(&keys));
+    up.stay_here(&["--demo", "--members", "1", &flag]);
+    up.restart();
+    let backup = back_up(&up);
+    assert!(!shows(&data, VALUE) && !shows(&backup, VALUE));
+    up.kill_and(|_| {
+        let needs_the_key = |line: &[&str]| {
+            let line = [line, &["--data-dir", text(&data)]].concat();
+            contains(
+                &complaint(&bench, &line),
+                &["is encrypted with the key \"first\""],
+            );
+            assert!(
+                run(&bench, &[&line[..], &[&flag]].concat()).status.success(),
+                "{line:?}"
+            );
+        };
+        needs_the_key(&["up", "--listen=127.0.0.1:0", "--exit-when-ready"]);
+        needs_the_key(&["backup", text(&backup), "--force"]);
+        let members = backup.with_file_name("members");
+        std::fs::rename(data.join("members"), &members).expect("the member is no part of the hub");
+        std::fs::remove_dir_all(&data).expect("the hub can be lost");
+        needs_the_key(&["restore", text(&backup)]);
+        std::fs::rename(&members, data.join("members")).expect("the member is no part of the hub");
+    });
+    contains(
+        &up.ours(&["get", "secret", "settings", "-n", "web", "-o", "json"]),
+        &[VALUE],
+    );
+    assert!(!shows(&data, VALUE) && !shows(&backup, VALUE));
+}

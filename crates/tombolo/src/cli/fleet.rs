@@ -412,6 +412,8 @@ pub(crate) struct BackupArgs {
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
+    pub(crate) encryption: super::local::EncryptionArgs,
+    #[command(flatten)]
     pub(crate) summary: SummaryArgs,
     #[command(flatten)]
     pub(crate) hub: HubArgs,

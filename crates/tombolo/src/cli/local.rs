@@ -71,7 +71,18 @@ pub(crate) struct RestoreArgs {
     )]
     pub(crate) data_dir: PathBuf,
     #[command(flatten)]
+    pub(crate) encryption: EncryptionArgs,
+    #[command(flatten)]
     pub(crate) summary: SummaryArgs,
+}
+
+/// For whoever opens a hub's store.
+#[derive(Debug, Args)]
+pub(crate) struct EncryptionArgs {
+    /// A Kubernetes EncryptionConfiguration (providers aesgcm and identity) outside the data folder: what is encrypted
+    /// at rest, and with which keys.
+    #[arg(long, value_name = "FILE", env = "TOMBOLO_ENCRYPTION_PROVIDER_CONFIG")]
+    pub(crate) encryption_provider_config: Option<PathBuf>,
 }
 
 /// How it is said what was done.

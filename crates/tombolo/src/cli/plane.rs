@@ -5,12 +5,14 @@ use std::net::IpAddr;
 use assembly::Settings;
 use clap::Args;
 
-use super::local::ChildrenArgs;
+use super::local::{ChildrenArgs, EncryptionArgs};
 
 #[derive(Debug, Args)]
 pub(crate) struct PlaneArgs {
     #[command(flatten)]
     children: ChildrenArgs,
+    #[command(flatten)]
+    encryption: EncryptionArgs,
     /// A further host name or address by which clients reach it, for its certificate. May be given several times.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = subject_name)]
     tls_san: Vec<String>,
@@ -19,6 +21,7 @@ pub(crate) struct PlaneArgs {
 impl From<PlaneArgs> for Settings {
     fn from(args: PlaneArgs) -> Self {
         Self {
+            encryption_config: args.encryption.encryption_provider_config,
             child_label_prefixes: args.children.child_label_prefix,
             tls_sans: args.tls_san,
         }
