@@ -59,7 +59,8 @@ pub(super) fn cell(name: &str, object: &Value, now: Timestamp) -> Value {
             (Value::String(namespace), Value::String(name)) => format!("{namespace}/{name}"),
             _ => String::new(),
         },
-        "access-modes" => access_modes(object),
+        "access-modes" if object["kind"] == "PersistentVolume" => access_modes(spec),
+        "access-modes" => access_modes(status),
         "endpoints" => endpoints(object),
         "slice-ports" => or(
             joined_numbers(list(&object["ports"]).iter().map(|port| &port["port"])),
@@ -104,7 +105,8 @@ pub(super) fn of_template(name: &str, object: &Value, now: Timestamp) -> Value {
         }
         "pod-status" | "pod-restarts" | "phase" | "node-status" | "node-internal" | "node-external"
         | "job-status" | "job-duration" | "last-schedule" | "csr-condition" | "api-available"
-        | "missing-level" => Value::from(NO_STATUS),
+        | "missing-level" | "claim-state" => Value::from(NO_STATUS),
+        "access-modes" => Value::from(access_modes(&object["spec"])),
         "service-external" if shown == "<pending>" => Value::from(NO_STATUS),
         _ => shown,
     }
@@ -149,7 +151,13 @@ fn rarer_cell(name: &str, object: &Value) -> String {
             text(&spec["scaleTargetRef"]["kind"]),
             text(&spec["scaleTargetRef"]["name"])
         ),
-        "scale-metrics" => scale_metrics(object),
+        "scale-metrics" => super::autoscalers::targets(object),
+        "claim-state" => claim_state(object),
+        "storage-class" => {
+            let annotated = object["metadata"]["annotations"].get("volume.beta.kubernetes.io/storage-class");
+            text(annotated.unwrap_or(&spec["storageClassName"])).to_owned()
+        }
+        "class-name" => class_name(&object["metadata"]),
         "quota-requests" => quota(object, false),
         "quota-limits" => quota(object, true),
         "ingress-hosts" => or(
@@ -249,19 +257,17 @@ fn joined_numbers<'a>(items: impl Iterator<Item = &'a Value>) -> String {
         .join(",")
 }
 
-fn access_modes(object: &Value) -> String {
-    let modes = match list(&object["status"]["accessModes"]) {
-        [] => list(&object["spec"]["accessModes"]),
-        modes => modes,
-    };
-    let short = |mode: &Value| match text(mode) {
-        "ReadWriteOnce" => "RWO",
-        "ReadOnlyMany" => "ROX",
-        "ReadWriteMany" => "RWX",
-        "ReadWriteOncePod" => "RWOP",
-        _ => "",
-    };
-    modes.iter().map(short).collect::<Vec<_>>().join(",")
+fn access_modes(holder: &Value) -> String {
+    const SHORT: [(&str, &str); 4] = [
+        ("ReadWriteOnce", "RWO"),
+        ("ReadOnlyMany", "ROX"),
+        ("ReadWriteMany", "RWX"),
+        ("ReadWriteOncePod", "RWOP"),
+    ];
+    let held = SHORT
+        .iter()
+        .filter(|(long, _)| list(&holder["accessModes"]).iter().any(|mode| mode == long));
+    held.map(|(_, short)| *short).collect::<Vec<_>>().join(",")
 }
 
 fn endpoints(object: &Value) -> String {
@@ -469,24 +475,30 @@ fn controller(owner: &Value) -> String {
     }
 }
 
-fn scale_metrics(object: &Value) -> String {
-    let metrics: Vec<String> = list(&object["spec"]["metrics"])
-        .iter()
-        .enumerate()
-        .map(|(index, metric)| {
-            let resource = &metric["resource"];
-            let current =
-                &object["status"]["currentMetrics"][index]["resource"]["current"]["averageUtilization"];
-            let current = current
-                .as_i64()
-                .map_or_else(|| "<unknown>".to_owned(), |value| format!("{value}%"));
-            match resource["target"]["averageUtilization"].as_i64() {
-                Some(target) => format!("{}: {current}/{target}%", text(&resource["name"])),
-                None => format!("{current}/<unknown>"),
-            }
-        })
-        .collect();
-    or(some(metrics.iter().map(String::as_str)), "<none>")
+fn claim_state(claim: &Value) -> String {
+    let deleted = machinery::meta::is_deleting(claim);
+    let allocated = claim["status"]["allocation"].is_object();
+    let reserved = !list(&claim["status"]["reservedFor"]).is_empty();
+    let states = [
+        deleted.then_some("deleted"),
+        (!deleted && !allocated).then_some("pending"),
+        allocated.then_some("allocated"),
+        reserved.then_some("reserved"),
+    ];
+    states.into_iter().flatten().collect::<Vec<_>>().join(",")
+}
+
+fn class_name(metadata: &Value) -> String {
+    let marks = [
+        "storageclass.kubernetes.io/is-default-class",
+        "storageclass.beta.kubernetes.io/is-default-class",
+    ];
+    let is_default = marks.iter().any(|mark| metadata["annotations"][mark] == "true");
+    format!(
+        "{}{}",
+        text(&metadata["name"]),
+        if is_default { " (default)" } else { "" }
+    )
 }
 
 fn quota(object: &Value, limits: bool) -> String {

@@ -65,7 +65,7 @@ pub(super) const COLUMNS: &[Columns] = &[
             "Volume=.spec.volumeName",
             "Capacity=.status.capacity.storage",
             "Access Modes=!access-modes",
-            "StorageClass=.spec.storageClassName",
+            "StorageClass=!storage-class",
             "VolumeAttributesClass=.spec.volumeAttributesClassName|<unset>",
             AGE,
             "VolumeMode*=.spec.volumeMode|<unset>",
@@ -79,7 +79,7 @@ pub(super) const COLUMNS: &[Columns] = &[
             "Reclaim Policy=.spec.persistentVolumeReclaimPolicy",
             "Status=!phase",
             "Claim=!claim",
-            "StorageClass=.spec.storageClassName",
+            "StorageClass=!storage-class",
             "VolumeAttributesClass=.spec.volumeAttributesClassName|<unset>",
             "Reason=.status.reason",
             AGE,
@@ -345,6 +345,16 @@ pub(super) const COLUMNS: &[Columns] = &[
         ],
     ),
     ("rbac.authorization.k8s.io/roles", &[CREATED]),
+    ("resource.k8s.io/resourceclaims", &["State=!claim-state", AGE]),
+    (
+        "resource.k8s.io/resourceslices",
+        &[
+            "Node=.spec.nodeName",
+            "Driver=.spec.driver",
+            "Pool=.spec.pool.name",
+            AGE,
+        ],
+    ),
     (
         "scheduling.k8s.io/priorityclasses",
         &[

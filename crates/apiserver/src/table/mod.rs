@@ -1,6 +1,7 @@
 //! `meta.k8s.io/v1 Table`: objects as the rows that kubectl prints.
 
 mod age;
+mod autoscalers;
 mod cells;
 mod columns;
 mod custom;
@@ -302,8 +303,11 @@ fn layout(served: &Served, subject: Subject) -> Layout {
         .iter()
         .find(|(name, _)| *name == served.storage.as_str())
         .map_or(columns::PLAIN, |(_, columns)| columns);
-    let events = served.storage.as_str() == "events";
-    let name = (!events).then(name_column);
+    let name = match served.storage.as_str() {
+        "events" => None,
+        "storage.k8s.io/storageclasses" => Some((name_column().0, Cell::Function("class-name"))),
+        _ => Some(name_column()),
+    };
     Layout {
         subject,
         columns: name

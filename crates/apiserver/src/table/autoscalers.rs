@@ -1,0 +1,50 @@
+//! The targets of a HorizontalPodAutoscaler, each beside what was measured.
+
+use serde_json::Value;
+
+const SHOWN: usize = 2;
+
+/// `cpu: 70%/60%, 900/1k + 1 more...`
+pub(super) fn targets(autoscaler: &Value) -> String {
+    let mut autoscaler = autoscaler.clone();
+    if let Some(convert) = strategy::of("autoscaling", "horizontalpodautoscalers").convert {
+        convert(&mut autoscaler, "autoscaling/v2");
+    }
+    let metrics = autoscaler["spec"]["metrics"]
+        .as_array()
+        .map_or(&[][..], Vec::as_slice);
+    let readings = &autoscaler["status"]["currentMetrics"];
+    let shown: Vec<String> = metrics
+        .iter()
+        .take(SHOWN)
+        .enumerate()
+        .map(|(index, metric)| target(metric, &readings[index]))
+        .collect();
+    match metrics.len() {
+        0 => "<none>".to_owned(),
+        1..=SHOWN => shown.join(", "),
+        all => format!("{} + {} more...", shown.join(", "), all - SHOWN),
+    }
+}
+
+fn target(metric: &Value, reading: &Value) -> String {
+    let sources = ["resource", "containerResource", "pods", "object", "external"];
+    let Some(source) = sources.into_iter().find(|source| metric[source].is_object()) else {
+        return "<unknown type>".to_owned();
+    };
+    let (target, current) = (&metric[source]["target"], &reading[source]["current"]);
+    let pair = |field: &str| {
+        let shown = |amount: &Value| match amount.as_i64() {
+            Some(percent) => format!("{percent}%"),
+            None => amount.as_str().unwrap_or("<unknown>").to_owned(),
+        };
+        format!("{}/{}", shown(&current[field]), shown(&target[field]))
+    };
+    match (metric[source]["name"].as_str(), target["averageValue"].is_null()) {
+        (Some(resource), true) => format!("{resource}: {}", pair("averageUtilization")),
+        (Some(resource), false) => format!("{resource}: {}", pair("averageValue")),
+        (None, true) => pair("value"),
+        (None, false) if source == "pods" => pair("averageValue"),
+        (None, false) => format!("{} (avg)", pair("averageValue")),
+    }
+}
