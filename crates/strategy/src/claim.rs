@@ -4,7 +4,7 @@ use machinery::quantity::Quantity;
 use serde_json::{Value, json};
 
 use crate::formats::{dns_label, dns_subdomain, qualified_name};
-use crate::pattern::{drop_at, visit};
+use crate::paths::{drop_at, edit};
 use crate::{Field, Strategy, default_field, field_mut, set_field};
 
 /// What named the class before `storageClassName` did.
@@ -13,14 +13,14 @@ const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 /// The rules of PersistentVolumeClaims.
 pub(crate) static PERSISTENT_VOLUME_CLAIM: Strategy = Strategy {
     default: Some(|claim| {
-        visit(claim, "spec", &mut default_spec);
+        edit(claim, "spec", default_spec);
         default_phase(claim);
     }),
     create: Some(|claim| {
         default_phase(claim);
-        visit(claim, "spec", &mut |spec| pair_sources(spec, &Value::Null));
+        edit(claim, "spec", |spec| pair_sources(spec, &Value::Null));
     }),
-    update: Some(|claim, old| visit(claim, "spec", &mut |spec| pair_sources(spec, &old["spec"]))),
+    update: Some(|claim, old| edit(claim, "spec", |spec| pair_sources(spec, &old["spec"]))),
     validate: Some(|claim| validate_spec(claim.at("spec"))),
     validate_update: Some(validate_change),
     validate_status: Some(|claim| validate_status(claim.at("status"))),
@@ -255,5 +255,48 @@ pub(crate) fn warn_spec(spec: Field) {
                 size.value
             ));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::refusals;
+
+    #[test]
+    fn only_a_bound_claim_changes_its_size_and_never_to_what_it_has() {
+        for (phase, size, refused) in [
+            ("Pending", "3221225472", ""),
+            ("Pending", "4Gi", "Forbidden spec"),
+            ("Bound", "4Gi", ""),
+            ("Bound", "2Gi", ""),
+            ("Bound", "1Gi", "Forbidden spec.resources.requests.storage"),
+        ] {
+            let status = json!({"phase": phase, "capacity": {"storage": "1Gi"}});
+            let claim =
+                |size| json!({"spec": {"resources": {"requests": {"storage": size}}}, "status": status});
+            assert_eq!(
+                refusals(validate_change, &claim(size), Some(&claim("3Gi"))),
+                refused,
+                "{phase} {size}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_class_moves_from_its_annotation_into_its_field() {
+        let old = json!({"metadata": {"annotations": {CLASS_ANNOTATION: "fast"}}, "spec": {}});
+        let moved = |class| {
+            refusals(
+                validate_change,
+                &json!({"spec": {"storageClassName": class}}),
+                Some(&old),
+            )
+        };
+        assert_eq!(moved("fast"), "");
+        assert_eq!(
+            moved("slow"),
+            format!("Invalid metadata.annotations.{CLASS_ANNOTATION}, Forbidden spec")
+        );
     }
 }

@@ -3,26 +3,31 @@
 //! A [`Strategy`] is a record of small functions over JSON trees; kinds without rules of their own have
 //! [`Strategy::PLAIN`]. Schemas (unknown fields, types) are checked elsewhere.
 
+mod api_service;
 mod autoscaler;
 mod claim;
 mod custom;
 mod defaults;
 pub mod definition;
+mod devices;
 mod events;
 mod field;
 mod fields;
+mod flow_control;
 mod identity;
 mod ingress;
 mod kubernetes;
 mod paths;
-mod pattern;
 mod pod;
+mod pod_classes;
+mod policy;
 mod problems;
-mod scaling;
 mod schedule;
 mod service;
+mod storage;
 #[cfg(test)]
 mod tests;
+mod volume;
 mod workload;
 
 use serde_json::Value;
@@ -95,6 +100,8 @@ pub struct Strategy {
     pub status_resets: &'static [&'static str],
     /// The seconds that an object has to end in, given those that a delete asks for.
     pub grace_period: Option<fn(&Value, Option<i64>) -> i64>,
+    /// Why the object of a name cannot be deleted, if it cannot.
+    pub permanent: Option<fn(&str) -> Option<&'static str>>,
     /// What a delete does to dependents.
     pub dependents: Dependents,
     /// Which changes count as a new generation.
@@ -125,6 +132,7 @@ impl Strategy {
         create_keeps_status: false,
         status_resets: &["spec"],
         grace_period: None,
+        permanent: None,
         dependents: Dependents::Deleted,
         generation: Generation::None,
         convert: None,
@@ -154,7 +162,7 @@ pub fn of(group: &str, plural: &str) -> &'static Strategy {
         ("", "serviceaccounts") => &identity::SERVICE_ACCOUNT,
         ("", "configmaps") => &identity::CONFIG_MAP,
         ("", "events") => &events::EVENT,
-        ("", "persistentvolumes") => &kubernetes::PERSISTENT_VOLUME,
+        ("", "persistentvolumes") => &volume::PERSISTENT_VOLUME,
         ("", "persistentvolumeclaims") => &claim::PERSISTENT_VOLUME_CLAIM,
         ("", "podtemplates") => &pod::POD_TEMPLATE,
         ("", "replicationcontrollers") => &workload::replica_set::REPLICATION_CONTROLLER,
@@ -169,19 +177,31 @@ pub fn of(group: &str, plural: &str) -> &'static Strategy {
         ("rbac.authorization.k8s.io", "roles" | "clusterroles") => &kubernetes::ROLE,
         ("rbac.authorization.k8s.io", "rolebindings" | "clusterrolebindings") => &kubernetes::ROLE_BINDING,
         ("apiextensions.k8s.io", "customresourcedefinitions") => &definition::DEFINITION,
-        ("storage.k8s.io", "storageclasses") => &kubernetes::STORAGE_CLASS,
-        ("scheduling.k8s.io", "priorityclasses") => &kubernetes::PRIORITY_CLASS,
         ("autoscaling", "horizontalpodautoscalers") => &autoscaler::AUTOSCALER,
         ("certificates.k8s.io", "certificatesigningrequests") => &kubernetes::SIGNING_REQUEST,
         ("networking.k8s.io", "ingresses") => &ingress::INGRESS,
         ("networking.k8s.io", "networkpolicies") => &kubernetes::NETWORK_POLICY,
         ("networking.k8s.io", "ingressclasses") => &WITH_GENERATION,
-        ("policy", "poddisruptionbudgets") => &kubernetes::DISRUPTION_BUDGET,
         ("", "endpoints") => &kubernetes::ENDPOINTS,
         ("", "resourcequotas") => &kubernetes::RETURNED,
         ("admissionregistration.k8s.io", _) => &WEBHOOKS,
-        ("flowcontrol.apiserver.k8s.io", _) => &WITH_GENERATION,
         ("discovery.k8s.io", "endpointslices") => &kubernetes::ENDPOINT_SLICE,
+        ("apiregistration.k8s.io", "apiservices") => &api_service::API_SERVICE,
+        ("flowcontrol.apiserver.k8s.io", "flowschemas") => &flow_control::FLOW_SCHEMA,
+        ("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations") => &flow_control::PRIORITY_LEVEL,
+        ("node.k8s.io", "runtimeclasses") => &pod_classes::RUNTIME_CLASS,
+        ("policy", "poddisruptionbudgets") => &policy::DISRUPTION_BUDGET,
+        ("resource.k8s.io", "deviceclasses") => &devices::CLASS,
+        ("resource.k8s.io", "resourceclaims") => &devices::claim::CLAIM,
+        ("resource.k8s.io", "resourceclaimtemplates") => &devices::claim::TEMPLATE,
+        ("resource.k8s.io", "resourceslices") => &devices::slice::SLICE,
+        ("scheduling.k8s.io", "priorityclasses") => &pod_classes::PRIORITY_CLASS,
+        ("storage.k8s.io", "csidrivers") => &storage::CSI_DRIVER,
+        ("storage.k8s.io", "csinodes") => &storage::CSI_NODE,
+        ("storage.k8s.io", "csistoragecapacities") => &storage::CAPACITY,
+        ("storage.k8s.io", "storageclasses") => &storage::STORAGE_CLASS,
+        ("storage.k8s.io", "volumeattachments") => &storage::ATTACHMENT,
+        ("storage.k8s.io", "volumeattributesclasses") => &storage::ATTRIBUTES_CLASS,
         _ => &PLAIN,
     }
 }

@@ -1,4 +1,4 @@
-//! Editing objects by tables of dotted paths, in which `*` stands for every item of a list.
+//! Editing objects by tables of dotted paths, in which `*` stands for every item of a list or entry of a map.
 
 use serde_json::{Map, Value};
 
@@ -37,6 +37,9 @@ fn walk(value: &mut Value, path: &str, change: &mut dyn FnMut(&mut Value)) {
         for item in value.as_array_mut().into_iter().flatten() {
             walk(item, rest, change);
         }
+        for entry in value.as_object_mut().into_iter().flat_map(Map::values_mut) {
+            walk(entry, rest, change);
+        }
     } else if step.is_empty() {
         if value.is_object() {
             change(value);
@@ -74,4 +77,20 @@ pub(crate) fn differ_beyond(one: &Value, other: &Value, paths: &[&str]) -> bool 
         value
     };
     one != other && rest(one) != rest(other)
+}
+
+/// Sets what the objects at a path leave out, from an object of defaults.
+pub(crate) fn default_at(value: &mut Value, path: &str, defaults: &Value) {
+    edit(value, path, |place| {
+        crate::default_object(place, defaults.clone())
+    });
+}
+
+/// Removes fields of the objects at a path; their names may have dots.
+pub(crate) fn drop_at(value: &mut Value, path: &str, names: &[&str]) {
+    edit(value, path, |place| {
+        for name in names {
+            crate::set_field(place, name, Value::Null);
+        }
+    });
 }

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod classes;
+mod devices;
 pub mod namespace_lifecycle;
 mod parameters;
 mod scheduling;
@@ -54,6 +55,10 @@ pub fn validators(request: &Request<'_>) -> &'static [Validator] {
         ("", "pods", "ephemeralcontainers", Update) => &[service_account::check_ephemeral],
         ("", "persistentvolumeclaims", "", Update) => &[classes::check_resize],
         ("scheduling.k8s.io", "priorityclasses", "", Create | Update) => &[scheduling::check_one_default],
+        ("resource.k8s.io", "resourceclaims" | "resourceclaimtemplates", "", Create) => {
+            &[devices::check_requests]
+        }
+        ("resource.k8s.io", "resourceclaims", "status", Update) => &[devices::check_allocation],
         (CERTIFICATES, REQUESTS, "", Create) => &[certificates::check_subject],
         (CERTIFICATES, REQUESTS, "approval", Update) => &[certificates::check_approver],
         (CERTIFICATES, REQUESTS, "status", Update) => &[certificates::check_signer],

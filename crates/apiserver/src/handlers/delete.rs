@@ -87,6 +87,9 @@ pub(super) async fn remove(
     options: &DeleteOptions,
 ) -> Result<Deleted, ApiError> {
     let served = &call.served.clone();
+    if let Some(why) = served.strategy.permanent.and_then(|permanent| permanent(name)) {
+        return Err(crate::authz::forbidden(&served.group, &served.plural, name, why));
+    }
     let key = call.key_of(name);
     for attempt in 1.. {
         let stored = call

@@ -49,6 +49,11 @@ const SELECTABLE: &[(&str, &str, &[&str])] = &[
     ("", "replicationcontrollers", &["status.replicas"]),
     ("", "services", &["spec.clusterIP", "spec.type"]),
     ("apps", "replicasets", &["status.replicas"]),
+    (
+        "resource.k8s.io",
+        "resourceslices",
+        &["spec.driver", "spec.nodeName"],
+    ),
     ("batch", "jobs", &["status.successful"]),
     (
         "certificates.k8s.io",

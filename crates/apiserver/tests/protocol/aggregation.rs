@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use apiserver::bootstrap_policy::Facts;
-use apiserver::listen::{self, Handle, Limits};
+use apiserver::listen::{self, Limits};
 use apiserver::pki::{self, Identity, Pki, Secret, ServingCertificate};
 use apiserver::{Body, Caller, Peer, UserInfo, controllers};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -25,7 +25,7 @@ const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGrou
 /// Has one document, which is its list of resources and its OpenAPI at once; tells what it hears of other requests.
 struct Backend(Value);
 
-impl Handle for Backend {
+impl listen::Handle for Backend {
     fn handle(self: Arc<Self>, mut request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>> {
         let answer = Response::builder();
         let answer = match request.uri().path().rsplit('/').next() {
@@ -78,7 +78,7 @@ fn self_signed(name: &str, until: i32) -> Identity {
     }
 }
 
-async fn serve(handler: Arc<impl Handle>, identity: &Identity) -> u16 {
+async fn serve(handler: Arc<impl listen::Handle>, identity: &Identity) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let tls = pki::server_config(ServingCertificate::new(identity).unwrap(), &[]).unwrap();

@@ -32,6 +32,19 @@ impl Field<'_> {
         self
     }
 
+    /// The metadata of a template of claims: labels and annotations, and nothing else.
+    pub fn template_metadata(self) -> Self {
+        self.at("annotations").annotations();
+        self.at("labels").labels();
+        for (name, _) in self
+            .entries()
+            .filter(|(name, _)| !matches!(*name, "annotations" | "labels"))
+        {
+            self.at(name).absent("cannot be set");
+        }
+        self
+    }
+
     /// A `LabelSelector`.
     pub fn label_selector(self) -> Self {
         self.at("matchLabels").labels();

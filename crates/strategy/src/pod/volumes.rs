@@ -235,15 +235,7 @@ fn empty_dir(source: Field) {
 
 fn ephemeral(source: Field) {
     source.at("volumeClaimTemplate").required().then(|template| {
-        let metadata = template.at("metadata");
-        metadata.at("annotations").annotations();
-        metadata.at("labels").labels();
-        for (name, _) in metadata
-            .entries()
-            .filter(|(name, _)| !matches!(*name, "annotations" | "labels"))
-        {
-            metadata.at(name).absent("cannot be set");
-        }
+        template.at("metadata").template_metadata();
         claim::validate_spec(template.at("spec"));
     });
 }

@@ -9,7 +9,7 @@ use crate::Field;
 use crate::formats::dns_label;
 
 /// Labels of nodes, since when they are deprecated, and what follows them.
-const NODE_LABELS: [(&str, &str, &str); 5] = [
+pub(crate) const NODE_LABELS: [(&str, &str, &str); 5] = [
     ("beta.kubernetes.io/arch", "v1.14", "kubernetes.io/arch"),
     ("beta.kubernetes.io/os", "v1.14", "kubernetes.io/os"),
     (
@@ -28,7 +28,8 @@ const NODE_LABELS: [(&str, &str, &str); 5] = [
         "topology.kubernetes.io/zone",
     ),
 ];
-const VOLUMES: [(&str, &str); 9] = [
+/// Sources of volumes, and when they were deprecated.
+pub(crate) const VOLUMES: [(&str, &str); 9] = [
     ("cephfs", "v1.28, non-functional in v1.31+"),
     ("flocker", "v1.22, non-functional in v1.25+"),
     ("gitRepo", "v1.11, and disabled by default in v1.33+"),
@@ -125,6 +126,13 @@ pub(crate) fn node_label(key: &str) -> Option<String> {
     Some(format!("deprecated since {since}; use {successor:?} instead"))
 }
 
+/// Says it of a place that names the label.
+pub(crate) fn of_node_label(place: Field, key: &str) {
+    if let Some(advice) = node_label(key) {
+        place.warn(advice);
+    }
+}
+
 fn label_key(key: Field) {
     if let Some(advice) = node_label(key.text()) {
         key.warn(format_args!("{} is {advice}", key.text()));
@@ -139,9 +147,7 @@ pub(crate) fn node_selector_term(term: Field) {
 
 fn placement(spec: Field) {
     for (key, entry) in spec.at("nodeSelector").entries() {
-        if let Some(advice) = node_label(key) {
-            entry.warn(advice);
-        }
+        of_node_label(entry, key);
     }
     let node = spec.at("affinity.nodeAffinity");
     node.at(REQUIRED).at("nodeSelectorTerms").each(node_selector_term);

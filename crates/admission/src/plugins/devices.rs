@@ -1,0 +1,47 @@
+//! Admin access reaches devices that others use, and so is only for namespaces that are labelled for it.
+
+use machinery::{ApiError, meta};
+use serde_json::Value;
+use strategy::{Problems, lookup};
+
+use crate::json::{items, text};
+use crate::{Facts, Request, Stop};
+
+const LABEL: &str = "resource.kubernetes.io/admin-access";
+
+/// Judges what a new claim or template asks for.
+pub(super) fn check_requests(request: &Request<'_>, object: &Value, facts: &Facts) -> Result<(), Stop> {
+    let spec = object["spec"].get("spec").unwrap_or(&object["spec"]);
+    let asking = items(&spec["devices"]["requests"]).position(|one| one["exactly"]["adminAccess"] == true);
+    asking.map_or(Ok(()), |index| {
+        require_label(request, object, facts, &format!("spec.devices.requests[{index}]"))
+    })
+}
+
+/// Judges what a claim is granted.
+pub(super) fn check_allocation(request: &Request<'_>, claim: &Value, facts: &Facts) -> Result<(), Stop> {
+    const RESULTS: &str = "status.allocation.devices.results";
+    let granted = |claim| items(lookup(claim, RESULTS)).position(|result| result["adminAccess"] == true);
+    let gained = granted(claim).filter(|_| granted(request.old).is_none());
+    gained.map_or(Ok(()), |index| {
+        require_label(request, claim, facts, &format!("{RESULTS}[{index}]"))
+    })
+}
+
+fn require_label(request: &Request<'_>, object: &Value, facts: &Facts, path: &str) -> Result<(), Stop> {
+    let namespace = facts.object(("v1", "Namespace"), "", request.namespace)?;
+    if namespace.is_some_and(|namespace| namespace["metadata"]["labels"][LABEL] == "true") {
+        return Ok(());
+    }
+    let mut problems = Problems::default();
+    let why =
+        format!("admin access to devices requires the `{LABEL}: true` label on the containing namespace");
+    problems.forbidden(format!("{path}.adminAccess"), &why);
+    Err(ApiError::invalid(
+        request.group,
+        text(&object["kind"]),
+        meta::name(object),
+        problems.into_causes(),
+    )
+    .into())
+}

@@ -1,0 +1,227 @@
+//! HorizontalPodAutoscalers. They are stored and judged as `autoscaling/v2`; [`v1`] translates.
+
+mod v1;
+
+use serde_json::{Value, json};
+
+use crate::formats::{dns_label, path_segment};
+use crate::paths::{default_at, drop_at};
+use crate::pod::resources;
+use crate::{Field, Rule, Strategy, field_mut, set_field};
+
+/// The rules of HorizontalPodAutoscalers.
+pub(crate) static AUTOSCALER: Strategy = Strategy {
+    default: Some(|autoscaler| v1::as_v2(autoscaler, default)),
+    create: Some(|autoscaler| {
+        v1::as_v2(autoscaler, |autoscaler| {
+            drop_gated(autoscaler);
+            set_field(
+                autoscaler,
+                "status",
+                json!({"desiredReplicas": 0, "currentMetrics": null}),
+            );
+        });
+    }),
+    update: Some(|autoscaler, _| v1::as_v2(autoscaler, drop_gated)),
+    validate: Some(|autoscaler| {
+        let mut newest = autoscaler.value.clone();
+        v1::convert(&mut newest, v1::V2);
+        validate(autoscaler.at("spec").holding(&newest["spec"]));
+    }),
+    validate_status: Some(|autoscaler| {
+        autoscaler.at("status.currentReplicas").not_negative();
+        autoscaler.at("status.desiredReplicas").not_negative();
+    }),
+    convert: Some(v1::convert),
+    ..Strategy::PLAIN
+};
+
+fn default(autoscaler: &mut Value) {
+    let policy = |kind: &str, value: i64| json!({"type": kind, "value": value, "periodSeconds": 15});
+    let (four, all) = (policy("Pods", 4), policy("Percent", 100));
+    field_mut(autoscaler, "spec");
+    for (place, defaults) in [
+        (
+            "spec",
+            json!({"minReplicas": 1, "metrics": [v1::cpu_target(&json!(80))]}),
+        ),
+        ("spec.behavior", json!({"scaleUp": {}, "scaleDown": {}})),
+        ("spec.behavior.*", json!({"selectPolicy": "Max"})),
+        (
+            "spec.behavior.scaleUp",
+            json!({"stabilizationWindowSeconds": 0, "policies": [four, all]}),
+        ),
+        ("spec.behavior.scaleDown", json!({"policies": [all]})),
+    ] {
+        default_at(autoscaler, place, &defaults);
+    }
+}
+
+fn drop_gated(autoscaler: &mut Value) {
+    drop_at(autoscaler, "spec.behavior.*", &["tolerance"]);
+}
+
+fn validate(spec: Field) {
+    let (least, most) = (
+        spec.at("minReplicas").at_least(1).int(),
+        spec.at("maxReplicas").or_zero(),
+    );
+    most.must(most.int() > Some(0), "must be greater than 0").must(
+        most.int() >= least,
+        "must be greater than or equal to `minReplicas`",
+    );
+    let target = spec.at("scaleTargetRef");
+    reference(target);
+    let (kind, version) = (target.at("kind"), target.at("apiVersion"));
+    if !spec.is_update() || kind.changed() || version.changed() {
+        let (group, _) = version.text().rsplit_once('/').unwrap_or_default();
+        version.or_empty().must(
+            !group.is_empty() || kind.text() == "ReplicationController",
+            "apiVersion must specify API group",
+        );
+    }
+    let metrics = spec.at("metrics").each(metric);
+    let needs_no_pods = |metric: &Value| metric["type"] == "Object" || metric["type"] == "External";
+    if least == Some(0) && !metrics.list().iter().any(needs_no_pods) {
+        metrics.forbidden(
+            "must specify at least one Object or External metric to support scaling to zero replicas",
+        );
+    }
+    spec.at("behavior.scaleUp").then(scaling_rules);
+    spec.at("behavior.scaleDown").then(scaling_rules);
+}
+
+fn reference(reference: Field) {
+    reference.at("kind").required().is(path_segment);
+    reference.at("name").required().is(path_segment);
+    let version = reference.at("apiVersion");
+    version.must(
+        version.text().matches('/').count() < 2,
+        format_args!("unexpected GroupVersion string: {}", version.text()),
+    );
+}
+
+/// The sources of metrics: type, field and rule. Of several, the first is examined.
+const SOURCES: [(&str, &str, Rule); 5] = [
+    ("Object", "object", |source| {
+        reference(source.at("describedObject"));
+        custom(
+            source,
+            &["value", "averageValue"],
+            "must set either a target value or averageValue",
+        );
+    }),
+    ("External", "external", |source| {
+        custom(
+            source,
+            &["value", "averageValue"],
+            "must set either a target value for metric or a per-pod target",
+        );
+        if source.has("target.averageValue") {
+            source
+                .at("target.value")
+                .absent("may not set both a target value for metric and a per-pod target");
+        }
+    }),
+    ("Pods", "pods", |source| {
+        custom(
+            source,
+            &["averageValue"],
+            "must specify a positive target averageValue",
+        )
+    }),
+    ("Resource", "resource", resource),
+    ("ContainerResource", "containerResource", |source| {
+        resource(source);
+        source.at("name").optional().is(resources::container_resource);
+        source
+            .at("container")
+            .required_as("must specify a container")
+            .is(dns_label);
+    }),
+];
+
+fn metric(metric: Field) {
+    let chosen = metric
+        .at("type")
+        .required_as("must specify a metric source type")
+        .or_empty();
+    chosen.one_of(&["ContainerResource", "External", "Object", "Pods", "Resource"]);
+    let mut present = SOURCES.iter().filter(|(_, field, _)| metric.has(field));
+    if let Some((_, field, rule)) = present.next() {
+        rule(metric.at(field));
+        target(metric.at(field).at("target"));
+    }
+    let several = present.next().is_some();
+    for (kind, field, _) in SOURCES {
+        if kind == chosen.text() {
+            metric
+                .at(field)
+                .required_as("must populate information for the given metric source");
+        } else if several {
+            metric
+                .at(field)
+                .absent("must populate the given metric source only");
+        }
+    }
+}
+
+/// A metric that has a name, and one of some targets.
+fn custom(source: Field, targets: &[&str], why: &str) {
+    source
+        .at("metric.name")
+        .required_as("must specify a metric name")
+        .is(path_segment);
+    if source.at("target").count_of(targets) == 0 {
+        source.at("target.averageValue").missing(why);
+    }
+}
+
+fn resource(source: Field) {
+    source.at("name").required_as("must specify a resource name");
+    let (share, amount) = (
+        source.at("target.averageUtilization"),
+        source.at("target.averageValue"),
+    );
+    if share.is_set() {
+        amount.absent("may not set both a target raw value and a target utilization");
+    } else if !amount.is_set() {
+        share.missing("must set either a target raw value or a target utilization");
+    }
+}
+
+fn target(target: Field) {
+    let kind = target
+        .at("type")
+        .required_as("must specify a metric target type")
+        .or_empty();
+    kind.must(
+        ["Utilization", "Value", "AverageValue"].contains(&kind.text()),
+        "must be either Utilization, Value, or AverageValue",
+    );
+    for (name, why) in [
+        ("value", "must be positive"),
+        ("averageValue", "must be positive"),
+        ("averageUtilization", "must be greater than 0"),
+    ] {
+        let amount = target.at(name);
+        amount.must(amount.quantity().is_none_or(|amount| amount.signum() > 0), why);
+    }
+}
+
+fn scaling_rules(rules: Field) {
+    rules
+        .at("stabilizationWindowSeconds")
+        .not_negative()
+        .at_most(3_600);
+    rules.at("selectPolicy").one_of(&["Disabled", "Max", "Min"]);
+    for policy in rules
+        .at("policies")
+        .required_as("must specify at least one Policy")
+        .items()
+    {
+        policy.at("type").or_empty().one_of(&["Percent", "Pods"]);
+        policy.at("value").or_zero().positive();
+        policy.at("periodSeconds").or_zero().positive().at_most(1_800);
+    }
+}

@@ -1,0 +1,404 @@
+//! `autoscaling/v1`, which knows only the utilization of CPUs. The rest travels in annotations, as JSON of an older
+//! layout; one table of that layout serves both directions.
+
+use machinery::quantity::Quantity;
+use serde_json::{Map, Value, json};
+
+use crate::paths::{drop_at, edit};
+use crate::{field_mut, list_mut, lookup, set_field};
+use Shape::{Amount, Fields, Labels, List, Number, Text, Time};
+
+const V1: &str = "autoscaling/v1";
+pub(super) const V2: &str = "autoscaling/v2";
+const TARGET: &str = "targetCPUUtilizationPercentage";
+const CURRENT: &str = "currentCPUUtilizationPercentage";
+
+#[derive(Clone, Copy)]
+enum Shape {
+    Text,
+    Number,
+    Amount,
+    Time,
+    Labels,
+    List(&'static Shape),
+    Fields(&'static [Slot]),
+}
+
+/// A field's name in an annotation, its path in v2, its shape, and the JSON that stands for it where it is absent.
+type Slot = (&'static str, &'static str, Shape, Option<&'static str>);
+
+const ZERO: Option<&str> = Some("\"0\"");
+const NULL: Option<&str> = Some("null");
+
+const fn same(name: &'static str, shape: Shape) -> Slot {
+    (name, name, shape, None)
+}
+
+const REQUIREMENT: Shape = Fields(&[
+    same("key", Text),
+    same("operator", Text),
+    same("values", List(&Text)),
+]);
+const SELECTOR: Shape = Fields(&[
+    same("matchLabels", Labels),
+    same("matchExpressions", List(&REQUIREMENT)),
+]);
+const REFERENCE: Shape = Fields(&[same("kind", Text), same("name", Text), same("apiVersion", Text)]);
+const DESCRIBED: Slot = ("target", "describedObject", REFERENCE, None);
+const NAME: Slot = ("metricName", "metric.name", Text, None);
+const SELECTED: Slot = ("selector", "metric.selector", SELECTOR, None);
+const EXTERNALLY_SELECTED: Slot = ("metricSelector", "metric.selector", SELECTOR, None);
+
+const METRIC: Shape = {
+    const SHARE: Slot = (
+        "targetAverageUtilization",
+        "target.averageUtilization",
+        Number,
+        None,
+    );
+    const AVERAGE: Slot = ("targetAverageValue", "target.averageValue", Amount, None);
+    const OBJECT: Shape = Fields(&[
+        DESCRIBED,
+        NAME,
+        ("targetValue", "target.value", Amount, ZERO),
+        SELECTED,
+        ("averageValue", "target.averageValue", Amount, None),
+    ]);
+    const EXTERNAL: Shape = Fields(&[
+        NAME,
+        EXTERNALLY_SELECTED,
+        ("targetValue", "target.value", Amount, None),
+        AVERAGE,
+    ]);
+    const RESOURCE: Shape = Fields(&[same("name", Text), SHARE, AVERAGE]);
+    const CONTAINER: Shape = Fields(&[same("name", Text), SHARE, AVERAGE, same("container", Text)]);
+    Fields(&[
+        same("type", Text),
+        same("object", OBJECT),
+        same("pods", Fields(&[NAME, AVERAGE, SELECTED])),
+        same("resource", RESOURCE),
+        same("containerResource", CONTAINER),
+        same("external", EXTERNAL),
+    ])
+};
+
+const READING: Shape = {
+    const SHARE: Slot = (
+        "currentAverageUtilization",
+        "current.averageUtilization",
+        Number,
+        None,
+    );
+    const AVERAGE: Slot = ("currentAverageValue", "current.averageValue", Amount, ZERO);
+    const VALUE: Slot = ("currentValue", "current.value", Amount, ZERO);
+    const OBJECT: Shape = Fields(&[
+        DESCRIBED,
+        NAME,
+        VALUE,
+        SELECTED,
+        ("averageValue", "current.averageValue", Amount, None),
+    ]);
+    const EXTERNAL: Shape = Fields(&[
+        NAME,
+        EXTERNALLY_SELECTED,
+        VALUE,
+        ("currentAverageValue", "current.averageValue", Amount, None),
+    ]);
+    const RESOURCE: Shape = Fields(&[same("name", Text), SHARE, AVERAGE]);
+    const CONTAINER: Shape = Fields(&[same("name", Text), SHARE, AVERAGE, same("container", Text)]);
+    Fields(&[
+        same("type", Text),
+        same("object", OBJECT),
+        same("pods", Fields(&[NAME, AVERAGE, SELECTED])),
+        same("resource", RESOURCE),
+        same("containerResource", CONTAINER),
+        same("external", EXTERNAL),
+    ])
+};
+
+const BEHAVIOR: Shape = {
+    const POLICY: Shape = Fields(&[
+        ("Type", "type", Text, None),
+        ("Value", "value", Number, None),
+        ("PeriodSeconds", "periodSeconds", Number, None),
+    ]);
+    const RULES: Shape = Fields(&[
+        (
+            "StabilizationWindowSeconds",
+            "stabilizationWindowSeconds",
+            Number,
+            NULL,
+        ),
+        ("SelectPolicy", "selectPolicy", Text, NULL),
+        ("Policies", "policies", List(&POLICY), NULL),
+        ("Tolerance", "tolerance", Amount, NULL),
+    ]);
+    Fields(&[
+        ("ScaleUp", "scaleUp", RULES, NULL),
+        ("ScaleDown", "scaleDown", RULES, NULL),
+    ])
+};
+
+const CONDITION: Shape = Fields(&[
+    same("type", Text),
+    same("status", Text),
+    ("lastTransitionTime", "lastTransitionTime", Time, NULL),
+    same("reason", Text),
+    same("message", Text),
+]);
+
+/// Each annotation, with the path in v2 of what it carries.
+const CARRIED: [(&str, &str, Shape); 4] = [
+    (
+        "autoscaling.alpha.kubernetes.io/metrics",
+        "spec.metrics",
+        List(&METRIC),
+    ),
+    (
+        "autoscaling.alpha.kubernetes.io/behavior",
+        "spec.behavior",
+        BEHAVIOR,
+    ),
+    (
+        "autoscaling.alpha.kubernetes.io/current-metrics",
+        "status.currentMetrics",
+        List(&READING),
+    ),
+    (
+        "autoscaling.alpha.kubernetes.io/conditions",
+        "status.conditions",
+        List(&CONDITION),
+    ),
+];
+
+impl Shape {
+    /// A value of v2 as an annotation has it, with its fields in the order of the table.
+    fn write(self, value: &Value) -> String {
+        match self {
+            Text | Number | Amount | Time | Labels => value.to_string(),
+            List(shape) => {
+                let items: Vec<String> = items(value).map(|item| shape.write(item)).collect();
+                format!("[{}]", items.join(","))
+            }
+            Fields(slots) => {
+                let field = |&(name, path, shape, absent): &Slot| {
+                    let value = lookup(value, path);
+                    let json = if value.is_null() {
+                        absent?.to_owned()
+                    } else {
+                        shape.write(value)
+                    };
+                    Some(format!("\"{name}\":{json}"))
+                };
+                format!(
+                    "{{{}}}",
+                    slots.iter().filter_map(field).collect::<Vec<_>>().join(",")
+                )
+            }
+        }
+    }
+
+    /// The other way; `None` for what has another shape, which no client of v2 could read.
+    fn read(self, value: &Value) -> Option<Value> {
+        match self {
+            Text => value.as_str().map(Value::from),
+            Number => i32::try_from(value.as_i64()?).ok().map(Value::from),
+            Amount => Some(Quantity::from_json(value).ok()?.to_string().into()),
+            Time => Some(format!("{:.0}", value.as_str()?.parse::<jiff::Timestamp>().ok()?).into()),
+            Labels => value
+                .as_object()?
+                .values()
+                .all(Value::is_string)
+                .then(|| value.clone()),
+            List(shape) => value.as_array()?.iter().map(|item| shape.read(item)).collect(),
+            Fields(slots) => {
+                let mut read = json!({});
+                for (key, value) in value.as_object()?.iter().filter(|(_, value)| !value.is_null()) {
+                    if let Some((_, path, shape, _)) =
+                        slots.iter().find(|slot| slot.0.eq_ignore_ascii_case(key))
+                    {
+                        *place(&mut read, path)? = shape.read(value)?;
+                    }
+                }
+                Some(read)
+            }
+        }
+    }
+}
+
+fn items(list: &Value) -> impl DoubleEndedIterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// What is at a dotted path, made where there is nothing.
+fn place<'a>(value: &'a mut Value, path: &str) -> Option<&'a mut Value> {
+    path.split('.').try_fold(value, field_mut)
+}
+
+fn take(value: &mut Value, path: &str, name: &str) -> Option<Value> {
+    let parent = path
+        .split('.')
+        .try_fold(value, |value, step| value.get_mut(step))?;
+    parent
+        .as_object_mut()?
+        .remove(name)
+        .filter(|value| !value.is_null())
+}
+
+/// The one metric that v1 has a field for.
+pub(super) fn cpu_target(percent: &Value) -> Value {
+    json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": percent}}})
+}
+
+/// The percentage, if a metric is that one; `side` is `target` or `current`.
+fn cpu_percent(metric: &Value, side: &str) -> Option<i64> {
+    let is_cpu = metric["type"] == "Resource" && metric["resource"]["name"] == "cpu";
+    metric["resource"][side]["averageUtilization"]
+        .as_i64()
+        .filter(|_| is_cpu)
+}
+
+/// Changes an autoscaler of either version by a function that knows v2.
+pub(super) fn as_v2(autoscaler: &mut Value, change: fn(&mut Value)) {
+    let version = if autoscaler["apiVersion"] == V1 { V1 } else { V2 };
+    convert(autoscaler, V2);
+    drop_annotations(autoscaler);
+    change(autoscaler);
+    convert(autoscaler, version);
+}
+
+/// Turns an autoscaler into a version.
+pub(super) fn convert(autoscaler: &mut Value, api_version: &str) {
+    match (autoscaler["apiVersion"] == V1, api_version == V1) {
+        (false, true) => to_v1(autoscaler),
+        (true, false) => to_v2(autoscaler),
+        (true, true) | (false, false) => return,
+    }
+    set_field(autoscaler, "apiVersion", api_version);
+}
+
+fn to_v1(autoscaler: &mut Value) {
+    edit(autoscaler, "spec", |spec| {
+        let percent = items(&spec["metrics"]).find_map(|metric| cpu_percent(metric, "target"));
+        set_field(spec, TARGET, percent);
+        if let Some(metrics) = list_mut(spec, "metrics") {
+            metrics.retain(|metric| cpu_percent(metric, "target").is_none());
+        }
+    });
+    edit(autoscaler, "status", |status| {
+        let percent = items(&status["currentMetrics"])
+            .rev()
+            .find_map(|metric| cpu_percent(metric, "current"));
+        set_field(status, CURRENT, percent);
+        crate::default_field(status, "currentReplicas", 0);
+    });
+    for (annotation, path, shape) in CARRIED {
+        let (part, name) = path.split_once('.').unwrap_or_default();
+        if let Some(value) = take(autoscaler, part, name).filter(|value| *value != json!([]))
+            && let Some(annotations) = place(autoscaler, "metadata.annotations")
+        {
+            set_field(annotations, annotation, shape.write(&value));
+        }
+    }
+}
+
+fn to_v2(autoscaler: &mut Value) {
+    let current = take(autoscaler, "status", CURRENT).map(|percent| json!([{"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": percent}}}]));
+    if let Some(status) = autoscaler.get_mut("status").and_then(Value::as_object_mut) {
+        status.insert("currentMetrics".to_owned(), current.into());
+        status.retain(|name, count| name != "currentReplicas" || *count != 0);
+    }
+    for (annotation, path, shape) in CARRIED {
+        let text = autoscaler["metadata"]["annotations"][annotation]
+            .as_str()
+            .unwrap_or_default();
+        if let Some(value) = serde_json::from_str(text)
+            .ok()
+            .and_then(|value| shape.read(&value))
+            && value != json!([])
+            && value != json!({})
+            && let Some(place) = place(autoscaler, path)
+        {
+            *place = value;
+        }
+    }
+    drop_annotations(autoscaler);
+    // The older layout tells the type of a target by which field is set.
+    for (sources, field, set, unset) in [
+        ("*", "averageUtilization", "Utilization", "AverageValue"),
+        ("object", "averageValue", "AverageValue", "Value"),
+        ("external", "value", "Value", "AverageValue"),
+    ] {
+        edit(autoscaler, &format!("spec.metrics.*.{sources}"), |source| {
+            if let Some(target) = field_mut(source, "target") {
+                let kind = if target[field].is_null() { unset } else { set };
+                set_field(target, "type", kind);
+            }
+        });
+    }
+    if let Some(percent) = take(autoscaler, "spec", TARGET)
+        && let Some(metrics) = autoscaler
+            .get_mut("spec")
+            .and_then(|spec| list_mut(spec, "metrics"))
+    {
+        metrics.push(cpu_target(&percent));
+    }
+}
+
+fn drop_annotations(autoscaler: &mut Value) {
+    drop_at(
+        autoscaler,
+        "metadata.annotations",
+        &CARRIED.map(|(annotation, ..)| annotation),
+    );
+    if autoscaler["metadata"]["annotations"]
+        .as_object()
+        .is_some_and(Map::is_empty)
+    {
+        drop_at(autoscaler, "metadata", &["annotations"]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_v1_has_no_fields_for_survives_it() {
+        let rules =
+            json!({"selectPolicy": "Min", "policies": [{"type": "Pods", "value": 1, "periodSeconds": 5}]});
+        let queue = json!({"metric": {"name": "queue"}, "target": {"type": "Value", "value": "3"}});
+        let newest = json!({
+            "apiVersion": V2, "metadata": {"name": "h"},
+            "spec": {
+                "behavior": {"scaleDown": rules},
+                "metrics": [{"type": "External", "external": queue}, cpu_target(&json!(50))],
+            },
+            "status": {"conditions": [{"type": "AbleToScale", "status": "True"}], "currentMetrics": null},
+        });
+        let mut autoscaler = newest.clone();
+        convert(&mut autoscaler, V1);
+        assert_eq!(autoscaler["spec"], json!({TARGET: 50}));
+        assert_eq!(
+            autoscaler["metadata"]["annotations"][CARRIED[0].0],
+            r#"[{"type":"External","external":{"metricName":"queue","targetValue":"3"}}]"#
+        );
+        convert(&mut autoscaler, V2);
+        assert_eq!(autoscaler, newest);
+    }
+
+    #[test]
+    fn an_annotation_of_another_shape_is_dropped() {
+        for text in [
+            "",
+            "{}",
+            "[1]",
+            r#"[{"type":1}]"#,
+            r#"[{"pods":{"targetAverageValue":"much"}}]"#,
+        ] {
+            let mut autoscaler = json!({"apiVersion": V1, "metadata": {"annotations": {CARRIED[0].0: text}}});
+            convert(&mut autoscaler, V2);
+            assert_eq!(autoscaler, json!({"apiVersion": V2, "metadata": {}}), "{text}");
+        }
+    }
+}

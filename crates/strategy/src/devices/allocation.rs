@@ -1,0 +1,138 @@
+//! The status of a ResourceClaim: which devices it got, for whom, and what their drivers say of them.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::claim::Requests;
+use super::{ITEMS, configuration, driver_data, driver_name, pool_name};
+use crate::formats::{dns_label, parse_cidr, unless};
+use crate::paths::drop_at;
+use crate::pod::scheduling;
+use crate::{Field, at_mut, lookup};
+
+/// What tells a device from others.
+fn identity(device: &Value) -> [String; 3] {
+    ["driver", "pool", "device"].map(|name| device[name].as_str().unwrap_or_default().to_owned())
+}
+
+fn allocated(claim: &Value) -> BTreeSet<[String; 3]> {
+    let results = lookup(claim, "status.allocation.devices.results").as_array();
+    results.into_iter().flatten().map(identity).collect()
+}
+
+/// Drops what is behind feature gates, and what drivers said of the devices that are given back.
+pub(super) fn prepare(claim: &mut Value, old: &Value) {
+    let returned = &allocated(old) - &allocated(claim);
+    if let Some(Value::Array(devices)) = at_mut(claim, &["status", "devices"]) {
+        devices.retain(|device| !returned.contains(&identity(device)));
+        if devices.is_empty() {
+            drop_at(claim, "status", &["devices"]);
+        }
+    }
+    drop_at(claim, "status.devices.*", &["shareID"]);
+    drop_at(claim, "status.allocation", &["allocationTimestamp"]);
+    drop_at(
+        claim,
+        "status.allocation.devices.results.*",
+        &[
+            "bindingConditions",
+            "bindingFailureConditions",
+            "consumedCapacity",
+            "shareID",
+        ],
+    );
+}
+
+pub(super) fn validate(claim: Field) {
+    consumers(claim);
+    let (allocated, mut seen) = (allocated(claim.value), BTreeSet::new());
+    for status in claim
+        .at("status.devices")
+        .each(device)
+        .each(device_status)
+        .items()
+    {
+        let identity = identity(status.value);
+        let shown = identity.join("/").into();
+        status.holding(&shown).must(
+            allocated.contains(&identity),
+            "must be an allocated device in the claim",
+        );
+        if !seen.insert(identity) {
+            status.at("deviceID").holding(&shown).duplicate();
+        }
+    }
+    let Some(allocation) = claim.get("status.allocation") else {
+        return;
+    };
+    if !allocation.old().is_null() {
+        allocation.immutable();
+        return;
+    }
+    let requests = Requests::of(claim);
+    allocation
+        .at("devices.results")
+        .max_items(ITEMS)
+        .each(|result| requests.has(result.at("request").or_empty()))
+        .each(device);
+    for applied in allocation
+        .at("devices.config")
+        .max_items(2 * ITEMS)
+        .each(configuration)
+        .items()
+    {
+        applied
+            .at("source")
+            .required()
+            .one_of(&["FromClaim", "FromClass"]);
+        requests.cover(applied);
+    }
+    allocation.at("nodeSelector").then(scheduling::node_selector);
+}
+
+fn consumers(claim: Field) {
+    let consumers = claim.at("status.reservedFor").max_items(256).unique_by("uid");
+    for consumer in consumers.items() {
+        for name in ["resource", "name", "uid"] {
+            consumer.at(name).required();
+        }
+    }
+    let before = consumers.holding(consumers.old()).list();
+    if !claim.has("status.allocation") {
+        consumers.absent("may not be specified when `allocated` is not set");
+    } else if claim.has("metadata.deletionTimestamp")
+        && consumers.list().iter().any(|one| !before.contains(one))
+    {
+        consumers.forbidden(
+            "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set",
+        );
+    }
+}
+
+fn device(device: Field) {
+    driver_name(device.at("driver"));
+    pool_name(device.at("pool"));
+    device.at("device").or_empty().is(dns_label);
+}
+
+fn device_status(status: Field) {
+    status.at("conditions").max_items(8).conditions();
+    status.at("data").then(driver_data);
+    status.at("networkData.interfaceName").max_length(256);
+    status.at("networkData.hardwareAddress").max_length(128);
+    for address in status.at("networkData.ips").max_items(16).unique().items() {
+        address.is(|text| {
+            match parse_cidr(text).map(|(ip, length)| format!("{}/{length}", ip.to_canonical())) {
+                Some(canonical) => unless(
+                    canonical == text,
+                    &format!("must be in canonical form ({canonical:?})"),
+                ),
+                None => unless(
+                    false,
+                    "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)",
+                ),
+            }
+        });
+    }
+}

@@ -1,0 +1,173 @@
+//! ResourceClaims and their templates: which devices are asked for.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use super::{ITEMS, allocation, attribute_name, configuration, exactly_one, selectors};
+use crate::formats::{dns_label, dns_subdomain, label_value, qualified_name};
+use crate::paths::{default_at, drop_at, edit};
+use crate::{Field, Strategy, default_field};
+
+const SHARED: Strategy = Strategy {
+    validate_update: Some(|object| {
+        object.at("spec").immutable();
+    }),
+    returns_deleted: true,
+    ..Strategy::PLAIN
+};
+
+/// The rules of ResourceClaims.
+pub(crate) static CLAIM: Strategy = Strategy {
+    default: Some(default),
+    create: Some(drop_gated),
+    update: Some(|claim, _| drop_gated(claim)),
+    update_status: Some(|claim, old, _| allocation::prepare(claim, old)),
+    validate: Some(validate),
+    validate_status: Some(allocation::validate),
+    status_resets: &["spec", "metadata"],
+    ..SHARED
+};
+
+/// The rules of ResourceClaimTemplates, whose spec is a claim.
+pub(crate) static TEMPLATE: Strategy = Strategy {
+    default: Some(|template| edit(template, "spec", default)),
+    create: Some(|template| edit(template, "spec", drop_gated)),
+    update: Some(|template, _| edit(template, "spec", drop_gated)),
+    validate: Some(|template| {
+        template.at("spec.metadata").template_metadata();
+        validate(template.at("spec"));
+    }),
+    ..SHARED
+};
+
+/// Where a claim asks for devices of a class.
+const DEMANDS: [&str; 2] = [
+    "spec.devices.requests.*.exactly",
+    "spec.devices.requests.*.firstAvailable.*",
+];
+
+fn default(claim: &mut Value) {
+    let equal = json!({"operator": "Equal"});
+    for pattern in DEMANDS {
+        edit(claim, pattern, |demand| {
+            default_field(demand, "allocationMode", "ExactCount");
+            if demand["allocationMode"] == "ExactCount" {
+                default_field(demand, "count", 1);
+            }
+            default_at(demand, "tolerations.*", &equal);
+        });
+    }
+    default_at(claim, "status.allocation.devices.results.*.tolerations.*", &equal);
+}
+
+fn drop_gated(claim: &mut Value) {
+    for pattern in DEMANDS {
+        drop_at(claim, pattern, &["capacity"]);
+    }
+}
+
+/// The names of a claim's requests, each with those of its alternatives.
+pub(super) struct Requests(BTreeMap<String, BTreeSet<String>>);
+
+impl Requests {
+    pub(super) fn of(claim: Field) -> Self {
+        let name = |request: Field| request.at("name").text().to_owned();
+        let entry = |request: Field| {
+            (
+                name(request),
+                request.at("firstAvailable").items().map(name).collect(),
+            )
+        };
+        Self(claim.at("spec.devices.requests").items().map(entry).collect())
+    }
+
+    /// A text is `REQUEST` or `REQUEST/ALTERNATIVE`.
+    pub(super) fn has(&self, reference: Field) {
+        let known = match reference.text().split_once('/') {
+            Some((request, alternative)) => self.0.get(request).is_some_and(|all| all.contains(alternative)),
+            None => self.0.contains_key(reference.text()),
+        };
+        for part in reference.text().split('/').take(2) {
+            reference.with_text(part, dns_label);
+        }
+        reference.must(known, "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'");
+    }
+
+    /// The `requests` that something applies to are among them.
+    pub(super) fn cover(&self, applied: Field) {
+        applied
+            .at("requests")
+            .max_items(ITEMS)
+            .each(|one| self.has(one))
+            .unique();
+    }
+}
+
+fn validate(claim: Field) {
+    let (devices, requests) = (claim.at("spec.devices"), Requests::of(claim));
+    for request in devices.at("requests").max_items(ITEMS).unique_by("name").items() {
+        request.at("name").or_empty().is(dns_label);
+        for alternative in request
+            .at("firstAvailable")
+            .max_items(8)
+            .unique_by("name")
+            .items()
+        {
+            alternative.at("name").or_empty().is(dns_label);
+            demand(alternative);
+        }
+        request.at("exactly").then(demand);
+        exactly_one(
+            request,
+            request.count_of(&["exactly", "firstAvailable"]),
+            "`exactly` or `firstAvailable`",
+        );
+    }
+    for constraint in devices.at("constraints").max_items(ITEMS).items() {
+        requests.cover(constraint);
+        let matched = constraint.at("matchAttribute");
+        let name = constraint
+            .get("distinctAttribute")
+            .filter(|_| !matched.is_set())
+            .unwrap_or(matched);
+        name.required().then(|name| {
+            attribute_name(
+                name.must(name.text().contains('/'), "must include a domain"),
+                name.text(),
+            )
+        });
+    }
+    devices
+        .at("config")
+        .max_items(ITEMS)
+        .each(|one| requests.cover(one))
+        .each(configuration);
+}
+
+fn demand(demand: Field) {
+    demand.at("deviceClassName").required().is(dns_subdomain);
+    selectors(demand.at("selectors"));
+    let count = demand.at("count");
+    let mode = demand.at("allocationMode").one_of(&["All", "ExactCount"]).text();
+    count.must(
+        mode != "All" || !count.is_set(),
+        "must not be specified when allocationMode is 'All'",
+    );
+    if mode == "ExactCount" {
+        count.positive();
+    }
+    for toleration in demand.at("tolerations").items() {
+        toleration.at("key").is(qualified_name);
+        let value = toleration.at("value");
+        let operator = toleration.at("operator").one_of(&["Equal", "Exists"]).text();
+        value.must(
+            operator != "Exists" || value.is_empty(),
+            "must be empty for operator `Exists`",
+        );
+        if operator == "Equal" {
+            value.is(label_value);
+        }
+        toleration.at("effect").one_of(&["NoExecute", "NoSchedule"]);
+    }
+}

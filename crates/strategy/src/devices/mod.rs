@@ -1,0 +1,119 @@
+//! The kinds of `resource.k8s.io`: classes of devices here with what all share, the devices themselves in [`slice`],
+//! and who gets them in [`claim`] and [`allocation`].
+
+mod allocation;
+pub(crate) mod claim;
+pub(crate) mod slice;
+
+use std::sync::LazyLock;
+
+use machinery::cel::{Declared, Program};
+use machinery::schema::Schema;
+use serde_json::json;
+
+use crate::formats::{c_identifier, dns_subdomain};
+use crate::paths::drop_at;
+use crate::pod::volumes::csi_driver_name as driver_name;
+use crate::{Field, Generation, Strategy};
+
+/// The items of most lists.
+const ITEMS: usize = 32;
+/// The bytes of an expression, and of a driver's own data.
+const BYTES: usize = 10 * 1_024;
+
+/// The rules of DeviceClasses.
+pub(crate) static CLASS: Strategy = Strategy {
+    create: Some(|class| drop_at(class, "spec", &["extendedResourceName"])),
+    update: Some(|class, _| drop_at(class, "spec", &["extendedResourceName"])),
+    validate: Some(|class| {
+        selectors(class.at("spec.selectors"));
+        class.at("spec.config").max_items(ITEMS).each(configuration);
+    }),
+    generation: Generation::Spec,
+    returns_deleted: true,
+    ..Strategy::PLAIN
+};
+
+fn selectors(selectors: Field) {
+    for selector in selectors.max_items(ITEMS).items().take(ITEMS) {
+        let expression = selector.at("cel.expression").or_empty().max_length(BYTES);
+        if selector.at("cel").required().is_set() && expression.len() <= BYTES {
+            match type_of(expression.text()).as_deref() {
+                Ok("bool" | "dyn") => {}
+                Ok(other) => expression.invalid(format_args!(
+                    "must evaluate to bool or the unknown type, not {other}"
+                )),
+                Err(why) => expression.invalid(format_args!("compilation failed: {why}")),
+            }
+        }
+    }
+}
+
+/// What a selector sees: attributes and capacities are by domain, then by name.
+static DEVICE: LazyLock<Schema> = LazyLock::new(|| {
+    let map = |of| json!({"type": "object", "additionalProperties": of});
+    let values = map(map(json!({"x-kubernetes-preserve-unknown-fields": true})));
+    let fields = json!({"driver": {"type": "string"}, "attributes": values, "capacity": values});
+    Schema::from_openapi(&json!({"type": "object", "properties": fields})).expect("the schema is well-formed")
+});
+
+fn type_of(expression: &str) -> Result<String, String> {
+    let program = Program::parse(expression).map_err(|error| error.to_string())?;
+    program.type_among(&[("device", Declared::Shaped(&DEVICE))])
+}
+
+fn configuration(configuration: Field) {
+    configuration.at("opaque").required().then(|opaque| {
+        driver_name(opaque.at("driver"));
+        match opaque.get("parameters") {
+            Some(parameters) => driver_data(parameters),
+            None => opaque.at("parameters").missing(""),
+        }
+    });
+}
+
+fn driver_data(data: Field) {
+    data.holding(&data.value.to_string().into()).max_length(BYTES);
+    data.holding(&json!("<value omitted>"))
+        .must(data.value.is_object(), "must be a valid JSON object");
+}
+
+fn pool_name(name: Field) {
+    name.required().max_length(253).then(|name| {
+        for part in name.text().split('/') {
+            name.with_text(part, dns_subdomain);
+        }
+    });
+}
+
+/// The name of an attribute or a capacity: `[DOMAIN/]IDENTIFIER`.
+fn attribute_name(place: Field, name: &str) {
+    let (identifier, why) = match name.split_once('/') {
+        // Kubernetes does not look at a name of more parts.
+        Some((_, rest)) if rest.contains('/') => return,
+        Some((domain, identifier)) => {
+            place
+                .holding(&json!(domain))
+                .required_as("the domain must not be empty")
+                .then(driver_name);
+            (identifier, "the name must not be empty")
+        }
+        None => (name, "name required"),
+    };
+    place
+        .holding(&json!(identifier))
+        .required_as(why)
+        .max_length(32)
+        .is(c_identifier);
+}
+
+/// Refuses a union of which so many members are set, unless that is one.
+fn exactly_one(union: Field, set: usize, members: &str) {
+    match set {
+        0 => union.missing(&format!("exactly one of {members} is required")),
+        1 => {}
+        _ => union.invalid(format_args!(
+            "exactly one of {members} is required, but multiple fields are set"
+        )),
+    }
+}

@@ -1,0 +1,147 @@
+//! ResourceSlices: the devices that a driver offers.
+
+use serde_json::Value;
+
+use super::{ITEMS, attribute_name, driver_name, exactly_one, pool_name};
+use crate::formats::{dns_label, dns_subdomain, unless};
+use crate::paths::{drop_at, edit};
+use crate::pod::scheduling;
+use crate::{Field, Generation, Strategy, set_field};
+
+/// The rules of ResourceSlices.
+pub(crate) static SLICE: Strategy = Strategy {
+    create: Some(drop_gated),
+    update: Some(|slice, old| {
+        // A change counts as a generation even if all of it is dropped.
+        if slice["spec"] != old["spec"] {
+            let next = old["metadata"]["generation"].as_i64().map(|old| old + 1);
+            edit(slice, "metadata", |metadata| {
+                set_field(metadata, "generation", next)
+            });
+        }
+        drop_gated(slice);
+    }),
+    validate: Some(|slice| validate(slice.at("spec"))),
+    validate_update: Some(|slice| {
+        for path in ["spec.pool.name", "spec.driver", "spec.nodeName"] {
+            slice.at(path).immutable();
+        }
+    }),
+    generation: Generation::Spec,
+    returns_deleted: true,
+    ..Strategy::PLAIN
+};
+
+fn drop_gated(slice: &mut Value) {
+    const OF_DEVICES: [&str; 9] = [
+        "allNodes",
+        "allowMultipleAllocations",
+        "bindingConditions",
+        "bindingFailureConditions",
+        "bindsToNode",
+        "consumesCounters",
+        "nodeName",
+        "nodeSelector",
+        "taints",
+    ];
+    drop_at(slice, "spec", &["sharedCounters", "perDeviceNodeSelection"]);
+    drop_at(slice, "spec.devices.*", &OF_DEVICES);
+    drop_at(slice, "spec.devices.*.capacity.*", &["requestPolicy"]);
+}
+
+fn validate(spec: Field) {
+    driver_name(spec.at("driver"));
+    pool_name(spec.at("pool.name"));
+    spec.at("pool.resourceSliceCount").or_zero().positive();
+    spec.at("pool.generation").not_negative();
+    let (node, all) = (spec.at("nodeName"), spec.at("allNodes"));
+    node.must(
+        node.value != "",
+        "must be either unset or set to a non-empty string",
+    )
+    .optional()
+    .is(dns_subdomain);
+    all.must(all.value != false, "must be either unset or set to true");
+    let selector = spec
+        .at("nodeSelector")
+        .then(scheduling::node_selector)
+        .then(|selector| {
+            let terms = selector.at("nodeSelectorTerms");
+            terms.must(terms.len() == 1, "must have exactly one node selector term");
+        });
+    let ways = [!node.is_empty(), selector.is_set(), all.is_true()]
+        .into_iter()
+        .filter(|set| *set);
+    exactly_one(
+        spec,
+        ways.count(),
+        "`nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection`",
+    );
+    spec.at("devices").max_items(128).each(device).unique_by("name");
+}
+
+fn device(device: Field) {
+    device.at("name").or_empty().is(dns_label);
+    let (attributes, capacity) = (device.at("attributes"), device.at("capacity"));
+    let count = attributes.len() + capacity.len();
+    device.holding(&count.into()).must(
+        count <= ITEMS,
+        format_args!("the total number of attributes and capacities must not exceed {ITEMS}"),
+    );
+    for (name, entry) in attributes.entries().chain(capacity.entries()) {
+        attribute_name(entry, name);
+    }
+    for (_, attribute) in attributes.entries() {
+        const ONE: &str = "exactly one value must be specified";
+        attribute
+            .optional()
+            .required_as(ONE)
+            .must(attribute.len() < 2, ONE);
+        attribute.at("string").max_length(64);
+        attribute.at("version").is(semantic_version).max_length(64);
+    }
+}
+
+fn semantic_version(text: &str) -> Vec<String> {
+    let (text, build) = text.split_once('+').unwrap_or((text, "0"));
+    let (release, preview) = text.split_once('-').unwrap_or((text, "0"));
+    let word = |part: &str| {
+        !part.is_empty()
+            && part
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    };
+    let digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
+    let unpadded = |part: &str| word(part) && (part == "0" || !part.starts_with('0') || !digits(part));
+    let holds = release
+        .split('.')
+        .map(|part| digits(part) && unpadded(part))
+        .eq([true; 3])
+        && preview.split('.').all(unpadded)
+        && build.split('.').all(word);
+    unless(holds, "must be a string compatible with semver.org spec 2.0.0")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_semantic() {
+        for good in ["0.0.0", "1.2.3-rc.1+007", "1.0.0-0a.x-y", "1.0.0+a-b"] {
+            assert!(semantic_version(good).is_empty(), "{good}");
+        }
+        for bad in [
+            "",
+            "1.2",
+            "v1.2.3",
+            "1.02.3",
+            "1.2.3.4",
+            "1.2.3-",
+            "1.2.3-01",
+            "1.2.3+a+b",
+        ] {
+            assert!(!semantic_version(bad).is_empty(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! The kinds of `storage.k8s.io`: classes, attachments, and what CSI drivers say of themselves.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use crate::formats::{annotation_key, dns_subdomain, qualified_name};
+use crate::paths::{default_at, drop_at, edit};
+use crate::pod::volumes::{self, csi_driver_name};
+use crate::pod::warnings;
+use crate::{Field, Generation, Strategy, default_object, volume};
+
+/// The rules of StorageClasses.
+pub(crate) static STORAGE_CLASS: Strategy = Strategy {
+    default: Some(|class| {
+        default_object(
+            class,
+            json!({"reclaimPolicy": "Delete", "volumeBindingMode": "Immediate"}),
+        )
+    }),
+    validate: Some(|class| {
+        class.at("provisioner").required().is(annotation_key);
+        parameters(class.at("parameters"));
+        class.at("reclaimPolicy").optional().one_of(&["Delete", "Retain"]);
+        class
+            .at("volumeBindingMode")
+            .one_of(&["Immediate", "WaitForFirstConsumer"]);
+        topologies(class.at("allowedTopologies"));
+    }),
+    validate_update: Some(|class| {
+        fixed(class, &["parameters", "provisioner", "reclaimPolicy"]);
+        class.at("volumeBindingMode").immutable();
+    }),
+    warn: Some(|class| {
+        for term in class.at("allowedTopologies").items() {
+            for expression in term.at("matchLabelExpressions").items() {
+                let key = expression.at("key");
+                warnings::of_node_label(key, key.text());
+            }
+        }
+    }),
+    returns_deleted: true,
+    ..Strategy::PLAIN
+};
+
+/// The rules of VolumeAttributesClasses.
+pub(crate) static ATTRIBUTES_CLASS: Strategy = Strategy {
+    validate: Some(|class| {
+        class.at("driverName").required().is(annotation_key);
+        parameters(
+            class
+                .at("parameters")
+                .required_as("must contain at least one key/value pair"),
+        );
+    }),
+    validate_update: Some(|class| fixed(class, &["driverName", "parameters"])),
+    returns_deleted: true,
+    ..Strategy::PLAIN
+};
+
+fn fixed(class: Field, names: &[&str]) {
+    for field in names.iter().map(|name| class.at(name)).filter(Field::changed) {
+        field.forbidden(format_args!("updates to {field} are forbidden."));
+    }
+}
+
+fn parameters(parameters: Field) {
+    bounded(parameters.max_length(512));
+    if parameters.key("").is_set() {
+        parameters.holding(&json!("")).invalid("field can not be empty.");
+    }
+}
+
+/// The keys and values of a map are no more than an object can hold.
+fn bounded(map: Field) {
+    let all: String = map
+        .entries()
+        .flat_map(|(key, value)| [key, value.text()])
+        .collect();
+    map.holding(&all.into()).max_length(256 * 1_024);
+}
+
+/// No term says nothing, or what another does.
+fn topologies(terms: Field) {
+    let mut seen = BTreeSet::from([BTreeMap::new()]);
+    for term in terms.items() {
+        let expressions = term.at("matchLabelExpressions").unique_by("key");
+        let meaning = expressions.items().map(|expression| {
+            let values = expression.at("values").required().unique();
+            let key = expression.at("key").or_empty().is(qualified_name);
+            (
+                key.text().to_owned(),
+                values
+                    .list()
+                    .iter()
+                    .map(Value::to_string)
+                    .collect::<BTreeSet<_>>(),
+            )
+        });
+        if !seen.insert(meaning.collect()) {
+            expressions.holding(&json!("")).duplicate();
+        }
+    }
+}
+
+/// The rules of VolumeAttachments.
+pub(crate) static ATTACHMENT: Strategy = Strategy {
+    default: Some(|attachment| {
+        edit(
+            attachment,
+            "spec.source.inlineVolumeSpec",
+            volumes::default_source,
+        )
+    }),
+
+    update_status: Some(|attachment, _, _| {
+        drop_at(attachment, "status.attachError", &["errorCode"]);
+        drop_at(attachment, "status.detachError", &["errorCode"]);
+    }),
+    validate: Some(|attachment| attachment_spec(attachment.at("spec"))),
+    validate_update: Some(|attachment| {
+        attachment.at("spec").immutable();
+    }),
+    validate_status: Some(|attachment| {
+        bounded(attachment.at("status.attachmentMetadata"));
+        attachment.at("status.attachError.message").max_length(1_024);
+        attachment.at("status.detachError.message").max_length(1_024);
+    }),
+    status_resets: &["spec", "metadata"],
+    unconditional_update: false,
+    returns_deleted: true,
+    ..Strategy::PLAIN
+};
+
+fn attachment_spec(spec: Field) {
+    const EITHER: &str = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
+    let source = spec.at("source");
+    match (source.get("persistentVolumeName"), source.get("inlineVolumeSpec")) {
+        (None, None) => source.missing(EITHER),
+        (Some(_), Some(_)) => source.forbidden(EITHER),
+        (Some(name), None) => {
+            name.required_as("must specify non empty persistentVolumeName");
+        }
+        (None, Some(inline)) => volume::validate_inline(inline),
+    }
+    spec.at("nodeName").or_empty().is(dns_subdomain);
+    let attacher = spec.at("attacher").required();
+    if !spec.is_update() {
+        attacher.then(csi_driver_name);
+        source.at("persistentVolumeName").is(dns_subdomain);
+    }
+}
+
+/// The rules of CSINodes.
+pub(crate) static CSI_NODE: Strategy = Strategy {
+    validate: Some(|node| {
+        node.at("spec.drivers").each(installed_driver).unique_by("name");
+    }),
+    validate_update: Some(|node| {
+        let drivers = node.at("spec.drivers");
+        let before = drivers.holding(drivers.old()).list().iter();
+        let before: BTreeMap<_, _> = before.map(|driver| (driver["name"].as_str(), driver)).collect();
+        for driver in drivers.list() {
+            let same = before
+                .get(&driver["name"].as_str())
+                .is_none_or(|old| *old == driver);
+            drivers.holding(driver).must(same, "field is immutable");
+        }
+    }),
+    unconditional_update: false,
+    returns_deleted: true,
+    ..Strategy::PLAIN
+};
+
+fn installed_driver(driver: Field) {
+    csi_driver_name(driver.at("name"));
+    let id = driver.at("nodeID").required();
+    id.must(id.len() <= 256, "must be 256 characters or less");
+    driver.at("allocatable.count").not_negative();
+    let mut seen = BTreeSet::new();
+    for key in driver
+        .at("topologyKeys")
+        .list()
+        .iter()
+        .map(|key| driver.holding(key))
+    {
+        key.is(qualified_name).required();
+        if !seen.insert(key.text()) {
+            key.duplicate();
+        }
+    }
+}
+
+/// What a CSIDriver's spec has behind a feature gate.
+const DRIVER_GATED: &[&str] = &["nodeAllocatableUpdatePeriodSeconds"];
+
+/// The rules of CSIDrivers.
+pub(crate) static CSI_DRIVER: Strategy = Strategy {
+    default: Some(|driver| {
+        let defaults = json!({
+            "attachRequired": true, "podInfoOnMount": false, "storageCapacity": false, "requiresRepublish": false,
+            "seLinuxMount": false, "fsGroupPolicy": "ReadWriteOnceWithFSType", "volumeLifecycleModes": ["Persistent"],
+        });
+        default_at(driver, "spec", &defaults);
+    }),
+    create: Some(|driver| {
+        drop_at(driver, "spec", DRIVER_GATED);
+        // Its generations are counted from the first change.
+        drop_at(driver, "metadata", &["generation"]);
+    }),
+    update: Some(|driver, _| drop_at(driver, "spec", DRIVER_GATED)),
+    validate: Some(|driver| driver_spec(driver.at("spec"))),
+    validate_update: Some(|driver| {
+        let attach = driver.at("spec.attachRequired");
+        attach
+            .called("spec.attachedRequired")
+            .must(!attach.changed(), "field is immutable");
+        driver.at("spec.volumeLifecycleModes").immutable();
+    }),
+    generation: Generation::Spec,
+    unconditional_update: false,
+    returns_deleted: true,
+    ..Strategy::PLAIN
+};
+
+fn driver_spec(spec: Field) {
+    spec.at("fsGroupPolicy")
+        .one_of(&["File", "None", "ReadWriteOnceWithFSType"]);
+    let mut audiences = BTreeSet::new();
+    for request in spec.at("tokenRequests").items() {
+        let (audience, expiry) = (request.at("audience").or_empty(), request.at("expirationSeconds"));
+        if !audiences.insert(audience.text().to_owned()) {
+            audience.duplicate();
+        } else if let Some(seconds) = expiry.int() {
+            expiry
+                .must(seconds >= 600, "may not specify a duration less than 10 minutes")
+                .must(
+                    seconds <= 1 << 32,
+                    "may not specify a duration larger than 2^32 seconds",
+                );
+        }
+    }
+    let modes = spec.at("volumeLifecycleModes");
+    for mode in modes.list() {
+        modes.holding(mode).one_of(&["Persistent", "Ephemeral"]);
+    }
+}
+
+/// The rules of CSIStorageCapacities.
+pub(crate) static CAPACITY: Strategy = Strategy {
+    validate: Some(|capacity| {
+        capacity.at("nodeTopology").label_selector();
+        capacity.at("storageClassName").or_empty().is(dns_subdomain);
+        capacity.at("capacity").not_negative();
+    }),
+    validate_update: Some(|capacity| {
+        capacity.at("nodeTopology").immutable();
+        capacity.at("storageClassName").immutable();
+    }),
+    warn: Some(|capacity| {
+        warnings::node_selector_term(capacity.at("nodeTopology"));
+        for (key, label) in capacity.at("nodeTopology.matchLabels").entries() {
+            warnings::of_node_label(label.called(key), key);
+        }
+    }),
+    unconditional_update: false,
+    ..Strategy::PLAIN
+};

@@ -1,0 +1,328 @@
+//! PersistentVolumes. Their sources are those of pods' volumes, except that they belong to no namespace.
+
+use serde_json::{Value, json};
+
+use crate::formats::{dns_label, dns_subdomain};
+use crate::paths::{default_at, drop_at, edit};
+use crate::pod::{scheduling, volumes, warnings};
+use crate::{Field, Rule, Strategy, claim, set_field};
+
+const POLICY: &str = "persistentVolumeReclaimPolicy";
+const SINCE: &str = "lastPhaseTransitionTime";
+/// What held mount options before `mountOptions` did.
+const OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
+
+/// The rules of PersistentVolumes.
+pub(crate) static PERSISTENT_VOLUME: Strategy = Strategy {
+    default: Some(|volume| {
+        default_at(
+            volume,
+            "spec",
+            &json!({POLICY: "Retain", "volumeMode": "Filesystem"}),
+        );
+        edit(volume, "spec", volumes::default_source);
+        claim::default_phase(volume);
+    }),
+    create: Some(|volume| {
+        let status = json!({"phase": "Pending", SINCE: volume["metadata"]["creationTimestamp"]});
+        set_field(volume, "status", status);
+    }),
+    update_status: Some(|volume, old, now| {
+        edit(volume, "status", |status| note_phase(status, &old["status"], now))
+    }),
+    validate: Some(validate),
+    validate_update: Some(validate_change),
+    warn: Some(warn),
+    returns_deleted: true,
+    ..Strategy::PLAIN
+};
+
+/// Of several, the first counts and the others are refused.
+const SOURCES: [(&str, Rule); 22] = [
+    ("hostPath", volumes::host_path),
+    ("gcePersistentDisk", |disk| {
+        volumes::gce_persistent_disk(disk.called("persistentDisk"))
+    }),
+    ("awsElasticBlockStore", volumes::aws_elastic_block_store),
+    ("glusterfs", |source| {
+        volumes::glusterfs(source);
+        source.at("endpointsNamespace").is(dns_label);
+    }),
+    ("flocker", volumes::flocker),
+    ("nfs", volumes::nfs),
+    ("rbd", volumes::rbd),
+    ("quobyte", volumes::quobyte),
+    ("cephfs", volumes::cephfs),
+    ("iscsi", iscsi),
+    ("cinder", |source| {
+        volumes::cinder(source);
+        secret_has(source, "secretRef.namespace");
+    }),
+    ("fc", volumes::fc),
+    ("flexVolume", volumes::flex_volume),
+    ("azureFile", |source| {
+        volumes::azure_file(source);
+        source.get("secretNamespace").map(Field::required);
+    }),
+    ("vsphereVolume", volumes::vsphere_volume),
+    ("photonPersistentDisk", volumes::photon_persistent_disk),
+    ("portworxVolume", volumes::portworx_volume),
+    ("azureDisk", volumes::azure_disk),
+    ("scaleIO", volumes::scale_io),
+    ("local", volumes::host_path),
+    ("storageos", |source| {
+        volumes::storageos(source);
+        secret_has(source, "secretRef.namespace");
+    }),
+    ("csi", csi),
+];
+
+/// The sources that know [`OPTIONS_ANNOTATION`].
+const WITH_OPTIONS: [&str; 13] = [
+    "awsElasticBlockStore",
+    "azureDisk",
+    "azureFile",
+    "cephfs",
+    "cinder",
+    "gcePersistentDisk",
+    "glusterfs",
+    "iscsi",
+    "nfs",
+    "photonPersistentDisk",
+    "quobyte",
+    "rbd",
+    "vsphereVolume",
+];
+
+/// A time that the client sets is believed; else it is that of the last change of phase.
+fn note_phase(status: &mut Value, old: &Value, now: jiff::Timestamp) {
+    if !status[SINCE].is_null() && status[SINCE] != old[SINCE] {
+        return;
+    }
+    let since = if status["phase"] == old["phase"] {
+        old[SINCE].clone()
+    } else {
+        format!("{now:.0}").into()
+    };
+    set_field(status, SINCE, since);
+}
+
+fn validate(volume: Field) {
+    let spec = volume.at("spec");
+    claim::access_modes(spec.at("accessModes").required());
+    let capacity = spec.at("capacity").optional().required();
+    if capacity.len() != 1 || !capacity.has("storage") {
+        capacity.unsupported(&["storage"]);
+    }
+    capacity
+        .entries()
+        .for_each(|(_, amount)| claim::capacity(amount.positive()));
+    let policy = spec.at(POLICY).one_of(&["Delete", "Recycle", "Retain"]);
+    if spec.has("nodeAffinity") {
+        spec.at("nodeAffinity.required")
+            .required_as("must specify required node constraints")
+            .then(scheduling::node_selector);
+    }
+    source(spec);
+    if policy.text() == "Recycle" && is_root(spec.at("hostPath.path").text()) {
+        policy.forbidden("may not be 'recycle' for a hostPath mount of '/'");
+    }
+    spec.at("storageClassName").is(dns_subdomain);
+    spec.at("volumeMode").one_of(&["Block", "Filesystem"]);
+    if let Some(class) = spec.get("volumeAttributesClassName") {
+        class
+            .required_as("an empty string is disallowed")
+            .is(dns_subdomain);
+        spec.at("csi")
+            .required_as("has to be specified when using volumeAttributesClassName");
+    }
+    if spec.count_of(&WITH_OPTIONS) == 0 {
+        volume
+            .at("metadata.annotations")
+            .key(OPTIONS_ANNOTATION)
+            .called(OPTIONS_ANNOTATION)
+            .absent("may not specify mount options for this volume type");
+    }
+}
+
+/// The spec of a volume that a pod has inline, as a VolumeAttachment repeats it.
+pub(crate) fn validate_inline(spec: Field) {
+    const INLINE: &str = "in the context of inline volumes";
+    for field in ["claimRef", "capacity", "nodeAffinity", "storageClassName"] {
+        spec.at(field)
+            .absent(format_args!("may not be specified {INLINE}"));
+    }
+    spec.at("csi")
+        .required_as(&format!("has to be specified {INLINE}"));
+    claim::access_modes(spec.at("accessModes").required());
+    for (field, only, why) in [
+        (POLICY, "Retain", "may only be"),
+        (
+            "volumeMode",
+            "Filesystem",
+            "may not specify volumeMode other than",
+        ),
+    ] {
+        if spec.at(field).text() != only {
+            spec.at(field).absent(format_args!("{why} {only} {INLINE}"));
+        }
+    }
+    source(spec);
+}
+
+fn source(spec: Field) {
+    let mut present = SOURCES.iter().filter(|(name, _)| spec.has(name));
+    let Some((first, rule)) = present.next() else {
+        return spec.missing("must specify a volume type");
+    };
+    rule(spec.at(first));
+    if *first == "local" {
+        spec.at("nodeAffinity")
+            .required_as("Local volume requires node affinity");
+    }
+    for &(name, rule) in present {
+        const SECOND: &str = "may not specify more than 1 volume type";
+        match name {
+            // Kubernetes takes this one beside another.
+            "flexVolume" => rule(spec.at(name)),
+            "cephfs" => spec.at("cephFS").forbidden(SECOND),
+            _ => spec.at(name).forbidden(SECOND),
+        }
+    }
+}
+
+fn is_root(path: &str) -> bool {
+    path.starts_with('/') && path.split('/').all(|step| matches!(step, "" | "." | ".."))
+}
+
+fn secret_has(source: Field, path: &str) {
+    if source.has("secretRef") {
+        source.at(path).required();
+    }
+}
+
+fn iscsi(source: Field) {
+    volumes::iscsi(source);
+    secret_has(source, "secretRef.name");
+    let portal = source.at("targetPortal").called("targetportal");
+    portal.must(
+        !source.has("initiatorName") || source.root().at("metadata.name").len() + portal.len() < 64,
+        "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if iscsi.initiatorName is specified.",
+    );
+}
+
+fn csi(source: Field) {
+    volumes::csi_driver_name(source.at("driver"));
+    source.at("volumeHandle").required();
+    for name in [
+        "controllerPublishSecretRef",
+        "controllerExpandSecretRef",
+        "nodePublishSecretRef",
+        "nodeExpandSecretRef",
+    ] {
+        source.at(name).then(|secret| {
+            secret.at("name").required().is(dns_subdomain);
+            secret.at("namespace").required().is(dns_label);
+        });
+    }
+}
+
+fn validate_change(volume: Field) {
+    let spec = volume.at("spec");
+    let mut sources = spec.value.clone();
+    if spec.at("csi.controllerExpandSecretRef").old().is_null() {
+        drop_at(&mut sources, "csi", &["controllerExpandSecretRef"]);
+    }
+    if SOURCES.iter().any(|(name, _)| sources[name] != spec.old()[name]) {
+        spec.at("persistentvolumesource")
+            .forbidden("spec.persistentvolumesource is immutable after creation");
+    }
+    claim::same_volume_mode(volume);
+    let affinity = volume.at("spec.nodeAffinity");
+    affinity.called("nodeAffinity").must(
+        affinity.old().is_null() || selects_the_same(affinity.value, affinity.old()),
+        "field is immutable, except for updating from beta label to GA",
+    );
+    let attributes = spec.at("volumeAttributesClassName");
+    if attributes.changed() && !attributes.is_set() {
+        attributes.forbidden("update from non-nil value to nil is forbidden");
+    }
+}
+
+/// Whether two affinities differ at most in labels that were given their stable names.
+fn selects_the_same(new: &Value, old: &Value) -> bool {
+    let split = |affinity: &Value| {
+        let (mut rest, mut keys) = (affinity.clone(), Vec::new());
+        edit(
+            &mut rest,
+            "required.nodeSelectorTerms.*.matchExpressions.*",
+            |requirement| keys.push(requirement["key"].take()),
+        );
+        (rest, keys)
+    };
+    let ((new, new_keys), (old, old_keys)) = (split(new), split(old));
+    let follows = |(new, old): (&Value, &Value)| {
+        new == old
+            || warnings::NODE_LABELS
+                .iter()
+                .any(|(beta, _, stable)| old == beta && new == stable)
+    };
+    new == old && new_keys.iter().zip(&old_keys).all(follows)
+}
+
+fn warn(volume: Field) {
+    let spec = volume.at("spec");
+    claim::warn_of_class_annotation(volume);
+    volume
+        .at("metadata.annotations")
+        .key(OPTIONS_ANNOTATION)
+        .then(|options| options.warn("deprecated since v1.31; use \"mountOptions\" attribute instead"));
+    if spec.at(POLICY).text() == "Recycle" {
+        spec.at(POLICY).warn("The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning.");
+    }
+    spec.at("nodeAffinity.required.nodeSelectorTerms")
+        .each(warnings::node_selector_term);
+    for (source, when) in warnings::VOLUMES {
+        if spec.has(source) && !matches!(source, "flocker" | "quobyte") {
+            spec.at(if source == "storageos" {
+                "storageOS"
+            } else {
+                source
+            })
+            .warn(format_args!("deprecated in {when}"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::refusals;
+
+    #[test]
+    fn an_affinity_changes_only_from_beta_labels_to_stable_ones() {
+        let [beta, stable] = ["beta.kubernetes.io/os", "kubernetes.io/os"].map(|key| {
+            let terms = json!([{"matchExpressions": [{"key": key, "operator": "Exists"}]}]);
+            json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}})
+        });
+        assert_eq!(refusals(validate_change, &stable, Some(&beta)), "");
+        assert_eq!(
+            refusals(validate_change, &beta, Some(&stable)),
+            "Invalid nodeAffinity"
+        );
+    }
+
+    #[test]
+    fn the_time_of_a_phase_is_that_of_its_change_unless_it_is_told() {
+        let old = json!({"phase": "Pending", SINCE: "old"});
+        for (phase, told, noted) in [
+            ("Pending", None, "old"),
+            ("Bound", Some("old"), "1970-01-01T00:00:00Z"),
+            ("Bound", Some("told"), "told"),
+        ] {
+            let mut status = json!({"phase": phase, SINCE: told});
+            note_phase(&mut status, &old, jiff::Timestamp::UNIX_EPOCH);
+            assert_eq!(status[SINCE], noted);
+        }
+    }
+}
