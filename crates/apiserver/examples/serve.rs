@@ -47,7 +47,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let url = format!("https://{}", listener.local_addr()?);
     let facts = Facts {
         front_proxy: Some(ServingCertificate::new(&pki.front_proxy)?),
-        ..Facts::of(&pki, listener.local_addr()?.port())
+        ..Facts::of(&pki, listener.local_addr()?)
     };
     let tasks = controllers::govern(&server, facts, &shutdown).await?;
     std::fs::write(&file, pki.admin_kubeconfig("example", &url).to_text())?;

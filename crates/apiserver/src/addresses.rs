@@ -1,318 +1,193 @@
-//! Addresses and ports of Services: each is given to one Service only.
+//! Cluster IPs and node ports: each is given to one Service only.
 //!
-//! What is taken is read from the stored Services at the first allocation and kept up to date with each write of
-//! this server; what a failed write was granted is given back.
+//! The stored Services are the truth. The [`Ledger`] is a superset of what they and the writes under way hold: nothing
+//! is ever given back to it, so no failed or abandoned request has anything to undo. It is read anew before a Service
+//! is refused for what seems taken, and when it has doubled.
 
-use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
-use std::sync::Mutex;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
 
+use machinery::ApiError;
 use serde_json::Value;
-use source::{Key, ListRequest, ObjectSource, Resource};
+use source::{Key, ListRequest, Object, ObjectSource, Resource};
+use strategy::service::{Claim, Pool, Refusal, claims};
+use tokio::sync::Mutex;
 
-use strategy::Problems;
-use strategy::items_mut;
+use crate::registry::Served;
+use crate::server::ApiServer;
+use crate::{error, handlers};
 
-/// The network that addresses come from: 10.96.0.0/16.
-const NETWORK: u32 = u32::from_be_bytes([10, 96, 0, 0]);
-/// How many addresses it has.
-const SIZE: u32 = 1 << 16;
-/// The first addresses are left to those who ask for them by name.
-const RESERVED: u32 = 256;
-/// The ports that nodes open for Services.
-const NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
+/// What the default ServiceCIDR and the server's own Service are called.
+pub(crate) const KUBERNETES: &str = "kubernetes";
+/// The network of the default ServiceCIDR, which counts even while that object is missing.
+pub(crate) const DEFAULT_NETWORK: &str = "10.96.0.0/16";
+pub(crate) const SERVICES: &str = "services";
+pub(crate) const SERVICE_CIDRS: &str = "networking.k8s.io/servicecidrs";
+pub(crate) const IP_ADDRESSES: &str = "networking.k8s.io/ipaddresses";
+/// The label of the IPAddresses that mirror Services. Any other IPAddress reserves its address.
+pub(crate) const MIRROR: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
+/// A ledger may grow to this size, however few Services there are.
+const SMALL: usize = 1_024;
 
-/// What is taken, by whom.
-#[derive(Debug, Default)]
-struct Taken {
-    addresses: BTreeMap<u32, Key>,
-    ports: BTreeMap<u16, Key>,
-}
-
-/// What one request was given that its Service did not have before.
-#[derive(Debug, Default)]
-#[must_use = "a grant whose write fails must be given back"]
-pub(crate) struct Grant {
-    addresses: Vec<u32>,
-    ports: Vec<u16>,
-}
+/// What a request was given, and nobody else gets while this lives. To be kept until the write has ended.
+pub(crate) type Grant = Arc<BTreeSet<Claim>>;
 
 /// Gives addresses and ports.
 #[derive(Debug, Default)]
-pub(crate) struct Addresses(Mutex<Option<Taken>>);
+pub(crate) struct Addresses(Mutex<Ledger>);
 
-impl Addresses {
-    /// Gives a Service the addresses and ports that it is to have; `random` picks where the search starts.
-    pub(crate) async fn allocate(
-        &self,
-        source: &dyn ObjectSource,
-        key: &Key,
-        service: &mut Value,
-        random: u64,
-        problems: &mut Problems,
-    ) -> Result<Grant, source::Error> {
-        if self.0.lock().expect("no holder panics").is_none() {
-            let taken = read(source).await?;
-            self.0.lock().expect("no holder panics").get_or_insert(taken);
-        }
-        let mut guard = self.0.lock().expect("no holder panics");
-        let taken = guard.get_or_insert_default();
-        let mut grant = Grant::default();
-        taken.give_address(key, service, random, &mut grant, problems);
-        taken.give_ports(key, service, random, &mut grant, problems);
-        Ok(grant)
+#[derive(Debug, Default)]
+struct Ledger {
+    taken: BTreeSet<Claim>,
+    /// At this size `taken` is read anew; 0 before it ever was.
+    limit: usize,
+    grants: Vec<Weak<BTreeSet<Claim>>>,
+}
+
+/// Completes a prepared Service with its families, address and ports. Other kinds, and an unchanged spec, need nothing.
+///
+/// # Errors
+/// 422 for what it asks for and cannot have, 500 if nothing is left.
+pub(crate) async fn allocate(
+    server: &ApiServer,
+    served: &Served,
+    object: &mut Value,
+    old: Option<&Value>,
+) -> Result<Option<Grant>, ApiError> {
+    if served.storage.as_str() != SERVICES || old.is_some_and(|old| old["spec"] == object["spec"]) {
+        return Ok(None);
     }
-
-    /// Takes back what a request was given whose write did not happen.
-    pub(crate) fn give_back(&self, key: &Key, grant: Grant) {
-        if let Some(taken) = self.0.lock().expect("no holder panics").as_mut() {
-            for address in grant.addresses {
-                if taken.addresses.get(&address) == Some(key) {
-                    taken.addresses.remove(&address);
-                }
-            }
-            for port in grant.ports {
-                if taken.ports.get(&port) == Some(key) {
-                    taken.ports.remove(&port);
-                }
-            }
+    let before = &old.unwrap_or(&Value::Null)["spec"];
+    match Box::pin(assign(server, &object["spec"], before))
+        .await
+        .map_err(error::of_source)?
+    {
+        Ok((spec, grant)) => {
+            strategy::set_field(object, "spec", spec);
+            Ok(Some(grant))
         }
-    }
-
-    /// Notes what a Service has that was just stored, and that it has nothing else any longer.
-    pub(crate) fn stored(&self, key: &Key, json: &[u8]) {
-        let Ok(service) = serde_json::from_slice::<Value>(json) else {
-            return;
-        };
-        if let Some(taken) = self.0.lock().expect("no holder panics").as_mut() {
-            taken.release(key);
-            taken.note(key, &service);
-        }
-    }
-
-    /// Takes back what a deleted Service had.
-    pub(crate) fn release(&self, key: &Key) {
-        if let Some(taken) = self.0.lock().expect("no holder panics").as_mut() {
-            taken.release(key);
+        Err(Refusal::Failed(why)) => Err(ApiError::internal(why)),
+        Err(Refusal::Invalid(causes)) => {
+            let mut problems = strategy::Problems::default();
+            problems.extend(causes);
+            handlers::verdict(served, object, problems).map(|()| None)
         }
     }
 }
 
-async fn read(source: &dyn ObjectSource) -> Result<Taken, source::Error> {
-    let page = source
-        .list(&ListRequest {
-            resource: &Resource::new("", "services"),
-            namespace: None,
-            filter: &|_| true,
-            at: None,
-            after: None,
-            limit: 0,
-        })
-        .await?;
-    let mut taken = Taken::default();
-    for object in &page.objects {
-        if let Ok(service) = serde_json::from_slice::<Value>(&object.json) {
-            taken.note(&object.key, &service);
+async fn assign(
+    server: &ApiServer,
+    spec: &Value,
+    before: &Value,
+) -> Result<Result<(Value, Grant), Refusal>, source::Error> {
+    let source = server.source().as_ref();
+    let networks = &networks(source).await?;
+    let random = u32::try_from(server.env().random_u64() >> 32).unwrap_or_default();
+    let attempt = |taken: &BTreeSet<Claim>| {
+        let mut spec = spec.clone();
+        let drawn = Pool {
+            networks,
+            taken,
+            random,
         }
+        .assign(&mut spec, before)?;
+        Ok((spec, Arc::new(drawn)))
+    };
+    // What needs nothing new, or is refused whatever is free, waits for nobody.
+    let alone = attempt(&BTreeSet::new());
+    if !alone.as_ref().is_ok_and(|(_, grant)| !grant.is_empty()) {
+        return Ok(alone);
     }
-    Ok(taken)
+    let mut ledger = server.addresses.0.lock().await;
+    let mut outcome = attempt(&ledger.taken);
+    let is_sure = match &outcome {
+        Ok((_, grant)) => ledger.taken.len() < ledger.limit && !is_reserved(source, grant).await?,
+        Err(_) => false,
+    };
+    if !is_sure {
+        ledger.read(source).await?;
+        outcome = attempt(&ledger.taken);
+    }
+    if let Ok((_, grant)) = &outcome {
+        ledger.note(grant);
+    }
+    Ok(outcome)
 }
 
-impl Taken {
-    fn note(&mut self, key: &Key, service: &Value) {
-        if let Some(address) = address(&service["spec"]["clusterIP"]) {
-            self.addresses.insert(address, key.clone());
+impl Ledger {
+    fn note(&mut self, grant: &Grant) {
+        self.taken.extend(grant.iter());
+        self.grants.retain(|grant| grant.strong_count() > 0);
+        self.grants.push(Arc::downgrade(grant));
+    }
+
+    async fn read(&mut self, source: &dyn ObjectSource) -> Result<(), source::Error> {
+        let mut taken = BTreeSet::new();
+        // Grants first: one that has ended by now is in the list below, or came to nothing.
+        for grant in self.grants.iter().filter_map(Weak::upgrade) {
+            taken.extend(grant.iter().copied());
         }
-        for port in service["spec"]["ports"].as_array().into_iter().flatten() {
-            if let Some(port) = port["nodePort"]
-                .as_u64()
-                .and_then(|port| u16::try_from(port).ok())
-            {
-                self.ports.insert(port, key.clone());
-            }
+        for service in all(source, SERVICES).await? {
+            taken.extend(claims(&tree(&service)["spec"]));
         }
-    }
-
-    fn release(&mut self, key: &Key) {
-        self.addresses.retain(|_, holder| holder != key);
-        self.ports.retain(|_, holder| holder != key);
-    }
-
-    fn give_address(
-        &mut self,
-        key: &Key,
-        service: &mut Value,
-        random: u64,
-        grant: &mut Grant,
-        problems: &mut Problems,
-    ) {
-        if service["spec"]["type"] == "ExternalName" {
-            return;
-        }
-        let wanted = service["spec"]["clusterIP"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned();
-        let given = match wanted.as_str() {
-            "None" => "None".to_owned(),
-            "" => {
-                let Some(free) = self.free_address(random) else {
-                    problems.invalid("spec.clusterIP", &Value::Null, "no address is free");
-                    return;
-                };
-                self.addresses.insert(free, key.clone());
-                grant.addresses.push(free);
-                Ipv4Addr::from(free).to_string()
-            }
-            text => match address(&service["spec"]["clusterIP"]) {
-                Some(address) if self.addresses.get(&address).is_some_and(|holder| holder != key) => {
-                    problems.invalid(
-                        "spec.clusterIPs",
-                        &Value::from(vec![text]),
-                        format!("failed to allocate IP {text}: provided IP is already allocated"),
-                    );
-                    return;
-                }
-                Some(address) => {
-                    if self.addresses.insert(address, key.clone()).is_none() {
-                        grant.addresses.push(address);
-                    }
-                    text.to_owned()
-                }
-                None => {
-                    problems.invalid(
-                        "spec.clusterIPs",
-                        &Value::from(vec![text]),
-                        format!("failed to allocate IP {text}: the provided IP is not in the valid range"),
-                    );
-                    return;
-                }
-            },
-        };
-        let spec = &mut service["spec"];
-        spec["clusterIPs"] = Value::from(vec![given.as_str()]);
-        spec["clusterIP"] = Value::from(given);
-        strategy::default_field(spec, "ipFamilies", Value::from(vec!["IPv4"]));
-        strategy::default_field(spec, "ipFamilyPolicy", "SingleStack");
-    }
-
-    fn free_address(&self, random: u64) -> Option<u32> {
-        let span = u64::from(SIZE - RESERVED - 1);
-        (0..span).find_map(|step| {
-            let offset = u32::try_from((random % span + step) % span).ok()? + RESERVED;
-            let address = NETWORK + offset;
-            (!self.addresses.contains_key(&address)).then_some(address)
-        })
-    }
-
-    fn give_ports(
-        &mut self,
-        key: &Key,
-        service: &mut Value,
-        random: u64,
-        grant: &mut Grant,
-        problems: &mut Problems,
-    ) {
-        let nodes = match service["spec"]["type"].as_str() {
-            Some("NodePort") => true,
-            Some("LoadBalancer") => service["spec"]["allocateLoadBalancerNodePorts"] != false,
-            _ => false,
-        };
-        for (index, port) in items_mut(service, &["spec", "ports"]).enumerate() {
-            let wanted = port["nodePort"].as_u64().unwrap_or(0);
-            if !nodes {
-                if let Some(port) = port.as_object_mut() {
-                    port.remove("nodePort");
-                }
-                continue;
-            }
-            let path = format!("spec.ports[{index}].nodePort");
-            let given = if wanted == 0 {
-                self.free_port(random)
-            } else {
-                match u16::try_from(wanted) {
-                    Ok(number) if !NODE_PORTS.contains(&number) => {
-                        problems.invalid(path, &Value::from(wanted), "provided port is not in the valid range. The range of valid ports is 30000-32767");
-                        continue;
-                    }
-                    Ok(number) if self.ports.get(&number).is_some_and(|holder| holder != key) => {
-                        problems.invalid(path, &Value::from(wanted), "provided port is already allocated");
-                        continue;
-                    }
-                    Ok(number) => Some(number),
-                    Err(_) => None,
-                }
-            };
-            match given {
-                Some(number) => {
-                    if self.ports.insert(number, key.clone()).is_none() {
-                        grant.ports.push(number);
-                    }
-                    port["nodePort"] = Value::from(number);
-                }
-                None => problems.invalid(path, &Value::from(wanted), "no port is free"),
-            }
-        }
-    }
-
-    fn free_port(&self, random: u64) -> Option<u16> {
-        let span = u64::from(NODE_PORTS.end() - NODE_PORTS.start()) + 1;
-        (0..span).find_map(|step| {
-            let port = NODE_PORTS.start() + u16::try_from((random % span + step) % span).ok()?;
-            (!self.ports.contains_key(&port)).then_some(port)
-        })
+        let addresses = all(source, IP_ADDRESSES).await?;
+        let reserved = addresses.iter().filter(|address| !is_mirror(address));
+        taken.extend(reserved.filter_map(|address| Claim::address(&address.key.name)));
+        self.limit = SMALL.max(2 * taken.len());
+        self.taken = taken;
+        Ok(())
     }
 }
 
-/// An address of the network as a number.
-fn address(value: &Value) -> Option<u32> {
-    let address: Ipv4Addr = value.as_str()?.parse().ok()?;
-    let number = u32::from(address);
-    (NETWORK < number && number < NETWORK + SIZE - 1).then_some(number)
+/// Whether an IPAddress only shows what a Service has.
+pub(crate) fn is_mirror(address: &Object) -> bool {
+    address.head.label(MIRROR.0) == Some(MIRROR.1)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
+async fn is_reserved(source: &dyn ObjectSource, grant: &Grant) -> Result<bool, source::Error> {
+    // A grant has one address at most, and addresses sort first.
+    let Some(Claim::Address(address)) = grant.first() else {
+        return Ok(false);
+    };
+    let key = Key::new(&IP_ADDRESSES.into(), "", &address.to_string());
+    Ok(source.get(&key).await?.is_some_and(|found| !is_mirror(&found)))
+}
 
-    #[test]
-    fn gives_each_address_once_and_takes_it_back() {
-        let mut taken = Taken::default();
-        let key = |name: &str| Key::new(&Resource::new("", "services"), "a", name);
-        let give = |taken: &mut Taken, name: &str, spec: Value| {
-            let mut service = json!({"spec": spec});
-            let mut problems = Problems::default();
-            let mut grant = Grant::default();
-            taken.give_address(&key(name), &mut service, 7, &mut grant, &mut problems);
-            taken.give_ports(&key(name), &mut service, 7, &mut grant, &mut problems);
-            (service, problems.into_causes().len())
-        };
-        let (first, _) = give(
-            &mut taken,
-            "one",
-            json!({"type": "NodePort", "ports": [{"port": 80}]}),
-        );
-        assert_eq!(first["spec"]["clusterIP"], "10.96.1.7");
-        assert_eq!(first["spec"]["ports"][0]["nodePort"], 30_007);
-        let (second, _) = give(
-            &mut taken,
-            "two",
-            json!({"type": "ClusterIP", "ports": [{"port": 80, "nodePort": 5}]}),
-        );
-        assert_eq!(second["spec"]["clusterIP"], "10.96.1.8");
-        assert!(second["spec"]["ports"][0]["nodePort"].is_null());
-        let (_, problems) = give(&mut taken, "three", json!({"clusterIP": "10.96.1.7"}));
-        assert_eq!(problems, 1);
-        let (again, problems) = give(&mut taken, "one", first["spec"].clone());
-        assert_eq!(
-            (again["spec"]["clusterIP"].as_str(), problems),
-            (Some("10.96.1.7"), 0)
-        );
-        taken.release(&key("one"));
-        let (_, problems) = give(&mut taken, "three", json!({"clusterIP": "10.96.1.7"}));
-        assert_eq!(problems, 0);
-        let (headless, _) = give(&mut taken, "four", json!({"clusterIP": "None"}));
-        assert_eq!(headless["spec"]["clusterIPs"], json!(["None"]));
+/// The networks of the ServiceCIDRs that are ready, the default one first.
+async fn networks(source: &dyn ObjectSource) -> Result<Vec<String>, source::Error> {
+    let mut ranges = all(source, SERVICE_CIDRS).await?;
+    ranges.sort_by_key(|range| range.key.name != KUBERNETES);
+    let mut networks = Vec::new();
+    if ranges.first().is_none_or(|range| range.key.name != KUBERNETES) {
+        networks.push(DEFAULT_NETWORK.to_owned());
     }
+    for range in ranges
+        .iter()
+        .filter(|range| !range.head.deleting)
+        .map(|range| tree(range))
+    {
+        let mut conditions = range["status"]["conditions"].as_array().into_iter().flatten();
+        if conditions.all(|condition| condition["type"] != "Ready" || condition["status"] == "True") {
+            let cidrs = range["spec"]["cidrs"].as_array().into_iter().flatten();
+            networks.extend(cidrs.filter_map(Value::as_str).map(str::to_owned));
+        }
+    }
+    Ok(networks)
+}
+
+/// A stored object as a tree.
+pub(crate) fn tree(object: &Object) -> Value {
+    serde_json::from_slice(&object.json).unwrap_or_default()
+}
+
+async fn all(source: &dyn ObjectSource, resource: &str) -> Result<Vec<Arc<Object>>, source::Error> {
+    let request = ListRequest {
+        resource: &Resource::from(resource),
+        namespace: None,
+        filter: &|_| true,
+        at: None,
+        after: None,
+        limit: 0,
+    };
+    Ok(source.list(&request).await?.objects)
 }

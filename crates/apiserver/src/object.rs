@@ -105,10 +105,10 @@ pub(crate) fn head(served: &Served, object: &Value) -> Head {
 
 /// A selectable field's value as text; absent ones read as Kubernetes' zero values.
 fn field_text(object: &Value, path: &str) -> SmolStr {
-    let path = if path == "source" {
-        "source.component"
-    } else {
-        path
+    let path = match path {
+        "source" if object["source"]["component"].is_null() => "reportingComponent",
+        "source" => "source.component",
+        other => other,
     };
     let mut value = object;
     for name in path.split('.') {

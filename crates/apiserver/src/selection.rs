@@ -7,11 +7,27 @@ use source::Object;
 use crate::options::ListOptions;
 use crate::registry::Served;
 
+/// What `events.k8s.io` selects by, each with its name in the core group, under which it is stored.
+const OF_EVENTS: &[(&str, &str)] = &[
+    ("reason", "reason"),
+    ("regarding.apiVersion", "involvedObject.apiVersion"),
+    ("regarding.fieldPath", "involvedObject.fieldPath"),
+    ("regarding.kind", "involvedObject.kind"),
+    ("regarding.name", "involvedObject.name"),
+    ("regarding.namespace", "involvedObject.namespace"),
+    ("regarding.resourceVersion", "involvedObject.resourceVersion"),
+    ("regarding.uid", "involvedObject.uid"),
+    ("reportingController", "reportingComponent"),
+    ("type", "type"),
+];
+
 /// A label and a field selector.
 #[derive(Debug, Clone)]
 pub(crate) struct Selection {
     labels: LabelSelector,
     fields: FieldSelector,
+    /// Every selectable field with its stored name; empty where these are the same.
+    renamed: &'static [(&'static str, &'static str)],
 }
 
 impl Selection {
@@ -20,11 +36,17 @@ impl Selection {
     /// # Errors
     /// 400 for a field that is not selectable.
     pub(crate) fn new(served: &Served, options: &ListOptions) -> Result<Self, ApiError> {
+        let renamed = if served.group == "events.k8s.io" {
+            OF_EVENTS
+        } else {
+            &[]
+        };
         for requirement in options.fields.requirements() {
             let path = requirement.path.as_str();
             let known = path == "metadata.name"
                 || (path == "metadata.namespace" && served.namespaced)
-                || served.selectable.iter().any(|known| known == path);
+                || renamed.iter().any(|(known, _)| *known == path)
+                || (renamed.is_empty() && served.selectable.iter().any(|known| known == path));
             if !known {
                 return Err(ApiError::bad_request(if served.selectable.is_empty() {
                     format!(
@@ -38,6 +60,7 @@ impl Selection {
         Ok(Self {
             labels: options.labels.clone(),
             fields: options.fields.clone(),
+            renamed,
         })
     }
 
@@ -46,6 +69,7 @@ impl Selection {
         Self {
             labels: LabelSelector::everything(),
             fields: FieldSelector::name(name),
+            renamed: &[],
         }
     }
 
@@ -65,7 +89,10 @@ impl Selection {
             && self.fields.matches(|path| match path {
                 "metadata.name" => Some(object.key.name.as_str()),
                 "metadata.namespace" => Some(object.key.namespace.as_str()),
-                other => object.head.field(other),
+                other => {
+                    let renamed = self.renamed.iter().find(|(name, _)| *name == other);
+                    object.head.field(renamed.map_or(other, |(_, stored)| stored))
+                }
             })
     }
 }

@@ -13,9 +13,9 @@ use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use machinery::ApiError;
 use serde_json::{Value, json};
-use source::{Change, Key, Object, ObjectSource, Write};
+use source::{Change, Object, ObjectSource, Write};
 
-use crate::addresses::{Addresses, Grant};
+use crate::addresses::Addresses;
 use crate::aggregation::Aggregator;
 use crate::authn::{Authenticator, Gate};
 use crate::authz::{Authorizer, check_binding, check_role, forbidden};
@@ -23,7 +23,6 @@ use crate::body::{Body, BoxError};
 use crate::bulk::Bulk;
 use crate::complaint::Complaint;
 use crate::definitions;
-use crate::error;
 use crate::flow::{Class, FlowControl, Terms};
 use crate::group::{GroupHandler, PodBackend};
 use crate::handlers;
@@ -37,7 +36,6 @@ use crate::registry::{Registry, Served};
 use crate::request_info::RequestInfo;
 use crate::respond;
 use crate::user::{Caller, Peer, UserInfo};
-use strategy::Problems;
 
 /// What a server needs.
 pub struct Config {
@@ -312,12 +310,6 @@ impl ApiServer {
         let mut followed = Ok(false);
         if resource.as_str() == definitions::DEFINITIONS {
             followed = Box::pin(definitions::follow(self, &object.key.name)).await;
-        } else if resource.as_str() == "services" {
-            if deleted {
-                self.addresses.release(&object.key);
-            } else {
-                self.addresses.stored(&object.key, &object.json);
-            }
         } else if deleted && self.registry.snapshot().is_terminating(resource) {
             let (group, plural) = resource.as_str().split_once('/').unwrap_or_default();
             followed = Box::pin(definitions::follow(self, &format!("{plural}.{group}"))).await;
@@ -328,15 +320,14 @@ impl ApiServer {
         Ok(object)
     }
 
-    /// Gives an object what depends on others of its kind (addresses of services),
-    /// and refuses rights that the writer does not hold, and what the guard refuses.
+    /// Notes who asks for a certificate; refuses rights that the writer does not hold, and what the guard refuses.
     pub(crate) async fn settle(
         &self,
         served: &Served,
         user: &UserInfo,
         old: Option<&Value>,
         object: &mut Value,
-    ) -> Result<Grant, ApiError> {
+    ) -> Result<(), ApiError> {
         if let (Some(guard), Some(old)) = (&self.config.guard, old)
             && let Some(why) = guard(&user.name, served.storage.as_str(), old, object)
         {
@@ -353,26 +344,9 @@ impl ApiServer {
             "certificates.k8s.io/certificatesigningrequests" if old.is_none() => {
                 state_requester(user, object);
             }
-            "services" => {
-                let metadata = &object["metadata"];
-                let text = |field: &str| metadata[field].as_str().unwrap_or_default();
-                let key = Key::new(&served.storage, text("namespace"), text("name"));
-                let mut problems = Problems::default();
-                let random = self.env().random_u64();
-                let grant = self
-                    .addresses
-                    .allocate(self.source().as_ref(), &key, object, random, &mut problems)
-                    .await
-                    .map_err(error::of_source)?;
-                if let Err(error) = handlers::verdict(served, object, problems) {
-                    self.addresses.give_back(&key, grant);
-                    return Err(error);
-                }
-                return Ok(grant);
-            }
             _ => {}
         }
-        Ok(Grant::default())
+        Ok(())
     }
 
     /// Serves connections over TLS until `shutdown`, then lets running answers end.

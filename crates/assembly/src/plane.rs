@@ -97,7 +97,7 @@ impl Plane {
         let facts = Facts {
             components,
             front_proxy: Some(front_proxy.clone()),
-            ..Facts::of(&pki, address.port())
+            ..Facts::of(&pki, address)
         };
         let (trusted, trusts) = watch::channel(pki.trusted_pem.clone());
         let mut government = Government::begin(server.clone(), facts, tasks.shutdown()).await?;

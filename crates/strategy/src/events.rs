@@ -1,20 +1,24 @@
-//! Events, which two groups speak of in different words.
+//! Events, which two groups speak of in different words. `events.k8s.io` is stricter, and names the core group's
+//! fields when it refuses.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use super::Strategy;
-use crate::problems::Problems;
+use crate::formats::{dns_subdomain, path_segment, qualified_name};
+use crate::{Dependents, Field, Strategy};
 
 /// The rules of events.
 pub(crate) static EVENT: Strategy = Strategy {
-    validate: Some(|object| object.check_with(validate)),
+    name: path_segment,
+    validate: Some(validate),
+    validate_update: Some(validate_update),
     convert: Some(convert),
+    dependents: Dependents::None,
     create_on_update: true,
     ..Strategy::PLAIN
 };
 
 /// The same fields in the core group and in `events.k8s.io`.
-const FIELDS: &[(&str, &str)] = &[
+const RENAMED: &[(&str, &str)] = &[
     ("involvedObject", "regarding"),
     ("message", "note"),
     ("reportingComponent", "reportingController"),
@@ -23,78 +27,173 @@ const FIELDS: &[(&str, &str)] = &[
     ("lastTimestamp", "deprecatedLastTimestamp"),
     ("count", "deprecatedCount"),
 ];
+/// What a series has replaced.
+const DEPRECATED: [&str; 4] = ["firstTimestamp", "lastTimestamp", "count", "source"];
+/// What else tells one event from another.
+const IDENTITY: [&str; 9] = [
+    "involvedObject",
+    "reason",
+    "message",
+    "type",
+    "eventTime",
+    "action",
+    "related",
+    "reportingController",
+    "reportingInstance",
+];
 
-/// An event lies with what it is about: nobody tells of objects where he may not write.
-fn validate(event: &Value, problems: &mut Problems) {
-    for field in ["involvedObject", "regarding"] {
-        let about = &event[field]["namespace"];
-        let elsewhere = about.as_str().filter(|about| !about.is_empty());
-        if elsewhere.is_some_and(|about| event["metadata"]["namespace"] != about) {
-            problems.invalid(
-                format!("{field}.namespace"),
-                about,
-                "does not match event.namespace",
-            );
+fn is_core(event: Field) -> bool {
+    event.text_at("apiVersion") == "v1"
+}
+
+/// What the event's group calls a field of the core group.
+fn spelled(event: Field, core: &'static str) -> &'static str {
+    let renamed = RENAMED.iter().find(|(name, _)| *name == core && !is_core(event));
+    renamed.map_or(core, |(_, new)| new)
+}
+
+fn field<'a>(event: &'a Field<'a>, core: &'static str) -> Field<'a> {
+    event.at(spelled(*event, core)).called(core)
+}
+
+fn validate(event: Field) {
+    placement(event);
+    if event.has("eventTime") {
+        event
+            .at(spelled(event, "reportingComponent"))
+            .required()
+            .or_empty()
+            .is(qualified_name);
+        for name in ["reportingInstance", "action", "reason"] {
+            at_most_characters(event.at(name).required(), 128);
         }
+        at_most_characters(field(&event, "message"), 1_024);
+    }
+    if is_core(event) {
+        return;
+    }
+    if let Some(series) = event.get("series").filter(Field::changed) {
+        let count = series.at("count");
+        blank(count).must(count.int() >= Some(2), "should be at least 2");
+        series.at("lastObservedTime").required();
+    }
+    if !event.is_update() {
+        event.at("metadata.name").optional().is(dns_subdomain);
+        event.at("eventTime").required();
+        let kind = event.text_at("type");
+        blank(event.at("type")).must(
+            matches!(kind, "Normal" | "Warning"),
+            format_args!("has invalid value: {kind:.128}"),
+        );
+        for old in DEPRECATED.map(|name| field(&event, name)) {
+            blank(old).must(old.is_empty(), "needs to be unset");
+        }
+    }
+}
+
+/// An event lies with what it is about, or in `default` if that has no namespace. One with `eventTime` is freer.
+fn placement(event: Field) {
+    let (own, subject) = (
+        event.text_at("metadata.namespace"),
+        field(&event, "involvedObject"),
+    );
+    let about = subject.at("namespace").or_empty();
+    let fits = match about.text() {
+        "" => own == "default" || own == "kube-system" && event.has("eventTime"),
+        about => own == about || event.has("eventTime"),
+    };
+    about.must(fits, "does not match event.namespace");
+}
+
+/// Refusals of events do not repeat values.
+fn blank(field: Field) -> Field {
+    field.holding(&Value::Null).or_empty()
+}
+
+fn at_most_characters(text: Field, limit: usize) {
+    blank(text).must(
+        text.len() <= limit,
+        format_args!("can have at most {limit} characters"),
+    );
+}
+
+fn validate_update(event: Field) {
+    for name in IDENTITY.into_iter().chain(DEPRECATED).filter(|_| !is_core(event)) {
+        let field = event.at(spelled(event, name));
+        field.called(name).must(!field.changed(), "field is immutable");
     }
 }
 
 fn convert(event: &mut Value, api_version: &str) {
-    let to_core = api_version == "v1";
-    if let Some(map) = event.as_object_mut() {
-        rename(map, to_core);
-        map.insert("apiVersion".to_owned(), json!(api_version));
-        if to_core && !map.contains_key("involvedObject") {
-            map.insert("involvedObject".to_owned(), json!({}));
-        }
-    }
-}
-
-fn rename(map: &mut Map<String, Value>, to_core: bool) {
-    for (core, new) in FIELDS {
-        let (from, to) = if to_core { (new, core) } else { (core, new) };
+    let Some(map) = event.as_object_mut() else { return };
+    for (core, new) in RENAMED {
+        let (from, to) = if api_version == "v1" {
+            (new, core)
+        } else {
+            (core, new)
+        };
         if let Some(value) = map.remove(*from) {
             map.insert((*to).to_owned(), value);
         }
     }
+    // The core group spells these out even when they are empty.
+    if api_version == "v1" {
+        for name in ["reportingComponent", "reportingInstance"] {
+            map.entry(name).or_insert(json!(""));
+        }
+    } else {
+        map.retain(|_, value| value != "");
+    }
+    map.insert("apiVersion".to_owned(), json!(api_version));
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::check;
     use super::*;
+    use crate::tests::refusals;
 
-    #[test]
-    fn lies_with_what_it_is_about() {
-        let event = |field: &str, about: Value| json!({"metadata": {"namespace": "a"}, field: about});
-        let mut table = Vec::new();
-        for (field, path) in [
-            ("involvedObject", "involvedObject.namespace"),
-            ("regarding", "regarding.namespace"),
-        ] {
-            let elsewhere = event(field, json!({"name": "x", "namespace": "b"}));
-            table.push((elsewhere, vec![(path, "does not match event.namespace")]));
-            for here in [
-                json!({"name": "x", "namespace": "a"}),
-                json!({"name": "x"}),
-                json!({"namespace": ""}),
-            ] {
-                table.push((event(field, here), vec![]));
-            }
-        }
-        check(validate, table);
+    fn counted(count: u32) -> Value {
+        json!({"apiVersion": "v1", "metadata": {"name": "e", "namespace": "a"}, "involvedObject": {"namespace": "a"},
+            "type": "Normal", "message": "m", "count": count, "reportingComponent": "", "reportingInstance": ""})
+    }
+
+    fn in_new_group(mut event: Value) -> Value {
+        convert(&mut event, "events.k8s.io/v1");
+        event
     }
 
     #[test]
     fn speaks_both_ways() {
-        let core = json!({"apiVersion": "v1", "involvedObject": {"name": "p"}, "message": "m", "count": 2});
-        let mut event = core.clone();
-        convert(&mut event, "events.k8s.io/v1");
+        let mut event = in_new_group(counted(2));
         assert_eq!(
-            event,
-            json!({"apiVersion": "events.k8s.io/v1", "regarding": {"name": "p"}, "note": "m", "deprecatedCount": 2})
+            (&event["note"], &event["deprecatedCount"]),
+            (&json!("m"), &json!(2))
         );
         convert(&mut event, "v1");
-        assert_eq!(event, core);
+        assert_eq!(event, counted(2));
+    }
+
+    #[test]
+    fn lies_with_what_it_is_about() {
+        let mut event = counted(1);
+        assert_eq!(refusals(validate, &event, None), "");
+        for about in ["b", ""] {
+            event["involvedObject"]["namespace"] = json!(about);
+            assert_eq!(
+                refusals(validate, &event, None),
+                "Invalid involvedObject.namespace"
+            );
+        }
+    }
+
+    #[test]
+    fn only_the_core_group_counts_without_a_series() {
+        assert_eq!(refusals(validate_update, &counted(2), Some(&counted(1))), "");
+        let (old, new) = (in_new_group(counted(1)), in_new_group(counted(2)));
+        assert_eq!(refusals(validate_update, &new, Some(&old)), "Invalid count");
+        assert_eq!(
+            refusals(validate, &old, None),
+            "Required eventTime, Invalid count"
+        );
     }
 }

@@ -5,25 +5,31 @@
 
 mod api_service;
 mod autoscaler;
+pub mod certificates;
 mod claim;
+mod configuration;
 mod custom;
 mod defaults;
 pub mod definition;
 mod devices;
+mod endpoints;
 mod events;
 mod field;
-mod fields;
 mod flow_control;
-mod identity;
-mod ingress;
-mod kubernetes;
+mod ip;
+mod lease;
+mod namespace;
+mod networking;
+mod nodes;
 mod paths;
 mod pod;
 mod pod_classes;
 mod policy;
 mod problems;
+mod quota;
+mod rbac;
 mod schedule;
-mod service;
+pub mod service;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -143,10 +149,6 @@ impl Strategy {
 }
 
 static PLAIN: Strategy = Strategy::PLAIN;
-static WITH_GENERATION: Strategy = Strategy {
-    generation: Generation::Spec,
-    ..Strategy::PLAIN
-};
 static WEBHOOKS: Strategy = Strategy {
     generation: Generation::Content,
     ..Strategy::PLAIN
@@ -157,10 +159,13 @@ pub fn of(group: &str, plural: &str) -> &'static Strategy {
     match (group, plural) {
         ("", "pods") => &pod::POD,
         ("", "services") => &service::SERVICE,
-        ("", "namespaces") => &identity::NAMESPACE,
-        ("", "secrets") => &identity::SECRET,
-        ("", "serviceaccounts") => &identity::SERVICE_ACCOUNT,
-        ("", "configmaps") => &identity::CONFIG_MAP,
+        ("", "namespaces") => &namespace::NAMESPACE,
+        ("", "nodes") => &nodes::NODE,
+        ("", "limitranges") => &quota::LIMIT_RANGE,
+        ("", "resourcequotas") => &quota::RESOURCE_QUOTA,
+        ("", "secrets") => &configuration::SECRET,
+        ("", "serviceaccounts") => &configuration::SERVICE_ACCOUNT,
+        ("", "configmaps") => &configuration::CONFIG_MAP,
         ("", "events") => &events::EVENT,
         ("", "persistentvolumes") => &volume::PERSISTENT_VOLUME,
         ("", "persistentvolumeclaims") => &claim::PERSISTENT_VOLUME_CLAIM,
@@ -173,19 +178,20 @@ pub fn of(group: &str, plural: &str) -> &'static Strategy {
         ("apps", "daemonsets") => &workload::daemon_set::DAEMON_SET,
         ("batch", "jobs") => &workload::job::JOB,
         ("batch", "cronjobs") => &workload::cron_job::CRON_JOB,
-        ("coordination.k8s.io", "leases") => &kubernetes::LEASE,
-        ("rbac.authorization.k8s.io", "roles" | "clusterroles") => &kubernetes::ROLE,
-        ("rbac.authorization.k8s.io", "rolebindings" | "clusterrolebindings") => &kubernetes::ROLE_BINDING,
+        ("coordination.k8s.io", "leases") => &lease::LEASE,
+        ("rbac.authorization.k8s.io", "roles" | "clusterroles") => &rbac::ROLE,
+        ("rbac.authorization.k8s.io", "rolebindings" | "clusterrolebindings") => &rbac::BINDING,
         ("apiextensions.k8s.io", "customresourcedefinitions") => &definition::DEFINITION,
         ("autoscaling", "horizontalpodautoscalers") => &autoscaler::AUTOSCALER,
-        ("certificates.k8s.io", "certificatesigningrequests") => &kubernetes::SIGNING_REQUEST,
-        ("networking.k8s.io", "ingresses") => &ingress::INGRESS,
-        ("networking.k8s.io", "networkpolicies") => &kubernetes::NETWORK_POLICY,
-        ("networking.k8s.io", "ingressclasses") => &WITH_GENERATION,
-        ("", "endpoints") => &kubernetes::ENDPOINTS,
-        ("", "resourcequotas") => &kubernetes::RETURNED,
+        ("certificates.k8s.io", "certificatesigningrequests") => &certificates::SIGNING_REQUEST,
+        ("networking.k8s.io", "ingresses") => &networking::INGRESS,
+        ("networking.k8s.io", "networkpolicies") => &networking::NETWORK_POLICY,
+        ("networking.k8s.io", "ingressclasses") => &networking::INGRESS_CLASS,
+        ("networking.k8s.io", "ipaddresses") => &networking::IP_ADDRESS,
+        ("networking.k8s.io", "servicecidrs") => &networking::SERVICE_CIDR,
+        ("", "endpoints") => &endpoints::ENDPOINTS,
         ("admissionregistration.k8s.io", _) => &WEBHOOKS,
-        ("discovery.k8s.io", "endpointslices") => &kubernetes::ENDPOINT_SLICE,
+        ("discovery.k8s.io", "endpointslices") => &endpoints::ENDPOINT_SLICE,
         ("apiregistration.k8s.io", "apiservices") => &api_service::API_SERVICE,
         ("flowcontrol.apiserver.k8s.io", "flowschemas") => &flow_control::FLOW_SCHEMA,
         ("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations") => &flow_control::PRIORITY_LEVEL,

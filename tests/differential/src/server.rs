@@ -74,7 +74,11 @@ impl Server {
         let mut config = Config::new(store.clone(), env, Arc::new(Rbac::new(store)));
         config.authenticator = Some(Arc::new(authenticator));
         let server = ApiServer::start(config).await?;
-        bootstrap_policy::ensure(&Local::new(&server), &Facts::of(&pki, 443)).await?;
+        bootstrap_policy::ensure(
+            &Local::new(&server),
+            &Facts::of(&pki, ([127, 0, 0, 1], 443).into()),
+        )
+        .await?;
         Ok(Self::Ours(server))
     }
 

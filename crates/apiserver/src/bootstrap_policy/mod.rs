@@ -1,8 +1,9 @@
-//! What every control plane starts with: default roles and bindings, namespaces, priority classes, the `kubernetes`
-//! Service and the facts that aggregated servers read. Created where absent; a second start writes nothing.
+//! What every control plane starts with: default roles and bindings, namespaces, priority classes and the
+//! facts that aggregated servers read. Created where absent; a second start writes nothing.
 
 mod roles;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
@@ -28,10 +29,8 @@ pub struct Facts {
     pub front_proxy_names: Vec<String>,
     /// What the server shows to the backends of APIServices; without it those are only stored.
     pub front_proxy: Option<Arc<ServingCertificate>>,
-    /// The address of the `kubernetes` Service; without one it is not made.
-    pub service_address: Option<String>,
-    /// The port at which the server listens.
-    pub port: u16,
+    /// Where the server listens. Without it there is no `kubernetes` Service, ServiceCIDR or IPAddress.
+    pub address: Option<SocketAddr>,
     /// Whether kube-controller-manager and kube-scheduler get their roles.
     pub components: Components,
 }
@@ -57,15 +56,14 @@ pub struct DefaultObject {
 
 impl Facts {
     /// What a control plane with these keys says of itself.
-    pub fn of(pki: &Pki, port: u16) -> Self {
+    pub fn of(pki: &Pki, address: SocketAddr) -> Self {
         Self {
             authority_pem: Some(pki.trusted_pem.clone()),
             client_authorities_pem: Some(pki.trusted_pem.clone()),
             front_proxy_authorities_pem: Some(pki.front_proxy_authority.certificate_pem().to_owned()),
             front_proxy_names: vec![FRONT_PROXY.to_owned()],
             front_proxy: None,
-            service_address: None,
-            port,
+            address: Some(address),
             components: Components::Expected,
         }
     }
@@ -86,7 +84,6 @@ pub fn objects(facts: &Facts) -> Vec<Vec<DefaultObject>> {
     let mut rest: Vec<_> = roles::all(facts.components).collect();
     rest.extend(priority_classes());
     rest.push(extension_authentication(facts));
-    rest.extend(kubernetes_service(facts));
     vec![namespaces.into(), rest]
 }
 
@@ -139,24 +136,6 @@ fn extension_authentication(facts: &Facts) -> DefaultObject {
             "metadata": {"name": EXTENSION_AUTHENTICATION, "namespace": "kube-system"}, "data": data,
         }),
     }
-}
-
-fn kubernetes_service(facts: &Facts) -> Option<DefaultObject> {
-    let address = facts.service_address.as_ref()?;
-    Some(DefaultObject {
-        collection: "/api/v1/namespaces/default/services".to_owned(),
-        object: json!({
-            "apiVersion": "v1", "kind": "Service",
-            "metadata": {
-                "name": "kubernetes", "namespace": "default",
-                "labels": {"component": "apiserver", "provider": "kubernetes"},
-            },
-            "spec": {
-                "type": "ClusterIP", "clusterIP": address, "clusterIPs": [address], "sessionAffinity": "None",
-                "ports": [{"name": "https", "protocol": "TCP", "port": 443, "targetPort": facts.port}],
-            },
-        }),
-    })
 }
 
 /// What is to be done about a default object that is there.
@@ -237,11 +216,7 @@ mod tests {
 
     #[test]
     fn every_default_has_its_own_path() {
-        let facts = Facts {
-            service_address: Some("10.96.0.1".into()),
-            components: Components::Expected,
-            ..Facts::default()
-        };
+        let facts = Facts::default();
         let mut seen = BTreeSet::new();
         for default in objects(&facts).into_iter().flatten() {
             assert!(!default.name().is_empty());

@@ -56,17 +56,21 @@ async fn sweep_once(source: &dyn ObjectSource, now: Timestamp) -> Result<(), Err
     Ok(())
 }
 
-/// Whether the last time that an event happened is long ago. One without any time stays.
+/// Whether an event last happened and was last written long ago. Times in the future do not keep it.
 fn is_over(event: &Value, now: Timestamp) -> bool {
+    let writes = event["metadata"]["managedFields"]
+        .as_array()
+        .into_iter()
+        .flatten();
     [
         &event["series"]["lastObservedTime"],
         &event["lastTimestamp"],
-        &event["deprecatedLastTimestamp"],
-        &event["eventTime"],
         &event["metadata"]["creationTimestamp"],
     ]
     .into_iter()
+    .chain(writes.map(|entry| &entry["time"]))
     .filter_map(|time| time.as_str()?.parse::<Timestamp>().ok())
+    .filter(|time| *time <= now)
     .max()
     .is_some_and(|last| now.duration_since(last) > KEPT)
 }
@@ -89,6 +93,10 @@ mod tests {
         source.put(
             "events",
             &event("again", "2026-01-01T00:00:00Z", json!("2026-01-01T01:30:00Z")),
+        );
+        source.put(
+            "events",
+            &event("ahead", "2026-01-01T00:00:00Z", json!("2999-01-01T00:00:00Z")),
         );
         source.put("events", &event("new", "2026-01-01T01:10:00Z", Value::Null));
         source.put(

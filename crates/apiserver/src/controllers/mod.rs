@@ -10,9 +10,11 @@ mod events;
 mod feed;
 mod flow;
 mod garbage;
+mod ip_addresses;
 mod local;
 mod local_services;
 mod namespaces;
+mod own_service;
 mod probes;
 mod roles;
 mod token_secrets;
@@ -28,6 +30,7 @@ use tokio_util::task::TaskTracker;
 
 pub use local::Local;
 
+use crate::addresses::{IP_ADDRESSES, SERVICES};
 use crate::bootstrap_policy::{self, Facts};
 use crate::server::ApiServer;
 use feed::{Observer, feed};
@@ -47,18 +50,18 @@ pub async fn govern(
     shutdown: &CancellationToken,
 ) -> Result<TaskTracker, ApiError> {
     bootstrap_policy::ensure(&Local::new(server), &facts).await?;
-    let aggregation = match facts.front_proxy {
+    let aggregation = match facts.front_proxy.clone() {
         Some(certificate) => Some(api_services::ApiServices::load(server, certificate).await?),
         None => None,
     };
     flow::Flows::new(server).tend().await?;
     probes::add(server);
-    Ok(start(server, facts.authority_pem, aggregation, shutdown))
+    Ok(start(server, facts, aggregation, shutdown))
 }
 
 fn start(
     server: &Arc<ApiServer>,
-    authority_pem: Option<String>,
+    facts: Facts,
     aggregation: Option<api_services::ApiServices>,
     shutdown: &CancellationToken,
 ) -> TaskTracker {
@@ -89,13 +92,13 @@ fn start(
     let roles = Resource::new("rbac.authorization.k8s.io", "clusterroles");
     start.one(roles::Roles::new(server, api.clone()), &[roles]);
     start.one(
-        accounts::Accounts::new(server, api.clone(), authority_pem.clone()),
+        accounts::Accounts::new(server, api.clone(), facts.authority_pem.clone()),
         &[core("namespaces"), core("serviceaccounts"), core("configmaps")],
     );
     if let Some(authenticator) = server.gate().authenticator() {
         let tokens = authenticator.tokens().clone();
         start.one(
-            token_secrets::TokenSecrets::new(server, api.clone(), tokens, authority_pem),
+            token_secrets::TokenSecrets::new(server, api.clone(), tokens, facts.authority_pem),
             &[core("secrets"), core("serviceaccounts")],
         );
     }
@@ -104,6 +107,16 @@ fn start(
         &[core("secrets")],
     );
     start.one(flow::Flows::new(server), &flow::Flows::resources());
+    if let Some(address) = facts.address {
+        start.one(
+            own_service::OwnService::new(server, address),
+            &own_service::RESOURCES.map(Resource::from),
+        );
+        start.one(
+            ip_addresses::IpAddresses::new(server, api.clone()),
+            &[SERVICES.into(), IP_ADDRESSES.into()],
+        );
+    }
     let observer = start.run(garbage::Garbage::new(server, api));
     tasks.spawn(feed::feed_all(
         Arc::downgrade(server),

@@ -41,6 +41,7 @@ async fn world_on(source: FakeSource) -> World {
     let api = Local::new(&server);
     let facts = Facts {
         authority_pem: Some("PEM".to_owned()),
+        address: Some(([0, 0, 0, 0], 6443).into()),
         ..Facts::default()
     };
     let shutdown = CancellationToken::new();
@@ -103,6 +104,45 @@ fn owned_by(owner: &Value, blocks: bool) -> Value {
 }
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+#[tokio::test(start_paused = true)]
+async fn the_servers_own_service_comes_back() {
+    let world = world().await;
+    for resource in ["services", "endpoints"] {
+        let is_there = async |world: &World| world.find(resource, "default", "kubernetes").await.is_some();
+        world.until(resource, is_there).await;
+        let path = format!("/api/v1/namespaces/default/{resource}/kubernetes");
+        world.api.delete(&path, &json!({})).await.unwrap();
+        world.until(resource, is_there).await;
+    }
+    let endpoints = world.find("endpoints", "default", "kubernetes").await.unwrap();
+    assert_eq!(endpoints["subsets"][0]["addresses"], json!([{"ip": "127.0.0.1"}]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ip_address_follows_its_holder() {
+    const PATH: &str = "/api/v1/namespaces/default/services";
+    let world = world().await;
+    let shows = async |name: Value| {
+        let holds = async |world: &World| {
+            let found = world
+                .find(IP_ADDRESSES, "", "10.96.0.10")
+                .await
+                .unwrap_or_default();
+            found["spec"]["parentRef"]["name"] == name
+        };
+        world.until("the holder", holds).await;
+    };
+    let service = |name: &str| json!({"metadata": {"name": name}, "spec": {"clusterIP": "10.96.0.10", "ports": [{"port": 80}]}});
+    world.api.create(PATH, &service("a")).await.unwrap();
+    shows(json!("a")).await;
+    world.api.delete(&format!("{PATH}/a"), &json!({})).await.unwrap();
+    world.api.create(PATH, &service("b")).await.unwrap();
+    shows(json!("b")).await;
+    let away = json!({"spec": {"type": "ExternalName", "externalName": "a.b"}});
+    world.api.merge(&format!("{PATH}/b"), &away).await.unwrap();
+    shows(Value::Null).await;
+}
 
 #[tokio::test(start_paused = true)]
 async fn a_second_start_writes_nothing() {

@@ -14,7 +14,7 @@ use super::{Call, Part, admit, managers, metadata, present, update};
 use crate::authz::{Attributes, require};
 use crate::body::Body;
 use crate::registry::Served;
-use crate::{canonical, error, object};
+use crate::{addresses, canonical, error, object};
 use strategy::Problems;
 
 /// How often a generated name is tried anew.
@@ -88,14 +88,14 @@ pub(super) async fn create_object(
             }
         }
         prepare(&served, call.now(), call.server.env().uuid(), &mut object);
+        let _grant = addresses::allocate(call.server, &served, &mut object, None).await?;
         validate(&served, &object)?;
         update::warn(call, Part::Main, &object, None);
-        let grant = call.server.settle(&served, call.user, None, &mut object).await?;
+        call.server.settle(&served, call.user, None, &mut object).await?;
         admit::validate(call, None, &object).await?;
         let name = text(&object, "name");
         let key = Key::new(&served.storage, call.namespace(), &name);
         if call.options.dry_run {
-            call.server.addresses.give_back(&key, grant);
             return dry_create(call, &name, object).await;
         }
         if call.info.verb == "create" && update::revision(&object).is_some() {
@@ -105,7 +105,7 @@ pub(super) async fn create_object(
             ));
         }
         let write = Write {
-            key: key.clone(),
+            key,
             expect: Expect::Absent,
             change: Change::Put(object::draft(&served, &update::to_storage(&served, &object))),
         };
@@ -113,7 +113,6 @@ pub(super) async fn create_object(
             Ok(stored) => return Ok(Outcome::Stored(stored)),
             Err(error) => error,
         };
-        call.server.addresses.give_back(&key, grant);
         let taken = generated && matches!(error, Error::AlreadyExists(_));
         if !taken {
             return Err(error::of_object(&served, &name, error));

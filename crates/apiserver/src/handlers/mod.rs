@@ -2,6 +2,7 @@
 
 mod admit;
 mod binding;
+mod components;
 mod create;
 mod delete;
 mod eviction;
@@ -323,14 +324,7 @@ pub(crate) async fn dispatch(
         options,
         warnings: Vec::new(),
     };
-    if let Some(deprecation) = call
-        .served
-        .custom
-        .as_ref()
-        .and_then(|custom| custom.deprecation.clone())
-    {
-        call.warnings.push(deprecation);
-    }
+    call.warnings.extend(call.served.deprecation().map(str::to_owned));
     let answer = if connects {
         if call.served.subresource(&info.subresource).is_none() {
             return Err(error::no_such_path());
@@ -384,6 +378,7 @@ fn check_verb(call: &Call<'_>) -> Result<(), ApiError> {
 async fn main_resource(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let verb: SmolStr = call.info.verb.clone();
     match (verb.as_str(), call.info.name.is_empty()) {
+        _ if call.served.storage.as_str() == "componentstatuses" => Box::pin(components::answer(call)).await,
         ("get", false) => {
             let revision = options::get_revision(call.query)?;
             list::reached(call, revision)?;

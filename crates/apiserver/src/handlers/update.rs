@@ -14,7 +14,7 @@ use super::create::{self, Outcome};
 use super::{Call, Part, STRICT, admit, managers, metadata, unknowns};
 use crate::body::Body;
 use crate::registry::Served;
-use crate::{canonical, error, object};
+use crate::{addresses, canonical, error, object};
 use strategy::Problems;
 use strategy::{Generation, pod_parts};
 
@@ -81,21 +81,17 @@ pub(super) async fn change(
         admit::mutate(call, Some(&old), &mut new).await?;
         call.warnings.extend(metadata::drop_repeated_owners(&mut new));
         let problems = prepare(&served, part, &mut new, &old, call.server.env().now());
+        let _grant = addresses::allocate(call.server, &served, &mut new, Some(&old)).await?;
         validate(&served, part, &new, &old, problems)?;
         warn(call, part, &new, Some(&old));
         admit::validate(call, Some(&old), &new).await?;
         if managers::is_unchanged(&new, &old) && !crate::definitions::is_outdated(&stored) {
             return Ok(Outcome::Stored(stored));
         }
-        let grant = call
-            .server
+        call.server
             .settle(&served, call.user, Some(&old), &mut new)
             .await?;
-        let outcome = store(call, &stored, &old, new).await;
-        if call.options.dry_run || outcome.is_err() {
-            call.server.addresses.give_back(&stored.key, grant);
-        }
-        match outcome {
+        match store(call, &stored, &old, new).await {
             Err(Error::Conflict { .. }) if retry && attempt < ATTEMPTS => {}
             Err(error) => return Err(error::of_object(&served, &name, error)),
             Ok(outcome) => return Ok(outcome),
@@ -270,14 +266,7 @@ pub(super) fn prepare(
             set_or_remove(&mut spec, "finalizers", finalizers);
             set_or_remove(new, "spec", Some(spec));
         }
-        Part::Approval => {
-            let conditions = new["status"].get("conditions").cloned();
-            let mut next = old.clone();
-            if let Some(status) = strategy::field_mut(&mut next, "status") {
-                set_or_remove(status, "conditions", conditions);
-            }
-            *new = next;
-        }
+        Part::Approval => strategy::certificates::prepare_approval(new, old, now),
         Part::EphemeralContainers | Part::Resize => {
             let managers = new["metadata"].get("managedFields").cloned();
             *new = if part == Part::Resize {
@@ -377,7 +366,7 @@ pub(super) fn validate(
         Part::Resize => [Some(pod_parts::validate_resize), None],
         Part::Finalize => [served.strategy.validate, None],
         Part::Status => [served.strategy.validate_status, None],
-        Part::Approval => [None, None],
+        Part::Approval => [Some(strategy::certificates::validate_approval), None],
     };
     for rule in rules.into_iter().flatten() {
         problems.check(new, Some(old), rule);
@@ -437,14 +426,13 @@ pub(super) fn unfit(served: &Served) -> String {
 pub(super) fn reset_fields(served: &Served, part: Part) -> Cow<'static, FieldSet> {
     static NONE: LazyLock<FieldSet> = LazyLock::new(FieldSet::default);
     static STATUS: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of(&["status"]));
-    static SPEC: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of(&["spec"]));
     Cow::Borrowed(match part {
         Part::Main if served.has_status => &*STATUS,
         Part::Main => &NONE,
 
         Part::Status => return Cow::Owned(FieldSet::of(served.strategy.status_resets)),
         Part::Finalize | Part::EphemeralContainers | Part::Resize => &STATUS,
-        Part::Approval => &SPEC,
+        Part::Approval => return Cow::Owned(FieldSet::of(&["spec", "status.certificate"])),
     })
 }
 

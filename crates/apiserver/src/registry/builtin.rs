@@ -6,10 +6,6 @@ use smol_str::SmolStr;
 
 use super::{ScalePaths, SchemaRef, Served, Subresource, api_version};
 
-/// Resources of Kubernetes that are not served: a computed one that nothing here computes, and an older version whose
-/// objects differ in more than their name.
-const LEFT_OUT: &[(&str, &str, &str)] = &[("", "v1", "componentstatuses")];
-
 /// The fields that field selectors know, by group and plural, besides name and namespace.
 const SELECTABLE: &[(&str, &str, &[&str])] = &[
     (
@@ -64,11 +60,7 @@ const SELECTABLE: &[(&str, &str, &[&str])] = &[
 
 /// Every built-in resource.
 pub(crate) fn all() -> Vec<Served> {
-    machinery::builtin::resources()
-        .iter()
-        .filter(|resource| !LEFT_OUT.contains(&(resource.group, resource.version, resource.plural)))
-        .map(served)
-        .collect()
+    machinery::builtin::resources().iter().map(served).collect()
 }
 
 fn served(resource: &'static machinery::builtin::Resource) -> Served {

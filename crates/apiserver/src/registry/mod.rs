@@ -129,6 +129,17 @@ impl Served {
             .find(|subresource| subresource.name == name)
     }
 
+    /// What every client of it is warned of.
+    pub(crate) fn deprecation(&self) -> Option<&str> {
+        match self.storage.as_str() {
+            "componentstatuses" => Some("v1 ComponentStatus is deprecated in v1.19+"),
+            "endpoints" => {
+                Some("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice")
+            }
+            _ => self.custom.as_ref()?.deprecation.as_deref(),
+        }
+    }
+
     /// Whether objects can be spoken in protobuf.
     pub(crate) fn has_protobuf(&self) -> bool {
         self.custom.is_none()

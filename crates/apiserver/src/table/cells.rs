@@ -62,10 +62,11 @@ pub(super) fn cell(name: &str, object: &Value, now: Timestamp) -> Value {
         "access-modes" if object["kind"] == "PersistentVolume" => access_modes(spec),
         "access-modes" => access_modes(status),
         "endpoints" => endpoints(object),
-        "slice-ports" => or(
-            joined_numbers(list(&object["ports"]).iter().map(|port| &port["port"])),
-            "<unset>",
-        ),
+        "config-keys" => {
+            let count = |map: &str| object[map].as_object().map_or(0, Map::len);
+            return Value::from(count("data") + count("binaryData"));
+        }
+        "slice-ports" => slice_ports(object),
         "slice-endpoints" => or(
             some(
                 list(&object["endpoints"])
@@ -80,8 +81,8 @@ pub(super) fn cell(name: &str, object: &Value, now: Timestamp) -> Value {
         "service-ports" => service_ports(object),
         "event-last" | "event-first" | "event-object" | "event-source" => event(name, object, now),
         "event-count" => {
-            let count = object["count"].as_i64().or(object["series"]["count"].as_i64());
-            return Value::from(count.unwrap_or(1).to_string());
+            let count = object["series"]["count"].as_i64().or(object["count"].as_i64());
+            return Value::from(count.unwrap_or(1));
         }
         "job-status" | "job-completions" | "job-duration" => job(name, object, now),
         "last-schedule" => match status["lastScheduleTime"].as_str() {
@@ -122,6 +123,10 @@ fn rarer_cell(name: &str, object: &Value) -> String {
             None => "<none>".to_owned(),
         },
         "csr-condition" => csr_condition(object),
+        "component-status" if object["conditions"][0]["status"] == "True" => "Healthy".to_owned(),
+        "component-status" => "Unhealthy".to_owned(),
+        "component-message" => text(&object["conditions"][0]["message"]).to_owned(),
+        "component-error" => text(&object["conditions"][0]["error"]).to_owned(),
         "role" => format!(
             "{}/{}",
             text(&object["roleRef"]["kind"]),
@@ -184,15 +189,7 @@ fn rarer_cell(name: &str, object: &Value) -> String {
             Some(condition) => text(&condition["status"]).to_owned(),
             None => "?".to_owned(),
         },
-        "parent" => {
-            let parent = &spec["parentRef"];
-            format!(
-                "{}/{}/{}",
-                text(&parent["resource"]),
-                text(&parent["namespace"]),
-                text(&parent["name"])
-            )
-        }
+        "parent" => parent(&spec["parentRef"]),
         "cidrs" => joined(list(&spec["cidrs"]), ","),
         "modes" => or(joined(list(&spec["volumeLifecycleModes"]), ","), "<none>"),
         "token-requests" => or(
@@ -249,12 +246,14 @@ fn some<'a>(words: impl Iterator<Item = &'a str>) -> String {
     }
 }
 
-fn joined_numbers<'a>(items: impl Iterator<Item = &'a Value>) -> String {
-    items
-        .filter_map(Value::as_i64)
-        .map(|number| number.to_string())
-        .collect::<Vec<_>>()
-        .join(",")
+fn slice_ports(slice: &Value) -> String {
+    let shown = |port: &Value| {
+        port["port"]
+            .as_i64()
+            .map_or_else(|| text(&port["name"]).to_owned(), |number| number.to_string())
+    };
+    let ports: Vec<String> = list(&slice["ports"]).iter().map(shown).collect();
+    or(some(ports.iter().map(String::as_str)), "<unset>")
 }
 
 fn access_modes(holder: &Value) -> String {
@@ -270,18 +269,32 @@ fn access_modes(holder: &Value) -> String {
     held.map(|(_, short)| *short).collect::<Vec<_>>().join(",")
 }
 
+/// Every address with every port: there can be millions, of which three are spelled out.
 fn endpoints(object: &Value) -> String {
-    let mut all = Vec::new();
+    let (mut shown, mut count) = (Vec::new(), 0);
     for subset in list(&object["subsets"]) {
-        for address in list(&subset["addresses"]) {
-            let ip = text(&address["ip"]);
-            match list(&subset["ports"]) {
-                [] => all.push(ip.to_owned()),
-                ports => all.extend(ports.iter().map(|port| format!("{ip}:{}", port["port"]))),
-            }
-        }
+        let addresses = list(&subset["addresses"]);
+        let ports = match list(&subset["ports"]) {
+            [] => &[Value::Null],
+            ports => ports,
+        };
+        count += addresses.len() * ports.len();
+        let pairs = ports.iter().flat_map(|port| {
+            addresses
+                .iter()
+                .map(|address| (text(&address["ip"]), port["port"].as_i64()))
+        });
+        shown.extend(pairs.take(3 - shown.len()).map(|pair| match pair {
+            (ip, None) => ip.to_owned(),
+            (ip, Some(port)) if ip.contains(':') => format!("[{ip}]:{port}"),
+            (ip, Some(port)) => format!("{ip}:{port}"),
+        }));
     }
-    or(some(all.iter().map(String::as_str)), "<none>")
+    match count - shown.len() {
+        0 if list(&object["subsets"]).is_empty() => "<none>".to_owned(),
+        0 => shown.join(","),
+        more => format!("{} + {more} more...", shown.join(",")),
+    }
 }
 
 fn node(name: &str, object: &Value) -> String {
@@ -384,6 +397,7 @@ fn event(name: &str, object: &Value, now: Timestamp) -> String {
     match name {
         "event-last" => age(last),
         "event-first" => age(first),
+        "event-object" if text(&involved["name"]).is_empty() => text(&involved["kind"]).to_lowercase(),
         "event-object" => format!(
             "{}/{}",
             text(&involved["kind"]).to_lowercase(),
@@ -434,6 +448,22 @@ fn job(name: &str, object: &Value, now: Timestamp) -> String {
         _ if is("SuccessCriteriaMet") => "SuccessCriteriaMet".to_owned(),
         _ => "Running".to_owned(),
     }
+}
+
+fn parent(reference: &Value) -> String {
+    let optional = |separator: char, field: &str| {
+        reference[field]
+            .as_str()
+            .map(|part| format!("{separator}{part}"))
+            .unwrap_or_default()
+    };
+    let resource = format!("{}{}", text(&reference["resource"]), optional('.', "group"));
+    format!(
+        "{}{}/{}",
+        resource.to_lowercase(),
+        optional('/', "namespace"),
+        text(&reference["name"])
+    )
 }
 
 fn csr_condition(object: &Value) -> String {
@@ -510,7 +540,7 @@ fn quota(object: &Value, limits: bool) -> String {
         .filter(|(name, _)| name.starts_with("limits.") == limits)
         .map(|(name, hard)| {
             let used = &object["status"]["used"][name.as_str()];
-            format!("{name}: {}/{}", text(used), text(hard))
+            format!("{name}: {}/{}", used.as_str().unwrap_or("0"), text(hard))
         })
         .collect::<Vec<_>>()
         .join(", ")

@@ -25,7 +25,15 @@ pub(super) const SCALE: &[&str] = &[
 
 /// By storage name of the resource; the name itself is always the first column unless a line says `Name`.
 pub(super) const COLUMNS: &[Columns] = &[
-    ("configmaps", &["Data=#.data", AGE]),
+    (
+        "componentstatuses",
+        &[
+            "Status=!component-status",
+            "Message=!component-message",
+            "Error=!component-error",
+        ],
+    ),
+    ("configmaps", &["Data=!config-keys", AGE]),
     ("endpoints", &["Endpoints=!endpoints", AGE]),
     (
         "events",

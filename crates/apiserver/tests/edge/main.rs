@@ -68,7 +68,7 @@ impl Plane {
         let shutdown = CancellationToken::new();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        govern(&server, Facts::of(&pki, address.port()), &shutdown)
+        govern(&server, Facts::of(&pki, address), &shutdown)
             .await
             .unwrap();
         let certificate = ServingCertificate::new(&pki.serving).unwrap();

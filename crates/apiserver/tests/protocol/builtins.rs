@@ -258,6 +258,37 @@ async fn services_share_no_address() {
 }
 
 #[tokio::test]
+async fn each_group_selects_events_in_its_own_words() {
+    let it = Harness::new().await;
+    let (core, new) = (
+        "/api/v1/namespaces/default/events",
+        "/apis/events.k8s.io/v1/events",
+    );
+    let event =
+        json!({"metadata": {"name": "e"}, "involvedObject": {"name": "a"}, "reportingComponent": "c"});
+    it.post(core, event).await.expect(201);
+    for (uri, selector, found) in [
+        (core, "source=c", Some(1)),
+        (core, "regarding.name=a", None),
+        (new, "regarding.name=a,reportingController=c", Some(1)),
+        (new, "regarding.name=b", Some(0)),
+        (new, "involvedObject.name=a", None),
+    ] {
+        let list = it.get(&format!("{uri}?fieldSelector={selector}")).await.json();
+        assert_eq!(list["items"].as_array().map(Vec::len), found, "{selector}");
+    }
+}
+
+#[tokio::test]
+async fn the_store_is_the_only_component() {
+    let it = Harness::new().await;
+    let list = it.get("/api/v1/componentstatuses").await.expect(200);
+    assert_eq!(list["items"][0]["conditions"][0]["status"], "True");
+    it.get("/api/v1/componentstatuses/store").await.expect(200);
+    it.get("/api/v1/componentstatuses/scheduler").await.expect(404);
+}
+
+#[tokio::test]
 async fn some_namespaces_may_not_be_deleted() {
     let it = Harness::new().await;
     for name in ["default", "kube-system", "kube-public"] {

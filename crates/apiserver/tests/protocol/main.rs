@@ -9,6 +9,7 @@ mod forms;
 mod guests;
 mod harness;
 mod identities;
+mod networks;
 mod objects;
 mod options;
 mod pods;

@@ -36,7 +36,7 @@ impl Fleet {
         of[labels::CREATED_BY] = json!(labels::CREATED_BY_AGENT);
         of["kubernetes.io/service-name"] = json!(DERIVED);
         let slice = json!({"metadata": {"name": COPY, "labels": of}, "addressType": "IPv4",
-            "endpoints": [{"addresses": [address, "127.0.0.1"], "conditions": {"ready": true}, "nodeName": "n"}],
+            "endpoints": [{"addresses": [address, "239.0.0.1"], "conditions": {"ready": true}, "nodeName": "n"}],
             "ports": [{"name": port, "port": 8080}]});
         self.create(&kubernetes::ENDPOINT_SLICES, Some(home), &slice)
             .await;
@@ -103,7 +103,7 @@ async fn an_import_gathers_the_endpoints_of_the_clusters_that_export() {
     let told = fleet
         .await_events("ServiceImport", "mine", "AddressesLeftOut")
         .await;
-    assert!(told[0].contains("127.0.0.1"), "{told:?}");
+    assert!(told[0].contains("239.0.0.1"), "{told:?}");
 
     // An endpoint moves.
     let slices = &kubernetes::ENDPOINT_SLICES;

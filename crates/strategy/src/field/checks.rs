@@ -207,6 +207,15 @@ impl Field<'_> {
         self
     }
 
+    /// The same where the empty text is one like any other.
+    pub fn distinct_by(self, path: &str) -> Self {
+        let mut seen = BTreeSet::new();
+        for item in self.items().filter(|item| !seen.insert(item.text_at(path))) {
+            item.at(path).duplicate();
+        }
+        self
+    }
+
     /// How many of some fields are there.
     pub fn count_of(&self, names: &[&str]) -> usize {
         names.iter().filter(|name| self.has(name)).count()

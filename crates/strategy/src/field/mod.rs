@@ -296,16 +296,6 @@ impl Field<'_> {
         rule(self);
         found() == before
     }
-
-    /// Applies a rule that spells its own paths.
-    pub fn check_with(self, rule: fn(&Value, &mut Problems)) {
-        self.report(|problems| rule(self.value, problems));
-    }
-
-    /// Applies a rule about a change that spells its own paths.
-    pub fn check_change_with(self, rule: fn(&Value, &Value, &mut Problems)) {
-        self.report(|problems| rule(self.value, self.old(), problems));
-    }
 }
 
 impl Display for Field<'_> {

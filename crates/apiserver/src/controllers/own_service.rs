@@ -1,0 +1,149 @@
+//! Keeps the four objects called `kubernetes`: the default ServiceCIDR, and the Service, Endpoints and EndpointSlice
+//! that lead to this server.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Weak};
+
+use futures::future::BoxFuture;
+use machinery::ApiError;
+use machinery::patch::merge_patch;
+use serde_json::{Value, json};
+use source::{Change, Expect, Key, Resource, Write};
+
+use super::feed::Notice;
+use super::local::{Local, path};
+use super::work::{Controller, Next};
+use crate::addresses::{DEFAULT_NETWORK, KUBERNETES, SERVICE_CIDRS, SERVICES, tree};
+use crate::server::ApiServer;
+use crate::{error, handlers, object};
+
+const ENDPOINTS: &str = "endpoints";
+const SLICES: &str = "discovery.k8s.io/endpointslices";
+/// Where the four objects are.
+pub(super) const RESOURCES: [&str; 4] = [SERVICE_CIDRS, SERVICES, ENDPOINTS, SLICES];
+
+/// See the module.
+pub(super) struct OwnService {
+    server: Weak<ApiServer>,
+    address: SocketAddr,
+}
+
+impl OwnService {
+    /// For a server that listens at an address. Of one that listens everywhere, only the loopback address is sure.
+    pub(super) fn new(server: &Arc<ApiServer>, mut address: SocketAddr) -> Self {
+        if address.ip().is_unspecified() {
+            address.set_ip(match address.ip() {
+                IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+                IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+            });
+        }
+        Self {
+            server: Arc::downgrade(server),
+            address,
+        }
+    }
+
+    /// What a new object starts with, and what is kept so, as a merge patch.
+    fn wanted(&self, resource: &str, now: &str) -> (Value, Value) {
+        let (ip, port) = (self.address.ip().to_string(), self.address.port());
+        let ports = json!([{"name": "https", "protocol": "TCP", "port": port}]);
+        match resource {
+            SERVICE_CIDRS => {
+                let ready = json!({
+                    "type": "Ready", "status": "True", "lastTransitionTime": now,
+                    "message": "Kubernetes default Service CIDR is ready",
+                });
+                (
+                    json!({"spec": {"cidrs": [DEFAULT_NETWORK]}, "status": {"conditions": [ready]}}),
+                    json!({}),
+                )
+            }
+            SERVICES => (
+                json!({
+                    "metadata": {"labels": {"component": "apiserver", "provider": KUBERNETES}},
+                    "spec": {"clusterIP": "10.96.0.1"},
+                }),
+                json!({"spec": {"ports": [{"name": "https", "protocol": "TCP", "port": 443, "targetPort": port}]}}),
+            ),
+            ENDPOINTS => (
+                json!({"metadata": {"labels": {"endpointslice.kubernetes.io/skip-mirror": "true"}}}),
+                json!({"subsets": [{"addresses": [{"ip": ip}], "ports": ports}]}),
+            ),
+            _ => (
+                json!({"metadata": {"generation": 1, "labels": {"kubernetes.io/service-name": KUBERNETES}}}),
+                json!({
+                    "addressType": if self.address.is_ipv4() { "IPv4" } else { "IPv6" },
+                    "endpoints": [{"addresses": [ip], "conditions": {"ready": true}}], "ports": ports,
+                }),
+            ),
+        }
+    }
+
+    async fn tend(&self, resource: &Resource) -> Result<Next, ApiError> {
+        let Some(server) = self.server.upgrade() else {
+            return Ok(Next::Done);
+        };
+        let snapshot = server.registry.snapshot();
+        let Some(served) = snapshot.all().iter().find(|served| served.storage == *resource) else {
+            return Ok(Next::Done);
+        };
+        let namespace = if served.namespaced { "default" } else { "" };
+        let key = Key::new(resource, namespace, KUBERNETES);
+        let found = server.source().get(&key).await.map_err(error::of_source)?;
+        let now = handlers::timestamp(server.env().now());
+        let (mut first, kept) = self.wanted(resource.as_str(), &now);
+        let metadata = json!({"name": KUBERNETES, "namespace": namespace, "uid": server.env().uuid(), "creationTimestamp": now});
+        merge_patch(&mut first, &json!({"metadata": metadata}));
+        let old = found.as_deref().map(tree);
+        let mut new = old.clone().unwrap_or(first);
+        merge_patch(&mut new, &kept);
+        if old.as_ref() == Some(&new) {
+            return Ok(Next::Done);
+        }
+        if matches!(resource.as_str(), ENDPOINTS | SLICES) {
+            // Past the rules, which let no client name a loopback address.
+            let write = Write {
+                key,
+                expect: found.map_or(Expect::Absent, |found| Expect::Revision(found.revision)),
+                change: Change::Put(object::draft(served, &new)),
+            };
+            server
+                .source()
+                .write(write)
+                .await
+                .map_err(|error| error::of_object(served, KUBERNETES, error))?;
+        } else if old.is_some() {
+            Local::new(&server)
+                .replace(&path(served, namespace, KUBERNETES), &new)
+                .await?;
+        } else {
+            Local::new(&server)
+                .create(&path(served, namespace, ""), &new)
+                .await?;
+        }
+        Ok(Next::Done)
+    }
+}
+
+impl Controller for OwnService {
+    type Key = Resource;
+    const NAME: &'static str = "kubernetes service";
+
+    fn observe(&self, notice: &Notice, wanted: &mut Vec<Resource>) {
+        match notice {
+            Notice::Put(object) | Notice::Gone(object) if object.key.name == KUBERNETES => {
+                wanted.push(object.key.resource.clone());
+            }
+            Notice::Reset(resource) => wanted.push(resource.clone()),
+            Notice::Put(_) | Notice::Gone(_) | Notice::Synced => {}
+        }
+    }
+
+    fn look<'a>(
+        &'a self,
+        key: &'a Resource,
+        _: &'a mut Vec<Resource>,
+    ) -> BoxFuture<'a, Result<Next, ApiError>> {
+        Box::pin(self.tend(key))
+    }
+}

@@ -1,0 +1,52 @@
+//! ComponentStatuses, which are found out on request and never stored.
+//!
+//! The one component is the store. No scheduler or controller manager belongs to this server, so none is claimed.
+
+use std::sync::Arc;
+
+use http::{Response, StatusCode};
+use machinery::ApiError;
+use serde_json::json;
+use source::Object;
+
+use super::Call;
+use super::present::{self, ListMeta};
+use crate::body::Body;
+use crate::object;
+use crate::options::ListOptions;
+use crate::selection::Selection;
+
+const STORE: &str = "store";
+
+/// Answers a get or a list.
+pub(super) async fn answer(call: &Call<'_>) -> Result<Response<Body>, ApiError> {
+    let (source, key) = (call.server.source(), call.key_of(STORE));
+    let (status, message) = match source.get(&key).await {
+        Ok(_) => ("True", "ok"),
+        Err(_) => ("False", "the store does not answer reads"),
+    };
+    let condition = json!({"type": "Healthy", "status": status, "message": message});
+    let component = json!({"metadata": {"name": STORE}, "conditions": [condition]});
+    let component = Arc::new(Object::new(
+        key,
+        source.revision(),
+        &object::draft(&call.served, &component),
+    ));
+    if call.info.verb == "list" {
+        let selection = Selection::new(&call.served, &ListOptions::of_query(false, call.query)?)?;
+        let meta = ListMeta {
+            revision: component.revision.to_string(),
+            token: None,
+            remaining: None,
+        };
+        present::list(
+            call,
+            selection.matches(&component).then_some(component).as_slice(),
+            &meta,
+        )
+    } else if call.info.name == STORE {
+        present::stored(call, StatusCode::OK, &component)
+    } else {
+        Err(ApiError::not_found("", "componentstatus", &call.info.name))
+    }
+}

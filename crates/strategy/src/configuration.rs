@@ -1,0 +1,221 @@
+//! What programs are given to read: ConfigMaps, Secrets, and the ServiceAccounts that name Secrets.
+//!
+//! No message shows what a Secret holds.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use machinery::Cause;
+use serde_json::{Value, json};
+
+use crate::certificates::pem_blocks;
+use crate::formats::config_key;
+use crate::{Field, Strategy, default_field, field_mut, items_mut, set_field};
+
+/// All data of a Secret or ConfigMap together may have this many bytes.
+const DATA_LIMIT: usize = 1 << 20;
+const TLS: &str = "kubernetes.io/tls";
+
+/// The rules of ConfigMaps.
+pub(crate) static CONFIG_MAP: Strategy = Strategy {
+    validate: Some(validate_config_map),
+    validate_update: Some(frozen),
+    ..Strategy::PLAIN
+};
+
+/// The rules of Secrets.
+pub(crate) static SECRET: Strategy = Strategy {
+    default: Some(default_secret),
+    validate: Some(validate_secret),
+    validate_update: Some(|secret| {
+        secret.at("type").immutable();
+        frozen(secret);
+    }),
+    warn: Some(warn_of_key_pair),
+    ..Strategy::PLAIN
+};
+
+/// The rules of ServiceAccounts.
+pub(crate) static SERVICE_ACCOUNT: Strategy = Strategy {
+    create: Some(refer_by_name),
+    update: Some(|new, _| refer_by_name(new)),
+    warn: Some(|account| {
+        let annotations = account.at("metadata.annotations");
+        let enforce = annotations.key("kubernetes.io/enforce-mountable-secrets");
+        if enforce.is_set() && enforce.old().is_null() {
+            enforce.warn(
+                "deprecated in v1.32+; prefer separate namespaces to isolate access to mounted secrets",
+            );
+        }
+    }),
+    returns_deleted: true,
+    ..Strategy::PLAIN
+};
+
+fn refer_by_name(account: &mut Value) {
+    for reference in items_mut(account, &["secrets"]).filter_map(Value::as_object_mut) {
+        reference.retain(|field, _| field == "name");
+    }
+}
+
+fn validate_config_map(map: Field) {
+    let (texts, binaries) = (map.at("data"), map.at("binaryData"));
+    let mut size = binary_entries(binaries);
+    for (key, text) in texts.entries() {
+        size += text.with_text(key, config_key).len();
+        if binaries.key(key).is_set() {
+            text.holding(&json!(key))
+                .invalid("duplicate of key present in binaryData");
+        }
+    }
+    within_limit(map.key(""), size);
+}
+
+/// Checks a map of bytes, and counts them.
+fn binary_entries(map: Field) -> usize {
+    let size = |(key, entry): (&str, Field)| {
+        entry
+            .with_text(key, config_key)
+            .text()
+            .trim_end_matches('=')
+            .len()
+            * 3
+            / 4
+    };
+    map.entries().map(size).sum()
+}
+
+fn within_limit(data: Field, size: usize) {
+    if size > DATA_LIMIT {
+        data.report(|problems| problems.extend(vec![Cause::too_long(&data.to_string(), DATA_LIMIT as u64)]));
+    }
+}
+
+fn frozen(object: Field) {
+    if object.at("immutable").old() != true {
+        return;
+    }
+    let fields = ["immutable", "data", "binaryData"].map(|name| object.at(name));
+    for field in fields.into_iter().filter(Field::changed) {
+        field.forbidden("field is immutable when `immutable` is set");
+    }
+}
+
+fn default_secret(secret: &mut Value) {
+    default_field(secret, "type", "Opaque");
+    let texts = secret
+        .as_object_mut()
+        .and_then(|secret| secret.remove("stringData"));
+    if let Some(Value::Object(texts)) = texts
+        && let Some(data) = field_mut(secret, "data")
+    {
+        for (key, text) in texts {
+            set_field(data, &key, STANDARD.encode(text.as_str().unwrap_or_default()));
+        }
+    }
+}
+
+fn validate_secret(secret: Field) {
+    let data = secret.at("data");
+    within_limit(data, binary_entries(data));
+    let needed: &[&str] = match secret.text_at("type") {
+        TLS => &["tls.crt", "tls.key"],
+        "kubernetes.io/basic-auth" if !data.has("username") && !data.has("password") => {
+            &["username", "password"]
+        }
+        "kubernetes.io/dockerconfigjson" => return json_object(data.key(".dockerconfigjson")),
+        "kubernetes.io/dockercfg" => return json_object(data.key(".dockercfg")),
+        "kubernetes.io/ssh-auth" => {
+            data.key("ssh-privatekey").required();
+            return;
+        }
+        "kubernetes.io/service-account-token" => {
+            secret
+                .at("metadata.annotations")
+                .key("kubernetes.io/service-account.name")
+                .required();
+            return;
+        }
+        _ => return,
+    };
+    for entry in needed
+        .iter()
+        .map(|key| data.key(key))
+        .filter(|entry| !entry.is_set())
+    {
+        entry.missing("");
+    }
+}
+
+fn json_object(entry: Field) {
+    if !entry.is_set() {
+        return entry.missing("");
+    }
+    let bytes = STANDARD.decode(entry.text()).unwrap_or_default();
+    let is_object = serde_json::from_slice::<&serde_json::value::RawValue>(&bytes)
+        .is_ok_and(|json| json.get().starts_with('{') || json.get() == "null");
+    entry
+        .holding(&json!("<secret contents redacted>"))
+        .must(is_object, "must be a JSON object");
+}
+
+fn warn_of_key_pair(secret: Field) {
+    if secret.text_at("type") != TLS {
+        return;
+    }
+    let data = secret.at("data");
+    let mut parts = [("tls.crt", "certificate"), ("tls.key", "key")].into_iter();
+    if let Some((_, part)) = parts.find(|(key, _)| pem_blocks(data.key(key)).is_empty()) {
+        secret.warn(format_args!("tls: failed to find any PEM data in {part} input"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::refusals;
+
+    #[test]
+    fn types_of_secrets_ask_for_their_keys() {
+        for (kind, texts, refused) in [
+            ("dockercfg", json!({".dockercfg": " {}"}), ""),
+            (
+                "dockercfg",
+                json!({".dockercfg": "[]"}),
+                "Invalid data[.dockercfg]",
+            ),
+            ("dockerconfigjson", json!({}), "Required data[.dockerconfigjson]"),
+            ("basic-auth", json!({"password": ""}), ""),
+            (
+                "basic-auth",
+                json!({}),
+                "Required data[username], Required data[password]",
+            ),
+            (
+                "ssh-auth",
+                json!({"ssh-privatekey": ""}),
+                "Required data[ssh-privatekey]",
+            ),
+            ("tls", json!({"tls.crt": ""}), "Required data[tls.key]"),
+            (
+                "service-account-token",
+                json!({}),
+                "Required metadata.annotations[kubernetes.io/service-account.name]",
+            ),
+        ] {
+            let mut secret = json!({"type": format!("kubernetes.io/{kind}"), "stringData": texts});
+            default_secret(&mut secret);
+            assert_eq!(refusals(validate_secret, &secret, None), refused, "{secret}");
+        }
+    }
+
+    #[test]
+    fn binary_data_counts_as_its_bytes() {
+        let mut map = json!({"binaryData": {"a": STANDARD.encode(vec![0; DATA_LIMIT])}});
+        assert_eq!(refusals(validate_config_map, &map, None), "");
+        map["data"] = json!({"a": "x"});
+        assert_eq!(
+            refusals(validate_config_map, &map, None),
+            "Invalid data[a], TooLong []"
+        );
+    }
+}

@@ -1,0 +1,214 @@
+//! Where Services lead: Endpoints and EndpointSlices. Addresses that an update leaves alone are not judged again.
+
+use serde_json::{Value, json};
+
+use crate::formats::{self, Format, dns_label, dns_subdomain, label_value, parse_ip, qualified_name};
+use crate::ip::{self, PROTOCOLS};
+use crate::paths::{self, Literal::Text};
+use crate::{Field, Generation, Strategy, set_field};
+
+const ADDRESS_LISTS: [&str; 2] = ["addresses", "notReadyAddresses"];
+
+/// The rules of Endpoints.
+pub(crate) static ENDPOINTS: Strategy = Strategy {
+    default: Some(|endpoints| paths::fill(endpoints, &[("subsets.*.ports.*.protocol", Text("TCP"))])),
+    validate: Some(|endpoints| {
+        if let Some(subsets) = endpoints.get("subsets").filter(Field::changed) {
+            subsets.each(subset);
+        }
+    }),
+    warn: Some(|endpoints| {
+        endpoints.at("subsets").each(|subset| {
+            for list in ADDRESS_LISTS {
+                subset.at(list).each(|address| ip::warn_of_ip(address.at("ip")));
+            }
+        });
+    }),
+    create_on_update: true,
+    ..Strategy::PLAIN
+};
+
+/// The rules of EndpointSlices.
+pub(crate) static ENDPOINT_SLICE: Strategy = Strategy {
+    default: Some(|slice| {
+        paths::fill(
+            slice,
+            &[("ports.*.name", Text("")), ("ports.*.protocol", Text("TCP"))],
+        )
+    }),
+    create: Some(drop_topology),
+    update: Some(|new, old| {
+        // What is dropped has counted as a change by then.
+        if content_differs(new, old)
+            && let Some(metadata) = new.get_mut("metadata")
+        {
+            set_field(
+                metadata,
+                "generation",
+                old["metadata"]["generation"].as_i64().unwrap_or(0) + 1,
+            );
+        }
+        drop_topology(new);
+    }),
+    validate: Some(validate_slice),
+    validate_update: Some(|slice| {
+        slice.at("addressType").immutable();
+    }),
+    warn: Some(warn_of_slice),
+    generation: Generation::When(content_differs),
+    ..Strategy::PLAIN
+};
+
+fn subset(subset: Field) {
+    if subset.count_of(&ADDRESS_LISTS) == 0 {
+        subset.missing("must specify `addresses` or `notReadyAddresses`");
+    }
+    for list in ADDRESS_LISTS {
+        subset.at(list).each(|address| {
+            address.at("ip").or_empty().is(ip::routable);
+            host(address);
+        });
+    }
+    ports(subset.at("ports"));
+}
+
+fn host(endpoint: Field) {
+    endpoint.at("hostname").is(dns_label);
+    endpoint.at("nodeName").is(dns_subdomain);
+}
+
+/// The ports of Endpoints or of a Service.
+pub(crate) fn ports(ports: Field) {
+    for port in ports.items() {
+        if ports.len() > 1 {
+            port.at("name").required();
+        }
+        port.at("port").or_zero().port();
+        name_and_protocols(port);
+    }
+}
+
+fn name_and_protocols(port: Field) {
+    port.at("name").optional().is(dns_label);
+    port.at("protocol").one_of(PROTOCOLS);
+    port.at("appProtocol").is(qualified_name);
+}
+
+/// Labels count, for they say whose slice it is.
+fn content_differs(new: &Value, old: &Value) -> bool {
+    new["metadata"]["labels"] != old["metadata"]["labels"]
+        || ["endpoints", "ports"].into_iter().any(|list| {
+            let [new, old] = [new, old].map(|slice| slice[list].as_array().into_iter().flatten());
+            new.ne(old)
+        })
+}
+
+/// Only `v1beta1` could write it.
+fn drop_topology(slice: &mut Value) {
+    paths::remove(slice, &["endpoints.*.deprecatedTopology"]);
+}
+
+fn validate_slice(slice: Field) {
+    slice
+        .at("addressType")
+        .required()
+        .one_of(&["FQDN", "IPv4", "IPv6"]);
+    bounded(slice.at("ports"), 20_000)
+        .each(name_and_protocols)
+        .distinct_by("name");
+    if let Some(endpoints) = slice.get("endpoints").filter(Field::changed) {
+        bounded(endpoints, 1_000).each(endpoint);
+    }
+}
+
+/// The items of a list that is too long are not looked at.
+fn bounded(list: Field, limit: usize) -> Field {
+    if list.max_items(limit).len() > limit {
+        list.holding(&Value::Null)
+    } else {
+        list
+    }
+}
+
+fn endpoint(endpoint: Field) {
+    let kind = endpoint.root().text_at("addressType");
+    let addresses = endpoint
+        .at("addresses")
+        .required_as("must contain at least 1 address")
+        .max_items(100);
+    let of_family = |address: Field, format: Format| {
+        let is_readable = address.passes(|address| {
+            address.is(format);
+        });
+        if is_readable {
+            let fits = parse_ip(address.is(ip::routable).text()).map(ip::family) == Some(kind);
+            addresses
+                .holding(address.value)
+                .must(fits, format_args!("must be an {kind} address"));
+        }
+    };
+    addresses.each(|address| match kind {
+        "IPv4" => of_family(address, formats::ip),
+        "IPv6" => of_family(address, ip::strict_ip),
+        "FQDN" => {
+            address.required().then(full_domain);
+        }
+        _ => {}
+    });
+    host(endpoint);
+    for (path, format) in [
+        ("hints.forZones", label_value as Format),
+        ("hints.forNodes", dns_subdomain),
+    ] {
+        bounded(endpoint.at(path), 8)
+            .each(|hint| {
+                hint.at("name").or_empty().is(format);
+            })
+            .distinct_by("name");
+    }
+}
+
+fn full_domain(name: Field) {
+    let text = name.text().strip_suffix('.').unwrap_or(name.text());
+    let mut problems = dns_subdomain(text)
+        .into_iter()
+        .chain(formats::unless(
+            text.contains('.'),
+            "should be a domain with at least two segments separated by dots",
+        ))
+        .chain(text.split('.').flat_map(dns_label));
+    if let Some(problem) = problems.next() {
+        name.holding(&json!(text)).invalid(problem);
+    }
+}
+
+fn warn_of_slice(slice: Field) {
+    if slice.text_at("addressType") == "FQDN" && !slice.is_update() {
+        slice.warn("spec.addressType: FQDN endpoints are deprecated");
+    }
+    slice.at("endpoints").each(|endpoint| {
+        endpoint.at("addresses").each(ip::warn_of_ip);
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::refusals;
+
+    #[test]
+    fn new_addresses_are_of_the_slices_type() {
+        for (kind, address, refused) in [
+            ("IPv4", "010.0.0.1", ""),
+            ("IPv4", "fd00::1", "Invalid endpoints[0].addresses"),
+            ("IPv4", "127.0.0.1", "Invalid endpoints[0].addresses[0]"),
+            ("IPv6", "FD00::1", "Invalid endpoints[0].addresses[0]"),
+            ("FQDN", "a.example.", ""),
+            ("FQDN", "a", "Invalid endpoints[0].addresses[0]"),
+        ] {
+            let slice = json!({"addressType": kind, "endpoints": [{"addresses": [address]}]});
+            assert_eq!(refusals(validate_slice, &slice, None), refused, "{slice}");
+            assert_eq!(refusals(validate_slice, &slice, Some(&slice)), "");
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! IP addresses and networks: their strict formats, warnings about lax spellings, and [`Network`].
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use machinery::field::quote;
+
+use crate::Field;
+use crate::formats::{self, parse_cidr, parse_ip, unless};
+
+/// The protocols of ports.
+pub(crate) const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
+
+/// The addresses that share a prefix.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Network {
+    pub(crate) first: IpAddr,
+    pub(crate) prefix: u8,
+}
+
+impl Network {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        parse_cidr(text).map(|(address, prefix)| Self::around(address, prefix))
+    }
+
+    fn around(address: IpAddr, prefix: u8) -> Self {
+        let first = match address {
+            IpAddr::V4(address) => (address & !Ipv4Addr::from(u32::MAX.unbounded_shr(prefix.into()))).into(),
+            IpAddr::V6(address) => (address & !Ipv6Addr::from(u128::MAX.unbounded_shr(prefix.into()))).into(),
+        };
+        Self { first, prefix }
+    }
+
+    /// Whether another network is a smaller part of this one.
+    pub(crate) fn encloses(self, other: Self) -> bool {
+        self.prefix < other.prefix && Self::around(other.first, self.prefix) == self
+    }
+}
+
+impl fmt::Display for Network {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}/{}", self.first, self.prefix)
+    }
+}
+
+/// The family of an address, as objects name it.
+pub(crate) fn family(address: IpAddr) -> &'static str {
+    if address.is_ipv4() { "IPv4" } else { "IPv6" }
+}
+
+/// An address in its canonical spelling.
+pub(crate) fn strict_ip(text: &str) -> Vec<String> {
+    match (parse_ip(text), text.parse::<IpAddr>()) {
+        (None, _) => formats::ip(text),
+        (Some(_), Err(_)) => vec!["must not have leading 0s".to_owned()],
+        (Some(meant), Ok(written)) if meant == written => canonical(text, &meant.to_string()),
+        (Some(_), Ok(_)) => vec!["must not be an IPv4-mapped IPv6 address".to_owned()],
+    }
+}
+
+/// A network in its canonical spelling.
+pub(crate) fn strict_cidr(text: &str) -> Vec<String> {
+    let Some((address, prefix)) = parse_cidr(text) else {
+        return formats::cidr(text);
+    };
+    let network = Network::around(address, prefix);
+    let flaw = if has_leading_zeros(text, prefix) {
+        "must not have leading 0s in IP or prefix length"
+    } else if address != address.to_canonical() {
+        "must not have an IPv4-mapped IPv6 address"
+    } else if address != network.first {
+        "must not have bits set beyond the prefix length"
+    } else {
+        return canonical(text, &network.to_string());
+    };
+    vec![flaw.to_owned()]
+}
+
+fn has_leading_zeros(cidr: &str, prefix: u8) -> bool {
+    let address = cidr.strip_suffix(&format!("/{prefix}"));
+    address.is_none_or(|address| address.parse::<IpAddr>().is_err())
+}
+
+fn canonical(text: &str, form: &str) -> Vec<String> {
+    unless(text == form, &format!("must be in canonical form (\"{form}\")"))
+}
+
+/// An address that means the same host from everywhere, so that traffic may be sent to it.
+pub(crate) fn routable(text: &str) -> Vec<String> {
+    let Some(address) = parse_ip(text) else {
+        return formats::ip(text);
+    };
+    let (link_local, link_multicast) = match address {
+        IpAddr::V4(address) => (
+            address.is_link_local(),
+            address.octets().starts_with(&[224, 0, 0]),
+        ),
+        IpAddr::V6(address) => (
+            address.is_unicast_link_local(),
+            address.segments()[0] & 0xff0f == 0xff02,
+        ),
+    };
+    if address.is_unspecified() {
+        return vec![format!("may not be unspecified ({text})")];
+    }
+    let ranges = [
+        (address.is_loopback(), "loopback range (127.0.0.0/8, ::1/128)"),
+        (link_local, "link-local range (169.254.0.0/16, fe80::/10)"),
+        (
+            link_multicast,
+            "link-local multicast range (224.0.0.0/24, ff02::/10)",
+        ),
+    ];
+    let within = ranges.into_iter().filter(|(is_within, _)| *is_within);
+    within
+        .map(|(_, range)| format!("may not be in the {range}"))
+        .collect()
+}
+
+/// Anything but an address.
+pub(crate) fn not_an_ip(text: &str) -> Vec<String> {
+    unless(parse_ip(text).is_none(), "must be a DNS name, not an IP address")
+}
+
+/// Where a load balancer of a Service or an Ingress is reached.
+pub(crate) fn load_balancer_ingress(ingress: Field) {
+    ingress.at("ip").optional().is(formats::ip);
+    ingress
+        .at("hostname")
+        .optional()
+        .is(formats::dns_subdomain)
+        .is(not_an_ip);
+}
+
+/// Warns of lax addresses in the status of a Service or an Ingress.
+pub(crate) fn warn_of_load_balancer(object: Field) {
+    object
+        .at("status.loadBalancer.ingress")
+        .each(|ingress| warn_of_ip(ingress.holding(&ingress.value["ip"])));
+}
+
+const FUTURE: &str = "will be considered invalid in a future Kubernetes release";
+const RFC: &str = "should be in RFC 5952 canonical format";
+
+/// Warns of an address that is not in its canonical spelling.
+pub(crate) fn warn_of_ip(field: Field) {
+    let Some(address) = parse_ip(field.text()).filter(|address| address.to_string() != field.text()) else {
+        return;
+    };
+    let written = quote(field.text());
+    field.warn(match address {
+        IpAddr::V4(_) => format!("non-standard IP address {written} {FUTURE}: use \"{address}\""),
+        IpAddr::V6(_) => format!("IPv6 address {written} {RFC} (\"{address}\")"),
+    });
+}
+
+/// Warns of a network that is not in its canonical spelling.
+pub(crate) fn warn_of_cidr(field: Field) {
+    let Some((address, prefix)) = parse_cidr(field.text()) else {
+        return;
+    };
+    let (network, written) = (Network::around(address, prefix), quote(field.text()));
+    if address != network.first {
+        let bits = if address.is_ipv4() { 32 } else { 128 };
+        field.warn(format_args!(
+            "CIDR value {written} is ambiguous in this context (should be \"{network}\" or \"{address}/{bits}\"?)"
+        ));
+    }
+    if has_leading_zeros(field.text(), prefix) {
+        field.warn(format_args!(
+            "non-standard CIDR value {written} {FUTURE}: use \"{network}\""
+        ));
+    } else if address == network.first && network.to_string() != field.text() {
+        field.warn(format_args!("IPv6 CIDR value {written} {RFC} (\"{network}\")"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_flaw_of_a_spelling_is_named() {
+        let table: &[(formats::Format, &str, &str)] = &[
+            (strict_ip, "fd00::1", ""),
+            (strict_ip, "FD00:0::1", "canonical form (\"fd00::1\")"),
+            (strict_ip, "010.0.0.1", "leading 0s"),
+            (strict_ip, "::ffff:1.2.3.4", "IPv4-mapped"),
+            (strict_cidr, "0.0.0.0/0", ""),
+            (strict_cidr, "fd00::1/128", ""),
+            (strict_cidr, "10.0.0.0/08", "leading 0s"),
+            (strict_cidr, "10.0.0.1/8", "beyond the prefix"),
+            (routable, "224.0.1.1", ""),
+            (routable, "::ffff:127.0.0.1", "loopback"),
+            (routable, "169.254.169.254", "link-local range"),
+            (routable, "ff02::1", "link-local multicast"),
+            (routable, "::", "unspecified"),
+        ];
+        for (format, text, flaw) in table {
+            let found = format(text).concat();
+            assert!(
+                found.contains(flaw) && found.is_empty() == flaw.is_empty(),
+                "{text}: {found}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_network_encloses_smaller_ones_of_its_family() {
+        let encloses = |outer, inner| {
+            Network::parse(outer)
+                .unwrap()
+                .encloses(Network::parse(inner).unwrap())
+        };
+        assert!(encloses("10.0.0.1/8", "10.9.0.0/16"));
+        assert!(!encloses("10.0.0.0/8", "10.0.0.0/8"));
+        assert!(!encloses("10.0.0.0/8", "11.0.0.0/16"));
+        assert!(!encloses("::/0", "10.0.0.0/8"));
+    }
+}

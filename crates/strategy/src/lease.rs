@@ -1,0 +1,27 @@
+//! Leases.
+
+use serde_json::Value;
+
+use crate::{Strategy, paths};
+
+/// The rules of Leases.
+pub(crate) static LEASE: Strategy = Strategy {
+    create: Some(drop_disabled),
+    update: Some(|new, _| drop_disabled(new)),
+    validate: Some(|lease| {
+        let duration = lease.at("spec.leaseDurationSeconds");
+        duration.must(
+            duration.int().is_none_or(|seconds| seconds > 0),
+            "must be greater than 0",
+        );
+        lease.at("spec.leaseTransitions").not_negative();
+    }),
+    create_on_update: true,
+    unconditional_update: false,
+    ..Strategy::PLAIN
+};
+
+/// Coordinated leader election is off by default.
+fn drop_disabled(lease: &mut Value) {
+    paths::remove(lease, &["spec.strategy", "spec.preferredHolder"]);
+}

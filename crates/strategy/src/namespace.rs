@@ -1,0 +1,101 @@
+//! Namespaces. Their `spec.finalizers` change only through `/finalize`.
+
+use serde_json::{Value, json};
+
+use crate::formats::{dns_label, qualified_name};
+use crate::{Field, Strategy, default_field, field_mut, set_field};
+
+/// The label that every namespace has, with its name.
+const NAME_LABEL: &str = "kubernetes.io/metadata.name";
+/// The finalizer of whoever empties a namespace that is going away.
+const KUBERNETES: &str = "kubernetes";
+
+/// The rules of namespaces.
+pub(crate) static NAMESPACE: Strategy = Strategy {
+    name: dns_label,
+    default: Some(default),
+    create: Some(create),
+    update: Some(|new, old| set_field(new, "spec", old["spec"].clone())),
+    validate: Some(validate),
+    validate_status: Some(validate_status),
+    returns_deleted: true,
+    ..Strategy::PLAIN
+};
+
+fn default(namespace: &mut Value) {
+    if let Some(metadata) = namespace.get_mut("metadata")
+        && let Some(name) = metadata.get("name").cloned()
+        && let Some(labels) = field_mut(metadata, "labels")
+    {
+        set_field(labels, NAME_LABEL, name);
+    }
+    if let Some(status) = field_mut(namespace, "status") {
+        default_field(status, "phase", "Active");
+    }
+}
+
+fn create(namespace: &mut Value) {
+    // The name may have been generated since, and the status is gone.
+    default(namespace);
+    let Some(spec) = field_mut(namespace, "spec") else {
+        return;
+    };
+    default_field(spec, "finalizers", json!([]));
+    if let Some(list) = spec.get_mut("finalizers").and_then(Value::as_array_mut)
+        && !list.iter().any(|finalizer| finalizer == KUBERNETES)
+    {
+        list.push(Value::from(KUBERNETES));
+    }
+}
+
+fn validate(namespace: Field) {
+    let finalizers = namespace.at("spec.finalizers");
+    for finalizer in finalizers.items() {
+        // Only `/finalize` names the item.
+        let place = if namespace.is_update() {
+            finalizer
+        } else {
+            finalizers.holding(finalizer.value)
+        };
+        let name = finalizer.text();
+        place.is(qualified_name).must(
+            name.contains('/') || [KUBERNETES, "orphan", "foregroundDeletion"].contains(&name),
+            "name is neither a standard finalizer name nor is it fully qualified",
+        );
+    }
+}
+
+fn validate_status(namespace: Field) {
+    let is_going = namespace.has("metadata.deletionTimestamp");
+    let (due, when) = if is_going {
+        ("Terminating", "not empty")
+    } else {
+        ("Active", "empty")
+    };
+    let phase = namespace.at("status.phase").called("status.Phase");
+    phase.must(
+        phase.text() == due,
+        format_args!("may only be '{due}' if `deletionTimestamp` is {when}"),
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::refusals;
+
+    #[test]
+    fn a_new_namespace_is_active_held_and_labelled() {
+        let mut namespace = json!({"metadata": {"name": "n"}, "spec": {"finalizers": ["x"]}});
+        create(&mut namespace);
+        assert_eq!(namespace["spec"]["finalizers"], json!(["x", "kubernetes"]));
+        assert_eq!(namespace["metadata"]["labels"][NAME_LABEL], "n");
+        assert_eq!(refusals(validate, &namespace, None), "Invalid spec.finalizers");
+        assert_eq!(refusals(validate_status, &namespace, None), "");
+        namespace["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        assert_eq!(
+            refusals(validate_status, &namespace, None),
+            "Invalid status.Phase"
+        );
+    }
+}

@@ -1,0 +1,87 @@
+//! ServiceCIDRs, which cluster IPs come from, and IPAddresses, which say who has one.
+
+use crate::formats::{dns_subdomain, parse_cidr, path_segment};
+use crate::{Field, Strategy, ip};
+
+/// The rules of IPAddresses.
+pub(crate) static IP_ADDRESS: Strategy = Strategy {
+    name: ip::strict_ip,
+    validate: Some(|address| {
+        address.at("spec.parentRef").required().then(parent);
+    }),
+    validate_update: Some(|address| {
+        address.at("spec.parentRef").immutable();
+    }),
+    ..Strategy::PLAIN
+};
+
+/// The rules of ServiceCIDRs.
+pub(crate) static SERVICE_CIDR: Strategy = Strategy {
+    validate: Some(validate_cidrs),
+    validate_update: Some(keep_cidrs),
+    create_keeps_status: true,
+    ..Strategy::PLAIN
+};
+
+fn parent(parent: Field) {
+    parent.at("group").is(dns_subdomain);
+    parent.at("resource").required().is(path_segment);
+    parent.at("name").required().is(path_segment);
+    parent.at("namespace").is(path_segment);
+}
+
+/// Whether a second family is added, which is all that an update may do.
+fn gains_family(cidrs: Field) -> bool {
+    cidrs.len() == 2 && cidrs.old()[1].is_null()
+}
+
+fn validate_cidrs(object: Field) {
+    let cidrs = object.at("spec.cidrs");
+    if object.is_update() && !gains_family(cidrs) {
+        return;
+    }
+    if cidrs.required_as("at least one CIDR required").len() > 2 {
+        return cidrs.invalid("may only hold up to 2 values");
+    }
+    let [first, second] = [0, 1].map(|index| {
+        Some(
+            parse_cidr(cidrs.item(index).is(ip::strict_cidr).text())?
+                .0
+                .is_ipv4(),
+        )
+    });
+    cidrs.must(
+        first.is_none() || first != second,
+        "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64",
+    );
+}
+
+fn keep_cidrs(object: Field) {
+    let cidrs = object.at("spec.cidrs");
+    let before = cidrs.holding(cidrs.old()).len();
+    if cidrs.len() == before || gains_family(cidrs) {
+        for cidr in cidrs.items().take(before) {
+            cidr.immutable();
+        }
+    } else {
+        cidrs.immutable();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::tests::refusals;
+
+    #[test]
+    fn a_range_gains_a_family_and_loses_nothing() {
+        let of = |cidrs: &[&str]| json!({"spec": {"cidrs": cidrs}});
+        let (one, two) = (of(&["10.0.0.0/24"]), of(&["10.0.0.0/24", "fd00::/112"]));
+        assert_eq!(refusals(keep_cidrs, &two, Some(&one)), "");
+        assert_eq!(refusals(keep_cidrs, &one, Some(&two)), "Invalid spec.cidrs");
+        let same = of(&["10.0.0.0/24", "10.0.1.0/24"]);
+        assert_eq!(refusals(validate_cidrs, &same, Some(&one)), "Invalid spec.cidrs");
+    }
+}

@@ -1,0 +1,205 @@
+//! Ingresses, which say who is reached by which host and path, and their classes.
+
+use serde_json::json;
+
+use crate::formats::{dns_label, dns_subdomain, dns1035_label, path_segment, unless, wildcard_subdomain};
+use crate::paths::{self, Literal::Text};
+use crate::{Field, Generation, Strategy, ip, set_field};
+
+/// What named the class before there was a field.
+const CLASS: &str = "kubernetes.io/ingress.class";
+
+/// The rules of Ingresses.
+pub(crate) static INGRESS: Strategy = Strategy {
+    create: Some(|ingress| set_field(ingress, "status", json!({"loadBalancer": {}}))),
+    validate: Some(validate),
+    validate_status: Some(|ingress| {
+        ingress
+            .at("status.loadBalancer.ingress")
+            .each(ip::load_balancer_ingress);
+    }),
+    warn: Some(|ingress| {
+        let is_annotated = ingress.at("metadata.annotations").key(CLASS).is_set();
+        if is_annotated && !ingress.is_update() && !ingress.has("spec.ingressClassName") {
+            ingress.warn(format_args!(
+                "annotation \"{CLASS}\" is deprecated, please use 'spec.ingressClassName' instead"
+            ));
+        }
+    }),
+    warn_status: Some(ip::warn_of_load_balancer),
+    generation: Generation::Spec,
+    ..Strategy::PLAIN
+};
+
+/// The rules of IngressClasses.
+pub(crate) static INGRESS_CLASS: Strategy = Strategy {
+    default: Some(|class| paths::fill(class, &[("spec.parameters.scope", Text("Cluster"))])),
+    validate: Some(|class| {
+        class
+            .at("spec.controller")
+            .max_length(250)
+            .required()
+            .is(domain_prefixed_path);
+        class.at("spec.parameters").then(reference).then(scope);
+    }),
+    validate_update: Some(|class| {
+        class.at("spec.controller").immutable();
+    }),
+    generation: Generation::Spec,
+    ..Strategy::PLAIN
+};
+
+fn validate(ingress: Field) {
+    let spec = ingress.at("spec");
+    spec.holding(&spec.value["rules"]).must(
+        spec.count_of(&["defaultBackend", "rules"]) > 0,
+        "either `defaultBackend` or `rules` must be specified",
+    );
+    spec.at("defaultBackend").then(backend);
+    spec.at("rules").each(|rule| {
+        rule.at("host").is(ip::not_an_ip).then(host);
+        if rule.has("http") {
+            rule.at("http.paths").required().each(route);
+        }
+    });
+    spec.at("tls").each(|tls| {
+        tls.at("hosts").each(host);
+        tls.at("secretName").is(dns_subdomain);
+    });
+    let class = spec.at("ingressClassName").is(dns_subdomain);
+    let annotations = ingress.at("metadata.annotations").called("annotations");
+    let annotated = annotations.key(CLASS).called(CLASS);
+    if !ingress.is_update() && class.is_set() && annotated.is_set() {
+        annotated.must(
+            annotated.value == class.value,
+            "must match `ingressClassName` when both are specified",
+        );
+    }
+}
+
+fn host(host: Field) {
+    host.is(if host.text().contains('*') {
+        wildcard_subdomain
+    } else {
+        dns_subdomain
+    });
+}
+
+fn route(route: Field) {
+    let (kind, path) = (route.at("pathType"), route.at("path"));
+    match kind.value.as_str() {
+        None => return kind.missing("pathType must be specified"),
+        Some("Exact" | "Prefix") => {
+            path.or_empty().is(absolute).is(normalized);
+        }
+        Some("ImplementationSpecific") => {
+            path.is(absolute);
+        }
+        Some(_) => kind.unsupported(&["Exact", "ImplementationSpecific", "Prefix"]),
+    }
+    backend(route.at("backend"));
+}
+
+fn absolute(path: &str) -> Vec<String> {
+    unless(path.starts_with('/'), "must be an absolute path")
+}
+
+fn normalized(path: &str) -> Vec<String> {
+    let parts = ["//", "/./", "/../", "%2f", "%2F"]
+        .into_iter()
+        .filter(|part| path.contains(part));
+    let ends = ["/..", "/."].into_iter().filter(|end| path.ends_with(end));
+    parts
+        .map(|part| format!("must not contain '{part}'"))
+        .chain(ends.map(|end| format!("cannot end with '{end}'")))
+        .collect()
+}
+
+fn backend(backend: Field) {
+    let refuse = |why| backend.holding(&json!("")).invalid(why);
+    match (backend.get("service"), backend.get("resource")) {
+        (None, None) => refuse("resource or service backend is required"),
+        (Some(_), Some(_)) => refuse("cannot set both resource and service backends"),
+        (None, Some(resource)) => reference(resource),
+        (Some(service), None) => {
+            service.at("name").required().is(dns1035_label);
+            match (service.get("port.name"), service.get("port.number")) {
+                (None, None) => backend.missing("port name or number is required"),
+                (Some(_), Some(_)) => refuse("cannot set both port name & port number"),
+                (Some(port), None) | (None, Some(port)) => {
+                    port.port();
+                }
+            }
+        }
+    }
+}
+
+fn reference(reference: Field) {
+    reference.at("apiGroup").is(dns_subdomain);
+    reference.at("kind").required().is(path_segment);
+    reference.at("name").required().is(path_segment);
+}
+
+fn scope(parameters: Field) {
+    let (scope, namespace) = (parameters.at("scope"), parameters.at("namespace"));
+    match (scope.one_of(&["Cluster", "Namespace"]).text(), namespace.is_set()) {
+        ("Cluster", true) => namespace.forbidden("`parameters.scope` is set to 'Cluster'"),
+        ("Namespace", false) => namespace.missing("`parameters.scope` is set to 'Namespace'"),
+        ("Namespace", true) => {
+            namespace.is(dns_label);
+        }
+        _ => {}
+    }
+}
+
+fn domain_prefixed_path(text: &str) -> Vec<String> {
+    let Some((domain, path)) = text
+        .split_once('/')
+        .filter(|(domain, path)| !domain.is_empty() && !path.is_empty())
+    else {
+        return vec!["must be a domain-prefixed path (such as \"acme.io/foo\")".to_owned()];
+    };
+    let is_path = path
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte));
+    [dns_subdomain(domain), unless(is_path, "Invalid path")].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::refusals;
+
+    #[test]
+    fn paths_are_absolute_and_as_strict_as_their_type() {
+        for (kind, path, refused) in [
+            ("Prefix", "/a/.b/c..", ""),
+            ("Prefix", "a", "Invalid path"),
+            ("Exact", "/a%2Fb", "Invalid path"),
+            ("Exact", "/a//..", "Invalid path, Invalid path"),
+            ("ImplementationSpecific", "/a//..", ""),
+            ("ImplementationSpecific", "a", "Invalid path"),
+            ("Regex", "a", "NotSupported pathType"),
+        ] {
+            let item =
+                json!({"pathType": kind, "path": path, "backend": {"resource": {"kind": "K", "name": "n"}}});
+            assert_eq!(refusals(route, &item, None), refused, "{item}");
+        }
+    }
+
+    #[test]
+    fn a_backend_leads_to_one_port() {
+        for (port, refused) in [
+            (json!({"number": 80}), ""),
+            (json!({}), "Required spec.defaultBackend"),
+            (json!({"name": "a", "number": 80}), "Invalid spec.defaultBackend"),
+            (
+                json!({"number": 70_000}),
+                "Invalid spec.defaultBackend.service.port.number",
+            ),
+        ] {
+            let ingress = json!({"spec": {"defaultBackend": {"service": {"name": "s", "port": port}}}});
+            assert_eq!(refusals(validate, &ingress, None), refused, "{ingress}");
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! NetworkPolicies.
+
+use serde_json::Value;
+
+use crate::formats::cidr;
+use crate::ip::{self, Network};
+use crate::paths::{self, Literal::Text};
+use crate::{Field, Generation, Strategy, default_field, field_mut};
+
+/// The lists of rules, and what each calls its peers.
+const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
+const TYPES: [&str; 2] = ["Ingress", "Egress"];
+
+/// The rules of NetworkPolicies.
+pub(crate) static NETWORK_POLICY: Strategy = Strategy {
+    default: Some(default),
+    validate: Some(validate),
+    warn: Some(|policy| {
+        each_rule(policy, |_, peers| {
+            peers.each(|peer| {
+                ip::warn_of_cidr(peer.at("ipBlock.cidr"));
+                peer.at("ipBlock.except").each(ip::warn_of_cidr);
+            });
+        });
+    }),
+    generation: Generation::Spec,
+    ..Strategy::PLAIN
+};
+
+fn default(policy: &mut Value) {
+    let Some(spec) = field_mut(policy, "spec") else {
+        return;
+    };
+    let types = if spec["egress"].is_null() {
+        &TYPES[..1]
+    } else {
+        &TYPES
+    };
+    default_field(spec, "policyTypes", types);
+    paths::fill(
+        spec,
+        &[
+            ("ingress.*.ports.*.protocol", Text("TCP")),
+            ("egress.*.ports.*.protocol", Text("TCP")),
+        ],
+    );
+}
+
+/// Visits the ports and the peers of every rule.
+fn each_rule(policy: Field, visit: fn(Field, Field)) {
+    for (direction, peers) in DIRECTIONS {
+        policy
+            .at("spec")
+            .at(direction)
+            .each(|rule| visit(rule.at("ports"), rule.at(peers)));
+    }
+}
+
+fn validate(policy: Field) {
+    policy.at("spec.podSelector").label_selector();
+    each_rule(policy, |ports, peers| {
+        ports.each(port_range);
+        peers.each(peer);
+    });
+    let types = policy.at("spec.policyTypes");
+    if types.len() > TYPES.len() {
+        return types.invalid("may not specify more than two policyTypes");
+    }
+    for kind in types.items() {
+        kind.one_of(&TYPES);
+    }
+}
+
+fn port_range(range: Field) {
+    range.at("protocol").one_of(&["TCP", "UDP", "SCTP"]);
+    let first = range.at("port").port();
+    let Some(last) = range.get("endPort") else { return };
+    if first.int().is_some() {
+        last.must(
+            last.int() >= first.int(),
+            "must be greater than or equal to `port`",
+        )
+        .port();
+    } else {
+        let state = if first.is_set() {
+            "non-numeric"
+        } else {
+            "not specified"
+        };
+        last.invalid(format_args!("may not be specified when `port` is {state}"));
+    }
+}
+
+fn peer(peer: Field) {
+    let selectors = ["podSelector", "namespaceSelector"].map(|name| peer.at(name).label_selector());
+    match (
+        selectors.iter().any(Field::is_set),
+        peer.at("ipBlock").then(block).is_set(),
+    ) {
+        (false, false) => peer.missing("must specify a peer"),
+        (true, true) => peer.forbidden("may not specify both ipBlock and another peer"),
+        (true, false) | (false, true) => {}
+    }
+}
+
+fn block(block: Field) {
+    let Some(whole) = Network::parse(block.at("cidr").required().is(cidr).text()) else {
+        return;
+    };
+    block.at("except").each(|except| {
+        let part = Network::parse(except.is(cidr).text());
+        except.must(
+            part.is_none_or(|part| whole.encloses(part)),
+            "must be a strict subset of `cidr`",
+        );
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::tests::refusals;
+
+    #[test]
+    fn a_range_of_ports_goes_up_from_a_number() {
+        for (port, refused) in [
+            (json!(80), ""),
+            (json!(81), "Invalid endPort"),
+            (json!("web"), "Invalid endPort"),
+        ] {
+            assert_eq!(
+                refusals(port_range, &json!({"port": port, "endPort": 80}), None),
+                refused
+            );
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Nodes. A kubelet registers one with its status.
+
+use std::collections::BTreeSet;
+
+use machinery::Cause;
+use serde_json::{Value, json};
+
+use crate::formats::{cidr, label_value, parse_cidr, qualified_name};
+use crate::pod::resources::quantity;
+use crate::{Field, Strategy, default_field, ip, paths, set_field};
+
+/// The rules of Nodes.
+pub(crate) static NODE: Strategy = Strategy {
+    default: Some(default),
+    create: Some(drop_dynamic_config),
+    update: Some(|new, _| drop_dynamic_config(new)),
+    update_status: Some(|new, _, _| drop_dynamic_config(new)),
+    validate: Some(validate),
+    validate_update: Some(validate_update),
+    validate_status: Some(validate_reported),
+    warn: Some(warn),
+    create_keeps_status: true,
+    ..Strategy::PLAIN
+};
+
+fn default(node: &mut Value) {
+    if let Some(status) = node.get_mut("status")
+        && let Some(capacity) = status.get("capacity").cloned()
+    {
+        default_field(status, "allocatable", capacity);
+    }
+    // Of the two fields the older one wins: a client that knows only that one may have changed it.
+    if let Some(spec) = node.get_mut("spec") {
+        let (single, first) = (spec["podCIDR"].clone(), spec["podCIDRs"][0].clone());
+        if single.is_null() {
+            set_field(spec, "podCIDR", first);
+        } else if single != first {
+            set_field(spec, "podCIDRs", json!([single]));
+        }
+    }
+}
+
+/// Kubelets no longer take their configuration from the API.
+fn drop_dynamic_config(node: &mut Value) {
+    paths::remove(node, &["spec.configSource", "status.config"]);
+}
+
+fn validate(node: Field) {
+    validate_reported(node);
+    taints(node.at("spec.taints").called("metadata.taints"));
+    node.at("status.nodeInfo.swap.capacity")
+        .called("metadata.nodeSwapStatus.capacity")
+        .positive();
+    let networks = node.at("spec.podCIDRs");
+    let is_ipv4 = |network: Field| Some(parse_cidr(network.is(cidr).text())?.0.is_ipv4());
+    let families: BTreeSet<_> = networks.items().map(is_ipv4).collect();
+    if networks.len() < 2 {
+        return;
+    }
+    let is_readable = !families.contains(&None);
+    if !is_readable {
+        let cause = Cause {
+            reason: "InternalError".to_owned(),
+            message: "Internal error: invalid PodCIDRs".to_owned(),
+            field: networks.to_string(),
+        };
+        networks.report(|problems| problems.extend(vec![cause]));
+    }
+    networks.must(
+        is_readable && families.len() == networks.len(),
+        "may specify no more than one CIDR for each IP family",
+    );
+}
+
+/// What a write to `status` can change.
+fn validate_reported(node: Field) {
+    scheduler_annotations(node.at("metadata.annotations"));
+    for list in [node.at("status.capacity"), node.at("status.allocatable")] {
+        for (name, amount) in list.entries() {
+            quantity(name, amount.called(name));
+        }
+    }
+    let (addresses, mut seen) = (node.at("status.addresses"), BTreeSet::new());
+    for address in addresses.items().filter(|_| node.is_update()) {
+        if !seen.insert((address.text_at("type"), address.text_at("address"))) {
+            address.duplicate();
+        }
+    }
+}
+
+fn validate_update(node: Field) {
+    for (path, name) in [("spec.podCIDRs", "podCIDR"), ("spec.providerID", "providerID")] {
+        let field = node.at(path);
+        if field.changed() && !field.old().is_null() {
+            field.forbidden(format_args!(
+                "node updates may not change {name} except from \"\" to valid"
+            ));
+        }
+    }
+    let external = node.at("spec.externalID");
+    if external.changed() {
+        external.forbidden("may not be updated");
+    }
+}
+
+fn taints(taints: Field) {
+    let mut seen = BTreeSet::new();
+    for taint in taints.items() {
+        taint.at("key").or_empty().is(qualified_name);
+        taint.at("value").is(label_value);
+        taint
+            .at("effect")
+            .required()
+            .one_of(&["NoSchedule", "PreferNoSchedule", "NoExecute"]);
+        if !seen.insert((taint.text_at("key"), taint.text_at("effect"))) {
+            taint.duplicate();
+        }
+    }
+}
+
+/// Two annotations hold JSON, from before there were fields for it.
+fn scheduler_annotations(annotations: Field) {
+    const TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
+    const AVOID: &str = "scheduler.alpha.kubernetes.io/preferAvoidPods";
+    let read = |key: &str, has_shape: fn(&Value) -> bool, place: Field| {
+        let text = annotations.value[key].as_str().filter(|text| !text.is_empty());
+        let value = text.map_or(Some(Value::Null), |text| serde_json::from_str(text).ok());
+        let value = value.filter(|value| value.is_null() || has_shape(value));
+        place
+            .holding(&json!(key))
+            .must(value.is_some(), "does not hold JSON of its type");
+        value.unwrap_or_default()
+    };
+    taints(
+        annotations
+            .at(TAINTS)
+            .holding(&read(TAINTS, Value::is_array, annotations)),
+    );
+    let avoided = read(AVOID, Value::is_object, annotations.at("AvoidPods"));
+    annotations
+        .at(AVOID)
+        .holding(&avoided["preferAvoidPods"])
+        .each(|entry| {
+            entry
+                .at("podSignature.podController")
+                .called("PodSignature")
+                .required()
+                .then(|owner| {
+                    let flag = owner.at("controller").called("PodController.Controller");
+                    flag.must(flag.is_true(), "must point to a controller");
+                });
+        });
+}
+
+fn warn(node: Field) {
+    node.at("spec.externalID")
+        .then(|id| id.warn("this field is deprecated, and is unused by Kubernetes"));
+    node.at("spec.podCIDRs").each(ip::warn_of_cidr);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::refusals;
+
+    #[test]
+    fn what_a_node_was_given_is_set_once() {
+        let node = |network: &str| {
+            let mut node = json!({"spec": {"podCIDR": network, "podCIDRs": ["10.0.0.0/24"]}});
+            default(&mut node);
+            node
+        };
+        let old = node("10.0.0.0/24");
+        assert_eq!(refusals(validate_update, &old, Some(&json!({}))), "");
+        assert_eq!(
+            refusals(validate_update, &node("10.0.1.0/24"), Some(&old)),
+            "Forbidden spec.podCIDRs"
+        );
+    }
+
+    #[test]
+    fn taints_differ_in_key_or_effect() {
+        let taints =
+            ["NoSchedule", "NoExecute", "NoSchedule"].map(|effect| json!({"key": "a", "effect": effect}));
+        assert_eq!(
+            refusals(validate, &json!({"spec": {"taints": taints}}), None),
+            "Duplicate metadata.taints[2]"
+        );
+    }
+}

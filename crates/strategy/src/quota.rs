@@ -1,0 +1,318 @@
+//! LimitRanges and ResourceQuotas, as objects: nothing here holds a pod to them.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use crate::formats::{qualified_name, unless};
+use crate::pod::resources::{container_resource, is_extended, quantity, resource_name};
+use crate::{Field, Strategy, default_object, field_mut, items_mut, set_field};
+
+/// The rules of LimitRanges.
+pub(crate) static LIMIT_RANGE: Strategy = Strategy {
+    default: Some(|range| items_mut(range, &["spec", "limits"]).for_each(default_limit)),
+    create: Some(|range| {
+        if let Some(metadata) = range
+            .get_mut("metadata")
+            .filter(|metadata| metadata["name"].is_null())
+        {
+            let uid = metadata["uid"].clone();
+            set_field(metadata, "name", uid);
+        }
+    }),
+    validate: Some(|range| {
+        range.at("spec.limits").distinct_by("type").each(limit);
+    }),
+    create_on_update: true,
+    ..Strategy::PLAIN
+};
+
+/// The rules of ResourceQuotas.
+pub(crate) static RESOURCE_QUOTA: Strategy = Strategy {
+    create: Some(|quota| set_field(quota, "status", json!({}))),
+    validate: Some(validate_quota),
+    validate_update: Some(|quota| {
+        let scopes = quota.at("spec.scopes");
+        scopes.must(
+            texts(scopes) == texts(scopes.holding(scopes.old())),
+            "field is immutable",
+        );
+    }),
+    validate_status: Some(|quota| {
+        amounts(quota.at("status.hard"));
+        amounts(quota.at("status.used"));
+    }),
+    returns_deleted: true,
+    ..Strategy::PLAIN
+};
+
+/// Pairs of a limit's maps of which the first may not exceed the second, and the one that is blamed.
+const ORDER: [(&str, &str, &str); 6] = [
+    ("min", "max", "min"),
+    ("min", "defaultRequest", "defaultRequest"),
+    ("defaultRequest", "max", "defaultRequest"),
+    ("defaultRequest", "default", "defaultRequest"),
+    ("min", "default", "default"),
+    ("default", "max", "default"),
+];
+
+const OF_PODS: &[&str] = &[
+    "pods",
+    "cpu",
+    "memory",
+    "requests.cpu",
+    "requests.memory",
+    "limits.cpu",
+    "limits.memory",
+];
+const OF_CLAIMS: &[&str] = &["persistentvolumeclaims", "requests.storage"];
+const OF_NO_SCOPE: &[&str] = &[
+    "ephemeral-storage",
+    "requests.ephemeral-storage",
+    "limits.ephemeral-storage",
+    "configmaps",
+    "replicationcontrollers",
+    "resourcequotas",
+    "secrets",
+    "services",
+    "services.loadbalancers",
+    "services.nodeports",
+];
+
+/// Each scope with the standard resources that it can be applied to.
+const SCOPES: [(&str, &[&str]); 7] = [
+    ("BestEffort", &["pods"]),
+    ("NotBestEffort", OF_PODS),
+    ("Terminating", OF_PODS),
+    ("NotTerminating", OF_PODS),
+    ("CrossNamespacePodAffinity", OF_PODS),
+    ("PriorityClass", OF_PODS),
+    ("VolumeAttributesClass", OF_CLAIMS),
+];
+
+fn is_standard(name: &str) -> bool {
+    [OF_PODS, OF_CLAIMS, OF_NO_SCOPE]
+        .iter()
+        .any(|names| names.contains(&name))
+        || name
+            .strip_prefix("requests.")
+            .unwrap_or(name)
+            .starts_with("hugepages-")
+}
+
+fn default_limit(limit: &mut Value) {
+    if limit["type"] != "Container" {
+        return;
+    }
+    for (from, to) in [
+        ("max", "default"),
+        ("default", "defaultRequest"),
+        ("min", "defaultRequest"),
+    ] {
+        if let Some(values) = limit.get(from).cloned()
+            && let Some(map) = field_mut(limit, to)
+        {
+            default_object(map, values);
+        }
+    }
+}
+
+fn limit(limit: Field) {
+    let kind = limit.text_at("type");
+    limit.at("type").or_empty().is(qualified_name).must(
+        kind.contains('/') || matches!(kind, "Pod" | "Container" | "PersistentVolumeClaim"),
+        "must be a standard limit type or fully qualified",
+    );
+    if kind == "PersistentVolumeClaim" && limit.count_of(&["min.storage", "max.storage"]) == 0 {
+        limit
+            .at("limits")
+            .missing("either minimum or maximum storage value is required, but neither was provided");
+    }
+    let applies = |map: &str| kind != "Pod" || !map.starts_with("default");
+    let format = if matches!(kind, "Pod" | "Container") {
+        container_resource
+    } else {
+        resource_name
+    };
+    for map in ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"] {
+        if applies(map) {
+            for (name, amount) in limit.at(map).entries() {
+                amount.with_text(name, format);
+            }
+        } else {
+            limit.at(map).absent("may not be specified when `type` is 'Pod'");
+        }
+    }
+    for (low, high, blamed) in ORDER {
+        if applies(low) && applies(high) {
+            ordered(limit, low, high, blamed);
+        }
+    }
+    for (name, ratio) in limit.at("maxLimitRequestRatio").entries() {
+        reachable_ratio(limit, name, ratio);
+    }
+}
+
+fn ordered(limit: Field, low: &str, high: &str, blamed: &str) {
+    let is_request_to_limit = (low, high) == ("defaultRequest", "default");
+    let words = |map| match map {
+        "defaultRequest" => "default request",
+        "default" if is_request_to_limit => "default limit",
+        other => other,
+    };
+    for (name, place) in limit.at(blamed).entries() {
+        let [Some(less), Some(more)] = [low, high].map(|map| limit.at(map).key(name).quantity()) else {
+            continue;
+        };
+        place.must(
+            less <= more,
+            format_args!(
+                "{} value {less} is greater than {} value {more}",
+                words(low),
+                words(high)
+            ),
+        );
+        if is_request_to_limit && (is_extended(name) || name.starts_with("hugepages-")) {
+            place.must(
+                less == more,
+                format_args!("default value {more} must equal to defaultRequest value {less} in {name}"),
+            );
+        }
+    }
+}
+
+fn reachable_ratio(limit: Field, name: &str, place: Field) {
+    let Some(ratio) = place.quantity() else { return };
+    place.must(
+        ratio.milli() >= 1_000,
+        format_args!("ratio {ratio} is less than 1"),
+    );
+    if let [Some(min), Some(max)] = ["min", "max"].map(|map| limit.at(map).key(name).quantity()) {
+        let most = max.milli() as f64 / min.milli() as f64;
+        if ratio.milli() as f64 / 1_000.0 > most {
+            place.invalid(format_args!("ratio {ratio} is greater than max/min = {most:.6}"));
+        }
+    }
+}
+
+fn amounts(map: Field) {
+    for (name, amount) in map.entries() {
+        amount.with_text(name, resource_name).with_text(name, |name| {
+            unless(
+                name.contains('/') || is_standard(name),
+                "must be a standard resource for quota",
+            )
+        });
+        quantity(name, amount);
+    }
+}
+
+fn texts(list: Field<'_>) -> BTreeSet<&str> {
+    list.list().iter().filter_map(Value::as_str).collect()
+}
+
+fn is_scope(name: &str) -> bool {
+    SCOPES.iter().any(|(scope, _)| *scope == name)
+}
+
+fn validate_quota(quota: Field) {
+    let (hard, scopes) = (quota.at("spec.hard"), quota.at("spec.scopes"));
+    amounts(hard);
+    scopes.must(texts(scopes).into_iter().all(is_scope), "unsupported scope");
+    applicable(scopes, &texts(scopes), hard);
+    let expressions = quota.at("spec.scopeSelector.matchExpressions");
+    for expression in expressions.list() {
+        scope_expression(expressions.holding(expression));
+    }
+    let named = expressions
+        .items()
+        .map(|item| item.text_at("scopeName"))
+        .collect();
+    applicable(expressions, &named, hard);
+}
+
+/// Some scopes go with one another, and with what is limited.
+fn applicable(place: Field, scopes: &BTreeSet<&str>, hard: Field) {
+    for (scope, resources) in SCOPES.iter().filter(|(scope, _)| scopes.contains(scope)) {
+        let fits = hard
+            .entries()
+            .all(|(name, _)| resources.contains(&name) || !is_standard(name));
+        let is_contradicted = scope
+            .strip_prefix("Not")
+            .is_some_and(|opposite| scopes.contains(opposite));
+        place
+            .must(fits, "unsupported scope applied to resource")
+            .must(!is_contradicted, "conflicting scopes");
+    }
+}
+
+fn scope_expression(expression: Field) {
+    let scope = expression.text_at("scopeName");
+    let (operator, values) = (expression.at("operator").or_empty(), expression.at("values"));
+    expression
+        .at("scopeName")
+        .must(is_scope(scope), "unsupported scope");
+    // Only classes have names to compare.
+    operator.must(
+        operator.text() == "Exists" || scope.ends_with("Class") || !is_scope(scope),
+        format_args!("must be 'Exists' when scope is {scope}"),
+    );
+    match operator.text() {
+        "In" | "NotIn" => {
+            values.required_as(
+                "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector",
+            );
+        }
+        "Exists" | "DoesNotExist" => {
+            values.must(
+                values.is_empty(),
+                "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector",
+            );
+        }
+        _ => operator.invalid("not a valid selector operator"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::refusals;
+
+    #[test]
+    fn the_bounds_of_a_container_are_in_order() {
+        for (map, cpu, refused) in [
+            ("default", "2", ""),
+            (
+                "default",
+                "4",
+                "Invalid defaultRequest[cpu], Invalid default[cpu]",
+            ),
+            ("defaultRequest", "1m", "Invalid defaultRequest[cpu]"),
+            ("maxLimitRequestRatio", "30", ""),
+            ("maxLimitRequestRatio", "31", "Invalid maxLimitRequestRatio[cpu]"),
+        ] {
+            let mut item =
+                json!({"type": "Container", "min": {"cpu": "100m"}, "max": {"cpu": "3"}, map: {"cpu": cpu}});
+            default_limit(&mut item);
+            assert_eq!(refusals(limit, &item, None), refused, "{item}");
+        }
+    }
+
+    #[test]
+    fn scopes_fit_the_resources_and_each_other() {
+        for (resource, scopes, refused) in [
+            ("cpu", json!(["NotBestEffort"]), ""),
+            ("count/jobs.batch", json!(["BestEffort"]), ""),
+            ("cpu", json!(["BestEffort"]), "Invalid spec.scopes"),
+            (
+                "pods",
+                json!(["Terminating", "NotTerminating"]),
+                "Invalid spec.scopes",
+            ),
+            ("storage", json!([]), "Invalid spec.hard[storage]"),
+        ] {
+            let quota = json!({"spec": {"hard": {resource: "1"}, "scopes": scopes}});
+            assert_eq!(refusals(validate_quota, &quota, None), refused, "{quota}");
+        }
+    }
+}

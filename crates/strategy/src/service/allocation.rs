@@ -1,0 +1,234 @@
+//! Which cluster IP and node ports a Service gets, given what is taken. Entry: [`Pool::assign`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::ops::Range;
+
+use machinery::Cause;
+use serde_json::{Value, json};
+
+use super::{
+    families, has_cluster_ip, has_health_check, is_given_node_ports, may_have_node_ports, node_ports, ports,
+};
+use crate::formats::parse_ip;
+use crate::ip::Network;
+use crate::{items_mut, set_field};
+
+const NODE_PORTS: Range<u32> = 30_000..32_768;
+/// So many of the lowest node ports are drawn last, so that those who ask for one find it free (KEP-3668).
+const STATIC_PORTS: u32 = 86;
+
+/// What only one Service can have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Claim {
+    /// A cluster IP.
+    Address(Ipv4Addr),
+    /// A port on every node, for all protocols.
+    NodePort(u32),
+}
+
+impl Claim {
+    /// The claim to an address, if the text is one of the cluster's family.
+    pub fn address(text: &str) -> Option<Self> {
+        ipv4(parse_ip(text)?).map(Self::Address)
+    }
+}
+
+fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
+    match address {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    }
+}
+
+/// What the spec of a stored Service holds.
+pub fn claims(spec: &Value) -> impl Iterator<Item = Claim> + use<> {
+    let numbers = held_ports(spec)
+        .into_iter()
+        .chain(spec["healthCheckNodePort"].as_i64());
+    let ports = numbers
+        .filter_map(|number| u32::try_from(number).ok())
+        .map(Claim::NodePort);
+    ports.chain(spec["clusterIP"].as_str().and_then(Claim::address))
+}
+
+/// An ExternalName Service may name node ports, but has none.
+fn held_ports(spec: &Value) -> BTreeSet<i64> {
+    if may_have_node_ports(spec) {
+        node_ports(spec)
+    } else {
+        BTreeSet::new()
+    }
+}
+
+/// Why a Service does not get what it needs.
+#[derive(Debug, Clone)]
+pub enum Refusal {
+    /// Some of its fields ask for what it cannot have.
+    Invalid(Vec<Cause>),
+    /// Kubernetes blames no field for this, and answers with an internal error.
+    Failed(String),
+}
+
+/// What there is to give.
+#[derive(Debug, Clone, Copy)]
+pub struct Pool<'a> {
+    /// The networks of cluster IPs, in the order in which they are used up. Those of IPv6 are passed over.
+    pub networks: &'a [String],
+    /// What is not free.
+    pub taken: &'a BTreeSet<Claim>,
+    /// Picks where the search for something free starts.
+    pub random: u32,
+}
+
+impl Pool<'_> {
+    /// Completes the spec of a Service, which replaces `before` unless that is null; tells what it newly holds.
+    ///
+    /// # Errors
+    /// The first thing that it cannot have. The spec is then half done.
+    pub fn assign(self, spec: &mut Value, before: &Value) -> Result<BTreeSet<Claim>, Refusal> {
+        let mut draw = Draw {
+            pool: self,
+            drawn: BTreeSet::new(),
+        };
+        if has_cluster_ip(spec) {
+            families::settle(spec, before)?;
+            if before["clusterIP"].is_null() && spec["clusterIP"] != "None" {
+                draw.cluster_ip(spec)?;
+            }
+        }
+        if may_have_node_ports(spec) {
+            draw.node_ports(spec, before)?;
+        }
+        if has_health_check(spec) && before["healthCheckNodePort"].is_null() {
+            draw.health_check(spec)?;
+        }
+        Ok(draw.drawn)
+    }
+}
+
+/// What one Service has taken out of a pool so far.
+struct Draw<'a> {
+    pool: Pool<'a>,
+    drawn: BTreeSet<Claim>,
+}
+
+impl Draw<'_> {
+    fn take(&mut self, claim: Claim) -> bool {
+        !self.pool.taken.contains(&claim) && self.drawn.insert(claim)
+    }
+
+    /// Takes any number of a range, one of the lowest `spared` only if no other is free.
+    fn any(&mut self, range: Range<u32>, spared: u32, claim: fn(u32) -> Claim) -> Option<u32> {
+        let low = range.start.saturating_add(spared).min(range.end);
+        let start = low + self.pool.random.checked_rem(range.end - low).unwrap_or(0);
+        (start..range.end)
+            .chain(low..start)
+            .chain(range.start..low)
+            .find(|number| self.take(claim(*number)))
+    }
+
+    fn cluster_ip(&mut self, spec: &mut Value) -> Result<(), Refusal> {
+        let mut ranges = self.pool.networks.iter().filter_map(|network| hosts(network));
+        if let Some(wanted) = spec["clusterIP"].as_str().and_then(parse_ip).and_then(ipv4) {
+            let why = if !ranges.any(|range| range.contains(&wanted.to_bits())) {
+                "the provided network does not match the current range"
+            } else if self.take(Claim::Address(wanted)) {
+                return Ok(());
+            } else {
+                "provided IP is already allocated"
+            };
+            let why = format!("failed to allocate IP {wanted}: {why}");
+            return Err(Refusal::Invalid(vec![Cause::invalid(
+                "spec.clusterIPs",
+                &spec["clusterIPs"],
+                &why,
+            )]));
+        }
+        let free = ranges.find_map(|range| {
+            // The band that KEP-3070 leaves to well-known addresses.
+            let spared = (range.end - range.start).div_ceil(16).clamp(16, 256);
+            self.any(range, spared, |bits| Claim::Address(bits.into()))
+        });
+        let address = Ipv4Addr::from(free.ok_or_else(|| full("serviceIP"))?).to_string();
+        set_field(spec, "clusterIPs", json!([address]));
+        set_field(spec, "clusterIP", address);
+        Ok(())
+    }
+
+    fn node_ports(&mut self, spec: &mut Value, before: &Value) -> Result<(), Refusal> {
+        let (is_given, is_new) = (is_given_node_ports(spec), before.is_null());
+        // In a new Service the protocols of one port share a node port, and no others do.
+        let group = |port: &Value| port["port"].as_i64().filter(|_| is_new);
+        let mut shared: BTreeMap<i64, i64> = ports(spec)
+            .rev()
+            .filter_map(|port| group(port).zip(port["nodePort"].as_i64()))
+            .collect();
+        let mut own: BTreeSet<_> = held_ports(before)
+            .into_iter()
+            .map(|number| (None, number))
+            .collect();
+        for (index, port) in items_mut(spec, &["ports"]).enumerate() {
+            let (group, named) = (group(port), port["nodePort"].as_i64());
+            if named.is_none() && !is_given {
+                continue;
+            }
+            let number = match named.or_else(|| shared.get(&group?).copied()) {
+                Some(number) if own.contains(&(group, number)) => number,
+                Some(number) => self.this_port(number).map_err(|why| {
+                    let path = format!("spec.ports[{index}].nodePort");
+                    Refusal::Invalid(vec![Cause::invalid(&path, &json!(number), why)])
+                })?,
+                None => {
+                    let number = self.any_port()?;
+                    shared.extend(group.zip(Some(number)));
+                    number
+                }
+            };
+            own.insert((group, number));
+            set_field(port, "nodePort", number);
+        }
+        Ok(())
+    }
+
+    fn health_check(&mut self, spec: &mut Value) -> Result<(), Refusal> {
+        let number = match spec["healthCheckNodePort"].as_i64() {
+            Some(number) => self.this_port(number).map_err(|why| {
+                Refusal::Failed(format!(
+                    "failed to allocate requested HealthCheck NodePort {number}: {why}"
+                ))
+            })?,
+            None => self.any_port()?,
+        };
+        set_field(spec, "healthCheckNodePort", number);
+        Ok(())
+    }
+
+    fn this_port(&mut self, number: i64) -> Result<i64, &'static str> {
+        let port = u32::try_from(number)
+            .ok()
+            .filter(|port| NODE_PORTS.contains(port));
+        let port =
+            port.ok_or("provided port is not in the valid range. The range of valid ports is 30000-32767")?;
+        self.take(Claim::NodePort(port))
+            .then_some(number)
+            .ok_or("provided port is already allocated")
+    }
+
+    fn any_port(&mut self) -> Result<i64, Refusal> {
+        self.any(NODE_PORTS, STATIC_PORTS, Claim::NodePort)
+            .map(i64::from)
+            .ok_or_else(|| full("nodePort"))
+    }
+}
+
+fn full(what: &str) -> Refusal {
+    Refusal::Failed(format!("failed to allocate a {what}: range is full"))
+}
+
+/// The addresses of an IPv4 network but its first and its last.
+fn hosts(network: &str) -> Option<Range<u32>> {
+    let Network { first, prefix } = Network::parse(network)?;
+    let first = ipv4(first)?.to_bits();
+    (prefix < 31).then(|| first + 1..first | (u32::MAX >> prefix))
+}

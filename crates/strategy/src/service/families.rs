@@ -1,0 +1,142 @@
+//! The IP families of a Service, in a cluster that has IPv4 alone.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::Refusal;
+use crate::formats::{self, parse_ip};
+use crate::{Field, Problems, Rule, default_field, ip, set_field};
+
+const SINGLE: &str = "SingleStack";
+const REQUIRE_DUAL: &str = "RequireDualStack";
+
+/// Without an address and a selector only its author knows where a Service leads: it may have any family.
+fn is_manual(spec: &Value) -> bool {
+    spec["clusterIP"] == "None" && spec["selector"].is_null()
+}
+
+/// Fills in `ipFamilyPolicy` and `ipFamilies`, or refuses at the first of three stages that finds a fault.
+pub(super) fn settle(spec: &mut Value, before: &Value) -> Result<(), Refusal> {
+    let is_manual = is_manual(spec);
+    default_field(
+        spec,
+        "ipFamilyPolicy",
+        if is_manual { REQUIRE_DUAL } else { SINGLE },
+    );
+    let is_single = spec["ipFamilyPolicy"] == SINGLE;
+    if is_single
+        && spec["ipFamilies"] == before["ipFamilies"]
+        && let Some(families) = spec.get_mut("ipFamilies").and_then(Value::as_array_mut)
+    {
+        families.truncate(1);
+    }
+    let (new, old) = (json!({"spec": spec}), json!({"spec": before}));
+    for stage in [well_formed as Rule, consistent, available] {
+        let mut problems = Problems::default();
+        problems.check(&new, Some(&old), |service| stage(service.at("spec")));
+        if problems.count() > 0 {
+            return Err(Refusal::Invalid(problems.into_causes()));
+        }
+    }
+    let families = if spec["ipFamilies"][0] == "IPv6" {
+        ["IPv6", "IPv4"]
+    } else {
+        ["IPv4", "IPv6"]
+    };
+    let is_dual = is_manual && !is_single || !spec["ipFamilies"][1].is_null();
+    set_field(spec, "ipFamilies", &families[..=usize::from(is_dual)]);
+    Ok(())
+}
+
+fn family_of(address: Field) -> Option<&'static str> {
+    parse_ip(address.text()).map(ip::family)
+}
+
+fn well_formed(spec: Field) {
+    let (addresses, families) = (spec.at("clusterIPs"), spec.at("ipFamilies"));
+    match spec.get("clusterIP") {
+        Some(first) => addresses.must(
+            addresses.item(0).value == first.value,
+            "first value must match `clusterIP`",
+        ),
+        None => addresses.must(
+            addresses.is_empty(),
+            "must be empty when `clusterIP` is not specified",
+        ),
+    };
+    families.unique().each(|family| {
+        family.one_of(&["IPv4", "IPv6"]);
+    });
+    spec.at("ipFamilyPolicy")
+        .one_of(&["PreferDualStack", REQUIRE_DUAL, SINGLE]);
+    let is_headless = addresses.item(0).text() == "None";
+    for address in addresses.items().skip(usize::from(is_headless)) {
+        address.is(formats::ip);
+    }
+    addresses
+        .must(
+            !is_headless || addresses.len() == 1,
+            "'None' must be the first and only value",
+        )
+        .must(addresses.len() <= 2, "may only hold up to 2 values");
+    let Some(found) = addresses.items().map(family_of).collect::<Option<BTreeSet<_>>>() else {
+        return;
+    };
+    addresses.must(
+        found.len() == addresses.len(),
+        "may specify no more than one IP for each IP family",
+    );
+    for (index, address) in addresses.items().enumerate() {
+        if let wanted @ ("IPv4" | "IPv6") = families.item(index).text() {
+            address.must(
+                family_of(address) == Some(wanted),
+                format_args!("expected an {wanted} value as indicated by `ipFamilies[{index}]`"),
+            );
+        }
+    }
+}
+
+fn consistent(spec: Field) {
+    let (policy, addresses, families) = (
+        spec.at("ipFamilyPolicy"),
+        spec.at("clusterIPs"),
+        spec.at("ipFamilies"),
+    );
+    if policy.text() == SINGLE {
+        for (list, what) in [(addresses, "cluster IPs"), (families, "IP families")] {
+            policy.must(
+                list.len() < 2,
+                format_args!(
+                    "must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified"
+                ),
+            );
+        }
+    } else if families.len() == 1 && !families.old()[1].is_null() {
+        policy.invalid("must be 'SingleStack' to release the secondary IP family");
+    }
+    for address in addresses.items().skip(families.len()) {
+        address.holding(addresses.value).must(
+            family_of(address) != Some("IPv6"),
+            "IPv6 is not configured on this cluster",
+        );
+    }
+}
+
+fn available(spec: Field) {
+    let policy = spec.at("ipFamilyPolicy");
+    let is_as_preferred = policy.text() == "PreferDualStack"
+        && !["type", "clusterIPs", "ipFamilies", "ipFamilyPolicy"]
+            .iter()
+            .any(|field| spec.at(field).changed());
+    if is_manual(spec.value) || is_as_preferred {
+        return;
+    }
+    policy.must(
+        policy.text() != REQUIRE_DUAL,
+        "this cluster is not configured for dual-stack services",
+    );
+    spec.at("ipFamilies").each(|family| {
+        family.must(family.text() == "IPv4", "not configured on this cluster");
+    });
+}

@@ -1,0 +1,203 @@
+//! Services: their defaults, and what an update takes over or drops. Between preparation and validation the server
+//! gives them addresses and ports out of a [`Pool`].
+
+mod allocation;
+mod families;
+#[cfg(test)]
+mod tests;
+mod validation;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+pub use allocation::{Claim, Pool, Refusal, claims};
+
+use crate::formats::dns1035_label;
+use crate::{Strategy, default_field, field_mut, ip, items_mut, set_field};
+
+/// The rules of Services.
+pub(crate) static SERVICE: Strategy = Strategy {
+    name: dns1035_label,
+    default: Some(default),
+    create: Some(create),
+    update: Some(update),
+    validate: Some(validation::validate),
+    validate_update: Some(validation::validate_update),
+    validate_status: Some(validation::validate_status),
+    warn: Some(validation::warn),
+    warn_status: Some(ip::warn_of_load_balancer),
+    returns_deleted: true,
+    create_on_update: true,
+    ..Strategy::PLAIN
+};
+
+/// Whether a spec has some property.
+type Property = fn(&Value) -> bool;
+
+/// Fields that only Services with a property have. They go with it, unless the same update changes them.
+const DEPENDENT: [(Property, &[&str]); 7] = [
+    (has_cluster_ip, &["clusterIP", "clusterIPs"]),
+    (has_cluster_ip, &["ipFamilies"]),
+    (has_cluster_ip, &["ipFamilyPolicy"]),
+    (has_health_check, &["healthCheckNodePort"]),
+    (is_balanced, &["allocateLoadBalancerNodePorts"]),
+    (is_balanced, &["loadBalancerClass"]),
+    (is_external, &["externalTrafficPolicy"]),
+];
+
+/// Fields that the server decides. An update that leaves one out keeps it, while the property lasts.
+const DECIDED: [(Property, &str); 4] = [
+    (has_cluster_ip, "clusterIP"),
+    (has_cluster_ip, "clusterIPs"),
+    (has_cluster_ip, "ipFamilyPolicy"),
+    (has_health_check, "healthCheckNodePort"),
+];
+
+fn has_cluster_ip(spec: &Value) -> bool {
+    spec["type"] != "ExternalName"
+}
+
+fn is_headless(spec: &Value) -> bool {
+    spec["clusterIPs"][0] == "None" && spec["clusterIPs"][1].is_null()
+}
+
+fn is_balanced(spec: &Value) -> bool {
+    spec["type"] == "LoadBalancer"
+}
+
+fn may_have_node_ports(spec: &Value) -> bool {
+    spec["type"] == "NodePort" || is_balanced(spec)
+}
+
+fn is_given_node_ports(spec: &Value) -> bool {
+    spec["type"] == "NodePort" || is_balanced(spec) && spec["allocateLoadBalancerNodePorts"] != false
+}
+
+fn has_health_check(spec: &Value) -> bool {
+    is_balanced(spec) && spec["externalTrafficPolicy"] == "Local"
+}
+
+/// Whether it is reached from outside the cluster.
+fn is_external(spec: &Value) -> bool {
+    may_have_node_ports(spec) || spec["type"] == "ClusterIP" && !spec["externalIPs"].is_null()
+}
+
+fn ports(spec: &Value) -> impl DoubleEndedIterator<Item = &Value> {
+    spec["ports"].as_array().into_iter().flatten()
+}
+
+fn node_ports(spec: &Value) -> BTreeSet<i64> {
+    ports(spec).filter_map(|port| port["nodePort"].as_i64()).collect()
+}
+
+fn default(service: &mut Value) {
+    let Some(spec) = field_mut(service, "spec") else {
+        return;
+    };
+    default_field(spec, "type", "ClusterIP");
+    default_field(spec, "sessionAffinity", "None");
+    if spec["sessionAffinity"] == "None" {
+        set_field(spec, "sessionAffinityConfig", Value::Null);
+    } else if spec["sessionAffinity"] == "ClientIP"
+        && let Some(config) =
+            field_mut(spec, "sessionAffinityConfig").and_then(|config| field_mut(config, "clientIP"))
+    {
+        default_field(config, "timeoutSeconds", 3 * 60 * 60);
+    }
+    for port in items_mut(spec, &["ports"]) {
+        default_field(port, "protocol", "TCP");
+        let (target, number) = (&port["targetPort"], port["port"].as_i64().unwrap_or(0));
+        if target.is_null() || target == 0 || target == "" {
+            set_field(port, "targetPort", number);
+        }
+    }
+    if is_external(spec) {
+        default_field(spec, "externalTrafficPolicy", "Cluster");
+    }
+    if has_cluster_ip(spec) {
+        default_field(spec, "internalTrafficPolicy", "Cluster");
+    }
+    if is_balanced(spec) {
+        default_field(spec, "allocateLoadBalancerNodePorts", true);
+        for ingress in items_mut(service, &["status", "loadBalancer", "ingress"])
+            .filter(|ingress| ingress["ip"].is_string())
+        {
+            default_field(ingress, "ipMode", "VIP");
+        }
+    }
+}
+
+fn create(service: &mut Value) {
+    set_field(service, "status", json!({"loadBalancer": {}}));
+    if let Some(spec) = service.get_mut("spec") {
+        align(spec, &Value::Null);
+    }
+}
+
+fn update(new: &mut Value, old: &Value) {
+    let (Some(spec), before) = (new.get_mut("spec"), &old["spec"]) else {
+        return;
+    };
+    for (has, field) in DECIDED {
+        if has(before) && has(spec) && spec[field].is_null() {
+            set_field(spec, field, before[field].clone());
+        }
+    }
+    align(spec, before);
+    for (has, fields) in DEPENDENT {
+        if has(before) && !has(spec) && fields.iter().all(|field| spec[field] == before[field]) {
+            for field in fields {
+                set_field(spec, field, Value::Null);
+            }
+        }
+    }
+    carry_node_ports(spec, before);
+    if !is_balanced(spec)
+        && let Some(status) = field_mut(new, "status")
+    {
+        set_field(status, "loadBalancer", json!({}));
+    }
+}
+
+/// Lets `clusterIPs` follow `clusterIP` for clients that know only the latter, and drops a policy without effect.
+fn align(spec: &mut Value, before: &Value) {
+    if spec["clusterIPs"] == before["clusterIPs"] || spec["clusterIPs"].is_null() {
+        let list = spec.get("clusterIP").map(|address| json!([address]));
+        set_field(spec, "clusterIPs", list);
+    }
+    let is_policy = validation::POLICIES
+        .iter()
+        .any(|policy| spec["internalTrafficPolicy"] == *policy);
+    if is_policy && !has_cluster_ip(spec) {
+        set_field(spec, "internalTrafficPolicy", Value::Null);
+    }
+}
+
+/// Node ports stay with the names of their ports, or go with the type.
+fn carry_node_ports(spec: &mut Value, before: &Value) {
+    let named = node_ports(spec);
+    if is_given_node_ports(before) && is_given_node_ports(spec) {
+        let spare: BTreeMap<&str, i64> = ports(before)
+            .filter_map(|port| {
+                Some((
+                    port["name"].as_str().unwrap_or_default(),
+                    port["nodePort"].as_i64()?,
+                ))
+            })
+            .filter(|(_, number)| !named.contains(number))
+            .collect();
+        for port in items_mut(spec, &["ports"]) {
+            if let Some(number) = spare.get(port["name"].as_str().unwrap_or_default()).copied() {
+                default_field(port, "nodePort", number);
+            }
+        }
+    } else if may_have_node_ports(before)
+        && !may_have_node_ports(spec)
+        && named.is_subset(&node_ports(before))
+    {
+        for port in items_mut(spec, &["ports"]) {
+            set_field(port, "nodePort", Value::Null);
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Services on their way through preparation, allocation and validation.
+
+use super::*;
+use crate::Problems;
+
+/// The spec as it is stored, or the fields that it is refused for.
+fn write(spec: &Value, before: Option<&Value>, taken: &mut BTreeSet<Claim>) -> Result<Value, String> {
+    let fields = |causes: Vec<machinery::Cause>| {
+        causes
+            .into_iter()
+            .map(|cause| cause.field)
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
+    let (mut new, old) = (json!({"spec": spec}), json!({"spec": before}));
+    default_field(&mut new["spec"], "ports", json!([{"port": 80}]));
+    default(&mut new);
+    match before {
+        Some(_) => update(&mut new, &old),
+        None => create(&mut new),
+    }
+    let networks = ["10.0.0.0/30", "fd00::/112", "10.9.9.9/32", "10.1.0.0/27"].map(String::from);
+    let pool = Pool {
+        networks: &networks,
+        taken,
+        random: 7,
+    };
+    let drawn = pool
+        .assign(&mut new["spec"], &old["spec"])
+        .map_err(|refusal| match refusal {
+            Refusal::Invalid(causes) => fields(causes),
+            Refusal::Failed(why) => why,
+        })?;
+    let mut problems = Problems::default();
+    problems.check(&new, Some(&old), validation::validate);
+    problems.check(&new, Some(&old), validation::validate_update);
+    if problems.count() > 0 {
+        return Err(fields(problems.into_causes()));
+    }
+    taken.extend(drawn);
+    Ok(new["spec"].take())
+}
+
+#[test]
+fn networks_are_used_up_in_order_and_their_lowest_addresses_last() {
+    let mut taken = BTreeSet::new();
+    let all: Vec<Value> = (0..32)
+        .map(|_| write(&json!({}), None, &mut taken).unwrap())
+        .collect();
+    for (index, address) in [(0, "10.0.0.1"), (2, "10.1.0.24"), (16, "10.1.0.1")] {
+        assert_eq!(all[index]["clusterIP"], address);
+    }
+    assert_eq!(all.iter().flat_map(claims).collect::<BTreeSet<_>>().len(), 32);
+    assert!(
+        write(&json!({}), None, &mut taken)
+            .unwrap_err()
+            .contains("range is full")
+    );
+}
+
+#[test]
+fn what_is_asked_for_is_free_and_of_this_cluster() {
+    let mut taken = BTreeSet::new();
+    let on_node = |port: i64| json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]});
+    for (spec, refused) in [
+        (json!({"clusterIP": "10.1.0.5"}), ""),
+        (json!({"clusterIP": "10.1.0.05"}), "spec.clusterIPs"),
+        (json!({"clusterIP": "10.1.0.31"}), "spec.clusterIPs"),
+        (json!({"clusterIP": "fd00::1"}), "spec.clusterIPs[0]"),
+        (
+            json!({"clusterIP": "None", "type": "NodePort"}),
+            "spec.clusterIPs[0]",
+        ),
+        (json!({"clusterIP": "None", "ipFamilies": ["IPv6"]}), ""),
+        (json!({"ipFamilies": ["IPv6"]}), "spec.ipFamilies[0]"),
+        (
+            json!({"ipFamilyPolicy": "RequireDualStack"}),
+            "spec.ipFamilyPolicy",
+        ),
+        (on_node(30_000), ""),
+        (on_node(30_000), "spec.ports[0].nodePort"),
+        (on_node(32_768), "spec.ports[0].nodePort"),
+    ] {
+        assert_eq!(
+            write(&spec, None, &mut taken).err().unwrap_or_default(),
+            refused,
+            "{spec}"
+        );
+    }
+}
+
+#[test]
+fn the_same_manifest_again_keeps_what_was_given() {
+    let mut taken = BTreeSet::new();
+    let manifest = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local",
+        "ports": [{"name": "a", "port": 53}, {"name": "b", "port": 53, "protocol": "UDP"}]});
+    let stored = write(&manifest, None, &mut taken).unwrap();
+    assert_eq!(write(&manifest, Some(&stored), &mut taken).unwrap(), stored);
+    assert_eq!(
+        taken.len(),
+        3,
+        "an address, one port for both protocols, and the health check"
+    );
+}
+
+#[test]
+fn every_type_turns_into_every_other() {
+    let types = [
+        ("ExternalName", 0),
+        ("ClusterIP", 1),
+        ("NodePort", 2),
+        ("LoadBalancer", 2),
+    ];
+    for (from, _) in types {
+        for (to, held) in types {
+            let mut taken = BTreeSet::new();
+            let old = write(&json!({"type": from, "externalName": "a.b"}), None, &mut taken).unwrap();
+            let mut new = old.clone();
+            new["type"] = json!(to);
+            let new = write(&new, Some(&old), &mut taken).unwrap();
+            assert_eq!(claims(&new).count(), held, "{from} to {to}");
+        }
+    }
+}
+
+#[test]
+fn an_external_name_is_no_way_to_anothers_node_port() {
+    let mut taken = BTreeSet::from([Claim::NodePort(30_000)]);
+    let mut spec =
+        json!({"type": "ExternalName", "externalName": "a.b", "ports": [{"port": 1, "nodePort": 30_000}]});
+    let old = write(&spec, None, &mut taken).unwrap();
+    spec["type"] = json!("NodePort");
+    assert_eq!(
+        write(&spec, Some(&old), &mut taken).unwrap_err(),
+        "spec.ports[0].nodePort"
+    );
+}

@@ -1,0 +1,180 @@
+//! What is refused in a Service that has its addresses and ports, and what it is warned of.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+
+use super::{has_cluster_ip, has_health_check, is_balanced, is_external, is_headless, may_have_node_ports};
+use crate::formats::{cidr, dns_subdomain, qualified_name};
+use crate::{Field, endpoints, ip};
+
+/// The values of both traffic policies.
+pub(super) const POLICIES: &[&str] = &["Cluster", "Local"];
+const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
+/// The former name of [`TOPOLOGY_MODE`].
+const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
+
+pub(super) fn validate(service: Field) {
+    let (spec, annotations) = (service.at("spec"), service.at("metadata.annotations"));
+    let (mode, hints) = (annotations.key(TOPOLOGY_MODE), annotations.key(TOPOLOGY_HINTS));
+    if mode.is_set() && hints.is_set() {
+        mode.must(
+            mode.value == hints.value,
+            format_args!("must match annotations[{TOPOLOGY_HINTS}] when both are specified"),
+        );
+    }
+    by_type(spec);
+    ports(spec);
+    traffic(spec);
+    load_balancer(spec, annotations);
+    spec.at("selector").labels();
+    spec.at("externalIPs").each(|address| {
+        address.is(ip::routable);
+    });
+}
+
+fn by_type(spec: Field) {
+    let kind = spec
+        .at("type")
+        .one_of(&["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"])
+        .text();
+    if kind == "ExternalName" {
+        for field in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
+            spec.at(field).absent("may not be set for ExternalName services");
+        }
+        let name = spec.at("externalName");
+        let relative = json!(name.text().strip_suffix('.').unwrap_or(name.text()));
+        name.holding(&relative).required().is(dns_subdomain);
+    } else if !is_headless(spec.value) {
+        spec.at("ports").required();
+    } else if may_have_node_ports(spec.value) {
+        spec.at("clusterIPs")
+            .item(0)
+            .invalid(format_args!("may not be set to 'None' for {kind} services"));
+    }
+}
+
+fn ports(spec: Field) {
+    let ports = spec.at("ports").unique_by("name").then(endpoints::ports);
+    let (mut in_cluster, mut on_nodes) = (BTreeSet::new(), BTreeSet::new());
+    for port in ports.items() {
+        let (protocol, node_port) = (port.text_at("protocol"), port.at("nodePort"));
+        port.at("targetPort").port();
+        if spec.text_at("type") == "ClusterIP" {
+            node_port.absent("may not be used when `type` is 'ClusterIP'");
+        }
+        if node_port.is_set() && !on_nodes.insert((protocol, node_port.int())) {
+            node_port.duplicate();
+        }
+        if !in_cluster.insert((protocol, port.at("port").int())) {
+            port.duplicate();
+        }
+    }
+}
+
+fn traffic(spec: Field) {
+    if spec.at("sessionAffinity").one_of(&["ClientIP", "None"]).text() == "ClientIP" {
+        let timeout = spec.at("sessionAffinityConfig.clientIP.timeoutSeconds");
+        timeout.must(
+            matches!(timeout.int(), Some(1..=86_400)),
+            "must be greater than 0 and less than 86400",
+        );
+    }
+    let external = spec.at("externalTrafficPolicy");
+    if is_external(spec.value) {
+        external.one_of(POLICIES);
+    } else if external.is_set() {
+        external.invalid("may only be set for externally-accessible services");
+    }
+    if let Some(port) = spec.get("healthCheckNodePort") {
+        port.port().must(
+            has_health_check(spec.value),
+            "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'",
+        );
+    }
+    spec.at("internalTrafficPolicy").one_of(POLICIES);
+    spec.at("trafficDistribution")
+        .one_of(&["PreferClose", "PreferSameZone", "PreferSameNode"]);
+}
+
+fn load_balancer(spec: Field, annotations: Field) {
+    let mut sources = spec
+        .at("loadBalancerSourceRanges")
+        .called("LoadBalancerSourceRanges")
+        .each(|range| {
+            range.with_text(range.text().trim(), cidr);
+        });
+    if !sources.is_set() {
+        sources = annotations.key("service.beta.kubernetes.io/load-balancer-source-ranges");
+        let list = sources.text().trim();
+        for range in list.split(',').filter(|_| !list.is_empty()) {
+            sources.with_text(range.trim(), cidr);
+        }
+    }
+    let class = spec.at("loadBalancerClass");
+    if is_balanced(spec.value) {
+        class.is(qualified_name);
+    } else {
+        for field in [sources, spec.at("allocateLoadBalancerNodePorts"), class] {
+            field.absent("may only be used when `type` is 'LoadBalancer'");
+        }
+    }
+}
+
+pub(super) fn validate_update(service: Field) {
+    const ONCE: &str = "may not change once set";
+    let spec = service.at("spec");
+    let stays = |has: super::Property| has(spec.old()) && has(spec.value);
+    let (addresses, class) = (spec.at("clusterIPs"), spec.at("loadBalancerClass"));
+    if stays(has_cluster_ip) && addresses.changed() && !addresses.old().is_null() {
+        addresses.item(0).holding(addresses.value).invalid(ONCE);
+    }
+    class.must(!stays(is_balanced) || !class.changed(), ONCE);
+    let port = spec.at("healthCheckNodePort");
+    if stays(has_health_check) && port.changed() && !port.old().is_null() {
+        port.forbidden("field is immutable");
+    }
+}
+
+pub(super) fn validate_status(service: Field) {
+    let points = service.at("status.loadBalancer.ingress");
+    if !is_balanced(&service.value["spec"]) {
+        points.absent("may only be used when `spec.type` is 'LoadBalancer'");
+        return;
+    }
+    points.each(ip::load_balancer_ingress).each(|point| {
+        let mode = point.at("ipMode");
+        if !point.has("ip") {
+            mode.absent("may not be specified when `ip` is not set");
+        } else if !mode.one_of(&["Proxy", "VIP"]).is_set() {
+            mode.missing("must be specified when `ip` is set");
+        }
+    });
+}
+
+pub(super) fn warn(service: Field) {
+    if service.at("metadata.annotations").key(TOPOLOGY_HINTS).is_set() {
+        service.warn(format_args!(
+            "annotation {TOPOLOGY_HINTS} is deprecated, please use {TOPOLOGY_MODE} instead"
+        ));
+    }
+    let spec = service.at("spec");
+    let ignored = |field: Field, when: &str| {
+        field.then(|field| service.warn(format_args!("{field} is ignored {when}")));
+    };
+    spec.at("clusterIPs").each(ip::warn_of_ip);
+    if is_headless(spec.value) {
+        let affinity = spec.at("sessionAffinity").called("SessionAffinity");
+        for field in [spec.at("loadBalancerIP"), spec.at("externalIPs"), affinity] {
+            ignored(field, "for headless services");
+        }
+    }
+    spec.at("externalIPs").each(ip::warn_of_ip);
+    ip::warn_of_ip(spec.at("loadBalancerIP"));
+    spec.at("loadBalancerSourceRanges").each(ip::warn_of_cidr);
+    if has_cluster_ip(spec.value) {
+        ignored(spec.at("externalName"), "when spec.type is not \"ExternalName\"");
+    } else {
+        ignored(spec.at("externalIPs"), "when spec.type is \"ExternalName\"");
+    }
+}
