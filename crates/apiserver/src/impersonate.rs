@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use http::{HeaderMap, HeaderName};
 use machinery::ApiError;
+use machinery::names::{is_dns1123_label, is_dns1123_subdomain};
 
+use crate::audit;
 use crate::authz::{Attributes, Authorizer, require};
 use crate::query::extra_key;
 use crate::user::{AUTHENTICATED, UNAUTHENTICATED, UserInfo};
@@ -44,7 +46,9 @@ pub async fn apply(
     for attributes in actions(&wanted, account) {
         require(authorizer, &caller, &attributes).await?;
     }
-    Ok(become_user(wanted))
+    let user = become_user(wanted);
+    audit::impersonated(&user);
+    Ok(user)
 }
 
 /// Takes the headers out of a request.
@@ -151,7 +155,7 @@ fn become_user(wanted: Wanted) -> UserInfo {
 /// Namespace and name of a service account's user name.
 pub(crate) fn service_account(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user.strip_prefix("system:serviceaccount:")?.split_once(':')?;
-    (!namespace.is_empty() && !name.is_empty() && !name.contains(':')).then_some((namespace, name))
+    (is_dns1123_label(namespace).is_ok() && is_dns1123_subdomain(name).is_ok()).then_some((namespace, name))
 }
 
 #[cfg(test)]

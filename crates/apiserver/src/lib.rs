@@ -7,6 +7,7 @@
 mod addresses;
 mod admission;
 mod aggregation;
+pub mod audit;
 pub mod authn;
 pub mod authz;
 pub mod body;
@@ -42,7 +43,7 @@ mod registry;
 pub mod relay;
 pub mod request_info;
 pub mod respond;
-pub mod reviews;
+mod reviews;
 mod selection;
 pub mod server;
 mod table;

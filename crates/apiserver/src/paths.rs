@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, ETAG, HOST, IF_NONE_MATCH, VARY};
+use http::header::{ACCEPT, CACHE_CONTROL, ETAG, HOST, IF_NONE_MATCH, VARY};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use machinery::ApiError;
@@ -67,10 +67,16 @@ pub(crate) async fn answer(
             .resources(group, version)
             .ok_or_else(error::no_such_path)?,
         ["version"] => version(),
-        ["openid", "v1", "jwks"] => tokens(server)?.jwks(),
+        ["openid", "v1", "jwks"] => {
+            return Ok(published("application/jwk-set+json", &tokens(server)?.jwks()));
+        }
         [".well-known", "openid-configuration"] => {
             let keys = tokens(server)?;
-            keys.openid_configuration(&format!("{}/openid/v1/jwks", keys.issuer().trim_end_matches('/')))
+            let jwks_uri = format!("{}/openid/v1/jwks", keys.issuer().trim_end_matches('/'));
+            return Ok(published(
+                "application/json",
+                &keys.openid_configuration(&jwks_uri),
+            ));
         }
         ["openapi", "v3", ..] | ["openapi", "v2"] => {
             return openapi::answer(server, &segments[1..], request).await;
@@ -96,6 +102,15 @@ pub(crate) async fn answer(
     }
     .content_type();
     Ok(respond::large_bytes(content_type, body, headers))
+}
+
+/// A document for whoever checks our tokens, who may keep it for an hour.
+fn published(content_type: &'static str, document: &Value) -> Response<Body> {
+    let mut response = respond::bytes(StatusCode::OK, content_type, document.to_string().into());
+    response
+        .headers_mut()
+        .insert(CACHE_CONTROL, HeaderValue::from_static("public, max-age=3600"));
+    response
 }
 
 fn tokens(server: &ApiServer) -> Result<&TokenKeys, ApiError> {

@@ -7,6 +7,9 @@ use smol_str::SmolStr;
 
 use crate::query::{Query, decode};
 
+/// The field by which objects are selected for one node.
+pub(crate) const NODE_FIELD: &str = "spec.nodeName";
+
 /// A request's meaning, as authorization and routing see it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RequestInfo {
@@ -32,6 +35,8 @@ pub struct RequestInfo {
     /// The only name that a list's or watch's field selector lets through, empty for any: rights to one object are
     /// rights to list and watch it so.
     pub selected: SmolStr,
+    /// The only node whose objects the field selector of a collection lets through, empty for any.
+    pub selected_node: SmolStr,
     /// What follows the subresource, for proxies: decoded path segments joined by `/`, without a leading one.
     pub rest: String,
 }
@@ -91,8 +96,13 @@ impl RequestInfo {
         } else if info.name.is_empty() && info.verb == "delete" {
             info.verb = SmolStr::new_static("deletecollection");
         }
-        if info.name.is_empty() && matches!(info.verb.as_str(), "list" | "watch") {
-            info.selected = selected(query);
+        if matches!(info.verb.as_str(), "list" | "watch" | "deletecollection")
+            && let Some(Ok(selector)) = query.get("fieldSelector").map(FieldSelector::parse)
+        {
+            let is_name =
+                |name: &&str| info.verb != "deletecollection" && path_segment_problems(name).is_empty();
+            info.selected = selector.exact_name().filter(is_name).unwrap_or_default().into();
+            info.selected_node = selector.exact(NODE_FIELD).unwrap_or_default().into();
         }
         if old_watch && matches!(info.verb.as_str(), "get" | "list") {
             info.verb = SmolStr::new_static("watch");
@@ -117,19 +127,6 @@ impl RequestInfo {
             format!("{}/{}", self.resource, self.subresource)
         }
     }
-}
-
-/// The one name that a query's field selector lets through, if it can be a name.
-fn selected(query: &Query) -> SmolStr {
-    let selector = query
-        .get("fieldSelector")
-        .and_then(|text| FieldSelector::parse(text).ok());
-    selector
-        .as_ref()
-        .and_then(FieldSelector::exact_name)
-        .filter(|name| path_segment_problems(name).is_empty())
-        .map(SmolStr::new)
-        .unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -1,230 +1,169 @@
 //! The kinds that are only asked and never stored: access, rules, token and self-subject reviews. Each is a function
-//! from the object that was posted to the object that is answered.
+//! from the valid object that was posted to the object that is answered.
 
-use machinery::{ApiError, Cause, Reason};
-use serde_json::{Map, Value, json};
+use machinery::selector::{FieldSelector, LabelSelector};
+use machinery::{ApiError, Reason};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 use crate::authn::{self, Gate};
-use crate::authz::{Attributes, Authorizer, Rule, RuleKind, Verdict};
+use crate::authz::{Attributes, Authorizer, Rule, RuleKind, Target, Verdict, node_name};
+use crate::error;
 use crate::handlers::timestamp;
+use crate::request_info::NODE_FIELD;
 use crate::user::UserInfo;
 
-const AUTHORIZATION: &str = "authorization.k8s.io";
-const AUTHENTICATION: &str = "authentication.k8s.io";
-
-/// Answers the creation of a review: `resource` is its plural, `namespace` that of the URL. `None` if the resource is
-/// none of them.
-///
-/// # Errors
-/// 422 for an object that asks nothing, 400 for a namespace mismatch; the authorizer's own errors.
-pub async fn create(
+/// Answers a review of `user`'s.
+pub(crate) async fn answer(
     gate: &Gate,
     now: jiff::Timestamp,
     user: &UserInfo,
-    group: &str,
-    resource: &str,
-    namespace: &str,
-    object: &Value,
-) -> Result<Option<Value>, ApiError> {
-    let authorizer = gate.authorizer();
-    Ok(Some(match (group, resource) {
-        (AUTHORIZATION, "subjectaccessreviews") => subject_access(authorizer, object).await?,
-        (AUTHORIZATION, "localsubjectaccessreviews") => local_access(authorizer, namespace, object).await?,
-        (AUTHORIZATION, "selfsubjectaccessreviews") => self_access(authorizer, user, object).await?,
-        (AUTHORIZATION, "selfsubjectrulesreviews") => self_rules(authorizer, user, object).await?,
-        (AUTHENTICATION, "selfsubjectreviews") => self_subject(user, now),
-        (AUTHENTICATION, "tokenreviews") => token(gate, object).await?,
-        _ => return Ok(None),
-    }))
+    mut review: Value,
+) -> Result<Value, ApiError> {
+    let (authorizer, spec) = (gate.authorizer(), &review["spec"]);
+    review["status"] = match text(&review["kind"]) {
+        "SubjectAccessReview" | "LocalSubjectAccessReview" => {
+            access(authorizer, &subject(spec), spec).await?
+        }
+        "SelfSubjectAccessReview" => access(authorizer, user, spec).await?,
+        "TokenReview" => token(gate, spec).await?,
+        "SelfSubjectRulesReview" => {
+            let status = rules(authorizer, user, text(&spec["namespace"])).await?;
+            (review["metadata"], review["spec"]) = (json!({}), json!({}));
+            status
+        }
+        "SelfSubjectReview" => {
+            review["metadata"] = json!({"creationTimestamp": timestamp(now)});
+            json!({"userInfo": user})
+        }
+        _ => return Err(error::no_such_verb()),
+    };
+    Ok(review)
 }
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-fn invalid(kind: &str, field: &str, message: &str) -> ApiError {
-    let cause = Cause {
-        reason: "FieldValueInvalid".to_owned(),
-        message: message.to_owned(),
-        field: field.to_owned(),
-    };
-    ApiError::invalid(AUTHORIZATION, kind, "", vec![cause])
-}
-
-/// The action that a review asks about.
-fn attributes(kind: &str, spec: &Value) -> Result<Attributes, ApiError> {
-    match (&spec["resourceAttributes"], &spec["nonResourceAttributes"]) {
-        (Value::Object(_), Value::Null) => {
-            let asked = &spec["resourceAttributes"];
-            let mut resource = text(&asked["resource"]).to_owned();
-            if !text(&asked["subresource"]).is_empty() {
-                resource = format!("{resource}/{}", text(&asked["subresource"]));
-            }
-            Ok(Attributes::resource(
-                text(&asked["verb"]),
-                text(&asked["group"]),
-                &resource,
-                text(&asked["namespace"]),
-                text(&asked["name"]),
-            ))
-        }
-        (Value::Null, Value::Object(_)) => {
-            let asked = &spec["nonResourceAttributes"];
-            Ok(Attributes::path(text(&asked["verb"]), text(&asked["path"])))
-        }
-        _ => Err(invalid(
-            kind,
-            "spec.resourceAttributes",
-            "Invalid value: \"null\": exactly one of nonResourceAttributes or resourceAttributes must be specified",
-        )),
-    }
+fn read<T: DeserializeOwned + Default>(value: &Value) -> T {
+    T::deserialize(value).unwrap_or_default()
 }
 
 /// The user that a review asks about.
-fn subject(kind: &str, spec: &Value) -> Result<UserInfo, ApiError> {
-    let strings = |value: &Value| -> Vec<String> {
-        value
-            .as_array()
-            .map(|all| all.iter().map(|one| text(one).to_owned()).collect())
-            .unwrap_or_default()
-    };
-    let user = UserInfo {
-        name: text(&spec["user"]).to_owned(),
-        uid: text(&spec["uid"]).to_owned(),
-        groups: strings(&spec["groups"]),
-        extra: spec["extra"]
-            .as_object()
-            .map(|all| {
-                all.iter()
-                    .map(|(key, values)| (key.clone(), strings(values)))
-                    .collect()
-            })
-            .unwrap_or_default(),
-    };
-    if user.name.is_empty() && user.groups.is_empty() {
-        let message = "Invalid value: \"\": at least one of user or group must be specified";
-        return Err(invalid(kind, "spec.user", message));
+fn subject(spec: &Value) -> UserInfo {
+    UserInfo {
+        name: read(&spec["user"]),
+        uid: read(&spec["uid"]),
+        groups: read(&spec["groups"]),
+        extra: read(&spec["extra"]),
     }
-    Ok(user)
 }
 
-async fn access(
-    authorizer: &dyn Authorizer,
-    user: &UserInfo,
-    attributes: &Attributes,
-    object: &Value,
-    kind: &str,
-) -> Result<Value, ApiError> {
-    let decision = authorizer.authorize(user, attributes).await?;
-    let mut status = Map::new();
-    status.insert("allowed".into(), json!(decision.is_allowed()));
-    if decision.verdict == Verdict::Denied {
-        status.insert("denied".into(), json!(true));
+/// The action that a review asks about.
+fn action(spec: &Value) -> Attributes {
+    let (asked, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    if asked.is_null() {
+        return Attributes::path(text(&path["verb"]), text(&path["path"]));
     }
-    for (key, value) in [("reason", decision.reason), ("evaluationError", decision.problem)] {
-        if !value.is_empty() {
-            status.insert(key.into(), json!(value));
+    let field = |name: &str| text(&asked[name]).into();
+    let selector = &asked["fieldSelector"];
+    let raw = FieldSelector::parse(text(&selector["rawSelector"])).ok();
+    let node = requirements(selector)
+        .filter(|one| one["key"] == NODE_FIELD && one["operator"] == "In")
+        .find_map(only_value)
+        .or_else(|| raw.as_ref()?.exact(NODE_FIELD));
+    Attributes {
+        verb: field("verb"),
+        target: Target::Resource {
+            group: field("group"),
+            version: field("version"),
+            resource: field("resource"),
+            subresource: field("subresource"),
+            namespace: field("namespace"),
+            name: field("name"),
+        },
+        selected_node: node.unwrap_or_default().into(),
+    }
+}
+
+fn requirements(selector: &Value) -> impl Iterator<Item = &Value> {
+    selector["requirements"].as_array().into_iter().flatten()
+}
+
+fn only_value(requirement: &Value) -> Option<&str> {
+    let values = &requirement["values"];
+    values[0].as_str().filter(|_| values.get(1).is_none())
+}
+
+/// Says if a selector is not understood in full. What is passed over only widens the question.
+fn passed_over(
+    spec: &Value,
+    name: &str,
+    parses: fn(&str) -> bool,
+    is_known: fn(&Value) -> bool,
+) -> Option<String> {
+    let selector = &spec["resourceAttributes"][name];
+    if parses(text(&selector["rawSelector"])) && requirements(selector).all(is_known) {
+        return None;
+    }
+    let how = if requirements(selector).any(is_known) {
+        "partially ignored"
+    } else {
+        "ignored"
+    };
+    Some(format!("spec.resourceAttributes.{name} {how} due to parse error"))
+}
+
+async fn access(authorizer: &dyn Authorizer, user: &UserInfo, spec: &Value) -> Result<Value, ApiError> {
+    let decision = authorizer.authorize(user, &action(spec)).await?;
+    let mut status = json!({"allowed": decision.is_allowed()});
+    if decision.verdict == Verdict::Denied {
+        status["denied"] = true.into();
+    }
+    let problems = [
+        Some(decision.problem).filter(|problem| !problem.is_empty()),
+        passed_over(
+            spec,
+            "fieldSelector",
+            |raw| FieldSelector::parse(raw).is_ok(),
+            |one| matches!(text(&one["operator"]), "In" | "NotIn") && only_value(one).is_some(),
+        ),
+        passed_over(
+            spec,
+            "labelSelector",
+            |raw| LabelSelector::parse(raw).is_ok(),
+            |one| matches!(text(&one["operator"]), "In" | "NotIn" | "Exists" | "DoesNotExist"),
+        ),
+    ];
+    let problems: Vec<String> = problems.into_iter().flatten().collect();
+    for (field, said) in [
+        ("reason", decision.reason),
+        ("evaluationError", problems.join("; ")),
+    ] {
+        if !said.is_empty() {
+            status[field] = said.into();
         }
     }
-    Ok(answered(AUTHORIZATION, kind, object, Value::Object(status)))
+    Ok(status)
 }
 
-/// The posted object with a status.
-fn answered(group: &str, kind: &str, object: &Value, status: Value) -> Value {
-    let metadata = if object["metadata"].is_object() {
-        object["metadata"].clone()
-    } else {
-        json!({})
-    };
-    json!({
-        "kind": kind, "apiVersion": format!("{group}/v1"), "metadata": metadata, "spec": object["spec"],
-        "status": status,
-    })
-}
-
-async fn subject_access(authorizer: &dyn Authorizer, object: &Value) -> Result<Value, ApiError> {
-    const KIND: &str = "SubjectAccessReview";
-    let spec = &object["spec"];
-    let (attributes, user) = (attributes(KIND, spec)?, subject(KIND, spec)?);
-    access(authorizer, &user, &attributes, object, KIND).await
-}
-
-async fn local_access(
-    authorizer: &dyn Authorizer,
-    namespace: &str,
-    object: &Value,
-) -> Result<Value, ApiError> {
-    const KIND: &str = "LocalSubjectAccessReview";
-    let spec = &object["spec"];
-    let (attributes, user) = (attributes(KIND, spec)?, subject(KIND, spec)?);
-    if !spec["nonResourceAttributes"].is_null() {
-        let message = "Invalid value: \"\": disallowed on this kind of request";
-        return Err(invalid(KIND, "spec.nonResourceAttributes", message));
-    }
-    if attributes.namespace() != namespace {
-        return Err(ApiError::bad_request(format!(
-            "spec.resourceAttributes.namespace must match namespace: {namespace}"
-        )));
-    }
-    access(authorizer, &user, &attributes, object, KIND).await
-}
-
-async fn self_access(
-    authorizer: &dyn Authorizer,
-    user: &UserInfo,
-    object: &Value,
-) -> Result<Value, ApiError> {
-    const KIND: &str = "SelfSubjectAccessReview";
-    let attributes = attributes(KIND, &object["spec"])?;
-    access(authorizer, user, &attributes, object, KIND).await
-}
-
-async fn self_rules(authorizer: &dyn Authorizer, user: &UserInfo, object: &Value) -> Result<Value, ApiError> {
-    let namespace = text(&object["spec"]["namespace"]);
+async fn rules(authorizer: &dyn Authorizer, user: &UserInfo, namespace: &str) -> Result<Value, ApiError> {
     if namespace.is_empty() {
         return Err(ApiError::bad_request("no namespace on request"));
     }
     let rules = authorizer.rules(user, namespace).await?;
-    let shown = |kind: RuleKind| -> Vec<Value> {
-        let of_kind = rules.iter().filter(|rule| rule.kind() == kind);
-        of_kind.map(show_rule).collect()
-    };
-    let status = json!({
-        "resourceRules": shown(RuleKind::Resources), "nonResourceRules": shown(RuleKind::Paths),
-        "incomplete": false,
-    });
-    Ok(answered(AUTHORIZATION, "SelfSubjectRulesReview", object, status))
-}
-
-fn show_rule(rule: &Rule) -> Value {
-    serde_json::to_value(rule).unwrap_or(Value::Null)
-}
-
-fn show_user(user: &UserInfo) -> Value {
-    let mut shown = Map::new();
-    shown.insert("username".into(), json!(user.name));
-    if !user.uid.is_empty() {
-        shown.insert("uid".into(), json!(user.uid));
+    let (resources, paths): (Vec<Rule>, Vec<Rule>) = rules
+        .into_iter()
+        .partition(|rule| rule.kind() == RuleKind::Resources);
+    let mut status = json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": false});
+    if node_name(user).is_some() {
+        status["incomplete"] = true.into();
+        status["evaluationError"] = "node authorizer does not support user rule resolution".into();
     }
-    if !user.groups.is_empty() {
-        shown.insert("groups".into(), json!(user.groups));
-    }
-    if !user.extra.is_empty() {
-        shown.insert("extra".into(), json!(user.extra));
-    }
-    Value::Object(shown)
+    Ok(status)
 }
 
-fn self_subject(user: &UserInfo, now: jiff::Timestamp) -> Value {
-    json!({
-        "kind": "SelfSubjectReview", "apiVersion": "authentication.k8s.io/v1",
-        "metadata": {"creationTimestamp": timestamp(now)}, "status": {"userInfo": show_user(user)},
-    })
-}
-
-async fn token(gate: &Gate, object: &Value) -> Result<Value, ApiError> {
-    const KIND: &str = "TokenReview";
-    let spec = &object["spec"];
+async fn token(gate: &Gate, spec: &Value) -> Result<Value, ApiError> {
     let token = text(&spec["token"]);
     if token.is_empty() {
         return Err(ApiError::bad_request(
@@ -237,22 +176,19 @@ async fn token(gate: &Gate, object: &Value) -> Result<Value, ApiError> {
             "this server does not authenticate tokens",
         ));
     };
-    let mut audiences: Vec<String> = spec["audiences"]
-        .as_array()
-        .map(|all| all.iter().map(|one| text(one).to_owned()).collect())
-        .unwrap_or_default();
+    let mut audiences: Vec<String> = read(&spec["audiences"]);
     if audiences.is_empty() {
         audiences = authenticator.tokens().audiences().to_vec();
     }
-    let status = match authenticator.authenticate_token(token, &audiences).await {
-        Ok(found) => {
-            json!({"authenticated": true, "user": show_user(&found.user), "audiences": found.audiences})
-        }
+    match authenticator
+        .authenticate_token(token.trim_end(), &audiences)
+        .await
+    {
+        Ok(found) => Ok(json!({"authenticated": true, "user": found.user, "audiences": found.audiences})),
         // "No" would make whoever asks refuse a token that may be good.
-        Err(refusal) if refusal.is_open() => return Err(authn::undecided()),
-        Err(refusal) => json!({"authenticated": false, "user": {}, "error": refusal.to_string()}),
-    };
-    Ok(answered(AUTHENTICATION, KIND, object, status))
+        Err(refusal) if refusal.is_open() => Err(authn::undecided()),
+        Err(refusal) => Ok(json!({"user": {}, "error": refusal.reviewed()})),
+    }
 }
 
 #[cfg(test)]
@@ -261,134 +197,65 @@ mod tests {
 
     use super::*;
     use crate::authz::fake::FakeSource;
-    use crate::authz::{AllowAll, Rbac};
+    use crate::authz::{Rbac, WithNodes};
 
-    fn gate() -> Gate {
-        let source = FakeSource::default();
-        source.put(
-            "rbac.authorization.k8s.io/clusterroles",
-            &json!({"metadata": {"name": "reads"}, "rules": [
-                {"verbs": ["get"], "apiGroups": [""], "resources": ["pods/log"]},
-                {"verbs": ["get"], "nonResourceURLs": ["/metrics"]},
-            ]}),
-        );
-        source.put(
-            "rbac.authorization.k8s.io/clusterrolebindings",
-            &json!({"metadata": {"name": "reads"}, "roleRef": {"kind": "ClusterRole", "name": "reads"},
-                    "subjects": [{"kind": "User", "name": "ann"}]}),
-        );
-        Gate::new(None, Arc::new(Rbac::new(Arc::new(source))))
-    }
-
-    async fn ask(resource: &str, spec: Value) -> Result<Value, ApiError> {
-        let group = if resource.starts_with("token") || resource == "selfsubjectreviews" {
-            AUTHENTICATION
-        } else {
-            AUTHORIZATION
+    #[tokio::test]
+    async fn answers_what_somebody_may_and_who_asks() {
+        let source = Arc::new(FakeSource::default());
+        let rule = json!({"verbs": ["get"], "nonResourceURLs": ["/metrics"]});
+        let role = json!({"metadata": {"name": "r"}, "rules": [rule]});
+        let binding = json!({
+            "metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": "r"},
+            "subjects": [{"kind": "User", "name": "eve"}, {"kind": "Group", "name": "dev"}],
+        });
+        source.put("rbac.authorization.k8s.io/clusterroles", &role);
+        source.put("rbac.authorization.k8s.io/clusterrolebindings", &binding);
+        let gate = Gate::new(None, Arc::new(WithNodes::new(source.clone(), Rbac::new(source))));
+        let metrics = json!({"user": "bob", "nonResourceAttributes": {"verb": "get", "path": "/metrics"}});
+        let pods_of = |nodes: &[&str]| {
+            json!({"user": "system:node:n", "groups": ["system:nodes"], "resourceAttributes": {
+                "verb": "list", "resource": "pods",
+                "fieldSelector": {"requirements": [{"key": NODE_FIELD, "operator": "In", "values": nodes}]},
+            }})
         };
-        let user = UserInfo::new("ann", &[]);
-        let object = json!({ "spec": spec });
-        create(
-            &gate(),
-            jiff::Timestamp::UNIX_EPOCH,
-            &user,
-            group,
-            resource,
-            "shop",
-            &object,
-        )
-        .await
-        .map(|answer| answer.unwrap()["status"].clone())
-    }
-
-    #[tokio::test]
-    async fn answers_what_somebody_may() {
-        let logs = json!({"verb": "get", "resource": "pods", "subresource": "log", "namespace": "shop", "name": "a"});
-        let status = ask(
-            "subjectaccessreviews",
-            json!({"user": "ann", "resourceAttributes": logs}),
-        )
-        .await
-        .unwrap();
-        assert_eq!(
-            status,
-            json!({"allowed": true, "reason": "RBAC: allowed by ClusterRoleBinding \"reads\" of ClusterRole \"reads\" to user \"ann\""})
-        );
-        let status = ask(
-            "subjectaccessreviews",
-            json!({"user": "bob", "resourceAttributes": logs}),
-        )
-        .await
-        .unwrap();
-        assert_eq!(status, json!({"allowed": false}));
-        let status = ask(
-            "localsubjectaccessreviews",
-            json!({"user": "ann", "resourceAttributes": logs}),
-        )
-        .await
-        .unwrap();
-        assert_eq!(status["allowed"], true);
-        let status = ask(
-            "selfsubjectaccessreviews",
-            json!({"nonResourceAttributes": {"verb": "get", "path": "/metrics"}}),
-        )
-        .await
-        .unwrap();
-        assert_eq!(status["allowed"], true);
-        for (resource, spec, code) in [
-            ("subjectaccessreviews", json!({"user": "ann"}), 422),
-            ("subjectaccessreviews", json!({"resourceAttributes": logs}), 422),
-            ("subjectaccessreviews", json!(null), 422),
+        let reason = r#"RBAC: allowed by ClusterRoleBinding "b" of ClusterRole "r" to Group "dev""#;
+        for (kind, spec, expected) in [
+            ("SubjectAccessReview", metrics.clone(), json!({"allowed": false})),
             (
-                "subjectaccessreviews",
-                json!({"user": "ann", "resourceAttributes": logs, "nonResourceAttributes": {}}),
-                422,
+                "SelfSubjectAccessReview",
+                metrics,
+                json!({"allowed": true, "reason": reason}),
+            ),
+            ("SubjectAccessReview", pods_of(&["n"]), json!({"allowed": true})),
+            (
+                "SubjectAccessReview",
+                pods_of(&["n", "m"]),
+                json!({
+                    "allowed": false, "reason": "can only list/watch pods with spec.nodeName field selector",
+                    "evaluationError": "spec.resourceAttributes.fieldSelector ignored due to parse error",
+                }),
             ),
             (
-                "localsubjectaccessreviews",
-                json!({"user": "ann", "resourceAttributes": {"namespace": "other"}}),
-                400,
+                "SelfSubjectRulesReview",
+                json!({"namespace": "shop"}),
+                json!({"resourceRules": [], "nonResourceRules": [rule], "incomplete": false}),
             ),
-            ("selfsubjectrulesreviews", json!({}), 400),
-            ("tokenreviews", json!({}), 400),
-            ("tokenreviews", json!({"token": "x"}), 503),
+            (
+                "SelfSubjectReview",
+                json!({}),
+                json!({"userInfo": {"username": "ann", "groups": ["dev", "system:authenticated"]}}),
+            ),
+            ("SelfSubjectRulesReview", json!({}), json!(400)),
+            ("TokenReview", json!({}), json!(400)),
+            ("TokenReview", json!({"token": "x"}), json!(503)),
         ] {
-            assert_eq!(
-                ask(resource, spec.clone()).await.unwrap_err().code,
-                code,
-                "{resource} {spec}"
+            let (ann, review) = (
+                UserInfo::new("ann", &["dev"]),
+                json!({"kind": kind, "spec": spec}),
             );
+            let answered = answer(&gate, jiff::Timestamp::UNIX_EPOCH, &ann, review).await;
+            let found = answered.map_or_else(|error| error.code.into(), |mut review| review["status"].take());
+            assert_eq!(found, expected, "{kind} {spec}");
         }
-    }
-
-    #[tokio::test]
-    async fn lists_the_rules_of_the_caller_and_who_it_is() {
-        let status = ask("selfsubjectrulesreviews", json!({"namespace": "shop"}))
-            .await
-            .unwrap();
-        assert_eq!(
-            status,
-            json!({
-                "resourceRules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["pods/log"]}],
-                "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/metrics"]}],
-                "incomplete": false,
-            })
-        );
-        let status = ask("selfsubjectreviews", json!(null)).await.unwrap();
-        assert_eq!(
-            status["userInfo"],
-            json!({"username": "ann", "groups": ["system:authenticated"]})
-        );
-    }
-
-    #[tokio::test]
-    async fn leaves_other_resources_alone() {
-        let gate = Gate::new(None, Arc::new(AllowAll));
-        let user = UserInfo::anonymous();
-        let now = jiff::Timestamp::UNIX_EPOCH;
-        let answer = create(&gate, now, &user, "", "pods", "", &json!({}))
-            .await
-            .unwrap();
-        assert!(answer.is_none());
     }
 }

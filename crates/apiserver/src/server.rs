@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, OnceLock, RwLock};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -17,8 +17,9 @@ use source::{Change, Object, ObjectSource, Write};
 
 use crate::addresses::Addresses;
 use crate::aggregation::Aggregator;
+use crate::audit::{self, Auditor};
 use crate::authn::{Authenticator, Gate};
-use crate::authz::{Authorizer, check_binding, check_role, forbidden};
+use crate::authz::{Authorizer, check_binding, check_node_write, check_role, forbidden};
 use crate::body::{Body, BoxError};
 use crate::bulk::Bulk;
 use crate::complaint::Complaint;
@@ -105,6 +106,7 @@ pub struct ApiServer {
     pub(crate) gate: Gate,
     pub(crate) metrics: Metrics,
     health: Health,
+    auditor: OnceLock<Arc<Auditor>>,
     pub(crate) addresses: Addresses,
     pub(crate) bulk: Bulk,
     pub(crate) flow: Arc<FlowControl>,
@@ -140,6 +142,7 @@ impl ApiServer {
             gate,
             metrics,
             health: Health::default(),
+            auditor: OnceLock::new(),
             addresses: Addresses::default(),
             bulk: Bulk::default(),
             flow,
@@ -204,8 +207,27 @@ impl ApiServer {
         paths.insert(path, handler);
     }
 
+    /// Has every request audited from now on, by the first auditor that it is given.
+    pub fn audit(&self, auditor: Arc<Auditor>) {
+        if self.auditor.set(auditor.clone()).is_ok() {
+            self.metrics.hook(move |text| text.push_str(&auditor.metrics()));
+        }
+    }
+
     /// Answers one request; never fails, every error is a `Status`.
-    pub async fn handle(self: &Arc<Self>, request: Request<Body>, caller: Caller) -> Response<Body> {
+    pub fn handle(
+        self: &Arc<Self>,
+        request: Request<Body>,
+        caller: Caller,
+    ) -> impl Future<Output = Response<Body>> + Send {
+        let respond = move |request, caller| self.respond(request, caller);
+        match self.auditor.get() {
+            None => respond(request, caller).left_future(),
+            Some(auditor) => auditor.observe(request, caller, respond).right_future(),
+        }
+    }
+
+    async fn respond(self: &Arc<Self>, request: Request<Body>, caller: Caller) -> Response<Body> {
         let running = self.metrics.begin();
         let start = tokio::time::Instant::now();
         let accept = request.headers().get(http::header::ACCEPT).cloned();
@@ -220,6 +242,7 @@ impl ApiServer {
             Ok(Err(error)) => respond::error(&error, error_encoding(accept.as_ref())),
             Err(_) => {
                 tracing::error!(path = %info.path, verb = %info.verb, "a request handler panicked");
+                audit::panicked();
                 respond::error(
                     &ApiError::internal("the server failed while it handled this request"),
                     error_encoding(accept.as_ref()),
@@ -328,6 +351,7 @@ impl ApiServer {
         old: Option<&Value>,
         object: &mut Value,
     ) -> Result<(), ApiError> {
+        check_node_write(user, served.storage.as_str(), old, object)?;
         if let (Some(guard), Some(old)) = (&self.config.guard, old)
             && let Some(why) = guard(&user.name, served.storage.as_str(), old, object)
         {

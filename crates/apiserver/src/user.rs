@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rustls_pki_types::CertificateDer;
+use serde::Serialize;
 
 /// The group of everybody who proved an identity.
 pub const AUTHENTICATED: &str = "system:authenticated";
@@ -13,16 +14,20 @@ pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 /// The group that may do anything.
 pub const MASTERS: &str = "system:masters";
 
-/// A user, as authentication (or impersonation) found it.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+/// A user, as authentication (or impersonation) found it. Its JSON is Kubernetes' `UserInfo`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct UserInfo {
     /// The user's name.
+    #[serde(rename = "username", skip_serializing_if = "String::is_empty")]
     pub name: String,
     /// The user's uid, empty if unknown.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub uid: String,
     /// The groups the user is in.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
     /// Further facts, such as the pod that a token is bound to.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub extra: BTreeMap<String, Vec<String>>,
 }
 
@@ -63,6 +68,22 @@ impl UserInfo {
     /// The control plane itself.
     pub fn loopback() -> Self {
         Self::new("system:apiserver", &[MASTERS])
+    }
+
+    /// The same in `system:authenticated`, unless it is said to be nobody.
+    pub(crate) fn authenticated(mut self) -> Self {
+        if self.name != "system:anonymous" && !self.is_in(AUTHENTICATED) && !self.is_in(UNAUTHENTICATED) {
+            self.groups.push(AUTHENTICATED.to_owned());
+        }
+        self
+    }
+
+    /// Notes by which JSON Web Token the user came, if that has an id.
+    pub(crate) fn note_token_id(&mut self, id: &str) {
+        if !id.is_empty() {
+            let key = "authentication.kubernetes.io/credential-id";
+            self.extra.insert(key.to_owned(), vec![format!("JTI={id}")]);
+        }
     }
 
     /// Whether the user is in a group.

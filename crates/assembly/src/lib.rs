@@ -1,5 +1,6 @@
 //! Roles composed in one process: [`up()`] for people, the simulation for faults. No rules of its own.
 
+mod audit;
 mod backup;
 mod certificates;
 mod data_dir;
@@ -17,6 +18,9 @@ pub mod sim;
 mod status;
 mod up;
 
+pub use apiserver::audit::{Policy as AuditPolicy, Rotation};
+pub use apiserver::authn::{OidcConfig, SigningAlgorithm};
+pub use audit::AuditSettings;
 pub use backup::{BACKUP_PATH, Earlier, Origin, Restored, backup, restore};
 pub use data_dir::DataDir;
 pub use ensure::{Ensured, ensure};

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::install::limits;
-use apiserver::authn::{self, Anonymous, Authenticator, FrontProxy, FrontProxyHeaders};
-use apiserver::authz::Rbac;
+use apiserver::authn::{self, Anonymous, Authenticator, FrontProxy, FrontProxyHeaders, Oidc};
+use apiserver::authz::{Rbac, WithNodes};
 use apiserver::bootstrap_policy::{Components, Facts};
 use apiserver::controllers::govern;
 use apiserver::listen::{self, Limits};
-use apiserver::pki::{Pki, ServingCertificate, Step, server_config};
-use apiserver::tokens::{DEFAULT_ISSUER, TokenKeys};
+use apiserver::pki::{Pki, ServingCertificate, server_config};
 use apiserver::{ApiServer, PodBackend, UserInfo};
 use clock::Env;
 use clock::disk::{Disk, SystemDisk};
@@ -86,6 +85,11 @@ impl Plane {
                 source,
             })?;
         let server = serve_source(&store, &pki, env, pods, settings).await?;
+        let auditing = settings
+            .audit
+            .as_ref()
+            .map(|audit| audit.start(&server, tasks))
+            .transpose()?;
         let measured = store.clone();
         server
             .metrics()
@@ -114,6 +118,7 @@ impl Plane {
         let (handler, shutdown) = (server.clone(), tasks.shutdown().clone());
         tasks.spawn(format!("{name}: listener"), async move {
             listen::serve(listener, tls, handler, Limits::default(), shutdown).await;
+            drop(auditing);
             Ok::<(), Error>(())
         });
         let (closing, shutdown) = (store.clone(), tasks.shutdown().clone());
@@ -185,17 +190,17 @@ fn reachable(address: SocketAddr) -> SocketAddr {
     }
 }
 
-/// Takes the next step of replacing the certificate authority of a control plane that does not run.
+/// The keys of a control plane that does not run, made if it never did.
 ///
 /// # Errors
 /// [`Error`] of the keys.
-pub(crate) fn replace_authority(folder: &Path, env: &Env) -> Result<Step, Error> {
+pub(crate) fn keys_at_rest(folder: &Path, env: &Env) -> Result<SystemDisk, Error> {
     let path = folder.join(KEYS);
     let keys = data_dir::make(&path)
         .and_then(|()| SystemDisk::open(&path))
         .map_err(|source| Error::Folder { path, source })?;
     Pki::load_or_create(&keys, &[], env)?;
-    Ok(Pki::succeed(&keys, env)?)
+    Ok(keys)
 }
 
 /// The controllers that every control plane has, which tell everybody whom to trust.
@@ -277,27 +282,29 @@ pub(crate) async fn serve_source(
     pods: Option<Arc<dyn PodBackend>>,
     settings: &Settings,
 ) -> Result<Arc<ApiServer>, Error> {
-    let audiences = [DEFAULT_ISSUER.to_owned()];
-    let tokens = TokenKeys::from_pem(pki.service_account_key.expose(), DEFAULT_ISSUER, &audiences)?;
     let front_proxy = FrontProxy::new(
         pki.front_proxy_authority.certificate_pem(),
         vec!["front-proxy-client".to_owned()],
         FrontProxyHeaders::default(),
     )?;
-    let authenticator = Authenticator::new(authn::Config {
+    let mut authenticator = Authenticator::new(authn::Config {
         source: store.clone(),
         env: env.clone(),
-        tokens: Arc::new(tokens),
+        tokens: Arc::new(pki.token_keys()?),
         client_authorities_pem: Some(pki.trusted_pem.clone()),
         front_proxy: Some(front_proxy),
         anonymous: Anonymous::Allowed,
     })?;
+    if let Some(config) = settings.oidc.clone() {
+        authenticator.accept(Oidc::new(config, store.clone()).map_err(Error::Oidc)?);
+    }
+    let authorizer = WithNodes::new(store.clone(), Rbac::new(store.clone()));
     let config = apiserver::Config {
         authenticator: Some(Arc::new(authenticator)),
         pods,
         describe: Some(api::descriptions::describe),
         guard: Some(guard(settings.child_label_prefixes.clone())),
-        ..apiserver::Config::new(store.clone(), env.clone(), Arc::new(Rbac::new(store.clone())))
+        ..apiserver::Config::new(store.clone(), env.clone(), Arc::new(authorizer))
     };
     Ok(ApiServer::start(config).await?)
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use api::kubernetes::SECRETS;
 use api::names::BOOTSTRAP_GROUP;
 use api::secret;
-use apiserver::pki::Step;
+use apiserver::pki::{Pki, Step};
 use clock::Env;
 use kubeio::{Client, ListOptions};
 use runtime::{CancellationToken, Supervisor};
@@ -46,6 +46,8 @@ pub struct UpConfig {
     pub exit_when_ready: bool,
     /// Whether to take the next step of replacing the hub's certificate authority first.
     pub replace_authority: bool,
+    /// Whether another key signs service-account tokens from now on.
+    pub replace_token_key: bool,
     /// What does not run in this process.
     pub without: Vec<Role>,
     /// What is chosen about the hub's control plane.
@@ -116,9 +118,7 @@ async fn start(
 ) -> Result<(), Error> {
     let begin = Instant::now();
     let mut say = |line: String| writeln!(out, "{line}").map_err(Error::Output);
-    if config.replace_authority {
-        say(told(plane::replace_authority(folder.root(), env)?).to_owned())?;
-    }
+    replace_keys(config, env, &mut say)?;
     let parent = Plane::start(
         "tombolo",
         folder.root(),
@@ -212,6 +212,29 @@ async fn start(
     }
     if config.demo {
         print_next_steps(out, folder).map_err(Error::Output)?;
+    }
+    Ok(())
+}
+
+/// Replaces the keys that it is asked to, and says what follows from that.
+fn replace_keys(
+    config: &UpConfig,
+    env: &Env,
+    mut say: impl FnMut(String) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let keys = || plane::keys_at_rest(&config.data_dir, env);
+    if config.replace_authority {
+        say(told(Pki::succeed(&keys()?, env)?).to_owned())?;
+    }
+    if config.replace_token_key {
+        let retired = config
+            .data_dir
+            .join(plane::KEYS)
+            .join(Pki::retire_service_account_key(&keys()?)?);
+        say(format!(
+            "a new key signs service-account tokens: those of the old one hold until a start without {}",
+            retired.display()
+        ))?;
     }
     Ok(())
 }

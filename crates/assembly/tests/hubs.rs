@@ -63,6 +63,7 @@ impl Hub {
             exit_when_ready: false,
             without: Vec::new(),
             replace_authority,
+            replace_token_key: false,
             settings: assembly::Settings::default(),
         };
         // It is written once it can be used.

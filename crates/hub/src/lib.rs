@@ -29,7 +29,7 @@ use tunnel::Registry;
 
 pub use config::{Config, ConfigError};
 pub use error::Error;
-pub use reviews::Reviews;
+pub use reviews::{Reviews, is_credential};
 pub use serve::{PeerConfig, ServeConfig, serve};
 
 use crate::peers::Peers;

@@ -121,13 +121,15 @@ fn access_review(user: &UserInfo, attributes: &Attributes) -> Value {
     review
 }
 
+/// Whether a key of a user's extras holds a credential for a child.
+pub fn is_credential(key: &str) -> bool {
+    key.to_ascii_lowercase().starts_with("clusternet-")
+}
+
 /// The user's extras without the child credentials among them: rights never depend on those, and audit logs keep what
 /// is reviewed.
 fn secretless(user: &UserInfo) -> Value {
-    let extra = user
-        .extra
-        .iter()
-        .filter(|(key, _)| !key.to_ascii_lowercase().starts_with("clusternet-"));
+    let extra = user.extra.iter().filter(|(key, _)| !is_credential(key));
     extra
         .map(|(key, values)| (key.clone(), json!(values)))
         .collect::<serde_json::Map<_, _>>()

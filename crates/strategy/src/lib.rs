@@ -28,6 +28,7 @@ mod policy;
 mod problems;
 mod quota;
 mod rbac;
+mod reviews;
 mod schedule;
 pub mod service;
 mod storage;
@@ -181,6 +182,11 @@ pub fn of(group: &str, plural: &str) -> &'static Strategy {
         ("coordination.k8s.io", "leases") => &lease::LEASE,
         ("rbac.authorization.k8s.io", "roles" | "clusterroles") => &rbac::ROLE,
         ("rbac.authorization.k8s.io", "rolebindings" | "clusterrolebindings") => &rbac::BINDING,
+        ("authentication.k8s.io", "tokenrequests") => &reviews::TOKEN_REQUEST,
+        (
+            "authorization.k8s.io",
+            "subjectaccessreviews" | "localsubjectaccessreviews" | "selfsubjectaccessreviews",
+        ) => &reviews::ACCESS,
         ("apiextensions.k8s.io", "customresourcedefinitions") => &definition::DEFINITION,
         ("autoscaling", "horizontalpodautoscalers") => &autoscaler::AUTOSCALER,
         ("certificates.k8s.io", "certificatesigningrequests") => &certificates::SIGNING_REQUEST,

@@ -121,7 +121,7 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
         Command::Up(args) => {
             // Its work is not its output.
             let mut out = Out::new(std::io::stdout(), OnLoss::GoOn);
-            let ended = assembly::up(up_config(args), Env::system(), on_signal()?, &mut out).await;
+            let ended = assembly::up(up_config(*args), Env::system(), on_signal()?, &mut out).await;
             out.end(ended.map_err(Failure::from))
         }
         Command::Sim(_) => unreachable!("it was run before there was a runtime"),
@@ -441,6 +441,7 @@ fn up_config(args: UpArgs) -> UpConfig {
         demo: args.demo,
         exit_when_ready: args.exit_when_ready,
         replace_authority: args.rotate_ca,
+        replace_token_key: args.rotate_service_account_key,
         without: args.without.into_iter().map(Into::into).collect(),
         settings: args.plane.into(),
     }

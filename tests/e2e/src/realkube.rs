@@ -11,6 +11,7 @@ pub struct ControlPlane {
     bench: Bench,
     name: String,
     port: u16,
+    flags: String,
 }
 
 fn scripts() -> PathBuf {
@@ -39,10 +40,19 @@ impl ControlPlane {
     /// # Panics
     /// When it does not become ready.
     pub fn start(bench: &Bench, name: &str, port: u16, parts: &str) -> Self {
+        Self::start_with(bench, name, port, parts, "")
+    }
+
+    /// The same with further flags of kube-apiserver.
+    ///
+    /// # Panics
+    /// When it does not become ready.
+    pub fn start_with(bench: &Bench, name: &str, port: u16, parts: &str, flags: &str) -> Self {
         let plane = Self {
             bench: bench.clone(),
             name: name.to_owned(),
             port,
+            flags: flags.to_owned(),
         };
         plane.script("down", parts);
         plane.script("up", parts);
@@ -58,7 +68,10 @@ impl ControlPlane {
             .env("PURGE", "1")
             // Aggregated APIs are reached by the Service's name: the hub under test runs outside the cluster, behind a
             // Service of type ExternalName, which endpoint routing refuses.
-            .env("API_FLAGS", "--enable-aggregator-routing=false")
+            .env(
+                "API_FLAGS",
+                format!("--enable-aggregator-routing=false {}", self.flags),
+            )
             .status()
             .expect("bash starts");
         assert!(status.success(), "control-plane.sh {verb} {} failed", self.name);

@@ -1,16 +1,40 @@
-//! Bearer tokens: service accounts' and bootstrap tokens. A signature proves nothing about today: the account, and
-//! what the token is bound to, must still be there with the same uid.
+//! Bearer tokens: service accounts', bootstrap and ID tokens. A signature proves nothing about today: the account,
+//! and what the token is bound to, must still be there with the same uid.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use jiff::{SignedDuration, Timestamp};
+use machinery::meta;
 use serde_json::Value;
-use source::{Key, Resource};
+use source::{Key, Object, Resource};
 
 use super::{Authenticated, Authenticator, Refusal, bootstrap};
-use crate::tokens::{Bound, Claims, MAX_TOKEN_BYTES, ObjectRef, TokenError};
+use crate::audit;
+use crate::tokens::{Bound, Claims, MAX_TOKEN_BYTES, ObjectRef, TokenError, unverified_issuer};
 use crate::user::UserInfo;
+
+/// The label of a Secret with the [`day`] on which its token was last used.
+pub(crate) const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
+/// The label by which a Secret's token is suspended.
+const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
+/// How long a token outlasts the `deletionTimestamp` of an object that finalizers hold.
+const DELETION_GRACE: SignedDuration = SignedDuration::from_mins(1);
+
+/// The date in UTC.
+pub(crate) fn day(time: Timestamp) -> String {
+    time.strftime("%F").to_string()
+}
+
+fn deleted_at(object: &Object) -> Option<Timestamp> {
+    let object: Value = object
+        .head
+        .deleting
+        .then(|| serde_json::from_slice(&object.json))?
+        .ok()?;
+    object["metadata"]["deletionTimestamp"].as_str()?.parse().ok()
+}
 
 impl Authenticator {
     /// Whose a token is, if it is for one of the audiences.
@@ -31,7 +55,8 @@ impl Authenticator {
         }
         let claims = match self.tokens.verify(token, self.env.now().as_second()) {
             Ok(claims) => claims,
-            Err(TokenError::Malformed(_) | TokenError::Issuer) => return Err(Refusal::UnknownToken),
+            Err(TokenError::Issuer) => return Box::pin(self.id_token(token, audiences)).await,
+            Err(TokenError::Malformed(_)) => return Err(Refusal::UnknownToken),
             Err(error) => return Err(error.into()),
         };
         let audiences = if claims.is_legacy() {
@@ -41,6 +66,21 @@ impl Authenticator {
         };
         let user = self.service_account(token, &claims).await?;
         Ok(Authenticated { user, audiences })
+    }
+
+    async fn id_token(&self, token: &str, audiences: &[String]) -> Result<Authenticated, Refusal> {
+        let issuer = unverified_issuer(token);
+        let oidc = self
+            .oidc
+            .as_ref()
+            .filter(|oidc| issuer.as_deref() == Some(oidc.issuer()));
+        Ok(Authenticated {
+            user: oidc
+                .ok_or(Refusal::UnknownToken)?
+                .user(token, self.env.now())
+                .await?,
+            audiences: self.own_audiences(audiences)?,
+        })
     }
 
     fn own_audiences(&self, wanted: &[String]) -> Result<Vec<String>, TokenError> {
@@ -60,7 +100,7 @@ impl Authenticator {
             .map_err(|error| Refusal::Source(error.to_string()))
     }
 
-    /// Whether an object is there, with the uid if one is given. Reads no JSON.
+    /// Whether an object is there, with the uid if one is given. Reads no JSON unless it is being deleted.
     async fn stands(&self, resource: &str, namespace: &str, object: &ObjectRef) -> Result<bool, Refusal> {
         let key = Key::new(&Resource::from(resource), namespace, &object.name);
         let found = self
@@ -68,16 +108,15 @@ impl Authenticator {
             .get(&key)
             .await
             .map_err(|error| Refusal::Source(error.to_string()))?;
-        Ok(found.is_some_and(|found| object.uid.is_empty() || found.head.uid() == object.uid))
+        let same = found.filter(|found| object.uid.is_empty() || found.head.uid() == object.uid);
+        let is_recent = |deletion| self.env.now().duration_since(deletion) <= DELETION_GRACE;
+        Ok(same.is_some_and(|same| deleted_at(&same).is_none_or(is_recent)))
     }
 
     async fn service_account(&self, token: &str, claims: &Arc<Claims>) -> Result<UserInfo, Refusal> {
         let namespace = &claims.namespace;
-        let gone = |what: &str, object: &ObjectRef| {
-            TokenError::Gone(format!("{what} \"{namespace}/{}\"", object.name))
-        };
         if !self.stands("serviceaccounts", namespace, &claims.account).await? {
-            return Err(gone("service account", &claims.account).into());
+            return Err(TokenError::Invalidated.into());
         }
         let mut user = UserInfo::service_account(namespace, &claims.account.name);
         user.uid.clone_from(&claims.account.uid);
@@ -93,7 +132,7 @@ impl Authenticator {
             Bound::Nothing => {}
             Bound::Pod(pod, node) => {
                 if !self.stands("pods", namespace, pod).await? {
-                    return Err(gone("pod", pod).into());
+                    return Err(TokenError::Invalidated.into());
                 }
                 extra("pod-name", &pod.name);
                 extra("pod-uid", &pod.uid);
@@ -104,29 +143,28 @@ impl Authenticator {
             }
             Bound::Secret(secret) if claims.is_legacy() => {
                 if !self.legacy_secret_stands(token, claims, secret).await? {
-                    return Err(gone("secret", secret).into());
+                    return Err(TokenError::Invalidated.into());
                 }
             }
             Bound::Secret(secret) => {
                 if !self.stands("secrets", namespace, secret).await? {
-                    return Err(gone("secret", secret).into());
+                    return Err(TokenError::Invalidated.into());
                 }
             }
             Bound::Node(node) => {
                 if !self.stands("nodes", "", node).await? {
-                    return Err(gone("node", node).into());
+                    return Err(TokenError::Invalidated.into());
                 }
                 extra("node-name", &node.name);
                 extra("node-uid", &node.uid);
             }
         }
-        if !claims.id.is_empty() {
-            extra("credential-id", &format!("JTI={}", claims.id));
-        }
+        user.note_token_id(&claims.id);
         Ok(user)
     }
 
-    /// A Secret's token is void as soon as the Secret is of another kind or account, or holds another token.
+    /// A Secret's token is void as soon as the Secret is of another kind or account, holds another token, is being
+    /// deleted, or is suspended.
     async fn legacy_secret_stands(
         &self,
         token: &str,
@@ -137,12 +175,37 @@ impl Authenticator {
             return Ok(false);
         };
         let annotations = &found["metadata"]["annotations"];
-        Ok(found["type"] == "kubernetes.io/service-account-token"
+        let holds_it = found["type"] == "kubernetes.io/service-account-token"
             && found["data"]["token"] == STANDARD.encode(token)
             && annotations["kubernetes.io/service-account.name"] == claims.account.name.as_str()
             && annotations["kubernetes.io/service-account.uid"]
                 .as_str()
-                .is_none_or(|uid| uid == claims.account.uid))
+                .is_none_or(|uid| uid == claims.account.uid);
+        if !holds_it || meta::is_deleting(&found) {
+            return Ok(false);
+        }
+        self.note_use(claims, &found);
+        Ok(meta::label(&found, INVALID_SINCE).is_none_or(str::is_empty))
+    }
+
+    fn note_use(&self, claims: &Claims, secret: &Value) {
+        let Claims {
+            namespace, account, ..
+        } = claims;
+        audit::annotate(
+            "authentication.k8s.io/legacy-token",
+            &format!("system:serviceaccount:{namespace}:{}", account.name),
+        );
+        if let Some(uses) = &*self.uses.read().unwrap_or_else(PoisonError::into_inner)
+            && meta::label(secret, LAST_USED) != Some(&day(self.env.now()))
+            && let Ok(place) = uses.try_reserve()
+        {
+            place.send(Key::new(
+                &Resource::from("secrets"),
+                namespace,
+                meta::name(secret),
+            ));
+        }
     }
 
     async fn bootstrap_user(&self, token: &bootstrap::BootstrapToken<'_>) -> Result<UserInfo, Refusal> {

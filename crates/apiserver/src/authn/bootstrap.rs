@@ -64,6 +64,8 @@ impl<'a> BootstrapToken<'a> {
                 _ => return Err("names a group that is not system:bootstrappers:NAME"),
             }
         }
+        groups.sort();
+        groups.dedup();
         groups.push(AUTHENTICATED.to_owned());
         Ok(UserInfo {
             name: format!("system:bootstrap:{}", self.id),

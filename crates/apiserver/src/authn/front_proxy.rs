@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use super::{CertificateVerifier, Refusal};
 use crate::pki::PkiError;
 use crate::query::extra_key;
-use crate::user::{AUTHENTICATED, Peer, UserInfo};
+use crate::user::{Peer, UserInfo};
 
 /// The names of the headers that carry a user, in order of preference.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,24 +71,21 @@ impl FrontProxyHeaders {
         let first = |names: &[String]| all(names).map(|all| all.into_iter().find(|value| !value.is_empty()));
         let name = first(&self.user)?;
         let uid = first(&self.uid)?.unwrap_or_default();
-        let mut groups = all(&self.group)?;
+        let groups = all(&self.group)?;
         let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (header, value) in headers {
             if let Some(key) = self.extra(header.as_str()) {
                 extra.entry(extra_key(key)).or_default().push(text(value)?);
             }
         }
-        let Some(name) = name else {
-            return Ok(None);
-        };
-        if name != "system:anonymous" && !groups.iter().any(|group| group == AUTHENTICATED) {
-            groups.push(AUTHENTICATED.to_owned());
-        }
-        Ok(Some(UserInfo {
-            name,
-            uid,
-            groups,
-            extra,
+        Ok(name.map(|name| {
+            UserInfo {
+                name,
+                uid,
+                groups,
+                extra,
+            }
+            .authenticated()
         }))
     }
 }

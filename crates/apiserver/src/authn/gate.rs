@@ -6,7 +6,8 @@ use http::HeaderMap;
 use machinery::ApiError;
 
 use super::Authenticator;
-use crate::authz::{Attributes, Authorizer, require};
+use crate::audit;
+use crate::authz::{Attributes, Authorizer, Decision};
 use crate::impersonate;
 use crate::request_info::RequestInfo;
 use crate::user::{Caller, UserInfo};
@@ -45,11 +46,18 @@ impl Gate {
             (Caller::Peer(peer), Some(authenticator)) => authenticator.authenticate(&peer, headers).await?,
             (Caller::Peer(_), None) => UserInfo::anonymous(),
         };
+        audit::authenticated(&user);
         let user = impersonate::apply(self.authorizer.as_ref(), user, headers).await?;
-        if !info.is_resource_request && ALWAYS_ALLOWED.contains(&info.path.as_str()) {
-            return Ok(user);
-        }
-        require(self.authorizer.as_ref(), &user, &Attributes::of_request(info)).await?;
+        let action = Attributes::of_request(info);
+        let decision = if !info.is_resource_request && ALWAYS_ALLOWED.contains(&info.path.as_str()) {
+            Decision::allowed("")
+        } else {
+            self.authorizer.authorize(&user, &action).await?
+        };
+        let verdict = if decision.is_allowed() { "allow" } else { "forbid" };
+        audit::annotate("authorization.k8s.io/decision", verdict);
+        audit::annotate("authorization.k8s.io/reason", &decision.reason);
+        decision.enforce(&user, &action)?;
         Ok(user)
     }
 

@@ -7,6 +7,7 @@ mod certificate;
 mod front_proxy;
 pub mod fuzz;
 mod gate;
+mod oidc;
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -14,15 +15,18 @@ use clock::Env;
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL};
 use machinery::{ApiError, Reason};
-use source::ObjectSource;
+use source::{Key, ObjectSource};
+use tokio::sync::mpsc;
 
 use crate::pki::PkiError;
 use crate::tokens::{TokenError, TokenKeys};
 use crate::user::{Peer, UserInfo};
 
+pub(crate) use bearer::{LAST_USED, day};
 pub use certificate::CertificateVerifier;
 pub use front_proxy::{FrontProxy, FrontProxyHeaders};
 pub use gate::Gate;
+pub use oidc::{Oidc, OidcConfig, SigningAlgorithm};
 
 /// What authentication needs.
 #[derive(Debug)]
@@ -59,6 +63,8 @@ pub(crate) enum Refusal {
     Token(#[from] TokenError),
     #[error("the token is of no known kind")]
     UnknownToken,
+    #[error("oidc: {0}")]
+    Oidc(#[from] oidc::Flaw),
     #[error("the bootstrap token {0}")]
     Bootstrap(&'static str),
     #[error("the client certificate {0}")]
@@ -70,11 +76,23 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
+    /// As a TokenReview tells it: nothing that helps to guess a bootstrap token.
+    pub(crate) fn reviewed(&self) -> String {
+        if matches!(
+            self,
+            Self::UnknownToken | Self::Bootstrap(_) | Self::Token(TokenError::TooLong(_))
+        ) {
+            return "invalid bearer token".to_owned();
+        }
+        format!("[invalid bearer token, {self}]")
+    }
+
     /// Whether the credential may be good all the same: it could not be looked up.
     pub(crate) fn is_open(&self) -> bool {
         match self {
             Self::Source(_) => true,
             Self::Token(_)
+            | Self::Oidc(_)
             | Self::UnknownToken
             | Self::Bootstrap(_)
             | Self::Certificate(_)
@@ -92,6 +110,9 @@ pub struct Authenticator {
     certificates: RwLock<Option<Arc<CertificateVerifier>>>,
     front_proxy: Option<FrontProxy>,
     anonymous: Anonymous,
+    oidc: Option<Oidc>,
+    /// Who hears of the Secrets whose tokens are used.
+    uses: RwLock<Option<mpsc::Sender<Key>>>,
 }
 
 /// A verified token: whose it is, and which of the wanted audiences it is for.
@@ -125,7 +146,19 @@ impl Authenticator {
             certificates: RwLock::new(certificates),
             front_proxy,
             anonymous,
+            oidc: None,
+            uses: RwLock::default(),
         })
+    }
+
+    /// Accepts the ID tokens of a provider too.
+    pub fn accept(&mut self, oidc: Oidc) {
+        self.oidc = Some(oidc);
+    }
+
+    /// From now on reports the Secrets whose tokens are used on a day that their label does not name, as far as there is room.
+    pub(crate) fn report_uses(&self, to: mpsc::Sender<Key>) {
+        *self.uses.write().unwrap_or_else(PoisonError::into_inner) = Some(to);
     }
 
     /// Accepts certificates of these authorities (PEM) from now on, and of no others.

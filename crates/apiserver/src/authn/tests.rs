@@ -410,9 +410,22 @@ async fn calls_no_credential_bad_that_it_cannot_look_up() {
         Some(Arc::new(world.authenticator)),
         Arc::new(crate::authz::AllowAll),
     );
-    let review = json!({"spec": {"token": token}});
+    let review = json!({"kind": "TokenReview", "spec": {"token": token}});
     let (now, user) = (Timestamp::UNIX_EPOCH, UserInfo::loopback());
-    let group = "authentication.k8s.io";
-    let answer = crate::reviews::create(&gate, now, &user, group, "tokenreviews", "", &review).await;
+    let answer = crate::reviews::answer(&gate, now, &user, review).await;
     assert_eq!(answer.unwrap_err().code, 503, "a review does not say no either");
+}
+
+#[tokio::test]
+async fn a_finalizer_keeps_a_token_alive_for_a_minute_only() {
+    let world = world();
+    for (ago, expected) in [(60, ROBOT), (61, "401")] {
+        let deleted = Timestamp::from_second(NOW - ago).unwrap().to_string();
+        let metadata =
+            json!({"namespace": "shop", "name": "robot", "uid": "u-1", "deletionTimestamp": deleted});
+        world
+            .source
+            .put("serviceaccounts", &json!({"metadata": metadata}));
+        assert_eq!(world.bearer(&world.token(|_| {})).await, expected);
+    }
 }

@@ -8,8 +8,12 @@ use super::rules::{Rule, missing};
 use super::{Attributes, Authorizer, RoleRef, forbidden};
 use crate::user::{MASTERS, UserInfo};
 
+/// Some 50,000 single rights; `admin` has 500.
+const WEIGHT_LIMIT: usize = 16 << 20;
+
 /// Whether a user may write a Role or ClusterRole: it must hold every right of the new version (in the role's
-/// namespace, or cluster-wide), or have the verb `escalate`. An update that leaves the rules alone may always pass.
+/// namespace, or cluster-wide), or have the verb `escalate`. That holds for a change of labels too: by them
+/// rules are aggregated into other roles.
 ///
 /// # Errors
 /// 403 in Kubernetes' words; the authorizer's own errors.
@@ -20,34 +24,30 @@ pub async fn check_role(
     old: Option<&Value>,
     new: &Value,
 ) -> Result<(), ApiError> {
-    if user.is_in(MASTERS) {
+    if is_exempt(user, old, new) {
         return Ok(());
     }
     let (namespace, name) = address(plural == "roles", new);
-    let same = |field: &str| old.is_some_and(|old| old[field] == new[field]);
-    if same("rules") && same("aggregationRule") {
-        return Ok(());
-    }
     let escalate = Attributes::resource("escalate", GROUP, plural, namespace, name);
     if authorizer.authorize(user, &escalate).await?.is_allowed() {
         return Ok(());
     }
     let held = authorizer.rules(user, namespace).await?;
-    if plural == "clusterroles" && !new["aggregationRule"].is_null() && !same("aggregationRule") {
-        // What such a role will hold is not known yet.
-        if !missing(&held, &Rule::everything()).is_empty() {
-            let why = "must have cluster-admin privileges to use the aggregationRule";
-            return Err(forbidden(GROUP, plural, name, why));
-        }
+    refuse_missing(user, plural, name, &held, &Rule::of_role(new))?;
+    // What such a role will hold is not known yet.
+    let aggregates = |role: &Value| !role["aggregationRule"].is_null();
+    if (aggregates(new) || old.is_some_and(aggregates)) && !missing(&held, &Rule::everything()).is_empty() {
+        let why = "must have cluster-admin privileges to use the aggregationRule";
+        return Err(forbidden(GROUP, plural, name, why));
     }
-    refuse_missing(user, plural, name, &missing(&held, &Rule::of_role(new)))
+    Ok(())
 }
 
 /// Whether a user may write a RoleBinding or ClusterRoleBinding: it must hold every right of the role that is bound,
-/// or have the verb `bind` on it. An update that changes neither role nor subjects may always pass.
+/// or have the verb `bind` on it.
 ///
 /// # Errors
-/// 403 in Kubernetes' words, also for a role that is not there; the authorizer's own errors.
+/// 403 in Kubernetes' words, 404 for a role that is not there; the authorizer's own errors.
 pub async fn check_binding(
     authorizer: &dyn Authorizer,
     user: &UserInfo,
@@ -55,13 +55,10 @@ pub async fn check_binding(
     old: Option<&Value>,
     new: &Value,
 ) -> Result<(), ApiError> {
-    if user.is_in(MASTERS) {
+    if is_exempt(user, old, new) {
         return Ok(());
     }
     let (namespace, name) = address(plural == "rolebindings", new);
-    if old.is_some_and(|old| old["roleRef"] == new["roleRef"] && old["subjects"] == new["subjects"]) {
-        return Ok(());
-    }
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let role = RoleRef {
         kind: text(&new["roleRef"]["kind"]),
@@ -77,10 +74,24 @@ pub async fn check_binding(
         return Ok(());
     }
     let Some(wanted) = authorizer.role(&role, namespace).await? else {
-        return Err(ApiError::not_found(GROUP, role_plural, &role.name));
+        return Err(ApiError::not_found(GROUP, plural, &role.name));
     };
     let held = authorizer.rules(user, namespace).await?;
-    refuse_missing(user, plural, name, &missing(&held, &wanted))
+    refuse_missing(user, plural, name, &held, &wanted)
+}
+
+/// Masters may do anything, and anybody what a garbage collector does.
+fn is_exempt(user: &UserInfo, old: Option<&Value>, new: &Value) -> bool {
+    let granting = [
+        "/rules",
+        "/aggregationRule",
+        "/roleRef",
+        "/subjects",
+        "/metadata/labels",
+        "/metadata/annotations",
+    ];
+    user.is_in(MASTERS)
+        || old.is_some_and(|old| granting.iter().all(|path| old.pointer(path) == new.pointer(path)))
 }
 
 fn address(namespaced: bool, object: &Value) -> (&str, &str) {
@@ -89,12 +100,24 @@ fn address(namespaced: bool, object: &Value) -> (&str, &str) {
     (namespace, text("name"))
 }
 
-fn refuse_missing(user: &UserInfo, plural: &str, name: &str, missing: &[Rule]) -> Result<(), ApiError> {
+fn refuse_missing(
+    user: &UserInfo,
+    plural: &str,
+    name: &str,
+    held: &[Rule],
+    wanted: &[Rule],
+) -> Result<(), ApiError> {
+    if wanted.iter().map(Rule::weight).fold(0, usize::saturating_add) > WEIGHT_LIMIT {
+        let why = "the role has too many rights to compare: it takes the verb escalate to write it, and bind to bind it";
+        return Err(forbidden(GROUP, plural, name, why));
+    }
+    let missing = missing(held, wanted);
     if missing.is_empty() {
         return Ok(());
     }
     let groups: Vec<String> = user.groups.iter().map(|group| format!("{group:?}")).collect();
-    let rules: Vec<String> = missing.iter().map(Rule::to_compact).collect();
+    let mut rules: Vec<String> = missing.iter().map(Rule::to_compact).collect();
+    rules.sort();
     let why = format!(
         "user {:?} (groups=[{}]) is attempting to grant RBAC permissions not currently held:\n{}",
         user.name,

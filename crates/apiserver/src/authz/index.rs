@@ -1,6 +1,7 @@
 //! Roles by name and bindings by subject, so that a decision looks only at what concerns its user. Holds no client.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -8,6 +9,7 @@ use smol_str::SmolStr;
 
 use super::rules::Rule;
 use super::{Attributes, Decision, RoleRef};
+use crate::impersonate::service_account;
 use crate::user::{MASTERS, UserInfo};
 
 /// Namespace (empty for cluster-wide) and name.
@@ -19,6 +21,21 @@ enum Subject {
     User(SmolStr),
     Group(SmolStr),
 }
+
+impl fmt::Display for Subject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Group(name) => write!(f, "Group {name:?}"),
+            Self::User(name) => match service_account(name) {
+                Some((namespace, name)) => write!(f, "ServiceAccount \"{name}/{namespace}\""),
+                None => write!(f, "User {name:?}"),
+            },
+        }
+    }
+}
+
+/// Is shown a binding, the subject by which it concerns a user, and its role's rules; says whether to go on.
+type Look<'a> = &'a mut dyn FnMut(&Binding, &Subject, Option<&[Rule]>) -> bool;
 
 #[derive(Debug)]
 struct Binding {
@@ -101,20 +118,20 @@ impl Index {
         }
         let mut problems = Vec::new();
         let mut found = None;
-        self.visit(user, attributes.namespace(), &mut |binding, rules| {
+        self.visit(user, attributes.namespace(), &mut |binding, subject, rules| {
             let Some(rules) = rules else {
                 problems.push(not_there(&binding.role));
                 return true;
             };
             if rules.iter().any(|rule| rule.allows(attributes)) {
-                found = Some(binding.title.clone());
+                found = Some(format!("RBAC: allowed by {} to {subject}", binding.title));
             }
             found.is_none()
         });
         match found {
-            Some(title) => Decision::allowed(format!("RBAC: allowed by {title} to user {:?}", user.name)),
+            Some(reason) => Decision::allowed(reason),
             None => Decision {
-                problem: match problems.as_slice() {
+                reason: match problems.as_slice() {
                     [] => String::new(),
                     [one] => format!("RBAC: {one}"),
                     many => format!("RBAC: [{}]", many.join(", ")),
@@ -129,7 +146,7 @@ impl Index {
         if user.is_in(MASTERS) {
             all = Rule::everything();
         }
-        self.visit(user, namespace, &mut |_, rules| {
+        self.visit(user, namespace, &mut |_, _, rules| {
             for rule in rules.into_iter().flatten() {
                 if !all.contains(rule) {
                     all.push(rule.clone());
@@ -148,12 +165,7 @@ impl Index {
     }
 
     /// Shows every binding that concerns a user, cluster-wide ones first, until `look` has seen enough.
-    fn visit(
-        &self,
-        user: &UserInfo,
-        namespace: &str,
-        look: &mut dyn FnMut(&Binding, Option<&[Rule]>) -> bool,
-    ) {
+    fn visit(&self, user: &UserInfo, namespace: &str, look: Look<'_>) {
         let scopes: &[&str] = if namespace.is_empty() {
             &[""]
         } else {
@@ -167,7 +179,8 @@ impl Index {
                     .map(|group| Subject::Group(SmolStr::new(group))),
             );
             for subject in subjects {
-                let Some(names) = self.by_subject.get(&(scope.clone(), subject)) else {
+                let Some(((_, subject), names)) = self.by_subject.get_key_value(&(scope.clone(), subject))
+                else {
                     continue;
                 };
                 for name in names {
@@ -175,7 +188,7 @@ impl Index {
                         continue;
                     };
                     let rules = self.role(&binding.role, &scope);
-                    if !look(binding, rules.as_deref().map(Vec::as_slice)) {
+                    if !look(binding, subject, rules.as_deref().map(Vec::as_slice)) {
                         return;
                     }
                 }

@@ -6,6 +6,7 @@ mod escalation;
 pub(crate) mod fake;
 mod follow;
 mod index;
+mod node;
 mod rbac;
 mod rules;
 
@@ -17,10 +18,11 @@ use crate::request_info::RequestInfo;
 use crate::user::UserInfo;
 
 pub use escalation::{check_binding, check_role};
-
+pub use node::WithNodes;
+pub(crate) use node::{check_node_write, node_name};
 pub use rbac::Rbac;
-pub(crate) use rules::missing;
 pub use rules::{Rule, RuleKind};
+pub(crate) use rules::{missing, path_matches};
 
 /// What somebody wants to do.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -29,6 +31,8 @@ pub struct Attributes {
     pub verb: SmolStr,
     /// What to.
     pub target: Target,
+    /// The only node whose objects a field selector lets through, empty for any.
+    pub selected_node: SmolStr,
 }
 
 /// What an action is about.
@@ -81,6 +85,7 @@ impl Attributes {
         Self {
             verb: info.verb.clone(),
             target,
+            selected_node: info.selected_node.clone(),
         }
     }
 
@@ -97,6 +102,7 @@ impl Attributes {
                 namespace: SmolStr::new(namespace),
                 name: SmolStr::new(name),
             },
+            selected_node: SmolStr::default(),
         }
     }
 
@@ -105,6 +111,7 @@ impl Attributes {
         Self {
             verb: SmolStr::new(verb),
             target: Target::Path(path.to_owned()),
+            selected_node: SmolStr::default(),
         }
     }
 
@@ -185,7 +192,7 @@ pub struct Decision {
     pub verdict: Verdict,
     /// Why, as `SubjectAccessReview.status.reason` says it; may be empty.
     pub reason: String,
-    /// What went wrong on the way, such as a binding to a role that is not there; may be empty.
+    /// What went wrong on the way; may be empty.
     pub problem: String,
 }
 
@@ -222,6 +229,19 @@ impl Decision {
     /// Whether the action is allowed.
     pub fn is_allowed(&self) -> bool {
         self.verdict == Verdict::Allowed
+    }
+
+    /// Ends in 403 unless it is.
+    pub(crate) fn enforce(&self, user: &UserInfo, attributes: &Attributes) -> Result<(), ApiError> {
+        if self.is_allowed() {
+            return Ok(());
+        }
+        let reason = if self.reason.is_empty() {
+            &self.problem
+        } else {
+            &self.reason
+        };
+        Err(attributes.forbidden(user, reason))
     }
 }
 
@@ -276,16 +296,10 @@ pub async fn require(
     user: &UserInfo,
     attributes: &Attributes,
 ) -> Result<(), ApiError> {
-    let decision = authorizer.authorize(user, attributes).await?;
-    if decision.is_allowed() {
-        return Ok(());
-    }
-    let reason = if decision.reason.is_empty() {
-        &decision.problem
-    } else {
-        &decision.reason
-    };
-    Err(attributes.forbidden(user, reason))
+    authorizer
+        .authorize(user, attributes)
+        .await?
+        .enforce(user, attributes)
 }
 
 /// Allows everything: for sources that guard themselves, and tests.

@@ -4,6 +4,8 @@
 //! everything in verbs, groups and resources, `*/scale` for that subresource of every resource; `pods/*` is not a
 //! pattern and names nothing. Paths may end in `*`.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -112,6 +114,23 @@ impl Rule {
         }
     }
 
+    /// About how many bytes its pieces have together: the product of its lists, which a small role can make enormous.
+    pub(super) fn weight(&self) -> usize {
+        const PIECE_BYTES: usize = 256;
+        let Self {
+            verbs,
+            api_groups,
+            resources,
+            resource_names,
+            non_resource_urls,
+        } = self;
+        let lists = [verbs, api_groups, resources, resource_names, non_resource_urls];
+        let longest = lists.into_iter().flatten().map(String::len).max().unwrap_or(0);
+        lists.iter().fold(PIECE_BYTES + longest, |weight, list| {
+            weight.saturating_mul(list.len().max(1))
+        })
+    }
+
     /// The smallest rules that it is made of: one verb on one resource (of one name) or path each.
     fn pieces(&self) -> Vec<Self> {
         let mut pieces = Vec::new();
@@ -198,24 +217,17 @@ impl Rule {
 
 /// What of `wanted` is not covered by `held`: pieces, those that differ only in their verb joined.
 pub(crate) fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
-    let mut missing: Vec<Rule> = Vec::new();
-    for piece in wanted.iter().flat_map(Rule::pieces) {
-        if held.iter().any(|rule| rule.covers_piece(&piece)) {
-            continue;
-        }
-        let alike = missing.iter_mut().find(|other| {
-            other.api_groups == piece.api_groups
-                && other.resources == piece.resources
-                && other.resource_names == piece.resource_names
-                && other.non_resource_urls == piece.non_resource_urls
-        });
-        match alike {
-            Some(other) if other.verbs.contains(&piece.verbs[0]) => {}
-            Some(other) => other.verbs.extend(piece.verbs),
-            None => missing.push(piece),
+    let mut missing: BTreeMap<Rule, Vec<String>> = BTreeMap::new();
+    for mut piece in wanted.iter().flat_map(Rule::pieces) {
+        if !held.iter().any(|rule| rule.covers_piece(&piece)) {
+            let verbs = std::mem::take(&mut piece.verbs);
+            missing.entry(piece).or_default().extend(verbs);
         }
     }
     missing
+        .into_iter()
+        .map(|(piece, verbs)| Rule { verbs, ..piece })
+        .collect()
 }
 
 fn has(values: &[String], wanted: &str) -> bool {
@@ -235,7 +247,7 @@ fn resource_matches(pattern: &str, resource: &str, subresource: &str) -> bool {
     }
 }
 
-fn path_matches(pattern: &str, path: &str) -> bool {
+pub(crate) fn path_matches(pattern: &str, path: &str) -> bool {
     match pattern.strip_suffix('*') {
         // A pattern covers a narrower pattern too, when grants are compared.
         Some(prefix) => path.starts_with(prefix),

@@ -322,3 +322,23 @@ fn an_unreadable_rule_grants_nothing() {
         assert!(!allowed, "{rules}");
     }
 }
+
+#[tokio::test]
+async fn rights_that_one_lacks_are_not_labelled_into_an_aggregated_role() {
+    let (_, old) = role("ClusterRole", "", "strong", json!(Rule::everything()));
+    for (field, passes) in [("labels", false), ("finalizers", true)] {
+        let mut new = old.clone();
+        new["metadata"][field] = json!("changed");
+        let verdict = check_role(&world().1, &ann(), "clusterroles", Some(&old), &new).await;
+        assert_eq!(verdict.is_ok(), passes, "{field}");
+    }
+}
+
+#[tokio::test]
+async fn a_small_role_of_a_billion_rights_is_not_spelt_out() {
+    let many = vec!["a"; 1_000];
+    let rules = json!([{"verbs": many, "apiGroups": many, "resources": many}]);
+    let (_, new) = role("ClusterRole", "", "wide", rules);
+    let verdict = check_role(&world().1, &ann(), "clusterroles", None, &new).await;
+    assert!(verdict.unwrap_err().message.contains("too many rights"));
+}

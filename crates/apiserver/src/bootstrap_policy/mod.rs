@@ -179,7 +179,7 @@ pub async fn ensure(api: &Local, facts: &Facts) -> Result<(), ApiError> {
     Ok(())
 }
 
-async fn ensure_one(api: &Local, wanted: DefaultObject) -> Result<(), ApiError> {
+pub(crate) async fn ensure_one(api: &Local, wanted: DefaultObject) -> Result<(), ApiError> {
     let path = format!("{}/{}", wanted.collection, wanted.name());
     match api.get(&path).await {
         Ok(found) => match mend(&wanted.object, &found) {

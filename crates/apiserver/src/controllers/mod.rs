@@ -18,6 +18,7 @@ mod own_service;
 mod probes;
 mod roles;
 mod token_secrets;
+mod token_use;
 mod work;
 
 use std::sync::Arc;
@@ -31,7 +32,7 @@ use tokio_util::task::TaskTracker;
 pub use local::Local;
 
 use crate::addresses::{IP_ADDRESSES, SERVICES};
-use crate::bootstrap_policy::{self, Facts};
+use crate::bootstrap_policy::{self, Components, Facts};
 use crate::server::ApiServer;
 use feed::{Observer, feed};
 use work::{Controller, run};
@@ -50,13 +51,23 @@ pub async fn govern(
     shutdown: &CancellationToken,
 ) -> Result<TaskTracker, ApiError> {
     bootstrap_policy::ensure(&Local::new(server), &facts).await?;
+    if facts.components == Components::Expected {
+        bootstrap_policy::ensure_one(&Local::new(server), token_use::beginning(server.env())).await?;
+    }
     let aggregation = match facts.front_proxy.clone() {
         Some(certificate) => Some(api_services::ApiServices::load(server, certificate).await?),
         None => None,
     };
     flow::Flows::new(server).tend().await?;
     probes::add(server);
-    Ok(start(server, facts, aggregation, shutdown))
+    let tasks = start(server, facts.clone(), aggregation, shutdown);
+    if let (Components::Expected, Some(authenticator)) = (facts.components, server.gate().authenticator()) {
+        let (uses, used) = mpsc::channel(WAITING);
+        authenticator.report_uses(uses);
+        let labelling = token_use::label(Local::new(server), server.env().clone(), used);
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(labelling));
+    }
+    Ok(tasks)
 }
 
 fn start(

@@ -14,6 +14,7 @@ mod patch;
 mod present;
 mod scale;
 mod subresources;
+mod unstored;
 mod update;
 mod watch;
 
@@ -245,6 +246,7 @@ pub async fn read_body(body: Body) -> Result<Bytes, ApiError> {
             ),
         )
     })?;
+    let read = read.inspect(|body| crate::audit::received(body));
     read.map_err(|error| match error {
         ReadError::TooLarge(limit) => ApiError::new(
             Reason::RequestEntityTooLarge,
@@ -390,7 +392,7 @@ async fn main_resource(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body
         ("create", true) if call.served.storage.as_str() == "bindings" => {
             Box::pin(binding::bind(call, body)).await
         }
-        ("create", true) if is_review(call) => Box::pin(subresources::review(call, body)).await,
+        ("create", true) if is_review(call) => Box::pin(unstored::review(call, body)).await,
         ("create", true) => create::create(call, body).await,
         ("update", false) => update::replace(call, Part::Main, body).await,
         ("patch", false) => patch::patch(call, Part::Main, body).await,

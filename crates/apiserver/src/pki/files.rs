@@ -17,6 +17,9 @@ use super::{LEAF_LIFETIME, LEAF_RENEWAL, Phase, PkiError, Secret};
 pub(super) const NEXT: &str = "ca-next";
 const PREVIOUS: &str = "ca-previous.crt";
 
+/// The key that signs service-account tokens.
+pub(super) const TOKEN_KEY: &str = "sa.key";
+
 fn file_error(file: &str) -> impl FnOnce(io::Error) -> PkiError + '_ {
     move |source| PkiError::File {
         file: file.to_owned(),
@@ -70,6 +73,35 @@ pub(super) fn key(disk: &dyn Disk, file: &str) -> Result<Secret, PkiError> {
     let pem = new_key()?.serialize_pem();
     write(disk, file, &pem)?;
     Ok(Secret::new(pem))
+}
+
+/// The numbers and names of the files `sa-retired-N.key`.
+fn retired(disk: &dyn Disk) -> Result<impl Iterator<Item = (u32, String)>, PkiError> {
+    let number = |file: &str| {
+        file.strip_prefix("sa-retired-")?
+            .strip_suffix(".key")?
+            .parse()
+            .ok()
+    };
+    let files = disk.list().map_err(file_error("."))?;
+    Ok(files
+        .into_iter()
+        .filter_map(move |file| Some((number(&file)?, file))))
+}
+
+/// The keys that once signed service-account tokens.
+pub(super) fn retired_keys(disk: &dyn Disk) -> Result<Vec<Secret>, PkiError> {
+    retired(disk)?.map(|(_, file)| key(disk, &file)).collect()
+}
+
+/// Makes the key that signs them the last of those, in one step.
+pub(super) fn retire_key(disk: &dyn Disk) -> Result<String, PkiError> {
+    let last = retired(disk)?.max().map_or(0, |(number, _)| u64::from(number));
+    let file = format!("sa-retired-{}.key", last + 1);
+    disk.rename(TOKEN_KEY, &file)
+        .and_then(|()| disk.sync_directory())
+        .map_err(file_error(TOKEN_KEY))?;
+    Ok(file)
 }
 
 /// Whom to trust beside an authority, and where the succession is.

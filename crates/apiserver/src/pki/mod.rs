@@ -15,6 +15,8 @@ use clock::Env;
 use clock::disk::Disk;
 use jiff::{SignedDuration, Timestamp};
 
+use crate::tokens::{DEFAULT_ISSUER, TokenKeys};
+
 pub(crate) use bundle::Bundle;
 pub use issue::{Authority, Identity};
 pub use kubeconfig::{Credential, Kubeconfig};
@@ -122,6 +124,8 @@ pub struct Pki {
     pub front_proxy: Identity,
     /// PKCS #8 PEM of the key that signs service-account tokens.
     pub service_account_key: Secret,
+    /// Those that did, whose tokens are still accepted.
+    retired_keys: Vec<Secret>,
     /// The authorities that clients and servers are to trust, PEM: the one that signs, and the one that will or did.
     pub trusted_pem: String,
     /// What happens next to them, and when it is time for that.
@@ -161,7 +165,7 @@ impl Pki {
             now,
             env,
         )?;
-        let service_account_key = files::key(disk, "sa.key")?;
+        let service_account_key = files::key(disk, files::TOKEN_KEY)?;
         Ok(Self {
             authority,
             serving,
@@ -169,6 +173,7 @@ impl Pki {
             front_proxy_authority,
             front_proxy,
             service_account_key,
+            retired_keys: files::retired_keys(disk)?,
             trusted_pem,
             next_step: succession::next(phase),
         })
@@ -195,7 +200,29 @@ impl Pki {
         Ok(step)
     }
 
-    /// The same without files, for tests and processes that keep nothing.
+    /// Retires the key that signs service-account tokens, and answers in which file it lies now. The next load makes
+    /// another.
+    ///
+    /// # Errors
+    /// [`PkiError::File`] for the disk's errors.
+    pub fn retire_service_account_key(disk: &dyn Disk) -> Result<String, PkiError> {
+        files::retire_key(disk)
+    }
+
+    /// What signs and checks this control plane's service-account tokens.
+    ///
+    /// # Errors
+    /// [`PkiError::Pem`] for a key that cannot be used.
+    pub fn token_keys(&self) -> Result<TokenKeys, PkiError> {
+        let audiences = [DEFAULT_ISSUER.to_owned()];
+        let mut keys = TokenKeys::from_pem(self.service_account_key.expose(), DEFAULT_ISSUER, &audiences)?;
+        self.retired_keys
+            .iter()
+            .try_for_each(|key| keys.accept(key.expose()))?;
+        Ok(keys)
+    }
+
+    /// Keys and certificates without files, for tests and processes that keep nothing.
     ///
     /// # Errors
     /// [`PkiError::Issue`] if the cryptography library refuses.
@@ -220,6 +247,7 @@ impl Pki {
             admin,
             front_proxy_authority,
             front_proxy,
+            retired_keys: Vec::new(),
             service_account_key: Secret::new(issue::new_key()?.serialize_pem()),
         })
     }

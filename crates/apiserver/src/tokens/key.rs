@@ -1,7 +1,7 @@
 //! Signing and checking of JSON Web Tokens. The algorithm is the key's, never the token's.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -38,13 +38,13 @@ pub enum TokenError {
     #[error("the token is malformed: {0}")]
     Malformed(&'static str),
     /// It is not valid any more.
-    #[error("the token has expired")]
+    #[error("service account token has expired")]
     Expired,
     /// It is not valid yet.
-    #[error("the token is not valid yet")]
+    #[error("service account token is not valid yet")]
     NotYet,
     /// It is for somebody else.
-    #[error("the token is for the audiences {found:?}, not for {wanted:?}")]
+    #[error("token audiences {found:?} is invalid for the target audiences {wanted:?}")]
     Audience {
         /// Whom it is for.
         found: Vec<String>,
@@ -52,8 +52,8 @@ pub enum TokenError {
         wanted: Vec<String>,
     },
     /// What it is bound to is gone or was replaced.
-    #[error("the token is bound to {0}, which is gone")]
-    Gone(String),
+    #[error("service account token has been invalidated")]
+    Invalidated,
 }
 
 struct VerifyingKey {
@@ -162,6 +162,16 @@ impl TokenKeys {
         })
     }
 
+    /// Goes on accepting the tokens of a key that signs no longer.
+    ///
+    /// # Errors
+    /// As [`TokenKeys::from_pem`].
+    pub fn accept(&mut self, pem: &str) -> Result<(), PkiError> {
+        self.verifying
+            .extend(Self::from_pem(pem, &self.issuer, &[])?.verifying);
+        Ok(())
+    }
+
     /// The issuer that tokens name.
     pub fn issuer(&self) -> &str {
         &self.issuer
@@ -232,18 +242,10 @@ impl TokenKeys {
             Some(id) => self.verifying.get(id).into_iter().collect(),
             None => self.verifying.values().collect(),
         };
-        for candidate in candidates {
-            let mut validation = Validation::new(candidate.algorithm);
-            // Times and audiences are checked by us, against our clock.
-            validation.required_spec_claims.clear();
-            validation.validate_exp = false;
-            validation.validate_nbf = false;
-            validation.validate_aud = false;
-            if let Ok(data) = jsonwebtoken::decode::<Value>(token, &candidate.key, &validation) {
-                return Claims::from_value(&data.claims, &self.issuer);
-            }
-        }
-        Err(TokenError::Signature)
+        let signed = candidates
+            .iter()
+            .find_map(|one| signed_claims(token, &one.key, one.algorithm));
+        Claims::from_value(&signed.ok_or(TokenError::Signature)?, &self.issuer)
     }
 
     /// The public keys (`/openid/v1/jwks`).
@@ -254,10 +256,15 @@ impl TokenKeys {
 
     /// `/.well-known/openid-configuration`.
     pub fn openid_configuration(&self, jwks_uri: &str) -> Value {
+        let algorithms: BTreeSet<_> = self
+            .verifying
+            .values()
+            .map(|key| key.jwk["alg"].as_str())
+            .collect();
         json!({
             "issuer": self.issuer, "jwks_uri": jwks_uri, "response_types_supported": ["id_token"],
             "subject_types_supported": ["public"],
-            "id_token_signing_alg_values_supported": [algorithm_name(self.algorithm)],
+            "id_token_signing_alg_values_supported": algorithms,
         })
     }
 }
@@ -266,7 +273,18 @@ fn algorithm_name(algorithm: Algorithm) -> Value {
     serde_json::to_value(algorithm).unwrap_or(Value::Null)
 }
 
-fn unverified_issuer(token: &str) -> Option<String> {
+/// The payload of a token that a key signed with an algorithm. Its times and audiences are the caller's to check.
+pub(crate) fn signed_claims(token: &str, key: &DecodingKey, algorithm: Algorithm) -> Option<Value> {
+    let mut validation = Validation::new(algorithm);
+    validation.required_spec_claims.clear();
+    validation.validate_exp = false;
+    validation.validate_nbf = false;
+    validation.validate_aud = false;
+    Some(jsonwebtoken::decode(token, key, &validation).ok()?.claims)
+}
+
+/// Whose a token says it is: good for nothing but choosing who checks it.
+pub(crate) fn unverified_issuer(token: &str) -> Option<String> {
     let mut parts = token.split('.');
     let (_, payload, _, None) = (parts.next()?, parts.next()?, parts.next()?, parts.next()) else {
         return None;

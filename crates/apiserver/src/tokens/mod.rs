@@ -4,12 +4,13 @@
 mod key;
 mod request;
 
+use machinery::meta;
 use serde_json::{Map, Value, json};
 
 pub use key::{MAX_TOKEN_BYTES, TokenError, TokenKeys};
-pub use request::{
-    DEFAULT_LIFETIME_SECONDS, MAX_LIFETIME_SECONDS, MIN_LIFETIME_SECONDS, issue, secret_token,
-};
+pub(crate) use key::{signed_claims, unverified_issuer};
+pub(crate) use request::issue;
+pub use request::secret_token;
 
 /// The issuer of an embedded control plane's tokens, and the audience that its API server answers to.
 pub const DEFAULT_ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
@@ -23,6 +24,15 @@ pub struct ObjectRef {
     pub name: String,
     /// Its uid.
     pub uid: String,
+}
+
+impl ObjectRef {
+    pub(crate) fn of(object: &Value) -> Self {
+        Self {
+            name: meta::name(object).to_owned(),
+            uid: meta::uid(object).to_owned(),
+        }
+    }
 }
 
 /// What a token is bound to besides its account: it is void when that is gone.
@@ -78,7 +88,10 @@ impl Claims {
                 "sub": subject,
             });
         }
-        let reference = |object: &ObjectRef| json!({"name": object.name, "uid": object.uid});
+        let reference = |ObjectRef { name, uid }: &ObjectRef| match uid.as_str() {
+            "" => json!({"name": name}),
+            uid => json!({"name": name, "uid": uid}),
+        };
         let mut own = Map::new();
         own.insert("namespace".into(), json!(self.namespace));
         own.insert("serviceaccount".into(), reference(&self.account));

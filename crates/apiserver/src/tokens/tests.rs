@@ -133,49 +133,29 @@ fn refuses_malformed_tokens() {
 }
 
 #[test]
-fn issues_by_the_rules_of_a_token_request() {
-    let (keys, env) = keys();
-    let account = json!({"metadata": {"namespace": "shop", "name": "robot", "uid": "u-1"}});
-    let pod = json!({"metadata": {"name": "p", "uid": "u-2"}, "spec": {"serviceAccountName": "robot"}});
-    let check = |spec: Value, want: &str| {
-        let request = json!({"spec": spec});
-        let bound = (request["spec"]["boundObjectRef"]["name"] == "p").then_some(&pod);
-        let got = match issue(&keys, &env, &account, &request, bound) {
-            Err(error) => format!("{} {}", error.code, error.message),
-            Ok(answer) => {
-                let token = answer["status"]["token"].as_str().unwrap();
-                let claims = keys.verify(token, NOW).unwrap();
-                let lifetime = claims.expires.unwrap() - NOW;
-                assert_eq!(answer["spec"]["expirationSeconds"], lifetime);
-                format!("{:?} {lifetime} {:?}", claims.audiences, claims.bound)
-            }
-        };
-        assert!(got.starts_with(want), "{spec}: {got}");
+fn the_tokens_of_retired_keys_stay_valid_until_their_files_go() {
+    use clock::disk::Disk as _;
+    let (disk, (env, _)) = (clock::disk::SimDisk::new(1), env_at(NOW));
+    let load = || {
+        Pki::load_or_create(&disk, &[], &env)
+            .unwrap()
+            .token_keys()
+            .unwrap()
     };
-    check(json!({}), "[\"api\"] 3600 Nothing");
-    check(
-        json!({"audiences": ["vault"], "expirationSeconds": 600}),
-        "[\"vault\"] 600 Nothing",
-    );
-    check(
-        json!({"expirationSeconds": 599}),
-        "422 TokenRequest.authentication.k8s.io",
-    );
-    check(json!({"expirationSeconds": (1_i64 << 32) + 1}), "422");
-    let reference = |kind: &str, name: &str, uid: &str| json!({"boundObjectRef": {"apiVersion": "v1", "kind": kind, "name": name, "uid": uid}});
-    check(
-        reference("Pod", "p", "u-2"),
-        "[\"api\"] 3600 Pod(ObjectRef { name: \"p\", uid: \"u-2\" }, None)",
-    );
-    check(reference("Pod", "p", "old"), "409");
-    check(reference("Pod", "q", ""), "404 pods \"q\" not found");
-    check(reference("ConfigMap", "p", ""), "400");
-    let other = json!({"metadata": {"namespace": "shop", "name": "other", "uid": "u-3"}});
-    let request = json!({"spec": reference("Pod", "p", "")});
+    let mut tokens = Vec::new();
+    for _ in 0..2 {
+        tokens.push(load().sign(&claims()).unwrap());
+        Pki::retire_service_account_key(&disk).unwrap();
+    }
+    assert!(tokens.iter().all(|token| load().verify(token, NOW).is_ok()));
+    assert_eq!(load().jwks()["keys"].as_array().unwrap().len(), 3);
+    disk.remove("sa-retired-1.key").unwrap();
+    assert_eq!(load().verify(&tokens[0], NOW), Err(TokenError::Signature));
     assert_eq!(
-        issue(&keys, &env, &other, &request, Some(&pod)).unwrap_err().code,
-        400
+        Pki::retire_service_account_key(&disk).unwrap(),
+        "sa-retired-3.key"
     );
+    assert!(load().verify(&tokens[1], NOW).is_ok());
 }
 
 #[test]

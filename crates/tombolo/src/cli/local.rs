@@ -41,6 +41,9 @@ pub(crate) struct UpArgs {
     /// forgets the old one. By itself each step comes in its time, two years before the authority ends.
     #[arg(long)]
     pub(crate) rotate_ca: bool,
+    /// Signs service-account tokens with a new key from now on. Those of earlier keys stay valid.
+    #[arg(long)]
+    pub(crate) rotate_service_account_key: bool,
     /// Roles that do not run in this process: `tombolo scheduler` and `tombolo controllers` run them elsewhere.
     #[arg(long, value_name = "ROLE", value_enum, value_delimiter = ',')]
     pub(crate) without: Vec<RoleName>,

@@ -7,6 +7,7 @@ mod local;
 mod page;
 mod plane;
 mod roles;
+mod security;
 
 use clap::{Parser, Subcommand};
 use runtime::LogFormat;
@@ -65,7 +66,7 @@ impl Cli {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Runs a whole fleet's control plane in this process.
-    Up(UpArgs),
+    Up(Box<UpArgs>),
     /// Runs one deterministic simulation of a fleet, with faults.
     ///
     /// Members, agents, tunnels, hub, scheduler and controllers run in this one process, on virtual time: the very code

@@ -6,6 +6,7 @@ use assembly::Settings;
 use clap::Args;
 
 use super::local::{ChildrenArgs, EncryptionArgs};
+use super::security::{AuditArgs, OidcArgs};
 
 #[derive(Debug, Args)]
 pub(crate) struct PlaneArgs {
@@ -16,6 +17,10 @@ pub(crate) struct PlaneArgs {
     /// A further host name or address by which clients reach it, for its certificate. May be given several times.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = subject_name)]
     tls_san: Vec<String>,
+    #[command(flatten)]
+    oidc: OidcArgs,
+    #[command(flatten)]
+    audit: AuditArgs,
 }
 
 impl From<PlaneArgs> for Settings {
@@ -23,6 +28,8 @@ impl From<PlaneArgs> for Settings {
         Self {
             encryption_config: args.encryption.encryption_provider_config,
             child_label_prefixes: args.children.child_label_prefix,
+            oidc: args.oidc.into_config(),
+            audit: args.audit.into_settings(),
             tls_sans: args.tls_san,
         }
     }

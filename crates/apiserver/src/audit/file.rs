@@ -1,0 +1,259 @@
+//! The file that events are appended to, and its backups: `audit.log` becomes `audit-2026-01-02T03-04-05.678.log`.
+//!
+//! It lies in a folder that others use too, or is a pipe, so it is no [`clock::disk::Disk`].
+
+use std::collections::VecDeque;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clock::Env;
+use jiff::tz::Offset;
+use jiff::{SignedDuration, Timestamp, civil};
+use tokio::task::JoinError;
+use tokio_util::sync::CancellationToken;
+
+use super::{Line, Lines};
+use crate::complaint::Complaint;
+
+/// After a write that failed.
+const RETRY_PERIOD: Duration = Duration::from_secs(1);
+const STAMP: &str = "%Y-%m-%dT%H-%M-%S%.3f";
+
+/// When a log becomes a backup, and when a backup goes.
+#[derive(Debug, Clone, Copy)]
+pub struct Rotation {
+    /// No file is larger, unless a single event is.
+    pub max_bytes: u64,
+    /// How many backups stay; `None` for all.
+    pub max_backups: Option<usize>,
+    /// For how long; `None` for ever.
+    pub max_age: Option<SignedDuration>,
+}
+
+impl Rotation {
+    /// Which backups go.
+    fn expired<T: Ord>(self, mut backups: Vec<(Timestamp, T)>, now: Timestamp) -> Vec<T> {
+        backups.sort();
+        let too_many = self
+            .max_backups
+            .map_or(0, |most| backups.len().saturating_sub(most));
+        let too_old = backups
+            .partition_point(|(made, _)| self.max_age.is_some_and(|age| now.duration_since(*made) > age));
+        backups
+            .into_iter()
+            .take(too_many.max(too_old))
+            .map(|(_, backup)| backup)
+            .collect()
+    }
+}
+
+/// An open audit log.
+#[derive(Debug)]
+pub struct LogFile {
+    file: File,
+    /// `None` for a stream, which is never rotated.
+    path: Option<PathBuf>,
+    rotation: Rotation,
+    env: Env,
+}
+
+impl LogFile {
+    /// Opens a file, which only its owner can read if it is new; `-` is standard output.
+    ///
+    /// # Errors
+    /// Those of the operating system.
+    pub fn open(path: &Path, rotation: Rotation, env: Env) -> io::Result<Self> {
+        let (file, path) = if path == Path::new("-") {
+            (io::stdout().as_fd().try_clone_to_owned()?.into(), None)
+        } else {
+            let (file, path) = (open(path)?, std::path::absolute(path)?);
+            (file, path.symlink_metadata()?.is_file().then_some(path))
+        };
+        let log = Self {
+            file,
+            path,
+            rotation,
+            env,
+        };
+        log.prune()?;
+        Ok(log)
+    }
+
+    /// Writes events until `stop`, then those that are left. What the disk refuses is kept and tried again.
+    ///
+    /// # Errors
+    /// If the thread that writes panics.
+    pub async fn run(mut self, mut lines: Lines, stop: CancellationToken) -> Result<(), JoinError> {
+        let (mut waiting, complaint) = (VecDeque::new(), Complaint::default());
+        loop {
+            if waiting.is_empty() {
+                waiting.extend(stop.run_until_cancelled(lines.recv()).await.flatten());
+            } else {
+                stop.run_until_cancelled(tokio::time::sleep(RETRY_PERIOD)).await;
+            }
+            let is_last = stop.is_cancelled() || lines.is_closed();
+            waiting.extend(std::iter::from_fn(|| lines.try_recv().ok()));
+            let written;
+            (written, self, waiting) =
+                tokio::task::spawn_blocking(move || (self.drain(&mut waiting), self, waiting)).await?;
+            if let Err(error) = written {
+                complaint.about("the audit log is not written", &error);
+            }
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    fn drain(&mut self, waiting: &mut VecDeque<Line>) -> io::Result<()> {
+        while let Some(line) = waiting.front() {
+            self.append(&line.text)?;
+            waiting.pop_front();
+        }
+        Ok(())
+    }
+
+    /// Writes a line whole or not at all.
+    fn append(&mut self, line: &[u8]) -> io::Result<()> {
+        let Some(path) = &self.path else {
+            return self.file.write_all(line);
+        };
+        let mut size = self.file.metadata()?.len();
+        if size > 0 && size + line.len() as u64 > self.rotation.max_bytes {
+            // It is gone if somebody removed it, or if the last try got no further.
+            if path.try_exists()? {
+                let mut time = self.env.now();
+                while backup_path(path, time).try_exists()? {
+                    time += SignedDuration::from_millis(1);
+                }
+                fs::rename(path, backup_path(path, time))?;
+            }
+            (self.file, size) = (open(path)?, 0);
+            self.prune()?;
+        }
+        self.file
+            .write_all(line)
+            .or_else(|error| self.file.set_len(size).and(Err(error)))
+    }
+
+    fn prune(&self) -> io::Result<()> {
+        let Some((log, folder)) = self.path.as_deref().and_then(|log| Some((log, log.parent()?))) else {
+            return Ok(());
+        };
+        let mut backups = Vec::new();
+        for entry in fs::read_dir(folder)? {
+            let path = entry?.path();
+            backups.extend(backup_time(log, &path).map(|time| (time, path)));
+        }
+        self.rotation
+            .expired(backups, self.env.now())
+            .iter()
+            .try_for_each(fs::remove_file)
+    }
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    if let Some(folder) = path.parent() {
+        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    }
+    File::options().append(true).create(true).mode(0o600).open(path)
+}
+
+fn backup_path(log: &Path, time: Timestamp) -> PathBuf {
+    let mut name = log.file_stem().unwrap_or_default().to_owned();
+    name.push(format!("-{}", time.strftime(STAMP)));
+    log.with_file_name(name)
+        .with_added_extension(log.extension().unwrap_or_default())
+}
+
+/// When a file was made a backup of this log; `None` for any other file.
+fn backup_time(log: &Path, file: &Path) -> Option<Timestamp> {
+    let stamp = file.file_name()?.to_str()?.get(log.file_stem()?.len() + 1..)?;
+    let stamp = stamp.get(.."2026-01-02T03-04-05.678".len())?;
+    let time = Offset::UTC
+        .to_timestamp(civil::DateTime::strptime(STAMP, stamp).ok()?)
+        .ok()?;
+    (backup_path(log, time) == file).then_some(time)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+    use crate::pki::tests::env_at;
+
+    #[test]
+    fn backups_go_by_number_and_by_age() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        for (max_backups, seconds, expected) in [
+            (None, None, ""),
+            (Some(1), None, "ab"),
+            (Some(9), Some(25), "a"),
+            (Some(2), Some(5), "abc"),
+        ] {
+            let rotation = Rotation {
+                max_bytes: 1,
+                max_backups,
+                max_age: seconds.map(SignedDuration::from_secs),
+            };
+            let backups = vec![(at(30), "c"), (at(10), "a"), (at(20), "b")];
+            assert_eq!(rotation.expired(backups, at(40)).concat(), expected);
+        }
+    }
+
+    #[test]
+    fn rotates_whole_lines_into_private_files_and_leaves_others_alone() {
+        let folder = tempfile::tempdir().unwrap();
+        let other = folder.path().join("other-2020-01-01T00-00-00.000.log");
+        fs::write(&other, "").unwrap();
+        let rotation = Rotation {
+            max_bytes: 5,
+            max_backups: Some(2),
+            max_age: None,
+        };
+        for line in 1..=7 {
+            let mut log = LogFile::open(&folder.path().join("audit.log"), rotation, env_at(0).0).unwrap();
+            log.append(format!("{line}\n").as_bytes()).unwrap();
+        }
+        assert!(other.exists());
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 4);
+        for (name, lines) in [
+            ("audit-1970-01-01T00-00-00.001.log", "3\n4\n"),
+            ("audit-1970-01-01T00-00-00.002.log", "5\n6\n"),
+            ("audit.log", "7\n"),
+        ] {
+            let path = folder.path().join(name);
+            assert_eq!(fs::read_to_string(&path).unwrap(), lines);
+            assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn keeps_what_a_full_disk_refuses_and_counts_what_is_too_much() {
+        use crate::audit::{Auditor, BACKLOG, Policy};
+        let policy =
+            Policy::parse("{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None}]}").unwrap();
+        let (auditor, mut lines) = Auditor::new(policy, env_at(0).0, |_| false);
+        for _ in 0..5 {
+            auditor.send(vec![0; BACKLOG / 2].into());
+        }
+        assert!(auditor.metrics().ends_with("apiserver_audit_error_total 3\n"));
+        let mut waiting: VecDeque<Line> = std::iter::from_fn(|| lines.try_recv().ok()).collect();
+        let rotation = Rotation {
+            max_bytes: 1,
+            max_backups: None,
+            max_age: None,
+        };
+        let log = |path| LogFile::open(Path::new(path), rotation, env_at(0).0).unwrap();
+        assert!(log("/dev/full").drain(&mut waiting).is_err());
+        assert_eq!(waiting.len(), 2);
+        log("/dev/null").drain(&mut waiting).unwrap();
+        assert!(auditor.has_room_for_objects(BACKLOG / 2));
+    }
+}

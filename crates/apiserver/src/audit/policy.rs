@@ -1,0 +1,298 @@
+//! `audit.k8s.io/v1` `Policy`: how much is recorded of which request. Pure.
+
+use machinery::names::is_dns1123_subdomain;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::authz::{Attributes, Target, path_matches};
+use crate::user::UserInfo;
+
+/// How much is recorded; each level includes those before it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Level {
+    #[default]
+    None,
+    Metadata,
+    Request,
+    RequestResponse,
+}
+
+/// When in the life of a request an event is recorded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Stage {
+    RequestReceived,
+    ResponseStarted,
+    ResponseComplete,
+    Panic,
+}
+
+/// Everything that is wrong with a policy.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.join("; "))]
+pub struct PolicyError(Vec<String>);
+
+/// A checked policy. The first rule that matches a request decides; without one nothing is recorded.
+#[derive(Debug, Clone)]
+pub struct Policy {
+    rules: Vec<Rule>,
+    omit_stages: Vec<Stage>,
+    omit_managed_fields: bool,
+}
+
+/// What a policy says about one request.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Scope {
+    pub(super) level: Level,
+    pub(super) omit_stages: Vec<Stage>,
+    pub(super) omit_managed_fields: bool,
+}
+
+// Unknown fields are refused throughout: a misspelt condition would make a rule of level `None` match everything.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct Document {
+    api_version: String,
+    kind: String,
+    #[serde(rename = "metadata")]
+    _metadata: IgnoredAny,
+    rules: Vec<Value>,
+    omit_stages: Vec<Stage>,
+    omit_managed_fields: bool,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct Rule {
+    level: Option<Level>,
+    users: Vec<String>,
+    user_groups: Vec<String>,
+    verbs: Vec<String>,
+    resources: Vec<Resources>,
+    namespaces: Vec<String>,
+    #[serde(rename = "nonResourceURLs")]
+    paths: Vec<String>,
+    omit_stages: Vec<Stage>,
+    omit_managed_fields: Option<bool>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct Resources {
+    group: String,
+    resources: Vec<String>,
+    resource_names: Vec<String>,
+}
+
+impl Policy {
+    /// Reads YAML or JSON.
+    ///
+    /// # Errors
+    /// What is wrong, rule by rule.
+    pub fn parse(text: &str) -> Result<Self, PolicyError> {
+        let unreadable = |error: &dyn std::error::Error| PolicyError(vec![error.to_string()]);
+        let tree = codec::yaml::parse_one(text).map_err(|error| unreadable(&error))?;
+        let document = Document::deserialize(tree).map_err(|error| unreadable(&error))?;
+        let (mut rules, mut problems) = (Vec::new(), Vec::new());
+        if document.api_version != "audit.k8s.io/v1" || document.kind != "Policy" {
+            problems.push("it must have the apiVersion audit.k8s.io/v1 and the kind Policy".to_owned());
+        }
+        if document.rules.is_empty() {
+            problems.push("rules: there must be one at least".to_owned());
+        }
+        for (index, rule) in document.rules.into_iter().enumerate() {
+            match Rule::deserialize(rule) {
+                Ok(rule) => {
+                    problems.extend(
+                        rule.problems()
+                            .iter()
+                            .map(|problem| format!("rules[{index}].{problem}")),
+                    );
+                    rules.push(rule);
+                }
+                Err(error) => problems.push(format!("rules[{index}]: {error}")),
+            }
+        }
+        if !problems.is_empty() {
+            return Err(PolicyError(problems));
+        }
+        Ok(Self {
+            rules,
+            omit_stages: document.omit_stages,
+            omit_managed_fields: document.omit_managed_fields,
+        })
+    }
+
+    pub(super) fn scope(&self, user: &UserInfo, action: &Attributes) -> Scope {
+        let rule = self.rules.iter().find(|rule| rule.matches(user, action));
+        rule.map_or_else(Scope::default, |rule| Scope {
+            level: rule.level.unwrap_or_default(),
+            omit_stages: [&self.omit_stages[..], &rule.omit_stages].concat(),
+            omit_managed_fields: rule.omit_managed_fields.unwrap_or(self.omit_managed_fields),
+        })
+    }
+}
+
+/// A list that is left empty is no condition.
+fn admits<T>(list: &[T], matches: impl Fn(&T) -> bool) -> bool {
+    list.is_empty() || list.iter().any(matches)
+}
+
+impl Rule {
+    fn is_about_resources(&self) -> bool {
+        !self.resources.is_empty() || !self.namespaces.is_empty()
+    }
+
+    fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        if self.level.is_none() {
+            problems.push("level: it is required".to_owned());
+        }
+        if !self.paths.is_empty() && self.is_about_resources() {
+            problems.push("nonResourceURLs: they do not go together with resources or namespaces".to_owned());
+        }
+        for (index, path) in self.paths.iter().enumerate() {
+            let stem = path.strip_suffix('*').unwrap_or(path);
+            if path != "*" && (!stem.starts_with('/') || stem.contains('*')) {
+                problems.push(format!(
+                    "nonResourceURLs[{index}]: {path:?} must begin with /, and may have * at its end only"
+                ));
+            }
+        }
+        for (
+            index,
+            Resources {
+                group,
+                resources,
+                resource_names,
+            },
+        ) in self.resources.iter().enumerate()
+        {
+            if !group.is_empty() && is_dns1123_subdomain(group).is_err() {
+                problems.push(format!(
+                    "resources[{index}].group: {group:?} is no name of an API group"
+                ));
+            }
+            if resources.is_empty() && !resource_names.is_empty() {
+                problems.push(format!("resources[{index}].resourceNames: they need resources"));
+            }
+        }
+        problems
+    }
+
+    fn matches(&self, user: &UserInfo, action: &Attributes) -> bool {
+        admits(&self.users, |name| *name == user.name)
+            && admits(&self.user_groups, |group| user.is_in(group))
+            && admits(&self.verbs, |verb| *verb == action.verb)
+            && self.covers(&action.target)
+    }
+
+    fn covers(&self, target: &Target) -> bool {
+        match target {
+            Target::Path(path) => {
+                !self.is_about_resources() && admits(&self.paths, |pattern| path_matches(pattern, path))
+            }
+            Target::Resource {
+                group,
+                resource,
+                subresource,
+                namespace,
+                name,
+                ..
+            } => {
+                let is_meant = |pattern: &String| match pattern.split_once('/') {
+                    None => pattern == "*" || (pattern == resource && subresource.is_empty()),
+                    // Unlike in RBAC this is a pattern, and stands for the resource itself too.
+                    Some((left, "*")) => left == resource,
+                    Some((left, right)) => {
+                        !right.is_empty() && right == subresource && (left == "*" || left == resource)
+                    }
+                };
+                self.paths.is_empty()
+                    && admits(&self.namespaces, |one| one == namespace)
+                    && admits(&self.resources, |one| {
+                        one.group == *group
+                            && admits(&one.resources, is_meant)
+                            && admits(&one.resource_names, |one| one == name)
+                    })
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn policy(rest: &str) -> Result<Policy, PolicyError> {
+        Policy::parse(&format!("apiVersion: audit.k8s.io/v1\nkind: Policy\n{rest}"))
+    }
+
+    #[test]
+    fn a_rule_matches_when_all_its_conditions_do() {
+        let actions = [
+            ("pod", Attributes::resource("get", "", "pods", "shop", "a")),
+            ("log", Attributes::resource("get", "", "pods/log", "shop", "b")),
+            ("node", Attributes::resource("list", "", "nodes", "", "")),
+            ("job", Attributes::resource("create", "batch", "jobs", "lab", "")),
+            ("path", Attributes::path("get", "/healthz/ping")),
+        ];
+        for (conditions, expected) in [
+            ("users: [ann], userGroups: [dev]", "pod log node job path"),
+            ("users: [bob]", ""),
+            ("userGroups: [ops]", ""),
+            ("verbs: [list, create]", "node job"),
+            ("namespaces: ['', lab]", "node job"),
+            ("resources: [{group: batch}]", "job"),
+            ("resources: [{resources: [pods, jobs]}]", "pod"),
+            ("resources: [{resources: ['pods/*']}]", "pod log"),
+            ("resources: [{resources: ['*/log']}]", "log"),
+            ("resources: [{resources: ['*'], resourceNames: [b]}]", "log"),
+            ("nonResourceURLs: ['/healthz*']", "path"),
+            ("nonResourceURLs: [/healthz]", ""),
+        ] {
+            let policy = policy(&format!("rules: [{{level: Request, {conditions}}}]")).unwrap();
+            let ann = UserInfo::new("ann", &["dev"]);
+            let matched = actions
+                .iter()
+                .filter(|(_, action)| policy.scope(&ann, action).level == Level::Request);
+            let names: Vec<&str> = matched.map(|(name, _)| *name).collect();
+            assert_eq!(names.join(" "), expected, "{conditions}");
+        }
+    }
+
+    #[test]
+    fn the_first_rule_decides_and_adds_to_what_the_policy_omits() {
+        let text = "omitStages: [Panic]\nomitManagedFields: true\nrules:\n\
+                    - {level: Metadata, omitStages: [RequestReceived], omitManagedFields: false}\n- level: Request";
+        let expected = Scope {
+            level: Level::Metadata,
+            omit_stages: vec![Stage::Panic, Stage::RequestReceived],
+            omit_managed_fields: false,
+        };
+        assert_eq!(
+            policy(text)
+                .unwrap()
+                .scope(&UserInfo::anonymous(), &Attributes::default()),
+            expected
+        );
+    }
+
+    #[test]
+    fn says_where_a_policy_is_wrong() {
+        for (rule, expected) in [
+            ("", "rules: there must be one"),
+            ("{}, {}", "rules[0].level: it is required; rules[1].level"),
+            ("{level: All}", "rules[0]: unknown variant `All`"),
+            ("{level: None, user: [a]}", "rules[0]: unknown field `user`"),
+            ("{nonResourceURLs: ['/a*b']}", "rules[0].nonResourceURLs[0]"),
+            ("{nonResourceURLs: [/a], namespaces: [a]}", "do not go together"),
+            ("{resources: [{group: apps/v1}]}", "rules[0].resources[0].group"),
+            ("{resources: [{resourceNames: [a]}]}", "they need resources"),
+        ] {
+            let error = policy(&format!("rules: [{rule}]")).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+        assert!(Policy::parse("rules: [{level: None}]").is_err());
+    }
+}

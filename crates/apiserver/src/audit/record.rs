@@ -1,0 +1,374 @@
+//! What is known about one request, and the events that are made of it. The last one is made when it is dropped.
+
+use std::collections::BTreeMap;
+use std::io::Read as _;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flate2::read::GzDecoder;
+use http::{HeaderMap, Request, Response};
+use jiff::Timestamp;
+use machinery::{ApiError, Reason};
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
+use serde_json::{Value, json};
+
+use super::policy::{Level, Scope, Stage};
+use super::{AUDIT_ID, Auditor};
+use crate::authz::{Attributes, Target};
+use crate::body::Body;
+use crate::decode::{BodyFormat, decode};
+use crate::query::Query;
+use crate::request_info::RequestInfo;
+use crate::user::{Caller, UserInfo};
+
+/// A larger answer is left out.
+const ANSWER_LIMIT: usize = 4 << 20;
+/// What a client says about itself and its object is cut to so many characters.
+const TEXT_LIMIT: usize = 1_024;
+/// Marks an event that lacks objects which its level asks for.
+const TRUNCATED: &str = "audit.k8s.io/truncated";
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Event {
+    kind: &'static str,
+    api_version: &'static str,
+    level: Level,
+    #[serde(rename = "auditID")]
+    audit_id: String,
+    stage: Option<Stage>,
+    #[serde(rename = "requestURI")]
+    request_uri: String,
+    verb: String,
+    user: UserInfo,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    impersonated_user: Option<UserInfo>,
+    #[serde(rename = "sourceIPs", skip_serializing_if = "Vec::is_empty")]
+    source_ips: Vec<IpAddr>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    user_agent: String,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    object_ref: BTreeMap<&'static str, String>,
+    #[serde(skip_serializing_if = "Value::is_null")]
+    response_status: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request_object: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    response_object: Option<Box<RawValue>>,
+    request_received_timestamp: String,
+    stage_timestamp: String,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    annotations: BTreeMap<String, String>,
+}
+
+impl Event {
+    /// Says what is not yet said about the object.
+    fn refer(&mut self, field: &'static str, value: &str) {
+        if !value.is_empty() {
+            self.object_ref.entry(field).or_insert_with(|| cut(value));
+        }
+    }
+}
+
+/// The body of an answer, as far as it is sent.
+struct Answer {
+    format: BodyFormat,
+    is_gzip: bool,
+    chunks: Vec<Bytes>,
+    size: usize,
+}
+
+impl Answer {
+    /// `None` if it is too large, or not whole.
+    fn into_object(self) -> Option<Value> {
+        let mut bytes = (self.size <= ANSWER_LIMIT).then(|| self.chunks.concat())?;
+        if self.is_gzip {
+            let packed = std::mem::take(&mut bytes);
+            GzDecoder::new(&packed[..])
+                .take(ANSWER_LIMIT as u64)
+                .read_to_end(&mut bytes)
+                .ok()?;
+        }
+        decode(self.format, &bytes).ok().map(|(object, _)| object)
+    }
+}
+
+pub(super) struct Record {
+    auditor: Arc<Auditor>,
+    action: Attributes,
+    /// That of nobody, until the request is authenticated.
+    scope: Scope,
+    event: Event,
+    request_format: BodyFormat,
+    answer: Option<Answer>,
+    /// The stages that are recorded at the end.
+    closing: &'static [Stage],
+}
+
+impl Record {
+    pub(super) fn new(auditor: Arc<Auditor>, request: &Request<Body>, caller: &Caller) -> Self {
+        let (uri, headers) = (request.uri(), request.headers());
+        let query = Query::parse(uri.query().unwrap_or_default());
+        let action = Attributes::of_request(&RequestInfo::parse(request.method(), uri.path(), &query));
+        let mut event = Event {
+            kind: "Event",
+            api_version: "audit.k8s.io/v1",
+            audit_id: header(headers, AUDIT_ID),
+            request_uri: uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
+            verb: action.verb.to_string(),
+            source_ips: source_ips(headers, caller),
+            user_agent: header(headers, "user-agent"),
+            request_received_timestamp: microseconds(auditor.env.now()),
+            ..Event::default()
+        };
+        if let Target::Resource {
+            group,
+            version,
+            resource,
+            subresource,
+            namespace,
+            name,
+        } = &action.target
+        {
+            event.refer("apiGroup", group);
+            event.refer("apiVersion", version);
+            event.refer("resource", resource);
+            event.refer("subresource", subresource);
+            event.refer("namespace", namespace);
+            event.refer("name", name);
+        }
+        Self {
+            scope: auditor.policy.scope(&event.user, &action),
+            auditor,
+            action,
+            event,
+            // Every kind of patch is YAML.
+            request_format: format_of(headers).unwrap_or(BodyFormat::Yaml),
+            answer: None,
+            // The one stage that Kubernetes records of a failed authentication.
+            closing: &[Stage::ResponseStarted],
+        }
+    }
+
+    pub(super) fn authenticated(&mut self, user: &UserInfo) {
+        self.scope = self.auditor.policy.scope(user, &self.action);
+        self.event.user = self.without_secrets(user);
+        self.closing = if self.is_long_running() {
+            &[Stage::ResponseStarted, Stage::ResponseComplete]
+        } else {
+            &[Stage::ResponseComplete]
+        };
+        self.emit(Stage::RequestReceived);
+    }
+
+    pub(super) fn impersonated(&mut self, user: &UserInfo) {
+        self.event.impersonated_user = Some(self.without_secrets(user));
+    }
+
+    pub(super) fn panicked(&mut self) {
+        self.closing = &[Stage::Panic];
+    }
+
+    pub(super) fn annotate(&mut self, level: Level, key: &str, value: &str) {
+        if self.scope.level >= level {
+            self.event
+                .annotations
+                .entry(key.to_owned())
+                .or_insert_with(|| value.to_owned());
+        }
+    }
+
+    pub(super) fn received(&mut self, body: &[u8]) {
+        let is_object = matches!(self.action.verb.as_str(), "create" | "update");
+        let needed_from = if is_object {
+            Level::Metadata
+        } else {
+            Level::Request
+        };
+        if self.scope.level < needed_from || body.is_empty() {
+            return;
+        }
+        let Ok((object, _)) = decode(self.request_format, body) else {
+            return;
+        };
+        if is_object {
+            for field in ["name", "namespace", "uid", "resourceVersion"] {
+                self.event
+                    .refer(field, object["metadata"][field].as_str().unwrap_or_default());
+            }
+        }
+        self.event.request_object = self.shown(Level::Request, object);
+    }
+
+    pub(super) fn answered(&mut self, response: &Response<Body>) {
+        let (code, headers) = (response.status().as_u16(), response.headers());
+        self.event.response_status = json!({"metadata": {}, "code": code});
+        if code < 400 && self.is_long_running() {
+            self.closing = &[Stage::ResponseComplete];
+            return self.emit(Stage::ResponseStarted);
+        }
+        let reference = &self.event.object_ref;
+        let may_be_status = code >= 400
+            || self.action.verb == "delete"
+            || (self.action.verb == "create" && reference.contains_key("subresource"));
+        let is_needed = match self.scope.level {
+            Level::None => false,
+            Level::Metadata | Level::Request => may_be_status,
+            Level::RequestResponse => may_be_status || !reference.is_empty(),
+        };
+        self.answer = format_of(headers).filter(|_| is_needed).map(|format| Answer {
+            format,
+            is_gzip: header(headers, "content-encoding") == "gzip",
+            chunks: Vec::new(),
+            size: 0,
+        });
+    }
+
+    pub(super) fn sent(&mut self, chunk: &Bytes) {
+        if let Some(answer) = &mut self.answer {
+            answer.size += chunk.len();
+            answer.chunks.push(chunk.clone());
+            if answer.size > ANSWER_LIMIT {
+                answer.chunks.clear();
+            }
+        }
+    }
+
+    fn take_in(&mut self, answer: Answer) {
+        let Some(mut object) = answer.into_object() else {
+            return self.annotate(Level::RequestResponse, TRUNCATED, "true");
+        };
+        if object["kind"] == "Status" {
+            // It repeats the extra value that may not be impersonated, which may be a credential.
+            if object["details"]["kind"] == "userextras" {
+                object["message"] = "an extra value may not be impersonated".into();
+                object["details"]["name"] = "".into();
+            }
+            for field in ["status", "message", "reason", "details"] {
+                if let Some(value) = object.get(field) {
+                    self.event.response_status[field] = value.clone();
+                }
+            }
+        }
+        self.event.response_object = self.shown(Level::RequestResponse, object);
+    }
+
+    fn is_long_running(&self) -> bool {
+        let subresource = self.event.object_ref.get("subresource").map(String::as_str);
+        self.action.verb == "watch"
+            || matches!(
+                subresource,
+                Some("attach" | "exec" | "log" | "portforward" | "proxy")
+            )
+    }
+
+    fn without_secrets(&self, user: &UserInfo) -> UserInfo {
+        let mut user = user.clone();
+        for (_, values) in user
+            .extra
+            .iter_mut()
+            .filter(|(key, _)| (self.auditor.is_secret)(key))
+        {
+            *values = vec!["(redacted)".to_owned()];
+        }
+        user
+    }
+
+    /// An object as events hold it, if they have that level.
+    fn shown(&self, level: Level, mut object: Value) -> Option<Box<RawValue>> {
+        if self.scope.level < level {
+            return None;
+        }
+        if self.scope.omit_managed_fields {
+            omit_managed_fields(&mut object);
+        }
+        to_raw_value(&object).ok()
+    }
+
+    fn emit(&mut self, stage: Stage) {
+        if self.scope.level == Level::None || self.scope.omit_stages.contains(&stage) {
+            return;
+        }
+        let event = &mut self.event;
+        (event.level, event.stage) = (self.scope.level, Some(stage));
+        event.stage_timestamp = microseconds(self.auditor.env.now());
+        let objects = event.request_object.iter().chain(&event.response_object);
+        let size: usize = objects.map(|object| object.get().len()).sum();
+        if size > 0 && !self.auditor.has_room_for_objects(size) {
+            (event.request_object, event.response_object) = (None, None);
+            event.annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
+        }
+        let mut line = serde_json::to_vec(event).expect("all its keys are strings");
+        line.push(b'\n');
+        self.auditor.send(line.into());
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        if let Some(answer) = self.answer.take() {
+            self.take_in(answer);
+        }
+        if self.event.response_status.is_null() {
+            let why = "the client went away before the answer; a write may have happened";
+            self.event.response_status = ApiError::new(Reason::Timeout, why).to_value();
+        }
+        for stage in self.closing {
+            self.emit(*stage);
+        }
+    }
+}
+
+/// Of an object, and of those in a list or table.
+fn omit_managed_fields(object: &mut Value) {
+    for path in ["/metadata", "/object/metadata"] {
+        if let Some(metadata) = object.pointer_mut(path).and_then(Value::as_object_mut) {
+            metadata.remove("managedFields");
+        }
+    }
+    for field in ["items", "rows"] {
+        let parts = object.get_mut(field).and_then(Value::as_array_mut);
+        parts.into_iter().flatten().for_each(omit_managed_fields);
+    }
+}
+
+/// The way that a request claims to have come; only the last address is seen by us.
+fn source_ips(headers: &HeaderMap, caller: &Caller) -> Vec<IpAddr> {
+    let forwarded = header(headers, "x-forwarded-for");
+    let mut way: Vec<IpAddr> = forwarded
+        .split(',')
+        .filter_map(|hop| hop.trim().parse().ok())
+        .collect();
+    way.extend(
+        header(headers, "x-real-ip")
+            .parse::<IpAddr>()
+            .ok()
+            .filter(|real| !way.contains(real)),
+    );
+    if let Caller::Peer(peer) = caller {
+        let seen = peer.address.map(|address| address.ip().to_canonical());
+        way.extend(seen.filter(|seen| way.last() != Some(seen)));
+    }
+    way
+}
+
+fn header(headers: &HeaderMap, name: &str) -> String {
+    let value = headers.get(name);
+    value
+        .map(|value| cut(&String::from_utf8_lossy(value.as_bytes())))
+        .unwrap_or_default()
+}
+
+fn format_of(headers: &HeaderMap) -> Option<BodyFormat> {
+    BodyFormat::from_content_type(&header(headers, "content-type")).ok()
+}
+
+fn cut(text: &str) -> String {
+    text.chars().take(TEXT_LIMIT).collect()
+}
+
+fn microseconds(time: Timestamp) -> String {
+    format!("{time:.6}")
+}

@@ -1,0 +1,154 @@
+//! Events of a server in this process. That they are kube-apiserver's is checked end to end.
+
+use futures::FutureExt as _;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::authz::Rbac;
+use crate::authz::fake::FakeSource;
+use crate::{ApiServer, Config};
+
+const NODES: &str = "/api/v1/nodes";
+
+struct World {
+    server: Arc<ApiServer>,
+    auditor: Arc<Auditor>,
+    lines: Lines,
+}
+
+impl World {
+    async fn at(level: &str) -> Self {
+        let source = Arc::new(FakeSource::default());
+        let config = Config::new(source.clone(), Env::system(), Arc::new(Rbac::new(source)));
+        let server = ApiServer::start(config).await.unwrap();
+        let policy = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": level}]});
+        let policy = Policy::parse(&policy.to_string()).unwrap();
+        let (auditor, lines) = Auditor::new(policy, Env::system(), |key| key == "token");
+        server.audit(auditor.clone());
+        Self {
+            server,
+            auditor,
+            lines,
+        }
+    }
+
+    async fn begin(&self, request: http::request::Builder, body: Body) -> Response<Body> {
+        self.server
+            .handle(request.body(body).unwrap(), Caller::User(UserInfo::loopback()))
+            .await
+    }
+
+    /// Creates a node in protobuf; the last event.
+    async fn create(&mut self) -> Value {
+        let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a"}});
+        let protobuf = "application/vnd.kubernetes.protobuf";
+        let request = Request::post(NODES)
+            .header("content-type", protobuf)
+            .header("accept", protobuf);
+        let response = self
+            .begin(request, codec::protobuf::encode(&node).unwrap().into())
+            .await;
+        response.into_body().read(usize::MAX).await.unwrap();
+        self.events().pop().unwrap_or_default()
+    }
+
+    fn events(&mut self) -> Vec<Value> {
+        let lines = std::iter::from_fn(|| self.lines.try_recv().ok());
+        lines
+            .map(|line| serde_json::from_slice(&line.text).unwrap())
+            .collect()
+    }
+
+    fn stages(&mut self) -> Vec<String> {
+        let shown = |event: &Value| {
+            format!(
+                "{} {}",
+                event["stage"].as_str().unwrap(),
+                event["responseStatus"]["code"]
+            )
+        };
+        self.events().iter().map(shown).collect()
+    }
+}
+
+#[tokio::test]
+async fn each_level_tells_more() {
+    let parts = [
+        "/objectRef/name",
+        "/requestObject/metadata/name",
+        "/responseObject/metadata/name",
+    ];
+    for (count, level) in ["None", "Metadata", "Request", "RequestResponse"]
+        .iter()
+        .enumerate()
+    {
+        let event = World::at(level).await.create().await;
+        let told: Vec<&str> = parts
+            .into_iter()
+            .filter(|part| event.pointer(part) == Some(&json!("a")))
+            .collect();
+        assert_eq!(told, parts[..count], "{event}");
+    }
+}
+
+#[tokio::test]
+async fn a_watch_is_complete_when_it_ends() {
+    let mut world = World::at("Metadata").await;
+    let watch = world
+        .begin(Request::get(format!("{NODES}?watch=1")), Body::empty())
+        .await;
+    assert_eq!(world.stages(), ["RequestReceived null", "ResponseStarted 200"]);
+    let id = watch.headers()[AUDIT_ID].to_str().unwrap().to_owned();
+    drop(watch);
+    let last = &world.events()[0];
+    assert_eq!([&last["stage"], &last["auditID"]], ["ResponseComplete", &id]);
+}
+
+#[tokio::test]
+async fn neither_leaving_nor_a_panic_escapes_the_log() {
+    let mut world = World::at("Metadata").await;
+    let endless = Body::from_stream(futures::stream::pending());
+    assert!(
+        world
+            .begin(Request::post(NODES), endless)
+            .now_or_never()
+            .is_none()
+    );
+    assert_eq!(world.stages(), ["RequestReceived null", "ResponseComplete 504"]);
+    world
+        .server
+        .add_path("/broken", Arc::new(|| panic!("as announced")));
+    world.begin(Request::get("/broken"), Body::empty()).await;
+    assert_eq!(world.stages(), ["RequestReceived null", "Panic 500"]);
+}
+
+#[tokio::test]
+async fn credentials_in_extras_stay_out() {
+    let mut world = World::at("RequestResponse").await;
+    let request = Request::get(NODES)
+        .header("impersonate-user", "ann")
+        .header("impersonate-extra-token", "s3cret");
+    world.begin(request, Body::empty()).await;
+    let refusal = crate::authz::forbidden("authentication.k8s.io", "userextras", "s3cret", "no").to_value();
+    world.server.add_path(
+        "/refused",
+        Arc::new(move || crate::respond::json(http::StatusCode::FORBIDDEN, &refusal)),
+    );
+    let response = world.begin(Request::get("/refused"), Body::empty()).await;
+    response.into_body().read(usize::MAX).await.unwrap();
+    let log = json!(world.events()).to_string();
+    assert!(
+        log.contains("(redacted)") && log.contains("userextras") && !log.contains("s3cret"),
+        "{log}"
+    );
+}
+
+#[tokio::test]
+async fn a_slow_log_costs_objects_before_it_costs_events() {
+    let mut world = World::at("RequestResponse").await;
+    world.auditor.send(vec![0; BACKLOG / 2].into());
+    let _unwritten = world.lines.try_recv().unwrap();
+    let event = world.create().await;
+    assert_eq!(event["annotations"]["audit.k8s.io/truncated"], "true");
+    assert!(event["requestObject"].is_null() && event["objectRef"]["name"] == "a");
+}

@@ -1,0 +1,156 @@
+//! The public keys of a provider: found by discovery, fetched again when a token has another, kept while it is away.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use jsonwebtoken::{DecodingKey, Header};
+use serde_json::Value;
+use source::ObjectSource;
+use tokio::time::Instant;
+
+use super::OidcConfig;
+use crate::outbound::{self, Address, Remote};
+use crate::tokens::signed_claims;
+
+/// Between two fetches at least, however many tokens come with unknown keys. No fetch takes as long.
+pub(super) const MIN_INTERVAL: Duration = Duration::from_secs(10);
+/// Keys in use are fetched again after this, so that a withdrawn one stops counting.
+pub(super) const MAX_AGE: Duration = Duration::from_mins(5);
+/// Time and size of each of the provider's two documents.
+const TIMEOUT: Duration = Duration::from_secs(4);
+const DOCUMENT_LIMIT: usize = 1 << 20;
+/// A token that names no key is tried against all.
+const KEYS_LIMIT: usize = 100;
+
+/// Where the keys are published.
+pub(super) struct Provider {
+    issuer: String,
+    source: Arc<dyn ObjectSource>,
+    tls: rustls::ClientConfig,
+}
+
+impl Provider {
+    pub(super) fn new(config: &OidcConfig, source: Arc<dyn ObjectSource>) -> Result<Self, outbound::Error> {
+        Address::of_url(&config.issuer)?;
+        let tls = outbound::trusting(config.authorities_pem.as_deref(), None)?;
+        Ok(Self {
+            issuer: config.issuer.clone(),
+            source,
+            tls,
+        })
+    }
+
+    /// Its JWK set; `None`, and a line in the log, if that cannot be had.
+    pub(super) async fn keys(self: Arc<Self>) -> Option<Value> {
+        let base = self.issuer.trim_end_matches('/');
+        let discovery = self
+            .get(&format!("{base}/.well-known/openid-configuration"))
+            .await?;
+        if discovery["issuer"] != self.issuer {
+            tracing::warn!(issuer = self.issuer, found = %discovery["issuer"], "the OIDC provider names another issuer");
+            return None;
+        }
+        self.get(discovery["jwks_uri"].as_str().unwrap_or_default()).await
+    }
+
+    async fn get(&self, url: &str) -> Option<Value> {
+        let document = async {
+            let (address, path) = Address::of_url(url)?;
+            let remote = Remote::new(self.source.clone(), address, self.tls.clone())?;
+            remote.json(&path, None, TIMEOUT, DOCUMENT_LIMIT).await
+        };
+        let complain = |error: &outbound::Error| {
+            tracing::warn!(url, error = error.told(), "the OIDC provider cannot be read")
+        };
+        document.await.inspect_err(complain).ok()
+    }
+}
+
+struct Key {
+    id: Option<String>,
+    public: DecodingKey,
+}
+
+impl Key {
+    /// `None` for what is no public key for signatures (RFC 7517).
+    fn of_jwk(jwk: &Value) -> Option<Self> {
+        let text = |field: &str| jwk[field].as_str();
+        let public = match (text("use").unwrap_or("sig"), text("kty")?) {
+            ("sig", "RSA") => DecodingKey::from_rsa_components(text("n")?, text("e")?).ok()?,
+            ("sig", "EC") => DecodingKey::from_ec_components(text("x")?, text("y")?).ok()?,
+            _ => return None,
+        };
+        Some(Self {
+            id: text("kid").map(str::to_owned),
+            public,
+        })
+    }
+}
+
+/// Ends when a fetch has.
+type Fetch = Shared<BoxFuture<'static, ()>>;
+
+/// The keys that were seen last.
+pub(super) struct KeySet {
+    fetch: Box<dyn Fn() -> BoxFuture<'static, Option<Value>> + Send + Sync>,
+    keys: Arc<RwLock<Vec<Key>>>,
+    latest: Mutex<Option<(Instant, Fetch)>>,
+}
+
+impl fmt::Debug for KeySet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KeySet").finish_non_exhaustive()
+    }
+}
+
+impl KeySet {
+    pub(super) fn new(fetch: impl Fn() -> BoxFuture<'static, Option<Value>> + Send + Sync + 'static) -> Self {
+        Self {
+            fetch: Box::new(fetch),
+            keys: Arc::default(),
+            latest: Mutex::default(),
+        }
+    }
+
+    /// The claims of a token that the provider signed. Only one that no known key fits waits for the provider.
+    pub(super) async fn verify(&self, token: &str, header: &Header) -> Option<Value> {
+        if let Some(claims) = self.verify_with_known(token, header) {
+            drop(self.fetch_within(MAX_AGE));
+            return Some(claims);
+        }
+        self.fetch_within(MIN_INTERVAL).await;
+        self.verify_with_known(token, header)
+    }
+
+    fn verify_with_known(&self, token: &str, header: &Header) -> Option<Value> {
+        let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner);
+        let mut named = keys
+            .iter()
+            .filter(|key| header.kid.is_none() || key.id == header.kid);
+        named.find_map(|key| signed_claims(token, &key.public, header.alg))
+    }
+
+    /// A fetch that began less than `age` ago, if need be now. It is a task: a client that leaves does not end it.
+    fn fetch_within(&self, age: Duration) -> Fetch {
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        latest.take_if(|(begun, _)| begun.elapsed() >= age);
+        let (_, fetch) = latest.get_or_insert_with(|| {
+            let (set, keys) = ((self.fetch)(), self.keys.clone());
+            let task = tokio::spawn(async move {
+                if let Some(published) = set.await.as_ref().and_then(|set| set["keys"].as_array()) {
+                    let fresh = published
+                        .iter()
+                        .filter_map(Key::of_jwk)
+                        .take(KEYS_LIMIT)
+                        .collect();
+                    *keys.write().unwrap_or_else(PoisonError::into_inner) = fresh;
+                }
+            });
+            (Instant::now(), task.map(drop).boxed().shared())
+        });
+        fetch.clone()
+    }
+}

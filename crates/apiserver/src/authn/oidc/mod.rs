@@ -1,0 +1,163 @@
+//! ID tokens of an OpenID Connect provider (Core 1.0, section 3.1.3.7). The entry type is [`Oidc`].
+//!
+//! Nothing in a token says where keys come from, or which algorithms count: both are the operator's word.
+
+mod keys;
+
+use std::str::FromStr;
+use std::sync::Arc;
+
+use jsonwebtoken::Algorithm;
+use serde_json::Value;
+use source::ObjectSource;
+
+use crate::outbound;
+use crate::user::UserInfo;
+use keys::{KeySet, Provider};
+
+/// How far the provider's clock may be ahead of ours, in seconds.
+const CLOCK_SKEW: f64 = 60.0;
+
+/// An algorithm with a public key: with any other, who can verify a token can make one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SigningAlgorithm(Algorithm);
+
+impl FromStr for SigningAlgorithm {
+    type Err = &'static str;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
+        let is_public = matches!(name.get(..2), Some("RS" | "PS" | "ES"));
+        let algorithm = name.parse().ok().filter(|_| is_public);
+        algorithm
+            .map(Self)
+            .ok_or("it is none of RS256, RS384, RS512, PS256, PS384, PS512, ES256 and ES384")
+    }
+}
+
+/// Whose tokens are accepted, and which user they stand for.
+#[derive(Debug, Clone)]
+pub struct OidcConfig {
+    /// The provider's `https` URL, exactly as its tokens have it.
+    pub issuer: String,
+    /// Whom tokens must be for.
+    pub client_id: String,
+    /// The authorities of the provider's certificate, PEM; `None` for those of the machine.
+    pub authorities_pem: Option<String>,
+    /// How tokens may be signed.
+    pub algorithms: Vec<SigningAlgorithm>,
+    /// The claim with the user's name.
+    pub username_claim: String,
+    /// What is put before it; `-` is nothing, and empty is `ISSUER#` for any claim but `email`.
+    pub username_prefix: String,
+    /// The claim with a group or a list of them, if groups are taken.
+    pub groups_claim: Option<String>,
+    /// What is put before each.
+    pub groups_prefix: String,
+    /// Claims that must have these values.
+    pub required_claims: Vec<(String, String)>,
+}
+
+/// Why an ID token is not accepted.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Flaw {
+    #[error("the token's algorithm, or an extension of its header, is not accepted")]
+    Header,
+    #[error("no known key of the provider signed the token")]
+    Signature,
+    #[error("the claim {0:?} is missing or not accepted")]
+    Claim(String),
+}
+
+/// Accepts the tokens of one provider. It is called when the first of them comes, never at the start.
+#[derive(Debug)]
+pub struct Oidc {
+    config: OidcConfig,
+    keys: KeySet,
+}
+
+impl Oidc {
+    /// Checks the configuration.
+    ///
+    /// # Errors
+    /// If the issuer is no `https` URL, or the authorities are no certificates.
+    pub fn new(config: OidcConfig, source: Arc<dyn ObjectSource>) -> Result<Self, outbound::Error> {
+        let provider = Arc::new(Provider::new(&config, source)?);
+        let keys = KeySet::new(move || Box::pin(provider.clone().keys()));
+        Ok(Self { config, keys })
+    }
+
+    pub(super) fn issuer(&self) -> &str {
+        &self.config.issuer
+    }
+
+    /// Whose a token is.
+    pub(super) async fn user(&self, token: &str, now: jiff::Timestamp) -> Result<UserInfo, Flaw> {
+        let header = jsonwebtoken::decode_header(token).map_err(|_| Flaw::Header)?;
+        if header.crit.is_some() || !self.config.algorithms.contains(&SigningAlgorithm(header.alg)) {
+            return Err(Flaw::Header);
+        }
+        let claims = self.keys.verify(token, &header).await.ok_or(Flaw::Signature)?;
+        self.config.check(&claims, now.as_duration().as_secs_f64())?;
+        self.config.user(&claims)
+    }
+}
+
+/// A claim that is one string, a list of strings, or absent.
+fn strings(claim: &Value) -> Option<Vec<&str>> {
+    match claim.as_array() {
+        Some(items) => items.iter().map(Value::as_str).collect(),
+        None if claim.is_null() => Some(Vec::new()),
+        None => claim.as_str().map(|one| vec![one]),
+    }
+}
+
+impl OidcConfig {
+    fn check(&self, claims: &Value, now: f64) -> Result<(), Flaw> {
+        let is_for_us = strings(&claims["aud"]).is_some_and(|all| all.contains(&self.client_id.as_str()));
+        let has_begun = |begin: &Value| begin.as_f64().is_some_and(|begin| begin <= now + CLOCK_SKEW);
+        let is_verified = claims
+            .get("email_verified")
+            .is_none_or(|verified| verified == true);
+        let standard = [
+            ("iss", claims["iss"] == self.issuer),
+            ("aud", is_for_us),
+            ("exp", claims["exp"].as_f64().is_some_and(|end| now < end)),
+            ("nbf", claims.get("nbf").is_none_or(has_begun)),
+            ("email_verified", is_verified || self.username_claim != "email"),
+        ];
+        let required = self
+            .required_claims
+            .iter()
+            .map(|(name, value)| (name.as_str(), claims[name] == *value));
+        let failed = standard.into_iter().chain(required).find(|(_, holds)| !holds);
+        failed.map_or(Ok(()), |(name, _)| Err(Flaw::Claim(name.to_owned())))
+    }
+
+    fn user(&self, claims: &Value) -> Result<UserInfo, Flaw> {
+        let name = claims[&self.username_claim]
+            .as_str()
+            .filter(|name| !name.is_empty());
+        let name = name.ok_or_else(|| Flaw::Claim(self.username_claim.clone()))?;
+        let name = match (self.username_prefix.as_str(), self.username_claim.as_str()) {
+            ("-", _) | ("", "email") => name.to_owned(),
+            ("", _) => format!("{}#{name}", self.issuer),
+            (prefix, _) => format!("{prefix}{name}"),
+        };
+        let mut user = UserInfo {
+            name,
+            ..UserInfo::default()
+        };
+        if let Some(claim) = &self.groups_claim {
+            let groups = strings(&claims[claim]).ok_or_else(|| Flaw::Claim(claim.clone()))?;
+            user.groups = groups
+                .iter()
+                .map(|group| format!("{}{group}", self.groups_prefix))
+                .collect();
+        }
+        user.note_token_id(claims["jti"].as_str().unwrap_or_default());
+        Ok(user.authenticated())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,230 @@
+//! A provider in memory, on paused time.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::EncodingKey;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::keys::{MAX_AGE, MIN_INTERVAL};
+use super::*;
+use crate::tokens::TokenKeys;
+
+const LATENCY: Duration = Duration::from_secs(1);
+
+struct Signer {
+    key: EncodingKey,
+    jwk: Value,
+}
+
+impl Signer {
+    fn new() -> Self {
+        let pair = rcgen::KeyPair::generate().unwrap();
+        let jwk = TokenKeys::from_pem(&pair.serialize_pem(), "", &[])
+            .unwrap()
+            .jwks()["keys"][0]
+            .take();
+        Self {
+            key: EncodingKey::from_ec_der(pair.serialized_der()),
+            jwk,
+        }
+    }
+
+    fn sign(&self, header: &Value, changes: &Value) -> String {
+        let message = message(header, changes);
+        let signature = jsonwebtoken::crypto::sign(message.as_bytes(), &self.key, Algorithm::ES256);
+        format!("{message}.{}", signature.unwrap())
+    }
+
+    fn token(&self, changes: &Value) -> String {
+        self.sign(&json!({"alg": "ES256", "kid": self.jwk["kid"]}), changes)
+    }
+}
+
+fn message(header: &Value, changes: &Value) -> String {
+    let mut claims = json!({"iss": "https://id", "aud": "hub", "exp": 1, "sub": "ann", "team": "a"});
+    let all = claims.as_object_mut().unwrap();
+    all.extend(changes.as_object().cloned().unwrap_or_default());
+    all.retain(|_, value| !value.is_null());
+    [header, &claims]
+        .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+        .join(".")
+}
+
+struct World {
+    oidc: Oidc,
+    /// What the provider answers, and how often it was asked.
+    provider: Arc<Mutex<(Option<Value>, usize)>>,
+}
+
+impl World {
+    fn new(signer: &Signer) -> Self {
+        let provider = Arc::new(Mutex::new((None, 0)));
+        let asked = provider.clone();
+        let keys = KeySet::new(move || {
+            let mut asked = asked.lock().unwrap();
+            asked.1 += 1;
+            let set = asked.0.clone();
+            Box::pin(async move {
+                sleep(LATENCY).await;
+                set
+            })
+        });
+        let config = OidcConfig {
+            issuer: "https://id".into(),
+            client_id: "hub".into(),
+            authorities_pem: None,
+            algorithms: ["ES256", "RS256"].map(|name| name.parse().unwrap()).into(),
+            username_claim: "sub".into(),
+            username_prefix: String::new(),
+            groups_claim: Some("groups".into()),
+            groups_prefix: "id:".into(),
+            required_claims: vec![("team".into(), "a".into())],
+        };
+        let world = Self {
+            oidc: Oidc { config, keys },
+            provider,
+        };
+        world.publish(Some(signer));
+        world
+    }
+
+    fn publish(&self, signer: Option<&Signer>) {
+        self.provider.lock().unwrap().0 =
+            signer.map(|signer| json!({"keys": [{"kty": "oct", "k": "AA"}, signer.jwk]}));
+    }
+
+    async fn user(&self, token: &str) -> Result<UserInfo, Flaw> {
+        self.oidc.user(token, jiff::Timestamp::UNIX_EPOCH).await
+    }
+
+    async fn accepts(&self, signer: &Signer) -> bool {
+        self.user(&signer.token(&Value::Null)).await.is_ok()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn claims_name_the_user() {
+    let signer = Signer::new();
+    let mut world = World::new(&signer);
+    let token =
+        signer.token(&json!({"aud": ["x", "hub"], "nbf": 60, "exp": 0.5, "groups": "dev", "email": "a@b"}));
+    for (claim, prefix, name) in [
+        ("sub", "", "https://id#ann"),
+        ("sub", "-", "ann"),
+        ("email", "", "a@b"),
+        ("email", "id:", "id:a@b"),
+    ] {
+        world.oidc.config.username_claim = claim.into();
+        world.oidc.config.username_prefix = prefix.into();
+        assert_eq!(world.user(&token).await, Ok(UserInfo::new(name, &["id:dev"])));
+    }
+    let unverified = signer.token(&json!({"email": "a@b", "email_verified": false}));
+    assert_eq!(
+        world.user(&unverified).await,
+        Err(Flaw::Claim("email_verified".into()))
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn refuses_signed_tokens_with_a_wrong_claim() {
+    let signer = Signer::new();
+    let world = World::new(&signer);
+    let wrong = json!({
+        "iss": ["https://id/", null], "aud": ["other", [], null], "exp": [0, "9", null], "nbf": [61],
+        "sub": ["", null], "team": ["b", ["a"], null], "groups": [1, [1]],
+    });
+    for (claim, values) in wrong.as_object().unwrap() {
+        for value in values.as_array().unwrap() {
+            let found = world.user(&signer.token(&json!({claim: value}))).await;
+            assert_eq!(found, Err(Flaw::Claim(claim.clone())), "{value}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn refuses_forgeries() {
+    let (signer, forger, same) = (Signer::new(), Signer::new(), &Value::Null);
+    let world = World::new(&signer);
+    let header = &json!({"alg": "ES256"});
+    let good = signer.sign(header, same);
+    assert!(world.user(&good).await.is_ok());
+    let (signed, signature) = good.rsplit_once('.').unwrap();
+    for (token, flaw) in [
+        (
+            format!("{}.", message(&json!({"alg": "none"}), same)),
+            Flaw::Header,
+        ),
+        (signer.sign(&json!({"alg": "HS256"}), same), Flaw::Header),
+        (signer.sign(&json!({"alg": "ES384"}), same), Flaw::Header),
+        (
+            signer.sign(&json!({"alg": "ES256", "crit": ["b64"]}), same),
+            Flaw::Header,
+        ),
+        (signer.sign(&json!({"alg": "RS256"}), same), Flaw::Signature),
+        (
+            forger.sign(&json!({"alg": "ES256", "kid": signer.jwk["kid"]}), same),
+            Flaw::Signature,
+        ),
+        (
+            forger.sign(
+                &json!({"alg": "ES256", "jwk": forger.jwk, "jku": "https://evil"}),
+                same,
+            ),
+            Flaw::Signature,
+        ),
+        (
+            format!("{}.{signature}", message(header, &json!({"sub": "root"}))),
+            Flaw::Signature,
+        ),
+        (format!("{signed}."), Flaw::Signature),
+        (
+            format!("{signed}.{}", URL_SAFE_NO_PAD.encode([0; 64])),
+            Flaw::Signature,
+        ),
+    ] {
+        assert_eq!(world.user(&token).await, Err(flaw), "{token}");
+    }
+    assert!("HS256".parse::<SigningAlgorithm>().is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn follows_a_rotation_without_flooding_the_provider() {
+    let (old, new) = (Signer::new(), Signer::new());
+    let world = World::new(&old);
+    assert_eq!(
+        tokio::join!(world.accepts(&old), world.accepts(&old)),
+        (true, true)
+    );
+    world.publish(Some(&new));
+    assert!(!world.accepts(&new).await, "it was asked a moment ago");
+    sleep(MIN_INTERVAL).await;
+    assert!(world.accepts(&new).await && !world.accepts(&old).await);
+    assert_eq!(world.provider.lock().unwrap().1, 2);
+
+    world.publish(Some(&old));
+    sleep(MAX_AGE).await;
+    world.accepts(&new).await;
+    sleep(2 * LATENCY).await;
+    assert!(
+        !world.accepts(&new).await,
+        "a withdrawn key ends although no other is used"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn known_keys_outlive_the_provider_and_wait_for_nothing() {
+    let signer = Signer::new();
+    let world = World::new(&signer);
+    assert!(world.accepts(&signer).await);
+    world.publish(None);
+    for _ in 0..3 {
+        sleep(MAX_AGE).await;
+        let begin = Instant::now();
+        assert!(world.accepts(&signer).await);
+        assert_eq!(begin.elapsed(), Duration::ZERO);
+    }
+}

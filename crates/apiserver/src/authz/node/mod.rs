@@ -1,0 +1,190 @@
+//! What a kubelet may do without any binding: keep its own objects, and read what its pods need
+//! (<https://kubernetes.io/docs/reference/access-authn-authz/node/>). The entry type is [`WithNodes`].
+//!
+//! There is no index: what a node's pods refer to is looked up when it asks, so it costs nothing while none does.
+
+mod references;
+mod rights;
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use machinery::{ApiError, meta};
+use memchr::memmem::Finder;
+use serde_json::Value;
+use source::{Key, ListRequest, Object, ObjectSource, Resource};
+
+use super::{Attributes, Authorizer, Decision, RoleRef, Rule, forbidden};
+use crate::error;
+use crate::user::UserInfo;
+use references::{CLAIMS, is_mirror};
+use rights::Right;
+
+/// The node that a user is.
+pub(crate) fn node_name(user: &UserInfo) -> Option<&str> {
+    user.name
+        .strip_prefix("system:node:")
+        .filter(|_| user.is_in("system:nodes"))
+}
+
+/// Refuses the writes by which a node would widen its own rights: a pod of its making could name any Secret and account.
+pub(crate) fn check_node_write(
+    user: &UserInfo,
+    resource: &str,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<(), ApiError> {
+    let Some(node) = node_name(user) else {
+        return Ok(());
+    };
+    let name = meta::name(new);
+    let claims = |pod: &Value| pod["status"]["resourceClaimStatuses"].clone();
+    let why = match (resource, old) {
+        ("nodes", _) if name != node => format!("node {node:?} is not allowed to modify node {name:?}"),
+        ("pods", None) if !is_mirror(new) => format!("node {node:?} can only create mirror pods"),
+        ("pods", Some(old)) if is_mirror(old) != is_mirror(new) || claims(old) != claims(new) => {
+            format!("node {node:?} cannot change what a pod refers to")
+        }
+        _ => return Ok(()),
+    };
+    Err(forbidden("", resource, name, &why))
+}
+
+/// The rights of nodes, before those that another authorizer gives.
+#[derive(Debug)]
+pub struct WithNodes<A> {
+    source: Arc<dyn ObjectSource>,
+    next: A,
+}
+
+impl<A: Authorizer> WithNodes<A> {
+    /// Over the pods and volumes of a source.
+    pub fn new(source: Arc<dyn ObjectSource>, next: A) -> Self {
+        Self { source, next }
+    }
+
+    async fn decide(&self, node: &str, user: &UserInfo, action: &Attributes) -> Result<Decision, ApiError> {
+        let mut reason = match rights::of(node, action) {
+            Right::Granted => return Ok(Decision::allowed("")),
+            Right::Refused(reason) => reason,
+            Right::IfRelated(key) => {
+                if self.is_related(node, &key).await.map_err(error::of_source)? {
+                    return Ok(Decision::allowed(""));
+                }
+                format!("no relationship found between node '{node}' and this object")
+            }
+        };
+        let mut decision = self.next.authorize(user, action).await?;
+        if !decision.is_allowed() {
+            reason.extend(["\n", &decision.reason]);
+            reason.trim().clone_into(&mut decision.reason);
+        }
+        Ok(decision)
+    }
+
+    async fn is_related(&self, node: &str, key: &Key) -> Result<bool, source::Error> {
+        let stored = async || {
+            self.source
+                .get(key)
+                .await
+                .map(|found| found.as_deref().map(parse).unwrap_or_default())
+        };
+        match key.resource.as_str() {
+            "pods" | "storage.k8s.io/volumeattachments" | "resource.k8s.io/resourceslices" => {
+                Ok(stored().await?["spec"]["nodeName"] == node)
+            }
+            "persistentvolumes" => self.is_mounted(node, &stored().await?).await,
+            "secrets" => {
+                Ok(self.is_used_by_pod(node, key).await? || self.is_used_by_volume(node, key).await?)
+            }
+            _ => self.is_used_by_pod(node, key).await,
+        }
+    }
+
+    async fn is_used_by_pod(&self, node: &str, key: &Key) -> Result<bool, source::Error> {
+        let is_there = |pod: &Object| {
+            pod.key.namespace == key.namespace && pod.head.field("spec.nodeName") == Some(node)
+        };
+        let pods = self.list("pods", Some(&key.namespace), &is_there).await?;
+        // Only the claim of an ephemeral volume is not spelt out in its pod.
+        let name = Finder::new(if key.resource.as_str() == CLAIMS {
+            ""
+        } else {
+            key.name.as_str()
+        });
+        let mut likely = pods.iter().filter(|pod| name.find(&pod.json).is_some());
+        Ok(likely.any(|pod| references::pod_uses(&parse(pod), key)))
+    }
+
+    async fn is_used_by_volume(&self, node: &str, secret: &Key) -> Result<bool, source::Error> {
+        let name = Finder::new(&format!("\"{}\"", secret.name)).into_owned();
+        for volume in self.list("persistentvolumes", None, &|_| true).await? {
+            let volume = name
+                .find(&volume.json)
+                .map(|_| parse(&volume))
+                .unwrap_or_default();
+            if references::volume_uses(&volume, secret) && self.is_mounted(node, &volume).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn is_mounted(&self, node: &str, volume: &Value) -> Result<bool, source::Error> {
+        match references::claim_of(volume) {
+            Some(claim) => self.is_used_by_pod(node, &claim).await,
+            None => Ok(false),
+        }
+    }
+
+    async fn list(
+        &self,
+        plural: &str,
+        namespace: Option<&str>,
+        filter: &(dyn Fn(&Object) -> bool + Send + Sync),
+    ) -> Result<Vec<Arc<Object>>, source::Error> {
+        let request = ListRequest {
+            resource: &Resource::new("", plural),
+            namespace,
+            filter,
+            at: None,
+            after: None,
+            limit: 0,
+        };
+        Ok(self.source.list(&request).await?.objects)
+    }
+}
+
+/// An object that does not parse refers to nothing.
+fn parse(object: &Object) -> Value {
+    serde_json::from_slice(&object.json).unwrap_or_default()
+}
+
+impl<A: Authorizer> Authorizer for WithNodes<A> {
+    fn authorize<'a>(
+        &'a self,
+        user: &'a UserInfo,
+        action: &'a Attributes,
+    ) -> BoxFuture<'a, Result<Decision, ApiError>> {
+        match node_name(user) {
+            Some(node) => Box::pin(self.decide(node, user, action)),
+            None => self.next.authorize(user, action),
+        }
+    }
+
+    fn rules<'a>(
+        &'a self,
+        user: &'a UserInfo,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Rule>, ApiError>> {
+        self.next.rules(user, namespace)
+    }
+
+    fn role<'a>(
+        &'a self,
+        role: &'a RoleRef,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Option<Vec<Rule>>, ApiError>> {
+        self.next.role(role, namespace)
+    }
+}

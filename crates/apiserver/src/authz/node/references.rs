@@ -1,0 +1,128 @@
+//! Where pods and persistent volumes name the objects that a kubelet needs for them. Pure.
+
+use machinery::meta;
+use serde_json::Value;
+use source::{Key, Resource};
+
+pub(super) const CLAIMS: &str = "persistentvolumeclaims";
+const RESOURCE_CLAIMS: &str = "resource.k8s.io/resourceclaims";
+
+/// Resources, and the paths to their names. `*` is every item or field: `spec.*.*` has the three lists of containers,
+/// `spec.volumes.*.*` the sources of volumes.
+#[rustfmt::skip]
+const IN_PODS: [(&str, &str); 16] = [
+    ("serviceaccounts", "spec.serviceAccountName"),
+    ("secrets", "spec.imagePullSecrets.*.name"),
+    ("secrets", "spec.*.*.env.*.valueFrom.secretKeyRef.name"),
+    ("secrets", "spec.*.*.envFrom.*.secretRef.name"),
+    ("secrets", "spec.volumes.*.*.secretName"),
+    ("secrets", "spec.volumes.*.*.secretRef.name"),
+    ("secrets", "spec.volumes.*.csi.nodePublishSecretRef.name"),
+    ("secrets", "spec.volumes.*.projected.sources.*.secret.name"),
+    ("configmaps", "spec.*.*.env.*.valueFrom.configMapKeyRef.name"),
+    ("configmaps", "spec.*.*.envFrom.*.configMapRef.name"),
+    ("configmaps", "spec.volumes.*.configMap.name"),
+    ("configmaps", "spec.volumes.*.projected.sources.*.configMap.name"),
+    (CLAIMS, "spec.volumes.*.persistentVolumeClaim.claimName"),
+    (RESOURCE_CLAIMS, "spec.resourceClaims.*.resourceClaimName"),
+    (RESOURCE_CLAIMS, "status.resourceClaimStatuses.*.resourceClaimName"),
+    (RESOURCE_CLAIMS, "status.extendedResourceClaimStatus.resourceClaimName"),
+];
+
+/// The paths to references to Secrets, with their fields for namespace and name. Those of CSI's controllers are not a
+/// node's to read.
+const IN_VOLUMES: [(&str, &str, &str); 5] = [
+    ("spec.*.secretRef", "namespace", "name"),
+    ("spec.csi.nodePublishSecretRef", "namespace", "name"),
+    ("spec.csi.nodeStageSecretRef", "namespace", "name"),
+    ("spec.csi.nodeExpandSecretRef", "namespace", "name"),
+    ("spec.azureFile", "secretNamespace", "secretName"),
+];
+
+fn any_at(value: &Value, path: &str, holds: &dyn Fn(&Value) -> bool) -> bool {
+    match path.split_once('.').unwrap_or((path, "")) {
+        ("", _) => holds(value),
+        ("*", rest) => {
+            let fields = value.as_object().into_iter().flat_map(serde_json::Map::values);
+            fields
+                .chain(value.as_array().into_iter().flatten())
+                .any(|part| any_at(part, rest, holds))
+        }
+        (field, rest) => value.get(field).is_some_and(|part| any_at(part, rest, holds)),
+    }
+}
+
+/// Whether a pod only shows one that a kubelet runs by itself.
+pub(super) fn is_mirror(pod: &Value) -> bool {
+    meta::annotation(pod, "kubernetes.io/config.mirror").is_some()
+}
+
+/// Whether a pod needs an object of its namespace. Mirror pods need none: nodes make them.
+pub(super) fn pod_uses(pod: &Value, key: &Key) -> bool {
+    let (resource, name) = (key.resource.as_str(), key.name.as_str());
+    let mut paths = IN_PODS.iter().filter(|(of, _)| *of == resource);
+    let is_named = paths.any(|(_, path)| any_at(pod, path, &|found| found == name));
+    let is_claim_of = |volume: &Value| {
+        let suffix = name
+            .strip_prefix(meta::name(pod))
+            .and_then(|rest| rest.strip_prefix('-'));
+        volume["ephemeral"].is_object() && suffix.is_some_and(|suffix| volume["name"] == suffix)
+    };
+    !is_mirror(pod) && (is_named || (resource == CLAIMS && any_at(pod, "spec.volumes.*", &is_claim_of)))
+}
+
+/// The claim that a persistent volume is bound to.
+pub(super) fn claim_of(volume: &Value) -> Option<Key> {
+    let claim = &volume["spec"]["claimRef"];
+    Some(Key::new(
+        &Resource::from(CLAIMS),
+        claim["namespace"].as_str()?,
+        claim["name"].as_str()?,
+    ))
+}
+
+/// Whether a Secret is needed to mount a persistent volume. One without a namespace is beside the claim.
+pub(super) fn volume_uses(volume: &Value, secret: &Key) -> bool {
+    IN_VOLUMES.iter().any(|(path, namespace, name)| {
+        any_at(volume, path, &|reference| {
+            let namespace = reference
+                .get(namespace)
+                .unwrap_or(&volume["spec"]["claimRef"]["namespace"]);
+            namespace == secret.namespace.as_str() && reference[name] == secret.name.as_str()
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pod_needs_what_it_names_unless_it_is_a_mirror() {
+        let pod = json!({"metadata": {"name": "p"}, "spec": {
+            "initContainers": [{"envFrom": [{"secretRef": {"name": "env"}}]}],
+            "volumes": [
+                {"name": "a", "ephemeral": {}},
+                {"name": "b", "csi": {"volumeAttributes": {"secretName": "attribute"}}},
+                {"name": "c", "projected": {"sources": [{"configMap": {"name": "map"}}]}},
+            ],
+        }});
+        let mut mirror = pod.clone();
+        mirror["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": ""});
+        for (resource, name, expected) in [
+            ("secrets", "env", true),
+            ("secrets", "map", false),
+            ("secrets", "attribute", false),
+            ("secrets", "p-a", false),
+            ("configmaps", "map", true),
+            (CLAIMS, "p-a", true),
+            (CLAIMS, "p-b", false),
+        ] {
+            let key = Key::new(&Resource::from(resource), "shop", name);
+            assert_eq!(pod_uses(&pod, &key), expected, "{key}");
+            assert!(!pod_uses(&mirror, &key));
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The rights of a node, as a table. Pure.
+
+use source::{Key, Resource};
+
+use crate::authz::{Attributes, Target};
+use Reach::{Any, Own, Related, Selected, SelectedOrRelated};
+
+/// Which objects of a resource a right is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    Any,
+    /// The one that is named as the node is.
+    Own,
+    /// One that is on the node, or that a pod there needs.
+    Related,
+    /// Those of a selector `spec.nodeName=NODE`.
+    Selected,
+    SelectedOrRelated,
+}
+
+/// API group, resources, verbs.
+#[rustfmt::skip]
+const RIGHTS: [(&str, &str, &str, Reach); 28] = [
+    ("", "nodes events", "create update patch", Any),
+    ("", "nodes", "get list watch", Own),
+    ("", "nodes/status pods/status", "update patch", Any),
+    ("", "pods", "create delete", Any),
+    ("", "pods", "list watch", SelectedOrRelated),
+    ("", "pods/eviction", "create", Any),
+    ("", "pods serviceaccounts", "get", Related),
+    ("", "serviceaccounts/token", "create", Related),
+    ("", "secrets configmaps", "get list watch", Related),
+    ("", "persistentvolumes persistentvolumeclaims", "get", Related),
+    ("", "persistentvolumeclaims/status", "update patch", Related),
+    ("", "services", "get list watch", Any),
+    ("", "endpoints", "get", Any),
+    ("authentication.k8s.io", "tokenreviews", "create", Any),
+    ("authorization.k8s.io", "subjectaccessreviews", "create", Any),
+    ("authorization.k8s.io", "localsubjectaccessreviews", "create", Any),
+    ("certificates.k8s.io", "certificatesigningrequests", "create get list watch", Any),
+    ("coordination.k8s.io", "leases", "create", Any),
+    ("coordination.k8s.io", "leases", "get update patch delete", Own),
+    ("node.k8s.io", "runtimeclasses", "get list watch", Any),
+    ("resource.k8s.io", "resourceclaims", "get", Related),
+    ("resource.k8s.io", "resourceslices", "create", Any),
+    ("resource.k8s.io", "resourceslices", "get update patch delete", Related),
+    ("resource.k8s.io", "resourceslices", "list watch deletecollection", Selected),
+    ("storage.k8s.io", "csidrivers", "get list watch", Any),
+    ("storage.k8s.io", "csinodes", "create", Any),
+    ("storage.k8s.io", "csinodes", "get update patch delete", Own),
+    ("storage.k8s.io", "volumeattachments", "get", Related),
+];
+
+const LEASE_NAMESPACE: &str = "kube-node-lease";
+
+/// What the table says about an action.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Right {
+    Granted,
+    /// It depends on other objects.
+    IfRelated(Key),
+    /// With a reason, unless the table has no such action at all.
+    Refused(String),
+}
+
+pub(super) fn of(node: &str, action: &Attributes) -> Right {
+    let Target::Resource {
+        group,
+        resource,
+        subresource,
+        namespace,
+        name,
+        ..
+    } = &action.target
+    else {
+        return Right::Refused(String::new());
+    };
+    let is_meant =
+        |one: &str| one.split_once('/').unwrap_or((one, "")) == (resource.as_str(), subresource.as_str());
+    let row = RIGHTS.iter().find(|(of, resources, verbs, _)| {
+        *of == group.as_str()
+            && resources.split(' ').any(is_meant)
+            && verbs.split(' ').any(|verb| verb == action.verb)
+    });
+    let Some((.., reach)) = row.filter(|_| !node.is_empty()) else {
+        return Right::Refused(String::new());
+    };
+    if resource == "leases" && namespace != LEASE_NAMESPACE {
+        return Right::Refused(format!(
+            "can only access leases in the {LEASE_NAMESPACE:?} system namespace"
+        ));
+    }
+    match reach {
+        Any => Right::Granted,
+        Own if name == node => Right::Granted,
+        Selected | SelectedOrRelated if action.selected_node == node => Right::Granted,
+        Related | SelectedOrRelated if !name.is_empty() => {
+            Right::IfRelated(Key::new(&Resource::new(group, resource), namespace, name))
+        }
+        Own => Right::Refused(format!(
+            "node '{node}' can only access the object with its own name"
+        )),
+        Related => Right::Refused("No Object name found".to_owned()),
+        Selected | SelectedOrRelated => Right::Refused(format!(
+            "can only list/watch {resource} with spec.nodeName field selector"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_reaches_what_is_its_own() {
+        for (node, action, selected, expected) in [
+            ("n", "get,,nodes,,n", "", "Granted"),
+            ("n", "list,,nodes,,", "n", "Refused"),
+            ("n", "delete,,nodes,,n", "", "Refused"),
+            ("n", "watch,,pods,,", "n", "Granted"),
+            ("n", "watch,,pods,,", "other", "Refused"),
+            ("", "watch,,pods,,", "", "Refused"),
+            ("n", "watch,,pods,shop,a", "", "IfRelated"),
+            ("n", "get,,pods/exec,shop,a", "", "Refused"),
+            ("n", "list,,secrets,shop,", "n", "Refused"),
+            ("n", "get,other.io,services,shop,a", "", "Refused"),
+            (
+                "n",
+                "update,coordination.k8s.io,leases,kube-node-lease,n",
+                "",
+                "Granted",
+            ),
+            (
+                "n",
+                "update,coordination.k8s.io,leases,kube-system,n",
+                "",
+                "Refused",
+            ),
+        ] {
+            let part: Vec<&str> = action.split(',').collect();
+            let mut asked = Attributes::resource(part[0], part[1], part[2], part[3], part[4]);
+            asked.selected_node = selected.into();
+            let right = format!("{:?}", of(node, &asked));
+            assert!(right.starts_with(expected), "{action}: {right}");
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Creates that are answered and never stored: reviews, and the tokens of service accounts.
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use machinery::managed::{self, FieldSet, Writer};
+use machinery::{ApiError, Cause, meta};
+use serde_json::Value;
+use source::{Key, Resource};
+use strategy::{Problems, Strategy};
+
+use super::{Call, Part, admit, managers, metadata, present, unknowns, update};
+use crate::body::Body;
+use crate::tokens::{self, Bound, ObjectRef};
+use crate::{canonical, error, object, reviews};
+
+const GROUP: &str = "authentication.k8s.io";
+const API_VERSION: &str = "authentication.k8s.io/v1";
+const KIND: &str = "TokenRequest";
+
+/// Answers a review.
+pub(super) async fn review(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
+    let mut review = call.decode(&body)?;
+    metadata::admit(&call.served, call.namespace(), &mut review, None)?;
+    update::check_whole(call, &mut review)?;
+    if let Some(metadata) = review["metadata"].as_object_mut() {
+        for decided in [
+            "uid",
+            "creationTimestamp",
+            "deletionTimestamp",
+            "deletionGracePeriodSeconds",
+        ] {
+            metadata.remove(decided);
+        }
+    }
+    managers::track(call, Part::Main, None, &mut review);
+    admit::body(call, &mut review).await?;
+    // Kubernetes names no kind when it refuses a review.
+    validate(call.served.strategy, &call.served.group, "", &review)?;
+    let answer = reviews::answer(&call.server.gate, call.server.env().now(), call.user, review).await?;
+    present::tree(call, StatusCode::CREATED, answer)
+}
+
+fn validate(strategy: &Strategy, group: &str, kind: &str, object: &Value) -> Result<(), ApiError> {
+    let mut problems = Problems::default();
+    if let Some(rule) = strategy.validate {
+        problems.check(object, None, rule);
+    }
+    let causes = problems.into_causes();
+    if causes.is_empty() {
+        return Ok(());
+    }
+    Err(ApiError::invalid(group, kind, "", causes))
+}
+
+/// Issues a service account's token.
+pub(super) async fn token(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
+    let strategy = strategy::of(GROUP, "tokenrequests");
+    let mut request = token_request(call, strategy, &body)?;
+    admit::body(call, &mut request).await?;
+    let name = call.info.name.as_str();
+    if !["", name].contains(&meta::name(&request)) {
+        let why = "must match the service account name if specified";
+        let cause = Cause::invalid("metadata.name", &request["metadata"]["name"], why);
+        return Err(ApiError::invalid(GROUP, KIND, name, vec![cause]));
+    }
+    let account = object::parse(&call.served, &call.existing().await?.json)?;
+    let (wanted, uid) = (meta::uid(&request), meta::uid(&account));
+    if !["", uid].contains(&wanted) {
+        let why = format!(
+            "the UID in the token request ({wanted}) does not match the UID of the service account ({uid})"
+        );
+        return Err(ApiError::conflict(GROUP, KIND, name, &why));
+    }
+    validate(strategy, GROUP, KIND, &request)?;
+    let bound = bound(call, &request["spec"]["boundObjectRef"]).await?;
+    let authenticator = call.server.gate.authenticator().ok_or_else(error::no_such_path)?;
+    let answer = tokens::issue(
+        authenticator.tokens(),
+        call.server.env(),
+        &account,
+        request,
+        bound,
+    )?;
+    present::tree(call, StatusCode::CREATED, answer)
+}
+
+/// A body as a TokenRequest, with its defaults and its manager.
+fn token_request(call: &mut Call<'_>, strategy: &Strategy, body: &Bytes) -> Result<Value, ApiError> {
+    let mut request = call.decode(body)?;
+    metadata::admit_other(call, &mut request, API_VERSION, KIND)?;
+    let schema = machinery::builtin::schema(&meta::gvk(&request)).ok_or_else(error::no_such_path)?;
+    call.report_fields(unknowns(schema.prune(&mut request)))?;
+    canonical::settle(&mut request).map_err(|error| {
+        ApiError::bad_request(format!(
+            "{KIND} in version \"v1\" cannot be handled as a {KIND}: {error}"
+        ))
+    })?;
+    if let Some(default) = strategy.default {
+        default(&mut request);
+    }
+    let empty = managers::empty(API_VERSION, KIND);
+    let writer = Writer {
+        schema: Some(schema),
+        manager: &call.manager(),
+        api_version: API_VERSION,
+        subresource: &call.info.subresource,
+        reset: &FieldSet::default(),
+        others: &[],
+        empty: &empty,
+        now: call.server.env().now(),
+    };
+    Ok(managed::update(&empty, request, &writer))
+}
+
+/// What a `BoundObjectReference` stands for.
+async fn bound(call: &Call<'_>, reference: &Value) -> Result<Bound, ApiError> {
+    if reference.is_null() {
+        return Ok(Bound::Nothing);
+    }
+    let machinery::Gvk { group, version, kind } = meta::gvk(reference);
+    let (plural, namespace) = match (group.as_str(), kind.as_str()) {
+        ("", "Pod") => ("pods", call.namespace()),
+        ("", "Secret") => ("secrets", call.namespace()),
+        ("", "Node") => ("nodes", ""),
+        _ => {
+            return Err(ApiError::bad_request(format!(
+                "cannot bind token to object of type {group}/{version}, Kind={kind}"
+            )));
+        }
+    };
+    let [name, uid] = ["name", "uid"].map(|field| reference[field].as_str().unwrap_or_default());
+    if name.is_empty() {
+        return Err(ApiError::bad_request("Name parameter required."));
+    }
+    let found = read(call, plural, namespace, name)
+        .await?
+        .ok_or_else(|| ApiError::not_found("", plural, name))?;
+    let account = call.info.name.as_str();
+    if plural == "pods" && found["spec"]["serviceAccountName"] != account {
+        return Err(ApiError::bad_request(format!(
+            "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name."
+        )));
+    }
+    if !["", meta::uid(&found)].contains(&uid) {
+        let why = format!(
+            "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have \
+             been deleted and then recreated"
+        );
+        return Err(ApiError::conflict("", &kind, name, &why));
+    }
+    let object = ObjectRef::of(&found);
+    Ok(match (plural, found["spec"]["nodeName"].as_str()) {
+        ("secrets", _) => Bound::Secret(object),
+        ("nodes", _) => Bound::Node(object),
+        (_, None) => Bound::Pod(object, None),
+        (_, Some(name)) => {
+            let node = read(call, "nodes", "", name).await?.unwrap_or_default();
+            Bound::Pod(
+                object,
+                Some(ObjectRef {
+                    name: name.to_owned(),
+                    ..ObjectRef::of(&node)
+                }),
+            )
+        }
+    })
+}
+
+async fn read(call: &Call<'_>, plural: &str, namespace: &str, name: &str) -> Result<Option<Value>, ApiError> {
+    let key = Key::new(&Resource::new("", plural), namespace, name);
+    let found = call.server.source().get(&key).await.map_err(error::of_source)?;
+    Ok(found.and_then(|object| serde_json::from_slice(&object.json).ok()))
+}

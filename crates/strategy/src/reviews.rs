@@ -1,0 +1,111 @@
+//! Access reviews and token requests: asked and answered, never stored.
+
+use serde_json::{Value, json};
+
+use crate::formats::{label_value, qualified_name};
+use crate::{Field, Rule, Strategy, default_field};
+
+pub(crate) static ACCESS: Strategy = Strategy {
+    validate: Some(access),
+    ..Strategy::PLAIN
+};
+
+pub(crate) static TOKEN_REQUEST: Strategy = Strategy {
+    default: Some(default_lifetime),
+    validate: Some(token_request),
+    ..Strategy::PLAIN
+};
+
+fn default_lifetime(request: &mut Value) {
+    default_field(request, "spec", json!({}));
+    if let Some(spec) = request.get_mut("spec") {
+        default_field(spec, "expirationSeconds", json!(3_600));
+    }
+}
+
+fn token_request(request: Field) {
+    let lifetime = request.at("spec.expirationSeconds");
+    lifetime
+        .must(
+            lifetime.int() >= Some(600),
+            "may not specify a duration less than 10 minutes",
+        )
+        .must(
+            lifetime.int() <= Some(1 << 32),
+            "may not specify a duration larger than 2^32 seconds",
+        );
+}
+
+fn access(review: Field) {
+    let (kind, spec, metadata) = (review.at("kind"), review.at("spec"), review.at("metadata"));
+    let (resource, path) = (spec.at("resourceAttributes"), spec.at("nonResourceAttributes"));
+    path.must(
+        !(path.is_set() && resource.is_set()),
+        "cannot be specified in combination with resourceAttributes",
+    );
+    resource.must(
+        path.is_set() || resource.is_set(),
+        "exactly one of nonResourceAttributes or resourceAttributes must be specified",
+    );
+    if kind.text() != "SelfSubjectAccessReview" && spec.at("user").is_empty() && spec.at("groups").is_empty()
+    {
+        spec.at("user")
+            .or_empty()
+            .invalid("at least one of user or group must be specified");
+    }
+    selector(resource, "fieldSelector", |requirement| {
+        requirement.at("key").required_as("must be specified");
+        operands(requirement);
+    });
+    selector(resource, "labelSelector", |requirement| {
+        operands(requirement);
+        requirement.at("key").or_empty().is(qualified_name);
+        requirement.at("values").each(|value| {
+            value.is(label_value);
+        });
+    });
+    let is_bare = metadata
+        .entries()
+        .all(|(name, field)| field.is_empty() || matches!(name, "namespace" | "managedFields"));
+    if kind.text() != "LocalSubjectAccessReview" {
+        metadata.must(is_bare, "must be empty");
+        return;
+    }
+    metadata.must(is_bare, "must be empty except for namespace");
+    let namespace = resource.at("namespace").or_empty();
+    namespace.must(
+        !resource.is_set() || namespace.text() == metadata.at("namespace").text(),
+        "must match metadata.namespace",
+    );
+    path.must(!path.is_set(), "disallowed on this kind of request");
+}
+
+fn selector(attributes: Field, name: &str, requirement: Rule) {
+    let Some(selector) = attributes.get(name) else {
+        return;
+    };
+    let (raw, requirements) = (selector.at("rawSelector"), selector.at("requirements"));
+    if raw.is_empty() {
+        requirements.required_as(&format!(
+            "when spec.resourceAttributes.{name} is specified, requirements or rawSelector is required"
+        ));
+    } else {
+        raw.must(
+            requirements.is_empty(),
+            "may not specified at the same time as requirements",
+        );
+    }
+    requirements.each(requirement);
+}
+
+/// An operator that is not known is no fault here: its requirement is passed over.
+fn operands(requirement: Field) {
+    let values = requirement.at("values");
+    match (requirement.at("operator").text(), values.is_empty()) {
+        ("In" | "NotIn", true) => values.missing("must be specified when `operator` is 'In' or 'NotIn'"),
+        ("Exists" | "DoesNotExist", false) => {
+            values.forbidden("may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,106 @@
+//! The flags of `up` about an OpenID Connect provider and the audit log, named as kube-apiserver's are.
+
+use std::path::PathBuf;
+
+use assembly::{AuditPolicy, AuditSettings, OidcConfig, Rotation, SigningAlgorithm};
+use clap::Args;
+use jiff::SignedDuration;
+
+#[derive(Debug, Args)]
+#[group(requires_all = ["oidc_issuer_url", "oidc_client_id"])]
+pub(super) struct OidcArgs {
+    /// Accepts the ID tokens of this OpenID Connect provider.
+    #[arg(long, value_name = "URL", value_parser = issuer)]
+    oidc_issuer_url: Option<String>,
+    /// Whom those tokens must be for.
+    #[arg(long, value_name = "ID")]
+    oidc_client_id: Option<String>,
+    /// The authorities of the provider's certificate [default: those of this machine].
+    #[arg(long, value_name = "FILE", value_parser = |path: &str| std::fs::read_to_string(path))]
+    oidc_ca_file: Option<String>,
+    /// The algorithms that tokens may be signed with.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "RS256")]
+    oidc_signing_algs: Vec<SigningAlgorithm>,
+    /// The claim with the user's name.
+    #[arg(long, value_name = "CLAIM", default_value = "sub")]
+    oidc_username_claim: String,
+    /// What is put before the name, `-` for nothing [default: the issuer and `#`; nothing for the claim `email`].
+    #[arg(long, value_name = "PREFIX")]
+    oidc_username_prefix: Option<String>,
+    /// The claim with the user's groups.
+    #[arg(long, value_name = "CLAIM")]
+    oidc_groups_claim: Option<String>,
+    /// What is put before each group. Without it the provider can name `system:masters`.
+    #[arg(long, value_name = "PREFIX")]
+    oidc_groups_prefix: Option<String>,
+    /// A claim that tokens must have, with its value. May be given several times.
+    #[arg(long, value_name = "CLAIM=VALUE", value_parser = claim)]
+    oidc_required_claim: Vec<(String, String)>,
+}
+
+impl OidcArgs {
+    pub(super) fn into_config(self) -> Option<OidcConfig> {
+        Some(OidcConfig {
+            issuer: self.oidc_issuer_url?,
+            client_id: self.oidc_client_id?,
+            authorities_pem: self.oidc_ca_file,
+            algorithms: self.oidc_signing_algs,
+            username_claim: self.oidc_username_claim,
+            username_prefix: self.oidc_username_prefix.unwrap_or_default(),
+            groups_claim: self.oidc_groups_claim,
+            groups_prefix: self.oidc_groups_prefix.unwrap_or_default(),
+            required_claims: self.oidc_required_claim,
+        })
+    }
+}
+
+fn issuer(url: &str) -> Result<String, &'static str> {
+    let is_plain = url.starts_with("https://") && !url.contains(['?', '#', '@']);
+    is_plain
+        .then(|| url.to_owned())
+        .ok_or("it must begin with https:// and have no user, query or fragment")
+}
+
+fn claim(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("it lacks the =")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+#[derive(Debug, Args)]
+#[group(requires_all = ["audit_policy_file", "audit_log_path"])]
+pub(super) struct AuditArgs {
+    /// What the audit log records: a Policy of audit.k8s.io/v1.
+    #[arg(long, value_name = "FILE", value_parser = policy)]
+    audit_policy_file: Option<AuditPolicy>,
+    /// Where the audit log is written, an event a line; `-` is standard output.
+    #[arg(long, value_name = "FILE")]
+    audit_log_path: Option<PathBuf>,
+    /// The size at which it becomes a backup and another is begun.
+    #[arg(long, value_name = "MIB", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    audit_log_maxsize: u32,
+    /// How many backups stay; 0 for all.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    audit_log_maxbackup: usize,
+    /// For how long they stay; 0 for ever.
+    #[arg(long, value_name = "DAYS", default_value_t = 0)]
+    audit_log_maxage: u32,
+}
+
+impl AuditArgs {
+    pub(super) fn into_settings(self) -> Option<AuditSettings> {
+        let (backups, days) = (self.audit_log_maxbackup, i64::from(self.audit_log_maxage));
+        Some(AuditSettings {
+            policy: self.audit_policy_file?,
+            path: self.audit_log_path?,
+            rotation: Rotation {
+                max_bytes: u64::from(self.audit_log_maxsize) << 20,
+                max_backups: (backups > 0).then_some(backups),
+                max_age: (days > 0).then(|| SignedDuration::from_hours(24 * days)),
+            },
+        })
+    }
+}
+
+fn policy(path: &str) -> anyhow::Result<AuditPolicy> {
+    Ok(AuditPolicy::parse(&std::fs::read_to_string(path)?)?)
+}
