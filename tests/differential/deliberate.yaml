@@ -1,5 +1,6 @@
 # Differences that stay, each with its reason; the report counts them. `signatures` are as a run prints them, with `*`
-# for any text. Without `kinds` an entry holds for all.
+# for any text. An entry is narrowed by `kinds`, by `real` (what a run prints as the real server's side) and by `sent`
+# (a request of the sequence so far, as `show` prints it).
 - signatures: ["cause surplus: FieldValueInvalid patch"]
   reason: A JSON patch that does not fit is told why; Kubernetes answers the same 422 without a cause.
 - signatures: ["field lacking: .metadata.selfLink"]
@@ -7,3 +8,9 @@
 - kinds: [custom]
   signatures: ["code 500 here *: failed to convert new object to proper version request to convert*", "code 500 here *: failed to create manager for existing fields*"]
   reason: Apply to the `scale` of a custom resource works as for built-in kinds; Kubernetes fails to convert the Scale.
+- kinds: [configmaps, secrets]
+  signatures: ["cause lacking: FieldValueForbidden *ata", "code 422 here 200: FieldValueForbidden *ata"]
+  sent: '*ata":{}*'
+  reason: An empty map is the same as none; Kubernetes takes it for a change of an immutable object.
+- signatures: ["code 500 here *: duplicate entries for key*"]
+  reason: An object with a list item twice can be applied to in any version; Kubernetes fails if it has managers of two.

@@ -73,7 +73,12 @@ pub async fn replay(kinds: &[Kind], judge: &Judge) -> Result<(usize, Vec<String>
     for kind in kinds {
         for case in read(kind)? {
             count += 1;
-            let (faults, _) = judge.compare(kind, &case.answer, &ours.play(0, kind, &case.steps).await?);
+            let (faults, _) = judge.compare(
+                kind,
+                &case.steps,
+                &case.answer,
+                &ours.play(0, kind, &case.steps).await?,
+            );
             failures.extend(
                 faults
                     .first()

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::server::Answer;
+use crate::session::Step;
 use crate::{Kind, documents, home, items, text};
 
 /// How much of answers is compared.
@@ -36,7 +37,29 @@ pub(crate) struct Deliberate {
     pub(crate) kinds: Vec<String>,
     /// `*` stands for any text.
     signatures: Vec<String>,
+    /// What the real server must have said, if that matters.
+    real: Option<String>,
+    /// What a request so far must look like, if that matters.
+    sent: Option<String>,
     pub(crate) reason: String,
+}
+
+impl Deliberate {
+    fn covers(&self, kind: &Kind, steps: &[Step], difference: &Difference) -> bool {
+        (self.kinds.is_empty() || self.kinds.iter().any(|word| kind.is(word)))
+            && self
+                .signatures
+                .iter()
+                .any(|pattern| matches(pattern, &difference.signature))
+            && self
+                .real
+                .as_ref()
+                .is_none_or(|pattern| matches(pattern, &difference.real))
+            && self
+                .sent
+                .as_ref()
+                .is_none_or(|pattern| steps.iter().any(|step| matches(pattern, &step.to_string())))
+    }
 }
 
 /// Compares answers.
@@ -63,18 +86,16 @@ impl Judge {
     pub(crate) fn compare(
         &self,
         kind: &Kind,
+        steps: &[Step],
         real: &Answer,
         ours: &Answer,
     ) -> (Vec<Difference>, BTreeSet<usize>) {
         let (mut faults, mut excused) = (differences(real, ours, self.depth), BTreeSet::new());
         faults.retain(|difference| {
-            let entry = self.deliberate.iter().position(|entry| {
-                (entry.kinds.is_empty() || entry.kinds.iter().any(|word| kind.is(word)))
-                    && entry
-                        .signatures
-                        .iter()
-                        .any(|pattern| matches(pattern, &difference.signature))
-            });
+            let entry = self
+                .deliberate
+                .iter()
+                .position(|entry| entry.covers(kind, steps, difference));
             excused.extend(entry);
             entry.is_none()
         });

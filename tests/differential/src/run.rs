@@ -1,6 +1,7 @@
 //! Runs sequences against both servers, several at once, and gathers their differences by signature.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::ops::Range;
 use std::path::Path;
@@ -29,11 +30,12 @@ pub struct Suite {
     ours: Site,
 }
 
-/// A request with both answers.
+/// A request, the real server's answer, and how ours differs.
 struct Exchange {
     step: Step,
     real: Answer,
-    ours: Answer,
+    faults: Vec<Difference>,
+    excused: BTreeSet<usize>,
 }
 
 /// Works through jobs in all lanes. A lane that fails does not cut the others short: they have things to clean up.
@@ -111,17 +113,13 @@ impl Suite {
     pub async fn show(&self, seed: u64) -> Result<String> {
         let mut told = String::new();
         for kind in &self.kinds {
-            for Exchange { step, real, ours } in self.sequence(0, kind, seed).await? {
-                writeln!(
-                    told,
-                    "{:?} {}?{} {}",
-                    step.verb,
-                    step.path,
-                    step.query.join("&"),
-                    step.body
-                )?;
+            for Exchange {
+                step, real, faults, ..
+            } in self.sequence(0, kind, seed).await?
+            {
+                writeln!(told, "{step}")?;
                 writeln!(told, "  real {} {}", real.code, real.body)?;
-                for difference in self.judge.compare(kind, &real, &ours).0 {
+                for difference in faults {
                     writeln!(
                         told,
                         "  DIFFERENT {}\n    real {}\n    ours {}",
@@ -137,14 +135,20 @@ impl Suite {
     async fn sequence(&self, lane: usize, kind: &Kind, seed: u64) -> Result<Vec<Exchange>> {
         let mut generator = Generator::new(kind, seed);
         let (mut there, mut here) = (self.real.session(lane), self.ours.session(lane));
-        let (mut exchanges, mut parted) = (Vec::new(), false);
+        let (mut steps, mut exchanges, mut parted) = (Vec::new(), Vec::new(), false);
         while exchanges.len() < LENGTH && !parted {
             let step = generator.step();
             let (real, ours) = (there.step(kind, &step).await?, here.step(kind, &step).await?);
             generator.observe(&step, &real);
-            parted = real.is_success() != ours.is_success()
-                || real.is_success() && !self.judge.compare(kind, &real, &ours).0.is_empty();
-            exchanges.push(Exchange { step, real, ours });
+            steps.push(step.clone());
+            let (faults, excused) = self.judge.compare(kind, &steps, &real, &ours);
+            parted = real.is_success() != ours.is_success() || real.is_success() && !faults.is_empty();
+            exchanges.push(Exchange {
+                step,
+                real,
+                faults,
+                excused,
+            });
         }
         there.close().await?;
         here.close().await?;
@@ -160,8 +164,13 @@ impl Suite {
     ) -> Result<()> {
         let mut steps = Vec::new();
         report.borrow_mut().tally(kind).sequences += 1;
-        for Exchange { step, real, ours } in self.sequence(lane, kind, seed).await? {
-            let (mut faults, excused) = self.judge.compare(kind, &real, &ours);
+        for Exchange {
+            step,
+            real,
+            mut faults,
+            excused,
+        } in self.sequence(lane, kind, seed).await?
+        {
             let is_write = step.verb != Verb::Get;
             steps.push(step);
             // The real server is not always of one mind: its caches lag, and its own controllers race with clients.
@@ -193,7 +202,7 @@ impl Suite {
             for difference in faults {
                 report.add(Finding::new(kind, seed, steps.clone(), real.clone(), difference));
             }
-            if !real.is_success() && !ours.is_success() {
+            if !real.is_success() {
                 steps.pop();
             }
         }
@@ -210,7 +219,7 @@ impl Suite {
         let real = self.real.play(lane, kind, steps).await?;
         let (faults, _) = self
             .judge
-            .compare(kind, &real, &self.ours.play(lane, kind, steps).await?);
+            .compare(kind, steps, &real, &self.ours.play(lane, kind, steps).await?);
         Ok((real, faults))
     }
 }

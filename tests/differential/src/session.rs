@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::fmt;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -80,6 +81,19 @@ impl Step {
     /// Whether it may change what is stored.
     pub(crate) fn changes(&self) -> bool {
         self.verb != Verb::Get && !self.query.iter().any(|option| option == "dryRun=All")
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{:?} {}?{} {}",
+            self.verb,
+            self.path,
+            self.query.join("&"),
+            self.body
+        )
     }
 }
 

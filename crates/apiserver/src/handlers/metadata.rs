@@ -168,15 +168,54 @@ struct Checks {
 
 impl Checks {
     fn of(served: &Served, part: Part, metadata: Field<'_>) -> Self {
-        let whole = part == Part::Main && !(metadata.is_update() && served.custom.is_some());
+        let (group, plural) = (&*served.group, &*served.plural);
+        let is_among =
+            |names: &[&str]| served.custom.is_some() || names.contains(&group) || names.contains(&plural);
+        let checks_updates = match part {
+            Part::Main => !is_among(&PREFIX_OF_NEW_ALONE),
+            Part::Status => plural == "volumeattachments",
+            Part::EphemeralContainers | Part::Resize => true,
+            Part::Finalize | Part::Approval => false,
+        };
+        let is_lax = matches!(
+            (group, plural, part),
+            ("", "events", _) | ("policy", ..) | ("batch", "cronjobs", Part::Status)
+        );
         Self {
-            prefix: whole,
-            domains: whole
-                && served.custom.is_none()
-                && !matches!(&*served.group, "apiextensions.k8s.io" | "apiregistration.k8s.io"),
+            prefix: !is_lax && (checks_updates || !metadata.is_update()),
+            domains: !is_lax && !is_among(&FINALIZERS_WITHOUT_DOMAIN),
         }
     }
 }
+
+/// Resources, besides custom ones, whose `generateName` is not looked at again once they exist.
+const PREFIX_OF_NEW_ALONE: [&str; 16] = [
+    "cronjobs",
+    "csidrivers",
+    "customresourcedefinitions",
+    "daemonsets",
+    "deployments",
+    "events",
+    "horizontalpodautoscalers",
+    "leases",
+    "podtemplates",
+    "priorityclasses",
+    "replicasets",
+    "resourcequotas",
+    "resourceslices",
+    "servicecidrs",
+    "services",
+    "statefulsets",
+];
+
+/// Groups, besides custom ones, whose finalizers need no domain.
+const FINALIZERS_WITHOUT_DOMAIN: [&str; 5] = [
+    "admissionregistration.k8s.io",
+    "apiextensions.k8s.io",
+    "apiregistration.k8s.io",
+    "coordination.k8s.io",
+    "node.k8s.io",
+];
 
 /// What only Kubernetes itself means, and may leave without a domain.
 const STANDARD_FINALIZERS: [&str; 3] = ["orphan", "foregroundDeletion", "kubernetes"];

@@ -14,7 +14,7 @@ use crate::body::Body;
 use crate::decode::{self, BodyFormat};
 
 use crate::registry::SchemaRef;
-use crate::{error, identity};
+use crate::{canonical, error, identity};
 
 /// A JSON patch may have this many operations.
 const OPERATIONS_LIMIT: usize = 10_000;
@@ -148,6 +148,12 @@ fn finish(call: &mut Call<'_>, kind: Kind, new: &mut Value) -> Result<(), ApiErr
         return Err(identity::undeterminable(&name));
     }
     metadata::admit(&call.served, call.namespace(), new, Some(&name))?;
+    // What apply makes of a custom resource is not read as a body is: a null stays in it, to be refused.
+    if let (Kind::Apply, Some(schema), Some(_)) = (kind, &call.served.schema, &call.served.custom) {
+        schema.get().prune(new);
+        schema.get().add_defaults(new);
+        return canonical::settle(new).map_err(|error| ApiError::new(Reason::Unknown, error.to_string()));
+    }
     let warnings = call.warnings.len();
     let checked = update::check_schema(call, new);
     // A patch that is tried anew says the same again.
@@ -216,6 +222,7 @@ async fn create_applied(call: &mut Call<'_>, config: &Value) -> Result<Response<
         ));
     }
 
+    call.warnings.extend(metadata::drop_repeated_owners(&mut object));
     let outcome = create::create_object(call, object, Tracked::Already).await?;
     outcome.respond(call, StatusCode::CREATED)
 }

@@ -379,6 +379,7 @@ fn tracked_by_difference(call: &Call<'_>, current: &Value, object: Value) -> Val
         api_version: &api_version,
         subresource: &call.info.subresource,
         reset: &never_managed(),
+        only: &[],
         others: &[],
         empty: &Value::Null,
         now: call.now,
@@ -398,13 +399,16 @@ fn applied(call: &Call<'_>, current: &Value, config: &Value) -> Result<Value, Ap
         api_version: meta::api_version(&config),
         subresource: "",
         reset: &never_managed(),
+        only: &[],
         others: &[],
         empty: &Value::Null,
         now: call.now,
     };
     let ApiResource { group, plural, .. } = call.resource();
-    managed::apply(current, &config, call.options.force, &writer)
-        .map_err(|error| ApiError::from(error).about(group, plural, call.name()))
+    let mut object = managed::apply(current, &config, call.options.force, &writer)
+        .map_err(|error| ApiError::from(error).about(group, plural, call.name()))?;
+    managed::drop_new_nulls(&mut object, current);
+    Ok(object)
 }
 
 /// The template that a configuration makes where there is none.

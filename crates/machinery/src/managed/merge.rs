@@ -199,7 +199,7 @@ pub(super) fn remove(value: &Value, set: &FieldSet, of: Type<'_>) -> Value {
 }
 
 /// Drops nulls that were something else before fields were taken out.
-pub(super) fn drop_new_nulls(value: &mut Value, before: &Value) {
+pub fn drop_new_nulls(value: &mut Value, before: &Value) {
     match (value, before) {
         (Value::Object(map), Value::Object(before)) => {
             map.retain(|key, value| {

@@ -35,6 +35,7 @@ use self::walk::Comparison;
 use crate::schema::Schema;
 use crate::{ApiError, Cause, Reason, meta};
 
+pub use merge::drop_new_nulls;
 pub use path::{PathElement, Scalar};
 pub use set::FieldSet;
 
@@ -51,6 +52,8 @@ pub struct Writer<'a> {
     pub subresource: &'a str,
     /// Fields that this request cannot change.
     pub reset: &'a FieldSet,
+    /// If any, the only fields that it can change, as [`FieldSet::keep_within`] takes them.
+    pub only: &'a [&'a [&'a str]],
     /// The kind's other versions. What is managed under one that is not listed is read as if of the request's.
     pub others: &'a [Version<'a>],
     /// An object of the kind in which nothing is set; null if that has no fields at all.
@@ -105,6 +108,12 @@ impl<'a> Version<'a> {
 }
 
 impl<'a> Writer<'a> {
+    fn confine(&self, set: &mut FieldSet) {
+        if !self.only.is_empty() {
+            set.keep_within(self.only);
+        }
+    }
+
     /// The version in which what is managed under an `apiVersion` is read.
     fn version(&self, api_version: &str) -> Version<'a> {
         let other = self.others.iter().find(|other| other.api_version == api_version);
@@ -292,7 +301,10 @@ fn take_over(
     force: bool,
     writer: &Writer<'_>,
 ) -> Result<Comparison, ApplyError> {
-    let own = writer.version(writer.api_version).compare(live, new);
+    let mut own = writer.version(writer.api_version).compare(live, new);
+    for set in [&mut own.added, &mut own.modified, &mut own.removed] {
+        writer.confine(set);
+    }
     let mut elsewhere = BTreeMap::new();
     let mut conflicts = Vec::new();
     for (manager, managed) in managers.iter_mut().filter(|(manager, _)| Some(*manager) != but) {
@@ -328,6 +340,7 @@ fn take_over(
 
 /// The live object with a configuration applied: the configuration's fields are set and become the writer's, by the
 /// operation Apply; fields that the writer applied before and no longer does go, unless somebody else manages them.
+/// A map or list of which nothing is left is null.
 ///
 /// # Errors
 /// [`ApplyError::Conflict`] where others have set fields to something else (not with `force`, and not for a
@@ -408,7 +421,8 @@ fn apply_once(
         writer.subresource,
     );
     let last = managers.get(&manager).cloned();
-    let set = walk::field_set(config, of).recursive_difference(writer.reset);
+    let mut set = walk::field_set(config, of).recursive_difference(writer.reset);
+    writer.confine(&mut set);
     managers.insert(
         manager.clone(),
         Managed {
@@ -419,7 +433,7 @@ fn apply_once(
     );
     let mut object = match &last {
         Some(last) if !last.set.is_empty() => prune(&merged, &managers, last, writer),
-        Some(_) | None => merged.clone(),
+        Some(_) | None => merged,
     };
     take_over(live, &object, &mut managers, Some(&manager), force, writer)?;
     let changed = !walk::same(live, &object);
@@ -430,8 +444,6 @@ fn apply_once(
         }
     }
     managers.retain(|_, managed| !managed.set.is_empty());
-    // Only now: an emptied map is still there as far as its managers are concerned.
-    merge::drop_new_nulls(&mut object, &merged);
     entries::encode(&mut object, &managers);
     Ok(object)
 }

@@ -15,6 +15,11 @@ impl Schema {
         fill(value, self, 0);
     }
 
+    /// The same without dropping any `null`.
+    pub fn add_defaults(&self, value: &mut Value) {
+        fill(value, self, 0);
+    }
+
     /// Reads nulls as the decoder of a built-in kind does, whatever is nullable: a known field that is null is not
     /// there; a null in a list or as a free key's value is the type's zero. What has no schema stays as it is.
     pub fn drop_nulls(&self, value: &mut Value) {
