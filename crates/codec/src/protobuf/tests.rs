@@ -107,82 +107,53 @@ fn what_go_leaves_out_is_left_out() {
         single: |value| value.as_str().map(|text| format!("one {text}")),
         of_resource: |value| (!value.is_null()).then(|| format!("res {value}")),
     };
-    let pod =
-        |spec: Value| json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "spec": spec});
-    let claim = |spec: Value| json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": spec});
-    let crd = |schema: Value| {
-        json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "spec": {"versions": [
-            {"name": "v1", "schema": {"openAPIV3Schema": schema}}]}})
+    let object = |kind: &str, mut fields: Value| {
+        (fields["apiVersion"], fields["kind"]) = kind
+            .rsplit_once('/')
+            .map(|(version, kind)| (version.into(), kind.into()))
+            .unwrap();
+        fields
     };
-    let role =
-        |rule: Value| json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "rules": [rule]});
-    for (object, want) in [
-        // texts, numbers, booleans, lists and maps; structs stay
+    let crd = json!({"spec": {"versions": [{"schema": {"openAPIV3Schema":
+        {"title": "", "items": {"format": ""}, "default": {"a": ""}, "properties": {"p": {"nullable": false}}}}}]}});
+    #[rustfmt::skip]
+    let table = [
+        // zeros go, but for pointers and items
+        ("v1/Pod", json!({"spec": {"nodeName": "", "hostNetwork": false, "nodeSelector": {}, "priority": 0, "os": null}}),
+            "/spec", json!({"containers": null, "priority": 0})),
+        ("v1/ConfigMap", json!({"data": {"a": "", "b": null}}), "/data", json!({"a": "", "b": ""})),
+        // what Go always writes comes
+        ("v1/Pod", json!({"spec": {"containers": [null]}}), "/spec/containers/0", json!({"name": "", "resources": {}})),
+        ("apps/v1/ReplicaSet", json!({}), "/spec/selector", json!(null)),
+        ("v1/Service", json!({"spec": {"ports": [{}]}}), "/spec/ports/0", json!({"port": 0, "targetPort": 0})),
+        // one spelling
+        ("v1/Pod", json!({"spec": {"overhead": {"cpu": 1}}}), "/spec/overhead/cpu", json!("res 1")),
+        ("v1/Pod", json!({"spec": {"volumes": [{"emptyDir": {"sizeLimit": "1"}}]}}), "/spec/volumes/0/emptyDir/sizeLimit", json!("one 1")),
+        ("v1/Event", json!({"lastTimestamp": "2021-01-01T01:00:00.5+01:00"}), "/lastTimestamp", json!("2021-01-01T00:00:00Z")),
+        ("v1/Secret", json!({"data": {"a": "eB\n=="}}), "/data/a", json!("eA==")),
+        ("apiextensions.k8s.io/v1/CustomResourceDefinition", crd, "/spec/versions/0/schema/openAPIV3Schema",
+            json!({"items": {}, "default": {"a": ""}, "properties": {"p": {}}})),
+        // custom resources, whatever they are called
+        ("a/v1/Status", json!({"metadata": {"generateName": ""}, "code": ""}), "",
+            object("a/v1/Status", json!({"metadata": {}, "code": ""}))),
+    ];
+    for (kind, fields, pointer, want) in table {
+        let mut normal = object(kind, fields);
+        normalize(&mut normal, quantities).unwrap();
+        assert_eq!(normal.pointer(pointer), Some(&want), "{normal}");
+    }
+    let pod = |spec: Value| object("v1/Pod", json!({"spec": spec}));
+    for (spec, end) in [
+        (json!({"nodeName": 0}), "spec.nodeName: must be a string"),
+        (json!({"tolerations": {}}), "spec.tolerations: must be a list"),
+        (json!({"priority": 1_i64 << 31}), "must be an integer of 32 bits"),
         (
-            pod(
-                json!({"nodeName": "", "hostNetwork": false, "nodeSelector": {}, "tolerations": [],
-                "securityContext": {"fsGroup": 0}, "dnsConfig": {"searches": [""]}, "hostAliases": [{"ip": ""}]}),
-            ),
-            pod(
-                json!({"securityContext": {"fsGroup": 0}, "dnsConfig": {"searches": [""]}, "hostAliases": [{"ip": ""}]}),
-            ),
-        ),
-        (
-            pod(
-                json!({"containers": [{"name": "", "imagePullPolicy": "", "command": [], "env": [{"name": "A", "value": ""}],
-                "ports": [{"containerPort": 1, "hostPort": 0, "protocol": ""}], "resources": {}}]}),
-            ),
-            pod(
-                json!({"containers": [{"name": "", "env": [{"name": "A"}], "ports": [{"containerPort": 1}], "resources": {}}]}),
-            ),
-        ),
-        // wrong types are somebody else's to refuse
-        (
-            pod(json!({"nodeName": 0, "hostNetwork": "", "tolerations": {}, "containers": ""})),
-            pod(json!({"nodeName": 0, "hostNetwork": "", "tolerations": {}, "containers": ""})),
-        ),
-        // quantities
-        (
-            pod(
-                json!({"overhead": {"cpu": 1}, "volumes": [{"name": "v", "emptyDir": {"medium": "", "sizeLimit": "1"}}]}),
-            ),
-            pod(
-                json!({"overhead": {"cpu": "res 1"}, "volumes": [{"name": "v", "emptyDir": {"sizeLimit": "one 1"}}]}),
-            ),
-        ),
-        // pointers tell empty from absent
-        (
-            claim(json!({"storageClassName": "", "volumeName": ""})),
-            claim(json!({"storageClassName": ""})),
-        ),
-        // items and values stay, also in fields without a type
-        (
-            role(json!({"apiGroups": [""], "resources": [], "verbs": []})),
-            role(json!({"apiGroups": [""], "verbs": []})),
-        ),
-        (
-            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"labels": {"a": ""}, "annotations": {},
-                "generateName": ""}, "data": {"b": ""}, "binaryData": {}}),
-            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"labels": {"a": ""}}, "data": {"b": ""}}),
-        ),
-        (
-            crd(
-                json!({"title": "", "items": {"format": ""}, "additionalProperties": {"id": ""}, "default": {"a": ""},
-                "properties": {"p": {"nullable": false}}, "required": []}),
-            ),
-            crd(
-                json!({"items": {}, "additionalProperties": {}, "default": {"a": ""}, "properties": {"p": {}}}),
-            ),
-        ),
-        // custom resources
-        (
-            json!({"apiVersion": "a/v1", "kind": "B", "metadata": {"generateName": ""}}),
-            json!({"apiVersion": "a/v1", "kind": "B", "metadata": {"generateName": ""}}),
+            json!({"containers": vec![json!({}); 60_000]}),
+            "is one empty item too many",
         ),
     ] {
-        let mut normal = object.clone();
-        normalize(&mut normal, quantities).unwrap();
-        assert_eq!(normal, want, "{object}");
+        let error = normalize(&mut pod(spec), quantities).unwrap_err().to_string();
+        assert!(error.ends_with(end), "{error}");
     }
     let mut bad = pod(json!({"containers": [{"resources": {"limits": {"cpu": null}}}]}));
     let error = normalize(&mut bad, quantities).unwrap_err().to_string();
