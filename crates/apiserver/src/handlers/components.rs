@@ -39,11 +39,8 @@ pub(super) async fn answer(call: &Call<'_>) -> Result<Response<Body>, ApiError> 
             token: None,
             remaining: None,
         };
-        present::list(
-            call,
-            selection.matches(&component).then_some(component).as_slice(),
-            &meta,
-        )
+        let selected = selection.matches(&component).then_some(component);
+        present::list(call, Vec::from_iter(selected), &meta).await
     } else if call.info.name == STORE {
         present::stored(call, StatusCode::OK, &component)
     } else {
