@@ -294,6 +294,10 @@ impl ApiServer {
         let terms = Terms::of(&caller, info, query, request.body())?;
         let user = self.gate.admit(caller, request.headers_mut(), info).await?;
         *class = self.flow.classify(info, &user);
+        let terms = self
+            .aggregator
+            .backend_for(info)
+            .map_or(terms, |_| terms.proxied());
         let mut pass = self.flow.admit(terms, class.as_deref(), info, &user).await?;
         // Boxed, so that requests that wait in a queue are small.
         pass.run(info, Box::pin(self.route(info, query, user, request)))

@@ -75,6 +75,16 @@ impl Terms {
             is_stream: is_limited && is_long_running,
         })
     }
+
+    /// For a request that another server answers: it counts among its user's long-running requests and takes no seat,
+    /// or a backend that hangs would come to hold them all.
+    pub(crate) fn proxied(self) -> Self {
+        Self {
+            weight: None,
+            is_stream: self.is_stream || self.weight.is_some(),
+            ..self
+        }
+    }
 }
 
 fn asked_timeout(query: &Query) -> Result<Option<Duration>, ApiError> {

@@ -82,6 +82,10 @@ pub(super) async fn change(
         call.warnings.extend(metadata::drop_repeated_owners(&mut new));
         let problems = prepare(&served, part, &mut new, &old, call.server.env().now());
         let _grant = addresses::allocate(call.server, &served, &mut new, Some(&old)).await?;
+        if let Some((whole, convert)) = completed(&served, part, &new, &stored).zip(served.strategy.convert) {
+            new = whole;
+            convert(&mut new, &served.api_version);
+        }
         validate(&served, part, &new, &old, problems)?;
         warn(call, part, &new, Some(&old));
         admit::validate(call, Some(&old), &new).await?;
@@ -91,7 +95,7 @@ pub(super) async fn change(
         call.server
             .settle(&served, call.user, Some(&old), &mut new)
             .await?;
-        match store(call, &stored, &old, new).await {
+        match store(call, part, &stored, &old, new).await {
             Err(Error::Conflict { .. }) if retry && attempt < ATTEMPTS => {}
             Err(error) => return Err(error::of_object(&served, &name, error)),
             Ok(outcome) => return Ok(outcome),
@@ -110,7 +114,13 @@ pub(super) enum Tracked {
 }
 
 /// Stores a new version, or removes the object if nothing holds it any longer.
-async fn store(call: &Call<'_>, stored: &Arc<Object>, old: &Value, new: Value) -> Result<Outcome, Error> {
+async fn store(
+    call: &Call<'_>,
+    part: Part,
+    stored: &Arc<Object>,
+    old: &Value,
+    new: Value,
+) -> Result<Outcome, Error> {
     let served = &call.served;
     let deleting = !old["metadata"]["deletionTimestamp"].is_null();
     let gone = deleting && !metadata::is_held(served, &new) && waits_for_nothing(&new);
@@ -123,7 +133,9 @@ async fn store(call: &Call<'_>, stored: &Arc<Object>, old: &Value, new: Value) -
         change: if gone {
             Change::Delete
         } else {
-            Change::Put(object::draft(served, &to_storage(served, &new)))
+            let whole = completed(served, part, &new, stored)
+                .map_or_else(|| to_storage(served, &new), std::borrow::Cow::Owned);
+            Change::Put(object::draft(served, &whole))
         },
     };
     let written = call.write(write).await?;
@@ -132,6 +144,19 @@ async fn store(call: &Call<'_>, stored: &Arc<Object>, old: &Value, new: Value) -
     } else {
         Outcome::Stored(written)
     })
+}
+
+/// For a write in an older version, which carries parts of spec and status in annotations: the object in the stored
+/// version, with the one of the two that is not written to exactly as it was.
+fn completed(served: &Served, part: Part, new: &Value, stored: &Object) -> Option<Value> {
+    served
+        .strategy
+        .convert
+        .filter(|_| served.has_status && served.api_version != served.storage_version)?;
+    let mut whole = to_storage(served, new).into_owned();
+    let kept = if part == Part::Status { "spec" } else { "status" };
+    copy(&mut whole, &serde_json::from_slice(&stored.json).ok()?, kept);
+    Some(whole)
 }
 
 /// Whether no grace period runs.
