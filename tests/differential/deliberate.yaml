@@ -14,3 +14,6 @@
   reason: An empty map is the same as none; Kubernetes takes it for a change of an immutable object.
 - signatures: ["code 500 here *: duplicate entries for key*"]
   reason: An object with a list item twice can be applied to in any version; Kubernetes fails if it has managers of two.
+- kinds: [pods]
+  signatures: ["code 500 here 422: value", "code 500 here 422: value supported values", "code * here 422: FieldValueInvalid target.name"]
+  reason: A Binding that names no possible node is refused with 422; Kubernetes answers 500, or binds the pod to that name.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
-use source::{Change, Error, Expect, Key, Write};
+use source::{Change, Error, Expect, Key, Object, Write};
 use strategy::{Problems, pod_parts};
 
 use super::{Call, admit, metadata};
@@ -30,25 +30,29 @@ pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Bo
     if !causes.is_empty() {
         return Err(ApiError::invalid("", "Binding", name, causes));
     }
-    assign(call, &binding).await?;
+    change_pod(call, name, |pod, _| pod_parts::bind(pod, &binding, &call.now())).await?;
     Ok(respond::json(
         StatusCode::CREATED,
         &json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}),
     ))
 }
 
-/// Stores the bound pod, spec and status in one write that no field manager owns.
-async fn assign(call: &Call<'_>, binding: &Value) -> Result<(), ApiError> {
+/// Changes a pod as only the server may: spec and status in one write that no field manager owns.
+pub(super) async fn change_pod(
+    call: &Call<'_>,
+    name: &str,
+    change: impl Fn(&mut Value, &Object) -> Result<(), ApiError>,
+) -> Result<(), ApiError> {
     let snapshot = call.server.registry.snapshot();
     let pods = snapshot.find("", "v1", "pods").ok_or_else(error::no_such_path)?;
-    let name = meta::name(binding);
     let key = Key::new(&pods.storage, call.namespace(), name);
     for attempt in 1.. {
         let stored = call.server.source().get(&key).await.map_err(error::of_source)?;
         let stored = stored.ok_or_else(|| ApiError::not_found("", "pods", name))?;
         let mut pod = object::parse(pods, &stored.json)?;
-        pod_parts::bind(&mut pod, binding, &call.now())?;
-        if call.options.dry_run {
+        let old = pod.clone();
+        change(&mut pod, &stored)?;
+        if call.options.dry_run || pod == old {
             break;
         }
         let write = Write {

@@ -9,6 +9,7 @@ use machinery::{ApiError, Cause, Reason, meta};
 use serde_json::{Value, json};
 use source::{Change, Error, Expect, ListRequest, Object, Write};
 
+use super::binding::change_pod;
 use super::delete::{check_preconditions, remove};
 use super::{Call, admit, metadata, update};
 use crate::body::Body;
@@ -51,6 +52,14 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
     }
     // The pod that was judged, and no other that has come in its place.
     options.uid.get_or_insert_with(|| meta::uid(&pod).to_owned());
+    if !options.dry_run {
+        change_pod(call, &name, |pod, stored| {
+            strategy::pod_parts::mark_evicted(pod, &call.now());
+            check_preconditions(call, &name, stored, &options)
+        })
+        .await?;
+        options.revision = None;
+    }
     remove(call, &name, &options).await?;
     Ok(respond::json(
         StatusCode::CREATED,

@@ -134,8 +134,12 @@ pub(super) fn agree_with_fields(pod: Field) {
         "seccomp",
         seccomp_profile,
     );
+    let mut seen = BTreeSet::new();
     each_container(spec, |container| {
         let name = container.text_at("name");
+        if !seen.insert(name.to_owned()) {
+            return;
+        }
         agree(
             container.at("securityContext.seccompProfile"),
             &format!("{SECCOMP}{name}"),

@@ -24,14 +24,10 @@ impl Scope<'_> {
     pub(super) fn regular(&self, container: Field) {
         self.common(container);
         probes::validate(container, self.spec);
-        container
-            .at("restartPolicy")
-            .absent("may not be set for non-init containers");
     }
 
     pub(super) fn init(&self, container: Field) {
         self.common(container);
-        container.at("restartPolicy").one_of(&["Always"]);
         if is_sidecar(container.value) {
             probes::validate(container, self.spec);
         } else {
@@ -47,7 +43,7 @@ impl Scope<'_> {
         self.common(container);
         container.at("resources").optional().absent(WHY);
         container
-            .without(&["ports", "resizePolicy", "restartPolicy"], WHY)
+            .without(&["ports", "resizePolicy"], WHY)
             .without(&LONG_RUNNING, WHY);
         for mount in container.at("volumeMounts").items() {
             mount.without(&["subPath", "subPathExpr"], WHY);

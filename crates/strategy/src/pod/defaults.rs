@@ -1,8 +1,10 @@
 //! What is filled into pods and their templates, and what is dropped from them because its feature gate is off.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
-use super::{CONTAINER_LISTS, resources, volumes};
+use super::{CONTAINER_LISTS, is_sidecar, resources, volumes};
 use crate::paths::Literal::{Bool, Int, Object, Text};
 use crate::paths::{Defaults, edit, fill, remove};
 use crate::{default_field, items_mut, set_field};
@@ -34,9 +36,8 @@ const HANDLER: &Defaults = &[
     ("httpGet.scheme", Text("HTTP")),
 ];
 
-const DISABLED_IN_SPEC: [&str; 4] = [
+const DISABLED_IN_SPEC: [&str; 3] = [
     "hostnameOverride",
-    "volumes.*.image",
     "volumes.*.projected.sources.*.clusterTrustBundle",
     "volumes.*.projected.sources.*.podCertificate",
 ];
@@ -159,9 +160,21 @@ fn is_repository_part(part: &str) -> bool {
 pub(crate) fn drop_disabled(pod: &mut Value) {
     edit(pod, "spec", |spec| {
         remove(spec, &DISABLED_IN_SPEC);
+        let mut images = BTreeSet::new();
+        drop_items(spec, "volumes", |volume| {
+            let is_image = !volume["image"].is_null();
+            images.extend(is_image.then(|| volume["name"].as_str().unwrap_or_default().to_owned()));
+            is_image
+        });
         for list in CONTAINER_LISTS {
             for container in items_mut(spec, &[list]) {
                 remove(container, &DISABLED_IN_CONTAINER);
+                drop_items(container, "volumeMounts", |mount| {
+                    images.contains(mount["name"].as_str().unwrap_or_default())
+                });
+                if list != "initContainers" || !is_sidecar(container) {
+                    remove(container, &["restartPolicy"]);
+                }
                 if let Some(lifecycle) = container.get_mut("lifecycle").and_then(Value::as_object_mut)
                     && lifecycle.remove("stopSignal").is_some()
                     && lifecycle.is_empty()
@@ -171,4 +184,14 @@ pub(crate) fn drop_disabled(pod: &mut Value) {
             }
         }
     });
+}
+
+/// Drops some items of a list, and the list with the last of them.
+fn drop_items(parent: &mut Value, list: &str, mut is_dropped: impl FnMut(&Value) -> bool) {
+    if let Some(items) = parent.get_mut(list).and_then(Value::as_array_mut) {
+        items.retain(|item| !is_dropped(item));
+        if items.is_empty() {
+            remove(parent, &[list]);
+        }
+    }
 }

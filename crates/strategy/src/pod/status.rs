@@ -137,6 +137,18 @@ fn addresses(list: Field) {
         .items()
         .filter_map(|entry| Some(parse_ip(entry.text_at("ip"))?.is_ipv4()))
         .collect();
+    if list.len() > 1
+        && let Some(index) = list
+            .items()
+            .position(|entry| parse_ip(entry.text_at("ip")).is_none())
+    {
+        let cause = machinery::Cause {
+            reason: "InternalError".to_owned(),
+            message: format!("Internal error: failed to check for dual stack with error:invalid IP[{index}]"),
+            field: list.to_string(),
+        };
+        list.report(|problems| problems.extend(vec![cause]));
+    }
     list.must(
         list.len() <= families.len().max(1),
         "may specify no more than one IP for each IP family",

@@ -10,7 +10,7 @@ use super::annotations::MIRROR;
 use super::{defaults, is_sidecar, items, names, resources};
 use crate::formats::dns_subdomain;
 use crate::paths::edit;
-use crate::{Field, field_mut, items_mut, list_mut, set_field};
+use crate::{Field, default_object, field_mut, items_mut, list_mut, set_field};
 
 const RESIZABLE: [&str; 2] = ["containers", "initContainers"];
 
@@ -187,24 +187,34 @@ pub fn bind(pod: &mut Value, binding: &Value, now: &str) -> Result<(), ApiError>
             set_field(annotations, key, value.as_str().unwrap_or_default());
         }
     }
-    let mut scheduled =
-        json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": now});
-    let Some(conditions) = field_mut(pod, "status").and_then(|status| list_mut(status, "conditions")) else {
-        return Ok(());
-    };
-    match conditions
-        .iter_mut()
-        .find(|condition| condition["type"] == "PodScheduled")
-    {
-        Some(condition) => {
-            if condition["status"] == "True" {
-                scheduled["lastTransitionTime"] = condition["lastTransitionTime"].take();
-            }
-            *condition = scheduled;
-        }
-        None => conditions.push(scheduled),
-    }
+    set_condition(pod, json!({"type": "PodScheduled"}), now);
     Ok(())
+}
+
+/// Says in a pod's status that it goes because it is evicted, which a Job's failure policy may go by.
+pub fn mark_evicted(pod: &mut Value, now: &str) {
+    let condition = json!({"type": "DisruptionTarget", "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting"});
+    set_condition(pod, condition, now);
+}
+
+/// Makes a condition true, as of now unless it was already.
+fn set_condition(pod: &mut Value, mut condition: Value, now: &str) {
+    default_object(
+        &mut condition,
+        json!({"status": "True", "lastProbeTime": null, "lastTransitionTime": now}),
+    );
+    let Some(conditions) = field_mut(pod, "status").and_then(|status| list_mut(status, "conditions")) else {
+        return;
+    };
+    match conditions.iter_mut().find(|old| old["type"] == condition["type"]) {
+        Some(old) => {
+            if old["status"] == "True" {
+                condition["lastTransitionTime"] = old["lastTransitionTime"].take();
+            }
+            *old = condition;
+        }
+        None => conditions.push(condition),
+    }
 }
 
 fn may_bind(pod: &Value, binding: &Value) -> Result<(), ApiError> {

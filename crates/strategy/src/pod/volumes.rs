@@ -255,6 +255,7 @@ fn csi(source: Field) {
 
 pub(crate) fn csi_driver_name(name: Field) {
     name.required()
+        .or_empty()
         .max_length(63)
         .is(|name| dns_subdomain(&name.to_lowercase()));
 }

@@ -6,7 +6,8 @@ use super::annotations::{APP_ARMOR, POD_SECCOMP, SECCOMP, profile};
 use super::scheduling::{PREFERRED, REQUIRED, each_affinity_term};
 use super::{each_container, resources};
 use crate::Field;
-use crate::formats::dns_label;
+use crate::formats::{dns_label, label_value};
+use crate::ip::warn_of_ip;
 
 /// Labels of nodes, since when they are deprecated, and what follows them.
 pub(crate) const NODE_LABELS: [(&str, &str, &str); 5] = [
@@ -59,6 +60,15 @@ pub(super) fn pod(pod: Field) {
     }
 }
 
+pub(super) fn status(pod: Field) {
+    addresses(pod.at("status.podIPs"));
+    addresses(pod.at("status.hostIPs"));
+}
+
+fn addresses(list: Field) {
+    list.each(|entry| warn_of_ip(entry.at("ip")));
+}
+
 /// The name of a new object from which host names are made.
 pub(crate) fn name(object: Field, used_in: &str) {
     let name = object.at("metadata.name");
@@ -79,6 +89,9 @@ pub(crate) fn template(template: Field) {
         .at("metadata.annotations")
         .then(|found| annotations(found, spec));
     for volume in spec.at("volumes").items() {
+        volume
+            .at("ephemeral.volumeClaimTemplate.spec")
+            .then(crate::claim::warn_spec);
         for (source, when) in VOLUMES.into_iter().filter(|(source, _)| volume.has(source)) {
             volume
                 .at(if source == "storageos" {
@@ -105,6 +118,8 @@ pub(crate) fn template(template: Field) {
     whole_bytes(spec.at("overhead"));
     each_container(spec, container);
     ports(spec);
+    addresses(spec.at("hostAliases"));
+    spec.at("dnsConfig.nameservers").each(warn_of_ip);
     if spec.int_at("terminationGracePeriodSeconds") < 0 {
         spec.at("terminationGracePeriodSeconds")
             .warn("must be >= 0; negative values are invalid and will be treated as 1");
@@ -152,11 +167,23 @@ fn placement(spec: Field) {
     let node = spec.at("affinity.nodeAffinity");
     node.at(REQUIRED).at("nodeSelectorTerms").each(node_selector_term);
     node.at(PREFERRED)
-        .each(|preferred| node_selector_term(preferred.at("preference")));
+        .each(|preferred| preference(preferred.at("preference")));
     spec.at("topologySpreadConstraints")
         .each(|constraint| label_key(constraint.at("topologyKey")))
         .each(selects_pods);
     each_affinity_term(spec, selects_pods);
+}
+
+/// A preferred term may ask for values that no label has.
+fn preference(term: Field) {
+    node_selector_term(term);
+    for requirement in term.at("matchExpressions").items() {
+        for value in requirement.at("values").items() {
+            for problem in label_value(value.text()) {
+                value.warn(format_args!("{} is invalid, {problem}", value.text()));
+            }
+        }
+    }
 }
 
 fn selects_pods(term: Field) {

@@ -33,7 +33,7 @@ pub(crate) static DAEMON_SET: Strategy = Strategy {
     default: Some(default),
     create: Some(|set| {
         drop_disabled(set);
-        set_template_generation(set, template_generation(set));
+        set_template_generation(set, template_generation(set).max(1));
     }),
     update: Some(|set, old| {
         drop_disabled(set);
@@ -50,6 +50,7 @@ pub(crate) static DAEMON_SET: Strategy = Strategy {
 
 fn default(set: &mut Value) {
     default_spec(set, SPEC);
+    set_template_generation(set, template_generation(set));
     edit(set, "spec.updateStrategy", |strategy| {
         default_rolling(strategy, ROLLING)
     });
@@ -57,7 +58,7 @@ fn default(set: &mut Value) {
 
 fn template_generation(set: &Value) -> i64 {
     let text = set["metadata"]["annotations"][TEMPLATE_GENERATION].as_str();
-    text.and_then(|text| text.parse().ok()).unwrap_or(1).max(1)
+    text.and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 fn set_template_generation(set: &mut Value, generation: i64) {

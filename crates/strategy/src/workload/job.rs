@@ -97,8 +97,11 @@ fn create(job: &mut Value) {
     if job["spec"]["manualSelector"] == true {
         return;
     }
-    // Labels that a job has from its template go on following it; only their being the same still tells that.
-    let inherits = job["metadata"]["labels"] == job["spec"]["template"]["metadata"]["labels"];
+    // Labels that a named job has from its template get the generated ones too; only their being equal still tells that.
+    let labels = &job["metadata"]["labels"];
+    let inherits = labels.is_null()
+        || job["metadata"]["generateName"].is_null()
+            && *labels == job["spec"]["template"]["metadata"]["labels"];
     let own = own_labels(job);
     fill(
         job,
@@ -124,8 +127,15 @@ fn validate(job: Field) {
     let spec = job.at("spec");
     let selector = spec.at("selector").required().label_selector();
     if selector.is_set() && !spec.at("manualSelector").is_true() {
-        let own = own_labels(job.value);
+        let mut own = own_labels(job.value);
         let labels = spec.at("template.metadata.labels");
+        // A stored job that lacks the prefixed labels is not asked for them.
+        if job.is_update()
+            && labels.key(UID_LABEL).old().is_null()
+            && let Some(own) = own.as_object_mut()
+        {
+            own.retain(|label, _| !label.contains('/'));
+        }
         for (key, wanted) in labels.holding(&own).entries() {
             let label = labels.key(key);
             if !label.is_set() {
@@ -165,13 +175,15 @@ pub(super) fn validate_spec(spec: Field) {
     if let Some(manager) = spec.get("managedBy") {
         manager.required().is(domain_prefixed_path).max_length(63);
     }
-    spec.at("completionMode").one_of(&["NonIndexed", "Indexed"]);
+    let mode = spec.at("completionMode").one_of(&["NonIndexed", "Indexed"]);
     if is_indexed(spec) {
         indexed(spec);
     } else {
-        for name in ["backoffLimitPerIndex", "maxFailedIndexes", "successPolicy"] {
-            spec.at(name)
-                .then(|field| field.invalid("requires indexed completion mode"));
+        let needs_indexes = |field: Field| field.invalid("requires indexed completion mode");
+        spec.at("successPolicy").then(needs_indexes);
+        if !mode.is_set() || mode.text() == "NonIndexed" {
+            spec.at("backoffLimitPerIndex").then(needs_indexes);
+            spec.at("maxFailedIndexes").then(needs_indexes);
         }
     }
     let has_policy = spec
