@@ -5,10 +5,22 @@
 //! authorizer's answer) stops with [`Stop::Needs`], and is called again once the server has found out. Nothing here
 //! knows of HTTP or storage.
 
+mod expression;
 mod facts;
 mod json;
+mod matching;
 pub mod plugins;
+mod policy;
 mod request;
+mod review;
+mod webhook;
 
 pub use facts::{Access, Facts, Need, Stop, Which};
+pub use matching::Matcher;
+pub use policy::{Binding, Judgement, Policy};
 pub use request::{Operation, Request};
+pub use review::{Attributes, Endpoint, Remarks, Review};
+pub use webhook::{Verdict, Webhook};
+
+/// The API group of webhook configurations, policies and bindings.
+pub const GROUP: &str = "admissionregistration.k8s.io";

@@ -16,10 +16,11 @@ use serde_json::{Value, json};
 use source::{Change, Object, ObjectSource, Write};
 
 use crate::addresses::Addresses;
+use crate::admission::Admission;
 use crate::aggregation::Aggregator;
 use crate::audit::{self, Auditor};
 use crate::authn::{Authenticator, Gate};
-use crate::authz::{Authorizer, check_binding, check_node_write, check_role, forbidden};
+use crate::authz::{Authorizer, check_binding, check_node_write, check_role};
 use crate::body::{Body, BoxError};
 use crate::bulk::Bulk;
 use crate::complaint::Complaint;
@@ -104,6 +105,7 @@ pub struct ApiServer {
     pub(crate) definitions: definitions::InEffect,
     pub(crate) aggregator: Aggregator,
     pub(crate) gate: Gate,
+    pub(crate) admission: Admission,
     pub(crate) metrics: Metrics,
     health: Health,
     auditor: OnceLock<Arc<Auditor>>,
@@ -140,6 +142,7 @@ impl ApiServer {
             definitions: definitions::InEffect::default(),
             aggregator: Aggregator::default(),
             gate,
+            admission: Admission::default(),
             metrics,
             health: Health::default(),
             auditor: OnceLock::new(),
@@ -331,7 +334,7 @@ impl ApiServer {
         write: Write,
     ) -> Result<Arc<Object>, source::Error> {
         let deleted = matches!(write.change, Change::Delete);
-        let object = source.write(write).await?;
+        let object = self.admission.configured.write(source, write).await?;
         let resource = &object.key.resource;
         // The write has happened: what is left to do for definitions is healed by their controller if it fails here.
         let mut followed = Ok(false);
@@ -347,7 +350,7 @@ impl ApiServer {
         Ok(object)
     }
 
-    /// Notes who asks for a certificate; refuses rights that the writer does not hold, and what the guard refuses.
+    /// Notes who asks for a certificate; refuses rights that the writer does not hold.
     pub(crate) async fn settle(
         &self,
         served: &Served,
@@ -356,12 +359,6 @@ impl ApiServer {
         object: &mut Value,
     ) -> Result<(), ApiError> {
         check_node_write(user, served.storage.as_str(), old, object)?;
-        if let (Some(guard), Some(old)) = (&self.config.guard, old)
-            && let Some(why) = guard(&user.name, served.storage.as_str(), old, object)
-        {
-            let name = object["metadata"]["name"].as_str().unwrap_or_default();
-            return Err(forbidden(&served.group, &served.plural, name, why));
-        }
         match served.storage.as_str() {
             "rbac.authorization.k8s.io/roles" | "rbac.authorization.k8s.io/clusterroles" => {
                 check_role(self.gate.authorizer(), user, &served.plural, old, object).await?;

@@ -3,6 +3,7 @@
 //! A [`Strategy`] is a record of small functions over JSON trees; kinds without rules of their own have
 //! [`Strategy::PLAIN`]. Schemas (unknown fields, types) are checked elsewhere.
 
+mod admission;
 mod api_service;
 mod autoscaler;
 pub mod certificates;
@@ -150,10 +151,6 @@ impl Strategy {
 }
 
 static PLAIN: Strategy = Strategy::PLAIN;
-static WEBHOOKS: Strategy = Strategy {
-    generation: Generation::Content,
-    ..Strategy::PLAIN
-};
 
 /// The rules of a built-in resource.
 pub fn of(group: &str, plural: &str) -> &'static Strategy {
@@ -196,7 +193,7 @@ pub fn of(group: &str, plural: &str) -> &'static Strategy {
         ("networking.k8s.io", "ipaddresses") => &networking::IP_ADDRESS,
         ("networking.k8s.io", "servicecidrs") => &networking::SERVICE_CIDR,
         ("", "endpoints") => &endpoints::ENDPOINTS,
-        ("admissionregistration.k8s.io", _) => &WEBHOOKS,
+        ("admissionregistration.k8s.io", _) => admission::of(plural),
         ("discovery.k8s.io", "endpointslices") => &endpoints::ENDPOINT_SLICE,
         ("apiregistration.k8s.io", "apiservices") => &api_service::API_SERVICE,
         ("flowcontrol.apiserver.k8s.io", "flowschemas") => &flow_control::FLOW_SCHEMA,

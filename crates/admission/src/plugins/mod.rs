@@ -44,7 +44,6 @@ pub fn mutators(request: &Request<'_>) -> &'static [Mutator] {
 pub fn validators(request: &Request<'_>) -> &'static [Validator] {
     const CERTIFICATES: &str = "certificates.k8s.io";
     const REQUESTS: &str = "certificatesigningrequests";
-    const ADMISSION: &str = "admissionregistration.k8s.io";
     match (
         request.group,
         request.resource,
@@ -62,8 +61,10 @@ pub fn validators(request: &Request<'_>) -> &'static [Validator] {
         (CERTIFICATES, REQUESTS, "", Create) => &[certificates::check_subject],
         (CERTIFICATES, REQUESTS, "approval", Update) => &[certificates::check_approver],
         (CERTIFICATES, REQUESTS, "status", Update) => &[certificates::check_signer],
-        (ADMISSION, "validatingadmissionpolicies", "", Create | Update) => &[parameters::check_policy],
-        (ADMISSION, "validatingadmissionpolicybindings", "", Create | Update) => &[parameters::check_binding],
+        (crate::GROUP, "validatingadmissionpolicies", "", Create | Update) => &[parameters::check_policy],
+        (crate::GROUP, "validatingadmissionpolicybindings", "", Create | Update) => {
+            &[parameters::check_binding]
+        }
         _ => &[],
     }
 }

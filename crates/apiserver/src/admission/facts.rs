@@ -1,10 +1,10 @@
 //! Finding out what the decisions of admission need to know.
 
-use admission::{Access, Facts, Need, Stop, Which};
+use admission::{Access, Facts, Need, Request, Stop, Which, plugins};
 use machinery::selector::LabelSelector;
 use machinery::{ApiError, Gvk};
 use serde_json::{Value, json};
-use source::{Key, ListRequest, Object};
+use source::{Key, ListRequest, Object, ObjectSource};
 
 use crate::authz::Attributes;
 use crate::registry::Served;
@@ -44,6 +44,28 @@ impl<'a> Decider<'a> {
         }
     }
 
+    pub(super) async fn run_mutators(
+        &mut self,
+        request: &Request<'_>,
+        object: &mut Value,
+    ) -> Result<(), ApiError> {
+        for plugin in plugins::mutators(request) {
+            self.decide(|facts| plugin(request, object, facts)).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn run_validators(
+        &mut self,
+        request: &Request<'_>,
+        object: &Value,
+    ) -> Result<(), ApiError> {
+        for plugin in plugins::validators(request) {
+            self.decide(|facts| plugin(request, object, facts)).await?;
+        }
+        Ok(())
+    }
+
     async fn find(&self, need: &Need) -> Result<Value, ApiError> {
         let served = |api_version, kind| {
             self.server
@@ -71,7 +93,10 @@ impl<'a> Decider<'a> {
     }
 
     async fn objects(&self, served: &Served, namespace: &str, which: &Which) -> Result<Value, ApiError> {
-        let source = self.server.source();
+        let source: &dyn ObjectSource = match served.view() {
+            Some(view) => view,
+            None => self.server.source().as_ref(),
+        };
         let (selector, word) = match which {
             Which::Named(name) => {
                 let found = source.get(&Key::new(&served.storage, namespace, name)).await;

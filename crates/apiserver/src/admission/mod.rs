@@ -1,18 +1,43 @@
 //! Runs admission control for a request. What is decided is the matter of the crate `admission`; when, that of the
-//! handlers.
+//! handlers. The entry type is [`Chain`].
 
+mod configuration;
+mod dynamic;
 mod facts;
+mod metrics;
+mod webhooks;
+
+use std::sync::{Arc, OnceLock};
 
 use admission::plugins::namespace_lifecycle::{self, Phase};
-use admission::{Request, plugins};
+use admission::{Operation, Request, plugins};
 use machinery::ApiError;
 use serde_json::Value;
 use source::{Key, Resource};
 
+use crate::complaint::Complaint;
 use crate::error;
 use crate::handlers::Call;
 use crate::server::ApiServer;
+use configuration::{Configuration, Configured};
+use dynamic::Dynamic;
 use facts::Decider;
+use metrics::Counts;
+
+/// What a server keeps for admission.
+#[derive(Default)]
+pub(crate) struct Admission {
+    pub(crate) configured: Configured,
+    counts: OnceLock<Counts>,
+    failures: Complaint,
+}
+
+fn counts(server: &ApiServer) -> &Counts {
+    server
+        .admission
+        .counts
+        .get_or_init(|| Counts::register(&server.metrics))
+}
 
 /// Refuses a new object in a namespace that takes none.
 pub(crate) async fn check_namespace(
@@ -32,28 +57,57 @@ pub(crate) async fn check_namespace(
     namespace_lifecycle::check_create(request, object, phase)
 }
 
-/// The mutating phase.
-pub(crate) async fn mutate(
-    call: &mut Call<'_>,
-    request: &Request<'_>,
-    object: &mut Value,
-) -> Result<(), ApiError> {
-    let mut decider = Decider::new(call.server, call.user);
-    for plugin in plugins::mutators(request) {
-        decider.decide(|facts| plugin(request, object, facts)).await?;
-    }
-    Ok(())
-}
+/// The plugins, and the webhooks and policies if any may match, that a request passes. Its options are made only for
+/// the latter.
+pub(crate) struct Chain(Option<Arc<Configuration>>);
 
-/// The validating phase.
-pub(crate) async fn validate(
-    call: &mut Call<'_>,
-    request: &Request<'_>,
-    object: &Value,
-) -> Result<(), ApiError> {
-    let mut decider = Decider::new(call.server, call.user);
-    for plugin in plugins::validators(request) {
-        decider.decide(|facts| plugin(request, object, facts)).await?;
+impl Chain {
+    /// `None` for a request that nothing looks at, as most are.
+    pub(crate) async fn of(server: &ApiServer, request: &Request<'_>) -> Result<Option<Self>, ApiError> {
+        let configuration = server
+            .admission
+            .configured
+            .concerning(server.source().as_ref(), request)
+            .await?;
+        let has_plugins = !plugins::mutators(request).is_empty() || !plugins::validators(request).is_empty();
+        Ok((has_plugins || configuration.is_some()).then_some(Self(configuration)))
     }
-    Ok(())
+
+    /// The mutating phase.
+    pub(crate) async fn mutate(
+        &self,
+        call: &mut Call<'_>,
+        request: Request<'_>,
+        options: impl Fn(&Call<'_>, Operation) -> Value,
+        object: &mut Value,
+    ) -> Result<(), ApiError> {
+        Decider::new(call.server, call.user)
+            .run_mutators(&request, object)
+            .await?;
+        let Some(configuration) = &self.0 else {
+            return Ok(());
+        };
+        let (served, snapshot) = (call.served.clone(), call.server.registry.snapshot());
+        let dynamic = Dynamic::new(call, &served, &snapshot, request, options);
+        Box::pin(dynamic.mutate(configuration, object)).await
+    }
+
+    /// The validating phase.
+    pub(crate) async fn validate(
+        &self,
+        call: &mut Call<'_>,
+        request: Request<'_>,
+        options: impl Fn(&Call<'_>, Operation) -> Value,
+        object: &Value,
+    ) -> Result<(), ApiError> {
+        Decider::new(call.server, call.user)
+            .run_validators(&request, object)
+            .await?;
+        let Some(configuration) = &self.0 else {
+            return Ok(());
+        };
+        let (served, snapshot) = (call.served.clone(), call.server.registry.snapshot());
+        let dynamic = Dynamic::new(call, &served, &snapshot, request, options);
+        Box::pin(dynamic.validate(configuration, object)).await
+    }
 }

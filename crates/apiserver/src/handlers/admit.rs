@@ -2,14 +2,158 @@
 
 use admission::plugins::namespace_lifecycle;
 use admission::{Operation, Request};
-use machinery::{ApiError, meta};
-use serde_json::Value;
+use machinery::{ApiError, managed, meta};
+use serde_json::{Value, json};
 use smol_str::SmolStr;
 use source::Object;
+use strategy::set_field;
 
-use super::Call;
-use crate::admission as chain;
-use crate::options::DeleteOptions;
+use super::{Call, metadata, scale, update};
+use crate::admission::Chain;
+use crate::authz::forbidden;
+use crate::object;
+use crate::options::{DeleteOptions, ForwardOptions};
+use crate::registry::Served;
+
+/// Lets admission change an object whose defaults are filled in and whose managers are noted.
+pub(super) async fn mutate(
+    call: &mut Call<'_>,
+    old: Option<&Value>,
+    new: &mut Value,
+) -> Result<(), ApiError> {
+    let name = SmolStr::new(meta::name(new));
+    let request = write(call, &name, old);
+    crate::admission::check_namespace(call.server, &request, new).await?;
+    let Some(chain) = Chain::of(call.server, &request).await? else {
+        return Ok(());
+    };
+    Box::pin(async move {
+        let Some([old, mut shown]) = scales(call, request.old, new) else {
+            return chain.mutate(call, request, write_options, new).await;
+        };
+        chain
+            .mutate(call, Request { old: &old, ..request }, write_options, &mut shown)
+            .await?;
+        if let Some(paths) = &call.served.scale {
+            scale::set(
+                new,
+                &paths.replicas,
+                shown["spec"].get("replicas").map_or(json!(0), Value::clone),
+            );
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Lets admission judge an object that is valid, as it would be stored.
+pub(super) async fn validate(call: &mut Call<'_>, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
+    let request = write(call, meta::name(new), old);
+    if let (Some(guard), Some(old)) = (&call.server.config.guard, old)
+        && let Some(why) = guard(request.user, call.served.storage.as_str(), old, new)
+    {
+        return Err(forbidden(request.group, request.resource, request.name, why));
+    }
+    let Some(chain) = Chain::of(call.server, &request).await? else {
+        return Ok(());
+    };
+    Box::pin(async move {
+        let scales = scales(call, request.old, new);
+        let [old, new] = scales.as_ref().map_or([request.old, new], <[Value; 2]>::each_ref);
+        chain
+            .validate(call, Request { old, ..request }, write_options, new)
+            .await
+    })
+    .await
+}
+
+/// Both phases for a body that is not stored: a binding, an eviction, a request for a token, a review.
+pub(super) async fn body(call: &mut Call<'_>, body: &mut Value) -> Result<(), ApiError> {
+    mutate(call, None, body).await?;
+    validate(call, None, body).await
+}
+
+/// Both phases for the delete of an object. That of an eviction is admitted as the eviction alone.
+pub(super) async fn delete(
+    call: &mut Call<'_>,
+    stored: &Object,
+    options: &DeleteOptions,
+) -> Result<(), ApiError> {
+    let request = request(call, Operation::Delete, "", &Value::Null);
+    namespace_lifecycle::check_delete(&request)?;
+    let (Some(chain), "") = (Chain::of(call.server, &request).await?, request.subresource) else {
+        return Ok(());
+    };
+    Box::pin(async move {
+        let old = object::parse(&call.served, &stored.json)?;
+        let request = Request { old: &old, ..request };
+        let options = |_: &Call<'_>, _| options.to_value();
+        chain.mutate(call, request, options, &mut Value::Null).await?;
+        chain.validate(call, request, options, &Value::Null).await
+    })
+    .await
+}
+
+/// Both phases for an exec, an attach, a port forward or a proxy. Reading a log is no connect.
+pub(super) async fn connect(call: &mut Call<'_>) -> Result<(), ApiError> {
+    let request = request(call, Operation::Connect, "", &Value::Null);
+    let Some(chain) = Chain::of(call.server, &request)
+        .await?
+        .filter(|_| request.subresource != "log")
+    else {
+        return Ok(());
+    };
+    let (query, subresource) = (call.query, call.served.subresource(request.subresource));
+    let mut options = match request.subresource {
+        "proxy" => json!({"path": call.info.rest}),
+        "portforward" => json!({"ports": ForwardOptions::of_query(query)?.ports}),
+        _ => json!({
+            "stdin": query.is_on("stdin"), "stdout": query.is_on("stdout"), "stderr": query.is_on("stderr"),
+            "tty": query.is_on("tty"), "container": query.get("container").unwrap_or_default(),
+            "command": Vec::from_iter(query.all("command")),
+        }),
+    };
+    if let Some(fields) = options.as_object_mut() {
+        fields.retain(|_, value| *value != false && *value != "" && *value != json!([]));
+    }
+    options["apiVersion"] = "v1".into();
+    options["kind"] = subresource.map(|subresource| subresource.kind.as_str()).into();
+    let mut mutated = options.clone();
+    chain
+        .mutate(call, request, |_, _| Value::Null, &mut mutated)
+        .await?;
+    // What stands behind the pod reads the query, so it would do something else than was admitted.
+    if mutated != options {
+        return Err(ApiError::internal(
+            "an admission webhook may not change the options of a connect",
+        ));
+    }
+    chain.validate(call, request, |_, _| Value::Null, &options).await
+}
+
+/// Reads what a webhook has made of an object, in some version of its resource, as if a client had sent it.
+pub(crate) fn reread(
+    call: &mut Call<'_>,
+    served: &Served,
+    before: &Value,
+    patched: &mut Value,
+) -> Result<(), ApiError> {
+    if meta::kind(patched) != served.kind {
+        return metadata::admit_other(call, patched, meta::api_version(before), meta::kind(before));
+    }
+    let name = Some(call.info.name.as_str()).filter(|name| !name.is_empty());
+    metadata::admit(served, call.namespace(), patched, name)?;
+    if !managed::is_readable(patched) {
+        set_field(
+            &mut patched["metadata"],
+            "managedFields",
+            before["metadata"]["managedFields"].clone(),
+        );
+        let warning = ".metadata.managedFields was in an invalid state after admission, and was put back";
+        call.warnings.push(warning.to_owned());
+    }
+    update::fill(served, patched).map(drop)
+}
 
 fn request<'a>(call: &Call<'a>, operation: Operation, name: &'a str, old: &'a Value) -> Request<'a> {
     let info = call.info;
@@ -34,35 +178,31 @@ fn write<'a>(call: &Call<'a>, name: &'a str, old: Option<&'a Value>) -> Request<
     request(call, operation, name, old.unwrap_or(&Value::Null))
 }
 
-/// Lets admission change an object whose defaults are filled in and whose managers are noted.
-pub(super) async fn mutate(
-    call: &mut Call<'_>,
-    old: Option<&Value>,
-    new: &mut Value,
-) -> Result<(), ApiError> {
-    let name = SmolStr::new(meta::name(new));
-    let request = write(call, &name, old);
-    chain::check_namespace(call.server, &request, new).await?;
-    Box::pin(chain::mutate(call, &request, new)).await
+/// The options of a write. Those of a patch are shown as those of what it comes to.
+fn write_options(call: &Call<'_>, operation: Operation) -> Value {
+    let kind = if operation == Operation::Create {
+        "CreateOptions"
+    } else {
+        "UpdateOptions"
+    };
+    let mut options = json!({"apiVersion": "meta.k8s.io/v1", "kind": kind});
+    set_field(&mut options, "dryRun", call.options.dry_run.then_some(["All"]));
+    for field in ["fieldManager", "fieldValidation"] {
+        set_field(
+            &mut options,
+            field,
+            call.query.get(field).filter(|value| !value.is_empty()),
+        );
+    }
+    options
 }
 
-/// Lets admission judge an object that is valid, as it would be stored.
-pub(super) async fn validate(call: &mut Call<'_>, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
-    let request = write(call, meta::name(new), old);
-    Box::pin(chain::validate(call, &request, new)).await
-}
-
-/// Both phases for a body that is not stored: a binding, an eviction, a request for a token, a review.
-pub(super) async fn body(call: &mut Call<'_>, body: &mut Value) -> Result<(), ApiError> {
-    mutate(call, None, body).await?;
-    validate(call, None, body).await
-}
-
-/// Both phases for a delete.
-pub(super) async fn delete(
-    call: &mut Call<'_>,
-    _stored: &Object,
-    _options: &DeleteOptions,
-) -> Result<(), ApiError> {
-    namespace_lifecycle::check_delete(&request(call, Operation::Delete, "", &Value::Null))
+/// What a write to `scale` shows in place of the old and the new object.
+fn scales(call: &Call<'_>, old: &Value, new: &Value) -> Option<[Value; 2]> {
+    let paths = call
+        .served
+        .scale
+        .as_ref()
+        .filter(|_| call.info.subresource == "scale")?;
+    Some([old, new].map(|object| scale::shown(paths, object)))
 }

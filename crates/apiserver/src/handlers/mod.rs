@@ -1,6 +1,6 @@
 //! What the verbs do. [`dispatch`] finds the resource and hands over.
 
-mod admit;
+pub(crate) mod admit;
 mod binding;
 mod components;
 mod create;
@@ -331,6 +331,7 @@ pub(crate) async fn dispatch(
         if call.served.subresource(&info.subresource).is_none() {
             return Err(error::no_such_path());
         }
+        Box::pin(admit::connect(&mut call)).await?;
         let subject = subresources::connected(&call).await?;
         drop(call);
         let request = Request::from_parts(parts, body);

@@ -152,7 +152,7 @@ async fn write(
 }
 
 /// An object's scale as clients see it.
-fn shown(paths: &ScalePaths, object: &Value) -> Value {
+pub(super) fn shown(paths: &ScalePaths, object: &Value) -> Value {
     let mut scale = scale_of(paths, object);
     canonical::restore(&mut scale);
     scale

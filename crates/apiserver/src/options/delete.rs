@@ -1,11 +1,11 @@
 //! The options of deletes.
 
 use machinery::ApiError;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{dry_run, verdict};
 use crate::query::Query;
-use strategy::Problems;
+use strategy::{Problems, set_field};
 
 /// What becomes of an object's dependents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,6 +101,30 @@ impl DeleteOptions {
                 .map(|item| item.as_str().unwrap_or_default())
                 .collect(),
         })
+    }
+
+    /// As the object that admission shows.
+    pub(crate) fn to_value(&self) -> Value {
+        let mut preconditions = json!({});
+        set_field(&mut preconditions, "uid", self.uid.clone());
+        set_field(&mut preconditions, "resourceVersion", self.revision.clone());
+        let mut options = json!({"apiVersion": "meta.k8s.io/v1", "kind": "DeleteOptions"});
+        set_field(
+            &mut options,
+            "preconditions",
+            Some(preconditions).filter(|some| *some != json!({})),
+        );
+        set_field(
+            &mut options,
+            "propagationPolicy",
+            self.propagation
+                .filter(|_| self.orphan_dependents.is_none())
+                .map(|policy| format!("{policy:?}")),
+        );
+        set_field(&mut options, "gracePeriodSeconds", self.grace_period_seconds);
+        set_field(&mut options, "orphanDependents", self.orphan_dependents);
+        set_field(&mut options, "dryRun", self.dry_run.then_some(["All"]));
+        options
     }
 
     fn judge(given: &Given<'_>) -> Result<Self, ApiError> {

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
+mod admission;
 mod aggregation;
 mod builtins;
 mod customs;

@@ -232,6 +232,11 @@ static NEVER_TRACKED: LazyLock<FieldSet> = LazyLock::new(|| {
     ])
 });
 
+/// Whether all of an object's `managedFields` make sense.
+pub fn is_readable(object: &Value) -> bool {
+    entries::decode(object).is_some()
+}
+
 /// The object about to be stored with its `managedFields` brought up to date: what differs from `live` is now the
 /// writer's, by the operation Update. A client may replace `managedFields` as such, or empty them to start anew.
 pub fn update(live: &Value, mut object: Value, writer: &Writer<'_>) -> Value {

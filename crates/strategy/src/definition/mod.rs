@@ -169,7 +169,9 @@ fn validate_conversion(conversion: Field<'_>) {
         }
         return;
     }
-    client.required_as("required when strategy is set to Webhook");
+    client
+        .required_as("required when strategy is set to Webhook")
+        .then(crate::admission::client_config);
     // A new definition may hold a placeholder until a certificate is injected; it is not established meanwhile.
     let definition = conversion.root();
     if is(definition.old(), "Established") && has_usable_bundle(definition.old()) {

@@ -1,0 +1,138 @@
+//! The expressions of webhooks and policies, and what they see.
+
+use std::cell::Cell;
+
+use machinery::cel::{Budget, CelError, Environment, Program};
+use serde_json::{Value, json};
+
+use crate::json::{items, text};
+use crate::{Access, Facts, Need, Review, Stop};
+
+/// An expression. One that does not compile fails when it runs.
+#[derive(Debug)]
+pub(crate) struct Expression {
+    pub(crate) text: String,
+    program: Result<Program, CelError>,
+}
+
+impl Expression {
+    pub(crate) fn new(source: &Value) -> Self {
+        Self {
+            text: text(source).to_owned(),
+            program: Program::parse(text(source)),
+        }
+    }
+
+    /// The `matchConditions` of a webhook or a policy.
+    pub(crate) fn conditions(of: &Value) -> Vec<Self> {
+        items(&of["matchConditions"])
+            .map(|condition| Self::new(&condition["expression"]))
+            .collect()
+    }
+
+    /// Its value, or what to say of its failure.
+    pub(crate) fn evaluate<'a>(
+        &'a self,
+        environment: &mut Environment<'a>,
+        budget: &mut Budget,
+    ) -> Result<Value, String> {
+        let program = self
+            .program
+            .as_ref()
+            .map_err(|error| format!("compilation error: {error}"))?;
+        environment.evaluate(program, budget).map_err(|error| {
+            if error == CelError::OutOfBudget {
+                error.to_string()
+            } else {
+                format!("expression '{}' resulted in error: {error}", self.text)
+            }
+        })
+    }
+}
+
+/// Whether all conditions hold. One that is false makes up for those that fail.
+pub(crate) fn all_hold<'a>(
+    conditions: &'a [Expression],
+    environment: &mut Environment<'a>,
+) -> Result<bool, String> {
+    let mut budget = Budget::default();
+    let mut failures = Vec::new();
+    for condition in conditions {
+        match condition.evaluate(environment, &mut budget) {
+            Ok(Value::Bool(false)) => return Ok(false),
+            Ok(_) => {}
+            Err(failure) => failures.push(failure),
+        }
+    }
+    failures.dedup();
+    match failures.as_slice() {
+        [] => Ok(true),
+        [one] => Err(one.clone()),
+        many => Err(format!("[{}]", many.join(", "))),
+    }
+}
+
+/// The authorizer of expressions. It answers from facts, and remembers the first question that they leave open.
+pub(crate) struct Authorizer<'a> {
+    facts: &'a Facts,
+    value: Value,
+    open: Cell<Option<Stop>>,
+}
+
+impl<'a> Authorizer<'a> {
+    pub(crate) fn new(review: &Review<'_>, facts: &'a Facts) -> Self {
+        let (request, resource) = (&review.request, &review.request["requestResource"]);
+        let value = json!({"requestResource": {
+            "group": [resource["group"]], "resource": [resource["resource"]], "subresource": [request["subResource"]],
+            "namespace": [request["namespace"]], "name": [request["name"]],
+        }});
+        Self {
+            facts,
+            value,
+            open: Cell::new(None),
+        }
+    }
+
+    /// The variables of expressions, this among them.
+    pub(crate) fn among(
+        &'a self,
+        review: &'a Review<'_>,
+        params: &'a Value,
+        namespace: &'a Value,
+    ) -> [(&'a str, &'a Value); 6] {
+        [
+            ("object", &review.object),
+            ("oldObject", &review.old),
+            ("request", &review.request),
+            ("params", params),
+            ("namespaceObject", namespace),
+            ("authorizer", &self.value),
+        ]
+    }
+
+    pub(crate) fn answer(&self, question: &Value) -> Option<&'a Value> {
+        let part = |call: &str| text(&question[call][0]);
+        let account = question.get("serviceAccount");
+        let access = Access {
+            service_account: account.map(|account| (text(&account[0]).into(), text(&account[1]).into())),
+            verb: part("check").into(),
+            path: part("path").into(),
+            group: part("group").into(),
+            resource: match part("subresource") {
+                "" => part("resource").into(),
+                subresource => format!("{}/{subresource}", part("resource")).into(),
+            },
+            namespace: part("namespace").into(),
+            name: part("name").into(),
+        };
+        let answer = self.facts.get(Need::Access(Box::new(access)));
+        answer
+            .map_err(|need| self.open.set(self.open.take().or(Some(need))))
+            .ok()
+    }
+
+    /// What expressions came to, which counts only if all their questions were answered.
+    pub(crate) fn conclude<T>(&self, outcome: T) -> Result<T, Stop> {
+        self.open.take().map_or(Ok(outcome), Err)
+    }
+}

@@ -1,0 +1,147 @@
+//! Which requests a webhook, a policy or a binding is about: by rules and selectors, before any expression runs.
+
+use machinery::ApiError;
+use machinery::selector::LabelSelector;
+use serde_json::Value;
+
+use crate::json::{items, text};
+use crate::{Attributes, Endpoint, Facts, Operation, Request, Stop};
+
+/// Rules and selectors.
+#[derive(Debug)]
+pub struct Matcher {
+    /// `None` stands for every resource.
+    rules: Option<Vec<Value>>,
+    excluded: Vec<Value>,
+    is_exact: bool,
+    namespaces: LabelSelector,
+    objects: LabelSelector,
+}
+
+impl Matcher {
+    /// Of `MatchResources`, which without rules match every resource.
+    pub(crate) fn of_resources(resources: &Value) -> Self {
+        // One that cannot be read lets nothing slip by.
+        let selector = |field| {
+            let read = resources
+                .get(field)
+                .and_then(|given| LabelSelector::from_value(given).ok());
+            read.unwrap_or_else(LabelSelector::everything)
+        };
+        Self {
+            rules: resources["resourceRules"]
+                .as_array()
+                .filter(|rules| !rules.is_empty())
+                .cloned(),
+            excluded: items(&resources["excludeResourceRules"]).cloned().collect(),
+            is_exact: resources["matchPolicy"] == "Exact",
+            namespaces: selector("namespaceSelector"),
+            objects: selector("objectSelector"),
+        }
+    }
+
+    /// Of a webhook, which without rules matches nothing.
+    pub(crate) fn of_webhook(webhook: &Value) -> Self {
+        Self {
+            rules: Some(items(&webhook["rules"]).cloned().collect()),
+            ..Self::of_resources(webhook)
+        }
+    }
+
+    /// Whether it may match, as far as that can be told without any object. The configuration of admission is never
+    /// matched, so that a bad one can be mended.
+    pub fn concerns(&self, request: &Request<'_>) -> bool {
+        request.group != crate::GROUP
+            && self
+                .rules
+                .as_ref()
+                .is_none_or(|rules| rules.iter().any(|rule| covers(rule, request)))
+    }
+
+    /// The index of the endpoint at which it matches a request, if it does.
+    ///
+    /// # Errors
+    /// Needs the request's namespace if that is selected by, and refuses if there is none.
+    pub fn matches(
+        &self,
+        attributes: &Attributes<'_>,
+        object: &Value,
+        facts: &Facts,
+    ) -> Result<Option<usize>, Stop> {
+        let request = &attributes.request;
+        let endpoint = self
+            .rules
+            .as_ref()
+            .map_or(Some(0), |rules| self.endpoint(rules, attributes));
+        let matches = endpoint.is_some()
+            && self.concerns(request)
+            && self.endpoint(&self.excluded, attributes).is_none()
+            && (selects(&self.objects, object) || selects(&self.objects, request.old))
+            && self.selects_namespace(request, object, facts)?;
+        Ok(endpoint.filter(|_| matches))
+    }
+
+    /// The endpoint that was called if any rule names it, else the first equivalent one that a rule names.
+    fn endpoint(&self, rules: &[Value], attributes: &Attributes<'_>) -> Option<usize> {
+        let names = |rule: &Value, at: &Endpoint<'_>| {
+            lists(&rule["apiGroups"], at.group) && lists(&rule["apiVersions"], at.version)
+        };
+        let rules = rules.iter().filter(|rule| covers(rule, &attributes.request));
+        let named = rules.filter_map(|rule| attributes.endpoints.iter().position(|at| names(rule, at)));
+        named
+            .min_by_key(|index| *index > 0)
+            .filter(|index| *index == 0 || !self.is_exact)
+    }
+
+    fn selects_namespace(&self, request: &Request<'_>, object: &Value, facts: &Facts) -> Result<bool, Stop> {
+        if request.is_namespace() {
+            let sets_labels = request.operation != Operation::Delete && request.subresource.is_empty();
+            return Ok(selects(
+                &self.namespaces,
+                if sets_labels { object } else { request.old },
+            ));
+        }
+        Ok(self.namespaces.is_everything()
+            || request.namespace.is_empty()
+            || selects(&self.namespaces, namespace(request, facts)?))
+    }
+}
+
+/// The Namespace that a request is in, null if it is in none.
+pub(crate) fn namespace<'a>(request: &Request<'_>, facts: &'a Facts) -> Result<&'a Value, Stop> {
+    if request.namespace.is_empty() {
+        return Ok(&Value::Null);
+    }
+    let found = facts.object(("v1", "Namespace"), "", request.namespace)?;
+    Ok(found.ok_or_else(|| ApiError::not_found("", "namespaces", request.namespace))?)
+}
+
+/// What cannot have labels is selected by the empty selector alone.
+fn selects(selector: &LabelSelector, object: &Value) -> bool {
+    selector.is_everything()
+        || object
+            .get("metadata")
+            .is_some_and(|metadata| selector.matches_labels(&metadata["labels"]))
+}
+
+fn lists(patterns: &Value, word: &str) -> bool {
+    items(patterns).any(|pattern| pattern == "*" || pattern == word)
+}
+
+/// Whether a rule covers a request in all but group and version.
+fn covers(rule: &Value, request: &Request<'_>) -> bool {
+    let is_resource = |pattern: &str| {
+        let (resource, subresource) = pattern.split_once('/').unwrap_or((pattern, ""));
+        ["*", request.resource].contains(&resource) && ["*", request.subresource].contains(&subresource)
+    };
+    let other_scope = if request.namespace.is_empty() {
+        "Namespaced"
+    } else {
+        "Cluster"
+    };
+    let mut names = items(&rule["resourceNames"]);
+    items(&rule["resources"]).map(text).any(is_resource)
+        && lists(&rule["operations"], request.operation.as_str())
+        && rule["scope"] != other_scope
+        && (names.len() == 0 || names.any(|name| name == request.name))
+}

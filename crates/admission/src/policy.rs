@@ -1,0 +1,387 @@
+//! ValidatingAdmissionPolicies and their bindings. The entry is [`Policy::judge`].
+
+use std::collections::BTreeMap;
+
+use machinery::cel::{Budget, CelError, Environment, Program};
+use machinery::selector::LabelSelector;
+use machinery::{ApiError, Cause, Reason, meta};
+use serde_json::{Value, json};
+
+use crate::expression::{Authorizer, Expression, all_hold};
+use crate::json::{items, text};
+use crate::{Attributes, Facts, Matcher, Remarks, Request, Review, Stop, Which, matching};
+
+/// The audit annotation of a binding with the action `Audit`.
+const FAILURE_KEY: &str = "validation.policy.admission.k8s.io/validation_failure";
+/// A longer result of a `messageExpression` is not used.
+const MESSAGE_LIMIT: usize = 5 * 1_024;
+/// A longer value of an audit annotation is cut.
+const ANNOTATION_LIMIT: usize = 10 * 1_024;
+
+/// A ValidatingAdmissionPolicy, compiled.
+#[derive(Debug)]
+pub struct Policy {
+    /// Its name.
+    pub name: String,
+    /// Which requests it is about.
+    pub matcher: Matcher,
+    fails_open: bool,
+    param_kind: Value,
+    conditions: Vec<Expression>,
+    variables: Vec<(String, Result<Program, CelError>)>,
+    validations: Vec<Validation>,
+    annotations: Vec<(String, Expression)>,
+}
+
+#[derive(Debug)]
+struct Validation {
+    expression: Expression,
+    message_expression: Option<Expression>,
+    message: String,
+    reason: Reason,
+}
+
+/// A ValidatingAdmissionPolicyBinding.
+#[derive(Debug)]
+pub struct Binding {
+    /// The name of its policy.
+    pub policy: String,
+    name: String,
+    matcher: Matcher,
+    param_ref: Value,
+    actions: Value,
+}
+
+/// What a policy makes of a request.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Judgement {
+    /// The first reason to refuse it.
+    pub denial: Option<ApiError>,
+    /// Warnings and audit annotations.
+    pub remarks: Remarks,
+    /// For each failed validation and each action taken on it: the binding's name, and `deny`, `warn` or `audit`.
+    pub enforced: Vec<(String, &'static str)>,
+}
+
+/// One result of running a policy with one parameter.
+enum Finding<'a> {
+    /// The validation of an index does not hold; what follows is the binding's to say.
+    Violation(usize, Reason, String),
+    /// The validation of an index, or a match condition, cannot be evaluated: a violation, if the policy fails closed.
+    Error(usize, String),
+    /// Policy or binding cannot work: a denial, if the policy fails closed.
+    Misconfigured(String),
+    /// An audit annotation's key and value.
+    Annotation(&'a str, String),
+}
+
+impl Policy {
+    /// Compiles a stored policy.
+    pub fn new(policy: &Value) -> Self {
+        let spec = &policy["spec"];
+        let variable = |variable: &Value| {
+            (
+                text(&variable["name"]).to_owned(),
+                Program::parse(text(&variable["expression"])),
+            )
+        };
+        let annotation = |annotation: &Value| {
+            (
+                text(&annotation["key"]).to_owned(),
+                Expression::new(&annotation["valueExpression"]),
+            )
+        };
+        Self {
+            name: meta::name(policy).to_owned(),
+            matcher: Matcher::of_resources(&spec["matchConstraints"]),
+            fails_open: spec["failurePolicy"] == "Ignore",
+            param_kind: spec["paramKind"].clone(),
+            conditions: Expression::conditions(spec),
+            variables: items(&spec["variables"]).map(variable).collect(),
+            validations: items(&spec["validations"]).map(Validation::new).collect(),
+            annotations: items(&spec["auditAnnotations"]).map(annotation).collect(),
+        }
+    }
+
+    /// Whether policies leave a request alone: a bad one must not stand in the way of authentication and authorization.
+    pub fn exempts(request: &Request<'_>) -> bool {
+        matches!(request.group, "authentication.k8s.io" | "authorization.k8s.io")
+    }
+
+    /// Judges a request that its matcher matches, under each of its bindings.
+    ///
+    /// # Errors
+    /// Needs the namespace, the parameters and the authorizer's answers.
+    pub fn judge(
+        &self,
+        bindings: &[&Binding],
+        attributes: &Attributes<'_>,
+        review: &Review<'_>,
+        facts: &Facts,
+    ) -> Result<Judgement, Stop> {
+        let request = &attributes.request;
+        let mut judgement = Judgement::default();
+        if !self.param_kind.is_null() && facts.resource(&self.param_kind)?.is_null() {
+            let message = format!(
+                "ValidatingAdmissionPolicy '{}' denied request: failed to configure policy: failed to find resource \
+                 referenced by paramKind: '{}'",
+                self.name,
+                meta::gvk(&self.param_kind)
+            );
+            judgement.denial = (!self.fails_open).then(|| denial(request, review, Reason::Invalid, message));
+            return Ok(judgement);
+        }
+        // All parameters are asked for before any expression runs, which would otherwise run again for each.
+        let mut bound = Vec::new();
+        for &binding in bindings {
+            if binding
+                .matcher
+                .matches(attributes, &review.object, facts)?
+                .is_some()
+            {
+                bound.push((binding, binding.params(&self.param_kind, request, facts)?));
+            }
+        }
+        let mut findings = Vec::new();
+        for (binding, params) in bound {
+            let params = params.unwrap_or_else(|why| {
+                findings.push((
+                    binding,
+                    Finding::Misconfigured(format!("failed to configure binding: {why}")),
+                ));
+                &[]
+            });
+            for param in params {
+                let found = self.run(review, param, matching::namespace(request, facts)?, facts)?;
+                findings.extend(found.into_iter().map(|finding| (binding, finding)));
+            }
+        }
+        Ok(self.enforce(findings, request, review))
+    }
+
+    fn run(
+        &self,
+        review: &Review<'_>,
+        param: &Value,
+        namespace: &Value,
+        facts: &Facts,
+    ) -> Result<Vec<Finding<'_>>, Stop> {
+        let authorizer = Authorizer::new(review, facts);
+        let values = authorizer.among(review, param, namespace);
+        let authorize = |question: &Value| authorizer.answer(question);
+        let environment = &mut Environment::new(&values, &self.variables, &authorize);
+        match authorizer.conclude(all_hold(&self.conditions, environment))? {
+            Ok(true) => {}
+            Ok(false) => return Ok(Vec::new()),
+            Err(why) => return Ok(vec![Finding::Error(0, why)]),
+        }
+        let mut findings = Vec::new();
+        let budget = &mut Budget::default();
+        for (index, validation) in self.validations.iter().enumerate() {
+            match authorizer.conclude(validation.expression.evaluate(environment, budget))? {
+                Ok(Value::Bool(true)) => {}
+                Ok(_) => findings.push(Finding::Violation(
+                    index,
+                    validation.reason,
+                    validation.message(environment, budget),
+                )),
+                Err(why) => findings.push(Finding::Error(index, why)),
+            }
+        }
+        let budget = &mut Budget::default();
+        for (key, expression) in &self.annotations {
+            match expression.evaluate(environment, budget) {
+                Ok(Value::String(value)) if !value.trim().is_empty() => {
+                    let value = value.trim();
+                    let value = &value[..value.floor_char_boundary(ANNOTATION_LIMIT)];
+                    findings.push(Finding::Annotation(key, value.to_owned()));
+                }
+                Ok(Value::String(_) | Value::Null) => {}
+                Ok(_) => {
+                    let why = format!(
+                        "valueExpression '{}' resulted in unsupported return type",
+                        expression.text
+                    );
+                    findings.push(Finding::Misconfigured(why));
+                }
+                Err(why) => findings.push(Finding::Misconfigured(why)),
+            }
+        }
+        authorizer.conclude(findings)
+    }
+
+    /// Does with findings what the failure policy and the actions of their bindings say.
+    fn enforce(
+        &self,
+        findings: Vec<(&Binding, Finding<'_>)>,
+        request: &Request<'_>,
+        review: &Review<'_>,
+    ) -> Judgement {
+        let mut judgement = Judgement::default();
+        let Judgement {
+            denial: first,
+            remarks,
+            enforced,
+        } = &mut judgement;
+        let mut values: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        let deny = json!(["Deny"]);
+        for (binding, finding) in findings {
+            let (actions, index, reason, message) = match finding {
+                Finding::Annotation(key, value) => {
+                    let known = values.entry(key).or_default();
+                    if !known.contains(&value) {
+                        known.push(value);
+                    }
+                    continue;
+                }
+                Finding::Error(..) | Finding::Misconfigured(_) if self.fails_open => continue,
+                Finding::Violation(index, reason, message) => (&binding.actions, index, reason, message),
+                Finding::Error(index, why) => (&binding.actions, index, Reason::Invalid, why),
+                Finding::Misconfigured(why) => (&deny, 0, Reason::Invalid, why),
+            };
+            let who = format!(
+                "ValidatingAdmissionPolicy '{}' with binding '{}'",
+                self.name, binding.name
+            );
+            for action in items(actions).map(text) {
+                let taken = match action {
+                    "Warn" => {
+                        remarks
+                            .warnings
+                            .push(format!("Validation failed for {who}: {message}"));
+                        "warn"
+                    }
+                    "Audit" => {
+                        let failure = json!([{
+                            "message": message, "policy": self.name, "binding": binding.name,
+                            "expressionIndex": index, "validationActions": actions,
+                        }]);
+                        remarks
+                            .annotations
+                            .push((FAILURE_KEY.to_owned(), failure.to_string()));
+                        "audit"
+                    }
+                    _ => {
+                        first.get_or_insert_with(|| {
+                            denial(
+                                request,
+                                review,
+                                reason,
+                                format!("{who} denied request: {message}"),
+                            )
+                        });
+                        "deny"
+                    }
+                };
+                enforced.push((binding.name.clone(), taken));
+            }
+        }
+        for (key, values) in values {
+            remarks
+                .annotations
+                .push((format!("{}/{key}", self.name), values.join(", ")));
+        }
+        judgement
+    }
+}
+
+fn denial(request: &Request<'_>, review: &Review<'_>, reason: Reason, message: String) -> ApiError {
+    let mut error = request.forbidden(&review.object, &message);
+    (error.reason, error.code) = (reason, reason.code());
+    error.causes.push(Cause {
+        reason: String::new(),
+        message,
+        field: String::new(),
+    });
+    error
+}
+
+impl Validation {
+    fn new(validation: &Value) -> Self {
+        let mut reasons = [
+            Reason::Unauthorized,
+            Reason::Forbidden,
+            Reason::RequestEntityTooLarge,
+        ]
+        .into_iter();
+        Self {
+            expression: Expression::new(&validation["expression"]),
+            message_expression: validation.get("messageExpression").map(Expression::new),
+            message: match text(&validation["message"]).trim() {
+                "" => format!("failed expression: {}", text(&validation["expression"]).trim()),
+                message => message.to_owned(),
+            },
+            reason: reasons
+                .find(|reason| validation["reason"] == reason.as_str())
+                .unwrap_or(Reason::Invalid),
+        }
+    }
+
+    /// What its `messageExpression` makes, if that is one short line; else its fixed message.
+    fn message<'a>(&'a self, environment: &mut Environment<'a>, budget: &mut Budget) -> String {
+        let made = self
+            .message_expression
+            .as_ref()
+            .and_then(|made| made.evaluate(environment, budget).ok());
+        let made = made.as_ref().map_or("", text).trim();
+        let is_usable = (1..=MESSAGE_LIMIT).contains(&made.len()) && !made.contains('\n');
+        if is_usable { made } else { &self.message }.to_owned()
+    }
+}
+
+impl Binding {
+    /// Reads a stored binding.
+    pub fn new(binding: &Value) -> Self {
+        let spec = &binding["spec"];
+        Self {
+            policy: text(&spec["policyName"]).to_owned(),
+            name: meta::name(binding).to_owned(),
+            matcher: Matcher::of_resources(&spec["matchResources"]),
+            param_ref: spec["paramRef"].clone(),
+            actions: spec["validationActions"].clone(),
+        }
+    }
+
+    /// The parameters for each of which its policy runs once, or what is wrong with the binding.
+    fn params<'a>(
+        &self,
+        kind: &Value,
+        request: &Request<'_>,
+        facts: &'a Facts,
+    ) -> Result<Result<&'a [Value], &'static str>, Stop> {
+        let reference = &self.param_ref;
+        if kind.is_null() || reference.is_null() {
+            return Ok(Ok(&[Value::Null]));
+        }
+        let is_namespaced = facts.resource(kind)?["namespaced"] == true;
+        let namespace = match (is_namespaced, text(&reference["namespace"]), request.namespace) {
+            (true, "", "") => {
+                return Ok(Err(
+                    "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources",
+                ));
+            }
+            (true, "", namespace) | (true, namespace, _) => namespace,
+            (false, "", _) => "",
+            (false, _, _) => {
+                return Ok(Err(
+                    "paramRef.namespace must not be provided for a cluster-scoped `paramKind`",
+                ));
+            }
+        };
+        let which = match (
+            reference["name"].as_str(),
+            reference.get("selector").map(LabelSelector::from_value),
+        ) {
+            (Some(name), None) => Which::Named(name.into()),
+            (None, Some(Ok(selector))) => Which::Selected(selector.to_string()),
+            _ => return Ok(Err("one of name or selector must be provided")),
+        };
+        let found = facts.objects((meta::api_version(kind), meta::kind(kind)), namespace, which)?;
+        if found.is_empty() && reference["parameterNotFoundAction"] != "Allow" {
+            return Ok(Err(
+                "no params found for policy binding with `Deny` parameterNotFoundAction",
+            ));
+        }
+        Ok(Ok(found))
+    }
+}

@@ -1,0 +1,79 @@
+//! A request as webhooks and policies see it: in the version that they ask for, with its user and its options.
+
+use std::borrow::Cow;
+
+use machinery::Gvk;
+use serde_json::{Value, json};
+
+use crate::Request;
+
+/// One way in which a resource is served.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Endpoint<'a> {
+    /// The group of the path.
+    pub group: &'a str,
+    /// The version of the path.
+    pub version: &'a str,
+    /// The kind of bodies, which for a subresource may be of another group.
+    pub kind: Gvk,
+}
+
+/// All about a request but its object.
+#[derive(Debug)]
+pub struct Attributes<'a> {
+    /// The request.
+    pub request: Request<'a>,
+    /// The endpoint that was called, then the equivalent ones.
+    pub endpoints: Vec<Endpoint<'a>>,
+    /// Who asks, as a `UserInfo`.
+    pub user: Value,
+    /// `CreateOptions`, `UpdateOptions` or `DeleteOptions`; null for a connect.
+    pub options: Value,
+}
+
+/// A request at one of its endpoints.
+#[derive(Debug)]
+pub struct Review<'a> {
+    /// The `AdmissionRequest`, without its UID and its objects.
+    pub request: Value,
+    /// The new object, null if there is none.
+    pub object: Cow<'a, Value>,
+    /// The stored object, null if there is none.
+    pub old: Cow<'a, Value>,
+}
+
+/// What is said besides yes or no.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Remarks {
+    /// For the client.
+    pub warnings: Vec<String>,
+    /// For the audit log, by their keys.
+    pub annotations: Vec<(String, String)>,
+}
+
+impl<'a> Attributes<'a> {
+    /// The request at the endpoint of an index. Its objects are as they are given, and are the caller's to convert.
+    pub fn review(&self, endpoint: usize, object: &'a Value) -> Review<'a> {
+        let request = &self.request;
+        let (asked, seen) = (&self.endpoints[0], &self.endpoints[endpoint]);
+        let kind =
+            |Gvk { group, version, kind }: &Gvk| json!({"group": group, "version": version, "kind": kind});
+        let resource = |at: &Endpoint<'_>| json!({"group": at.group, "version": at.version, "resource": request.resource});
+        let mut fields = json!({
+            "kind": kind(&seen.kind), "resource": resource(seen), "subResource": request.subresource,
+            "requestKind": kind(&asked.kind), "requestResource": resource(asked),
+            "requestSubResource": request.subresource, "name": request.name,
+            "namespace": if request.is_namespace() { request.name } else { request.namespace },
+            "operation": request.operation.as_str(), "userInfo": self.user,
+            "dryRun": !self.options["dryRun"].is_null(), "options": self.options,
+        });
+        if let Some(fields) = fields.as_object_mut() {
+            fields.retain(|_, value| value != "");
+        }
+        Review {
+            request: fields,
+            object: Cow::Borrowed(object),
+            old: Cow::Borrowed(request.old),
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! Webhooks: what is sent to one, and what its answer means. Nothing in an answer is trusted.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use machinery::cel::Environment;
+use machinery::{ApiError, Cause, meta, names};
+use serde_json::{Value, json};
+
+use crate::expression::{Authorizer, Expression, all_hold};
+use crate::json::{items, text};
+use crate::{Facts, Matcher, Remarks, Request, Review, Stop};
+
+/// So many warnings, and so many audit annotations, are taken from one answer.
+const REMARKS_LIMIT: usize = 50;
+
+/// One webhook of a configuration.
+#[derive(Debug)]
+pub struct Webhook {
+    /// Its name.
+    pub name: String,
+    /// The name of its configuration.
+    pub configuration: String,
+    /// Which requests it is about.
+    pub matcher: Matcher,
+    /// Where it is: a `WebhookClientConfig`.
+    pub client_config: Value,
+    /// How long it has for its whole answer.
+    pub timeout: Duration,
+    /// Whether it may change objects.
+    pub mutates: bool,
+    /// Whether it is called a second time if the object changes after its turn.
+    pub is_reinvoked: bool,
+    fails_open: bool,
+    has_side_effects: bool,
+    speaks_beta: bool,
+    conditions: Vec<Expression>,
+}
+
+/// What a webhook says.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Yes, with the bytes of a JSON patch, which may be none.
+    Allowed(Vec<u8>),
+    /// No.
+    Denied(Box<ApiError>),
+}
+
+impl Webhook {
+    /// Those of a MutatingWebhookConfiguration or a ValidatingWebhookConfiguration.
+    pub fn all_of(configuration: &Value) -> impl Iterator<Item = Self> {
+        items(&configuration["webhooks"]).map(|webhook| {
+            let mut versions = items(&webhook["admissionReviewVersions"]).map(text);
+            Self {
+                name: text(&webhook["name"]).to_owned(),
+                configuration: meta::name(configuration).to_owned(),
+                matcher: Matcher::of_webhook(webhook),
+                client_config: webhook["clientConfig"].clone(),
+                timeout: Duration::from_secs(webhook["timeoutSeconds"].as_u64().unwrap_or(10)),
+                mutates: meta::kind(configuration) == "MutatingWebhookConfiguration",
+                is_reinvoked: webhook["reinvocationPolicy"] == "IfNeeded",
+                fails_open: webhook["failurePolicy"] == "Ignore",
+                has_side_effects: !matches!(text(&webhook["sideEffects"]), "None" | "NoneOnDryRun"),
+                speaks_beta: versions.find(|version| matches!(*version, "v1" | "v1beta1")) == Some("v1beta1"),
+                conditions: Expression::conditions(webhook),
+            }
+        })
+    }
+
+    /// Whether it is to be called about a request that its matcher matches.
+    ///
+    /// # Errors
+    /// Needs the authorizer's answers; refuses if a condition fails, or if a dry run would have side effects.
+    pub fn wants(&self, request: &Request<'_>, review: &Review<'_>, facts: &Facts) -> Result<bool, Stop> {
+        let authorizer = Authorizer::new(review, facts);
+        let values = authorizer.among(review, &Value::Null, &Value::Null);
+        let authorize = |question: &Value| authorizer.answer(question);
+        let holds = all_hold(&self.conditions, &mut Environment::new(&values, &[], &authorize));
+        match authorizer.conclude(holds)? {
+            Ok(true) if self.has_side_effects && review.request["dryRun"] == true => {
+                let why = format!("admission webhook {:?} does not support dry run", self.name);
+                Err(ApiError::bad_request(why).into())
+            }
+            Ok(holds) => Ok(holds),
+            Err(_) if self.fails_open => Ok(false),
+            Err(why) => Err(request.forbidden(&review.object, &why).into()),
+        }
+    }
+
+    /// The `AdmissionReview` to send.
+    pub fn question(&self, review: &Review<'_>, uid: &str) -> Value {
+        let version = if self.speaks_beta {
+            "admission.k8s.io/v1beta1"
+        } else {
+            "admission.k8s.io/v1"
+        };
+        let mut question =
+            json!({"apiVersion": version, "kind": "AdmissionReview", "request": review.request});
+        question["request"]["uid"] = uid.into();
+        question["request"]["object"] = Value::clone(&review.object);
+        question["request"]["oldObject"] = Value::clone(&review.old);
+        question
+    }
+
+    /// Reads the answer to a question.
+    ///
+    /// # Errors
+    /// Why it is no answer; that is a failure of the call.
+    pub fn verdict(&self, question: &Value, answer: &Value) -> Result<(Verdict, Remarks), String> {
+        let response = &answer["response"];
+        if !response.is_object() {
+            return Err("webhook response was absent".to_owned());
+        }
+        // The beta version asked less of webhooks.
+        if !self.speaks_beta {
+            self.check_form(question, answer)?;
+        }
+        let verdict = match (&response["allowed"], &response["patch"]) {
+            (Value::Bool(false) | Value::Null, _) => {
+                Verdict::Denied(Box::new(self.denial(&response["status"])))
+            }
+            (Value::Bool(true), patch @ (Value::String(_) | Value::Null)) => Verdict::Allowed(
+                STANDARD
+                    .decode(text(patch))
+                    .map_err(|_| "response.patch is not in base64")?,
+            ),
+            _ => return Err("response.allowed must be a boolean, and response.patch a string".to_owned()),
+        };
+        Ok((verdict, self.remarks(response)))
+    }
+
+    /// What follows from a call that failed.
+    ///
+    /// # Errors
+    /// 500, unless its failure policy is `Ignore`.
+    pub fn failed(&self, why: &str) -> Result<(), ApiError> {
+        if self.fails_open {
+            return Ok(());
+        }
+        Err(internal(format!(
+            "failed calling webhook {:?}: {why:.1024}",
+            self.name
+        )))
+    }
+
+    /// An object with the webhook's patch applied; `None` if that changes nothing.
+    ///
+    /// # Errors
+    /// 500 for a patch that does not fit, whatever the failure policy.
+    pub fn patched(&self, object: &Value, patch: &Value) -> Result<Option<Value>, ApiError> {
+        let name = &self.name;
+        if items(patch).len() == 0 {
+            return Ok(None);
+        }
+        if object.is_null() {
+            return Err(internal(format!(
+                "admission webhook {name:?} attempted to modify the object, which is not supported for this operation"
+            )));
+        }
+        let unfit = |why: &str| {
+            internal(format!(
+                "the patch of admission webhook {name:?} does not apply: {why:.1024}"
+            ))
+        };
+        let patched =
+            machinery::patch::json_patch(object, patch).map_err(|error| unfit(&error.to_string()))?;
+        if meta::gvk(&patched) != meta::gvk(object) {
+            return Err(unfit("it changes apiVersion or kind"));
+        }
+        Ok(Some(patched).filter(|patched| patched != object))
+    }
+
+    fn check_form(&self, question: &Value, answer: &Value) -> Result<(), String> {
+        let response = &answer["response"];
+        let (asked, answered) = (text(&question["request"]["uid"]), text(&response["uid"]));
+        if asked != answered {
+            return Err(format!("expected response.uid={asked:?}, got {answered:?}"));
+        }
+        let (asked, answered) = (meta::gvk(question), meta::gvk(answer));
+        if asked != answered {
+            return Err(format!("expected webhook response of {asked}, got {answered}"));
+        }
+        let fault = match (
+            self.mutates,
+            text(&response["patch"]),
+            response["patchType"].as_str(),
+        ) {
+            (_, "", None) => return Ok(()),
+            (false, "", _) => "validating webhook may not return response.patchType",
+            (false, _, _) => "validating webhook may not return response.patch",
+            (true, "", _) => "webhook returned response.patchType but not response.patch",
+            (true, _, None) => "webhook returned response.patch but not response.patchType",
+            (true, _, Some("JSONPatch")) => return Ok(()),
+            (true, _, Some(other)) => return Err(format!("unsupported patch type {other:?}")),
+        };
+        Err(fault.to_owned())
+    }
+
+    /// The webhook's own `Status`, made sure to be a failure.
+    fn denial(&self, status: &Value) -> ApiError {
+        let denied = format!("admission webhook {:?} denied the request", self.name);
+        let message = match (text(&status["message"]), text(&status["reason"])) {
+            ("", "") => format!("{denied} without explanation"),
+            ("", why) | (why, _) => format!("{denied}: {why}"),
+        };
+        let code = status["code"].as_u64().and_then(|code| u16::try_from(code).ok());
+        let code = code.filter(|code| (400..600).contains(code)).unwrap_or(400);
+        let status = json!({"kind": "Status", "message": message, "reason": status["reason"], "details": status["details"]});
+        ApiError::from_body(code, status.to_string().as_bytes())
+    }
+
+    fn remarks(&self, response: &Value) -> Remarks {
+        let warnings = items(&response["warnings"])
+            .map(text)
+            .filter(|warning| !warning.is_empty());
+        let annotations = response["auditAnnotations"].as_object().into_iter().flatten();
+        let annotations = annotations
+            .take(REMARKS_LIMIT)
+            .map(|(key, value)| (format!("{}/{key}", self.name), format!("{:.10240}", text(value))))
+            .filter(|(key, _)| names::is_qualified_name(key).is_ok());
+        Remarks {
+            warnings: warnings.take(REMARKS_LIMIT).map(str::to_owned).collect(),
+            annotations: annotations.collect(),
+        }
+    }
+}
+
+fn internal(why: String) -> ApiError {
+    let mut error = ApiError::internal(format!("Internal error occurred: {why}"));
+    error.causes.push(Cause {
+        reason: String::new(),
+        message: why,
+        field: String::new(),
+    });
+    error
+}

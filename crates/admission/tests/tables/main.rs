@@ -1,0 +1,139 @@
+//! The decisions of admission, as tables over a small world.
+
+#![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
+
+mod matching;
+mod plugins;
+mod policies;
+mod webhooks;
+
+use admission::{Attributes, Endpoint, Facts, Need, Operation, Request, Stop, Which};
+use machinery::selector::LabelSelector;
+use machinery::{ApiError, Gvk, builtin, meta};
+use serde_json::{Value, json};
+
+/// Stands in for the server.
+#[derive(Default)]
+struct World {
+    objects: Vec<Value>,
+    /// What is allowed, as `[ACCOUNT] VERB (PATH | [GROUP] RESOURCE [NAMESPACE] [NAME])`.
+    rights: Vec<&'static str>,
+}
+
+impl World {
+    /// Some objects, and the namespace `shop`.
+    fn of(objects: impl IntoIterator<Item = Value>) -> Self {
+        let shop = json!({"kind": "Namespace", "metadata": {"name": "shop", "labels": {"env": "prod"}}});
+        Self {
+            objects: objects.into_iter().chain([shop]).collect(),
+            rights: Vec::new(),
+        }
+    }
+
+    fn decide<T>(&self, mut decision: impl FnMut(&Facts) -> Result<T, Stop>) -> Result<T, ApiError> {
+        let mut facts = Facts::default();
+        loop {
+            match decision(&facts) {
+                Ok(decided) => return Ok(decided),
+                Err(Stop::Refused(error)) => return Err(*error),
+                Err(Stop::Needs(need)) => facts.learn(need.clone(), self.find(need)),
+            }
+        }
+    }
+
+    fn find(&self, need: Need) -> Value {
+        match need {
+            Need::Objects {
+                kind,
+                namespace,
+                which,
+                ..
+            } => {
+                let is_meant = |object: &&Value| match &which {
+                    Which::Named(name) => meta::name(object) == name,
+                    Which::Selected(selector) => LabelSelector::parse(selector)
+                        .unwrap()
+                        .matches_labels(&object["metadata"]["labels"]),
+                    Which::Mentioning(word) => object.to_string().contains(word),
+                };
+                let is_there =
+                    |object: &&Value| meta::kind(object) == kind && meta::namespace(object) == namespace;
+                self.objects
+                    .iter()
+                    .filter(is_there)
+                    .filter(is_meant)
+                    .cloned()
+                    .collect()
+            }
+            Need::Resource { api_version, kind } => builtin::resource_of_kind(&Gvk::new(&api_version, &kind))
+                .map(|found| json!({"resource": found.plural, "namespaced": found.namespaced}))
+                .unwrap_or_default(),
+            Need::Access(to) => {
+                let account = to.service_account.unwrap_or_default().1;
+                let mut words = vec![
+                    account,
+                    to.verb,
+                    to.path,
+                    to.group,
+                    to.resource,
+                    to.namespace,
+                    to.name,
+                ];
+                words.retain(|word| !word.is_empty());
+                json!({"allowed": self.rights.contains(&&*words.join(" ")), "reason": "listed", "error": ""})
+            }
+            Need::Suffix => json!("abcde"),
+        }
+    }
+}
+
+/// Ann's write of `shop/web` at `[GROUP ]RESOURCE[/SUBRESOURCE]`: a create unless there is an old object.
+fn request<'a>(at: &'a str, old: &'a Value) -> Request<'a> {
+    let (group, resource) = at.split_once(' ').unwrap_or(("", at));
+    let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
+    let operation = if old.is_null() {
+        Operation::Create
+    } else {
+        Operation::Update
+    };
+    Request {
+        operation,
+        group,
+        resource,
+        subresource,
+        namespace: "shop",
+        name: "web",
+        user: "ann",
+        old,
+    }
+}
+
+/// A request in `v1` of a resource that has a `v2` as well.
+fn attributes(request: Request<'_>) -> Attributes<'_> {
+    let endpoint = |version| Endpoint {
+        group: request.group,
+        version,
+        kind: Gvk::new(version, "Thing"),
+    };
+    Attributes {
+        request,
+        endpoints: ["v1", "v2"].map(endpoint).into(),
+        user: json!({"username": request.user}),
+        options: json!({}),
+    }
+}
+
+fn merged(mut base: Value, patch: &Value) -> Value {
+    machinery::patch::merge_patch(&mut base, patch);
+    base
+}
+
+/// Checks that there is a refusal with some words in it, or none if there are no words.
+#[track_caller]
+fn check_refusal(found: Option<impl ToString>, words: &str) {
+    let found = found.map(|found| found.to_string()).unwrap_or_default();
+    assert!(
+        found.contains(words) && found.is_empty() == words.is_empty(),
+        "{found:?} for {words:?}"
+    );
+}

@@ -1,0 +1,118 @@
+//! Rules and selectors.
+
+use admission::{Operation, Policy, Request};
+use serde_json::{Value, json};
+
+use crate::{World, attributes, merged, request};
+
+fn rule(change: &Value) -> Value {
+    merged(
+        json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]}),
+        change,
+    )
+}
+
+fn matched(constraints: &Value, request: Request<'_>, object: &Value) -> Option<usize> {
+    let matcher = Policy::new(&json!({"spec": {"matchConstraints": constraints}})).matcher;
+    World::of([])
+        .decide(|facts| matcher.matches(&attributes(request), object, facts))
+        .unwrap()
+}
+
+#[test]
+fn a_rule_matches_by_each_of_its_parts() {
+    for (change, at, matches) in [
+        (json!({}), "pods", true),
+        (json!({}), "pods/status", false),
+        (
+            json!({}),
+            "admissionregistration.k8s.io validatingwebhookconfigurations",
+            false,
+        ),
+        (json!({"resources": ["pods/*"]}), "pods", true),
+        (json!({"resources": ["pods/*"]}), "nodes/status", false),
+        (json!({"resources": ["*/status"]}), "pods/status", true),
+        (json!({"resources": ["*/status"]}), "pods", false),
+        (json!({"operations": ["UPDATE"]}), "pods", false),
+        (json!({"apiGroups": [""]}), "apps deployments", false),
+        (json!({"scope": "Cluster"}), "pods", false),
+        (json!({"scope": "Namespaced"}), "pods", true),
+        (json!({"resourceNames": ["db"]}), "pods", false),
+        (json!({"resourceNames": ["db", "web"]}), "pods", true),
+    ] {
+        let found = matched(
+            &json!({"resourceRules": [rule(&change)]}),
+            request(at, &Value::Null),
+            &json!({}),
+        );
+        assert_eq!(found.is_some(), matches, "{change} at {at}");
+    }
+}
+
+#[test]
+fn the_version_that_was_called_comes_before_an_equivalent_one() {
+    let [v1, v2, v3] = ["v1", "v2", "v3"].map(|version| rule(&json!({"apiVersions": [version]})));
+    for (constraints, endpoint) in [
+        (json!({"resourceRules": [v2]}), Some(1)),
+        (json!({"resourceRules": [v2, v1]}), Some(0)),
+        (json!({"resourceRules": [v3]}), None),
+        (json!({"resourceRules": [v2], "matchPolicy": "Exact"}), None),
+        (json!({"resourceRules": [v1], "excludeResourceRules": [v2]}), None),
+        (
+            json!({"excludeResourceRules": [v2], "matchPolicy": "Exact"}),
+            Some(0),
+        ),
+    ] {
+        assert_eq!(
+            matched(&constraints, request("pods", &Value::Null), &json!({})),
+            endpoint,
+            "{constraints}"
+        );
+    }
+}
+
+#[test]
+fn selectors_look_at_either_object_and_at_the_namespace() {
+    let [prod, test] = ["prod", "test"].map(|env| json!({"metadata": {"labels": {"env": env}}}));
+    let pod = |old| request("pods", old);
+    let global = |at, operation| Request {
+        namespace: "",
+        operation,
+        ..request(at, &prod)
+    };
+    for (selector, env, request, object, matches) in [
+        ("objectSelector", "prod", pod(&test), &prod, true),
+        ("objectSelector", "prod", pod(&prod), &test, true),
+        ("objectSelector", "prod", pod(&test), &test, false),
+        ("namespaceSelector", "prod", pod(&test), &test, true),
+        ("namespaceSelector", "test", pod(&test), &test, false),
+        (
+            "namespaceSelector",
+            "none",
+            global("nodes", Operation::Update),
+            &test,
+            true,
+        ),
+        (
+            "namespaceSelector",
+            "prod",
+            global("namespaces", Operation::Update),
+            &test,
+            false,
+        ),
+        (
+            "namespaceSelector",
+            "prod",
+            global("namespaces", Operation::Delete),
+            &Value::Null,
+            true,
+        ),
+    ] {
+        let constraints = json!({selector: {"matchLabels": {"env": env}}});
+        assert_eq!(
+            matched(&constraints, request, object).is_some(),
+            matches,
+            "{constraints} {request:?}"
+        );
+    }
+}

@@ -1,0 +1,308 @@
+//! The built-in plugins.
+
+use admission::plugins::{mutators, validators};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use machinery::ApiError;
+use serde_json::{Value, json};
+
+use crate::{World, check_refusal, merged, request};
+
+fn world() -> World {
+    let object = |kind: &str, name: &str, rest: Value| {
+        merged(json!({"kind": kind, "metadata": {"name": name}}), &rest)
+    };
+    let default = |of: &str, year: &str| {
+        let mark = format!("{of}.kubernetes.io/is-default-class");
+        json!({"metadata": {"creationTimestamp": year, "annotations": {mark: "true"}}})
+    };
+    let strict = json!({
+        "metadata": {"namespace": "shop", "annotations": {"kubernetes.io/enforce-mountable-secrets": "true"}},
+        "automountServiceAccountToken": false, "secrets": [{"name": "own"}], "imagePullSecrets": [{"name": "pull"}],
+    });
+    let sandbox = json!({
+        "overhead": {"podFixed": {"memory": "1Ki"}},
+        "scheduling": {"nodeSelector": {"vm": "yes"}, "tolerations": [{"key": "vm", "operator": "Exists"}]},
+    });
+    let mut world = World::of([
+        object("ServiceAccount", "strict", strict),
+        object(
+            "PriorityClass",
+            "usual",
+            json!({"value": 5, "globalDefault": true}),
+        ),
+        object(
+            "PriorityClass",
+            "high",
+            json!({"value": 9, "preemptionPolicy": "Never"}),
+        ),
+        object("RuntimeClass", "sandbox", sandbox),
+        object("StorageClass", "early", default("storageclass", "2020")),
+        object("StorageClass", "late", default("storageclass", "2021")),
+        object("StorageClass", "growing", json!({"allowVolumeExpansion": true})),
+        object("IngressClass", "front", default("ingressclass", "2020")),
+        object(
+            "ValidatingAdmissionPolicy",
+            "p",
+            json!({"spec": {"paramKind": {"apiVersion": "v1", "kind": "Secret"}}}),
+        ),
+    ]);
+    world.rights = vec![
+        "approve certificates.k8s.io signers a.io/*",
+        "sign certificates.k8s.io signers a.io/one",
+        "get configmaps * *",
+        "get secrets shop own",
+    ];
+    world
+}
+
+/// Both phases; checks that a second turn of the first changes nothing.
+fn admit(at: &str, old: &Value, mut object: Value) -> Result<Value, ApiError> {
+    let (world, request) = (world(), request(at, old));
+    let mut mutate = || {
+        for plugin in mutators(&request) {
+            world.decide(|facts| plugin(&request, &mut object, facts))?;
+        }
+        Ok::<_, ApiError>(object.clone())
+    };
+    assert_eq!(mutate()?, mutate()?);
+    for plugin in validators(&request) {
+        world.decide(|facts| plugin(&request, &object, facts))?;
+    }
+    Ok(object)
+}
+
+fn pod(spec: &Value) -> Value {
+    json!({"spec": merged(json!({"containers": [{"name": "c"}]}), spec)})
+}
+
+#[test]
+fn a_new_pod_gets_what_its_account_and_its_classes_say() {
+    let (plain, strict) = (json!({}), json!({"serviceAccountName": "strict"}));
+    let sandbox = json!({"runtimeClassName": "sandbox", "tolerations": [{"key": "vm", "value": "a"}]});
+    let token = json!("kube-api-access-abcde");
+    for (spec, path, wanted) in [
+        (&plain, "/serviceAccountName", json!("default")),
+        (&plain, "/volumes/0/name", token.clone()),
+        (&plain, "/containers/0/volumeMounts/0/name", token),
+        (&plain, "/priority", json!(5)),
+        (&plain, "/tolerations/1/tolerationSeconds", json!(300)),
+        (&strict, "/volumes", json!(null)),
+        (&strict, "/imagePullSecrets", json!([{"name": "pull"}])),
+        (
+            &json!({"priorityClassName": "high"}),
+            "/preemptionPolicy",
+            json!("Never"),
+        ),
+        (
+            &json!({"tolerations": [{"operator": "Exists"}]}),
+            "/tolerations/1",
+            json!(null),
+        ),
+        (&sandbox, "/overhead/memory", json!("1Ki")),
+        (&sandbox, "/nodeSelector/vm", json!("yes")),
+        (
+            &sandbox,
+            "/tolerations/2",
+            json!({"key": "vm", "operator": "Exists"}),
+        ),
+    ] {
+        let admitted = admit("pods", &Value::Null, pod(spec)).unwrap();
+        assert_eq!(
+            admitted["spec"].pointer(path).unwrap_or(&Value::Null),
+            &wanted,
+            "{spec} {path}"
+        );
+    }
+}
+
+#[test]
+fn a_new_pod_may_not_contradict_them() {
+    let strict = |field: &str, item: Value| json!({"serviceAccountName": "strict", field: [item]});
+    let sandbox = |field: &str, value: Value| json!({"runtimeClassName": "sandbox", field: value});
+    for (spec, words) in [
+        (
+            json!({"serviceAccountName": "none"}),
+            "error looking up service account shop/none",
+        ),
+        (strict("volumes", json!({"secret": {"secretName": "own"}})), ""),
+        (
+            strict("volumes", json!({"secret": {"secretName": "x"}})),
+            "secretName=\"x\" is not allowed",
+        ),
+        (
+            strict(
+                "initContainers",
+                json!({"envFrom": [{"secretRef": {"name": "x"}}]}),
+            ),
+            "init container",
+        ),
+        (
+            strict("imagePullSecrets", json!({"name": "own"})),
+            "that imagePullSecret",
+        ),
+        (
+            json!({"priorityClassName": "none"}),
+            "no PriorityClass with name none",
+        ),
+        (json!({"priority": 9}), "computed 5"),
+        (
+            json!({"preemptionPolicy": "Never"}),
+            "computed PreemptLowerPriority",
+        ),
+        (
+            json!({"runtimeClassName": "none"}),
+            "RuntimeClass \"none\" not found",
+        ),
+        (
+            json!({"overhead": {"cpu": "1"}}),
+            "without corresponding RuntimeClass",
+        ),
+        (sandbox("overhead", json!({"memory": "1024"})), ""),
+        (sandbox("overhead", json!({"memory": "1"})), "doesn't match"),
+        (sandbox("nodeSelector", json!({"vm": "no"})), "conflict"),
+        // Wrong types are refused later, and are no cause for a panic here.
+        (sandbox("nodeSelector", json!(1)), ""),
+        (json!({"containers": [1], "volumes": 1, "tolerations": 1}), ""),
+        (json!(1), ""),
+    ] {
+        check_refusal(admit("pods", &Value::Null, pod(&spec)).err(), words);
+    }
+}
+
+#[test]
+fn a_mirror_pod_gets_no_credentials() {
+    let mirror = json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": ""}}});
+    for (spec, words) in [
+        (json!({}), ""),
+        (json!({"serviceAccountName": "default"}), "service accounts"),
+        (
+            json!({"volumes": [{"rbd": {"secretRef": {"name": "x"}}}]}),
+            "secrets",
+        ),
+        (
+            json!({"volumes": [{"projected": {"sources": [{"serviceAccountToken": {}}]}}]}),
+            "projections",
+        ),
+    ] {
+        check_refusal(
+            admit("pods", &Value::Null, merged(pod(&spec), &mirror)).err(),
+            words,
+        );
+    }
+}
+
+#[test]
+fn the_newest_default_class_is_that_of_who_names_none() {
+    for (at, spec, wanted) in [
+        (
+            "persistentvolumeclaims",
+            json!({}),
+            json!({"storageClassName": "late"}),
+        ),
+        (
+            "persistentvolumeclaims",
+            json!({"storageClassName": ""}),
+            json!({"storageClassName": ""}),
+        ),
+        (
+            "networking.k8s.io ingresses",
+            json!({}),
+            json!({"ingressClassName": "front"}),
+        ),
+    ] {
+        assert_eq!(
+            admit(at, &Value::Null, json!({"spec": spec})).unwrap()["spec"],
+            wanted
+        );
+    }
+}
+
+#[test]
+fn a_claim_grows_if_it_is_bound_and_its_class_lets_it() {
+    for (class, phase, size, words) in [
+        ("growing", "Bound", "2Gi", ""),
+        ("growing", "Pending", "2Gi", "Only bound"),
+        ("late", "Bound", "2Gi", "must support resize"),
+        ("late", "Bound", "1024Mi", ""),
+    ] {
+        let [old, new] = ["1Gi", size].map(|size| {
+            json!({"spec": {"storageClassName": class, "resources": {"requests": {"storage": size}}}, "status": {"phase": phase}})
+        });
+        check_refusal(admit("persistentvolumeclaims", &old, new).err(), words);
+    }
+}
+
+#[test]
+fn signers_are_spoken_for_by_right() {
+    for (part, signer, status, words) in [
+        ("approval", "a.io/two", json!({}), ""),
+        ("approval", "b.io/one", json!({}), "not permitted to approve"),
+        ("status", "a.io/one", json!({"certificate": "x"}), ""),
+        (
+            "status",
+            "a.io/two",
+            json!({"certificate": "x"}),
+            "not permitted to sign",
+        ),
+        ("status", "a.io/two", json!({}), ""),
+    ] {
+        let at = format!("certificates.k8s.io certificatesigningrequests/{part}");
+        check_refusal(
+            admit(
+                &at,
+                &json!({"spec": {"signerName": signer}}),
+                json!({"status": status}),
+            )
+            .err(),
+            words,
+        );
+    }
+}
+
+#[test]
+fn nobody_gains_by_a_new_object_what_he_does_not_have() {
+    let client = |pem: &str| {
+        let spec =
+            json!({"signerName": "kubernetes.io/kube-apiserver-client", "request": STANDARD.encode(pem)});
+        (
+            "certificates.k8s.io certificatesigningrequests",
+            json!({"spec": spec}),
+        )
+    };
+    let policy = |kind: &str| {
+        let spec = json!({"paramKind": {"apiVersion": "v1", "kind": kind}});
+        (
+            "admissionregistration.k8s.io validatingadmissionpolicies",
+            json!({"spec": spec}),
+        )
+    };
+    let binding = |policy: &str, name: &str| {
+        let spec = json!({"policyName": policy, "paramRef": {"namespace": "shop", "name": name}});
+        (
+            "admissionregistration.k8s.io validatingadmissionpolicybindings",
+            json!({"spec": spec}),
+        )
+    };
+    for ((at, object), words) in [
+        (client(include_str!("people.csr")), ""),
+        (
+            client(include_str!("masters.csr")),
+            "system:masters group is not allowed",
+        ),
+        (policy("ConfigMap"), ""),
+        (policy("Secret"), "spec.paramKind: Forbidden"),
+        (binding("p", "own"), ""),
+        (binding("p", "other"), "spec.paramRef: Forbidden"),
+        (binding("later", "own"), "for all resources"),
+        (
+            (
+                "scheduling.k8s.io priorityclasses",
+                json!({"globalDefault": true}),
+            ),
+            "Only one default",
+        ),
+    ] {
+        check_refusal(admit(at, &Value::Null, object).err(), words);
+    }
+}

@@ -1,0 +1,235 @@
+//! Policies under their bindings.
+
+use admission::{Binding, Judgement, Policy, Request};
+use serde_json::{Value, json};
+
+use crate::{World, attributes, check_refusal, merged, request};
+
+fn judge_object(policy: &Value, binding: &Value, request: Request<'_>, object: &Value) -> Judgement {
+    let limit = |namespace, name, most| json!({"kind": "ConfigMap", "metadata": {"namespace": namespace, "name": name, "labels": {"is": name}}, "most": most});
+    let mut world = World::of([
+        limit("shop", "high", 9),
+        limit("shop", "low", 1),
+        limit("other", "low", 8),
+    ]);
+    world.rights = vec![
+        "scale apps deployments shop web",
+        "robot get pods/log",
+        "get /healthz",
+    ];
+    let policy = Policy::new(&json!({"metadata": {"name": "p"}, "spec": policy}));
+    let spec = merged(json!({"validationActions": ["Deny"]}), binding);
+    let binding = Binding::new(&json!({"metadata": {"name": "b"}, "spec": spec}));
+    let attributes = attributes(request);
+    world
+        .decide(|facts| policy.judge(&[&binding], &attributes, &attributes.review(0, object), facts))
+        .unwrap()
+}
+
+fn judge(policy: &Value, binding: &Value) -> Judgement {
+    judge_object(
+        policy,
+        binding,
+        request("apps deployments", &Value::Null),
+        &json!({"replicas": 3}),
+    )
+}
+
+#[test]
+fn expressions_see_the_request_its_namespace_variables_and_the_authorizer() {
+    let check = "authorizer.path('/healthz').check('get').allowed()";
+    let variables = [
+        ("broken", "object.nothing"),
+        ("costly", &format!("[1, 2, 3].all(n, {check})")),
+        ("size", "quantity(string(object.replicas) + 'Gi')"),
+        ("small", "variables.size.isLessThan(quantity('4Gi'))"),
+        (
+            "logs",
+            "authorizer.serviceAccount('shop', 'robot').group('').resource('pods').subresource('log')",
+        ),
+        ("itself", "variables.itself"),
+    ]
+    .map(|(name, expression)| json!({"name": name, "expression": expression}));
+    for (expression, words) in [
+        ("object.replicas == 3 && oldObject == null && params == null", ""),
+        (
+            "request.userInfo.username == 'ann' && request.operation == 'CREATE' && !request.dryRun",
+            "",
+        ),
+        ("namespaceObject.metadata.labels.env == 'prod'", ""),
+        (
+            " object.replicas < 3 ",
+            "'p' with binding 'b' denied request: failed expression: object.replicas < 3",
+        ),
+        ("variables.small || variables.costly", ""),
+        ("variables.broken == 1 || variables.small", ""),
+        ("[{'small': false}].all(variables, !variables.small)", ""),
+        (
+            "variables.broken == 1",
+            "variable \"broken\" fails to evaluate: no such key: nothing",
+        ),
+        ("variables.itself", "no such key: itself"),
+        ("variables.costly", "cost limit exceeded"),
+        ("authorizer.requestResource.check('scale').allowed()", ""),
+        (
+            "authorizer.requestResource.name('db').check('scale').allowed()",
+            "failed expression",
+        ),
+        (
+            "variables.logs.check('get').allowed() && !variables.logs.check('put').errored()",
+            "",
+        ),
+        (
+            "authorizer.path('').check('get').allowed()",
+            "path must not be empty",
+        ),
+        ("1 +", "compilation error"),
+    ] {
+        let policy = json!({"variables": variables, "validations": [{"expression": expression}]});
+        check_refusal(judge(&policy, &json!({})).denial, words);
+    }
+}
+
+#[test]
+fn a_long_chain_of_variables_takes_no_stack() {
+    let next = |n| json!({"name": format!("v{}", n + 1), "expression": format!("variables.v{n} + 1")});
+    let variables = Value::from_iter(
+        [json!({"name": "v0", "expression": "0"})]
+            .into_iter()
+            .chain((0..5_000).map(next)),
+    );
+    let policy = json!({"variables": variables, "validations": [{"expression": "variables.v5000 == 5000"}]});
+    assert_eq!(judge(&policy, &json!({})), Judgement::default());
+}
+
+#[test]
+fn a_message_that_cannot_be_made_is_the_fixed_one() {
+    for (expression, words) in [
+        ("'has ' + string(object.replicas)", "has 3"),
+        ("object.nothing", "fixed"),
+        ("' '", "fixed"),
+        ("'a\\nb'", "fixed"),
+    ] {
+        let validation = json!({"expression": "false", "message": "fixed", "messageExpression": expression, "reason": "Forbidden"});
+        let denial = judge(&json!({"validations": [validation]}), &json!({}))
+            .denial
+            .unwrap();
+        assert_eq!(denial.code, 403);
+        check_refusal(Some(denial), words);
+    }
+}
+
+#[test]
+fn every_parameter_must_agree() {
+    for (kind, reference, words) in [
+        ("ConfigMap", json!({"name": "high"}), ""),
+        ("ConfigMap", json!({"name": "low"}), "failed expression"),
+        ("ConfigMap", json!({"name": "low", "namespace": "other"}), ""),
+        ("ConfigMap", json!({"selector": {}}), "failed expression"),
+        (
+            "ConfigMap",
+            json!({"selector": {"matchLabels": {"is": "high"}}}),
+            "",
+        ),
+        (
+            "ConfigMap",
+            json!({"name": "none", "parameterNotFoundAction": "Deny"}),
+            "no params found",
+        ),
+        (
+            "ConfigMap",
+            json!({"name": "none", "parameterNotFoundAction": "Allow"}),
+            "",
+        ),
+        (
+            "Node",
+            json!({"name": "a", "namespace": "shop"}),
+            "must not be provided",
+        ),
+        ("Nothing", json!({"name": "a"}), "referenced by paramKind"),
+    ] {
+        let policy = json!({
+            "paramKind": {"apiVersion": "v1", "kind": kind}, "validations": [{"expression": "object.replicas <= params.most"}],
+        });
+        check_refusal(judge(&policy, &json!({"paramRef": reference})).denial, words);
+    }
+}
+
+#[test]
+fn actions_apply_to_violations_and_to_errors_that_are_not_ignored() {
+    for (expression, failure, actions, wanted) in [
+        ("false", "Ignore", json!(["Deny"]), (Some(422), 0, 0)),
+        ("false", "Fail", json!(["Warn", "Audit"]), (None, 1, 1)),
+        ("object.nothing", "Fail", json!(["Warn"]), (None, 1, 0)),
+        (
+            "object.nothing",
+            "Fail",
+            json!(["Deny", "Audit"]),
+            (Some(422), 0, 1),
+        ),
+        ("object.nothing", "Ignore", json!(["Deny", "Audit"]), (None, 0, 0)),
+    ] {
+        let policy = json!({"failurePolicy": failure, "validations": [{"expression": expression}]});
+        let Judgement { denial, remarks, .. } = judge(&policy, &json!({"validationActions": actions}));
+        let found = (
+            denial.map(|error| error.code),
+            remarks.warnings.len(),
+            remarks.annotations.len(),
+        );
+        assert_eq!(found, wanted, "{policy} {actions}");
+    }
+}
+
+#[test]
+fn audit_annotations_join_the_distinct_values_of_all_parameters() {
+    let annotations = [
+        ("most", "string(params.most)"),
+        ("none", "null"),
+        ("who", "request.name"),
+    ]
+    .map(|(key, value)| json!({"key": key, "valueExpression": value}));
+    let policy =
+        json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}, "auditAnnotations": annotations});
+    let found = judge(&policy, &json!({"paramRef": {"selector": {}}}))
+        .remarks
+        .annotations;
+    assert_eq!(json!(found), json!([["p/most", "9, 1"], ["p/who", "web"]]));
+}
+
+#[test]
+fn the_policy_for_children_is_valid_and_says_the_same_as_its_function() {
+    use api::install::{ParentOptions, limits, parent};
+    let options = ParentOptions::default();
+    let mut policy = parent(&options)
+        .into_iter()
+        .find(|object| object["kind"] == "ValidatingAdmissionPolicy")
+        .unwrap();
+    let rules = strategy::of(admission::GROUP, "validatingadmissionpolicies");
+    let mut problems = strategy::Problems::default();
+    rules.default.unwrap()(&mut policy);
+    problems.check(&policy, None, rules.validate.unwrap());
+    assert_eq!(problems.into_causes(), []);
+    let old =
+        json!({"metadata": {"namespace": "shop", "labels": {"env": "test"}}, "spec": {"syncMode": "Pull"}});
+    for change in [
+        json!({"metadata": {"labels": {"node.clusternet.io/zone": "b"}}}),
+        json!({"metadata": {"labels": {"env": "prod"}}}),
+        json!({"metadata": {"labels": null}}),
+        json!({"metadata": {"finalizers": ["f"]}}),
+        json!({"spec": {"syncMode": "Push"}}),
+    ] {
+        for user in ["system:serviceaccount:shop:child", "ann"] {
+            let new = merged(old.clone(), &change);
+            let request = Request {
+                user,
+                ..request("clusters.clusternet.io managedclusters", &old)
+            };
+            let kind = "clusters.clusternet.io/managedclusters";
+            let words = limits::refusal(&options.child_label_prefixes, user, kind, &old, &new);
+            check_refusal(
+                judge_object(&policy["spec"], &json!({}), request, &new).denial,
+                words.unwrap_or_default(),
+            );
+        }
+    }
+}

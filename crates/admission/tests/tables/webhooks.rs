@@ -1,0 +1,126 @@
+//! What is asked of webhooks, and what their answers mean.
+
+use admission::{Verdict, Webhook};
+use serde_json::{Value, json};
+
+use crate::{World, attributes, check_refusal, merged, request};
+
+fn webhook(phase: &str, change: &Value) -> Webhook {
+    let webhook = merged(
+        json!({"name": "a.b.c", "sideEffects": "None", "admissionReviewVersions": ["v1"]}),
+        change,
+    );
+    let configuration = json!({"kind": format!("{phase}WebhookConfiguration"), "webhooks": [webhook]});
+    Webhook::all_of(&configuration).next().unwrap()
+}
+
+fn verdict(webhook: &Webhook, response: &Value) -> Result<Verdict, String> {
+    let attributes = attributes(request("pods", &Value::Null));
+    let question = webhook.question(&attributes.review(0, &Value::Null), "7");
+    let response = merged(json!({"uid": "7", "allowed": true}), response);
+    let answer = merged(question.clone(), &json!({"response": response}));
+    Ok(webhook.verdict(&question, &answer)?.0)
+}
+
+#[test]
+fn an_answer_that_breaks_the_protocol_is_a_failure() {
+    for (phase, version, response, words) in [
+        (
+            "Mutating",
+            "v1",
+            json!({"patch": "W10=", "patchType": "JSONPatch"}),
+            "",
+        ),
+        ("Mutating", "v1", json!(7), "was absent"),
+        (
+            "Mutating",
+            "v1",
+            json!({"uid": "8"}),
+            "expected response.uid=\"7\", got \"8\"",
+        ),
+        ("Mutating", "v1", json!({"allowed": "true"}), "must be a boolean"),
+        (
+            "Mutating",
+            "v1",
+            json!({"patch": "W10="}),
+            "but not response.patchType",
+        ),
+        (
+            "Mutating",
+            "v1",
+            json!({"patch": "W10=", "patchType": "Merge"}),
+            "unsupported",
+        ),
+        (
+            "Mutating",
+            "v1",
+            json!({"patch": "[]", "patchType": "JSONPatch"}),
+            "base64",
+        ),
+        (
+            "Validating",
+            "v1",
+            json!({"patch": "W10="}),
+            "may not return response.patch",
+        ),
+        ("Mutating", "v1beta1", json!({"uid": null, "patch": "W10="}), ""),
+    ] {
+        let webhook = webhook(phase, &json!({"admissionReviewVersions": ["v9", version]}));
+        check_refusal(verdict(&webhook, &response).err(), words);
+    }
+}
+
+#[test]
+fn a_denial_is_never_a_success() {
+    for (status, code, words) in [
+        (
+            json!(null),
+            400,
+            "\"a.b.c\" denied the request without explanation",
+        ),
+        (json!({"code": 200, "message": "no"}), 400, "request: no"),
+        (
+            json!({"code": 403, "reason": "not today"}),
+            403,
+            "request: not today",
+        ),
+        (json!({"code": 99_999, "details": 1}), 400, "without explanation"),
+    ] {
+        let found = verdict(
+            &webhook("Validating", &json!({})),
+            &json!({"allowed": null, "status": status}),
+        );
+        let Ok(Verdict::Denied(error)) = found else {
+            panic!("{found:?}")
+        };
+        assert_eq!(error.code, code);
+        check_refusal(Some(error), words);
+    }
+}
+
+#[test]
+fn a_false_condition_comes_before_a_failed_one() {
+    let (holds, fails) = ("request.name == 'web'", "object.nothing == 1");
+    for (expressions, policy, effects, wanted) in [
+        ([holds, holds], "Fail", "NoneOnDryRun", Ok(true)),
+        ([fails, "false"], "Fail", "None", Ok(false)),
+        ([holds, fails], "Fail", "None", Err(403)),
+        ([holds, fails], "Ignore", "None", Ok(false)),
+        (
+            [holds, "!authorizer.path('/x').check('get').allowed()"],
+            "Ignore",
+            "None",
+            Ok(true),
+        ),
+        ([holds, holds], "Ignore", "Some", Err(400)),
+    ] {
+        let conditions = expressions.map(|expression| json!({"expression": expression}));
+        let change = json!({"matchConditions": conditions, "failurePolicy": policy, "sideEffects": effects});
+        let (webhook, object) = (webhook("Validating", &change), json!({}));
+        let mut attributes = attributes(request("pods", &Value::Null));
+        attributes.options = json!({"dryRun": ["All"]});
+        let found = World::default()
+            .decide(|facts| webhook.wants(&attributes.request, &attributes.review(0, &object), facts));
+        assert_eq!(found.map_err(|error| error.code), wanted, "{change}");
+    }
+}

@@ -1,0 +1,159 @@
+//! The webhooks and policies in force. One that was stored before a request came in counts for that request; nothing
+//! runs in the background, and while none changes a request pays one comparison to know it.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use admission::{Binding, Policy, Request, Webhook};
+use machinery::ApiError;
+use serde_json::Value;
+use smol_str::SmolStr;
+use source::{ListRequest, Object, ObjectSource, Resource, Revision, Write};
+use tokio::sync::Mutex;
+
+use super::webhooks::Hook;
+use crate::error;
+
+/// What was made of the objects of one resource, in the order of their names.
+type Compiled<T> = BTreeMap<(SmolStr, Revision), Arc<T>>;
+
+/// All that is configured at one moment.
+#[derive(Debug, Default)]
+pub(super) struct Configuration {
+    /// So many writes had ended when it was read; `None` before the first reading.
+    writes: Option<u64>,
+    mutating: Compiled<Vec<Hook>>,
+    validating: Compiled<Vec<Hook>>,
+    policies: Compiled<Policy>,
+    bindings: Compiled<Binding>,
+}
+
+impl Configuration {
+    pub(super) fn mutating(&self) -> Vec<&Hook> {
+        self.mutating.values().flat_map(|hooks| hooks.iter()).collect()
+    }
+
+    pub(super) fn validating(&self) -> Vec<&Hook> {
+        self.validating.values().flat_map(|hooks| hooks.iter()).collect()
+    }
+
+    /// The policies that are bound and may match a request, each with its bindings.
+    pub(super) fn policies(&self, request: &Request<'_>) -> Vec<(&Policy, Vec<&Binding>)> {
+        let bindings = self.bindings.values().map(Arc::as_ref);
+        let policies = self.policies.values().map(Arc::as_ref);
+        policies
+            .filter(|policy| !Policy::exempts(request) && policy.matcher.concerns(request))
+            .map(|policy| {
+                (
+                    policy,
+                    Vec::from_iter(bindings.clone().filter(|binding| binding.policy == policy.name)),
+                )
+            })
+            .filter(|(_, bindings)| !bindings.is_empty())
+            .collect()
+    }
+
+    fn concerns(&self, request: &Request<'_>) -> bool {
+        let hooks = self.mutating.values().chain(self.validating.values());
+        let hooks = hooks
+            .flat_map(|hooks| hooks.iter())
+            .map(|hook| &hook.webhook.matcher);
+        hooks
+            .chain(self.policies.values().map(|policy| &policy.matcher))
+            .any(|matcher| matcher.concerns(request))
+    }
+}
+
+/// The configuration, read again after each write to it.
+#[derive(Debug, Default)]
+pub(crate) struct Configured {
+    writes_begun: AtomicU64,
+    writes_ended: AtomicU64,
+    current: RwLock<Arc<Configuration>>,
+    reading: Mutex<()>,
+}
+
+impl Configured {
+    /// Makes any write, and counts those to the configuration. One that is given up midway may still be stored at any
+    /// time, so it never counts as ended, and from then on every request looks whether anything has changed.
+    pub(crate) async fn write(
+        &self,
+        source: &dyn ObjectSource,
+        write: Write,
+    ) -> Result<Arc<Object>, source::Error> {
+        if !write.key.resource.as_str().starts_with(admission::GROUP) {
+            return source.write(write).await;
+        }
+        self.writes_begun.fetch_add(1, Ordering::SeqCst);
+        let outcome = source.write(write).await;
+        self.writes_ended.fetch_add(1, Ordering::SeqCst);
+        outcome
+    }
+
+    /// The configuration, if anything in it may match a request.
+    pub(super) async fn concerning(
+        &self,
+        source: &dyn ObjectSource,
+        request: &Request<'_>,
+    ) -> Result<Option<Arc<Configuration>>, ApiError> {
+        let mut current = self.current();
+        if current.writes != Some(self.writes_begun.load(Ordering::SeqCst)) {
+            current = Box::pin(self.read(source)).await.map_err(error::of_source)?;
+        }
+        Ok(current.concerns(request).then_some(current))
+    }
+
+    fn current(&self) -> Arc<Configuration> {
+        self.current
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    async fn read(&self, source: &dyn ObjectSource) -> Result<Arc<Configuration>, source::Error> {
+        let _alone = self.reading.lock().await;
+        let (old, writes) = (self.current(), self.writes_ended.load(Ordering::SeqCst));
+        let hooks = |configuration: &Value| Webhook::all_of(configuration).map(Hook::new).collect();
+        let new = Arc::new(Configuration {
+            writes: Some(writes),
+            mutating: compile(source, "mutatingwebhookconfigurations", &old.mutating, hooks).await?,
+            validating: compile(source, "validatingwebhookconfigurations", &old.validating, hooks).await?,
+            policies: compile(source, "validatingadmissionpolicies", &old.policies, Policy::new).await?,
+            bindings: compile(
+                source,
+                "validatingadmissionpolicybindings",
+                &old.bindings,
+                Binding::new,
+            )
+            .await?,
+        });
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = new.clone();
+        Ok(new)
+    }
+}
+
+/// What has not changed is kept, with its compiled expressions and its connections.
+async fn compile<T>(
+    source: &dyn ObjectSource,
+    plural: &str,
+    old: &Compiled<T>,
+    make: fn(&Value) -> T,
+) -> Result<Compiled<T>, source::Error> {
+    let request = ListRequest {
+        resource: &Resource::new(admission::GROUP, plural),
+        namespace: None,
+        filter: &|_| true,
+        at: None,
+        after: None,
+        limit: 0,
+    };
+    let stored = source.list(&request).await?.objects;
+    let compiled = stored.iter().map(|object| {
+        let key = (object.key.name.clone(), object.revision);
+        let anew = || Arc::new(make(&serde_json::from_slice(&object.json).unwrap_or_default()));
+        let made = old.get(&key).cloned().unwrap_or_else(anew);
+        (key, made)
+    });
+    Ok(compiled.collect())
+}

@@ -1,0 +1,266 @@
+//! The way of a request through webhooks and policies.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use admission::{Attributes, Endpoint, Matcher, Operation, Remarks, Request, Review};
+use futures::future::join_all;
+use machinery::{ApiError, Gvk};
+use serde_json::{Value, json};
+
+use super::configuration::Configuration;
+use super::facts::Decider;
+use super::webhooks::Hook;
+use crate::handlers::{Call, admit};
+use crate::registry::{Served, Snapshot};
+use crate::{audit, canonical, error};
+
+/// Some clients take no more than 100 headers.
+const WARNINGS_LIMIT: usize = 50;
+
+/// A request at those of its endpoints that were matched so far: it is converted once for each.
+type Reviews<'a> = BTreeMap<usize, Review<'a>>;
+
+/// One phase of one request.
+pub(super) struct Dynamic<'a, 'c> {
+    call: &'a mut Call<'c>,
+    attributes: Attributes<'a>,
+    /// The resource behind each endpoint of the attributes.
+    versions: Vec<&'a Served>,
+    decider: Decider<'a>,
+}
+
+impl<'a, 'c> Dynamic<'a, 'c> {
+    /// `served` is that of the call; the snapshot has its other versions.
+    pub(super) fn new(
+        call: &'a mut Call<'c>,
+        served: &'a Served,
+        snapshot: &'a Snapshot,
+        request: Request<'a>,
+        options: impl Fn(&Call<'_>, Operation) -> Value,
+    ) -> Self {
+        let others = snapshot.all().iter().map(AsRef::as_ref);
+        let others = others.filter(|other: &&Served| {
+            other.storage == served.storage && other.api_version != served.api_version
+        });
+        let all = std::iter::once(served).chain(others);
+        let (versions, endpoints) = all
+            .filter_map(|version| Some((version, endpoint(version, request.subresource)?)))
+            .unzip();
+        Self {
+            attributes: Attributes {
+                request,
+                endpoints,
+                user: json!(call.user),
+                options: options(call, request.operation),
+            },
+            versions,
+            decider: Decider::new(call.server, call.user),
+            call,
+        }
+    }
+
+    /// Calls mutating webhooks one after the other. If any changes the object, the built-in plugins run again, and so
+    /// do the webhooks that ask for it and have not seen every change.
+    pub(super) async fn mutate(
+        mut self,
+        configuration: &Configuration,
+        object: &mut Value,
+    ) -> Result<(), ApiError> {
+        let mut changes = 0;
+        let mut called = Vec::new();
+        for (index, hook) in configuration.mutating().into_iter().enumerate() {
+            if let Some(changed) = self
+                .mutate_by(hook, &format!("round_0_index_{index}"), object)
+                .await?
+            {
+                changes += usize::from(changed);
+                called.push((index, hook, changes));
+            }
+        }
+        if changes == 0 {
+            return Ok(());
+        }
+        let before = object.clone();
+        self.decider
+            .run_mutators(&self.attributes.request, object)
+            .await?;
+        changes += usize::from(*object != before);
+        for (index, hook, seen) in called {
+            if hook.webhook.is_reinvoked && seen < changes {
+                let changed = self
+                    .mutate_by(hook, &format!("round_1_index_{index}"), object)
+                    .await?;
+                changes += usize::from(changed == Some(true));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a webhook has changed the object; `None` if it was not called.
+    async fn mutate_by(
+        &mut self,
+        hook: &Hook,
+        turn: &str,
+        object: &mut Value,
+    ) -> Result<Option<bool>, ApiError> {
+        let (webhook, request) = (&hook.webhook, self.attributes.request);
+        let mut reviews = Reviews::new();
+        let Some(at) = self.matching(&webhook.matcher, object, &mut reviews).await? else {
+            return Ok(None);
+        };
+        let review = &reviews[&at];
+        if !self
+            .decider
+            .decide(|facts| webhook.wants(&request, review, facts))
+            .await?
+        {
+            return Ok(None);
+        }
+        let (patch, remarks) = hook.call(self.call.server, request.operation, review, turn).await;
+        self.take(remarks);
+        let patch = patch?;
+        let patched = webhook.patched(&review.object, &patch)?;
+        drop(reviews);
+        let (configuration, name) = (&webhook.configuration, &webhook.name);
+        let note = json!({"configuration": configuration, "webhook": name, "mutated": patched.is_some()});
+        audit::annotate(
+            &format!("mutation.webhook.admission.k8s.io/{turn}"),
+            &note.to_string(),
+        );
+        let Some(mut patched) = patched else {
+            return Ok(Some(false));
+        };
+        let note = json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});
+        let key = format!("patch.webhook.admission.k8s.io/{turn}");
+        audit::annotate_from(audit::Level::Request, &key, &note.to_string());
+        admit::reread(self.call, self.versions[at], object, &mut patched)?;
+        *object = self.converted(Cow::Owned(patched), at, 0).await?.into_owned();
+        Ok(Some(true))
+    }
+
+    /// Evaluates all policies, and if they agree calls all validating webhooks at once.
+    pub(super) async fn validate(
+        mut self,
+        configuration: &Configuration,
+        object: &'a Value,
+    ) -> Result<(), ApiError> {
+        let (server, request) = (self.call.server, self.attributes.request);
+        let mut reviews = Reviews::new();
+        let mut denial = None;
+        for (policy, bindings) in configuration.policies(&request) {
+            let Some(at) = self.matching(&policy.matcher, object, &mut reviews).await? else {
+                continue;
+            };
+            let judgement = self
+                .decider
+                .decide(|facts| policy.judge(&bindings, &self.attributes, &reviews[&at], facts))
+                .await?;
+            for (binding, action) in &judgement.enforced {
+                super::counts(server).enforced(&policy.name, binding, action);
+            }
+            self.take(judgement.remarks);
+            denial = denial.or(judgement.denial);
+        }
+        denial.map_or(Ok(()), Err)?;
+        let mut wanted = Vec::new();
+        for hook in configuration.validating() {
+            if let Some(at) = self.matching(&hook.webhook.matcher, object, &mut reviews).await?
+                && self
+                    .decider
+                    .decide(|facts| hook.webhook.wants(&request, &reviews[&at], facts))
+                    .await?
+            {
+                wanted.push((hook, at, format!("round_0_index_{}", wanted.len())));
+            }
+        }
+        let calls = Vec::from_iter(
+            wanted
+                .iter()
+                .map(|(hook, at, turn)| hook.call(server, request.operation, &reviews[at], turn)),
+        );
+        let mut outcome = Ok(());
+        for (verdict, remarks) in join_all(calls).await {
+            self.take(remarks);
+            outcome = outcome.and(verdict.map(drop));
+        }
+        outcome
+    }
+
+    /// The endpoint at which a matcher matches, if it does; the review for that is among `reviews` then.
+    async fn matching<'o>(
+        &mut self,
+        matcher: &Matcher,
+        object: &'o Value,
+        reviews: &mut Reviews<'o>,
+    ) -> Result<Option<usize>, ApiError>
+    where
+        'a: 'o,
+    {
+        let found = self
+            .decider
+            .decide(|facts| matcher.matches(&self.attributes, object, facts))
+            .await?;
+        if let Some(at) = found
+            && let Entry::Vacant(place) = reviews.entry(at)
+        {
+            let mut review = self.attributes.review(at, object);
+            review.object = self.converted(review.object, 0, at).await?;
+            review.old = self.converted(review.old, 0, at).await?;
+            place.insert(review);
+        }
+        Ok(found)
+    }
+
+    /// An object of one endpoint as another has it.
+    async fn converted<'o>(
+        &self,
+        object: Cow<'o, Value>,
+        from: usize,
+        to: usize,
+    ) -> Result<Cow<'o, Value>, ApiError> {
+        if object.is_null() || self.attributes.endpoints[from].kind == self.attributes.endpoints[to].kind {
+            return Ok(object);
+        }
+        let (mut object, served) = (object.into_owned(), self.versions[to]);
+        if let Some(view) = served.view() {
+            let converted = view.convert(vec![object], &served.api_version).await;
+            object = converted.map_err(error::of_source)?.pop().unwrap_or_default();
+        } else if let Some(convert) = served.strategy.convert {
+            convert(&mut object, &served.api_version);
+        }
+        strategy::set_field(&mut object, "apiVersion", served.api_version.as_str());
+        canonical::restore(&mut object);
+        Ok(Cow::Owned(object))
+    }
+
+    fn take(&mut self, remarks: Remarks) {
+        for warning in remarks.warnings {
+            // A write that is tried anew hears the same again.
+            if self.call.warnings.len() < WARNINGS_LIMIT && !self.call.warnings.contains(&warning) {
+                self.call.warnings.push(warning);
+            }
+        }
+        for (key, value) in &remarks.annotations {
+            audit::annotate(key, value);
+        }
+    }
+}
+
+/// How a resource serves a subresource, or itself for none; `None` if it does not.
+fn endpoint<'a>(served: &'a Served, subresource: &str) -> Option<Endpoint<'a>> {
+    let mut kind = Gvk::new(&served.api_version, &served.kind);
+    if !subresource.is_empty() {
+        let subresource = served.subresource(subresource)?;
+        kind.kind = subresource.kind.to_string();
+        if let Some((group, version)) = &subresource.group_version {
+            (kind.group, kind.version) = (group.to_string(), version.to_string());
+        }
+    }
+    Some(Endpoint {
+        group: &served.group,
+        version: &served.version,
+        kind,
+    })
+}

@@ -1,0 +1,106 @@
+//! What is counted of webhooks and policies, under Kubernetes' names. Labels are bounded by what is configured.
+
+use std::time::Duration;
+
+use admission::{Operation, Webhook};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::histogram::Histogram;
+
+use crate::metrics::Metrics;
+
+type Labels = Vec<(&'static str, String)>;
+
+/// How a call of a webhook ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ending {
+    Allowed,
+    Denied,
+    FailedOpen,
+    FailedClosed,
+}
+
+/// The metrics of admission.
+#[derive(Debug)]
+pub(super) struct Counts {
+    durations: Family<Labels, Histogram>,
+    rejections: Family<Labels, Counter>,
+    failed_open: Family<Labels, Counter>,
+    enforced: Family<Labels, Counter>,
+}
+
+impl Counts {
+    pub(super) fn register(metrics: &Metrics) -> Self {
+        let counts = Self {
+            durations: Family::new_with_constructor(|| {
+                Histogram::new([0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 25.0])
+            }),
+            rejections: Family::default(),
+            failed_open: Family::default(),
+            enforced: Family::default(),
+        };
+        metrics.register(|registry| {
+            registry.register(
+                "apiserver_validating_admission_policy_check",
+                "Failed validations of policies, by what was done about them",
+                counts.enforced.clone(),
+            );
+            let webhooks = registry.sub_registry_with_prefix("apiserver_admission_webhook");
+            webhooks.register(
+                "admission_duration_seconds",
+                "How long calls took",
+                counts.durations.clone(),
+            );
+            webhooks.register(
+                "rejection_count",
+                "Calls that refused a request",
+                counts.rejections.clone(),
+            );
+            webhooks.register(
+                "fail_open_count",
+                "Calls whose failure was ignored",
+                counts.failed_open.clone(),
+            );
+        });
+        counts
+    }
+
+    pub(super) fn called(&self, webhook: &Webhook, operation: Operation, ending: Ending, took: Duration) {
+        let phase = if webhook.mutates { "admit" } else { "validating" };
+        let with = |more: &[(&'static str, &str)]| {
+            let common = [
+                ("name", webhook.name.as_str()),
+                ("type", phase),
+                ("operation", operation.as_str()),
+            ];
+            labels(&[&common[..], more].concat())
+        };
+        let rejected = matches!(ending, Ending::Denied | Ending::FailedClosed).to_string();
+        self.durations
+            .get_or_create(&with(&[("rejected", &rejected)]))
+            .observe(took.as_secs_f64());
+        let (family, labels) = match ending {
+            Ending::Allowed => return,
+            Ending::Denied => (&self.rejections, with(&[("error_type", "no_error")])),
+            Ending::FailedClosed => (&self.rejections, with(&[("error_type", "calling_webhook_error")])),
+            Ending::FailedOpen => (&self.failed_open, with(&[])),
+        };
+        family.get_or_create(&labels).inc();
+    }
+
+    pub(super) fn enforced(&self, policy: &str, binding: &str, action: &str) {
+        let labels = labels(&[
+            ("policy", policy),
+            ("policy_binding", binding),
+            ("enforcement_action", action),
+        ]);
+        self.enforced.get_or_create(&labels).inc();
+    }
+}
+
+fn labels(pairs: &[(&'static str, &str)]) -> Labels {
+    pairs
+        .iter()
+        .map(|(key, value)| (*key, (*value).to_owned()))
+        .collect()
+}

@@ -1,0 +1,106 @@
+//! The kinds that configure admission control, and the rules about matching that they share.
+
+mod expressions;
+mod policy;
+#[cfg(test)]
+mod tests;
+mod webhooks;
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use crate::formats::path_segment;
+use crate::{Field, Strategy, default_field, default_object, items_mut};
+
+pub(crate) use webhooks::client_config;
+
+/// The lists of rules that webhooks and `MatchResources` have.
+const RULES: [&str; 3] = ["rules", "resourceRules", "excludeResourceRules"];
+
+/// The rules of a resource of this group.
+pub(crate) fn of(plural: &str) -> &'static Strategy {
+    match plural {
+        "mutatingwebhookconfigurations" => &webhooks::MUTATING,
+        "validatingwebhookconfigurations" => &webhooks::VALIDATING,
+        "validatingadmissionpolicies" => &policy::POLICY,
+        "validatingadmissionpolicybindings" => &policy::BINDING,
+        _ => &Strategy::PLAIN,
+    }
+}
+
+/// The defaults of what a webhook and `MatchResources` have in common.
+fn default_matching(matching: &mut Value) {
+    default_object(
+        matching,
+        json!({"matchPolicy": "Equivalent", "namespaceSelector": {}, "objectSelector": {}}),
+    );
+    for list in RULES {
+        items_mut(matching, &[list]).for_each(|rule| default_field(rule, "scope", "*"));
+    }
+}
+
+fn match_policy(of: Field<'_>) {
+    of.at("matchPolicy").one_of(&["Equivalent", "Exact"]);
+}
+
+fn failure_policy(of: Field<'_>) {
+    of.at("failurePolicy").one_of(&["Fail", "Ignore"]);
+}
+
+fn selectors(of: Field<'_>) {
+    of.at("namespaceSelector").label_selector();
+    of.at("objectSelector").label_selector();
+}
+
+/// A `RuleWithOperations`, with or without names.
+fn rule(rule: Field<'_>) {
+    rule.at("resourceNames")
+        .each(|name| {
+            name.is(path_segment);
+        })
+        .unique();
+    patterns(rule.at("operations"), "*", "operations").each(|operation| {
+        operation.one_of(&["*", "CONNECT", "CREATE", "DELETE", "UPDATE"]);
+    });
+    patterns(rule.at("apiGroups"), "*", "API groups");
+    patterns(rule.at("apiVersions"), "*", "API versions").each(|version| {
+        version.required();
+    });
+    resources(rule.at("resources"));
+    rule.at("scope").one_of(&["*", "Cluster", "Namespaced"]);
+}
+
+/// A list that is not empty, and in which the wildcard stands alone.
+fn patterns<'a>(list: Field<'a>, wildcard: &str, what: &str) -> Field<'a> {
+    let is_alone = list.len() == 1 || list.items().all(|item| item.text() != wildcard);
+    list.required().must(
+        is_alone,
+        format_args!("if '{wildcard}' is present, must not specify other {what}"),
+    )
+}
+
+/// No resource follows a wildcard that covers it.
+fn resources(list: Field<'_>) {
+    let mut before = BTreeSet::new();
+    for item in list.items() {
+        let name = item.required().text();
+        if let Some((resource, subresource)) = name.split_once('/') {
+            for wildcard in [format!("{resource}/*"), format!("*/{subresource}")] {
+                item.must(
+                    !before.contains(wildcard.as_str()),
+                    format_args!("if '{wildcard}' is present, must not specify {name}"),
+                );
+            }
+        }
+        before.insert(name);
+    }
+    let plain = list
+        .items()
+        .map(|item| item.text())
+        .filter(|name| !name.is_empty() && !name.contains('/'));
+    patterns(list, "*/*", "resources").must(
+        !before.contains("*") || plain.last() == Some("*"),
+        "if '*' is present, must not specify other resources without subresources",
+    );
+}

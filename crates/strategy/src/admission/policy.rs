@@ -1,0 +1,205 @@
+//! ValidatingAdmissionPolicies and their bindings.
+
+use machinery::jsonpath::JsonPath;
+use serde_json::json;
+
+use super::expressions::{Purpose, Scope};
+use super::{default_matching, failure_policy, match_policy, rule, selectors};
+use crate::formats::{Format, c_identifier, dns_subdomain, dns1035_label, path_segment, qualified_name};
+use crate::{Field, Generation, Strategy, at_mut, default_field, field_mut, set_field};
+
+/// Words that CEL keeps for itself.
+const RESERVED: &str = "as break const continue else false for function if import in let loop namespace null package \
+                        return true var void while";
+
+/// The rules of ValidatingAdmissionPolicies.
+pub(crate) static POLICY: Strategy = Strategy {
+    default: Some(|policy| {
+        if let Some(spec) = field_mut(policy, "spec") {
+            default_field(spec, "failurePolicy", "Fail");
+            spec.get_mut("matchConstraints")
+                .into_iter()
+                .for_each(default_matching);
+        }
+    }),
+    create: Some(|policy| set_field(policy, "status", json!({}))),
+    validate: Some(|policy| policy_spec(policy.at("spec"))),
+    validate_status: Some(|policy| status(policy.at("status"))),
+    status_resets: &["spec", "metadata"],
+    generation: Generation::Spec,
+    unconditional_update: false,
+    ..Strategy::PLAIN
+};
+
+/// The rules of ValidatingAdmissionPolicyBindings.
+pub(crate) static BINDING: Strategy = Strategy {
+    default: Some(|binding| {
+        at_mut(binding, &["spec", "matchResources"])
+            .into_iter()
+            .for_each(default_matching)
+    }),
+    validate: Some(|binding| {
+        binding.at("spec.policyName").required().is(dns_subdomain);
+        binding.at("spec.paramRef").then(param_ref);
+        binding.at("spec.matchResources").then(match_resources);
+        actions(binding.at("spec.validationActions"));
+    }),
+    generation: Generation::Spec,
+    unconditional_update: false,
+    ..Strategy::PLAIN
+};
+
+fn policy_spec(spec: Field<'_>) {
+    failure_policy(spec);
+    spec.at("paramKind").then(param_kind);
+    spec.at("matchConstraints").required().then(|constraints| {
+        match_resources(constraints);
+        constraints.at("resourceRules").required();
+    });
+    let mut scope = Scope::of_policy(spec);
+    scope.match_conditions(spec);
+    spec.at("variables").each(|variable| {
+        let name = variable.at("name");
+        if name.text().trim().is_empty() {
+            name.missing("name is not specified");
+        } else if !c_identifier(name.text()).is_empty() || RESERVED.split(' ').any(|word| word == name.text())
+        {
+            name.invalid("must be a valid CEL identifier");
+        }
+        scope.define(name.text(), variable.at("expression"));
+    });
+    let (validations, annotations) = (spec.at("validations"), spec.at("auditAnnotations"));
+    if validations.is_empty() && annotations.is_empty() {
+        for list in [validations, annotations] {
+            list.missing("validations or auditAnnotations must contain at least one item");
+        }
+    }
+    validations.each(|each| validation(each, &scope));
+    annotations
+        .must(
+            annotations.len() <= 20,
+            "must not have more than 20 auditAnnotations",
+        )
+        .each(|each| audit_annotation(each, &scope))
+        .unique_by("key");
+}
+
+fn match_resources(resources: Field<'_>) {
+    match_policy(resources);
+    selectors(resources);
+    resources.at("resourceRules").each(rule);
+    resources.at("excludeResourceRules").each(rule);
+}
+
+fn param_kind(kind: Field<'_>) {
+    kind.at("apiVersion").required().then(|both| {
+        let (group, version) = both.text().split_once('/').unwrap_or(("", both.text()));
+        if version.contains('/') {
+            return both.invalid(format_args!("unexpected GroupVersion string: {}", both.text()));
+        }
+        for (part, format) in [(group, dns_subdomain as Format), (version, dns1035_label)] {
+            let problems = format(part);
+            both.holding(&part.into())
+                .must(part.is_empty() || problems.is_empty(), problems.join(","));
+        }
+        both.must(!version.is_empty(), "version must be specified");
+    });
+    kind.at("kind").required().then(|kind| {
+        let problems = dns1035_label(&kind.text().to_lowercase()).join(",");
+        kind.must(
+            problems.is_empty(),
+            format_args!("may have mixed case, but should otherwise match: {problems}"),
+        );
+    });
+}
+
+fn validation(validation: Field<'_>, scope: &Scope) {
+    let is_said = |text: &Field<'_>| {
+        let is_blank = text.text().trim().is_empty();
+        text.must(text.is_empty() || !is_blank, "must be non-empty if specified");
+        !is_blank
+    };
+    scope.check(
+        validation.at("expression"),
+        Purpose::Condition,
+        "expression is not specified",
+    );
+    if let Some(expression) = validation.get("messageExpression").filter(is_said) {
+        scope.check(expression, Purpose::Message, "");
+    }
+    if let Some(message) = validation.get("message").filter(is_said) {
+        message.must(
+            !message.text().trim().contains(['\n', '\r']),
+            "must not contain line breaks",
+        );
+    }
+    validation
+        .at("reason")
+        .one_of(&["Forbidden", "Invalid", "RequestEntityTooLarge"]);
+}
+
+fn audit_annotation(annotation: Field<'_>, scope: &Scope) {
+    const LONGEST: usize = 5 * 1_024;
+    let key = annotation.at("key").or_empty();
+    match annotation.root().at("metadata.name").text() {
+        "" => key.invalid("requires metadata.name be non-empty"),
+        policy => {
+            key.with_text(&format!("{policy}/{}", key.text()), qualified_name);
+        }
+    }
+    let value = annotation.at("valueExpression");
+    if value.text().trim().len() > LONGEST {
+        value.missing(&format!("must not exceed {LONGEST} bytes in length"));
+    } else {
+        scope.check(value, Purpose::Annotation, "valueExpression is not specified");
+    }
+}
+
+fn status(status: Field<'_>) {
+    status.at("typeChecking.expressionWarnings").each(|warning| {
+        warning.at("warning").required();
+        let reference = warning.at("fieldRef");
+        match reference.text().trim() {
+            "" => reference.missing(""),
+            path => {
+                if let Err(error) = JsonPath::parse(path) {
+                    reference.invalid(format_args!("invalid JSONPath: {error}"));
+                }
+            }
+        }
+    });
+    status.at("conditions").conditions();
+}
+
+fn param_ref(reference: Field<'_>) {
+    const EXCLUSIVE: &str = "name and selector are mutually exclusive";
+    let name = reference.at("name").optional().is(path_segment);
+    let selector = reference.at("selector").label_selector();
+    match (name.is_set(), selector.is_set()) {
+        (true, true) => {
+            name.forbidden(EXCLUSIVE);
+            selector.forbidden(EXCLUSIVE);
+        }
+        (false, false) => reference.missing("one of name or selector must be specified"),
+        _ => {}
+    }
+    reference
+        .at("parameterNotFoundAction")
+        .required()
+        .one_of(&["Deny", "Allow"]);
+}
+
+fn actions(actions: Field<'_>) {
+    let has = |action: &str| actions.list().iter().any(|listed| listed == action);
+    actions
+        .required_as("at least one validation action is required")
+        .each(|action| {
+            action.one_of(&["Audit", "Deny", "Warn"]);
+        })
+        .unique()
+        .must(
+            !(has("Deny") && has("Warn")),
+            "must not contain both Deny and Warn (repeating the same validation failure information in the API \
+             response and headers serves no purpose)",
+        );
+}

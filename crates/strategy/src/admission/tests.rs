@@ -1,0 +1,79 @@
+//! What the random requests of the differential suite do not come upon: expressions, URLs and wildcards.
+
+use serde_json::{Value, json};
+
+use super::policy::POLICY;
+use super::{client_config, resources};
+use crate::tests::refusals;
+
+#[test]
+fn an_expression_sees_what_is_declared_and_gives_what_is_wanted() {
+    let rule = json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]});
+    let valid = json!({"metadata": {"name": "p"}, "spec": {
+        "matchConstraints": {"resourceRules": [rule]},
+        "matchConditions": [{"name": "c", "expression": "true"}],
+        "variables": [{"name": "first", "expression": "1"}, {"name": "names", "expression": "[request.name]"}],
+        "validations": [{"expression": "true", "messageExpression": "''"}],
+        "auditAnnotations": [{"key": "k", "valueExpression": "null"}],
+    }});
+    let reason = "authorizer.requestResource.check('get').reason()";
+    for (list, field, expression, is_valid) in [
+        ("validations", "expression", "object.a.b in variables.names", true),
+        ("validations", "expression", "variables.names[0] > 1", false),
+        ("validations", "expression", "variables.first", false),
+        ("validations", "expression", "params == null", false),
+        ("validations", "expression", "request.nothing == ''", false),
+        (
+            "validations",
+            "expression",
+            "authorizer.check('get').allowed()",
+            false,
+        ),
+        ("validations", "messageExpression", reason, false),
+        ("auditAnnotations", "valueExpression", reason, true),
+        ("auditAnnotations", "valueExpression", "1", false),
+        ("variables", "expression", "variables.names", false),
+        ("matchConditions", "expression", "variables.first == 1", false),
+    ] {
+        let mut policy = valid.clone();
+        policy["spec"][list][0][field] = expression.into();
+        let wanted = (!is_valid).then(|| format!("Invalid spec.{list}[0].{field}"));
+        assert_eq!(
+            refusals(POLICY.validate.unwrap(), &policy, None),
+            wanted.unwrap_or_default(),
+            "{expression}"
+        );
+    }
+}
+
+#[test]
+fn a_url_is_https_a_host_and_a_path() {
+    for (url, wanted) in [
+        ("https://[::1]/a%20b", ""),
+        ("http://a:80", "Invalid url"),
+        ("https:///a", "Invalid url"),
+        ("https://ann@a?b#c", "Invalid url, Invalid url, Invalid url"),
+        ("https://a:b", "Required url"),
+        ("https://a/%", "Required url"),
+    ] {
+        assert_eq!(
+            refusals(client_config, &json!({"url": url}), None),
+            wanted,
+            "{url}"
+        );
+    }
+}
+
+#[test]
+fn no_resource_follows_a_wildcard_that_covers_it() {
+    for (list, is_valid) in [
+        ("* pods/log", true),
+        ("* pods", false),
+        ("pods/* pods/log", false),
+        ("*/log pods/log", false),
+        ("pods */*", false),
+    ] {
+        let found = refusals(resources, &Value::from_iter(list.split(' ')), None);
+        assert_eq!(found.is_empty(), is_valid, "{list}");
+    }
+}

@@ -1,0 +1,203 @@
+//! MutatingWebhookConfigurations and ValidatingWebhookConfigurations.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::expressions::Scope;
+use super::{default_matching, failure_policy, match_policy, rule, selectors};
+use crate::formats::{dns_subdomain, dns1035_label};
+use crate::{Field, Generation, Strategy, at_mut, default_field, default_object, items_mut};
+
+/// The rules of ValidatingWebhookConfigurations.
+pub(crate) static VALIDATING: Strategy = Strategy {
+    default: Some(|object| items_mut(object, &["webhooks"]).for_each(default_webhook)),
+    ..CONFIGURATION
+};
+
+/// The rules of MutatingWebhookConfigurations.
+pub(crate) static MUTATING: Strategy = Strategy {
+    default: Some(|object| {
+        for webhook in items_mut(object, &["webhooks"]) {
+            default_webhook(webhook);
+            default_field(webhook, "reinvocationPolicy", "Never");
+        }
+    }),
+    ..CONFIGURATION
+};
+
+const CONFIGURATION: Strategy = Strategy {
+    validate: Some(|object| {
+        object.at("webhooks").each(webhook).unique_by("name");
+    }),
+    generation: Generation::Content,
+    unconditional_update: false,
+    ..Strategy::PLAIN
+};
+
+fn default_webhook(webhook: &mut Value) {
+    default_matching(webhook);
+    default_object(webhook, json!({"failurePolicy": "Fail", "timeoutSeconds": 10}));
+    if let Some(service) = at_mut(webhook, &["clientConfig", "service"]) {
+        default_field(service, "port", 443);
+    }
+}
+
+fn webhook(webhook: Field<'_>) {
+    webhook.at("name").required().then(|name| {
+        let problems = dns_subdomain(name.text());
+        name.must(problems.is_empty(), problems.join(",")).must(
+            !problems.is_empty() || name.text().split('.').count() >= 3,
+            "should be a domain with at least three segments separated by dots",
+        );
+    });
+    webhook.at("rules").each(rule);
+    failure_policy(webhook);
+    match_policy(webhook);
+    let effects = webhook.at("sideEffects").one_of(&["None", "NoneOnDryRun"]);
+    if !effects.is_set() {
+        effects.missing("must specify one of None, NoneOnDryRun");
+    }
+    let timeout = webhook.at("timeoutSeconds");
+    timeout.must(
+        matches!(timeout.int(), Some(1..=30)),
+        "the timeout value must be between 1 and 30 seconds",
+    );
+    selectors(webhook);
+    webhook.at("reinvocationPolicy").one_of(&["IfNeeded", "Never"]);
+    client_config(webhook.at("clientConfig"));
+    Scope::default().match_conditions(webhook);
+    webhook
+        .at("admissionReviewVersions")
+        .required_as("must specify one of v1, v1beta1")
+        .then(review_versions);
+}
+
+fn review_versions(versions: Field<'_>) {
+    let mut seen = BTreeSet::new();
+    for version in versions.items() {
+        if seen.insert(version.text()) {
+            version.is(dns1035_label);
+        } else {
+            version.invalid("duplicate version");
+        }
+    }
+    versions.must(
+        seen.contains("v1") || seen.contains("v1beta1"),
+        "must include at least one of v1, v1beta1",
+    );
+}
+
+/// A `WebhookClientConfig`.
+pub(crate) fn client_config(config: Field<'_>) {
+    match (config.get("url"), config.get("service")) {
+        (Some(given), None) => url(given),
+        (None, Some(service)) => {
+            service.at("name").required();
+            service.at("namespace").required();
+            let port = service.at("port");
+            port.must(
+                matches!(port.int(), Some(1..=65_535)),
+                "port is not valid: must be between 1 and 65535, inclusive",
+            );
+            service.at("path").optional().then(path);
+        }
+        _ => config.missing("exactly one of url or service is required"),
+    }
+}
+
+fn url(url: Field<'_>) {
+    const FORM: &str = "; desired format: https://host[/path]";
+    let (rest, fragment) = url.text().split_once('#').unwrap_or((url.text(), ""));
+    let (address, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let has_scheme = address
+        .split_once(':')
+        .filter(|(scheme, _)| !scheme.contains('/'));
+    let (scheme, rest) = has_scheme.unwrap_or(("", address));
+    let authority = rest
+        .strip_prefix("//")
+        .and_then(|rest| rest.split('/').next())
+        .unwrap_or_default();
+    let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
+    let port = host
+        .rsplit_once(':')
+        .filter(|_| !host.ends_with(']'))
+        .unwrap_or_default()
+        .1;
+    let is_scheme = scheme.starts_with(|c: char| c.is_ascii_alphabetic())
+        && scheme
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c));
+    let is_escape = |after: &str| after.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    let faults = [
+        (
+            url.text().contains(|c: char| c.is_ascii_control()),
+            "invalid control character in URL",
+        ),
+        (has_scheme.is_some() && !is_scheme, "missing protocol scheme"),
+        (
+            !port.bytes().all(|byte| byte.is_ascii_digit()),
+            "invalid port after host",
+        ),
+        (
+            host.contains([' ', '\\', '^', '`', '{', '|', '}']),
+            "invalid character in host name",
+        ),
+        (!address.split('%').skip(1).all(is_escape), "invalid URL escape"),
+    ];
+    if let Some((_, fault)) = faults.iter().find(|(found, _)| *found) {
+        return url.missing(&format!(
+            "url must be a valid URL: parse {}: {fault}{FORM}",
+            url.value
+        ));
+    }
+    for (holds, part, why, form) in [
+        (
+            scheme.eq_ignore_ascii_case("https"),
+            scheme,
+            "'https' is the only allowed URL scheme",
+            FORM,
+        ),
+        (!host.is_empty(), host, "host must be specified", FORM),
+        (
+            host == authority,
+            user,
+            "user information is not permitted in the URL",
+            "",
+        ),
+        (
+            fragment.is_empty(),
+            fragment,
+            "fragments are not permitted in the URL",
+            "",
+        ),
+        (
+            query.is_empty(),
+            query,
+            "query parameters are not permitted in the URL",
+            "",
+        ),
+    ] {
+        url.holding(&part.into()).must(holds, format_args!("{why}{form}"));
+    }
+}
+
+fn path(path: Field<'_>) {
+    // The first character is taken for the slash, whatever it is.
+    let mut characters = path.text().chars();
+    let is_absolute = characters.next() == Some('/');
+    path.must(is_absolute, "must start with a '/'");
+    let rest = characters.as_str();
+    if is_absolute && rest.is_empty() {
+        return;
+    }
+    for (index, segment) in rest.strip_suffix('/').unwrap_or(rest).split('/').enumerate() {
+        if segment.is_empty() {
+            path.invalid(format_args!("segment[{index}] may not be empty"));
+            continue;
+        }
+        for problem in dns_subdomain(segment) {
+            path.invalid(format_args!("segment[{index}]: {problem}"));
+        }
+    }
+}
