@@ -49,7 +49,8 @@ impl Cluster {
     /// The lines in which the programs tell that the server lacks something, denies them a right or finds invalid what
     /// they write.
     pub fn refusals(&self) -> Vec<String> {
-        const SIGNS: [&str; 4] = [
+        const SIGNS: [&str; 5] = [
+            "bookmark expired",
             "\\\" cannot ",
             "is invalid",
             "could not find the requested resource",

@@ -231,7 +231,7 @@ fn helm_installs_upgrades_and_rolls_back() {
             )
         };
         let shows = |wanted: &str| {
-            let fields = "{..data.greeting} {..status.readyReplicas} {..percent}";
+            let fields = "{.items[*].data.greeting} {.items[*].status.readyReplicas} {.items[*].percent}";
             prints(
                 &kubectl,
                 &format!("-n {name} get configmaps,deployments,coupons -o 'jsonpath={fields}'"),

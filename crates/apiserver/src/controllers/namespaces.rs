@@ -23,6 +23,9 @@ use crate::server::ApiServer;
 /// The finalizer in `spec.finalizers` that is ours.
 const FINALIZER: &str = "kubernetes";
 
+/// These go before all else, so that none runs without its network policies (KEP-5080).
+const PODS: &str = "pods";
+
 /// How long an aggregated API server has for one resource of one namespace, before it is asked again.
 const BACKEND_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -93,7 +96,11 @@ impl Namespaces {
             return Ok(Next::Done);
         }
         let mut left = self.empty(name).await?;
-        let failures = self.empty_aggregated(name, &mut left).await;
+        let failures = if left.contains_key(PODS) {
+            Failures::default()
+        } else {
+            self.empty_aggregated(name, &mut left).await
+        };
         if left.is_empty() && failures.discovery.is_empty() && failures.deletion.is_empty() {
             self.finalize(namespace, name).await?;
             return Ok(Next::Done);
@@ -122,7 +129,7 @@ impl Namespaces {
             .filter(|served| served.namespaced && served.allows("list") && served.allows("delete"))
             .map(|served| &served.storage)
             .collect();
-        resources.sort();
+        resources.sort_by_key(|resource| (resource.as_str() != PODS, *resource));
         resources.dedup();
         let mut left = BTreeMap::new();
         for resource in resources {
@@ -145,6 +152,9 @@ impl Namespaces {
                     .iter()
                     .map(|object| serde_json::from_slice(&object.json).unwrap_or_default());
                 left.insert(served.qualified(), count(objects));
+                if resource.as_str() == PODS {
+                    break;
+                }
             }
         }
         Ok(left)

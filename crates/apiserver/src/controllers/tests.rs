@@ -217,6 +217,56 @@ async fn dependents_go_after_their_owner() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_circle_of_owners_does_not_wait_for_itself() {
+    for length in 1..=3 {
+        let world = world().await;
+        let mut last = world.config_map("default", "link-0", json!({})).await;
+        for index in 1..length {
+            last = world
+                .config_map("default", &format!("link-{index}"), owned_by(&last, true))
+                .await;
+        }
+        let first = format!("{MAPS}/link-0");
+        world
+            .api
+            .merge(&first, &json!({"metadata": owned_by(&last, true)}))
+            .await
+            .unwrap();
+        world
+            .api
+            .delete(&first, &json!({"propagationPolicy": "Foreground"}))
+            .await
+            .unwrap();
+        world
+            .until("all are gone", async |world| {
+                !world.api.get(MAPS).await.unwrap().to_string().contains("link-")
+            })
+            .await;
+        world.end().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dependents_are_orphaned_though_the_collector_has_not_heard_of_them() {
+    let world = world().await;
+    world.shutdown.cancel();
+    world.tasks.wait().await;
+    let owner = world.config_map("default", "owner", json!({})).await;
+    world.config_map("default", "child", owned_by(&owner, true)).await;
+    world
+        .api
+        .delete(&format!("{MAPS}/owner"), &json!({"propagationPolicy": "Orphan"}))
+        .await
+        .unwrap();
+    let ignorant = garbage::Garbage::new(&world.server, world.api.clone());
+    let key = Key::new(&Resource::from("configmaps"), "default", "owner");
+    ignorant.look(&key, &mut Vec::new()).await.unwrap();
+    assert_eq!(world.find("configmaps", "default", "owner").await, None);
+    let child = world.find("configmaps", "default", "child").await.unwrap();
+    assert_eq!(child["metadata"]["ownerReferences"], Value::Null);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_foreground_deletion_waits_for_its_dependents() {
     let world = world().await;
     let owner = world.config_map("default", "owner", json!({})).await;

@@ -250,7 +250,7 @@ impl Shadow {
                 if outsider {
                     self.watch(call, &options).await
                 } else {
-                    Ok(self.silent_watch(call, &options))
+                    self.silent_watch(call, &options)
                 }
             }
             // A template has no status of its own.

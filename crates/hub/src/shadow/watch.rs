@@ -42,19 +42,23 @@ struct Watching {
 }
 
 impl Shadow {
-    pub(super) async fn watch(
-        &self,
-        call: &Call<'_>,
-        asked: &ListOptions,
-    ) -> Result<Response<Body>, ApiError> {
-        let writer = Writer {
+    fn writer(&self, call: &Call<'_>, asked: &ListOptions) -> Result<Writer, ApiError> {
+        Ok(Writer {
             resource: call.resource().clone(),
             kind: call.kind.clone(),
             accepted: call.accepted,
             include: call.include()?,
             bookmarks: asked.bookmarks,
             env: self.env.clone(),
-        };
+        })
+    }
+
+    pub(super) async fn watch(
+        &self,
+        call: &Call<'_>,
+        asked: &ListOptions,
+    ) -> Result<Response<Body>, ApiError> {
+        let writer = self.writer(call, asked)?;
         let mut waiting = VecDeque::new();
         let mut from = asked.revision.clone();
         if asked.initial == Some(true) {
@@ -97,8 +101,15 @@ impl Shadow {
         Ok(streamed(call.accepted, Body::from_stream(frames)))
     }
 
-    /// A watch that sees nothing.
-    pub(super) fn silent_watch(&self, call: &Call<'_>, asked: &ListOptions) -> Response<Body> {
+    /// A watch that sees nothing. A streaming list is told that this was all: its informer waits for that.
+    pub(super) fn silent_watch(
+        &self,
+        call: &Call<'_>,
+        asked: &ListOptions,
+    ) -> Result<Response<Body>, ApiError> {
+        let writer = self.writer(call, asked)?;
+        let streams = asked.initial == Some(true) && asked.bookmarks;
+        let end = stream::iter(streams.then(|| Ok(writer.bookmark("1", true))));
         let (shutdown, timeout) = (self.shutdown.clone(), timeout(asked));
         let nothing = stream::once(async move {
             tokio::select! {
@@ -108,7 +119,10 @@ impl Shadow {
             }
             Ok::<_, BoxError>(Bytes::new())
         });
-        streamed(call.accepted, Body::from_stream(nothing))
+        Ok(streamed(
+            call.accepted,
+            Body::from_stream(futures::StreamExt::chain(end, nothing)),
+        ))
     }
 }
 

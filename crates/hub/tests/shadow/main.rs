@@ -746,6 +746,24 @@ async fn lists_select_and_come_as_tables() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_garbage_collector_of_the_parent_is_told_that_its_streaming_list_is_complete() {
+    let fixture = Fixture::start().await;
+    fixture.create(DEPLOYMENTS, &deployment("unseen")).await;
+    let query = "watch=1&sendInitialEvents=1&allowWatchBookmarks=1&resourceVersionMatch=NotOlderThan";
+    let request = Request::get(format!("{SHADOW}/deployments?{query}"))
+        .body(Body::empty())
+        .unwrap();
+    let caller = Caller::User(UserInfo::new("system:kube-controller-manager", &[]));
+    let mut body = fixture.server.handle(request, caller).await.into_body();
+    let frame = tokio::time::timeout(Duration::from_secs(5), body.frame()).await;
+    let event: Value = serde_json::from_slice(frame.unwrap().unwrap().unwrap().data_ref().unwrap()).unwrap();
+    assert_eq!(
+        event["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"],
+        "true"
+    );
+}
+
+#[tokio::test]
 async fn watches_show_changes_of_their_kind_only() {
     let fixture = Fixture::start().await;
     fixture.create(DEPLOYMENTS, &deployment("old")).await;

@@ -36,9 +36,9 @@ impl Graph {
                 self.owners.insert(key.clone(), owners);
                 wanted.push(key.clone());
             }
-            // An owner that waits may have lost its last dependent.
-            wanted.extend(old.iter().filter_map(|owner| self.deleting.get(owner).cloned()));
         }
+        // An owner that waits may have lost the last dependent that blocks it.
+        wanted.extend(old.iter().filter_map(|owner| self.deleting.get(owner).cloned()));
         if object.head.deleting {
             self.deleting.insert(object.head.uid().into(), key.clone());
             wanted.push(key.clone());
@@ -93,6 +93,17 @@ impl Graph {
             .get(uid)
             .map(|keys| keys.iter().cloned().collect())
             .unwrap_or_default()
+    }
+
+    /// The owners of an object that are being deleted, and theirs in turn.
+    pub(super) fn deleting_above(&self, key: &Key) -> BTreeSet<Key> {
+        let (mut found, mut open) = (BTreeSet::new(), vec![key]);
+        while let Some(key) = open.pop() {
+            let owners = self.owners.get(key).into_iter().flatten();
+            let deleting = owners.filter_map(|uid| self.deleting.get(uid));
+            open.extend(deleting.filter(|owner| found.insert((*owner).clone())));
+        }
+        found
     }
 
     /// Whether an object is known to have been deleted.

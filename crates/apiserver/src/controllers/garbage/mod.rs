@@ -1,9 +1,11 @@
 //! Garbage collection by owner references: background, foreground (`foregroundDeletion`, `blockOwnerDeletion`) and
-//! orphaning. The graph says what to look at; whether an owner is there is always asked of the source itself.
+//! orphaning. The graph says what to look at; whether an owner is there, and that no dependent is left,
+//! is always asked of the source itself.
 
 mod graph;
 mod plan;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -11,7 +13,7 @@ use futures::future::BoxFuture;
 use machinery::meta::{self, OwnerReference};
 use machinery::{ApiError, Gvk};
 use serde_json::{Value, json};
-use source::{Key, ObjectSource};
+use source::{Key, ListRequest, ObjectSource};
 
 use super::feed::Notice;
 use super::local::{Local, only, path};
@@ -82,10 +84,10 @@ impl Garbage {
         let place = path(served, &key.namespace, &key.name);
         if meta::is_deleting(&object) {
             if meta::has_finalizer(&object, ORPHAN) {
-                return self.orphan(&object, &place, &snapshot).await;
+                return self.orphan(key, &object, &place, &snapshot).await;
             }
             if meta::has_finalizer(&object, FOREGROUND) {
-                return self.release(&object, &place, wanted).await;
+                return self.release(key, &object, &place, wanted).await;
             }
             return Ok(Next::Done);
         }
@@ -161,10 +163,36 @@ impl Garbage {
         })
     }
 
+    /// All that name an owner, also those of which the graph has not heard yet: it follows each resource by itself.
+    async fn search_dependents(&self, owner: &Key, uid: &str) -> Result<Vec<Key>, ApiError> {
+        let snapshot = self.registry.snapshot();
+        let resources: BTreeSet<_> = snapshot.all().iter().map(|served| &served.storage).collect();
+        let mut found = Vec::new();
+        for resource in resources {
+            let request = ListRequest {
+                resource,
+                namespace: Some(owner.namespace.as_str()).filter(|namespace| !namespace.is_empty()),
+                filter: &|object| object.head.owners().any(|named| named == uid),
+                at: None,
+                after: None,
+                limit: 0,
+            };
+            let page = self.source.list(&request).await.map_err(error::of_source)?;
+            found.extend(page.objects.iter().map(|object| object.key.clone()));
+        }
+        Ok(found)
+    }
+
     /// Makes all dependents forget an object, then lets it go.
-    async fn orphan(&self, object: &Value, place: &str, snapshot: &Snapshot) -> Result<Next, ApiError> {
+    async fn orphan(
+        &self,
+        owner: &Key,
+        object: &Value,
+        place: &str,
+        snapshot: &Snapshot,
+    ) -> Result<Next, ApiError> {
         let uid = meta::uid(object).to_owned();
-        for key in self.graph(|graph| graph.dependents_of(&uid)) {
+        for key in self.search_dependents(owner, &uid).await? {
             let Some(dependent) = self.read(&key).await? else {
                 continue;
             };
@@ -191,25 +219,51 @@ impl Garbage {
     }
 
     /// Lets an object go once no dependent that blocks it is left; sees to its dependents before.
-    async fn release(&self, object: &Value, place: &str, wanted: &mut Vec<Key>) -> Result<Next, ApiError> {
-        let uid = meta::uid(object).to_owned();
-        let mut blocked = false;
-        for key in self.graph(|graph| graph.dependents_of(&uid)) {
-            let Some(dependent) = self.read(&key).await? else {
-                continue;
-            };
-            let blocks = dependent["metadata"]["ownerReferences"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .any(|owner| owner["uid"] == uid.as_str() && owner["blockOwnerDeletion"] == true);
-            blocked |= blocks;
-            wanted.push(key);
-        }
-        if blocked {
+    async fn release(
+        &self,
+        owner: &Key,
+        object: &Value,
+        place: &str,
+        wanted: &mut Vec<Key>,
+    ) -> Result<Next, ApiError> {
+        let uid = meta::uid(object);
+        let known = self.graph(|graph| graph.dependents_of(uid));
+        if self.any_blocks(owner, uid, known, wanted).await? {
             return Ok(Next::Done);
         }
+        let all = self.search_dependents(owner, uid).await?;
+        if self.any_blocks(owner, uid, all, wanted).await? {
+            return Ok(Next::Retry);
+        }
         self.drop_finalizer(object, place, FOREGROUND).await
+    }
+
+    /// Whether one of some dependents holds its owner back; pushes those that are not being deleted yet.
+    async fn any_blocks(
+        &self,
+        owner: &Key,
+        uid: &str,
+        dependents: Vec<Key>,
+        wanted: &mut Vec<Key>,
+    ) -> Result<bool, ApiError> {
+        // In a circle each would wait for the next.
+        let above = self.graph(|graph| graph.deleting_above(owner));
+        let blocks = |json: &[u8]| {
+            let dependent: Value = serde_json::from_slice(json).unwrap_or_default();
+            let mut references = dependent["metadata"]["ownerReferences"]
+                .as_array()
+                .into_iter()
+                .flatten();
+            references.any(|reference| reference["uid"] == uid && reference["blockOwnerDeletion"] == true)
+        };
+        let mut blocked = false;
+        for key in dependents.into_iter().filter(|key| !above.contains(key)) {
+            if let Some(dependent) = self.source.get(&key).await.map_err(error::of_source)? {
+                blocked = blocked || blocks(&dependent.json);
+                wanted.extend((!dependent.head.deleting).then_some(key));
+            }
+        }
+        Ok(blocked)
     }
 
     async fn drop_finalizer(&self, object: &Value, place: &str, finalizer: &str) -> Result<Next, ApiError> {
