@@ -42,6 +42,10 @@ impl Discovery {
     }
 
     fn priority(&self, group: &str, version: &str) -> Priority {
+        // Clients take the first resource of a name, and a computed group may mirror the names of all others.
+        if self.handlers.iter().any(|handler| handler.group() == group) {
+            return Priority { group: 1, version: 1 };
+        }
         self.registration(group, version)
             .map_or_else(|| local::priority(group, version), |one| one.priority)
     }

@@ -1,3 +1,4 @@
+# Its group sorts behind "shadow", which has coupons too: `kubectl get coupons` must find these.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {name: coupons.shop.example.com}
