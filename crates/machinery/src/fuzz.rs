@@ -183,7 +183,6 @@ pub fn fuzz_apply(bytes: &[u8]) {
         api_version: "v1",
         subresource: "",
         reset: &reset,
-        only: &[],
         others: &[],
         empty: &Value::Null,
         now: Timestamp::UNIX_EPOCH,

@@ -67,7 +67,6 @@ fn does_as_kubernetes_did() {
                 api_version: "x.io/v1",
                 subresource,
                 reset: &reset,
-                only: &[],
                 others: &[],
                 empty: &Value::Null,
                 now: Timestamp::from_second(1_700_000_000).expect("a time"),

@@ -182,7 +182,6 @@ async fn write_status(server: &ApiServer, stored: &Object, definition: Value) ->
         api_version: &served.api_version,
         subresource: "status",
         reset: &FieldSet::default(),
-        only: &[],
         others: &[],
         empty: &Value::Null,
         now: server.env().now(),

@@ -11,14 +11,6 @@ use super::{Call, Part, update};
 use crate::canonical;
 use crate::registry::{SchemaRef, Served};
 
-/// What a pod's `resize` changes.
-const RESIZED: &[&[&str]] = &[
-    &["spec", "containers", "*", "resources"],
-    &["spec", "containers", "*", "resizePolicy"],
-    &["spec", "initContainers", "*", "resources"],
-    &["spec", "initContainers", "*", "resizePolicy"],
-];
-
 /// Notes that what differs from before is the writer's.
 pub(super) fn track(call: &Call<'_>, part: Part, old: Option<&Value>, new: &mut Value) {
     let live = match old {
@@ -70,11 +62,6 @@ fn as_writer<T>(call: &Call<'_>, part: Part, live: &Value, write: impl FnOnce(Wr
         api_version: &served.api_version,
         subresource: &call.info.subresource,
         reset: &reset,
-        only: match part {
-            Part::EphemeralContainers => &[&["spec", "ephemeralContainers"]],
-            Part::Resize => RESIZED,
-            Part::Main | Part::Status | Part::Finalize | Part::Approval => &[],
-        },
         others: &others.collect::<Vec<_>>(),
         empty: &Value::Null,
         now: call.server.env().now(),

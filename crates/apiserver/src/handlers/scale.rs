@@ -77,7 +77,6 @@ fn wanted(
         api_version: VERSION,
         subresource: "scale",
         reset: &FieldSet::default(),
-        only: &[],
         others: &[],
         empty: &managers::empty(VERSION, KIND),
         now: call.server.env().now(),

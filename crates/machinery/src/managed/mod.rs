@@ -52,8 +52,6 @@ pub struct Writer<'a> {
     pub subresource: &'a str,
     /// Fields that this request cannot change.
     pub reset: &'a FieldSet,
-    /// If any, the only fields that it can change, as [`FieldSet::keep_within`] takes them.
-    pub only: &'a [&'a [&'a str]],
     /// The kind's other versions. What is managed under one that is not listed is read as if of the request's.
     pub others: &'a [Version<'a>],
     /// An object of the kind in which nothing is set; null if that has no fields at all.
@@ -108,12 +106,6 @@ impl<'a> Version<'a> {
 }
 
 impl<'a> Writer<'a> {
-    fn confine(&self, set: &mut FieldSet) {
-        if !self.only.is_empty() {
-            set.keep_within(self.only);
-        }
-    }
-
     /// The version in which what is managed under an `apiVersion` is read.
     fn version(&self, api_version: &str) -> Version<'a> {
         let other = self.others.iter().find(|other| other.api_version == api_version);
@@ -306,10 +298,7 @@ fn take_over(
     force: bool,
     writer: &Writer<'_>,
 ) -> Result<Comparison, ApplyError> {
-    let mut own = writer.version(writer.api_version).compare(live, new);
-    for set in [&mut own.added, &mut own.modified, &mut own.removed] {
-        writer.confine(set);
-    }
+    let own = writer.version(writer.api_version).compare(live, new);
     let mut elsewhere = BTreeMap::new();
     let mut conflicts = Vec::new();
     for (manager, managed) in managers.iter_mut().filter(|(manager, _)| Some(*manager) != but) {
@@ -426,8 +415,8 @@ fn apply_once(
         writer.subresource,
     );
     let last = managers.get(&manager).cloned();
-    let mut set = walk::field_set(config, of).recursive_difference(writer.reset);
-    writer.confine(&mut set);
+    let set = walk::field_set(config, of).recursive_difference(writer.reset);
+
     managers.insert(
         manager.clone(),
         Managed {

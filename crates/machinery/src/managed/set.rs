@@ -143,24 +143,6 @@ impl FieldSet {
         }
     }
 
-    /// Keeps what lies on or below some paths of field names, in which `*` stands for any step.
-    pub fn keep_within(&mut self, paths: &[&[&str]]) {
-        if paths.iter().any(|path| path.is_empty()) {
-            return;
-        }
-        let beyond = |step: &PathElement| -> Vec<&[&str]> {
-            let taking = paths
-                .iter()
-                .filter(|path| path[0] == "*" || *step == PathElement::field(path[0]));
-            taking.map(|path| &path[1..]).collect()
-        };
-        self.members.retain(|step| !beyond(step).is_empty());
-        self.children.retain(|step, below| {
-            below.keep_within(&beyond(step));
-            !below.is_empty()
-        });
-    }
-
     /// Every member, at each level first the members that end there.
     pub fn paths(&self) -> Vec<Vec<PathElement>> {
         let mut paths = Vec::new();
