@@ -17,3 +17,10 @@
 - kinds: [pods]
   signatures: ["code 500 here 422: value", "code 500 here 422: value supported values", "code * here 422: FieldValueInvalid target.name"]
   reason: A Binding that names no possible node is refused with 422; Kubernetes answers 500, or binds the pod to that name.
+- signatures: ["field lacking: .metadata.deletion*"]
+  sent: 'Apply *"deletion*'
+  reason: No new object is being deleted; Kubernetes drops the fields that say so from a create, but not from an apply.
+- signatures: ["code 500 here 400: map does not contain declared merge key*"]
+  reason: A strategic merge patch that lacks a merge key is the client's fault, 400; Kubernetes answers 500.
+- signatures: ["code 500 here *: unable to find api field in struct*"]
+  reason: A strategic merge patch merges maps inside embedded JSON; Kubernetes answers 500.

@@ -57,6 +57,14 @@ pub(crate) fn draft_as(api_version: &str, kind: &str, object: &Value, head: Head
     }
 }
 
+/// Where what follows `apiVersion` and `kind` begins, in JSON that [`draft`] wrote.
+pub(crate) fn metadata_offset(served: &Served, json: &[u8]) -> Option<usize> {
+    let offset = r#"{"apiVersion":"","kind":"","#.len() + served.api_version.len() + served.kind.len();
+    json.get(offset..)?
+        .starts_with(b"\"metadata\":")
+        .then_some(offset)
+}
+
 fn write_field(json: &mut Vec<u8>, key: &str, value: &Value) {
     json.push(b',');
     serde_json::to_writer(&mut *json, key).expect("a string can be written to memory");
@@ -158,7 +166,12 @@ pub(crate) fn in_version<'a>(served: &Served, object: &'a Object) -> Cow<'a, [u8
         }
     }
     match parse(served, json) {
-        Ok(value) => Cow::Owned(value.to_string().into_bytes()),
+        Ok(value) => {
+            let Draft { json, splice, .. } =
+                draft_as(&served.api_version, &served.kind, &value, Head::default());
+            let revision = value["metadata"]["resourceVersion"].as_str().unwrap_or_default();
+            Cow::Owned([&json[..splice], revision.as_bytes(), &json[splice..]].concat())
+        }
         Err(_) => Cow::Borrowed(json),
     }
 }

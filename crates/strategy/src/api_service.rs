@@ -29,6 +29,7 @@ pub(crate) static API_SERVICE: Strategy = Strategy {
                 .one_of(&["True", "False", "Unknown"]);
         }
     }),
+    status_keeps: crate::Kept::Fields(&["annotations", "finalizers", "labels", "ownerReferences"]),
     status_resets: &["spec", "metadata"],
     unconditional_update: false,
     ..Strategy::PLAIN

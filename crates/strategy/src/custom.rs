@@ -7,7 +7,7 @@ use crate::{Field, Generation, Strategy};
 /// The rules of every custom resource.
 pub static CUSTOM: Strategy = Strategy {
     warn: Some(warn_of_finalizers),
-    status_resets: &["spec", "metadata"],
+    status_keeps: crate::Kept::All,
     generation: Generation::Content,
     unconditional_update: false,
     ..Strategy::PLAIN

@@ -12,6 +12,7 @@ const SHARED: Strategy = Strategy {
             condition.at("type").required();
         }
     }),
+    status_keeps: crate::Kept::All,
     status_resets: &["spec", "metadata"],
     generation: Generation::Spec,
     ..Strategy::PLAIN

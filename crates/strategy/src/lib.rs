@@ -78,6 +78,26 @@ pub enum Dependents {
     None,
 }
 
+/// What of `metadata` a write to a subresource cannot change.
+#[derive(Debug, Clone, Copy)]
+pub enum Kept {
+    /// These fields.
+    Fields(&'static [&'static str]),
+    /// Everything but `managedFields`.
+    All,
+}
+
+impl Kept {
+    /// What most kinds keep that keep anything.
+    pub const USUAL: Self = Self::Fields(&[
+        "annotations",
+        "deletionTimestamp",
+        "finalizers",
+        "labels",
+        "ownerReferences",
+    ]);
+}
+
 /// The rules of a kind.
 #[derive(Debug)]
 pub struct Strategy {
@@ -104,7 +124,9 @@ pub struct Strategy {
     pub warn_status: Option<Rule>,
     /// Whether a new object keeps the status that it is sent with.
     pub create_keeps_status: bool,
-    /// What a write to `status` neither changes nor comes to manage: `spec`, and `metadata` or fields of it.
+    /// What of `metadata` a write to `status` leaves as it was.
+    pub status_keeps: Kept,
+    /// The fields that a write to `status` does not come to manage.
     pub status_resets: &'static [&'static str],
     /// The seconds that an object has to end in, given those that a delete asks for.
     pub grace_period: Option<fn(&Value, Option<i64>) -> i64>,
@@ -138,6 +160,7 @@ impl Strategy {
         warn: None,
         warn_status: None,
         create_keeps_status: false,
+        status_keeps: Kept::Fields(&[]),
         status_resets: &["spec"],
         grace_period: None,
         permanent: None,

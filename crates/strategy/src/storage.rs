@@ -126,6 +126,7 @@ pub(crate) static ATTACHMENT: Strategy = Strategy {
         attachment.at("status.attachError.message").max_length(1_024);
         attachment.at("status.detachError.message").max_length(1_024);
     }),
+    status_keeps: crate::Kept::USUAL,
     status_resets: &["spec", "metadata"],
     unconditional_update: false,
     returns_deleted: true,

@@ -39,8 +39,8 @@ pub(crate) struct Deliberate {
     signatures: Vec<String>,
     /// What the real server must have said, if that matters.
     real: Option<String>,
-    /// What a request so far must look like, if that matters.
-    sent: Option<String>,
+    /// What a request so far must look like, if that matters. Such a difference in an object ends its sequence.
+    pub(crate) sent: Option<String>,
     pub(crate) reason: String,
 }
 

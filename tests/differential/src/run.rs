@@ -142,7 +142,11 @@ impl Suite {
             generator.observe(&step, &real);
             steps.push(step.clone());
             let (faults, excused) = self.judge.compare(kind, &steps, &real, &ours);
-            parted = real.is_success() != ours.is_success() || real.is_success() && !faults.is_empty();
+            let lasts = !faults.is_empty()
+                || excused
+                    .iter()
+                    .any(|entry| self.judge.deliberate[*entry].sent.is_some());
+            parted = real.is_success() != ours.is_success() || real.is_success() && lasts;
             exchanges.push(Exchange {
                 step,
                 real,

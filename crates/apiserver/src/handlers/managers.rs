@@ -45,9 +45,22 @@ pub(super) fn empty(api_version: &str, kind: &str) -> Value {
     empty
 }
 
+/// Fields that a request on a part of an object does not come to manage.
+fn reset_fields(served: &Served, part: Part) -> &'static [&'static str] {
+    match part {
+        Part::Main if served.storage.as_str() == "certificates.k8s.io/certificatesigningrequests" => {
+            &["spec", "status"]
+        }
+        Part::Main | Part::Finalize if served.has_status => &["status"],
+        Part::Main | Part::Finalize | Part::EphemeralContainers | Part::Resize => &[],
+        Part::Status => served.strategy.status_resets,
+        Part::Approval => &["spec", "status.certificate"],
+    }
+}
+
 fn as_writer<T>(call: &Call<'_>, part: Part, live: &Value, write: impl FnOnce(Writer<'_>) -> T) -> T {
     let served = &call.served;
-    let (reset, nothing) = (update::reset_fields(served, part), FieldSet::default());
+    let (reset, nothing) = (FieldSet::of(reset_fields(served, part)), FieldSet::default());
     let others = other_versions(call, live);
     let others = others.iter().map(|other| Version {
         api_version: &other.api_version,

@@ -104,7 +104,9 @@ pub(super) async fn list(
     let served = call.served.clone();
     match (call.accepted.form, call.accepted.encoding) {
         (Form::Object, Encoding::Json) => {
-            let items = objects.into_iter().map(move |object| json_of(&served, &object));
+            let items = objects
+                .into_iter()
+                .map(move |object| item_fields(&served, &object));
             Ok(stitch(
                 call,
                 &call.served.api_version,
@@ -114,7 +116,7 @@ pub(super) async fn list(
             ))
         }
         (Form::Metadata, Encoding::Json) if !call.accepted.beta => {
-            let items = objects.into_iter().map(|object| metadata(&object));
+            let items = objects.into_iter().map(|object| metadata(&object).slice(1..));
             Ok(stitch(
                 call,
                 "meta.k8s.io/v1",
@@ -167,7 +169,7 @@ fn list_tree(call: &Call<'_>, objects: &[Arc<Object>], meta: &ListMeta) -> Resul
     Ok(list)
 }
 
-/// Writes a list around items that are JSON already.
+/// Writes a list around items that are JSON already, each without its opening brace.
 fn stitch(
     call: &Call<'_>,
     api_version: &str,
@@ -175,13 +177,28 @@ fn stitch(
     meta: &ListMeta,
     items: impl Iterator<Item = Bytes> + Send + 'static,
 ) -> Response<Body> {
-    let meta = meta.to_value();
+    let mut meta = meta.to_value();
+    if call.served.custom.is_some() && call.accepted.form == Form::Object {
+        strategy::default_field(&mut meta, "continue", "");
+    }
     let head = format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{meta},"items":["#);
-    let items = items.flat_map(|item| [Bytes::from_static(b","), item]).skip(1);
+    let items = items
+        .enumerate()
+        .flat_map(|(index, item)| [Bytes::from(if index == 0 { "{" } else { ",{" }), item]);
     let parts = std::iter::once(Bytes::from(head))
         .chain(items)
         .chain([Bytes::from_static(b"]}\n")]);
     respond::parts(Encoding::Json.content_type(), parts, call.headers)
+}
+
+/// A stored object as an item of a list, after its opening brace. Those of built-in kinds do not say their kind.
+fn item_fields(served: &Served, object: &Object) -> Bytes {
+    let json = json_of(served, object);
+    let start = served
+        .custom
+        .is_none()
+        .then(|| object::metadata_offset(served, &json));
+    json.slice(start.flatten().unwrap_or(1)..)
 }
 
 /// A stored object in JSON.

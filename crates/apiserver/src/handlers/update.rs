@@ -1,12 +1,12 @@
 //! Changing objects: the way that replacing, patching and scaling share.
 
 use std::borrow::Cow;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use machinery::ApiError;
-use machinery::managed::FieldSet;
+
 use serde_json::{Value, json};
 use source::{Change, Error, Expect, Object, Write};
 
@@ -15,8 +15,8 @@ use super::{Call, Part, STRICT, admit, managers, metadata, unknowns};
 use crate::body::Body;
 use crate::registry::Served;
 use crate::{addresses, canonical, error, object};
-use strategy::Problems;
 use strategy::{Generation, pod_parts};
+use strategy::{Kept, Problems};
 
 /// How often a change is made anew on the newest version.
 const ATTEMPTS: u32 = 16;
@@ -266,19 +266,8 @@ pub(super) fn prepare(
             }
         }
         Part::Status => {
-            let taken = |new: &mut Value, field: &str| new.get_mut(field).map(Value::take);
-            let (status, metadata) = (taken(new, "status"), taken(new, "metadata"));
-            let mut metadata = metadata.unwrap_or_default();
-            let resets = served.strategy.status_resets;
-            if served.custom.is_none() && !resets.contains(&"metadata") {
-                for field in resets.iter().filter_map(|path| path.strip_prefix("metadata.")) {
-                    copy(&mut metadata, &old["metadata"], field);
-                }
-            } else {
-                let managers = taken(&mut metadata, "managedFields");
-                metadata = fields_but(&old["metadata"], &["managedFields"]);
-                set_or_remove(&mut metadata, "managedFields", managers);
-            }
+            let status = new.get_mut("status").map(Value::take);
+            let metadata = take_metadata(new, old, served.strategy.status_keeps);
             *new = fields_but(old, &["status", "metadata"]);
             set_or_remove(new, "metadata", Some(metadata));
             set_or_remove(new, "status", status);
@@ -293,13 +282,13 @@ pub(super) fn prepare(
         }
         Part::Approval => strategy::certificates::prepare_approval(new, old, now),
         Part::EphemeralContainers | Part::Resize => {
-            let managers = new["metadata"].get("managedFields").cloned();
+            let metadata = take_metadata(new, old, Kept::USUAL);
             *new = if part == Part::Resize {
                 pod_parts::with_resources(new, old)
             } else {
                 pod_parts::with_ephemeral(new, old)
             };
-            set_or_remove(&mut new["metadata"], "managedFields", managers);
+            set_or_remove(new, "metadata", Some(metadata));
         }
     }
     let mut problems = Problems::default();
@@ -331,6 +320,28 @@ pub(super) fn prepare(
         }
     }
     problems
+}
+
+/// Takes out the metadata that was sent to a subresource, with what that cannot change as it was.
+fn take_metadata(new: &mut Value, old: &Value, kept: Kept) -> Value {
+    let mut sent = new.get_mut("metadata").map(Value::take).unwrap_or_default();
+    match kept {
+        Kept::Fields(fields) => {
+            for field in fields {
+                copy(&mut sent, &old["metadata"], field);
+            }
+            sent
+        }
+        Kept::All => {
+            let mut metadata = fields_but(&old["metadata"], &["managedFields"]);
+            set_or_remove(
+                &mut metadata,
+                "managedFields",
+                sent.get_mut("managedFields").map(Value::take),
+            );
+            metadata
+        }
+    }
 }
 
 fn content_differs(served: &Served, new: &Value, old: &Value) -> bool {
@@ -445,20 +456,6 @@ pub(super) fn unfit(served: &Served) -> String {
         served.version,
         kind = served.kind
     )
-}
-
-/// Fields that a request on a part of an object cannot change.
-pub(super) fn reset_fields(served: &Served, part: Part) -> Cow<'static, FieldSet> {
-    static NONE: LazyLock<FieldSet> = LazyLock::new(FieldSet::default);
-    static STATUS: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of(&["status"]));
-    Cow::Borrowed(match part {
-        Part::Main if served.has_status => &*STATUS,
-        Part::Main => &NONE,
-
-        Part::Status => return Cow::Owned(FieldSet::of(served.strategy.status_resets)),
-        Part::Finalize | Part::EphemeralContainers | Part::Resize => &STATUS,
-        Part::Approval => return Cow::Owned(FieldSet::of(&["spec", "status.certificate"])),
-    })
 }
 
 /// An object in the version in which it is stored.

@@ -25,7 +25,7 @@ pub(crate) static CLAIM: Strategy = Strategy {
     update_status: Some(|claim, old, _| allocation::prepare(claim, old)),
     validate: Some(validate),
     validate_status: Some(allocation::validate),
-    status_resets: &["spec", "metadata"],
+    status_keeps: crate::Kept::USUAL,
     ..SHARED
 };
 

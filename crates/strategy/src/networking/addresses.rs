@@ -17,6 +17,7 @@ pub(crate) static IP_ADDRESS: Strategy = Strategy {
 
 /// The rules of ServiceCIDRs.
 pub(crate) static SERVICE_CIDR: Strategy = Strategy {
+    status_keeps: crate::Kept::USUAL,
     validate: Some(validate_cidrs),
     validate_update: Some(keep_cidrs),
     create_keeps_status: true,

@@ -37,6 +37,7 @@ pub(crate) static POD: Strategy = Strategy {
     validate_status: Some(status::validate),
     warn: Some(warnings::pod),
     warn_status: Some(warnings::status),
+    status_keeps: crate::Kept::Fields(&["deletionTimestamp", "ownerReferences"]),
     status_resets: &["spec", "metadata.deletionTimestamp", "metadata.ownerReferences"],
     grace_period: Some(grace_period),
     generation: Generation::Spec,
