@@ -135,7 +135,7 @@ pub fn fuzz_cel(bytes: &[u8]) {
             variables: &["self"],
             optional: &["oldSelf"],
         };
-        ignore(program.problem(&scope, "bool").ok_or(()));
+        ignore(program.compile(&scope));
         program.mentions("oldSelf");
     }
 }

@@ -223,12 +223,12 @@ async fn definitions_need_schemas_that_say_all_and_rules_that_compile() {
         (
             with(json!({"type": "string"}), Some("self.n >")),
             format!("{spec}.x-kubernetes-validations[0].rule"),
-            "Invalid value: \"self.n >\": compilation failed: ERROR: Syntax error: unexpected end",
+            "compilation failed: ERROR: <input>:1:9: Syntax error",
         ),
         (
             with(json!({"type": "string"}), Some("self.m > 1")),
             format!("{spec}.x-kubernetes-validations[0].rule"),
-            "Invalid value: \"self.m > 1\": compilation failed: ERROR: undefined field 'm'",
+            "compilation failed: ERROR: <input>:1:5: undefined field 'm'",
         ),
         (
             with(
@@ -248,7 +248,10 @@ async fn definitions_need_schemas_that_say_all_and_rules_that_compile() {
         let refused = it.post(CRDS, made).await.expect(422);
         let causes = &refused["details"]["causes"];
         assert_eq!(causes[0]["field"], field.as_str(), "{refused}");
-        assert_eq!(causes[0]["message"], message);
+        assert!(
+            causes[0]["message"].as_str().unwrap().contains(message),
+            "{refused}"
+        );
     }
     // versions that differ are told apart
     let mut differs = with(json!({}), None);

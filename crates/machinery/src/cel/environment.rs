@@ -12,7 +12,7 @@ use super::{CelError, Program, eval};
 use crate::schema::Schema;
 
 /// What asking the authorizer costs: an expression can afford it twice.
-const CHECK_COST: usize = 350_000;
+const CHECK_COST: u64 = 350_000;
 
 /// What is known of a variable before it has a value.
 #[derive(Debug, Clone, Copy)]
@@ -128,7 +128,7 @@ impl<'a> Environment<'a> {
             "serviceAccount" | "path" | "group" | "resource" | "subresource" | "namespace" | "name"
             | "fieldSelector" | "labelSelector" => Some(question()),
             "check" => {
-                meter.step(CHECK_COST)?;
+                meter.charge(CHECK_COST)?;
                 let answer = (self.authorize)(&question().into_json()).ok_or(CelError::Pending)?;
                 Some(Val::of(answer, None))
             }

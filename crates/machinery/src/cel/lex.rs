@@ -1,157 +1,159 @@
 //! Tokens of an expression.
 
-use serde_json::Value;
-
-use super::CelError;
+use super::ast::{Issue, Literal};
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Token {
-    Literal(Value),
-    Ident(String),
+pub(super) enum Token<'a> {
+    Literal(Literal),
+    /// Digits, whose sign is not known yet.
+    Whole(u64),
+    Ident(&'a str),
     /// An operator or bracket.
     Sign(&'static str),
+    End,
 }
 
-const SIGNS: [&str; 25] = [
+const SIGNS: [&str; 24] = [
     "&&", "||", "==", "!=", "<=", ">=", "<", ">", "!", "+", "-", "*", "/", "%", "?", ":", "(", ")", "[", "]",
-    "{", "}", ",", ".", ";",
+    "{", "}", ",", ".",
 ];
 
-fn syntax<T>(text: impl Into<String>) -> Result<T, CelError> {
-    Err(CelError::Syntax(text.into()))
-}
+/// A token, and the text behind it.
+type Read<'a> = Option<(Token<'a>, &'a str)>;
 
-pub(super) fn tokens(text: &str) -> Result<Vec<Token>, CelError> {
+/// Each token with its place; the last is [`Token::End`].
+pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, Issue> {
     let mut tokens = Vec::new();
-    let mut rest = text;
-    loop {
-        rest = rest.trim_start();
-        if let Some(comment) = rest.strip_prefix("//") {
-            rest = comment.split_once('\n').map_or("", |(_, rest)| rest);
+    let mut rest = text.trim_start();
+    while !rest.is_empty() {
+        let at = text.len() - rest.len();
+        if rest.starts_with("//") {
+            rest = rest.split_once('\n').map_or("", |(_, rest)| rest.trim_start());
             continue;
         }
-        let Some(first) = rest.chars().next() else {
-            return Ok(tokens);
-        };
-        if let Some((token, after)) = string(rest)? {
-            tokens.push(token);
-            rest = after;
-        } else if first.is_ascii_digit()
-            || (first == '.' && rest[1..].starts_with(|c: char| c.is_ascii_digit()))
-        {
-            let (token, after) = number(rest)?;
-            tokens.push(token);
-            rest = after;
-        } else if first == '_' || first.is_ascii_alphabetic() {
-            let end = rest
-                .find(|c: char| c != '_' && !c.is_ascii_alphanumeric())
-                .unwrap_or(rest.len());
-            tokens.push(match &rest[..end] {
-                "true" => Token::Literal(Value::Bool(true)),
-                "false" => Token::Literal(Value::Bool(false)),
-                "null" => Token::Literal(Value::Null),
-                word => Token::Ident(word.to_owned()),
-            });
-            rest = &rest[end..];
-        } else if let Some(sign) = SIGNS.into_iter().find(|sign| rest.starts_with(sign)) {
-            tokens.push(Token::Sign(sign));
-            rest = &rest[sign.len()..];
-        } else {
-            return syntax(format!("token recognition error at: '{first}'"));
-        }
+        let unknown = || Issue::syntax(at, format_args!("token recognition error at: '{rest:.2}'"));
+        let (token, after) = token(rest).ok_or_else(unknown)?;
+        tokens.push((at, token));
+        rest = after.trim_start();
     }
+    tokens.push((text.len(), Token::End));
+    Ok(tokens)
 }
 
-fn number(text: &str) -> Result<(Token, &str), CelError> {
-    if let Some(hex) = text.strip_prefix("0x") {
-        let end = hex.find(|c: char| !c.is_ascii_hexdigit()).unwrap_or(hex.len());
-        return match i64::from_str_radix(&hex[..end], 16) {
-            Ok(number) => Ok((Token::Literal(Value::from(number)), &hex[end..])),
-            Err(_) => syntax(format!("bad number {text}")),
-        };
-    }
-    let digits = |from: usize| from + text[from..].bytes().take_while(u8::is_ascii_digit).count();
-    let mut end = digits(0);
-    let mut float = false;
-    if text[end..].starts_with('.') && text[end + 1..].starts_with(|c: char| c.is_ascii_digit()) {
-        float = true;
-        end = digits(end + 1);
-    }
-    if text[end..].starts_with(['e', 'E']) {
-        let sign = usize::from(text[end + 1..].starts_with(['+', '-']));
-        let after = digits(end + 1 + sign);
-        if after > end + 1 + sign {
-            float = true;
-            end = after;
-        }
-    }
-    let literal = if float {
-        text[..end].parse::<f64>().ok().map(Value::from)
-    } else {
-        text[..end].parse::<i64>().ok().map(Value::from)
-    };
-    let rest = text[end..].strip_prefix(['u', 'U']).unwrap_or(&text[end..]);
-    match literal {
-        Some(literal) => Ok((Token::Literal(literal), rest)),
-        None => syntax(format!("bad number {}", &text[..end])),
-    }
+fn span(text: &str, of: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|c| !of(c)).unwrap_or(text.len()))
 }
 
-/// A quoted text, raw or not, in one or three quotes of either kind.
-fn string(text: &str) -> Result<Option<(Token, &str)>, CelError> {
-    let (raw, body) = match text.strip_prefix(['r', 'R']) {
-        Some(body) if body.starts_with(['"', '\'']) => (true, body),
-        Some(_) | None => (false, text),
+fn token(text: &str) -> Read<'_> {
+    if text
+        .strip_prefix('.')
+        .unwrap_or(text)
+        .starts_with(|c: char| c.is_ascii_digit())
+    {
+        return number(text);
+    }
+    let (word, rest) = span(text, |c| c == '_' || c.is_ascii_alphanumeric());
+    if rest.starts_with(['"', '\''])
+        && ["", "r", "b", "br"]
+            .iter()
+            .any(|prefix| prefix.eq_ignore_ascii_case(word))
+    {
+        return quoted(word, rest);
+    }
+    let token = match word {
+        "" => {
+            return SIGNS
+                .into_iter()
+                .find_map(|sign| Some((Token::Sign(sign), text.strip_prefix(sign)?)));
+        }
+        "true" | "false" => Token::Literal(Literal::Bool(word == "true")),
+        "null" => Token::Literal(Literal::Null),
+        "in" => Token::Sign("in"),
+        _ => Token::Ident(word),
     };
-    let Some(quote) = ["\"\"\"", "'''", "\"", "'"]
+    Some((token, rest))
+}
+
+fn number(text: &str) -> Read<'_> {
+    /// What is behind one or more digits.
+    fn behind_digits(text: &str) -> Option<&str> {
+        let (digits, rest) = span(text, |c| c.is_ascii_digit());
+        (!digits.is_empty()).then_some(rest)
+    }
+    let (radix, body) = text.strip_prefix("0x").map_or((10, text), |hex| (16, hex));
+    let (digits, rest) = span(body, |c| c.is_digit(radix));
+    let fraction = rest.strip_prefix('.').and_then(behind_digits);
+    let exponent = fraction.unwrap_or(rest).strip_prefix(['e', 'E']);
+    let exponent = exponent.and_then(|rest| behind_digits(rest.strip_prefix(['+', '-']).unwrap_or(rest)));
+    if let Some(rest) = exponent.or(fraction) {
+        let float: f64 = text[..text.len() - rest.len()].parse().ok()?;
+        return float
+            .is_finite()
+            .then_some((Token::Literal(Literal::Double(float)), rest));
+    }
+    let whole = u64::from_str_radix(digits, radix).ok()?;
+    Some(match rest.strip_prefix(['u', 'U']) {
+        Some(rest) => (Token::Literal(Literal::Uint(whole)), rest),
+        None => (Token::Whole(whole), rest),
+    })
+}
+
+/// A string or bytes, raw or not as the prefix says, in one or three quotes of either kind.
+fn quoted<'a>(prefix: &str, text: &'a str) -> Read<'a> {
+    let (is_bytes, is_raw) = (prefix.contains(['b', 'B']), prefix.contains(['r', 'R']));
+    let quote = ["\"\"\"", "'''", "\"", "'"]
         .into_iter()
-        .find(|quote| body.starts_with(quote))
-    else {
-        return Ok(None);
-    };
-    let mut out = String::new();
-    let mut rest = &body[quote.len()..];
-    loop {
-        if let Some(after) = rest.strip_prefix(quote) {
-            return Ok(Some((Token::Literal(Value::String(out)), after)));
-        }
-        let mut chars = rest.chars();
-        match chars.next() {
-            None => return syntax("unterminated text"),
-            Some('\\') if !raw => {
-                let escape = chars.next();
-                rest = chars.as_str();
-                match escape {
-                    Some('n') => out.push('\n'),
-                    Some('r') => out.push('\r'),
-                    Some('t') => out.push('\t'),
-                    Some('a') => out.push('\u{7}'),
-                    Some('b') => out.push('\u{8}'),
-                    Some('f') => out.push('\u{c}'),
-                    Some('v') => out.push('\u{b}'),
-                    Some(c @ ('\\' | '"' | '\'' | '`' | '?')) => out.push(c),
-                    Some(kind @ ('x' | 'X' | 'u' | 'U')) => {
-                        let length = match kind {
-                            'u' => 4,
-                            'U' => 8,
-                            _ => 2,
-                        };
-                        let code = rest
-                            .get(..length)
-                            .and_then(|hex| u32::from_str_radix(hex, 16).ok());
-                        match code.and_then(char::from_u32) {
-                            Some(c) => out.push(c),
-                            None => return syntax("bad escape in a text"),
-                        }
-                        rest = &rest[length..];
-                    }
-                    Some(_) | None => return syntax("bad escape in a text"),
-                }
-            }
-            Some(c) => {
-                out.push(c);
-                rest = chars.as_str();
+        .find(|quote| text.starts_with(quote))?;
+    let (mut out, mut rest) = (Vec::new(), &text[quote.len()..]);
+    while !rest.starts_with(quote) {
+        let mut c = rest
+            .chars()
+            .next()
+            .filter(|c| quote.len() == 3 || !matches!(c, '\n' | '\r'))?;
+        rest = &rest[c.len_utf8()..];
+        if c == '\\' && !is_raw {
+            (c, rest) = escaped(rest)?;
+            if is_bytes {
+                out.push(u8::try_from(c).ok()?);
+                continue;
             }
         }
+        out.extend(c.encode_utf8(&mut [0; 4]).bytes());
     }
+    let literal = if is_bytes {
+        Literal::Bytes(out)
+    } else {
+        Literal::Text(String::from_utf8(out).ok()?)
+    };
+    Some((Token::Literal(literal), &rest[quote.len()..]))
+}
+
+/// The letters that stand for control characters behind a backslash.
+pub(super) const ESCAPES: [(char, char); 7] = [
+    ('a', '\u{7}'),
+    ('b', '\u{8}'),
+    ('f', '\u{c}'),
+    ('n', '\n'),
+    ('r', '\r'),
+    ('t', '\t'),
+    ('v', '\u{b}'),
+];
+
+/// What the text behind a backslash stands for.
+fn escaped(text: &str) -> Option<(char, &str)> {
+    let (digits, radix) = match text.chars().next()? {
+        'x' | 'X' => (1..3, 16),
+        'u' => (1..5, 16),
+        'U' => (1..9, 16),
+        '0'..='3' => (0..3, 8),
+        itself @ ('\\' | '"' | '\'' | '`' | '?') => return Some((itself, &text[1..])),
+        letter => {
+            return ESCAPES
+                .into_iter()
+                .find(|(known, _)| *known == letter)
+                .map(|(_, c)| (c, &text[1..]));
+        }
+    };
+    let code = u32::from_str_radix(text.get(digits.clone())?, radix).ok()?;
+    Some((char::from_u32(code)?, &text[digits.end..]))
 }

@@ -1,4 +1,5 @@
-//! What evaluating may cost: steps, which stand for time and memory, and the size of texts.
+//! What evaluating may take. Two things are counted: the cost in Kubernetes' units (see `prices`), and the work that is
+//! done here, which bounds time and memory where a price does not, as for lists that hold each other many times.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -7,16 +8,42 @@ use super::CelError;
 use super::value::Val;
 use crate::schema::Pattern;
 
-/// How many steps one evaluation may take.
-const MAX_STEPS: usize = 1_000_000;
-/// How many steps all evaluations for one object may take together.
-const MAX_STEPS_IN_ALL: usize = 10 * MAX_STEPS;
+/// The work of one step, which may make a value. Only to look at one is 1.
+const STEP: u64 = 8;
+/// What one evaluation may take.
+const EACH: Allowance = Allowance::of(1_000_000);
+/// What all evaluations for one object may take together.
+const IN_ALL: Allowance = Allowance::of(10_000_000);
 /// The longest text that an expression may make, in bytes.
 const MAX_TEXT: usize = 4 << 20;
 /// What compiling a pattern costs that only the data know, in steps.
 const COMPILING: usize = 5_000;
 /// How many such patterns are kept.
 const MAX_PATTERNS: usize = 32;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Allowance {
+    cost: u64,
+    work: u64,
+}
+
+impl Allowance {
+    const NONE: Self = Self::of(0);
+
+    const fn of(cost: u64) -> Self {
+        Self {
+            cost,
+            work: cost * STEP,
+        }
+    }
+
+    fn less(self, cost: u64, work: u64) -> Option<Self> {
+        Some(Self {
+            cost: self.cost.checked_sub(cost)?,
+            work: self.work.checked_sub(work)?,
+        })
+    }
+}
 
 /// A pattern, or what is wrong with it.
 type Compiled = Result<Arc<Pattern>, String>;
@@ -27,14 +54,14 @@ pub(super) type Patterns = BTreeMap<String, OnceLock<Compiled>>;
 /// What the evaluations for one object may still cost together, and the patterns they have in common.
 #[derive(Debug)]
 pub struct Budget {
-    left: usize,
+    left: Allowance,
     patterns: BTreeMap<String, Compiled>,
 }
 
 impl Default for Budget {
     fn default() -> Self {
         Self {
-            left: MAX_STEPS_IN_ALL,
+            left: IN_ALL,
             patterns: BTreeMap::new(),
         }
     }
@@ -43,13 +70,13 @@ impl Default for Budget {
 impl Budget {
     /// Whether nothing is left of it. An evaluation that takes too long takes all of it.
     pub fn is_spent(&self) -> bool {
-        self.left == 0
+        self.left == Allowance::NONE
     }
 }
 
 /// What one evaluation may still cost.
 pub(super) struct Meter<'b> {
-    left: usize,
+    left: Allowance,
     budget: &'b mut Budget,
     stated: &'b Patterns,
 }
@@ -57,7 +84,7 @@ pub(super) struct Meter<'b> {
 impl<'b> Meter<'b> {
     pub(super) fn new(budget: &'b mut Budget, stated: &'b Patterns) -> Self {
         Self {
-            left: MAX_STEPS,
+            left: EACH,
             budget,
             stated,
         }
@@ -65,11 +92,39 @@ impl<'b> Meter<'b> {
 
     /// How many steps are left.
     pub(super) fn left(&self) -> usize {
-        self.left.min(self.budget.left)
+        (self.left.work.min(self.budget.left.work) / STEP) as usize
     }
 
-    pub(super) fn step(&mut self, cost: usize) -> Result<(), CelError> {
-        match (self.left.checked_sub(cost), self.budget.left.checked_sub(cost)) {
+    /// Pays a price.
+    pub(super) fn charge(&mut self, cost: u64) -> Result<(), CelError> {
+        self.take(cost, 0)
+    }
+
+    pub(super) fn step(&mut self, steps: usize) -> Result<(), CelError> {
+        self.take(0, (steps as u64).saturating_mul(STEP))
+    }
+
+    /// Counts that a value, or an error, was come by: bytes are decoded each time.
+    pub(super) fn touch(&mut self, value: Option<&Val<'_>>) -> Result<(), CelError> {
+        let decoded = if let Some(Val::Bytes(bytes)) = value {
+            bytes.len() / 8
+        } else {
+            0
+        };
+        if value.is_none() && self.budget.is_spent() {
+            Ok(())
+        } else {
+            self.take(0, 1 + decoded as u64)
+        }
+    }
+
+    /// Counts that all of a value is compared.
+    pub(super) fn glance(&mut self, value: &Val<'_>) -> Result<(), CelError> {
+        self.take(0, value.weight(self.left.work as usize) as u64)
+    }
+
+    fn take(&mut self, cost: u64, work: u64) -> Result<(), CelError> {
+        match (self.left.less(cost, work), self.budget.left.less(cost, work)) {
             (Some(left), Some(in_all)) => {
                 self.left = left;
                 self.budget.left = in_all;
@@ -77,8 +132,8 @@ impl<'b> Meter<'b> {
             }
             (left, _) => {
                 // nothing that follows makes up for this
-                self.left = 0;
-                self.budget.left = 0;
+                self.left = Allowance::NONE;
+                self.budget.left = Allowance::NONE;
                 Err(if left.is_none() {
                     CelError::TooExpensive
                 } else {

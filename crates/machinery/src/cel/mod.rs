@@ -1,21 +1,24 @@
-//! The Common Expression Language, as far as validation rules of custom resources use it: literals, operators, field
-//! selection, `has`, the macros over lists and maps, optional values, and Kubernetes' functions of texts, lists, times,
-//! quantities, URLs, addresses, versions and named formats. Not known: time zones by name, bytes.
+//! The Common Expression Language with the libraries of Kubernetes 1.34.
 //!
-//! [`Program::parse`] reads an expression, [`Program::problem`] checks it against a schema as far as types are sure,
-//! [`Program::evaluate`] runs it.
+//! [`Program::parse`] reads an expression, [`Program::compile`] checks its types against a schema and estimates its
+//! cost, [`Program::evaluate`] runs it within a [`Budget`]. Without a schema there is an [`Environment`].
 
+mod ast;
 mod check;
 mod environment;
+mod estimate;
 mod eval;
 mod functions;
 mod lex;
+mod literals;
 mod meter;
 mod parse;
+mod prices;
 mod signatures;
 #[cfg(test)]
 mod tests;
 mod text;
+mod types;
 mod value;
 
 use std::sync::Arc;
@@ -23,23 +26,25 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use crate::schema::Schema;
+use ast::{Expr, Form};
 pub use environment::{Authorize, Declared, Environment};
 pub use meter::Budget;
 use meter::Patterns;
 pub use text::duration;
+use types::{Node, Type};
 
 /// Why an expression cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CelError {
     /// It does not follow the grammar, or is too long or nested too deep.
-    #[error("Syntax error: {0}")]
+    #[error("{0}")]
     Syntax(String),
     /// It cannot be evaluated on these values.
     #[error("{0}")]
     Evaluate(String),
-    /// It calls a function that Kubernetes has and this does not.
-    #[error("no such function: {0}")]
-    Missing(String),
+    /// A function or an operator was given values of types that it does not take.
+    #[error("no such overload")]
+    NoOverload,
     /// It takes too long.
     #[error("operation cancelled: actual cost limit exceeded")]
     TooExpensive,
@@ -61,65 +66,10 @@ impl CelError {
 /// A compiled expression.
 #[derive(Debug, Clone)]
 pub struct Program {
+    source: String,
     root: Expr,
     /// Of the patterns that it states.
     patterns: Arc<Patterns>,
-}
-
-#[derive(Debug, Clone, PartialEq)]
-enum Expr {
-    Literal(Value),
-    Ident(String),
-    /// `a.b`
-    Select(Box<Expr>, String),
-    /// `has(a.b)`
-    Has(Box<Expr>, String),
-    /// `a.?b`
-    OptionalSelect(Box<Expr>, String),
-    /// `a[b]`
-    Index(Box<Expr>, Box<Expr>),
-    /// `a[?b]`
-    OptionalIndex(Box<Expr>, Box<Expr>),
-    /// `f(x)` or `a.f(x)`
-    Call(Option<Box<Expr>>, String, Vec<Expr>),
-    /// `list.all(x, …)` and the like, with their variables and what is asked of each item.
-    Macro(Box<Expr>, Macro, Vec<String>, Vec<Expr>),
-    List(Vec<Expr>),
-    Map(Vec<(Expr, Expr)>),
-    Not(Box<Expr>),
-    Negate(Box<Expr>),
-    And(Box<Expr>, Box<Expr>),
-    Or(Box<Expr>, Box<Expr>),
-    Binary(Op, Box<Expr>, Box<Expr>),
-    If(Box<Expr>, Box<Expr>, Box<Expr>),
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Macro {
-    All,
-    Exists,
-    ExistsOne,
-    Filter,
-    Map,
-    SortBy,
-    OptMap,
-    OptFlatMap,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Op {
-    Equal,
-    NotEqual,
-    Less,
-    LessOrEqual,
-    Greater,
-    GreaterOrEqual,
-    In,
-    Add,
-    Subtract,
-    Multiply,
-    Divide,
-    Remainder,
 }
 
 /// What a variable is.
@@ -144,32 +94,71 @@ pub struct Scope<'a> {
     pub optional: &'a [&'static str],
 }
 
+impl<'a> Scope<'a> {
+    fn node(&self) -> Node<'a> {
+        Node {
+            schema: self.schema,
+            is_resource: self.is_root || self.schema.embedded_resource,
+            is_closed: true,
+        }
+    }
+
+    /// How many values of its shape fit into one request.
+    pub fn most_values(&self) -> u64 {
+        estimate::REQUEST / (estimate::least_bytes(self.node()) + 1)
+    }
+}
+
+/// What is known of an expression before it runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Compiled {
+    /// The name of its type, such as `bool`.
+    pub gives: &'static str,
+    /// The most that Kubernetes expects one evaluation to cost.
+    pub cost: u64,
+}
+
 impl Program {
     /// Compiles an expression.
     ///
     /// # Errors
     /// [`CelError::Syntax`]
     pub fn parse(text: &str) -> Result<Self, CelError> {
-        let root = parse::program(text)?;
-        let mut patterns = Patterns::new();
-        any_part(&root, &mut |part| {
-            if let Expr::Call(on, name, arguments) = part
-                && matches!(name.as_str(), "matches" | "find" | "findAll")
-                && let Some(Expr::Literal(Value::String(text))) = arguments.get(usize::from(on.is_none()))
-            {
-                patterns.entry(text.clone()).or_default();
-            }
-            false
-        });
+        let root = parse::program(text).map_err(|issue| CelError::Syntax(issue.told(text)))?;
+        let searches = |node: &&Expr| matches!(&node.form, Form::Call(_, name) if matches!(&**name, "matches" | "find" | "findAll"));
+        let stated = root
+            .nodes()
+            .filter(searches)
+            .filter_map(|call| call.parts.get(1)?.text());
+        let patterns = Arc::new(stated.map(|text| (text.to_owned(), Default::default())).collect());
         Ok(Self {
+            source: text.to_owned(),
             root,
-            patterns: Arc::new(patterns),
+            patterns,
         })
     }
 
-    /// What is surely wrong with it, in the words of a compiler, where it is to give a value of a type such as `bool`.
-    pub fn problem(&self, scope: &Scope<'_>, wanted: &'static str) -> Option<String> {
-        check::problem(&self.root, scope, wanted)
+    /// Checks its types, and estimates its cost.
+    ///
+    /// # Errors
+    /// What is wrong with it, in the words of a compiler.
+    pub fn compile(&self, scope: &Scope<'_>) -> Result<Compiled, String> {
+        let of = scope.node().declared().unwrap_or(Type::Dyn);
+        let sure = scope.variables.iter().map(|name| (*name, of.clone()));
+        let optional = scope
+            .optional
+            .iter()
+            .map(|name| (*name, Type::optional(of.clone())));
+        let types = check::types(self, sure.chain(optional).collect())?;
+        Ok(Compiled {
+            gives: types[&self.root.at].name(),
+            cost: estimate::cost(&self.root, scope.node(), &types),
+        })
+    }
+
+    /// Why a part of it fails whatever the variables are, as `int('x')` does.
+    pub fn constant_failure(&self) -> Option<String> {
+        self.root.nodes().find_map(literals::failure)
     }
 
     /// The name of the type that it has in an [`Environment`], such as `list(string)`; `dyn` where that is not sure.
@@ -177,13 +166,25 @@ impl Program {
     /// # Errors
     /// What is surely wrong with it, in the words of a compiler.
     pub fn type_among(&self, variables: &[(&str, Declared<'_>)]) -> Result<String, String> {
-        check::type_among(&self.root, variables)
+        let names = variables.iter().map(|(name, declared)| match *declared {
+            Declared::Dyn => (*name, Type::Dyn),
+            Declared::Shaped(schema) => {
+                let node = Node {
+                    schema,
+                    is_resource: false,
+                    is_closed: false,
+                };
+                (*name, node.declared().unwrap_or(Type::Dyn))
+            }
+            Declared::Authorizer => (*name, Type::plain(check::AUTHORIZER)),
+        });
+        Ok(check::types(self, names.collect())?[&self.root.at].to_string())
     }
 
     /// Evaluates it with these variables, whose shape is the schema's. What it costs is taken from the budget.
     ///
     /// # Errors
-    /// [`CelError::Evaluate`], [`CelError::Missing`], [`CelError::TooExpensive`] and [`CelError::OutOfBudget`]
+    /// [`CelError::Evaluate`], [`CelError::NoOverload`], [`CelError::TooExpensive`] and [`CelError::OutOfBudget`]
     pub fn evaluate(
         &self,
         variables: &[(&str, Given<'_>)],
@@ -195,43 +196,8 @@ impl Program {
 
     /// Whether it speaks of a variable.
     pub fn mentions(&self, variable: &str) -> bool {
-        any_part(
-            &self.root,
-            &mut |part| matches!(part, Expr::Ident(name) if name == variable),
-        )
-    }
-}
-
-/// Whether something holds for an expression or any in it.
-fn any_part(expr: &Expr, holds: &mut dyn FnMut(&Expr) -> bool) -> bool {
-    if holds(expr) {
-        return true;
-    }
-    match expr {
-        Expr::Literal(_) | Expr::Ident(_) => false,
-        Expr::Select(of, _)
-        | Expr::OptionalSelect(of, _)
-        | Expr::Has(of, _)
-        | Expr::Not(of)
-        | Expr::Negate(of) => any_part(of, holds),
-        Expr::Index(left, right)
-        | Expr::OptionalIndex(left, right)
-        | Expr::And(left, right)
-        | Expr::Or(left, right)
-        | Expr::Binary(_, left, right) => any_part(left, holds) || any_part(right, holds),
-        Expr::Call(on, _, arguments) => {
-            on.as_ref().is_some_and(|on| any_part(on, holds))
-                || arguments.iter().any(|argument| any_part(argument, holds))
-        }
-        Expr::Macro(on, _, _, bodies) => {
-            any_part(on, holds) || bodies.iter().any(|body| any_part(body, holds))
-        }
-        Expr::List(items) => items.iter().any(|item| any_part(item, holds)),
-        Expr::Map(entries) => entries
-            .iter()
-            .any(|(key, value)| any_part(key, holds) || any_part(value, holds)),
-        Expr::If(test, left, right) => {
-            any_part(test, holds) || any_part(left, holds) || any_part(right, holds)
-        }
+        self.root
+            .nodes()
+            .any(|node| matches!(&node.form, Form::Ident(name) if name == variable))
     }
 }

@@ -1,34 +1,43 @@
 //! The grammar of expressions.
 
+use super::ast::{Access, Expr, Form, Issue, Literal, Macro, Style};
 use super::lex::{Token, tokens};
+use super::signatures;
 use super::value::type_named;
-use super::{CelError, Expr, Macro, Op, signatures};
 
 /// How deep brackets may nest.
 const MAX_NESTING: usize = 48;
 /// How deep the tree of an expression may be: all that walk over it call themselves.
 const MAX_DEPTH: usize = 250;
-/// How long an expression may be, in bytes.
-const MAX_LENGTH: usize = 32 * 1024;
+/// How long an expression may be, in characters.
+const MAX_LENGTH: usize = 100_000;
 
-fn syntax<T>(text: impl Into<String>) -> Result<T, CelError> {
-    Err(CelError::Syntax(text.into()))
-}
+/// Words that name no variable.
+const RESERVED: &str = "true false null in as break const continue else for function if import let loop package namespace return var void while";
 
-pub(super) fn program(text: &str) -> Result<Expr, CelError> {
-    if text.len() > MAX_LENGTH {
-        return syntax(format!("an expression may not be longer than {MAX_LENGTH} bytes"));
+/// Operators that group from the left, the weakest first.
+const LEVELS: [&[&str]; 3] = [
+    &["in", "==", "!=", "<", "<=", ">", ">="],
+    &["+", "-"],
+    &["*", "/", "%"],
+];
+
+pub(super) fn program(text: &str) -> Result<Expr, Issue> {
+    let size = text.chars().count();
+    if size > MAX_LENGTH {
+        let message = format!("expression code point size exceeds limit: size: {size}, limit {MAX_LENGTH}");
+        return Err(Issue::new(0, message));
     }
     let mut parser = Parser {
         tokens: tokens(text)?,
-        at: 0,
+        next: 0,
         nesting: 0,
     };
     let whole = parser.expr()?;
-    match parser.tokens.get(parser.at) {
-        None => Ok(whole.expr),
-        Some(token) => syntax(format!("unexpected {token:?}")),
+    if parser.peek() != &Token::End {
+        return Err(parser.expected("an operator"));
     }
+    Ok(whole.expr)
 }
 
 /// An expression, and how deep its tree is.
@@ -37,407 +46,339 @@ struct Tree {
     depth: usize,
 }
 
-type Parsed = Result<Tree, CelError>;
-type Join = fn(Box<Expr>, Box<Expr>) -> Expr;
+type Parsed = Result<Tree, Issue>;
 
-impl Tree {
-    /// An expression without parts.
-    fn leaf(expr: Expr) -> Self {
-        Self { expr, depth: 1 }
+fn tree(at: usize, form: Form, parts: Vec<Tree>) -> Parsed {
+    let depth = 1 + parts.iter().map(|part| part.depth).max().unwrap_or(0);
+    if depth > MAX_DEPTH {
+        return Err(Issue::new(
+            at,
+            format!("expression recursion limit exceeded: {MAX_DEPTH}"),
+        ));
     }
-
-    /// An expression over parts, the deepest of which is so deep.
-    fn over(depth: usize, expr: Expr) -> Parsed {
-        if depth >= MAX_DEPTH {
-            return syntax(format!("expression recursion limit exceeded: {MAX_DEPTH}"));
-        }
-        Ok(Self {
-            expr,
-            depth: depth + 1,
-        })
-    }
-
-    fn join(self, other: Self, join: Join) -> Parsed {
-        Self::over(
-            self.depth.max(other.depth),
-            join(Box::new(self.expr), Box::new(other.expr)),
-        )
-    }
+    let parts = parts.into_iter().map(|part| part.expr).collect();
+    Ok(Tree {
+        expr: Expr { at, form, parts },
+        depth,
+    })
 }
 
-struct Parser {
-    tokens: Vec<Token>,
-    at: usize,
+fn operator(at: usize, name: impl Into<String>, operands: Vec<Tree>) -> Parsed {
+    tree(at, Form::Call(Style::Function, name.into()), operands)
+}
+
+/// Operands of an operator for which brackets make no difference, as a tree that is as flat as can be.
+fn balanced(sign: &str, places: &[usize], mut operands: Vec<Tree>) -> Parsed {
+    if places.is_empty() {
+        return Ok(operands.remove(0));
+    }
+    let middle = places.len() / 2;
+    let right = balanced(sign, &places[middle + 1..], operands.split_off(middle + 1))?;
+    let left = balanced(sign, &places[..middle], operands)?;
+    operator(places[middle], format!("_{sign}_"), vec![left, right])
+}
+
+struct Parser<'a> {
+    tokens: Vec<(usize, Token<'a>)>,
+    next: usize,
     nesting: usize,
 }
 
-impl Parser {
-    fn sign(&mut self, sign: &str) -> bool {
-        let found = matches!(self.tokens.get(self.at), Some(Token::Sign(have)) if *have == sign);
-        self.at += usize::from(found);
-        found
+impl<'a> Parser<'a> {
+    fn peek(&self) -> &Token<'a> {
+        &self.tokens[self.next].1
     }
 
-    fn expect(&mut self, sign: &str) -> Result<(), CelError> {
-        if self.sign(sign) {
-            Ok(())
-        } else {
-            syntax(format!("expected '{sign}'"))
-        }
+    fn place(&self) -> usize {
+        self.tokens[self.next].0
     }
 
-    fn word(&mut self) -> Result<String, CelError> {
-        match self.tokens.get(self.at) {
-            Some(Token::Ident(word)) => {
-                self.at += 1;
-                Ok(word.clone())
-            }
-            Some(Token::Literal(_) | Token::Sign(_)) | None => syntax("expected a name"),
-        }
+    fn expected(&self, what: &str) -> Issue {
+        Issue::syntax(self.place(), format_args!("expected {what}"))
+    }
+
+    /// Takes a sign if it comes next, and tells where it stood.
+    fn sign(&mut self, sign: &'static str) -> Option<usize> {
+        let at = (self.peek() == &Token::Sign(sign)).then(|| self.place())?;
+        self.next += 1;
+        Some(at)
+    }
+
+    fn expect(&mut self, sign: &'static str) -> Result<usize, Issue> {
+        self.sign(sign).ok_or_else(|| self.expected(&format!("'{sign}'")))
+    }
+
+    fn word(&mut self, what: &str) -> Result<&'a str, Issue> {
+        let Token::Ident(word) = *self.peek() else {
+            return Err(self.expected(what));
+        };
+        self.next += 1;
+        Ok(word)
     }
 
     fn expr(&mut self) -> Parsed {
         self.nesting += 1;
         if self.nesting > MAX_NESTING {
-            return syntax(format!(
-                "an expression may not nest deeper than {MAX_NESTING} levels"
+            return Err(Issue::new(
+                self.place(),
+                format!("brackets may not nest deeper than {MAX_NESTING} levels"),
             ));
         }
-        let test = self.or()?;
-        let tree = if self.sign("?") {
-            let left = self.or()?;
+        // A chain of choices is no nesting.
+        let mut choices = Vec::new();
+        let mut last = self.junction("||")?;
+        while let Some(at) = self.sign("?") {
+            choices.push((at, last, self.junction("||")?));
             self.expect(":")?;
-            let right = self.expr()?;
-            let depth = test.depth.max(left.depth).max(right.depth);
-            let [test, left, right] = [test, left, right].map(|part| Box::new(part.expr));
-            Tree::over(depth, Expr::If(test, left, right))?
-        } else {
-            test
-        };
+            last = self.junction("||")?;
+        }
         self.nesting -= 1;
-        Ok(tree)
+        let choice = |otherwise, (at, test, then)| operator(at, "_?_:_", vec![test, then, otherwise]);
+        choices.into_iter().try_rfold(last, choice)
     }
 
-    /// A chain of one level's operators, from the left.
-    fn chain(
-        &mut self,
-        next: fn(&mut Self) -> Parsed,
-        mut operator: impl FnMut(&mut Self) -> Option<Join>,
-    ) -> Parsed {
-        let mut left = next(self)?;
-        while let Some(join) = operator(self) {
-            let right = next(self)?;
-            left = left.join(right, join)?;
+    fn junction(&mut self, sign: &'static str) -> Parsed {
+        let (mut places, mut operands) = (Vec::new(), Vec::new());
+        loop {
+            operands.push(if sign == "||" {
+                self.junction("&&")
+            } else {
+                self.chain(&LEVELS)
+            }?);
+            match self.sign(sign) {
+                Some(at) => places.push(at),
+                None => return balanced(sign, &places, operands),
+            }
+        }
+    }
+
+    fn chain(&mut self, levels: &[&[&'static str]]) -> Parsed {
+        let Some((signs, tighter)) = levels.split_first() else {
+            return self.unary();
+        };
+        let mut left = self.chain(tighter)?;
+        while let Some((at, sign)) = signs.iter().find_map(|sign| Some((self.sign(sign)?, *sign))) {
+            let name = if sign == "in" {
+                "@in".to_owned()
+            } else {
+                format!("_{sign}_")
+            };
+            left = operator(at, name, vec![left, self.chain(tighter)?])?;
         }
         Ok(left)
     }
 
-    /// A chain of an operator for which brackets make no difference, as a tree that is as flat as can be.
-    fn balanced(&mut self, next: fn(&mut Self) -> Parsed, sign: &str, join: Join) -> Parsed {
-        let mut level = vec![next(self)?];
-        while self.sign(sign) {
-            level.push(next(self)?);
-        }
-        loop {
-            let mut rest = level.into_iter();
-            let Some(first) = rest.next() else {
-                return syntax("unexpected end");
-            };
-            let Some(second) = rest.next() else {
-                return Ok(first);
-            };
-            let mut above = vec![first.join(second, join)?];
-            while let Some(left) = rest.next() {
-                above.push(match rest.next() {
-                    Some(right) => left.join(right, join)?,
-                    None => left,
-                });
-            }
-            level = above;
-        }
-    }
-
-    fn or(&mut self) -> Parsed {
-        self.balanced(Self::and, "||", Expr::Or)
-    }
-
-    fn and(&mut self) -> Parsed {
-        self.balanced(Self::relation, "&&", Expr::And)
-    }
-
-    fn relation(&mut self) -> Parsed {
-        self.chain(Self::sum, |parser| {
-            if matches!(parser.tokens.get(parser.at), Some(Token::Ident(word)) if word == "in") {
-                parser.at += 1;
-                return Some(|left, right| Expr::Binary(Op::In, left, right));
-            }
-            if parser.sign("==") {
-                return Some(|left, right| Expr::Binary(Op::Equal, left, right));
-            }
-            if parser.sign("!=") {
-                return Some(|left, right| Expr::Binary(Op::NotEqual, left, right));
-            }
-            if parser.sign("<=") {
-                return Some(|left, right| Expr::Binary(Op::LessOrEqual, left, right));
-            }
-            if parser.sign(">=") {
-                return Some(|left, right| Expr::Binary(Op::GreaterOrEqual, left, right));
-            }
-            if parser.sign("<") {
-                return Some(|left, right| Expr::Binary(Op::Less, left, right));
-            }
-            if parser.sign(">") {
-                return Some(|left, right| Expr::Binary(Op::Greater, left, right));
-            }
-            None
-        })
-    }
-
-    fn sum(&mut self) -> Parsed {
-        self.chain(Self::product, |parser| {
-            if parser.sign("+") {
-                return Some(|left, right| Expr::Binary(Op::Add, left, right));
-            }
-            if parser.sign("-") {
-                return Some(|left, right| Expr::Binary(Op::Subtract, left, right));
-            }
-            None
-        })
-    }
-
-    fn product(&mut self) -> Parsed {
-        self.chain(Self::unary, |parser| {
-            if parser.sign("*") {
-                return Some(|left, right| Expr::Binary(Op::Multiply, left, right));
-            }
-            if parser.sign("/") {
-                return Some(|left, right| Expr::Binary(Op::Divide, left, right));
-            }
-            if parser.sign("%") {
-                return Some(|left, right| Expr::Binary(Op::Remainder, left, right));
-            }
-            None
-        })
-    }
-
+    /// Two signs of a kind cancel out, and a minus before a number is part of it.
     fn unary(&mut self) -> Parsed {
-        let mut signs = Vec::new();
-        loop {
-            if self.sign("!") {
-                signs.push('!');
-            } else if self.sign("-") {
-                signs.push('-');
-            } else {
-                break;
-            }
+        let at = self.place();
+        let sign = if self.peek() == &Token::Sign("!") {
+            "!"
+        } else {
+            "-"
+        };
+        let is_odd = std::iter::from_fn(|| self.sign(sign)).count() % 2 == 1;
+        let is_number = matches!(self.peek(), Token::Whole(_) | Token::Literal(Literal::Double(_)));
+        let is_negative = is_odd && sign == "-" && is_number;
+        let mut operand = if is_number {
+            self.number(at, if is_negative { -1 } else { 1 })
+        } else {
+            self.primary()
+        }?;
+        while matches!(self.peek(), Token::Sign("." | "[")) {
+            operand = match self.sign("[") {
+                Some(at) => self.index(at, operand),
+                None => self.member(operand),
+            }?;
         }
-        let mut tree = self.member()?;
-        while let Some(sign) = signs.pop() {
-            let of = Box::new(tree.expr);
-            let expr = match sign {
-                '!' => Expr::Not(of),
-                _ => Expr::Negate(of),
-            };
-            tree = Tree::over(tree.depth, expr)?;
-        }
-        Ok(tree)
-    }
-
-    fn member(&mut self) -> Parsed {
-        let mut tree = self.primary()?;
-        loop {
-            if self.sign(".") {
-                let optional = self.sign("?");
-                let name = self.word()?;
-                tree = if optional {
-                    let of = Box::new(tree.expr);
-                    Tree::over(tree.depth, Expr::OptionalSelect(of, unescape(&name)))?
-                } else if self.sign("(") {
-                    let (arguments, depth) = self.arguments(")")?;
-                    let depth = depth.max(tree.depth);
-                    Tree::over(depth, call(Some(tree.expr), name, arguments)?)?
-                } else {
-                    Tree::over(tree.depth, select(tree.expr, &name))?
-                };
-            } else if self.sign("[") {
-                let optional = self.sign("?");
-                let index = self.expr()?;
-                self.expect("]")?;
-                tree = tree.join(
-                    index,
-                    if optional {
-                        Expr::OptionalIndex
-                    } else {
-                        Expr::Index
-                    },
-                )?;
-            } else {
-                return Ok(tree);
-            }
+        if is_odd && !is_negative {
+            operator(at, format!("{sign}_"), vec![operand])
+        } else {
+            Ok(operand)
         }
     }
 
-    /// Expressions up to a bracket, and how deep the deepest is.
-    fn arguments(&mut self, close: &str) -> Result<(Vec<Expr>, usize), CelError> {
-        let (mut arguments, mut depth) = (Vec::new(), 0);
-        while !self.sign(close) {
-            let argument = self.expr()?;
-            depth = depth.max(argument.depth);
-            arguments.push(argument.expr);
-            if !self.sign(",") {
+    fn number(&mut self, at: usize, sign: i8) -> Parsed {
+        let literal = match *self.peek() {
+            Token::Whole(whole) => i64::try_from(i128::from(whole) * i128::from(sign))
+                .ok()
+                .map(Literal::Int),
+            Token::Literal(Literal::Double(float)) => Some(Literal::Double(float * f64::from(sign))),
+            Token::Literal(_) | Token::Ident(_) | Token::Sign(_) | Token::End => None,
+        };
+        let literal = literal.ok_or_else(|| Issue::new(at, "invalid int literal"))?;
+        self.next += 1;
+        tree(at, Form::Literal(literal), Vec::new())
+    }
+
+    fn index(&mut self, at: usize, of: Tree) -> Parsed {
+        let name = self.sign("?").map_or("_[_]", |_| "_[?_]");
+        let index = self.expr()?;
+        self.expect("]")?;
+        operator(at, name, vec![of, index])
+    }
+
+    fn member(&mut self, of: Tree) -> Parsed {
+        let at = self.expect(".")?;
+        let access = self.sign("?").map_or(Access::Plain, |_| Access::Optional);
+        let name = self.word("a name")?;
+        if access == Access::Plain
+            && let Some(at) = self.sign("(")
+        {
+            return method(at, of, name, self.arguments()?);
+        }
+        select(at, of, access, name)
+    }
+
+    fn arguments(&mut self) -> Result<Vec<Tree>, Issue> {
+        let mut arguments = Vec::new();
+        while self.sign(")").is_none() {
+            if !arguments.is_empty() {
+                self.sign(",").ok_or_else(|| self.expected("',' or ')'"))?;
+            }
+            arguments.push(self.expr()?);
+        }
+        Ok(arguments)
+    }
+
+    fn primary(&mut self) -> Parsed {
+        if let Token::Literal(literal) = self.peek() {
+            return tree(self.place(), Form::Literal(literal.clone()), Vec::new())
+                .inspect(|_| self.next += 1);
+        }
+        if self.sign("(").is_some() {
+            return self.expr().and_then(|inner| self.expect(")").map(|_| inner));
+        }
+        if let Some(at) = self.sign("[") {
+            return self.collection(at, Form::List, "]");
+        }
+        if let Some(at) = self.sign("{") {
+            return self.collection(at, Form::Map, "}");
+        }
+        self.named()
+    }
+
+    fn named(&mut self) -> Parsed {
+        self.sign(".");
+        let (at, name) = (self.place(), self.word("a value")?);
+        if is_reserved(name) {
+            return Err(Issue::new(at, format!("reserved identifier: {name}")));
+        }
+        match self.sign("(") {
+            Some(at) => function(at, name, self.arguments()?),
+            None => tree(at, Form::Ident(name.to_owned()), Vec::new()),
+        }
+    }
+
+    fn collection(&mut self, at: usize, form: Form, close: &'static str) -> Parsed {
+        let mut parts = Vec::new();
+        while self.sign(close).is_none() {
+            let optional = self.sign("?");
+            if form == Form::Map {
+                parts.push(self.expr()?);
+                self.expect(":")?;
+            }
+            let value = self.expr()?;
+            parts.push(match optional {
+                Some(at) => tree(at, Form::IfPresent, vec![value])?,
+                None => value,
+            });
+            if self.sign(",").is_none() {
                 self.expect(close)?;
                 break;
             }
         }
-        Ok((arguments, depth))
-    }
-
-    fn primary(&mut self) -> Parsed {
-        let token = self.tokens.get(self.at).cloned();
-        self.at += 1;
-        match token {
-            Some(Token::Literal(value)) => Ok(Tree::leaf(Expr::Literal(value))),
-            Some(Token::Ident(name)) => {
-                if self.sign("(") {
-                    let (arguments, depth) = self.arguments(")")?;
-                    Tree::over(depth, call(None, name, arguments)?)
-                } else {
-                    Ok(Tree::leaf(Expr::Ident(name)))
-                }
-            }
-            Some(Token::Sign("(")) => {
-                let tree = self.expr()?;
-                self.expect(")")?;
-                Ok(tree)
-            }
-            Some(Token::Sign("[")) => {
-                let (items, depth) = self.arguments("]")?;
-                Tree::over(depth, Expr::List(items))
-            }
-            Some(Token::Sign("{")) => self.entries(),
-            Some(Token::Sign(sign)) => syntax(format!("unexpected '{sign}'")),
-            None => syntax("unexpected end"),
-        }
-    }
-
-    fn entries(&mut self) -> Parsed {
-        let (mut entries, mut depth) = (Vec::new(), 0);
-        while !self.sign("}") {
-            let key = self.expr()?;
-            self.expect(":")?;
-            let value = self.expr()?;
-            depth = depth.max(key.depth).max(value.depth);
-            entries.push((key.expr, value.expr));
-            if !self.sign(",") {
-                self.expect("}")?;
-                break;
-            }
-        }
-        Tree::over(depth, Expr::Map(entries))
+        tree(at, form, parts)
     }
 }
 
 /// `a.b`: a field, or a type whose name has dots.
-fn select(of: Expr, name: &str) -> Expr {
-    /// `a.b` as one name.
+fn select(at: usize, of: Tree, access: Access, name: &str) -> Parsed {
     fn dotted(expr: &Expr) -> Option<String> {
-        if let Expr::Ident(name) = expr {
-            return Some(name.clone());
+        if let Form::Select(Access::Plain, field) = &expr.form {
+            return Some(format!("{}.{field}", dotted(&expr.parts[0])?));
         }
-        let Expr::Select(of, field) = expr else {
+        let Form::Ident(name) = &expr.form else {
             return None;
         };
-        Some(format!("{}.{field}", dotted(of)?))
+        Some(name.clone())
     }
-    if name.starts_with(|first: char| first.is_ascii_uppercase())
-        && let Some(known) = dotted(&of).and_then(|of| type_named(&format!("{of}.{name}")))
+    if of.depth <= 2
+        && let Some(known) = dotted(&of.expr).and_then(|of| type_named(&format!("{of}.{name}")))
     {
-        return Expr::Ident(known.to_owned());
+        return tree(at, Form::Ident(known.to_owned()), Vec::new());
     }
-    Expr::Select(Box::new(of), unescape(name))
+    tree(at, Form::Select(access, unescape(name)), vec![of])
 }
 
-/// A call; the macros are told apart here.
-fn call(on: Option<Expr>, name: String, mut arguments: Vec<Expr>) -> Result<Expr, CelError> {
-    if name == "has" && on.is_none() {
-        return match arguments.pop() {
-            Some(Expr::Select(of, field)) if arguments.is_empty() => Ok(Expr::Has(of, field)),
-            Some(_) | None => syntax("invalid argument to has() macro"),
-        };
+fn function(at: usize, name: &str, mut arguments: Vec<Tree>) -> Parsed {
+    if name != "has" || arguments.len() != 1 {
+        return operator(at, name, arguments);
     }
-    if let Some(Expr::Ident(space)) = &on
-        && signatures::is_spaced(space, &name)
+    let mut test = arguments.remove(0);
+    let Form::Select(access @ Access::Plain, _) = &mut test.expr.form else {
+        return Err(Issue::new(test.expr.at, "invalid argument to has() macro"));
+    };
+    (*access, test.expr.at) = (Access::Test, at);
+    Ok(test)
+}
+
+/// `a.f(…)`: a method, a macro, or a function whose name has a dot.
+fn method(at: usize, on: Tree, name: &str, mut arguments: Vec<Tree>) -> Parsed {
+    if let Form::Ident(space) = &on.expr.form
+        && signatures::of(&format!("{space}.{name}")).next().is_some()
     {
-        return Ok(Expr::Call(None, format!("{space}.{name}"), arguments));
+        return operator(at, format!("{space}.{name}"), arguments);
     }
-    let (which, most) = match name.as_str() {
-        "all" => (Macro::All, 3),
-        "exists" => (Macro::Exists, 3),
-        "exists_one" | "existsOne" => (Macro::ExistsOne, 3),
-        "filter" => (Macro::Filter, 2),
-        "map" => (Macro::Map, 3),
-        "sortBy" => (Macro::SortBy, 2),
-        "optMap" => (Macro::OptMap, 2),
-        "optFlatMap" => (Macro::OptFlatMap, 2),
-        _ => return Ok(Expr::Call(on.map(Box::new), name, arguments)),
+    let form = match macro_of(name, arguments.len()) {
+        Some((which, count)) => Form::Macro(which, variables(arguments.drain(..count))?),
+        None => Form::Call(Style::Method, name.to_owned()),
     };
-    let Some(on) = on.filter(|_| (2..=most).contains(&arguments.len())) else {
-        return syntax(format!("wrong number of arguments of {name}"));
-    };
-    // `map` may have a filter in between, the others a second variable
-    let named = if which == Macro::Map {
-        1
-    } else {
-        arguments.len() - 1
-    };
-    let bodies = arguments.split_off(named);
-    let mut variables = Vec::new();
-    for argument in arguments {
-        let Expr::Ident(variable) = argument else {
-            return syntax(format!("argument of {name} must be a simple name"));
+    arguments.insert(0, on);
+    tree(at, form, arguments)
+}
+
+/// The macro that takes so many arguments, and how many of them are its variables.
+fn macro_of(name: &str, arguments: usize) -> Option<(Macro, usize)> {
+    Some(match (name, arguments) {
+        ("all", 2 | 3) => (Macro::All, arguments - 1),
+        ("exists", 2 | 3) => (Macro::Exists, arguments - 1),
+        ("exists_one", 2 | 3) | ("existsOne", 3) => (Macro::ExistsOne, arguments - 1),
+        ("filter", 2) => (Macro::Filter, 1),
+        ("map", 2 | 3) => (Macro::Map, 1),
+        ("transformList", 3 | 4) => (Macro::Map, 2),
+        ("transformMap", 3 | 4) => (Macro::TransformMap, 2),
+        ("transformMapEntry", 3 | 4) => (Macro::TransformMapEntry, 2),
+        ("sortBy", 2) => (Macro::SortBy, 1),
+        ("optMap", 2) => (Macro::OptMap, 1),
+        ("optFlatMap", 2) => (Macro::OptFlatMap, 1),
+        _ => return None,
+    })
+}
+
+fn variables(arguments: impl Iterator<Item = Tree>) -> Result<Vec<String>, Issue> {
+    let mut names = Vec::new();
+    for Tree { expr, .. } in arguments {
+        let Form::Ident(name) = expr.form else {
+            return Err(Issue::new(expr.at, "argument must be a simple name"));
         };
-        variables.push(variable);
+        if names.contains(&name) {
+            return Err(Issue::new(expr.at, format!("duplicate variable name: {name}")));
+        }
+        names.push(name);
     }
-    Ok(Expr::Macro(Box::new(on), which, variables, bodies))
+    Ok(names)
+}
+
+fn is_reserved(name: &str) -> bool {
+    RESERVED.split(' ').any(|word| word == name)
 }
 
 /// Field names that are no identifiers are spelled with `__dot__`, `__dash__`, `__slash__`, `__underscores__`, and
-/// keywords as `__namespace__`.
+/// reserved words as `__namespace__`.
 fn unescape(name: &str) -> String {
-    const KEYWORDS: [&str; 26] = [
-        "true",
-        "false",
-        "null",
-        "in",
-        "as",
-        "break",
-        "const",
-        "continue",
-        "else",
-        "for",
-        "function",
-        "if",
-        "import",
-        "let",
-        "loop",
-        "package",
-        "namespace",
-        "return",
-        "var",
-        "void",
-        "while",
-        "int",
-        "uint",
-        "double",
-        "bool",
-        "string",
-    ];
-    if !name.contains("__") {
-        return name.to_owned();
-    }
     let inner = name.strip_prefix("__").and_then(|rest| rest.strip_suffix("__"));
-    if let Some(keyword) = inner.filter(|inner| KEYWORDS.contains(inner)) {
-        return keyword.to_owned();
+    if let Some(word) = inner.filter(|inner| is_reserved(inner)) {
+        return word.to_owned();
     }
     name.replace("__dot__", ".")
         .replace("__dash__", "-")

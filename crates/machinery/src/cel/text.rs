@@ -75,6 +75,17 @@ pub(super) fn duration_text(duration: SignedDuration) -> String {
     }
 }
 
+/// A double as CEL writes it: with an exponent where that is below -4 or from 6 on.
+pub(super) fn double_text(float: f64) -> String {
+    let scientific = format!("{float:e}");
+    let parts = scientific.split_once('e');
+    match parts.and_then(|(digits, exponent)| Some((digits, exponent.parse::<i32>().ok()?))) {
+        Some((digits, exponent @ (..-4 | 6..))) => format!("{digits}e{exponent:+03}"),
+        None if float.is_infinite() => format!("{float:+}").replace('i', "I"),
+        Some(_) | None => float.to_string(),
+    }
+}
+
 /// An absolute URL or path in its parts.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Url {
@@ -96,6 +107,7 @@ impl Url {
         } else {
             text.split_once(':')?
         };
+        let rest = rest.split_once('#').map_or(rest, |(rest, _)| rest);
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (host, path) = match rest.strip_prefix("//").filter(|_| !scheme.is_empty()) {
             Some(rest) => rest.split_at(rest.find('/').unwrap_or(rest.len())),
@@ -107,7 +119,7 @@ impl Url {
             text: text.to_owned(),
             scheme: scheme.to_ascii_lowercase(),
             host: host.to_owned(),
-            path: path.to_owned(),
+            path: escape(path),
             query: query.to_owned(),
         };
         let port = url.port();
@@ -144,6 +156,19 @@ impl Url {
         }
         found
     }
+}
+
+/// A path in which all is percent-encoded that must be.
+fn escape(path: &str) -> String {
+    let mut out = String::new();
+    for byte in path.bytes() {
+        if byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&byte) {
+            out.push(byte.into());
+        } else {
+            out.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    out
 }
 
 fn unescape(text: &str) -> String {
@@ -199,7 +224,9 @@ impl Semver {
             .map(|before| before.split('.').map(str::to_owned).collect())
             .unwrap_or_default();
         let good = parts.next().is_none()
-            && before.iter().all(|part| word(part))
+            && before.iter().all(|part| {
+                word(part) && (number(part).is_some() || part.contains(|c: char| !c.is_ascii_digit()))
+            })
             && build.is_none_or(|build| build.split('.').all(word));
         good.then(|| Self {
             text: text.to_owned(),

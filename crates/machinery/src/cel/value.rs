@@ -1,16 +1,20 @@
 //! What expressions compute with: the values of the data, which are borrowed, and those that functions make.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::Deref;
 use std::rc::Rc;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Map, Number, Value};
 
-use super::text::{Semver, Url, duration, duration_text};
+use super::ast::Literal;
+use super::prices::Operand;
+use super::text::{Semver, Url, double_text, duration_text};
 use crate::quantity::Quantity;
-use crate::schema::{Additional, Kind, Schema};
+use crate::schema::{Kind, ListType, Schema, formats};
 
 /// The names of types, as values have them and expressions may write them.
 const TYPES: [&str; 19] = [
@@ -67,9 +71,11 @@ pub(super) enum Val<'a> {
     Uint(u64),
     Double(f64),
     Text(Text<'a>),
+    Bytes(Rc<[u8]>),
     /// A list or map of the data, and what its schema says of it.
     Data(&'a Value, Option<&'a Schema>),
-    List(Rc<Vec<Val<'a>>>),
+    /// With the schema of the set or keyed list that it was made of.
+    List(Rc<Vec<Val<'a>>>, Option<&'a Schema>),
     Map(Rc<Vec<(Val<'a>, Val<'a>)>>),
     Duration(SignedDuration),
     Timestamp(Timestamp),
@@ -125,11 +131,63 @@ impl<'a> Val<'a> {
     }
 
     pub(super) fn list(items: Vec<Self>) -> Self {
-        Self::List(Rc::new(items))
+        Self::List(Rc::new(items), None)
     }
 
     pub(super) fn some(value: Self) -> Self {
         Self::Optional(Some(Rc::new(value)))
+    }
+
+    pub(super) fn optional(value: Option<Self>) -> Self {
+        Self::Optional(value.map(Rc::new))
+    }
+
+    pub(super) fn literal(literal: &'a Literal) -> Self {
+        match literal {
+            Literal::Null => Self::Null,
+            Literal::Bool(truth) => Self::Bool(*truth),
+            Literal::Int(whole) => Self::Int(*whole),
+            Literal::Uint(whole) => Self::Uint(*whole),
+            Literal::Double(float) => Self::Double(*float),
+            Literal::Text(text) => Self::Text(Text::Data(text)),
+            Literal::Bytes(bytes) => Self::Bytes(bytes.as_slice().into()),
+        }
+    }
+
+    /// What its price depends on.
+    pub(super) fn operand(&self) -> Operand {
+        let size = self.as_bytes().map(<[u8]>::len).or(self.len()).unwrap_or(1);
+        Operand {
+            kind: self.kind(),
+            size: size as u64,
+            item: 0,
+        }
+    }
+
+    /// The schema of a list whose order does not count: a set, or a keyed list.
+    pub(super) fn unordered(&self) -> Option<&'a Schema> {
+        let (Self::List(_, schema) | Self::Data(Value::Array(_), schema)) = self else {
+            return None;
+        };
+        schema.filter(|schema| matches!(schema.list_type, Some(ListType::Set | ListType::Map)))
+    }
+
+    /// An `int` or a `uint`.
+    pub(super) fn integer(&self) -> Option<i128> {
+        if let Self::Uint(whole) = self {
+            return Some((*whole).into());
+        }
+        let Self::Int(whole) = self else { return None };
+        Some((*whole).into())
+    }
+
+    /// Bytes, or those of a string.
+    pub(super) fn as_bytes(&self) -> Option<&[u8]> {
+        if let Self::Bytes(bytes) = self {
+            Some(bytes)
+        } else {
+            self.as_text().map(str::as_bytes)
+        }
     }
 
     pub(super) fn as_text(&self) -> Option<&str> {
@@ -142,7 +200,7 @@ impl<'a> Val<'a> {
 
     /// How many items or entries a list or map has.
     pub(super) fn len(&self) -> Option<usize> {
-        if let Self::List(items) = self {
+        if let Self::List(items, _) = self {
             return Some(items.len());
         }
         if let Self::Map(entries) = self {
@@ -158,7 +216,7 @@ impl<'a> Val<'a> {
     }
 
     pub(super) fn is_list(&self) -> bool {
-        matches!(self, Self::List(_) | Self::Data(Value::Array(_), _))
+        matches!(self, Self::List(..) | Self::Data(Value::Array(_), _))
     }
 
     pub(super) fn is_map(&self) -> bool {
@@ -167,7 +225,7 @@ impl<'a> Val<'a> {
 
     /// The items of a list by their places, or the entries of a map by their keys, one after the other.
     pub(super) fn each(&self) -> Option<Box<dyn Iterator<Item = (Self, Self)> + '_>> {
-        if let Self::List(items) = self {
+        if let Self::List(items, _) = self {
             let numbered = items.iter().enumerate();
             return Some(Box::new(
                 numbered.map(|(at, item)| (Self::size(at), item.clone())),
@@ -203,7 +261,9 @@ impl<'a> Val<'a> {
     /// A field or an entry of a map.
     pub(super) fn field(&self, name: &str) -> Option<Self> {
         if let Self::Data(Value::Object(map), schema) = self {
-            let value = map.get(name)?;
+            // A field that is null is not set; an entry of a map is.
+            let is_field = || schema.is_some_and(|schema| schema.properties.contains_key(name));
+            let value = map.get(name).filter(|value| !(value.is_null() && is_field()))?;
             return Some(Self::of(value, schema.and_then(|schema| schema.property(name))));
         }
         let Self::Map(entries) = self else { return None };
@@ -223,7 +283,7 @@ impl<'a> Val<'a> {
             return self.field(name);
         }
         let index = usize::try_from(index.whole()?).ok()?;
-        if let Self::List(items) = self {
+        if let Self::List(items, _) = self {
             return items.get(index).cloned();
         }
         let Self::Data(Value::Array(items), schema) = self else {
@@ -272,10 +332,10 @@ impl<'a> Val<'a> {
         if *sum > limit {
             return;
         }
-        *sum += 1 + self.as_text().map_or(0, |text| text.len() / 64);
+        *sum += 1 + self.as_bytes().map_or(0, |text| text.len() / 64);
         match self {
             Self::Data(value, _) => weigh_data(value, sum, limit),
-            Self::List(items) => items.iter().for_each(|item| item.weigh(sum, limit)),
+            Self::List(items, _) => items.iter().for_each(|item| item.weigh(sum, limit)),
             Self::Map(entries) => {
                 *sum += self.span() * entries.len();
                 for (key, value) in entries.iter() {
@@ -292,6 +352,7 @@ impl<'a> Val<'a> {
             | Self::Uint(_)
             | Self::Double(_)
             | Self::Text(_)
+            | Self::Bytes(_)
             | Self::Duration(_)
             | Self::Timestamp(_)
             | Self::Quantity(_)
@@ -318,7 +379,7 @@ impl<'a> Val<'a> {
         const NODE: usize = 400;
         /// More are more than any text may be long.
         const MANY: usize = 20_000;
-        if let Some(text) = self.as_text() {
+        if let Some(text) = self.as_bytes() {
             return text.len();
         }
         if let Self::Url(url) = self {
@@ -354,8 +415,8 @@ impl<'a> Val<'a> {
             Self::Uint(_) => "uint",
             Self::Double(_) => "double",
             Self::Text(_) => "string",
-            Self::Data(Value::Array(_), _) | Self::List(_) => "list",
-            Self::Data(_, Some(schema)) if matches!(schema.additional, Additional::Unset) => "object",
+            Self::Bytes(_) => "bytes",
+            Self::Data(Value::Array(_), _) | Self::List(..) => "list",
             Self::Data(_, _) | Self::Map(_) => "map",
             Self::Duration(_) => "google.protobuf.Duration",
             Self::Timestamp(_) => "google.protobuf.Timestamp",
@@ -377,7 +438,8 @@ impl<'a> Val<'a> {
             Self::Bool(truth) => truth.to_string(),
             Self::Int(whole) => whole.to_string(),
             Self::Uint(whole) => whole.to_string(),
-            Self::Double(float) => crate::field::go_float(*float),
+            Self::Double(float) => double_text(*float),
+            Self::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
             Self::Text(text) => text.to_string(),
             Self::Duration(duration) => duration_text(*duration),
             Self::Timestamp(time) => time.to_string(),
@@ -389,7 +451,7 @@ impl<'a> Val<'a> {
             Self::Format(name) | Self::Type(name) => (*name).to_owned(),
             Self::Optional(None) => "optional.none()".to_owned(),
             Self::Optional(Some(value)) => value.show(),
-            Self::Data(_, _) | Self::List(_) | Self::Map(_) => self.clone().into_json().to_string(),
+            Self::Data(_, _) | Self::List(..) | Self::Map(_) => self.clone().into_json().to_string(),
         }
     }
 
@@ -401,8 +463,9 @@ impl<'a> Val<'a> {
             Self::Int(whole) => Value::from(whole),
             Self::Uint(whole) => Value::from(whole),
             Self::Double(float) => Value::from(float),
+            Self::Bytes(bytes) => BASE64_STANDARD.encode(bytes).into(),
             Self::Data(value, _) => value.clone(),
-            Self::List(items) => items.iter().cloned().map(Self::into_json).collect(),
+            Self::List(items, _) => items.iter().cloned().map(Self::into_json).collect(),
             Self::Map(entries) => Value::Object(
                 entries
                     .iter()
@@ -442,21 +505,62 @@ fn weigh_data(value: &Value, sum: &mut usize, limit: usize) {
 /// A text of a format as what it stands for.
 fn formatted<'a>(text: &str, format: &str) -> Option<Val<'a>> {
     match format {
-        "date-time" | "datetime" => text.parse().ok().map(Val::Timestamp),
+        "byte" => BASE64_STANDARD
+            .decode(text)
+            .ok()
+            .map(|bytes| Val::Bytes(bytes.into())),
+        "date-time" => text.parse().ok().map(Val::Timestamp),
         "date" => format!("{text}T00:00:00Z").parse().ok().map(Val::Timestamp),
-        "duration" => duration(text).map(Val::Duration),
+        "duration" => formats::duration(text).map(Val::Duration),
         _ => None,
     }
 }
 
-/// Equal, where `1` and `1.0` are the same number.
+/// What tells an item of a set, or of a keyed list, from the others.
+pub(super) fn identity(item: &Val<'_>, list: &Schema) -> Vec<Option<String>> {
+    if list.list_map_keys.is_empty() {
+        return vec![Some(item.show())];
+    }
+    list.list_map_keys
+        .iter()
+        .map(|key| Some(item.field(key)?.show()))
+        .collect()
+}
+
+/// Equal, where `1` and `1.0` are the same number. Whether the order of lists counts is up to the left one.
 pub(super) fn same(left: &Val<'_>, right: &Val<'_>) -> bool {
+    if let Some(list) = left.unordered()
+        && let (Some(items), Some(others)) = (left.items(), right.items())
+    {
+        let known: BTreeMap<_, _> = items.iter().map(|item| (identity(item, list), item)).collect();
+        let is_known = |other| {
+            known
+                .get(&identity(other, list))
+                .is_some_and(|item| same(item, other))
+        };
+        return items.len() == others.len() && others.iter().all(is_known);
+    }
     if let (Some(mut all), Some(others)) = (left.each(), right.each())
         && (left.is_list() == right.is_list())
     {
         return left.len() == right.len()
             && if left.is_list() {
                 all.zip(others).all(|((_, left), (_, right))| same(&left, &right))
+            } else if let (Val::Data(Value::Object(_), _), Val::Data(Value::Object(map), schema)) =
+                (left, right)
+            {
+                // Here a field that is null is one.
+                let other = |key: &str| {
+                    Some(Val::of(
+                        map.get(key)?,
+                        schema.and_then(|schema| schema.property(key)),
+                    ))
+                };
+                all.all(|(key, left)| {
+                    key.as_text()
+                        .and_then(other)
+                        .is_some_and(|right| same(&left, &right))
+                })
             } else {
                 all.all(|(key, left)| right.at(&key).is_some_and(|right| same(&left, &right)))
             };
@@ -485,8 +589,10 @@ pub(super) fn same(left: &Val<'_>, right: &Val<'_>) -> bool {
 /// The order of two values that have one.
 pub(super) fn order(left: &Val<'_>, right: &Val<'_>) -> Option<Ordering> {
     match (left, right) {
-        (Val::Int(left), Val::Int(right)) => Some(left.cmp(right)),
-        (Val::Uint(left), Val::Uint(right)) => Some(left.cmp(right)),
+        (Val::Int(_) | Val::Uint(_), Val::Int(_) | Val::Uint(_)) => {
+            Some(left.integer().cmp(&right.integer()))
+        }
+        (Val::Bytes(left), Val::Bytes(right)) => Some(left.cmp(right)),
         (Val::Text(left), Val::Text(right)) => Some((**left).cmp(&**right)),
         (Val::Bool(left), Val::Bool(right)) => Some(left.cmp(right)),
         (Val::Duration(left), Val::Duration(right)) => Some(left.cmp(right)),

@@ -8,6 +8,7 @@ use super::{CustomKind, Dialect};
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 /// The name of `ListMeta` in OpenAPI.
 const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
+const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 /// How deep a schema is followed.
 const DEPTH: usize = 128;
 
@@ -24,14 +25,19 @@ pub(super) fn schemas(kind: &CustomKind<'_>, dialect: Dialect, into: &mut Map<St
     let name = type_name(kind.group, kind.version, kind.kind);
     let mut schema = match kind.schema {
         Some(Value::Object(schema)) => schema.clone(),
-        _ => Map::from_iter([("x-kubernetes-preserve-unknown-fields".to_owned(), json!(true))]),
+        _ => Map::from_iter([
+            (PRESERVE.to_owned(), json!(true)),
+            ("type".to_owned(), json!("object")),
+        ]),
     };
-    match dialect {
-        Dialect::V3 => embed(&mut schema, DEPTH),
-        Dialect::V2 => simplify(&mut schema, DEPTH),
+    if dialect == Dialect::V2 && is(&schema, PRESERVE) {
+        // Readers of v2 take fields that are named for the only ones.
+        schema.retain(|keyword, _| keyword == "x-kubernetes-selectable-fields");
+        schema.insert("type".to_owned(), json!("object"));
+    } else {
+        publish(&mut schema, dialect, DEPTH);
+        add_object_fields(&mut schema, dialect, OBJECT_META);
     }
-    schema.insert("type".to_owned(), json!("object"));
-    add_object_fields(&mut schema, dialect, OBJECT_META);
     schema.insert("x-kubernetes-group-version-kind".to_owned(), gvk(kind, kind.kind));
     let mut list = Map::new();
     list.insert("type".to_owned(), json!("object"));
@@ -112,48 +118,74 @@ fn each_inner(schema: &mut Map<String, Value>, mut found: impl FnMut(&mut Map<St
     }
 }
 
-/// Embedded objects have the fields of all objects.
-fn embed(schema: &mut Map<String, Value>, depth: usize) {
-    let Some(depth) = depth.checked_sub(1) else { return };
-    each_inner(schema, |inner| embed(inner, depth));
-    if schema.get("x-kubernetes-embedded-resource") == Some(&Value::Bool(true)) {
-        add_object_fields(schema, Dialect::V3, OBJECT_META);
+fn is(schema: &Map<String, Value>, keyword: &str) -> bool {
+    schema.get(keyword) == Some(&Value::Bool(true))
+}
+
+fn list_mut<'a>(schema: &'a mut Map<String, Value>, keyword: &str) -> Option<&'a mut Vec<Value>> {
+    schema.entry(keyword).or_insert_with(|| json!([])).as_array_mut()
+}
+
+/// Spells out what Kubernetes' extensions mean, as far as a dialect can say it.
+fn publish(schema: &mut Map<String, Value>, dialect: Dialect, depth: usize) {
+    let Some(depth) = depth.checked_sub(1) else {
+        return schema.clear();
+    };
+    schema.retain(|keyword, _| !matches!(keyword.as_str(), "example" | "externalDocs"));
+    if is(schema, "x-kubernetes-int-or-string") {
+        int_or_string(schema);
+    }
+    if dialect == Dialect::V2 {
+        simplify(schema);
+    }
+    each_inner(schema, |inner| publish(inner, dialect, depth));
+    if is(schema, "x-kubernetes-embedded-resource") && !(dialect == Dialect::V2 && is(schema, PRESERVE)) {
+        add_object_fields(schema, dialect, OBJECT_META);
+        for field in [json!("kind"), json!("apiVersion")] {
+            if let Some(required) = list_mut(schema, "required").filter(|required| !required.contains(&field))
+            {
+                required.push(field);
+            }
+        }
+    }
+}
+
+fn int_or_string(schema: &mut Map<String, Value>) {
+    let either = json!([{"type": "integer"}, {"type": "string"}]);
+    if schema.get("allOf").is_none_or(|all| all[0]["anyOf"] != either)
+        && *schema.entry("anyOf").or_insert_with(|| either.clone()) != either
+        && let Some(all) = list_mut(schema, "allOf")
+    {
+        all.insert(0, json!({"anyOf": either}));
     }
 }
 
 /// Leaves out what OpenAPI v2 cannot say, and what its readers would take too narrowly.
-fn simplify(schema: &mut Map<String, Value>, depth: usize) {
-    const SAID_ONLY_IN_V3: [&str; 7] = [
-        "allOf",
-        "anyOf",
-        "oneOf",
-        "not",
-        "nullable",
-        "default",
-        "x-kubernetes-validations",
-    ];
-    let Some(depth) = depth.checked_sub(1) else {
-        schema.clear();
-        return;
+fn simplify(schema: &mut Map<String, Value>) {
+    let is_nullable = |name: &Value| {
+        let field = schema
+            .get("properties")
+            .and_then(|fields| fields.get(name.as_str()?));
+        field
+            .or(schema.get("additionalProperties"))
+            .is_some_and(|field| field["nullable"] == true)
     };
-    let is = |schema: &Map<String, Value>, key: &str| schema.get(key) == Some(&Value::Bool(true));
-    if is(schema, "x-kubernetes-int-or-string") {
-        schema.remove("type");
-    }
-    if is(schema, "x-kubernetes-preserve-unknown-fields") {
-        schema.remove("properties");
-        schema.remove("items");
-    }
-    if is(schema, "nullable") {
-        for key in ["type", "properties", "items", "additionalProperties", "required"] {
-            schema.remove(key);
-        }
-    }
-    for key in SAID_ONLY_IN_V3 {
-        schema.remove(key);
-    }
-    each_inner(schema, |inner| simplify(inner, depth));
-    if is(schema, "x-kubernetes-embedded-resource") {
-        add_object_fields(schema, Dialect::V2, OBJECT_META);
-    }
+    let (nullable, free) = (is(schema, "nullable"), is(schema, PRESERVE));
+    let required = schema
+        .get("required")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten();
+    let required: Value = required
+        .filter(|name| nullable || free || !is_nullable(name))
+        .cloned()
+        .collect();
+    schema.insert("required".to_owned(), required);
+    schema.retain(|keyword, value| match keyword.as_str() {
+        "allOf" | "anyOf" | "oneOf" | "not" | "nullable" | "default" => false,
+        "properties" | "items" => !nullable && !free,
+        "type" => !(nullable || (free && matches!(value.as_str(), Some("object" | "array")))),
+        "required" => value.get(0).is_some(),
+        _ => true,
+    });
 }

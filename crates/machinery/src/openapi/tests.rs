@@ -183,7 +183,7 @@ fn custom_kinds_are_described() {
 
     let document = v2(&[subscription(&schema)]);
     let found = &document["definitions"]["io.clusternet.apps.v1alpha1.Subscription"];
-    assert!(found["x-kubernetes-validations"].is_null());
+    assert!(found["x-kubernetes-validations"].is_array());
     assert_eq!(found["properties"]["spec"], json!({}));
     assert_eq!(
         found["properties"]["metadata"]["$ref"],

@@ -13,7 +13,7 @@ use crate::{Cause, field};
 impl Schema {
     /// Everything that is wrong with an object: types and rules in the order of the fields, then embedded
     /// resources, then duplicates in lists. `metadata` of the object itself is not looked into beyond the schema.
-    /// Where all that is right, the rules of `x-kubernetes-validations` are asked, but for those about `oldSelf`.
+    /// Then the rules of `x-kubernetes-validations` are asked, but for those about `oldSelf`.
     pub fn validate(&self, object: &Value) -> Vec<Cause> {
         self.validate_with(object, None)
     }
@@ -27,6 +27,31 @@ impl Schema {
     }
 
     fn validate_with(&self, object: &Value, old: Option<&Value>) -> Vec<Cause> {
+        let mut causes = self.validate_values(object, old);
+        self.validate_rules(object, old, &mut causes);
+        causes
+    }
+
+    /// The second half of validation: adds what the rules in CEL find to what is known to be wrong, unless that breaks what
+    /// their types and costs rely on. Gives what they find in values that an update leaves as they were.
+    pub fn validate_rules(&self, object: &Value, old: Option<&Value>, causes: &mut Vec<Cause>) -> Vec<Cause> {
+        let blocks = |cause: &Cause| {
+            matches!(
+                cause.reason.trim_start_matches("FieldValue"),
+                "NotSupported" | "Required" | "TooLong" | "TooMany" | "TypeInvalid"
+            )
+        };
+        if self.holds().rules && causes.iter().any(blocks) {
+            let why = "some validation rules were not checked because the object was invalid; correct the existing errors \
+                       to complete validation";
+            causes.push(Cause::invalid("<nil>", &Value::Null, why));
+            return Vec::new();
+        }
+        rules::check(object, old, self, causes)
+    }
+
+    /// The first half of validation: all but the rules in CEL.
+    pub fn validate_values(&self, object: &Value, old: Option<&Value>) -> Vec<Cause> {
         let mut causes = check(object, old, self, &Place::Root).causes;
         // Alternatives often find the same fault again.
         let mut seen = BTreeSet::new();
@@ -41,9 +66,7 @@ impl Schema {
         if !found.is_empty() && old.is_none_or(|old| list_types(old).is_empty()) {
             causes.extend(found);
         }
-        if causes.is_empty() {
-            rules::check(object, old, self, &mut causes);
-        }
+
         causes
     }
 }

@@ -36,7 +36,7 @@ fn verdict(format: &str, text: &str) -> Option<bool> {
         BYTES => base64(text),
         "date" => text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok(),
         "datetime" => datetime(text),
-        "duration" => go_duration(text),
+        "duration" => duration(text).is_some(),
         "hexcolor" => {
             let digits = text.strip_prefix('#').unwrap_or(text);
             matches!(digits.len(), 3 | 6) && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
@@ -67,8 +67,14 @@ fn base64(text: &str) -> bool {
 
 /// Whether a text is an absolute URI or path.
 pub(crate) fn uri(text: &str) -> bool {
-    let bad = |c: char| c.is_control() || c == ' ';
-    if text.is_empty() || text.contains(bad) || !percent_encoded(text) {
+    let before_query = text.split('?').next().unwrap_or_default();
+    let host = before_query
+        .split_once("://")
+        .and_then(|(_, rest)| rest.split('/').next());
+    if text.contains(char::is_control)
+        || host.is_some_and(|host| host.contains(' '))
+        || !percent_encoded(before_query)
+    {
         return false;
     }
     if text.starts_with('/') {
@@ -168,72 +174,39 @@ fn datetime(text: &str) -> bool {
     upper.contains('T') && !upper.contains('[') && upper.parse::<jiff::Timestamp>().is_ok()
 }
 
-/// A duration as Go's `time.ParseDuration` reads it.
-fn go_duration(text: &str) -> bool {
-    let rest = text.strip_prefix(['+', '-']).unwrap_or(text);
-    if rest == "0" {
-        return true;
-    }
-    let mut rest = rest.trim_end();
-    if rest.is_empty() {
-        return false;
-    }
-    while !rest.is_empty() {
-        let digits = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .unwrap_or(rest.len());
-        if digits == 0 || rest[..digits].matches('.').count() > 1 || &rest[..digits] == "." {
-            return false;
-        }
-        rest = rest[digits..].trim_start();
-        let unit = rest
-            .find(|c: char| c.is_ascii_digit() || c == '.' || c == ' ')
-            .unwrap_or(rest.len());
-        if !matches!(
-            &rest[..unit],
-            "ns" | "us"
-                | "µs"
-                | "μs"
-                | "ms"
-                | "s"
-                | "m"
-                | "h"
-                | "d"
-                | "w"
-                | "nanosecond"
-                | "nanoseconds"
-                | "microsecond"
-                | "microseconds"
-                | "millisecond"
-                | "milliseconds"
-                | "second"
-                | "seconds"
-                | "minute"
-                | "minutes"
-                | "hour"
-                | "hours"
-                | "day"
-                | "days"
-                | "week"
-                | "weeks"
-                | "hr"
-                | "hrs"
-                | "min"
-                | "mins"
-                | "sec"
-                | "secs"
-                | "nano"
-                | "nanos"
-                | "micro"
-                | "micros"
-                | "milli"
-                | "millis"
-        ) {
-            return false;
-        }
-        rest = rest[unit..].trim_start();
-    }
-    true
+/// A duration as Go writes it (`1h30m`), or in words (`2 days 3 hours`), among which unknown ones are passed over.
+pub(crate) fn duration(text: &str) -> Option<jiff::SignedDuration> {
+    const SECOND: i64 = 1_000_000_000;
+    /// Abbreviations, how the word begins, and nanoseconds.
+    const UNITS: [(&[&str], &str, i64); 8] = [
+        (&["ns"], "nano", 1),
+        (&["us", "µs"], "micro", 1_000),
+        (&["ms"], "milli", 1_000_000),
+        (&["s"], "sec", SECOND),
+        (&["m"], "min", 60 * SECOND),
+        (&["h", "hr"], "hour", 3_600 * SECOND),
+        (&["d"], "day", 86_400 * SECOND),
+        (&["w", "wk"], "week", 604_800 * SECOND),
+    ];
+    let is_digit = |c: char| c.is_ascii_digit();
+    crate::cel::duration(text).or_else(|| {
+        let counts = text.split(|c| !is_digit(c)).filter(|count| !count.is_empty());
+        let between = text.split(is_digit).skip(1).filter(|words| !words.is_empty());
+        let parts = counts.zip(between).filter_map(|(count, words)| {
+            let word = words
+                .trim_start()
+                .split(|c: char| !c.is_alphabetic())
+                .next()?
+                .to_lowercase();
+            let (_, _, unit) = UNITS
+                .iter()
+                .find(|(short, long, _)| short.contains(&&*word) || word.starts_with(long))?;
+            Some(count.parse::<i64>().ok()?.saturating_mul(*unit))
+        });
+        parts
+            .reduce(i64::saturating_add)
+            .map(jiff::SignedDuration::from_nanos)
+    })
 }
 
 fn rgb(text: &str) -> bool {

@@ -30,9 +30,11 @@
 //! node, change the clone and link it with [`Link::of`]; clones are shallow. `name` survives, for `$ref`s.
 
 mod check;
+mod compile;
 mod default;
 pub(crate) mod formats;
 mod former;
+mod keywords;
 mod parse;
 mod pattern;
 mod place;
@@ -233,7 +235,11 @@ struct Holds {
 
 /// A place for [`Holds`]. A copy of a node starts with none, since it may be changed.
 #[derive(Debug, Default)]
-pub(crate) struct Holdings(OnceLock<Holds>);
+pub(crate) struct Holdings {
+    found: OnceLock<Holds>,
+    /// The fewest bytes that a value takes, for estimates of costs.
+    pub(crate) least_bytes: OnceLock<u64>,
+}
 
 impl Clone for Holdings {
     fn clone(&self) -> Self {
@@ -323,7 +329,7 @@ impl Schema {
 
     /// What is found in this node and below. The node may not be changed any more once this was asked.
     fn holds(&self) -> Holds {
-        *self.holds.0.get_or_init(|| {
+        *self.holds.found.get_or_init(|| {
             let mut found = Holds::default();
             self.search(&mut found, &mut BTreeSet::new());
             found

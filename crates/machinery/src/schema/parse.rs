@@ -156,7 +156,7 @@ impl Reader<'_> {
             None | Some(Value::Null) => None,
             Some(value) => Some(self.link(value, "items".to_owned())?),
         };
-        node.rules = self.rules(map)?;
+        node.rules = self.rules(map, &node)?;
         Ok(node)
     }
 
@@ -187,7 +187,7 @@ impl Reader<'_> {
         })
     }
 
-    fn rules(&mut self, map: &Map<String, Value>) -> Result<Option<Box<Rules>>, SchemaError> {
+    fn rules(&mut self, map: &Map<String, Value>, node: &Schema) -> Result<Option<Box<Rules>>, SchemaError> {
         const KEYWORDS: [&str; 21] = [
             "format",
             "required",
@@ -234,7 +234,7 @@ impl Reader<'_> {
                 .list(map, "x-kubernetes-validations")?
                 .unwrap_or_default()
                 .iter()
-                .map(Rule::from_value)
+                .map(|rule| Rule::from_value(rule, node))
                 .collect(),
             ..Rules::default()
         };
@@ -296,9 +296,9 @@ impl Reader<'_> {
     fn count(&self, map: &Map<String, Value>, key: &str) -> Result<Option<u64>, SchemaError> {
         match map.get(key) {
             None | Some(Value::Null) => Ok(None),
-            Some(value) => match value.as_u64() {
+            Some(value) => match value.as_u64().or(value.as_i64().map(|_| 0)) {
                 Some(count) => Ok(Some(count)),
-                None => self.wrong_type(key, value, "greater than or equal to 0"),
+                None => self.wrong_type(key, value, "an integer"),
             },
         }
     }

@@ -33,11 +33,13 @@ impl Pattern {
                 text: text.to_owned(),
                 regex,
             })
-            .map_err(|error| {
-                let text = error.to_string();
-                let last = text.lines().last().unwrap_or_default();
-                last.trim_start_matches("error: ").to_owned()
-            })
+            .map_err(|error| told(&error))
+    }
+
+    /// Why a text is no pattern, found without compiling it.
+    pub(crate) fn syntax_error(text: &str) -> Option<String> {
+        let error = RegexBuilder::new(&translate(text)).size_limit(0).build().err()?;
+        matches!(error, regex::Error::Syntax(_)).then(|| format!("error parsing regexp: {}", told(&error)))
     }
 
     /// The pattern's text.
@@ -55,6 +57,15 @@ impl Pattern {
         let found = self.regex.find_iter(text).take(limit);
         found.map(|found| found.as_str()).collect()
     }
+}
+
+fn told(error: &regex::Error) -> String {
+    let text = error.to_string();
+    text.lines()
+        .last()
+        .unwrap_or_default()
+        .trim_start_matches("error: ")
+        .to_owned()
 }
 
 impl fmt::Debug for Pattern {

@@ -153,8 +153,9 @@ impl Pruner {
         match key {
             "apiVersion" | "kind" => true,
             "metadata" => {
+                // What a definition says of metadata restricts it, and does not describe it.
                 let node = match schema.properties.get(key) {
-                    Some(known) if !known.properties.is_empty() => known,
+                    Some(known) if !schema.name.is_empty() && !known.properties.is_empty() => known,
                     Some(_) | None => object_meta(),
                 };
                 self.within(key, |pruner| pruner.visit(value, Some(node), false));

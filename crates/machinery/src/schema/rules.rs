@@ -7,52 +7,80 @@ use super::former::Former;
 use super::place::Place;
 use super::{Additional, Schema};
 use crate::Cause;
-use crate::cel::{Budget, CelError, Given, Program, Scope};
+use crate::cel::{Budget, CelError, Given, Program};
 
-/// One rule. Definitions with rules that cannot be compiled are refused; if one is found all the same, it holds.
+/// No more is looked for in an object that is refused for so much.
+const MAX_FINDINGS: usize = 1_000;
+/// A longer message is not taken from a `messageExpression`, in bytes.
+const MAX_MESSAGE: usize = 5 * 1_024;
+
+/// One rule. One that cannot be read refuses every value.
 #[derive(Debug, Clone)]
 pub struct Rule {
     text: String,
-    program: Option<Program>,
+    program: Result<Program, CelError>,
     message: String,
     message_expression: Option<Program>,
     reason: String,
+    /// From its node to the field that is to blame.
     field_path: String,
     transition: bool,
     optional_old: bool,
 }
 
+/// A `fieldPath` such as `.a['b.c']` as causes name fields, if it leads to one below a node.
+pub(super) fn field_path(mut rest: &str, mut node: &Schema) -> Option<String> {
+    let mut path = String::new();
+    while !rest.is_empty() {
+        let name;
+        (name, rest) = match rest.strip_prefix('.') {
+            Some(rest) => rest.split_at(rest.find(['.', '[', ']']).unwrap_or(rest.len())),
+            None => rest.strip_prefix("['")?.split_once("']")?,
+        };
+        let name = name.replace("\\'", "'").replace("\\\\", "\\");
+        path += &if node.properties.is_empty() {
+            format!("[{name}]")
+        } else {
+            format!(".{name}")
+        };
+        node = node.property(&name)?;
+    }
+    Some(path.trim_start_matches('.').to_owned())
+}
+
+/// What the rules of one object have found, and may still cost.
+struct Findings<'a> {
+    causes: &'a mut Vec<Cause>,
+    /// Of values that are what they were.
+    tolerated: Vec<Cause>,
+    budget: Budget,
+    /// Whether the budget ran out, and a cause says so.
+    is_over: bool,
+}
+
 impl Rule {
-    /// From an entry of `x-kubernetes-validations`.
-    pub(super) fn from_value(value: &Value) -> Self {
-        let text = |field: &str| value[field].as_str().unwrap_or_default().to_owned();
-        let program = Program::parse(&text("rule")).ok();
+    /// From an entry of a node's `x-kubernetes-validations`.
+    pub(super) fn from_value(value: &Value, node: &Schema) -> Self {
+        let text = |field: &str| value[field].as_str().unwrap_or_default().trim();
+        let program = Program::parse(text("rule"));
         Self {
-            transition: program
-                .as_ref()
-                .is_some_and(|program| program.mentions("oldSelf")),
+            transition: program.as_ref().is_ok_and(|program| program.mentions("oldSelf")),
             program,
-            message: text("message"),
-            message_expression: value["messageExpression"]
-                .as_str()
-                .and_then(|text| Program::parse(text).ok()),
-            reason: text("reason"),
-            field_path: text("fieldPath"),
-            optional_old: value["optionalOldSelf"].as_bool().unwrap_or_default(),
-            text: text("rule"),
+            message: text("message").to_owned(),
+            message_expression: Program::parse(text("messageExpression")).ok(),
+            reason: text("reason").to_owned(),
+            field_path: field_path(text("fieldPath"), node).unwrap_or_default(),
+            optional_old: value["optionalOldSelf"] == true,
+            text: text("rule").to_owned(),
         }
     }
 
-    fn check(
-        &self,
-        here: &Here<'_>,
-        schema: &Schema,
-        place: &Place<'_>,
-        budget: &mut Budget,
-    ) -> Option<Cause> {
-        let program = self.program.as_ref()?;
-        if self.transition && here.old.is_none() && !self.optional_old {
-            return None;
+    fn check(&self, here: &Here<'_>, schema: &Schema, place: &Place<'_>, found: &mut Findings<'_>) {
+        if found.is_over
+            || found.causes.len() >= MAX_FINDINGS
+            || (self.transition && here.old.is_none() && !self.optional_old)
+        {
+            return;
         }
         let mut variables = vec![("self", Given::Value(here.value))];
         if self.optional_old {
@@ -60,154 +88,80 @@ impl Rule {
         } else if let Some(old) = here.old {
             variables.push(("oldSelf", Given::Value(old)));
         }
-        let detail = match program.evaluate(&variables, Some(schema), budget) {
-            Ok(Value::Bool(true)) => return None,
-            // Functions that we lack must not make objects impossible to write.
-            Err(CelError::Missing(_)) => return None,
-            Ok(_) if !self.transition && here.is_unchanged() => return None,
-            Ok(_) => self.describe(&variables, schema, budget),
-            Err(CelError::TooExpensive) => format!(
-                "'{}': no further validation rules will be run due to call cost exceeds limit for rule: {}",
-                CelError::TooExpensive,
-                self.name()
-            ),
-            Err(error @ CelError::OutOfBudget) => error.to_string(),
-            Err(error) => format!("{error} evaluating rule: {}", self.name()),
+        let mut evaluate = |program: &Program| program.evaluate(&variables, Some(schema), &mut found.budget);
+        let field = |below: &str| match format!("{place}.{below}").trim_matches('.') {
+            "" => "<nil>".to_owned(),
+            field => field.to_owned(),
         };
-        let field = if self.field_path.is_empty() {
-            place.to_string()
-        } else {
-            format!("{place}{}", self.field_path)
-        };
-        let field = field.trim_start_matches('.').to_owned();
-        let kind = Value::from(schema.kind.name());
-        Some(match self.reason.as_str() {
-            "FieldValueForbidden" => Cause::forbidden(&field, &detail),
-            "FieldValueRequired" => Cause::required(&field, &detail),
-            "FieldValueDuplicate" => Cause::duplicate(&field, &kind),
-            _ => Cause::invalid(&field, &kind, &detail),
-        })
-    }
-
-    /// What messages about the rule itself call it.
-    fn name(&self) -> &str {
-        if self.message.is_empty() {
-            self.text.trim()
-        } else {
-            self.message.trim()
-        }
-    }
-
-    fn describe(&self, variables: &[(&str, Given<'_>)], schema: &Schema, budget: &mut Budget) -> String {
-        let made = self
-            .message_expression
+        let kind = || Value::from(schema.kind.name());
+        match self
+            .program
             .as_ref()
-            .and_then(|program| program.evaluate(variables, Some(schema), budget).ok())
-            .and_then(|value| value.as_str().map(|text| text.trim().to_owned()))
-            .filter(|text| !text.is_empty() && !text.contains('\n'));
-        match made {
-            Some(text) => text,
-            None if self.message.is_empty() => format!("failed rule: {}", self.name()),
-            None => self.name().to_owned(),
-        }
-    }
-}
-
-/// Where a node's rules stand.
-pub(super) struct Site<'a> {
-    /// The path of the node.
-    pub(super) path: &'a str,
-    /// Whether it is the whole object.
-    pub(super) is_root: bool,
-    /// The nearest node above whose old value cannot be told, if there is one.
-    pub(super) uncorrelatable: Option<&'a str>,
-}
-
-/// What is wrong with the rules that a node of an `openAPIV3Schema` states.
-pub(super) fn problems(rules: &[Value], schema: &Schema, site: &Site<'_>, causes: &mut Vec<Cause>) {
-    for (index, rule) in rules.iter().enumerate() {
-        let at = |field: &str| format!("{}.x-kubernetes-validations[{index}].{field}", site.path);
-        let text = |field: &str| rule[field].as_str().unwrap_or_default();
-        let given = |field: &str| rule.get(field).and_then(Value::as_str);
-        if text("rule").trim().is_empty() {
-            causes.push(Cause::required(&at("rule"), "rule is not specified"));
-            continue;
-        }
-        if let Some(message) = given("message").filter(|message| !message.is_empty()) {
-            if message.trim().is_empty() {
-                let why = "message must be non-empty if specified";
-                causes.push(Cause::invalid(&at("message"), &rule["message"], why));
-            } else if message.trim().contains('\n') {
-                let why = "message must not contain line breaks";
-                causes.push(Cause::invalid(&at("message"), &rule["message"], why));
-            }
-        } else if text("rule").trim().contains('\n') {
-            let why = "message must be specified if rule contains line breaks";
-            causes.push(Cause::required(&at("message"), why));
-        }
-        if given("messageExpression")
-            .is_some_and(|expression| !expression.is_empty() && expression.trim().is_empty())
+            .map_err(Clone::clone)
+            .and_then(&mut evaluate)
         {
-            let why = "messageExpression must be non-empty if specified";
-            causes.push(Cause::required(&at("messageExpression"), why));
-        }
-        compile(rule, schema, site, &at, causes);
-    }
-}
-
-/// Compiles a rule and its message.
-fn compile(
-    rule: &Value,
-    schema: &Schema,
-    site: &Site<'_>,
-    at: &dyn Fn(&str) -> String,
-    causes: &mut Vec<Cause>,
-) {
-    let is_optional = rule["optionalOldSelf"] == true;
-    let (variables, optional): (&[&str], &[&str]) = if is_optional {
-        (&["self"], &["oldSelf"])
-    } else {
-        (&["self", "oldSelf"], &[])
-    };
-    let scope = Scope {
-        schema,
-        is_root: site.is_root,
-        variables,
-        optional,
-    };
-    let mut fault = |field: &str, problem: &str| {
-        causes.push(Cause::invalid(&at(field), &rule[field], problem));
-    };
-    let failed = |problem: &str| format!("compilation failed: ERROR: {problem}");
-    match Program::parse(rule["rule"].as_str().unwrap_or_default()) {
-        Err(error) => fault("rule", &failed(&error.to_string())),
-        Ok(program) => {
-            if let Some(problem) = program.problem(&scope, "bool") {
-                fault("rule", &failed(&problem));
-            }
-            match site.uncorrelatable {
-                Some(above) if program.mentions("oldSelf") => {
-                    let why = format!(
-                        "oldSelf cannot be used on the uncorrelatable portion of the schema within {above}"
-                    );
-                    fault("rule", &why);
+            Ok(Value::Bool(true)) => {}
+            Ok(_) => {
+                let made = self
+                    .message_expression
+                    .as_ref()
+                    .and_then(|program| evaluate(program).ok());
+                let cause = self.violation(
+                    &field(&self.field_path),
+                    &kind(),
+                    made.as_ref().and_then(Value::as_str),
+                );
+                if !self.transition && here.is_unchanged() {
+                    found.tolerated.push(cause);
+                    found.tolerated.truncate(MAX_FINDINGS);
+                } else {
+                    found.causes.push(cause);
                 }
-                Some(_) | None => {}
+            }
+            Err(error) => {
+                found.is_over = found.budget.is_spent();
+                found
+                    .causes
+                    .push(Cause::invalid(&field(""), &kind(), &self.failure(&error)));
             }
         }
     }
-    let message = rule["messageExpression"].as_str().unwrap_or_default();
-    if message.trim().is_empty() {
-        return;
-    }
-    let failed = |problem: &str| format!("messageExpression compilation failed: ERROR: {problem}");
-    match Program::parse(message) {
-        Err(error) => fault("messageExpression", &failed(&error.to_string())),
-        Ok(program) => {
-            if let Some(problem) = program.problem(&scope, "string") {
-                fault("messageExpression", &failed(&problem));
-            }
+
+    /// That it does not hold, with the message that its expression made if that will do.
+    fn violation(&self, field: &str, kind: &Value, made: Option<&str>) -> Cause {
+        let will_do = |text: &&str| (1..=MAX_MESSAGE).contains(&text.len()) && !text.contains('\n');
+        let detail = match made.map(str::trim).filter(will_do) {
+            Some(text) => text,
+            None if self.message.is_empty() => &format!("failed rule: {}", self.text),
+            None => &self.message,
+        };
+        match self.reason.as_str() {
+            "FieldValueForbidden" => Cause::forbidden(field, detail),
+            "FieldValueRequired" => Cause::required(field, detail),
+            "FieldValueDuplicate" => Cause::duplicate(field, kind),
+            _ => Cause::invalid(field, kind, detail),
         }
+    }
+
+    /// That it has no answer.
+    fn failure(&self, error: &CelError) -> String {
+        let name = if self.message.is_empty() {
+            &self.text
+        } else {
+            &self.message
+        };
+        let why = match error {
+            CelError::Syntax(_) => return format!("rule compile error: compilation failed: {error}"),
+            CelError::OutOfBudget => return error.to_string(),
+            CelError::Evaluate(_) | CelError::Pending => return format!("{error} evaluating rule: {name}"),
+            CelError::NoOverload => {
+                "call arguments did not match a supported operator, function or macro signature"
+            }
+            CelError::TooExpensive => {
+                "no further validation rules will be run due to call cost exceeds limit"
+            }
+        };
+        format!("'{error}': {why} for rule: {name}")
     }
 }
 
@@ -237,32 +191,35 @@ impl<'a> Here<'a> {
     }
 }
 
-/// Evaluates all rules of an object, as far as one budget goes; `old` is what it replaces.
-pub(super) fn check(object: &Value, old: Option<&Value>, schema: &Schema, causes: &mut Vec<Cause>) {
+/// Evaluates all rules of an object, as far as one budget goes; `old` is what it replaces. Gives what is tolerated.
+pub(super) fn check(
+    object: &Value,
+    old: Option<&Value>,
+    schema: &Schema,
+    causes: &mut Vec<Cause>,
+) -> Vec<Cause> {
     let here = Here {
         value: object,
         old,
         known: old.map(|old| (object, old)),
     };
-    check_below(&here, schema, &Place::Root, &mut Budget::default(), causes);
+    let mut found = Findings {
+        causes,
+        tolerated: Vec::new(),
+        budget: Budget::default(),
+        is_over: false,
+    };
+    check_below(&here, schema, &Place::Root, &mut found);
+    found.tolerated
 }
 
-fn check_below(
-    here: &Here<'_>,
-    schema: &Schema,
-    place: &Place<'_>,
-    budget: &mut Budget,
-    causes: &mut Vec<Cause>,
-) {
+fn check_below(here: &Here<'_>, schema: &Schema, place: &Place<'_>, found: &mut Findings<'_>) {
     if here.value.is_null() || !schema.holds().rules {
         return;
     }
     if let Some(rules) = &schema.rules {
         for rule in &rules.validations {
-            if budget.is_spent() {
-                return;
-            }
-            causes.extend(rule.check(here, schema, place, budget));
+            rule.check(here, schema, place, found);
         }
     }
     match here.value {
@@ -277,7 +234,7 @@ fn check_below(
                 if place.is_type() {
                     below.known = None;
                 }
-                check_below(&below, link, &place, budget, causes);
+                check_below(&below, link, &place, found);
             }
         }
         Value::Array(items) => {
@@ -285,7 +242,7 @@ fn check_below(
             let former = Former::new(here.old, schema);
             for (index, item) in items.iter().enumerate() {
                 let below = here.below(item, former.of(item));
-                check_below(&below, node, &Place::Index(place, index), budget, causes);
+                check_below(&below, node, &Place::Index(place, index), found);
             }
         }
         Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Null => {}

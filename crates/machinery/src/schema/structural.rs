@@ -3,8 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::rules::{self, Site};
-use super::{Additional, Schema, SchemaError};
+use super::{Pattern, Schema, SchemaError, compile, keywords};
 use crate::Cause;
 
 /// Where a node stands.
@@ -15,18 +14,29 @@ enum Level {
     Field,
 }
 
-/// Everything that keeps a schema from being structural, in Kubernetes' words, each with its path below `path` (such
-/// as `spec.versions[0].schema.openAPIV3Schema`). What [`Schema::from_openapi`] refuses comes first, alone.
+/// Everything that keeps a definition from having a schema, in Kubernetes' words, each with its path below `path` (such as
+/// `spec.versions[0].schema.openAPIV3Schema`). Keywords are always looked at; of structure, defaults and rules, each only
+/// if those before it are right.
 pub fn structural_problems(openapi: &Value, path: &str) -> Vec<Cause> {
-    let read = match Schema::from_openapi(openapi) {
-        Ok(read) => read,
-        Err(error) => return vec![unreadable(error, path)],
-    };
+    let read = Schema::from_openapi(openapi);
+    let keywords = keywords::check(openapi, read.as_ref().ok(), path);
     let mut causes = Vec::new();
-    node(openapi, &read, Level::Root, path, None, &mut causes);
+    if keywords.is_unsupported {
+        return keywords.causes;
+    }
+    node(openapi, Level::Root, path, &mut causes);
     complete(openapi, Some(openapi), path, path, &mut causes);
-    causes.sort_by(|left, right| (&left.field, &left.message).cmp(&(&right.field, &right.message)));
-    causes.dedup();
+    causes.sort_by_cached_key(|cause| format!("{}: {}", cause.field, cause.message));
+    if let (Ok(read), []) = (&read, causes.as_slice()) {
+        check_defaults(read, path, &mut causes);
+    }
+    let is_sound = causes.is_empty();
+    causes.extend(keywords.causes);
+    match read {
+        Ok(ref read) if is_sound => causes.extend(compile::problems(&keywords.sites, read, path)),
+        Err(ref error) if causes.is_empty() => causes.push(unreadable(error.clone(), path)),
+        Ok(_) | Err(_) => {}
+    }
     causes
 }
 
@@ -54,19 +64,19 @@ fn reason_of(problem: &str) -> &'static str {
     }
 }
 
-fn flag(node: &Value, key: &str) -> bool {
+pub(super) fn flag(node: &Value, key: &str) -> bool {
     node.get(key).and_then(Value::as_bool).unwrap_or_default()
 }
 
-fn text<'a>(node: &'a Value, key: &str) -> &'a str {
+pub(super) fn text<'a>(node: &'a Value, key: &str) -> &'a str {
     node.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn properties(node: &Value) -> Option<&Map<String, Value>> {
+pub(super) fn properties(node: &Value) -> Option<&Map<String, Value>> {
     node.get("properties").and_then(Value::as_object)
 }
 
-fn branches<'a>(node: &'a Value, keyword: &str) -> &'a [Value] {
+pub(super) fn branches<'a>(node: &'a Value, keyword: &str) -> &'a [Value] {
     node.get(keyword)
         .and_then(Value::as_array)
         .map(Vec::as_slice)
@@ -74,7 +84,7 @@ fn branches<'a>(node: &'a Value, keyword: &str) -> &'a [Value] {
 }
 
 /// The value restrictions of a node, each with its path.
-fn junctors<'a>(node: &'a Value, path: &str) -> Vec<(String, &'a Value)> {
+pub(super) fn junctors<'a>(node: &'a Value, path: &str) -> Vec<(String, &'a Value)> {
     let mut found = Vec::new();
     for keyword in ["allOf", "anyOf", "oneOf"] {
         for (index, branch) in branches(node, keyword).iter().enumerate() {
@@ -92,63 +102,32 @@ fn is_int_or_string(branches: &[Value]) -> bool {
     branches == [json!({"type": "integer"}), json!({"type": "string"})]
 }
 
-/// Looks at a node and those below; `read` is the node as it was read. `uncorrelatable` is the nearest above whose
-/// values are not known again when their object is replaced.
-fn node(
-    schema: &Value,
-    read: &Schema,
-    level: Level,
-    path: &str,
-    uncorrelatable: Option<&str>,
-    causes: &mut Vec<Cause>,
-) {
+/// Looks at a node and those below.
+fn node(schema: &Value, level: Level, path: &str, causes: &mut Vec<Cause>) {
+    if causes.len() >= keywords::MAX_CAUSES {
+        return;
+    }
     let at = |key: &str| format!("{path}.{key}");
-    unsupported(schema, path, causes);
     kind(schema, level, path, causes);
-    lists(schema, path, causes);
     embedded(schema, level, path, causes);
-    let stated = branches(schema, "x-kubernetes-validations");
-    if !stated.is_empty() {
-        let site = Site {
-            path,
-            is_root: level == Level::Root,
-            uncorrelatable,
-        };
-        rules::problems(stated, read, &site, causes);
-    }
-    let atomic_map = text(schema, "x-kubernetes-map-type") == "atomic";
-    let below = uncorrelatable.or(atomic_map.then_some(path));
-    if let Some(fields) = properties(schema) {
-        for (key, field) in fields {
-            if key == "metadata" && level == Level::Root {
-                metadata(field, &format!("{path}.properties[metadata]"), causes);
-            } else if let Some(read) = read.properties.get(key.as_str()) {
-                let place = format!("{path}.properties[{key}]");
-                node(field, read, Level::Field, &place, below, causes);
-            }
+    pattern(schema, path, causes);
+    for (key, field) in properties(schema).into_iter().flatten() {
+        let place = format!("{path}.properties[{key}]");
+        if key == "metadata" && level == Level::Root {
+            metadata(field, &place, causes);
         }
+        node(field, Level::Field, &place, causes);
     }
-    match schema.get("additionalProperties") {
-        None | Some(Value::Null) => {}
-        Some(more) => {
-            let field = at("additionalProperties");
-            if level == Level::Root {
-                causes.push(Cause::forbidden(&field, "must not be used at the root"));
-            }
-            if properties(schema).is_some_and(|fields| !fields.is_empty()) && *more != json!(true) {
-                let why = "additionalProperties and properties are mutual exclusive";
-                causes.push(Cause::forbidden(&field, why));
-            }
-            if let Additional::Values(read) = &read.additional {
-                node(more, read, Level::Field, &field, below, causes);
-            }
+    if level == Level::Root && !schema["additionalProperties"].is_null() {
+        causes.push(Cause::forbidden(
+            &at("additionalProperties"),
+            "must not be used at the root",
+        ));
+    }
+    for (key, level) in [("additionalProperties", Level::Field), ("items", Level::Item)] {
+        if schema[key].is_object() {
+            node(&schema[key], level, &at(key), causes);
         }
-    }
-    if let Some((items, read)) = schema.get("items").zip(read.item()) {
-        let place = at("items");
-        let keyed = text(schema, "x-kubernetes-list-type") == "map";
-        let below = uncorrelatable.or((!keyed).then_some(path));
-        node(items, read, Level::Item, &place, below, causes);
     }
     let skip_any = is_int_or_string(branches(schema, "anyOf"));
     let skip_all = branches(schema, "allOf")
@@ -161,32 +140,16 @@ fn node(
         let skip = skip_all && place == at("allOf[0]");
         restriction(branch, skip, &place, causes);
     }
-    if let Some(default) = schema.get("default").filter(|default| !default.is_null()) {
-        check_default(read, default, &at("default"), causes);
-    }
 }
 
-fn unsupported(schema: &Value, path: &str, causes: &mut Vec<Cause>) {
-    for keyword in [
-        "id",
-        "additionalItems",
-        "patternProperties",
-        "definitions",
-        "dependencies",
-        "$ref",
-    ] {
-        if schema.get(keyword).is_some_and(|value| !value.is_null()) {
-            let field = format!("{path}.{keyword}");
-            causes.push(Cause::forbidden(&field, &format!("{keyword} is not supported")));
-        }
-    }
-    if flag(schema, "uniqueItems") {
-        let why = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
-        causes.push(Cause::forbidden(&format!("{path}.uniqueItems"), why));
-    }
-    if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&json!(false)) {
-        let field = format!("{path}.x-kubernetes-preserve-unknown-fields");
-        causes.push(Cause::invalid(&field, &json!(false), "must be true or undefined"));
+fn pattern(schema: &Value, path: &str, causes: &mut Vec<Cause>) {
+    if let Some(error) = schema["pattern"].as_str().and_then(Pattern::syntax_error) {
+        let why = format!("must be a valid regular expression, but isn't: {error}");
+        causes.push(Cause::invalid(
+            &format!("{path}.pattern"),
+            &schema["pattern"],
+            &why,
+        ));
     }
 }
 
@@ -207,10 +170,6 @@ fn kind(schema: &Value, level: Level, path: &str, causes: &mut Vec<Cause>) {
     }
     if level == Level::Root && !kind.is_empty() && kind != "object" {
         causes.push(Cause::invalid(&field, &json!(kind), "must be object at the root"));
-    }
-    if level == Level::Root && flag(schema, "nullable") {
-        let why = "nullable cannot be true at the root";
-        causes.push(Cause::forbidden(&format!("{path}.nullable"), why));
     }
     if kind == "array" && !schema.get("items").is_some_and(Value::is_object) {
         causes.push(Cause::required(&format!("{path}.items"), "must be specified"));
@@ -258,7 +217,11 @@ fn embedded(schema: &Value, level: Level, path: &str, causes: &mut Vec<Cause>) {
             let found = properties(schema).and_then(|fields| fields.get(key));
             if let Some(field) = found.filter(|field| text(field, "type") != want) {
                 let at = format!("{path}.properties[{key}].type");
-                causes.push(Cause::invalid(&at, &field["type"], &format!("must be {want}")));
+                causes.push(Cause::invalid(
+                    &at,
+                    &text(field, "type").into(),
+                    &format!("must be {want}"),
+                ));
             }
         }
     }
@@ -269,8 +232,12 @@ fn metadata(schema: &Value, path: &str, causes: &mut Vec<Cause>) {
     let only_names = properties(schema)
         .is_none_or(|fields| fields.keys().all(|key| key == "name" || key == "generateName"));
     let other = schema.as_object().is_some_and(|map| {
-        map.keys()
-            .any(|key| !matches!(key.as_str(), "type" | "properties" | "default" | "format"))
+        map.keys().any(|key| {
+            !matches!(
+                key.as_str(),
+                "type" | "properties" | "default" | "example" | "externalDocs"
+            )
+        })
     });
     if !only_names || other {
         let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
@@ -278,104 +245,9 @@ fn metadata(schema: &Value, path: &str, causes: &mut Vec<Cause>) {
     }
 }
 
-fn lists(schema: &Value, path: &str, causes: &mut Vec<Cause>) {
-    let at = |key: &str| format!("{path}.{key}");
-    let kind = text(schema, "type");
-    let list_type = text(schema, "x-kubernetes-list-type");
-    let keys = branches(schema, "x-kubernetes-list-map-keys");
-    for (keyword, want) in [
-        ("x-kubernetes-map-type", "object"),
-        ("x-kubernetes-list-type", "array"),
-    ] {
-        if !text(schema, keyword).is_empty() && kind != want {
-            let why = format!("must be {want} if {keyword} is specified");
-            causes.push(if kind.is_empty() {
-                Cause::required(&at("type"), &why)
-            } else {
-                Cause::invalid(&at("type"), &json!(kind), &why)
-            });
-        }
-    }
-    if !keys.is_empty() && list_type != "map" {
-        let why = "must be map if x-kubernetes-list-map-keys is non-empty";
-        let field = at("x-kubernetes-list-type");
-        causes.push(if list_type.is_empty() {
-            Cause::required(&field, why)
-        } else {
-            Cause::invalid(&field, &json!(list_type), why)
-        });
-    }
-    let items = &schema["items"];
-    if matches!(list_type, "set" | "map") && flag(items, "nullable") {
-        let why = format!("cannot be nullable when x-kubernetes-list-type is {list_type}");
-        causes.push(Cause::forbidden(&at("items.nullable"), &why));
-    }
-    if list_type == "set" {
-        for (kind, keyword) in [
-            ("array", "x-kubernetes-list-type"),
-            ("object", "x-kubernetes-map-type"),
-        ] {
-            if text(items, "type") == kind && text(items, keyword) != "atomic" {
-                let why = "must be atomic as item of a list with x-kubernetes-list-type=set";
-                causes.push(Cause::invalid(
-                    &at(&format!("items.{keyword}")),
-                    &items[keyword],
-                    why,
-                ));
-            }
-        }
-    }
-    if list_type == "map" {
-        keyed(schema, keys, path, causes);
-    }
-}
-
-fn keyed(schema: &Value, keys: &[Value], path: &str, causes: &mut Vec<Cause>) {
-    let at = |key: &str| format!("{path}.{key}");
-    let items = &schema["items"];
-    if keys.is_empty() {
-        let why = "must not be empty if x-kubernetes-list-type is map";
-        causes.push(Cause::required(&at("x-kubernetes-list-map-keys"), why));
-    }
-    if !items.is_object() {
-        let why = "must have a schema if x-kubernetes-list-type is map";
-        causes.push(Cause::required(&at("items"), why));
-        return;
-    }
-    if text(items, "type") != "object" {
-        let why = "must be object if parent array's x-kubernetes-list-type is map";
-        causes.push(Cause::invalid(&at("items.type"), &items["type"], why));
-    }
-    let listed = schema["x-kubernetes-list-map-keys"].clone();
-    for (index, key) in keys.iter().enumerate() {
-        let name = key.as_str().unwrap_or_default();
-        if keys[..index].contains(key) {
-            let why = "must not contain duplicate entries";
-            causes.push(Cause::invalid(&at("x-kubernetes-list-map-keys"), &listed, why));
-        }
-        let Some(field) = properties(items).and_then(|fields| fields.get(name)) else {
-            let why = "entries must all be names of item properties";
-            causes.push(Cause::invalid(&at("x-kubernetes-list-map-keys"), &listed, why));
-            continue;
-        };
-        let place = at(&format!("items.properties[{name}]"));
-        if matches!(text(field, "type"), "array" | "object") {
-            let why = "must be a scalar type if parent array's x-kubernetes-list-type is map";
-            causes.push(Cause::invalid(&format!("{place}.type"), &items["type"], why));
-        }
-        if !branches(items, "required").contains(key) && field.get("default").is_none() {
-            let why = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property";
-            causes.push(Cause::required(&format!("{place}.default"), why));
-        }
-        if flag(field, "nullable") {
-            let why = "this property is in x-kubernetes-list-map-keys, so it cannot be nullable";
-            causes.push(Cause::forbidden(&format!("{place}.nullable"), why));
-        }
-    }
-}
-
 /// A node below `allOf` and the like may not describe anything.
 fn restriction(schema: &Value, skip_any: bool, path: &str, causes: &mut Vec<Cause>) {
+    pattern(schema, path, causes);
     for (keyword, why) in [
         ("type", "must be empty to be structural"),
         ("additionalProperties", "must be undefined to be structural"),
@@ -473,15 +345,38 @@ fn covered(branch: &Value, described: Option<&Value>, path: &str, place: &str, c
     }
 }
 
+fn check_defaults(node: &Schema, path: &str, causes: &mut Vec<Cause>) {
+    if let Some(default) = node.default.as_deref().filter(|default| !default.is_null()) {
+        check_default(node, default, &format!("{path}.default"), causes);
+    }
+    if let Some(item) = node.item() {
+        check_defaults(item, &format!("{path}.items"), causes);
+    }
+    // Metadata has fields that no schema needs to name.
+    for (key, field) in node
+        .properties
+        .iter()
+        .filter(|(key, _)| !node.embedded_resource || *key != "metadata")
+    {
+        if causes.len() < keywords::MAX_CAUSES {
+            check_defaults(field, &format!("{path}.properties[{key}]"), causes);
+        }
+    }
+}
+
 /// A default has no unknown fields and is valid.
 fn check_default(node: &Schema, default: &Value, path: &str, causes: &mut Vec<Cause>) {
-    let mut value = default.clone();
-    if !node.prune_value(&mut value).is_empty() {
+    if !node.prune_value(&mut default.clone()).is_empty() {
         causes.push(Cause::invalid(path, default, "must not have unknown fields"));
-        return;
     }
-    node.fill_defaults(&mut value);
-    for problem in node.validate(&value) {
+    let mut problems = node.validate_values(default, None);
+    // Items that repeat are found only once an object has them.
+    problems.retain(|problem| problem.reason != "FieldValueDuplicate");
+    if problems.is_empty() {
+        let unchanged = node.validate_rules(default, Some(default), &mut problems);
+        problems.extend(unchanged);
+    }
+    for problem in problems {
         let field = match problem.field.as_str() {
             "" | "<nil>" => path.to_owned(),
             below => format!("{path}.{below}"),

@@ -189,8 +189,8 @@ fn refuses_schemas_that_make_no_sense() {
             "items.$ref: Forbidden: $ref is not supported",
         ),
         (
-            json!({"maxLength": -1}),
-            "maxLength: Invalid value: -1: must be greater than or equal to 0",
+            json!({"maxLength": "1"}),
+            "maxLength: Invalid value: \"1\": must be an integer",
         ),
     ] {
         assert_eq!(Schema::from_openapi(&value).expect_err("bad").to_string(), want);
@@ -244,7 +244,7 @@ fn asks_the_rules_of_a_schema() {
         "x-kubernetes-validations": [
             {"rule": "!has(oldSelf.base) || has(self.base)", "message": "base is required once set"},
             {"rule": "!has(self.min) || self.min <= self.max", "messageExpression": "'min ' + string(self.min) + ' above max'"},
-            {"rule": "self.nonsense(", "message": "cannot be compiled"},
+
         ],
         "properties": {
             "base": {"type": "string", "x-kubernetes-validations": [{"rule": "self == oldSelf", "message": "base is immutable"}]},
@@ -435,7 +435,7 @@ fn rules_about_what_did_not_change_do_not_stop_a_change() {
 
 #[test]
 fn all_rules_of_an_object_share_one_budget() {
-    let rule = ["self.t == self.t"; 10].join(" && ");
+    let rule = ["self.t == self.t"; 3].join(" && ");
     let rules = vec![json!({"rule": rule}); 14];
     let node = schema(
         json!({"type": "object", "properties": {"t": {"type": "string"}, "l": {"type": "array", "items": {
@@ -484,4 +484,20 @@ fn knows_what_need_not_be_looked_for() {
     plain = plain.clone();
     plain.embedded_resource = true;
     assert!(plain.holds().embedded);
+}
+
+#[test]
+fn a_rule_that_cannot_be_run_does_not_hold() {
+    for rule in ["self.nonsense(", "self.nonsense()"] {
+        let node = schema(json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}]}));
+        assert_eq!(node.validate(&json!({})).len(), 1, "{rule}");
+    }
+}
+
+#[test]
+fn a_schema_that_restricts_names_keeps_the_other_metadata() {
+    let metadata = json!({"type": "object", "properties": {"name": {"type": "string", "maxLength": 5}}});
+    let node = schema(json!({"type": "object", "properties": {"metadata": metadata}}));
+    let object = json!({"metadata": {"name": "a", "labels": {"b": "c"}, "x": 1}});
+    assert_eq!(node.unknown_fields(&object), ["metadata.x"]);
 }

@@ -1,6 +1,8 @@
 //! The functions of expressions, on values that are there. A method's receiver is its first value.
 
 mod network;
+mod operators;
+pub(super) mod printing;
 mod texts;
 mod times;
 
@@ -17,41 +19,44 @@ use network::{formats, network};
 use texts::texts;
 use times::times;
 
-pub(super) use network::FORMATS;
+pub(super) use operators::operate;
 
 /// What a function makes; `None` if it takes other values.
 type Made<'a> = Result<Option<Val<'a>>, CelError>;
 
-fn fail<T>(text: impl Into<String>) -> Result<T, CelError> {
+pub(super) fn fail<T>(text: impl Into<String>) -> Result<T, CelError> {
     Err(CelError::Evaluate(text.into()))
 }
 
 /// Calls a function. What it makes is paid for before it is made, where that may be more than what it takes.
 pub(super) fn call<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Result<Val<'a>, CelError> {
-    for library in [common, texts, lists, network, versions] {
+    if let Some(made) = optionals(name, values)? {
+        return Ok(made);
+    }
+    for library in [common, texts, lists, network, versions, times] {
         if let Some(made) = library(name, values, meter)? {
             return Ok(made);
         }
     }
-    for library in [times, numbers, formats, optionals] {
+    for library in [numbers, formats] {
         if let Some(made) = library(name, values)? {
             return Ok(made);
         }
     }
-    let kinds: Vec<&str> = values.iter().map(Val::kind).collect();
-    fail(format!("no such overload: {name}({})", kinds.join(", ")))
+    Err(CelError::NoOverload)
 }
 
 fn common<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a> {
     let made = match (name, values) {
         ("size", [Val::Text(text)]) => Some(Val::size(text.chars().count())),
+        ("size", [Val::Bytes(bytes)]) => Some(Val::size(bytes.len())),
         ("size", [of]) => of.len().map(Val::size),
         ("dyn", [value]) => Some(value.clone()),
         ("type", [value]) => Some(Val::Type(value.kind())),
         ("bool", [Val::Bool(truth)]) => Some(Val::Bool(*truth)),
         ("bool", [Val::Text(text)]) => match &**text {
-            "true" | "True" | "TRUE" | "t" | "1" => Some(Val::Bool(true)),
-            "false" | "False" | "FALSE" | "f" | "0" => Some(Val::Bool(false)),
+            "true" | "True" | "TRUE" | "t" | "T" | "1" => Some(Val::Bool(true)),
+            "false" | "False" | "FALSE" | "f" | "F" | "0" => Some(Val::Bool(false)),
             _ => return fail("type conversion error from 'string' to 'bool'"),
         },
         ("int", [Val::Text(text)]) => match text.parse() {
@@ -63,26 +68,13 @@ fn common<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a>
             Err(_) => return fail("integer overflow"),
         },
         ("int", [Val::Timestamp(time)]) => Some(Val::Int(time.as_second())),
-        ("int" | "uint", [Val::Double(float)]) => {
-            let limit = if name == "int" { 9.3e18 } else { 1.9e19 };
-            if !float.is_finite() || float.abs() >= limit || (name == "uint" && *float < 0.0) {
-                return fail("integer overflow");
-            }
-            Some(if name == "int" {
-                Val::Int(*float as i64)
-            } else {
-                Val::Uint(*float as u64)
-            })
+        ("int" | "uint", [Val::Double(float)]) if float.is_nan() => return fail("integer overflow"),
+        ("int", [Val::Double(float)]) => Some(operators::int(*float as i128)?),
+        ("uint", [Val::Double(float)]) => Some(operators::uint(float.floor() as i128)?),
+        ("int", [whole]) => whole.integer().map(operators::int).transpose()?,
+        ("uint", [whole @ (Val::Int(_) | Val::Uint(_))]) => {
+            whole.integer().map(operators::uint).transpose()?
         }
-        ("int", [Val::Int(_) | Val::Uint(_)]) => match values[0].whole() {
-            Some(whole) => Some(Val::Int(whole)),
-            None => return fail("integer overflow"),
-        },
-        ("uint", [Val::Uint(whole)]) => Some(Val::Uint(*whole)),
-        ("uint", [Val::Int(whole)]) => match u64::try_from(*whole) {
-            Ok(whole) => Some(Val::Uint(whole)),
-            Err(_) => return fail("unsigned integer overflow"),
-        },
         ("uint", [Val::Text(text)]) => match text.parse() {
             Ok(whole) => Some(Val::Uint(whole)),
             Err(_) => return fail("type conversion error from 'string' to 'uint'"),
@@ -92,7 +84,11 @@ fn common<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a>
             Err(_) => return fail("type conversion error from 'string' to 'double'"),
         },
         ("double", [number]) => number.float().map(Val::Double),
-        ("string", [value]) => Some(Val::text(meter.show(value)?)),
+        ("bytes", [value]) => value.as_bytes().map(|bytes| Val::Bytes(bytes.into())),
+        ("string", [Val::Bytes(bytes)]) if str::from_utf8(bytes).is_err() => {
+            return fail("invalid UTF-8 in bytes, cannot convert to string");
+        }
+        ("string", [value]) if value.len().is_none() => Some(Val::text(meter.show(value)?)),
         _ => None,
     };
     Ok(made)
@@ -140,10 +136,7 @@ fn lists<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a> 
                 None => return fail(format!("{name} called on empty list")),
             }
         }
-        ("sum", []) => match sum(&items) {
-            Some(sum) => sum,
-            None => return Ok(None),
-        },
+        ("sum", []) => sum(items)?,
         ("indexOf", [other]) => at(items.iter().position(is(other))),
         ("lastIndexOf", [other]) => at(items.iter().rposition(is(other))),
         ("join", []) => Val::text(joined(&items, "", meter)?),
@@ -248,7 +241,8 @@ pub(super) fn sorted<'a>(
     keys: Vec<Val<'a>>,
     meter: &mut Meter<'_>,
 ) -> Result<Val<'a>, CelError> {
-    const ORDERED: [&str; 7] = [
+    const ORDERED: [&str; 8] = [
+        "bytes",
         "int",
         "uint",
         "double",
@@ -277,17 +271,12 @@ pub(super) fn sorted<'a>(
     Ok(Val::list(pairs.into_iter().map(|(_, item)| item).collect()))
 }
 
-fn sum<'a>(items: &[Val<'a>]) -> Option<Val<'a>> {
-    let Some((first, rest)) = items.split_first() else {
-        return Some(Val::Int(0));
-    };
-    rest.iter()
-        .try_fold(first.clone(), |sum, item| match (&sum, item) {
-            (Val::Int(left), Val::Int(right)) => left.checked_add(*right).map(Val::Int),
-            (Val::Uint(left), Val::Uint(right)) => left.checked_add(*right).map(Val::Uint),
-            (Val::Duration(left), Val::Duration(right)) => left.checked_add(*right).map(Val::Duration),
-            (left, right) => Some(Val::Double(left.float()? + right.float()?)),
-        })
+fn sum(items: Vec<Val<'_>>) -> Result<Val<'_>, CelError> {
+    let mut items = items.into_iter();
+    let first = items.next().unwrap_or(Val::Int(0));
+    items.try_fold(first, |sum, item| {
+        operators::arithmetic("_+_", &sum, &item)?.ok_or(CelError::NoOverload)
+    })
 }
 
 fn numbers<'a>(name: &str, values: &[Val<'a>]) -> Made<'a> {
@@ -361,6 +350,7 @@ fn versions<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'
             let lenient = matches!(values.last(), Some(Val::Bool(true)));
             match read(text, lenient)? {
                 Some(version) => Val::Semver(Rc::new(version)),
+                None if text.matches('.').count() < 2 => return fail("No Major.Minor.Patch elements found"),
                 None => return fail(format!("'{}' is no semantic version", values[0].brief())),
             }
         }
@@ -380,7 +370,8 @@ fn optionals<'a>(name: &str, values: &[Val<'a>]) -> Made<'a> {
     let is_zero = |value: &Val<'a>| {
         matches!(value, Val::Null | Val::Bool(false) | Val::Optional(None))
             || value.float() == Some(0.0)
-            || value.as_text() == Some("")
+            || value.as_bytes() == Some(b"")
+            || matches!(value, Val::Duration(duration) if duration.is_zero())
             || value.len() == Some(0)
     };
     let made = match (name, values) {
@@ -396,14 +387,6 @@ fn optionals<'a>(name: &str, values: &[Val<'a>]) -> Made<'a> {
         ("hasValue", [Val::Optional(value)]) => Val::Bool(value.is_some()),
         ("value", [Val::Optional(Some(value))]) => (**value).clone(),
         ("value", [Val::Optional(None)]) => return fail("optional.none() dereference"),
-        ("or", [Val::Optional(value), other @ Val::Optional(_)]) => match value {
-            Some(_) => values[0].clone(),
-            None => other.clone(),
-        },
-        ("orValue", [Val::Optional(value), other]) => match value {
-            Some(value) => (**value).clone(),
-            None => other.clone(),
-        },
         _ => return Ok(None),
     };
     Ok(Some(made))

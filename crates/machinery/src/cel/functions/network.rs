@@ -16,10 +16,10 @@ pub(super) fn formats<'a>(name: &str, values: &[Val<'a>]) -> Made<'a> {
             Some(known) => Val::some(Val::Format(known)),
             None => Val::Optional(None),
         },
-        ("validate", [Val::Format(format), Val::Text(text)]) => match broken(format, text) {
-            Some(why) => Val::some(Val::list(vec![Val::text(why)])),
-            None => Val::Optional(None),
-        },
+        ("validate", [Val::Format(format), Val::Text(text)]) => {
+            let problems: Vec<_> = broken(format, text).into_iter().map(Val::text).collect();
+            Val::optional((!problems.is_empty()).then(|| Val::list(problems)))
+        }
         (name, []) => match name
             .strip_prefix("format.")
             .and_then(|name| FORMATS.into_iter().find(|known| *known == name))
@@ -33,7 +33,7 @@ pub(super) fn formats<'a>(name: &str, values: &[Val<'a>]) -> Made<'a> {
 }
 
 /// The named formats.
-pub(in crate::cel) const FORMATS: [&str; 13] = [
+const FORMATS: [&str; 13] = [
     "byte",
     "date",
     "datetime",
@@ -49,22 +49,21 @@ pub(in crate::cel) const FORMATS: [&str; 13] = [
     "uuid",
 ];
 
-fn broken(format: &str, text: &str) -> Option<String> {
-    // a prefix may end in a dash
-    let padded = format!("{text}a");
-    let checked = match format {
-        "dns1123Label" => names::is_dns1123_label(text),
-        "dns1123Subdomain" => names::is_dns1123_subdomain(text),
-        "dns1035Label" => names::is_dns1035_label(text),
-        "dns1123LabelPrefix" => names::is_dns1123_label(&padded),
-        "dns1123SubdomainPrefix" => names::is_dns1123_subdomain(&padded),
-        "dns1035LabelPrefix" => names::is_dns1035_label(&padded),
-        "labelValue" => names::validate_label_value(text),
-        "qualifiedName" => names::is_qualified_name(text),
-        _ if crate::schema::has_format(format, text) => Ok(()),
-        _ => return Some(format!("invalid {format}")),
-    };
-    checked.err()
+fn broken(format: &str, text: &str) -> Vec<String> {
+    if let Some(whole) = format.strip_suffix("Prefix") {
+        return broken(whole, &names::mask_trailing_dash(text));
+    }
+    match format {
+        "dns1123Label" => names::dns1123_label_problems(text),
+        "dns1123Subdomain" => names::dns1123_subdomain_problems(text),
+        "dns1035Label" => names::dns1035_label_problems(text),
+        "labelValue" => names::label_value_problems(text),
+        "qualifiedName" => names::qualified_name_problems(text),
+        _ if crate::schema::has_format(format, text) => Vec::new(),
+        "uuid" => vec!["does not match the UUID format".to_owned()],
+        "byte" => vec!["invalid base64".to_owned()],
+        _ => vec![format!("invalid {format}")],
+    }
 }
 
 pub(super) fn network<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a> {

@@ -3,7 +3,7 @@
 use super::super::CelError;
 use super::super::meter::Meter;
 use super::super::value::Val;
-use super::{Made, fail};
+use super::{Made, fail, printing};
 
 /// A position in characters; `None` past the end.
 fn position(value: &Val<'_>, limit: usize) -> Result<usize, CelError> {
@@ -46,19 +46,21 @@ pub(super) fn texts<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -
         ("lowerAscii", []) => Val::text(text.to_ascii_lowercase()),
         ("upperAscii", []) => Val::text(text.to_ascii_uppercase()),
         ("strings.quote", []) => {
-            let quoted = crate::field::quote(text);
+            let quoted = printing::quote(text);
             meter.room(quoted.len())?;
             Val::text(quoted)
         }
         ("format", [arguments]) => match arguments.items() {
-            Some(arguments) => Val::text(format_text(text, &arguments, meter)?),
+            Some(arguments) => Val::text(printing::format(text, &arguments, meter)?),
             None => return Ok(None),
         },
         ("trim", []) => Val::text(text.trim()),
-        ("reverse", []) => Val::text(text.chars().rev().collect::<String>()),
         ("charAt", [at]) => {
             let at = position(at, length())?;
             Val::text(text.chars().nth(at).map(String::from).unwrap_or_default())
+        }
+        ("indexOf" | "lastIndexOf", [Val::Text(_), from]) if position(from, usize::MAX)? > length() => {
+            Val::Int(-1)
         }
         ("indexOf", [Val::Text(other)]) => found(text.find(&**other), text),
         ("indexOf", [Val::Text(other), from]) => {
@@ -69,7 +71,7 @@ pub(super) fn texts<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -
         ("lastIndexOf", [Val::Text(other), until]) => {
             let until = position(until, length())?;
             let end = (byte_of(text, until) + other.len()).min(text.len());
-            let head = text.get(..end).unwrap_or(text);
+            let head = &text[..text.floor_char_boundary(end)];
             found(head.rfind(&**other), text)
         }
         ("replace", [Val::Text(from), Val::Text(to)]) => replace(text, from, to, usize::MAX, meter)?,
@@ -113,50 +115,6 @@ fn replace<'a>(
     let kept = text.len().saturating_sub(count.saturating_mul(from.len()));
     meter.room(count.saturating_mul(to.len()).saturating_add(kept))?;
     Ok(Val::text(text.replacen(from, to, limit)))
-}
-
-/// `"%s is %d".format([…])`
-fn format_text(template: &str, arguments: &[Val<'_>], meter: &mut Meter<'_>) -> Result<String, CelError> {
-    let mut out = String::new();
-    let mut chars = template.chars();
-    let mut arguments = arguments.iter();
-    while let Some(c) = chars.next() {
-        if c != '%' {
-            out.push(c);
-            continue;
-        }
-        let mut verb = chars.next();
-        let mut digits = 6;
-        if verb == Some('.') {
-            digits = 0;
-            verb = chars.next();
-            while let Some(digit) = verb.and_then(|c| c.to_digit(10)) {
-                digits = (digits * 10 + digit as usize).min(100);
-                verb = chars.next();
-            }
-        }
-        if verb == Some('%') {
-            out.push('%');
-            continue;
-        }
-        let Some(value) = arguments.next() else {
-            return fail("index out of range: too few arguments of format");
-        };
-        let wrong = || CelError::Evaluate(format!("format: {} does not fit its clause", value.kind()));
-        out.push_str(&match verb {
-            Some('s') => meter.show(value)?,
-            Some('d') => value.whole().ok_or_else(wrong)?.to_string(),
-            Some('f') => format!("{:.digits$}", value.float().ok_or_else(wrong)?),
-            Some('e') => format!("{:.digits$e}", value.float().ok_or_else(wrong)?),
-            Some('b') => format!("{:b}", value.whole().ok_or_else(wrong)?),
-            Some('o') => format!("{:o}", value.whole().ok_or_else(wrong)?),
-            Some('x') => format!("{:x}", value.whole().ok_or_else(wrong)?),
-            Some('X') => format!("{:X}", value.whole().ok_or_else(wrong)?),
-            Some(_) | None => return fail("unrecognized formatting clause"),
-        });
-        meter.fits(out.len())?;
-    }
-    Ok(out)
 }
 
 fn split<'a>(text: &str, between: &str, limit: i64, meter: &mut Meter<'_>) -> Result<Val<'a>, CelError> {

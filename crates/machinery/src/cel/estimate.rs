@@ -1,0 +1,312 @@
+//! The most that a rule can cost, from how large its schema lets values be. The figure is Kubernetes' own, also where
+//! that is no true bound: a definition is to be accepted here exactly if it is accepted there.
+
+use super::ast::{Access, Expr, Form, Literal, Macro, Style};
+use super::check::Types;
+use super::prices::{self, Operand};
+use super::types::{Node, Type};
+use crate::schema::Kind;
+
+/// The largest body of a request, in bytes: it bounds what a schema does not.
+pub(super) const REQUEST: u64 = 3 << 20;
+const UNBOUNDED: u64 = u64::MAX;
+
+/// Where a value is taken to come from.
+#[derive(Clone, Copy)]
+enum Origin<'a> {
+    Schema(Node<'a>),
+    /// It is the key of a map, which counts as empty.
+    Key,
+    /// An expression made it. Kubernetes sizes what is right inside of such a value as it sizes `self`.
+    Made,
+    Unknown,
+}
+
+#[derive(Clone, Copy)]
+struct Bound<'a> {
+    cost: u64,
+    size: u64,
+    /// The size of its items or values, where an expression made them.
+    element: Option<u64>,
+    origin: Origin<'a>,
+}
+
+pub(super) fn cost<'a>(root: &'a Expr, this: Node<'a>, types: &'a Types<'a>) -> u64 {
+    Estimator {
+        this,
+        types,
+        names: Vec::new(),
+    }
+    .expr(root)
+    .cost
+}
+
+/// The fewest bytes of JSON that a value takes.
+pub(super) fn least_bytes(node: Node<'_>) -> u64 {
+    match (node.schema.kind, node.format()) {
+        (Kind::Any | Kind::IntOrString | Kind::Integer | Kind::Number, _) => 1,
+        (Kind::Boolean, _) => 4,
+        (Kind::String, "duration") => 3,
+        (Kind::String, "date") => 12,
+        (Kind::String, "date-time") => 21,
+        (Kind::String | Kind::Array, _) => 2,
+        (Kind::Object, _) => *node.schema.holds.least_bytes.get_or_init(|| {
+            let required = node.schema.rules.iter().flat_map(|rules| &rules.required);
+            let sent = std::collections::BTreeSet::from_iter(required)
+                .into_iter()
+                .filter_map(|name| {
+                    let field = node
+                        .field(name)
+                        .filter(|it| it.schema.default.is_none() && it.declared().is_some())?;
+                    Some(name.len() as u64 + least_bytes(field) + 4)
+                });
+            2 + sent.sum::<u64>()
+        }),
+    }
+}
+
+/// The most bytes, items or entries that a value has.
+fn largest(node: Node<'_>) -> u64 {
+    let (rules, room) = (node.schema.rules.as_deref(), REQUEST - 2);
+    let length = rules.and_then(|rules| rules.max_length);
+    let fitting = |around: u64| {
+        node.element()
+            .map_or(0, |element| room / (least_bytes(element) + around))
+    };
+    let longest_allowed = || {
+        let allowed = rules?.allowed.iter().flatten();
+        allowed
+            .map(|value| value.as_str().map_or(0, |text| text.len() as u64))
+            .max()
+    };
+    match (node.schema.kind, node.format()) {
+        (Kind::String, "byte") => length.unwrap_or(room),
+        (Kind::String, "date") => 12,
+        (Kind::String, "date-time" | "duration") => 32,
+        (Kind::String | Kind::IntOrString, _) => length
+            .map(|length| length.saturating_mul(4))
+            .or_else(longest_allowed)
+            .unwrap_or(room),
+        (Kind::Array, _) => rules
+            .and_then(|rules| rules.max_items)
+            .unwrap_or_else(|| fitting(1)),
+        (Kind::Object, _) => node
+            .element()
+            .and(rules)
+            .and_then(|rules| rules.max_properties)
+            .unwrap_or_else(|| fitting(6)),
+        (Kind::Any | Kind::Boolean | Kind::Integer | Kind::Number, _) => 0,
+    }
+}
+
+impl<'a> Origin<'a> {
+    fn size(self, of: &Type<'_>) -> u64 {
+        match (self, of.opened().name()) {
+            (Self::Schema(node), _) => largest(node),
+            (Self::Key, _) => 0,
+            (
+                Self::Made | Self::Unknown,
+                "bool" | "int" | "uint" | "double" | "duration" | "timestamp" | "null",
+            ) => 1,
+            (Self::Made | Self::Unknown, _) => UNBOUNDED,
+        }
+    }
+
+    fn of(node: Option<Node<'a>>) -> Self {
+        node.map_or(Self::Unknown, Self::Schema)
+    }
+}
+
+fn total(parts: &[Bound<'_>]) -> u64 {
+    parts.iter().map(|part| part.cost).fold(0, u64::saturating_add)
+}
+
+struct Estimator<'a> {
+    this: Node<'a>,
+    types: &'a Types<'a>,
+    /// The variables of macros.
+    names: Vec<(&'a str, Origin<'a>)>,
+}
+
+impl<'a> Estimator<'a> {
+    fn expr(&mut self, expr: &'a Expr) -> Bound<'a> {
+        let (outer, mut parts) = (self.names.len(), Vec::new());
+        for part in &expr.parts {
+            parts.push(self.expr(part));
+            if let (Form::Macro(_, variables), [range]) = (&expr.form, parts.as_slice()) {
+                self.declare(variables, range, &self.types[&part.at]);
+            }
+        }
+        self.names.truncate(outer);
+        self.node(expr, &parts)
+    }
+
+    fn inside(&self, of: &Bound<'a>, step: impl FnOnce(Node<'a>) -> Origin<'a>) -> Origin<'a> {
+        match of.origin {
+            Origin::Schema(node) => step(node),
+            Origin::Made => Origin::Schema(self.this),
+            Origin::Key | Origin::Unknown => Origin::Unknown,
+        }
+    }
+
+    fn element(&self, of: &Bound<'a>) -> Origin<'a> {
+        self.inside(of, |node| Origin::of(node.element()))
+    }
+
+    fn declare(&mut self, variables: &'a [String], range: &Bound<'a>, of: &Type<'_>) {
+        let first = match (of.name(), variables) {
+            ("list", [_]) => self.element(range),
+            ("list", _) => self.inside(range, |_| Origin::Unknown),
+            (super::types::OPTIONAL, _) => Origin::Made,
+            _ => self.inside(range, |_| Origin::Key),
+        };
+        let origins = [first, self.element(range)];
+        self.names
+            .extend(variables.iter().map(String::as_str).zip(origins));
+    }
+
+    fn node(&self, expr: &Expr, parts: &[Bound<'a>]) -> Bound<'a> {
+        let from = |origin: Origin<'a>, price: u64| Bound {
+            cost: total(parts).saturating_add(price),
+            size: origin.size(&self.types[&expr.at]),
+            element: None,
+            origin,
+        };
+        let sized = |price, size: usize| Bound {
+            size: size as u64,
+            ..from(Origin::Made, price)
+        };
+        let collection = |price, step: usize| Bound {
+            element: Some(
+                parts
+                    .iter()
+                    .skip(step - 1)
+                    .step_by(step)
+                    .map(|part| part.size)
+                    .fold(0, u64::max),
+            ),
+            ..sized(price, parts.len() / step)
+        };
+        let holder = || self.types[&expr.parts[0].at].name();
+        match &expr.form {
+            Form::Literal(Literal::Text(text)) => sized(0, text.chars().count()),
+            Form::Literal(Literal::Bytes(bytes)) => sized(0, bytes.len()),
+            Form::Literal(_) | Form::Select(Access::Test, _) | Form::IfPresent => from(Origin::Made, 0),
+            Form::Ident(name) => {
+                let variable = self.names.iter().rfind(|(known, _)| known == name);
+                from(
+                    variable.map_or(Origin::Schema(self.this), |(_, origin)| *origin),
+                    1,
+                )
+            }
+            Form::Select(Access::Optional, _) => from(Origin::Made, 1),
+            Form::Select(Access::Plain, field) => {
+                let origin = self.inside(&parts[0], |node| Origin::of(node.field(field)));
+                from(origin, matches!(holder(), "object" | "map").into())
+            }
+            Form::List => collection(prices::LIST, 1),
+            Form::Map => collection(prices::MAP, 2),
+            Form::Macro(which, _) => {
+                self.repeated(*which, parts, from(Origin::Made, 0), &self.types[&expr.at])
+            }
+            Form::Call(_, name) if name == "_[_]" && holder() != super::types::OPTIONAL => {
+                let found = from(self.element(&parts[0]), 1);
+                Bound {
+                    size: parts[0].element.unwrap_or(found.size),
+                    ..found
+                }
+            }
+            // Only the method has a price.
+            Form::Call(Style::Function, name) if name == "matches" => from(Origin::Made, 1),
+            Form::Call(_, name) => self.called(name, expr, parts, from(Origin::Made, 0)),
+        }
+    }
+
+    fn repeated(&self, which: Macro, parts: &[Bound<'a>], made: Bound<'a>, of: &Type<'_>) -> Bound<'a> {
+        let (range, price) = (&parts[0], prices::of_macro(which));
+        let turn = total(&parts[1..]).saturating_add(price.each + price.kept);
+        let turns = turn.saturating_mul(range.size);
+        let item = || of.parts().1.first().map(|item| self.element(range).size(item));
+        let (turns, size, element) = match which {
+            Macro::All | Macro::Exists | Macro::ExistsOne => (turns, 1, None),
+            Macro::Filter | Macro::SortBy => (turns, range.size, item()),
+            Macro::Map => (turns, range.size, parts.last().map(|body| body.size)),
+            Macro::TransformMap | Macro::TransformMapEntry => (turns, range.size, None),
+            // The optional value counts twice: once to see whether it is there.
+            Macro::OptMap | Macro::OptFlatMap => (turn.saturating_add(range.cost), made.size, None),
+        };
+        Bound {
+            cost: turns.saturating_add(range.cost).saturating_add(price.once),
+            size,
+            element,
+            ..made
+        }
+    }
+
+    fn operand(&self, expr: &Expr, bound: &Bound<'a>) -> Operand {
+        let (kind, parameters) = self.types[&expr.at].parts();
+        let text = parameters
+            .first()
+            .filter(|item| matches!(item.name(), "string" | "bytes"));
+        let origin = if let Origin::Made = bound.origin {
+            Origin::Unknown
+        } else {
+            self.element(bound)
+        };
+        Operand {
+            kind,
+            size: bound.size,
+            item: text.map_or(0, |item| origin.size(item)),
+        }
+    }
+
+    fn called(&self, name: &str, expr: &Expr, parts: &[Bound<'a>], mut made: Bound<'a>) -> Bound<'a> {
+        let operands = Vec::from_iter(
+            expr.parts
+                .iter()
+                .zip(parts)
+                .map(|(part, bound)| self.operand(part, bound)),
+        );
+        made.cost = made.cost.saturating_add(prices::call(name, &operands));
+        made.size = result_size(name, &operands, &expr.parts).unwrap_or(made.size);
+        if let ("_?_:_", [test, then, otherwise]) = (name, parts) {
+            made.cost = test.cost.saturating_add(then.cost.max(otherwise.cost));
+        }
+        if let ("_?_:_" | "_+_", [.., a, b]) | ("dyn", [a @ b]) = (name, parts) {
+            made.element = a.element.zip(b.element).map(|(a, b)| a.max(b));
+        }
+        made
+    }
+}
+
+/// How large a function's result can be, if that follows from its operands.
+fn result_size(name: &str, operands: &[Operand], arguments: &[Expr]) -> Option<u64> {
+    let has_length = |it: Operand| it.is_text() || it.kind == "list";
+    Some(match (name, operands) {
+        ("_?_:_", &[_, a, b]) => a.size.max(b.size),
+        ("_+_", &[a, b]) if has_length(a) && has_length(b) => a.size.saturating_add(b.size),
+        ("string", &[a]) if matches!(a.kind, "bytes" | "dyn") => a.size,
+        ("bytes", &[a]) => a.size.saturating_mul(4),
+        ("strings.quote", &[a]) => a.size.saturating_add(1).saturating_mul(2),
+        (
+            "dyn" | "url" | "lowerAscii" | "upperAscii" | "substring" | "trim" | "find" | "findAll",
+            &[a, ..],
+        )
+        | ("sort" | "slice" | "reverse" | "distinct" | "flatten", &[a, ..]) => a.size,
+        ("join", [list, separator @ ..]) => prices::joined(*list, separator),
+        ("split" | "lists.range", &[a, ..]) => match arguments.last()?.literal() {
+            Some(Literal::Int(limit)) => limit.cast_unsigned(),
+            Some(_) | None => a.size,
+        },
+        ("replace", &[a, old, new, ..]) => match arguments[1].text().map_or(0, |_| old.size) {
+            0 => a
+                .size
+                .saturating_add(1)
+                .saturating_mul(new.size)
+                .saturating_add(a.size),
+            old if new.size <= old => a.size,
+            old => a.size.div_ceil(old).saturating_mul(new.size),
+        },
+        _ => return None,
+    })
+}

@@ -1,0 +1,144 @@
+//! Operators that need all of their operands. Numbers of different types compare, and do not add up.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::super::CelError;
+use super::super::meter::Meter;
+use super::super::value::{Val, identity, order, same};
+use super::{Made, fail, times};
+
+/// Each pays for what it looks at.
+pub(in crate::cel) fn operate<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a> {
+    let made = match (name, values) {
+        ("!_", [Val::Bool(truth)]) => Val::Bool(!truth),
+        ("-_", [Val::Int(whole)]) => int(-i128::from(*whole))?,
+        ("-_", [Val::Double(float)]) => Val::Double(-float),
+        ("_==_" | "_!=_", [left, right]) => Val::Bool(equal(left, right, meter)? == (name == "_==_")),
+        ("_<_" | "_<=_" | "_>_" | "_>=_", [left, right]) => Val::Bool(match order(left, right) {
+            Some(Ordering::Less) => name.contains('<'),
+            Some(Ordering::Equal) => name.contains('='),
+            Some(Ordering::Greater) => name.contains('>'),
+            None if left.float().and(right.float()).is_some() => return fail("NaN values cannot be ordered"),
+            None => return Ok(None),
+        }),
+        ("@in", [key, map]) if map.is_map() => Val::Bool(look_up(map, key, meter)?.is_some()),
+        ("@in", [wanted, list]) if list.is_list() => {
+            let mut equals = list
+                .each()
+                .into_iter()
+                .flatten()
+                .map(|(_, item)| equal(wanted, &item, meter));
+            Val::Bool(equals.find(|found| *found != Ok(false)).unwrap_or(Ok(false))?)
+        }
+        ("_[_]" | "_[?_]", [Val::Optional(None), _]) => Val::Optional(None),
+        ("_[_]" | "_[?_]", [Val::Optional(Some(of)), index]) => Val::optional(look_up(of, index, meter)?),
+        ("_[?_]", [of, index]) => Val::optional(look_up(of, index, meter)?),
+        ("_[_]", [of, index]) => match look_up(of, index, meter)? {
+            Some(found) => found,
+            None if of.is_list() => return fail(format!("index out of bounds: {}", index.brief())),
+            None => return fail(format!("no such key: {}", index.brief())),
+        },
+        ("_+_", [Val::Text(left), Val::Text(right)]) => {
+            meter.room(left.len() + right.len())?;
+            Val::text([&**left, &**right].concat())
+        }
+        ("_+_", [Val::Bytes(left), Val::Bytes(right)]) => {
+            meter.room(left.len() + right.len())?;
+            Val::Bytes([&**left, &**right].concat().into())
+        }
+        ("_+_", [left, right]) if left.is_list() && right.is_list() => concatenated(left, right, meter)?,
+        (_, [left, right]) => return arithmetic(name, left, right),
+        _ => return Ok(None),
+    };
+    Ok(Some(made))
+}
+
+fn equal(left: &Val<'_>, right: &Val<'_>, meter: &mut Meter<'_>) -> Result<bool, CelError> {
+    if left.len() != right.len() || left.as_text().map(str::len) != right.as_text().map(str::len) {
+        return Ok(false);
+    }
+    meter.glance(left)?;
+    meter.glance(right)?;
+    Ok(same(left, right))
+}
+
+fn look_up<'a>(of: &Val<'a>, index: &Val<'a>, meter: &mut Meter<'_>) -> Result<Option<Val<'a>>, CelError> {
+    meter.step(of.span())?;
+    meter.glance(index)?;
+    if matches!(of, Val::Data(_, Some(_))) && of.is_list() && index.kind() != "int" {
+        return fail(format!("unsupported index: {}", index.brief()));
+    }
+    Ok(of.at(index))
+}
+
+/// One list behind another. A set or a keyed list stays one: an item that it has already is replaced where it stands.
+fn concatenated<'a>(left: &Val<'a>, right: &Val<'a>, meter: &mut Meter<'_>) -> Result<Val<'a>, CelError> {
+    meter.weigh(left)?;
+    meter.weigh(right)?;
+    let all = [left, right].into_iter().filter_map(Val::items).flatten();
+    let Some(schema) = left.unordered() else {
+        return Ok(Val::list(all.collect()));
+    };
+    let (mut places, mut items) = (BTreeMap::new(), Vec::new());
+    for item in all {
+        let place = *places.entry(identity(&item, schema)).or_insert(items.len());
+        match items.get_mut(place) {
+            Some(known) => *known = item,
+            None => items.push(item),
+        }
+    }
+    Ok(Val::List(Rc::new(items), Some(schema)))
+}
+
+fn narrow(whole: i128) -> Result<i64, CelError> {
+    whole.try_into().or_else(|_| fail("integer overflow"))
+}
+
+pub(super) fn int<'a>(whole: i128) -> Result<Val<'a>, CelError> {
+    narrow(whole).map(Val::Int)
+}
+
+pub(super) fn uint<'a>(whole: i128) -> Result<Val<'a>, CelError> {
+    whole
+        .try_into()
+        .map(Val::Uint)
+        .or_else(|_| fail("unsigned integer overflow"))
+}
+
+pub(super) fn arithmetic<'a>(name: &str, left: &Val<'a>, right: &Val<'a>) -> Made<'a> {
+    let wide = |left: i128, right: i128| match name {
+        "_+_" => Ok(left + right),
+        "_-_" => Ok(left - right),
+        "_*_" => Ok(left.saturating_mul(right)),
+        "_/_" => left
+            .checked_div(right)
+            .map_or_else(|| fail("division by zero"), Ok),
+        _ => left
+            .checked_rem(right)
+            .map_or_else(|| fail("modulus by zero"), Ok),
+    };
+    let duration = |nanos| narrow(nanos).map(|nanos| Val::Duration(SignedDuration::from_nanos(nanos)));
+    Ok(Some(match (name, left, right) {
+        (_, Val::Int(left), Val::Int(right)) => int(wide((*left).into(), (*right).into())?)?,
+        (_, Val::Uint(left), Val::Uint(right)) => uint(wide((*left).into(), (*right).into())?)?,
+        ("_+_", Val::Double(left), Val::Double(right)) => Val::Double(left + right),
+        ("_-_", Val::Double(left), Val::Double(right)) => Val::Double(left - right),
+        ("_*_", Val::Double(left), Val::Double(right)) => Val::Double(left * right),
+        ("_/_", Val::Double(left), Val::Double(right)) => Val::Double(left / right),
+        ("_+_" | "_-_", Val::Duration(left), Val::Duration(right)) => {
+            duration(wide(left.as_nanos(), right.as_nanos())?)?
+        }
+        ("_-_", Val::Timestamp(left), Val::Timestamp(right)) => {
+            duration(left.as_nanosecond() - right.as_nanosecond())?
+        }
+        ("_+_" | "_-_", Val::Timestamp(time), Val::Duration(span))
+        | ("_+_", Val::Duration(span), Val::Timestamp(time)) => {
+            times::in_range(Timestamp::from_nanosecond(wide(time.as_nanosecond(), span.as_nanos())?).ok())?
+        }
+        _ => return Ok(None),
+    }))
+}

@@ -1,0 +1,161 @@
+//! Values as text: `"%s of %d".format([…])`, and `strings.quote`.
+
+use super::super::CelError;
+use super::super::lex::ESCAPES;
+use super::super::meter::Meter;
+use super::super::value::Val;
+use crate::field;
+
+/// Such as `%.2f`.
+#[derive(Clone, Copy)]
+pub(in crate::cel) struct Clause {
+    verb: char,
+    digits: usize,
+}
+
+/// Plain text, and the clause that follows it.
+type Piece<'a> = (&'a str, Option<Clause>);
+
+/// The pieces of a template, up to the first that cannot be read.
+pub(in crate::cel) fn pieces(mut rest: &str) -> impl Iterator<Item = Result<Piece<'_>, String>> {
+    std::iter::from_fn(move || {
+        let text = Some(std::mem::take(&mut rest)).filter(|text| !text.is_empty())?;
+        let Some((plain, clause)) = text.split_once('%') else {
+            return Some(Ok((text, None)));
+        };
+        let (digits, clause) = clause.strip_prefix('.').map_or((6, clause), |clause| {
+            let verb = clause.trim_start_matches(|c: char| c.is_ascii_digit());
+            (
+                clause[..clause.len() - verb.len()].parse().unwrap_or(0).min(100),
+                verb,
+            )
+        });
+        let piece = match clause.chars().next() {
+            Some('%') => Ok((&text[..=plain.len()], None)),
+            Some(verb) if "sdfeboxX".contains(verb) => Ok((plain, Some(Clause { verb, digits }))),
+            Some(verb) => Err(format!(
+                "could not parse formatting clause: unrecognized formatting clause \"{verb}\""
+            )),
+            None => Err("unexpected end of string".to_owned()),
+        };
+        Some(piece.inspect(|_| rest = &clause[1..]))
+    })
+}
+
+impl Clause {
+    /// Whether it prints values of a type.
+    pub(in crate::cel) fn takes(self, kind: &str) -> Result<(), String> {
+        let why = match (self.verb, kind) {
+            ('s', _) | (_, "dyn") | ('b', "bool") | ('x' | 'X', "string" | "bytes") => return Ok(()),
+            ('f' | 'e', "double" | "string") => return Ok(()),
+            ('f', _) => "fixed-point clause can only be used on doubles",
+            ('e', _) => "scientific clause can only be used on doubles",
+            (_, "int" | "uint") => return Ok(()),
+            ('d', _) => "decimal clause can only be used on integers",
+            ('o', _) => "octal clause can only be used on integers",
+            ('b', _) => "only integers and bools can be formatted as binary",
+            _ => "only integers, byte buffers, and strings can be formatted as hex",
+        };
+        Err(format!("error during formatting: {why}, was given {kind}"))
+    }
+
+    fn print(self, value: &Val<'_>) -> String {
+        let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let whole = value.integer().unwrap_or_default();
+        let (sign, whole) = (if whole < 0 { "-" } else { "" }, whole.unsigned_abs());
+        match (self.verb, value) {
+            ('X', _) => Self { verb: 'x', ..self }.print(value).to_uppercase(),
+            ('x', Val::Text(text)) => hex(text.as_bytes()),
+            ('x', Val::Bytes(bytes)) => hex(bytes),
+            ('x', _) => format!("{sign}{whole:x}"),
+            ('o', _) => format!("{sign}{whole:o}"),
+            ('b', Val::Bool(truth)) => u8::from(*truth).to_string(),
+            ('b', _) => format!("{sign}{whole:b}"),
+            ('f', Val::Double(float)) => grouped(format!("{float:.*}", self.digits)),
+            ('e', Val::Double(float)) => scientific(*float),
+            _ if value.len().is_some() => literal(value),
+            _ => value.show(),
+        }
+    }
+}
+
+/// A number with commas between its thousands.
+fn grouped(mut number: String) -> String {
+    let mut end = number.find('.').unwrap_or(number.len());
+    while end > 3 + usize::from(number.starts_with('-')) {
+        end -= 3;
+        number.insert(end, ',');
+    }
+    number
+}
+
+/// `1.500000×10⁰³`
+fn scientific(float: f64) -> String {
+    let text = format!("{float:.6e}");
+    let Some((digits, exponent)) = text.split_once('e') else {
+        return text;
+    };
+    let (sign, exponent) = exponent
+        .strip_prefix('-')
+        .map_or(("", exponent), |rest| ("⁻", rest));
+    let raise = |digit: u8| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(usize::from(digit - b'0'));
+    let raised: String = format!("{exponent:0>2}").bytes().filter_map(raise).collect();
+    format!("{digits}×10{sign}{raised}")
+}
+
+/// A value as an expression would state it.
+fn literal(value: &Val<'_>) -> String {
+    if let Some(items) = value.items() {
+        return format!("[{}]", Vec::from_iter(items.iter().map(literal)).join(", "));
+    }
+    if let Some(entries) = value.each() {
+        let mut entries =
+            Vec::from_iter(entries.map(|(key, value)| format!("{}:{}", literal(&key), literal(&value))));
+        entries.sort();
+        return format!("{{{}}}", entries.join(", "));
+    }
+    let quoted = || field::quote(&value.show());
+    match value.kind() {
+        "double" => format!("{:.6}", value.float().unwrap_or_default()),
+        "string" => quoted(),
+        "bytes" => format!("b{}", quoted()),
+        "google.protobuf.Duration" => format!("duration({})", quoted()),
+        "google.protobuf.Timestamp" => format!("timestamp({})", quoted()),
+        _ => value.show(),
+    }
+}
+
+pub(super) fn format(
+    template: &str,
+    arguments: &[Val<'_>],
+    meter: &mut Meter<'_>,
+) -> Result<String, CelError> {
+    let (mut out, mut used) = (String::new(), 0);
+    for piece in pieces(template) {
+        let (plain, clause) = piece.map_err(CelError::Evaluate)?;
+        out.push_str(plain);
+        let Some(clause) = clause else { continue };
+        let Some(value) = arguments.get(used) else {
+            return super::fail(format!("index {used} out of range"));
+        };
+        clause.takes(value.kind()).map_err(CelError::Evaluate)?;
+        meter.room(value.shown())?;
+        out.push_str(&clause.print(value));
+        meter.fits(out.len())?;
+        used += 1;
+    }
+    meter.room(out.len())?;
+    Ok(out)
+}
+
+pub(super) fn quote(text: &str) -> String {
+    let mut out = String::from('"');
+    for c in text.chars() {
+        match ESCAPES.into_iter().find(|(_, control)| *control == c) {
+            Some((letter, _)) => out.extend(['\\', letter]),
+            None if matches!(c, '"' | '\\') => out.extend(['\\', c]),
+            None => out.push(c),
+        }
+    }
+    out + "\""
+}

@@ -1,0 +1,86 @@
+//! What can be told of the literals of a well-typed expression before it runs: lists and maps of one type, and
+//! durations, times, patterns and templates that can be read.
+
+use std::collections::BTreeSet;
+
+use super::ast::{Expr, Form, Issue};
+use super::check::{Types, mismatch};
+use super::functions::{self, printing};
+use super::meter::{Budget, Meter, Patterns};
+use super::value::Val;
+use crate::schema::Pattern;
+
+pub(super) fn issues(root: &Expr, types: &Types<'_>) -> Vec<Issue> {
+    let (mut issues, mut printed) = (Vec::new(), BTreeSet::new());
+    let mixed = |parts: &[Expr], step: usize| {
+        let first = &types[&parts.first()?.at];
+        let other = parts
+            .iter()
+            .step_by(step)
+            .find(|part| !types[&part.at].is_like(first))?;
+        Some(mismatch(other.at, first, &types[&other.at]))
+    };
+    for node in root.nodes() {
+        match (&node.form, node.parts.as_slice()) {
+            (Form::List | Form::Map, _) if printed.contains(&node.at) => {}
+            (Form::List, items) => issues.extend(mixed(items, 1)),
+            (Form::Map, [_, values @ ..]) => {
+                issues.extend(mixed(&node.parts, 2).into_iter().chain(mixed(values, 2)))
+            }
+            (Form::Call(_, name), [template, arguments]) if name == "format" => {
+                printed.extend(arguments.nodes().map(|node| node.at));
+                if let (Some(template), Form::List) = (template.text(), &arguments.form) {
+                    issues.extend(unfit_template(node.at, template, &arguments.parts, types));
+                }
+            }
+            (Form::Call(_, name), [.., last])
+                if matches!(name.as_str(), "duration" | "timestamp" | "matches") =>
+            {
+                issues.extend(failure(node).map(|_| Issue::new(last.at, format!("invalid {name} argument"))));
+            }
+            _ => {}
+        }
+    }
+    issues
+}
+
+/// Why a node fails whenever it runs: it converts a literal that cannot be, or states a pattern that is none.
+pub(super) fn failure(node: &Expr) -> Option<String> {
+    let Form::Call(_, name) = &node.form else {
+        return None;
+    };
+    match (name.as_str(), node.parts.as_slice()) {
+        ("matches" | "find" | "findAll", [_, pattern, ..]) => Pattern::syntax_error(pattern.text()?),
+        ("bool" | "int" | "uint" | "double" | "string" | "duration" | "timestamp", [only]) => {
+            let (value, mut budget) = (Val::literal(only.literal()?), Budget::default());
+            let made = functions::call(name, &[value], &mut Meter::new(&mut budget, &Patterns::new()));
+            made.err().map(|error| error.to_string())
+        }
+        _ => None,
+    }
+}
+
+fn unfit_template(at: usize, template: &str, arguments: &[Expr], types: &Types<'_>) -> Option<Issue> {
+    let mut used = 0;
+    for piece in printing::pieces(template) {
+        let clause = match piece {
+            Ok((_, Some(clause))) => clause,
+            Ok((_, None)) => continue,
+            Err(why) => return Some(Issue::new(at, why)),
+        };
+        let Some(argument) = arguments.get(used) else {
+            return Some(Issue::new(at, format!("index {used} out of range")));
+        };
+        if let Err(why) = clause.takes(types[&argument.at].name()) {
+            return Some(Issue::new(argument.at, why));
+        }
+        used += 1;
+    }
+    let given = arguments.len();
+    (used < given).then(|| {
+        Issue::new(
+            at,
+            format!("too many arguments supplied to string.format (expected {used}, got {given})"),
+        )
+    })
+}

@@ -1,0 +1,205 @@
+//! The types of expressions, and those that schemas give to their values.
+
+use std::fmt;
+use std::sync::LazyLock;
+
+use crate::schema::{Additional, Kind, Link, Schema};
+
+pub(super) const OPTIONAL: &str = "optional_type";
+pub(super) const BOOL: Type<'static> = Type::plain("bool");
+pub(super) const INT: Type<'static> = Type::plain("int");
+pub(super) const STRING: Type<'static> = Type::plain("string");
+
+#[derive(Debug, Clone)]
+pub(super) enum Type<'a> {
+    /// Known only when there is a value.
+    Dyn,
+    /// Whatever is needed: the type of the items of `[]`.
+    Open,
+    /// With its parameters: `int`, `map(string, int)`.
+    Named(&'static str, Vec<Type<'a>>),
+    Object(Node<'a>),
+}
+
+/// A node of a schema as expressions see it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Node<'a> {
+    pub(super) schema: &'a Schema,
+    /// Whether it has `apiVersion`, `kind` and a name, whatever its schema says.
+    pub(super) is_resource: bool,
+    /// Whether what the schema does not describe is out of reach, as in a definition; else it is `dyn`.
+    pub(super) is_closed: bool,
+}
+
+/// What every resource has.
+static RESOURCE: LazyLock<Schema> = LazyLock::new(|| {
+    let with_strings = |names: [&str; 2]| Schema {
+        properties: names
+            .map(|name| (name.into(), Link::of(Schema::of(Kind::String))))
+            .into(),
+        ..Schema::of(Kind::Object)
+    };
+    let mut resource = with_strings(["apiVersion", "kind"]);
+    resource
+        .properties
+        .insert("metadata".into(), with_strings(["name", "generateName"]).into());
+    resource
+});
+
+impl<'a> Node<'a> {
+    fn below(self, schema: &'a Schema) -> Self {
+        Self {
+            schema,
+            is_resource: schema.embedded_resource,
+            ..self
+        }
+    }
+
+    pub(super) fn field(self, name: &str) -> Option<Self> {
+        let states_all = || {
+            let paths = ["apiVersion", "kind", "metadata.name", "metadata.generateName"];
+            paths.iter().all(|path| self.schema.at(path.split('.')).is_some())
+        };
+        let given = RESOURCE
+            .properties
+            .get(name)
+            .filter(|_| self.is_resource && !states_all());
+        Some(self.below(given.or_else(|| self.schema.properties.get(name))?))
+    }
+
+    /// The items of a list, or the values of a map.
+    pub(super) fn element(self) -> Option<Self> {
+        match &self.schema.additional {
+            Additional::Values(values) => Some(self.below(values)),
+            Additional::Unset | Additional::Any | Additional::Forbidden => {
+                Some(self.below(self.schema.item()?))
+            }
+        }
+    }
+
+    pub(super) fn format(self) -> &'a str {
+        self.schema
+            .rules
+            .as_ref()
+            .map_or("", |rules| rules.format.as_str())
+    }
+
+    /// `None` if it is out of reach.
+    pub(super) fn declared(self) -> Option<Type<'a>> {
+        let unknown = (!self.is_closed).then_some(Type::Dyn);
+        let is_free = self.schema.preserve_unknown || matches!(self.schema.additional, Additional::Any);
+        Some(match self.schema.kind {
+            Kind::Any => unknown?,
+            Kind::IntOrString => Type::Dyn,
+            Kind::Boolean => BOOL,
+            Kind::Integer => INT,
+            Kind::Number => Type::plain("double"),
+            Kind::String => Type::plain(match self.format() {
+                "date" | "date-time" => "timestamp",
+                "duration" => "duration",
+                "byte" => "bytes",
+                _ => "string",
+            }),
+            Kind::Array => Type::list(self.element().map_or(unknown, Self::declared)?),
+            Kind::Object => match self.element() {
+                Some(values) => Type::map(STRING, values.declared()?),
+                None => unknown.filter(|_| is_free).unwrap_or(Type::Object(self)),
+            },
+        })
+    }
+}
+
+impl<'a> Type<'a> {
+    pub(super) const fn plain(name: &'static str) -> Self {
+        Self::Named(name, Vec::new())
+    }
+
+    pub(super) fn list(item: Self) -> Self {
+        Self::Named("list", vec![item])
+    }
+
+    pub(super) fn map(key: Self, value: Self) -> Self {
+        Self::Named("map", vec![key, value])
+    }
+
+    pub(super) fn optional(value: Self) -> Self {
+        Self::Named(OPTIONAL, vec![value])
+    }
+
+    /// Its name and parameters.
+    pub(super) fn parts(&self) -> (&'static str, &[Self]) {
+        match self {
+            Self::Dyn | Self::Open => ("dyn", &[]),
+            Self::Named(name, parameters) => (name, parameters),
+            Self::Object(_) => ("object", &[]),
+        }
+    }
+
+    pub(super) fn name(&self) -> &'static str {
+        self.parts().0
+    }
+
+    /// What is in an optional value, or the type itself.
+    pub(super) fn opened(&self) -> &Self {
+        if let (OPTIONAL, [inner]) = self.parts() {
+            inner
+        } else {
+            self
+        }
+    }
+
+    /// Of how many types it is made.
+    pub(super) fn weight(&self) -> usize {
+        1 + self.parts().1.iter().map(Self::weight).sum::<usize>()
+    }
+
+    fn is_nullable(&self) -> bool {
+        matches!(self.name(), "object" | "timestamp" | "duration" | OPTIONAL) || self.name().contains('.')
+    }
+
+    /// The type that values of both have, if one may stand for the other.
+    pub(super) fn join(&self, other: &Self) -> Option<Self> {
+        match (self, other) {
+            (Self::Open, one) | (one, Self::Open) => Some(one.clone()),
+            (Self::Dyn, _) | (_, Self::Dyn) => Some(Self::Dyn),
+            (Self::Named("null", _), one) | (one, Self::Named("null", _)) if one.is_nullable() => {
+                Some(one.clone())
+            }
+            (Self::Named("type", _), Self::Named("type", _)) => Some(self.clone()),
+            (Self::Named(name, left), Self::Named(same, right)) if name == same => {
+                let parameters = left.iter().zip(right).map(|(left, right)| left.join(right));
+                Some(Self::Named(name, parameters.collect::<Option<_>>()?))
+            }
+            (Self::Object(left), Self::Object(right)) => {
+                let is_namesake = !left.schema.name.is_empty() && left.schema.name == right.schema.name;
+                (is_namesake || std::ptr::eq(left.schema, right.schema)).then(|| self.clone())
+            }
+            (Self::Named(..) | Self::Object(_), _) => None,
+        }
+    }
+
+    /// Whether the two may be items of one list: `dyn` is a type like any other there.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        let ((name, left), (same, right)) = (self.parts(), other.parts());
+        let is_open = matches!(self, Self::Open) || matches!(other, Self::Open);
+        is_open
+            || (name == same
+                && self.join(other).is_some()
+                && left.iter().zip(right).all(|(a, b)| a.is_like(b)))
+    }
+}
+
+/// Types with commas between them.
+pub(super) fn listed(types: &[Type<'_>]) -> String {
+    types.iter().map(Type::to_string).collect::<Vec<_>>().join(", ")
+}
+
+impl fmt::Display for Type<'_> {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self, self.parts()) {
+            (Self::Object(node), _) if !node.schema.name.is_empty() => out.write_str(&node.schema.name),
+            (_, (name, [])) => out.write_str(name),
+            (_, (name, parameters)) => write!(out, "{name}({})", listed(parameters)),
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Compiling the rules of a schema when its definition is written: their types, and what they are expected to cost.
+
+use serde_json::Value;
+
+use super::Schema;
+use super::keywords::{MAX_CAUSES, Site};
+use super::structural::{branches, text};
+use crate::Cause;
+use crate::cel::{Program, Scope};
+
+/// What one expression may be expected to cost, for all the values of an object that it is asked about.
+const EACH: u64 = 10_000_000;
+/// The same for all expressions of a schema.
+const IN_ALL: u64 = 100_000_000;
+/// So many of the most expensive are named when they cost too much together.
+const NAMED: usize = 4;
+
+#[derive(Default)]
+struct Account {
+    causes: Vec<Cause>,
+    total: u64,
+    /// Expressions that take a hundredth of what all may, or more.
+    expensive: Vec<(u64, String)>,
+}
+
+/// What is wrong with the rules at some nodes of the schema `root`, which is at `path`.
+pub(super) fn problems(sites: &[Site<'_>], root: &Schema, path: &str) -> Vec<Cause> {
+    let mut account = Account::default();
+    for (site, schema) in sites.iter().filter_map(|site| Some((site, site.read?))) {
+        for (index, rule) in branches(site.raw, "x-kubernetes-validations").iter().enumerate() {
+            let (variables, optional) =
+                ["self", "oldSelf"].split_at(if rule["optionalOldSelf"] == true { 1 } else { 2 });
+            let scope = Scope {
+                schema,
+                is_root: std::ptr::eq(schema, root),
+                variables,
+                optional,
+            };
+            if account.causes.len() < MAX_CAUSES {
+                account.rule(
+                    rule,
+                    &scope,
+                    site,
+                    &format!("{}.x-kubernetes-validations[{index}]", site.path),
+                );
+            }
+        }
+    }
+    let Account {
+        mut causes,
+        total,
+        mut expensive,
+    } = account;
+    if total > IN_ALL {
+        expensive.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
+        let why = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
+        causes.extend(
+            expensive
+                .iter()
+                .take(NAMED)
+                .map(|(_, field)| Cause::forbidden(field, why)),
+        );
+        let what = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
+        causes.push(excess(path, what, total, IN_ALL));
+    }
+    causes
+}
+
+impl Account {
+    fn rule(&mut self, rule: &Value, scope: &Scope<'_>, site: &Site<'_>, path: &str) {
+        let at = |field: &str| format!("{path}.{field}");
+        let program = compiled(
+            text(rule, "rule"),
+            scope,
+            "bool",
+            ["", "cel expression ", "program "],
+        );
+        let uses_old = program
+            .as_ref()
+            .is_ok_and(|(program, _)| program.mentions("oldSelf"));
+        match &program {
+            Ok((_, cost)) => self.book(
+                path,
+                "rule",
+                cost.saturating_mul(site.times.unwrap_or_else(|| scope.most_values())),
+            ),
+            Err(why) => self.causes.push(Cause::invalid(&at("rule"), rule, why)),
+        }
+        let message = text(rule, "messageExpression");
+        if program.is_ok() && !message.is_empty() {
+            match compiled(message, scope, "string", ["messageExpression "; 3]) {
+                Ok((_, cost)) => self.book(path, "messageExpression", cost),
+                Err(why) => self
+                    .causes
+                    .push(Cause::invalid(&at("messageExpression"), rule, &why)),
+            }
+        }
+        if let Some(list) = site.uncorrelatable.as_ref().filter(|_| uses_old) {
+            let why =
+                format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list}");
+            self.causes.push(Cause::invalid(&at("rule"), &rule["rule"], &why));
+        }
+        if !uses_old && !rule["optionalOldSelf"].is_null() {
+            let why = "may not be set if oldSelf is not used in rule";
+            self.causes.push(Cause::invalid(
+                &at("optionalOldSelf"),
+                &rule["optionalOldSelf"],
+                why,
+            ));
+        }
+    }
+
+    fn book(&mut self, rule: &str, field: &str, cost: u64) {
+        let path = format!("{rule}.{field}");
+        self.total = self.total.saturating_add(cost);
+        if cost > EACH {
+            self.causes
+                .push(excess(&path, &format!("estimated {field} cost"), cost, EACH));
+        }
+        if cost >= IN_ALL / 100 {
+            self.expensive.push((cost, path));
+        }
+    }
+}
+
+/// An expression of a type, with its cost. `subjects` begin the messages of the three ways in which it can be wrong.
+fn compiled(
+    text: &str,
+    scope: &Scope<'_>,
+    wanted: &str,
+    subjects: [&str; 3],
+) -> Result<(Program, u64), String> {
+    let failed = |why: String| format!("{}compilation failed: {why}", subjects[0]);
+    let program = Program::parse(text).map_err(|error| failed(error.to_string()))?;
+    let compiled = program.compile(scope).map_err(failed)?;
+    if compiled.gives != wanted {
+        return Err(format!("{}must evaluate to a {wanted}", subjects[1]));
+    }
+    match program.constant_failure() {
+        Some(why) => Err(format!("{}instantiation failed: {why}", subjects[2])),
+        None => Ok((program, compiled.cost)),
+    }
+}
+
+fn excess(field: &str, what: &str, cost: u64, limit: u64) -> Cause {
+    let factor = match cost as f64 / limit as f64 {
+        factor if factor > 100.0 => "more than 100".to_owned(),
+        factor if factor < 1.5 => format!("{factor:.6}"),
+        factor => format!("{factor:.1}"),
+    };
+    let why = format!(
+        "{what} exceeds budget by factor of {factor}x (try simplifying the rule, or adding maxItems, maxProperties, and \
+         maxLength where arrays, maps, and strings are declared)"
+    );
+    Cause::forbidden(field, &why)
+}

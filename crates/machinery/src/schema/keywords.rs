@@ -1,0 +1,403 @@
+//! What each keyword of an `openAPIV3Schema` may say, and beside which others. On the way the nodes are found whose rules
+//! can be compiled.
+
+use serde_json::{Value, json};
+
+use super::structural::{branches, flag, junctors, properties, text};
+use super::{Additional, Schema, rules};
+use crate::Cause;
+
+/// No more is looked for in a schema that is refused for so much.
+pub(super) const MAX_CAUSES: usize = 1_000;
+
+/// A node, and what the nodes above it mean for it.
+#[derive(Clone)]
+pub(super) struct Site<'a> {
+    pub(super) raw: &'a Value,
+    /// The node as it was read, if the schema can be and the node describes a value.
+    pub(super) read: Option<&'a Schema>,
+    pub(super) path: String,
+    /// How many values an object has here at most, if the lists and maps above are bounded.
+    pub(super) times: Option<u64>,
+    /// The outermost list above whose items are not known again when their object is replaced.
+    pub(super) uncorrelatable: Option<String>,
+    /// Whether it is in `apiVersion`, `kind` or `metadata` of a resource.
+    is_meta: bool,
+    /// Why it may have no default.
+    no_default: Option<String>,
+}
+
+#[derive(Default)]
+pub(super) struct Findings<'a> {
+    pub(super) causes: Vec<Cause>,
+    /// Whether JSON Schema is used that a structural schema cannot hold.
+    pub(super) is_unsupported: bool,
+    /// Nodes with rules, in and below which all is right.
+    pub(super) sites: Vec<Site<'a>>,
+}
+
+pub(super) fn check<'a>(raw: &'a Value, read: Option<&'a Schema>, path: &str) -> Findings<'a> {
+    let mut found = Findings::default();
+    if flag(raw, "nullable") {
+        found.causes.push(Cause::forbidden(
+            &format!("{path}.nullable"),
+            "nullable cannot be true at the root",
+        ));
+    }
+    let root = Site {
+        raw,
+        read,
+        path: path.to_owned(),
+        times: Some(1),
+        uncorrelatable: None,
+        is_meta: false,
+        no_default: None,
+    };
+    found.visit(root, raw);
+    found
+}
+
+impl<'a> Site<'a> {
+    fn at(&self, keyword: &str) -> String {
+        format!("{}.{keyword}", self.path)
+    }
+
+    fn below(&self, raw: &'a Value, read: Option<&'a Schema>, path: String) -> Self {
+        let limit = |keyword: &str| {
+            self.raw[keyword]
+                .as_i64()
+                .map(|limit| limit.max(0).cast_unsigned())
+        };
+        let each = match text(self.raw, "type") {
+            "array" => limit("maxItems"),
+            "object" if !self.raw["additionalProperties"].is_null() => limit("maxProperties"),
+            _ => Some(1),
+        };
+        let times = self
+            .times
+            .zip(each)
+            .map(|(times, each)| times.saturating_mul(each));
+        Self {
+            raw,
+            read,
+            path,
+            times,
+            ..self.clone()
+        }
+    }
+
+    fn field(&self, name: &str, raw: &'a Value, root: &Value) -> Self {
+        let read = self.read.and_then(|read| read.property(name));
+        let mut field = self.below(raw, read, self.at(&format!("properties[{name}]")));
+        if matches!(name, "apiVersion" | "kind" | "metadata") {
+            field.is_meta |= flag(self.raw, "x-kubernetes-embedded-resource");
+            if std::ptr::eq(self.raw, root) {
+                (field.is_meta, field.no_default) = (true, Some(format!("in top-level {name}")));
+            }
+        }
+        field
+    }
+
+    fn values(&self) -> Option<Self> {
+        let raw = self
+            .raw
+            .get("additionalProperties")
+            .filter(|raw| raw.is_object())?;
+        let read = if let Some(Schema {
+            additional: Additional::Values(read),
+            ..
+        }) = self.read
+        {
+            Some(&**read)
+        } else {
+            None
+        };
+        let mut values = self.below(raw, read, self.at("additionalProperties"));
+        if self.is_meta {
+            values.no_default = Some("inside additionalProperties applying to object metadata".to_owned());
+        }
+        Some(values)
+    }
+
+    fn items(&self) -> Option<Self> {
+        let raw = self.raw.get("items").filter(|raw| raw.is_object())?;
+        let mut items = self.below(raw, self.read.and_then(Schema::item), self.at("items"));
+        if text(self.raw, "x-kubernetes-list-type") != "map" {
+            items.uncorrelatable.get_or_insert_with(|| self.path.clone());
+        }
+        Some(items)
+    }
+}
+
+impl<'a> Findings<'a> {
+    fn visit(&mut self, site: Site<'a>, root: &Value) {
+        let before = self.causes.len();
+        if before >= MAX_CAUSES {
+            return;
+        }
+        unsupported(&site, &mut self.causes);
+        self.is_unsupported |= self.causes.len() > before;
+        misplaced(&site, &mut self.causes);
+        let fields = properties(site.raw)
+            .into_iter()
+            .flatten()
+            .map(|(name, raw)| site.field(name, raw, root));
+        let restrictions = junctors(site.raw, &site.path)
+            .into_iter()
+            .map(|(path, raw)| site.below(raw, None, path));
+        for below in site
+            .values()
+            .into_iter()
+            .chain(fields)
+            .chain(restrictions)
+            .chain(site.items())
+        {
+            self.visit(below, root);
+        }
+        lists(site.raw, &site.path, &mut self.causes);
+        let rules = branches(site.raw, "x-kubernetes-validations");
+        for (index, stated) in rules.iter().enumerate() {
+            if self.causes.len() < MAX_CAUSES {
+                rule(
+                    stated,
+                    site.read,
+                    &site.at(&format!("x-kubernetes-validations[{index}]")),
+                    &mut self.causes,
+                );
+            }
+        }
+        if !rules.is_empty() && self.causes.len() == before {
+            self.sites.push(site);
+        }
+    }
+}
+
+fn unsupported(site: &Site<'_>, causes: &mut Vec<Cause>) {
+    const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
+    for keyword in [
+        "id",
+        "$schema",
+        "additionalItems",
+        "patternProperties",
+        "definitions",
+        "dependencies",
+        "$ref",
+    ] {
+        if !site.raw[keyword].is_null() {
+            causes.push(Cause::forbidden(
+                &site.at(keyword),
+                &format!("{keyword} is not supported"),
+            ));
+        }
+    }
+    if !branches(site.raw, "items").is_empty() {
+        causes.push(Cause::forbidden(
+            &site.at("items"),
+            "items must be a schema object and not an array",
+        ));
+    }
+    if site.raw[PRESERVE] == false {
+        causes.push(Cause::invalid(
+            &site.at(PRESERVE),
+            &json!(false),
+            "must be true or undefined",
+        ));
+    }
+}
+
+fn one_of(of: &Value, keyword: &str, supported: &[&str], path: &str) -> Option<Cause> {
+    of[keyword].as_str().filter(|word| !supported.contains(word))?;
+    Some(Cause::not_supported(
+        &format!("{path}.{keyword}"),
+        &of[keyword],
+        supported,
+    ))
+}
+
+fn misplaced(site: &Site<'_>, causes: &mut Vec<Cause>) {
+    let raw = site.raw;
+    for (keyword, supported) in [
+        (
+            "type",
+            &["array", "boolean", "integer", "number", "object", "string"][..],
+        ),
+        ("x-kubernetes-map-type", &["atomic", "granular"]),
+        ("x-kubernetes-list-type", &["atomic", "set", "map"]),
+    ] {
+        causes.extend(one_of(raw, keyword, supported, &site.path));
+    }
+    let mut forbid = |keyword: &str, why: &str| causes.push(Cause::forbidden(&site.at(keyword), why));
+    if let Some(why) = site.no_default.as_ref().filter(|_| !raw["default"].is_null()) {
+        forbid("default", &format!("must not be set {why}"));
+    }
+    if raw["type"] == "null" {
+        forbid(
+            "type",
+            "type cannot be set to null, use nullable as an alternative",
+        );
+    }
+    if site.is_meta && flag(raw, "x-kubernetes-embedded-resource") {
+        forbid(
+            "x-kubernetes-embedded-resource",
+            "must not be used inside of resource meta",
+        );
+    }
+    if flag(raw, "uniqueItems") {
+        forbid(
+            "uniqueItems",
+            "uniqueItems cannot be set to true since the runtime complexity becomes quadratic",
+        );
+    }
+    let has_fields = properties(raw).is_some_and(|fields| !fields.is_empty());
+    if has_fields && !matches!(raw["additionalProperties"], Value::Null | Value::Bool(true)) {
+        forbid(
+            "additionalProperties",
+            "additionalProperties and properties are mutual exclusive",
+        );
+    }
+}
+
+/// An entry of `x-kubernetes-validations`, but for what its expressions say.
+fn rule(rule: &Value, node: Option<&Schema>, path: &str, causes: &mut Vec<Cause>) {
+    const REASONS: [&str; 4] = [
+        "FieldValueDuplicate",
+        "FieldValueForbidden",
+        "FieldValueInvalid",
+        "FieldValueRequired",
+    ];
+    let trimmed = |field: &str| text(rule, field).trim();
+    let is_blank = |field: &str| trimmed(field).is_empty() && !text(rule, field).is_empty();
+    let has_lines = |field: &str| trimmed(field).contains(['\n', '\r']);
+    let required = |field: &str, why| Cause::required(&format!("{path}.{field}"), why);
+    let invalid = |field: &str, why| Cause::invalid(&format!("{path}.{field}"), &rule[field], why);
+    let one_line = |field| {
+        let blank = is_blank(field).then(|| invalid(field, "must be non-empty if specified"));
+        blank.or_else(|| has_lines(field).then(|| invalid(field, "must not contain line breaks")))
+    };
+    causes.extend(if trimmed("rule").is_empty() {
+        Some(required("rule", "rule is not specified"))
+    } else if has_lines("rule") && text(rule, "message").is_empty() {
+        Some(required(
+            "message",
+            "message must be specified if rule contains line breaks",
+        ))
+    } else {
+        one_line("message")
+    });
+    if is_blank("messageExpression") {
+        causes.push(required(
+            "messageExpression",
+            "messageExpression must be non-empty if specified",
+        ));
+    }
+    causes.extend(one_of(rule, "reason", &REASONS, path));
+    causes.extend(one_line("fieldPath"));
+    if node.is_some_and(|node| rules::field_path(text(rule, "fieldPath"), node).is_none()) {
+        causes.push(invalid("fieldPath", "must be a valid path"));
+    }
+}
+
+fn lists(schema: &Value, path: &str, causes: &mut Vec<Cause>) {
+    let at = |key: &str| format!("{path}.{key}");
+    let kind = text(schema, "type");
+    let list_type = text(schema, "x-kubernetes-list-type");
+    let keys = branches(schema, "x-kubernetes-list-map-keys");
+    for (keyword, want) in [
+        ("x-kubernetes-map-type", "object"),
+        ("x-kubernetes-list-type", "array"),
+    ] {
+        if !schema[keyword].is_null() && kind != want {
+            let why = format!("must be {want} if {keyword} is specified");
+            causes.push(if kind.is_empty() {
+                Cause::required(&at("type"), &why)
+            } else {
+                Cause::invalid(&at("type"), &json!(kind), &why)
+            });
+        }
+    }
+    if !keys.is_empty() && list_type != "map" {
+        let why = "must be map if x-kubernetes-list-map-keys is non-empty";
+        let field = at("x-kubernetes-list-type");
+        causes.push(if schema["x-kubernetes-list-type"].is_null() {
+            Cause::required(&field, why)
+        } else {
+            Cause::invalid(&field, &json!(list_type), why)
+        });
+    }
+    let items = &schema["items"];
+    if matches!(list_type, "set" | "map") && flag(items, "nullable") {
+        let why = format!("cannot be nullable when x-kubernetes-list-type is {list_type}");
+        causes.push(Cause::forbidden(&at("items.nullable"), &why));
+    }
+    if list_type == "set" && kind == "array" {
+        for (kind, keyword) in [
+            ("array", "x-kubernetes-list-type"),
+            ("object", "x-kubernetes-map-type"),
+        ] {
+            // Lists are atomic unless something else is said, maps are not.
+            let is_atomic = items[keyword]
+                .as_str()
+                .map_or(kind == "array", |stated| stated == "atomic");
+            if text(items, "type") == kind && !is_atomic {
+                let why = "must be atomic as item of a list with x-kubernetes-list-type=set";
+                causes.push(Cause::invalid(
+                    &at(&format!("items.{keyword}")),
+                    &items[keyword],
+                    why,
+                ));
+            }
+        }
+    }
+    if list_type == "map" {
+        keyed(schema, keys, path, causes);
+    }
+}
+
+fn keyed(schema: &Value, keys: &[Value], path: &str, causes: &mut Vec<Cause>) {
+    let at = |key: &str| format!("{path}.{key}");
+    let items = &schema["items"];
+    if keys.is_empty() {
+        let why = "must not be empty if x-kubernetes-list-type is map";
+        causes.push(Cause::required(&at("x-kubernetes-list-map-keys"), why));
+    }
+    if !items.is_object() {
+        let why = "must have a schema if x-kubernetes-list-type is map";
+        causes.push(Cause::required(&at("items"), why));
+        return;
+    }
+    if text(items, "type") != "object" {
+        let why = "must be object if parent array's x-kubernetes-list-type is map";
+        causes.push(Cause::invalid(
+            &at("items.type"),
+            &text(items, "type").into(),
+            why,
+        ));
+        return;
+    }
+    let listed = schema["x-kubernetes-list-map-keys"].clone();
+    for (index, key) in keys.iter().enumerate().take(100) {
+        let name = key.as_str().unwrap_or_default();
+        if keys[..index].contains(key) {
+            let why = "must not contain duplicate entries";
+            causes.push(Cause::invalid(&at("x-kubernetes-list-map-keys"), &listed, why));
+        }
+        let Some(field) = properties(items).and_then(|fields| fields.get(name)) else {
+            let why = "entries must all be names of item properties";
+            causes.push(Cause::invalid(&at("x-kubernetes-list-map-keys"), &listed, why));
+            continue;
+        };
+        let place = at(&format!("items.properties[{name}]"));
+        if matches!(text(field, "type"), "array" | "object") {
+            let why = "must be a scalar type if parent array's x-kubernetes-list-type is map";
+            causes.push(Cause::invalid(&format!("{place}.type"), &items["type"], why));
+        }
+        if !branches(items, "required").contains(key) && field.get("default").is_none() {
+            let why = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property";
+            causes.push(Cause::required(&format!("{place}.default"), why));
+        }
+        if flag(field, "nullable") {
+            let why = "this property is in x-kubernetes-list-map-keys, so it cannot be nullable";
+            causes.push(Cause::forbidden(&format!("{place}.nullable"), why));
+        }
+    }
+}
