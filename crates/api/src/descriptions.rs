@@ -71,10 +71,20 @@ pub fn describe(schemas: &mut Map<String, Value>) {
             add(&mut generator);
         }
     }
+    // Custom kinds have the fields that all objects have, of which a ConfigMap tells as well as any.
+    generator.subschema_for::<core_v1::ConfigMap>();
     let mut known = generator.take_definitions(false);
+    let any_object = known["io.k8s.api.core.v1.ConfigMap"].clone();
     for (name, schema) in schemas {
         if let (Some(schema), Some(Value::Object(mut known))) = (schema.as_object_mut(), known.remove(name)) {
             describe_type(schema, &mut known);
+        } else {
+            for field in ["apiVersion", "kind", "metadata"] {
+                let path = format!("/properties/{field}/description");
+                if let (Some(brief), Some(full)) = (schema.pointer_mut(&path), any_object.pointer(&path)) {
+                    brief.clone_from(full);
+                }
+            }
         }
     }
 }

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::fmt;
 
+use codec::yaml;
 use machinery::{ApiError, Reason};
 use serde::de::{self, Deserialize, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
@@ -50,7 +51,7 @@ pub fn unsupported(supported: &[&str]) -> ApiError {
     )
 }
 
-/// A body as a tree, and the fields that it names twice.
+/// A body as a tree, and what is to be said of fields that it names twice.
 ///
 /// # Errors
 /// 400 for what cannot be read.
@@ -67,14 +68,21 @@ pub fn decode(format: BodyFormat, body: &[u8]) -> Result<(Value, Vec<String>), A
             }
             let text = std::str::from_utf8(body)
                 .map_err(|error| ApiError::bad_request(format!("error converting YAML to JSON: {error}")))?;
-            let mut documents = codec::yaml::parse(text)
-                .map_err(|error| ApiError::bad_request(format!("error converting YAML to JSON: {error}")))?;
+            let (mut documents, repeated) = match yaml::parse(text) {
+                Ok(documents) => (documents, None),
+                Err(strict) => {
+                    let lenient = yaml::parse_with(text, yaml::Duplicates::LastWins).map_err(|error| {
+                        ApiError::bad_request(format!("error converting YAML to JSON: {error}"))
+                    })?;
+                    (lenient, Some(format!("line {}: {}", strict.line, strict.message)))
+                }
+            };
             let value = if documents.is_empty() {
                 Value::Null
             } else {
                 documents.swap_remove(0)
             };
-            Ok((value, Vec::new()))
+            Ok((value, Vec::from_iter(repeated)))
         }
         BodyFormat::Protobuf => codec::protobuf::decode(body)
             .map(|value| (value, Vec::new()))
@@ -82,7 +90,7 @@ pub fn decode(format: BodyFormat, body: &[u8]) -> Result<(Value, Vec<String>), A
     }
 }
 
-/// JSON as a tree, and the paths of the fields that it names twice (the last one counts).
+/// JSON as a tree, and what is to be said of fields that it names twice (the last one counts).
 ///
 /// # Errors
 /// 400 for what cannot be read.
@@ -119,7 +127,14 @@ pub fn json(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
     }
     let names = RefCell::new(BTreeSet::new());
     let value = read(Some(&names)).unwrap_or(value);
-    Ok((value, names.into_inner().into_iter().collect()))
+    Ok((
+        value,
+        names
+            .into_inner()
+            .iter()
+            .map(|path| format!("duplicate field \"{path}\""))
+            .collect(),
+    ))
 }
 
 /// About so many bytes of memory may a tree take: small values take many times what they take in JSON.
@@ -276,7 +291,10 @@ mod tests {
     fn reads_json_and_names_what_comes_twice() {
         let (value, repeated) = json(br#"{"a":{"b":[{"c":1,"c":2}]},"x":null,"n":-1,"f":1.5}"#).unwrap();
         assert_eq!(value["a"]["b"][0]["c"], 2);
-        assert_eq!(repeated, ["a.b[0].c"]);
+        assert_eq!(repeated, [r#"duplicate field "a.b[0].c""#]);
+        let (value, repeated) = decode(BodyFormat::Yaml, b"a: 1\na: 2").unwrap();
+        assert_eq!(value["a"], 2);
+        assert_eq!(repeated, [r#"line 2: key "a" already set in map"#]);
         assert!(json(br#"{"a":1} x"#).is_err());
         let deep = "[".repeat(100_000);
         assert!(json(deep.as_bytes()).is_err());

@@ -103,7 +103,7 @@ pub(crate) fn head(served: &Served, object: &Value) -> Head {
                 served
                     .selectable
                     .iter()
-                    .map(|path| (path.clone(), field_text(object, path))),
+                    .map(|path| (path.clone(), field_text(served, object, path))),
             )
             .collect(),
         owners,
@@ -112,8 +112,9 @@ pub(crate) fn head(served: &Served, object: &Value) -> Head {
 }
 
 /// A selectable field's value as text; absent ones read as Kubernetes' zero values.
-fn field_text(object: &Value, path: &str) -> SmolStr {
+fn field_text(served: &Served, object: &Value, path: &str) -> SmolStr {
     let path = match path {
+        _ if served.custom.is_some() => path,
         "source" if object["source"]["component"].is_null() => "reportingComponent",
         "source" => "source.component",
         other => other,
@@ -125,6 +126,7 @@ fn field_text(object: &Value, path: &str) -> SmolStr {
     match value.as_str() {
         Some(text) => SmolStr::new(text),
         None if value.is_null() => match path {
+            _ if served.custom.is_some() => SmolStr::default(),
             "spec.hostNetwork" | "spec.unschedulable" => SmolStr::new_static("false"),
             "status.replicas" | "status.successful" => SmolStr::new_static("0"),
             _ => SmolStr::default(),

@@ -48,13 +48,15 @@ impl Selection {
                 || renamed.iter().any(|(known, _)| *known == path)
                 || (renamed.is_empty() && served.selectable.iter().any(|known| known == path));
             if !known {
-                return Err(ApiError::bad_request(if served.selectable.is_empty() {
-                    format!(
-                        "\"{path}\" is not a known field selector: only \"metadata.name\", \"metadata.namespace\""
-                    )
-                } else {
-                    format!("field label not supported: {path}")
-                }));
+                return Err(ApiError::bad_request(
+                    if served.selectable.is_empty() && served.custom.is_none() {
+                        format!(
+                            "\"{path}\" is not a known field selector: only \"metadata.name\", \"metadata.namespace\""
+                        )
+                    } else {
+                        format!("field label not supported: {path}")
+                    },
+                ));
             }
         }
         Ok(Self {

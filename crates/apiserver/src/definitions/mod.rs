@@ -2,6 +2,7 @@
 //! registry serves what it says ([`follow`]); its objects are read and written through a [`View`] for each version.
 
 mod conversion;
+mod memo;
 mod removal;
 mod view;
 mod webhook;
@@ -16,12 +17,12 @@ use smol_str::SmolStr;
 use source::{Change, Error, Expect, Key, ListRequest, Object, ObjectSource, Resource, Revision, Write};
 use strategy::definition::{self, Taken};
 use tokio::sync::Mutex;
-use tokio_util::sync::CancellationToken;
 
 use crate::registry::{SchemaRef, Snapshot};
 use crate::server::ApiServer;
 use crate::{handlers, object};
 use conversion::Conversion;
+pub(crate) use memo::Memo;
 pub(crate) use view::{View, is_outdated, stamp};
 
 /// The storage name of definitions.
@@ -40,7 +41,7 @@ struct Known {
     waits: bool,
     deleting: bool,
     /// Ends the watches that began under this `spec`.
-    superseded: CancellationToken,
+    superseded: Arc<view::Ending>,
 }
 
 fn key(name: &str) -> Key {
@@ -128,7 +129,7 @@ async fn refresh(server: &ApiServer, known: &mut BTreeMap<SmolStr, Known>, name:
     }
     if let Some(gone) = known.remove(name) {
         server.registry.set_custom(name, Vec::new());
-        gone.superseded.cancel();
+        gone.superseded.announce(server.source().revision());
     }
     Ok(())
 }
@@ -159,7 +160,7 @@ fn serve(server: &ApiServer, definition: &Value, revision: Revision, before: Opt
     let served = View::attach(conversion, server.source(), &superseded);
     server.registry.set_custom(meta::name(definition), served);
     if let (Some(before), None) = (before, same) {
-        before.superseded.cancel();
+        before.superseded.announce(server.source().revision());
     }
     Known {
         revision,

@@ -5,7 +5,7 @@
 //! the present one, the storage version shows its bytes as they are.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use futures::future::BoxFuture;
 use machinery::meta;
@@ -41,6 +41,21 @@ pub(crate) fn is_outdated(shown: &Object) -> bool {
     shown.head.field(STAMP) == Some(OUTDATED)
 }
 
+/// The end of the time in which one `spec` of a definition holds.
+#[derive(Debug, Default)]
+pub(super) struct Ending {
+    at: OnceLock<Revision>,
+    signal: CancellationToken,
+}
+
+impl Ending {
+    /// Watches tell what happened up to a revision, and end.
+    pub(super) fn announce(&self, at: Revision) {
+        self.at.get_or_init(|| at);
+        self.signal.cancel();
+    }
+}
+
 /// See the module.
 #[derive(Debug, Clone)]
 pub(crate) struct View {
@@ -53,7 +68,7 @@ pub(crate) struct View {
 struct Shared {
     conversion: Conversion,
     store: Arc<dyn ObjectSource>,
-    superseded: CancellationToken,
+    superseded: Arc<Ending>,
     /// Objects of earlier generations to which the present one was found to make no difference.
     unaffected: Mutex<BTreeSet<Revision>>,
 }
@@ -63,7 +78,7 @@ impl View {
     pub(super) fn attach(
         conversion: Conversion,
         store: &Arc<dyn ObjectSource>,
-        superseded: &CancellationToken,
+        superseded: &Arc<Ending>,
     ) -> Vec<Served> {
         let shared = Arc::new(Shared {
             conversion,
@@ -96,6 +111,11 @@ impl View {
     ) -> Result<Vec<Value>, Error> {
         self.shared.conversion.convert(&mut objects, api_version).await?;
         Ok(objects)
+    }
+
+    /// Whether its versions differ in more than their schemas.
+    pub(crate) fn has_webhook(&self) -> bool {
+        self.shared.conversion.webhook.is_some()
     }
 
     /// What would be read after an object was written.
@@ -278,13 +298,11 @@ impl ObjectSource for View {
     fn watch<'a>(&'a self, request: &'a WatchRequest<'a>) -> BoxFuture<'a, Result<Box<dyn Watch>, Error>> {
         Box::pin(async move {
             let stored = self.shared.store.watch(request).await?;
-            let superseded = Box::pin(self.shared.superseded.clone().cancelled_owned());
+
             Ok(Box::new(Shown {
                 view: self.clone(),
                 stored,
-                superseded,
                 converting: None,
-                ended: false,
             }) as Box<dyn Watch>)
         })
     }
@@ -314,36 +332,26 @@ type NextEvents<'a> = BoxFuture<'a, Result<Vec<Arc<Event>>, Error>>;
 struct Shown {
     view: View,
     stored: Box<dyn Watch>,
-    superseded: BoxFuture<'static, ()>,
+
     /// Events that are taken from the store and not yet handed on, and what was seen before them. They are kept here
     /// because whoever waits for them may stop to send a bookmark.
     converting: Option<(Revision, NextEvents<'static>)>,
-    ended: bool,
 }
 
 impl Shown {
     /// The next events of the store that belong to this `spec` of the definition.
     async fn stored_events(&mut self) -> Result<Vec<Arc<Event>>, Error> {
-        if !self.ended {
-            tokio::select! {
-                biased;
-                events = self.stored.next() => {
-                    let mut events = events?;
-                    // The deletions that a definition's end brings are told; the rest is for the client's next watch.
-                    if self.view.shared.superseded.is_cancelled()
-                        && let Some(at) = events.iter().position(|event| event.kind != source::EventKind::Deleted)
-                    {
-                        events.truncate(at);
-                        self.ended = true;
-                    }
-                    if !events.is_empty() {
-                        return Ok(events);
-                    }
-                }
-                () = &mut self.superseded => self.ended = true,
-            }
+        let ending = &self.view.shared.superseded;
+        let mut events = tokio::select! {
+            biased;
+            events = self.stored.next() => events?,
+            () = ending.signal.cancelled() => Vec::new(),
+        };
+        events.retain(|event| ending.at.get().is_none_or(|end| event.revision() <= *end));
+        if events.is_empty() {
+            return Err(Error::Closed("the definition has changed".to_owned()));
         }
-        Err(Error::Closed("the definition has changed".to_owned()))
+        Ok(events)
     }
 }
 
@@ -374,10 +382,10 @@ impl Watch for Shown {
     }
 
     fn seen(&self) -> Revision {
-        match &self.converting {
-            Some((before, _)) => *before,
-            None if self.ended => Revision::default(),
-            None => self.stored.seen(),
-        }
+        let held_back = self.converting.iter().map(|(before, _)| before);
+        held_back
+            .chain(self.view.shared.superseded.at.get())
+            .copied()
+            .fold(self.stored.seen(), Ord::min)
     }
 }

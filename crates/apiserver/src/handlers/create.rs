@@ -61,8 +61,10 @@ pub(super) async fn create_object(
     let text =
         |object: &Value, field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
     if served.custom.as_ref().is_some_and(|custom| custom.terminating) {
-        return Err(ApiError::new(
-            Reason::MethodNotAllowed,
+        return Err(crate::authz::forbidden(
+            &served.group,
+            &served.plural,
+            &text(&object, "name"),
             "create not allowed while custom resource definition is terminating",
         ));
     }
@@ -184,9 +186,7 @@ pub(super) fn validate(served: &Served, object: &Value) -> Result<(), ApiError> 
     problems.check(object, None, |object| {
         metadata::validate(served, Part::Main, object.at("metadata"))
     });
-    if let (Some(schema), Some(_)) = (&served.schema, &served.custom) {
-        problems.extend(schema.get().validate(object));
-    }
+    super::custom::validate(served, Part::Main, object, None, &mut problems);
     if let Some(rule) = served.strategy.validate {
         problems.check(object, None, rule);
     }

@@ -67,7 +67,16 @@ fn as_writer<T>(call: &Call<'_>, part: Part, live: &Value, write: impl FnOnce(Wr
         schema: other.schema.as_ref().map(SchemaRef::get),
         // For a custom resource Kubernetes knows such fields in the request's version alone.
         reset: if served.custom.is_some() { &nothing } else { &reset },
-        convert: served.strategy.convert.or(other.strategy.convert),
+        convert: match served
+            .strategy
+            .convert
+            .as_ref()
+            .or(other.strategy.convert.as_ref())
+        {
+            Some(convert) => Some(convert),
+            None if served.converts_by_webhook() => Some(&call.conversions),
+            None => None,
+        },
     });
     write(Writer {
         schema: served.schema.as_ref().map(SchemaRef::get),

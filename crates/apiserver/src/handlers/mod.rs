@@ -4,6 +4,7 @@ pub(crate) mod admit;
 mod binding;
 mod components;
 mod create;
+mod custom;
 mod delete;
 mod eviction;
 pub(crate) mod fuzz;
@@ -86,6 +87,7 @@ pub(crate) struct Call<'a> {
     /// Of a create, an update or a patch.
     pub(crate) options: WriteOptions,
     pub(crate) warnings: Vec<String>,
+    pub(crate) conversions: crate::definitions::Memo,
 }
 
 impl Call<'_> {
@@ -192,14 +194,16 @@ impl Call<'_> {
         if format == BodyFormat::Protobuf && !self.served.has_protobuf() {
             return Err(decode::unsupported(&["application/json", "application/yaml"]));
         }
-        let (value, repeated) = decode::decode(format, body)?;
-        let mut problems = duplicates(repeated);
+        let (value, mut problems) = decode::decode(format, body)?;
         let strict = self.options.validation == FieldValidation::Strict && !problems.is_empty();
         if strict && matches!(self.info.subresource.as_str(), "" | "status") {
             // What is refused at all is told of in full.
             let schema = self.served.schema.as_ref();
             problems
                 .extend(schema.map_or_else(Vec::new, |schema| unknowns(schema.get().unknown_fields(&value))));
+            if self.served.custom.is_none() && problems.len() <= FIELDS_LIMIT {
+                problems.sort_by_cached_key(|problem| place_in(body, problem));
+            }
         }
         self.report_fields(problems)
             .map_err(|error| update::unfit_fields(&self.served, error))?;
@@ -207,12 +211,10 @@ impl Call<'_> {
     }
 }
 
-/// What is said of fields that a body names twice.
-fn duplicates(paths: Vec<String>) -> Vec<String> {
-    paths
-        .iter()
-        .map(|path| format!("duplicate field \"{path}\""))
-        .collect()
+/// Where in a body of JSON the field is last named that a problem ends with: they are told in the order of the body.
+fn place_in(body: &[u8], problem: &str) -> Option<usize> {
+    let name = problem.rsplit(['.', '"']).nth(1)?;
+    memchr::memmem::rfind(body, format!("\"{name}\"").as_bytes())
 }
 
 /// What is said of fields that a schema does not have.
@@ -325,6 +327,7 @@ pub(crate) async fn dispatch(
         accepted,
         options,
         warnings: Vec::new(),
+        conversions: Default::default(),
     };
     call.warnings.extend(call.served.deprecation().map(str::to_owned));
     let answer = if connects {

@@ -9,7 +9,7 @@ use machinery::{ApiError, Reason};
 use serde_json::Value;
 
 use super::update::Tracked;
-use super::{Call, Part, create, duplicates, managers, metadata, update};
+use super::{Call, Part, create, managers, metadata, update};
 use crate::body::Body;
 use crate::decode::{self, BodyFormat};
 
@@ -55,7 +55,7 @@ pub(super) async fn patch(call: &mut Call<'_>, part: Part, body: Bytes) -> Resul
         return Box::pin(apply(call, part, &body)).await;
     }
     let (patch, repeated) = decode::json(&body)?;
-    call.report_fields(duplicates(repeated))
+    call.report_fields(repeated)
         .map_err(|error| unreadable(kind, &call.served.kind, &call.info.name, &error))?;
     check(kind, &patch)?;
     let named = match kind {
@@ -174,7 +174,7 @@ pub(super) fn unreadable(kind: Kind, of_kind: &str, name: &str, error: &ApiError
 /// Answers a server-side apply.
 async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response<Body>, ApiError> {
     let (config, repeated) = decode::decode(BodyFormat::Yaml, body)?;
-    call.report_fields(duplicates(repeated))?;
+    call.report_fields(repeated)?;
     if !config.is_object() {
         return Err(ApiError::bad_request("the body is no object"));
     }

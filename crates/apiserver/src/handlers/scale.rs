@@ -133,6 +133,9 @@ async fn write(
         }
         let mut new = old.clone();
         set(&mut new, &paths.replicas, replicas.into());
+        if call.served.custom.is_some() {
+            update::fill(&call.served, &mut new)?;
+        }
         managed::scale::take_back(&mut new, &paths.replicas, &scale);
         for field in ["resourceVersion", "uid"] {
             if let Some(value) = scale["metadata"].get(field) {

@@ -46,9 +46,13 @@ pub(super) async fn replace(
         }
     }
     let named = revision(&wanted).is_some();
-    let outcome = change(call, part, !named, Tracked::ByDifference, |_, _| {
-        // What names its version is tried once.
-        Ok(if named { wanted.take() } else { wanted.clone() })
+    let outcome = change(call, part, !named, Tracked::ByDifference, |call, _| {
+        // What names its version is tried once, unless conversions have to be fetched.
+        Ok(if named && !call.served.converts_by_webhook() {
+            wanted.take()
+        } else {
+            wanted.clone()
+        })
     })
     .await?;
     outcome.respond(call, StatusCode::OK)
@@ -70,11 +74,19 @@ pub(super) async fn change(
         let mut old = object::parse(&served, &stored.json)?;
         // What an earlier release stored is read as it would be stored now.
         canonical::restore(&mut old);
-        let mut new = make(call, &old)?;
+        let mut new = loop {
+            let mut made = make(call, &old);
+            if let (Ok(new), Tracked::ByDifference) = (&mut made, tracked) {
+                managers::track(call, part, Some(&old), new);
+            }
+            match (call.conversions.fetch(served.view()).await, tracked) {
+                (Ok(true), _) => {}
+                // Only an apply depends on who manages what: a finalizer can be removed while a webhook is down.
+                (Ok(false), _) | (Err(_), Tracked::ByDifference) => break made?,
+                (Err(error), Tracked::Already) => return Err(error::of_source(error)),
+            }
+        };
         check_preconditions(call, &new, &old)?;
-        if tracked == Tracked::ByDifference {
-            managers::track(call, part, Some(&old), &mut new);
-        }
         if managers::same_but_for_times(&new, &old) {
             copy(&mut new["metadata"], &old["metadata"], "managedFields");
         }
@@ -86,7 +98,8 @@ pub(super) async fn change(
             new = whole;
             convert(&mut new, &served.api_version);
         }
-        validate(&served, part, &new, &old, problems)?;
+        call.warnings
+            .extend(validate(&served, part, &new, &old, problems)?);
         warn(call, part, &new, Some(&old));
         admit::validate(call, Some(&old), &new).await?;
         if managers::is_unchanged(&new, &old) && !crate::definitions::is_outdated(&stored) {
@@ -383,19 +396,18 @@ fn set_or_remove(object: &mut Value, field: &str, value: Option<Value>) {
     }
 }
 
+/// Refuses a new version that breaks its kind's rules; gives warnings of what they tolerate.
 pub(super) fn validate(
     served: &Served,
     part: Part,
     new: &Value,
     old: &Value,
     mut problems: Problems,
-) -> Result<(), ApiError> {
+) -> Result<Vec<String>, ApiError> {
     problems.check(new, Some(old), |object| {
         metadata::validate(served, part, object.at("metadata"))
     });
-    if let (Some(schema), Some(_)) = (&served.schema, &served.custom) {
-        problems.extend(schema.get().validate_update(new, old));
-    }
+    super::custom::validate(served, part, new, Some(old), &mut problems);
     let rules: [Option<strategy::Rule>; 2] = match part {
         Part::Main => [served.strategy.validate, served.strategy.validate_update],
         Part::EphemeralContainers => [Some(pod_parts::validate_ephemeral), None],
@@ -407,7 +419,8 @@ pub(super) fn validate(
     for rule in rules.into_iter().flatten() {
         problems.check(new, Some(old), rule);
     }
-    verdict(served, new, problems)
+    let warnings = problems.take_warnings();
+    verdict(served, new, problems).map(|()| warnings)
 }
 
 /// Tells the client what is unwise in a valid object, once however often the write is tried.

@@ -126,7 +126,7 @@ fn of_version(definition: &Value, version: &Value) -> Served {
                 .map(column)
                 .collect(),
             deprecation: (version["deprecated"] == true).then(|| deprecation(spec, version)),
-            openapi: (!openapi.is_null()).then(|| Arc::new(openapi.clone())),
+            openapi: published(version).map(Arc::new),
             served: version["served"] == true,
             generation: machinery::meta::generation(definition),
             terminating: machinery::meta::is_deleting(definition),
@@ -134,6 +134,19 @@ fn of_version(definition: &Value, version: &Value) -> Served {
         }),
         stated: OnceLock::new(),
     }
+}
+
+/// A version's schema, with the fields that selectors know.
+fn published(version: &Value) -> Option<Value> {
+    let mut schema = version["schema"]["openAPIV3Schema"].as_object()?.clone();
+    if let fields @ [_, ..] = list(&version["selectableFields"]) {
+        let path = |field: &Value| serde_json::json!({"fieldPath": text(&field["jsonPath"]).trim_start_matches('.')});
+        schema.insert(
+            "x-kubernetes-selectable-fields".to_owned(),
+            fields.iter().map(path).collect(),
+        );
+    }
+    Some(schema.into())
 }
 
 fn subresource(name: &'static str, kind: &str, of: Option<(&'static str, &'static str)>) -> Subresource {
@@ -158,6 +171,7 @@ fn scale_paths(scale: &Value) -> ScalePaths {
         status_replicas: path(&scale["statusReplicasPath"]),
         selector: scale["labelSelectorPath"]
             .as_str()
+            .filter(|path| !path.is_empty())
             .map(|_| path(&scale["labelSelectorPath"])),
     }
 }
@@ -168,7 +182,13 @@ fn column(column: &Value) -> CustomColumn {
         name: owned(&column["name"]),
         kind: owned(&column["type"]),
         format: owned(&column["format"]),
-        description: owned(&column["description"]),
+        description: match text(&column["description"]) {
+            "" => format!(
+                "Custom resource definition column (in JSONPath format): {}",
+                text(&column["jsonPath"])
+            ),
+            description => description.to_owned(),
+        },
         priority: column["priority"].as_i64().unwrap_or(0),
         path: JsonPath::parse(text(&column["jsonPath"])).ok(),
     }

@@ -118,6 +118,10 @@ impl Served {
         self.custom.as_ref()?.view.as_ref()
     }
 
+    pub(crate) fn converts_by_webhook(&self) -> bool {
+        self.view().is_some_and(View::has_webhook)
+    }
+
     /// Whether a verb is among those of the resource.
     pub(crate) fn allows(&self, verb: &str) -> bool {
         self.verbs.contains(&verb)

@@ -34,7 +34,7 @@ pub(super) fn cell(column: &CustomColumn, item: &Value, now: Timestamp) -> Value
     };
     match (column.kind.as_str(), value) {
         ("date", Value::String(time)) => Value::from(age::since(&time, now)),
-        ("date", _) => Value::from("<unknown>"),
+        (_, Value::Null) => Value::Null,
         ("string", Value::String(text)) => Value::from(text),
         ("string", other) => Value::from(other.to_string()),
         ("integer", value) if value.is_i64() || value.is_u64() => value,

@@ -145,7 +145,7 @@ async fn objects_with_finalizers_hold_their_definition() {
         .expect(200);
     it.get(&format!("{CRDS}/widgets.example.com")).await.expect(200);
     it.get(&format!("{WIDGETS}/free")).await.expect(404);
-    it.post(WIDGETS, widget("late", 1)).await.expect(405);
+    it.post(WIDGETS, widget("late", 1)).await.expect(403);
     it.patch(
         &format!("{WIDGETS}/held"),
         "merge",

@@ -14,4 +14,5 @@ mod networks;
 mod objects;
 mod options;
 mod pods;
+mod versions;
 mod watches;

@@ -139,10 +139,7 @@ impl Call<'_> {
 
     /// What a body holds; fields that it names twice are judged as the client wants it.
     fn take<T>(&mut self, read: Read<T>) -> Result<T, ApiError> {
-        let repeated = read.repeated.iter().take(100);
-        let repeated: Vec<String> = repeated
-            .map(|path| format!("duplicate field \"{path}\""))
-            .collect();
+        let repeated: Vec<String> = read.repeated.iter().take(100).cloned().collect();
         match self.options.validation {
             FieldValidation::Strict if !repeated.is_empty() => Err(ApiError::bad_request(format!(
                 "strict decoding error: {}",

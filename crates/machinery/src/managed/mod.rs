@@ -69,8 +69,20 @@ pub struct Version<'a> {
     pub schema: Option<&'a Schema>,
     /// Fields whose changes do not concern its managers.
     pub reset: &'a FieldSet,
-    /// Turns an object of any version into one of a given `apiVersion`, where they differ in more than that.
-    pub convert: Option<fn(&mut Value, &str)>,
+    /// The way between versions, where they differ in more than `apiVersion`.
+    pub convert: Option<&'a dyn Convert>,
+}
+
+/// The way between the versions of a kind.
+pub trait Convert: std::fmt::Debug + Sync {
+    /// Turns an object of any version into one of a given `apiVersion`.
+    fn convert(&self, object: &mut Value, api_version: &str);
+}
+
+impl Convert for fn(&mut Value, &str) {
+    fn convert(&self, object: &mut Value, api_version: &str) {
+        self(object, api_version);
+    }
 }
 
 impl<'a> Version<'a> {
@@ -87,7 +99,7 @@ impl<'a> Version<'a> {
             return Cow::Borrowed(object);
         };
         let mut object = object.clone();
-        convert(&mut object, self.api_version);
+        convert.convert(&mut object, self.api_version);
         if let Some(fields) = object.as_object_mut() {
             fields.insert("apiVersion".to_owned(), self.api_version.into());
         }

@@ -226,7 +226,10 @@ impl<'a> MapShape<'a> {
             return Some(self.of);
         };
         let declared = node.properties.get(key);
-        if whole && key == "metadata" && declared.is_none_or(|link| link.properties.is_empty()) {
+        if whole
+            && key == "metadata"
+            && declared.is_none_or(|link| node.name.is_empty() || link.properties.is_empty())
+        {
             return Some(Type::Of {
                 node: schema::object_meta(),
                 open: false,
