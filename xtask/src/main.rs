@@ -1,8 +1,9 @@
-//! The one entry for developers: `cargo xtask doctor|check|test|bench|codegen|tidy`.
+//! The one entry for developers: `cargo xtask doctor|check|test|conformance|differential|bench|codegen|tidy`.
 
 mod bench;
 mod check;
 mod codegen;
+mod differential;
 mod doctor;
 mod lints;
 mod realkube;
@@ -15,14 +16,16 @@ use std::process::ExitCode;
 
 const USAGE: &str = "cargo xtask COMMAND
 
-  doctor            what is missing on this machine
-  check             formatting, lints, fast tests, house rules, docs: the inner loop
-  test              everything: check, the demo, real Kubernetes, the small simulation with fresh seeds
-  bench [NAME]      measures against etcd + kube-apiserver and a null server in one run
-  codegen [NAME]    derives tables from ../shared and from Go modules, the CRDs, the command line's page and the
-                    lints of crates that decide
-  tidy              the house rules alone
-  realkube DIR      builds the pinned Kubernetes binaries into DIR/bin
+  doctor              what is missing on this machine
+  check               formatting, lints, fast tests, house rules, docs: the inner loop
+  test                everything: check, the demo, real Kubernetes, the small simulation with fresh seeds
+  conformance [PART]  Kubernetes' own end-to-end tests: all chosen ones, and their page; or those with PART in their names
+  differential [...]  10,000 random request sequences against kube-apiserver, and their page; `--help` for parts of it
+  bench [NAME]        measures against etcd + kube-apiserver and a null server in one run
+  codegen [NAME]      derives tables from ../shared and from Go modules, the CRDs, the command line's page and the
+                      lints of crates that decide
+  tidy                the house rules alone
+  realkube DIR        builds the pinned Kubernetes binaries into DIR/bin
 ";
 
 fn main() -> ExitCode {
@@ -32,11 +35,14 @@ fn main() -> ExitCode {
         ["doctor"] => doctor::run(),
         ["check"] => check::run(),
         ["test"] => test::run(),
+        ["conformance"] => test::conformance("all"),
+        ["conformance", part] => test::conformance(part),
+        ["differential", rest @ ..] => differential::run(rest),
         ["bench", rest @ ..] => bench::run(rest),
         ["codegen"] => codegen::run(None),
         ["codegen", name] => codegen::run(Some(name)),
         ["tidy"] => tidy::run(),
-        ["realkube", directory] => realkube::build(std::path::Path::new(directory)),
+        ["realkube", directory] => realkube::build_into(directory.as_ref(), &realkube::CLUSTER),
         ["help" | "--help" | "-h"] => {
             shell::say(USAGE);
             return ExitCode::SUCCESS;

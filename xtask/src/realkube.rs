@@ -5,8 +5,8 @@ use std::process::Command;
 
 use crate::shell;
 
-/// What the tests run.
-const BINARIES: [&str; 6] = [
+/// What makes a cluster.
+pub(crate) const CLUSTER: [&str; 6] = [
     "etcd",
     "kube-apiserver",
     "kube-controller-manager",
@@ -15,14 +15,24 @@ const BINARIES: [&str; 6] = [
     "kwok",
 ];
 
-/// Where the binaries and the state of the tests lie.
-pub(crate) fn directory() -> PathBuf {
-    std::env::var_os("TOMBOLO_REALKUBE")
-        .map_or_else(|| shell::root().join("target").join("realkube"), PathBuf::from)
+/// Kubernetes' own tests.
+pub(crate) const SUITE: [&str; 2] = ["e2e.test", "ginkgo"];
+
+/// What else is run against the embedded control plane.
+pub(crate) const PROGRAMS: [&str; 5] = ["agnhost", "sample-apiserver", "informer", "helm3", "helm4"];
+
+/// Builds binaries into the folder that also holds the state of the tests, and names that.
+pub(crate) fn build(binaries: &[&str]) -> anyhow::Result<PathBuf> {
+    let directory = std::env::var_os("TOMBOLO_REALKUBE")
+        .map_or_else(|| shell::root().join("target").join("realkube"), PathBuf::from);
+    shell::step("build Kubernetes from its Go modules", || {
+        build_into(&directory, binaries)
+    })?;
+    Ok(directory)
 }
 
 /// Builds what is missing or outdated. With a warm Go build cache this only links.
-pub(crate) fn build(directory: &Path) -> anyhow::Result<()> {
+pub(crate) fn build_into(directory: &Path, binaries: &[&str]) -> anyhow::Result<()> {
     let script = shell::root().join("tests/realkube/build.sh");
-    shell::run(Command::new("bash").arg(script).arg(directory).args(BINARIES))
+    shell::run(Command::new("bash").arg(script).arg(directory).args(binaries))
 }

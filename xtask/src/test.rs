@@ -1,29 +1,23 @@
 //! Everything that must hold before a change lands.
 
 use std::net::TcpListener;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Instant, SystemTime};
 
 use anyhow::bail;
 
-use crate::{check, realkube, shell};
+use crate::{check, differential, realkube, shell};
 
 /// How long fresh seeds are simulated.
 const SIMULATION_SECONDS: u64 = 60;
 
+/// The part of the committed seeds of the differential suite that is run.
+const DIFFERENTIAL_SEEDS: &str = "0..700";
+
 pub(crate) fn run() -> anyhow::Result<()> {
     let start = Instant::now();
-    // The README's first command, as a newcomer's machine builds it.
-    shell::step("build the release binary", || {
-        shell::run(&mut shell::cargo(&[
-            "build",
-            "--quiet",
-            "--release",
-            "--locked",
-            "--package",
-            "tombolo",
-        ]))
-    })?;
+    build()?;
     shell::step("the demo", demo)?;
     shell::step("check", check::run)?;
     shell::step("the small simulation with fresh seeds", simulate)?;
@@ -35,10 +29,31 @@ pub(crate) fn run() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn binary() -> std::path::PathBuf {
-    let target = std::env::var_os("CARGO_TARGET_DIR")
-        .map_or_else(|| shell::root().join("target"), std::path::PathBuf::from);
-    target.join("release").join("tombolo")
+/// Runs the chosen end-to-end tests of Kubernetes that have `part` in their names, or `all`.
+pub(crate) fn conformance(part: &str) -> anyhow::Result<()> {
+    build()?;
+    let directory = realkube::build(&[&realkube::CLUSTER[..], &realkube::SUITE].concat())?;
+    shell::step("Kubernetes' own end-to-end tests", || {
+        shell::run(end_to_end(&directory, &["--test", "conformance"]).env("TOMBOLO_CONFORMANCE", part))
+    })
+}
+
+/// The README's first command, as a newcomer's machine builds it.
+fn build() -> anyhow::Result<()> {
+    shell::step("build the release binary", || {
+        shell::run(&mut shell::cargo(&[
+            "build",
+            "--quiet",
+            "--release",
+            "--locked",
+            "--package",
+            "tombolo",
+        ]))
+    })
+}
+
+fn binary() -> PathBuf {
+    shell::target().join("release/tombolo")
 }
 
 /// Runs the demo twice on the same folder: the second start must find everything as it was.
@@ -90,24 +105,34 @@ fn real_kubernetes() -> anyhow::Result<()> {
         );
         return Ok(());
     }
-    let directory = realkube::directory();
-    shell::step("build Kubernetes from its Go modules", || {
-        realkube::build(&directory)
+    let directory =
+        realkube::build(&[&realkube::CLUSTER[..], &realkube::SUITE, &realkube::PROGRAMS].concat())?;
+    shell::step("the differential suite", || {
+        differential::run(&["run", "--seeds", DIFFERENTIAL_SEEDS])
     })?;
     shell::step("end to end on real Kubernetes", || {
-        shell::run(
-            shell::cargo(&[
-                "test",
-                "--quiet",
-                "--package",
-                "e2e",
-                "--locked",
-                "--",
-                "--test-threads=1",
-                "--nocapture",
-            ])
-            .env("TOMBOLO_REALKUBE", &directory)
-            .env("TOMBOLO_BINARY", binary()),
-        )
-    })
+        shell::run(&mut end_to_end(&directory, &[]))
+    })?;
+    shell::say(&format!(
+        "Of Kubernetes' own tests those ran that docs/conformance.md marks \"in CI\", of the differential suite the seeds \
+         {DIFFERENTIAL_SEEDS}. `cargo xtask conformance` and `cargo xtask differential` run all."
+    ));
+    Ok(())
+}
+
+fn end_to_end(directory: &Path, targets: &[&str]) -> Command {
+    let mut command = shell::cargo(&[
+        "test",
+        "--quiet",
+        "--package",
+        "e2e",
+        "--locked",
+        "--no-fail-fast",
+    ]);
+    command
+        .args(targets)
+        .args(["--", "--test-threads=1", "--nocapture"])
+        .env("TOMBOLO_REALKUBE", directory)
+        .env("TOMBOLO_BINARY", binary());
+    command
 }

@@ -1,0 +1,41 @@
+//! The differential suite, with a kube-apiserver of its own.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::{realkube, shell};
+
+/// Admission that serves running pods is not ours; the last two set what only a controller manager takes off again.
+const API_FLAGS: &str = "--enable-aggregator-routing=false --disable-admission-plugins=ResourceQuota,LimitRanger,\
+                         PodSecurity,TaintNodesByCondition,StorageObjectInUseProtection";
+
+/// Runs the suite's program with arguments; with none, all committed seeds, and writes their page.
+pub(crate) fn run(arguments: &[&str]) -> anyhow::Result<()> {
+    let directory = realkube::build(&["etcd", "kube-apiserver"])?;
+    // As `check` builds it, so that nothing is built twice.
+    let build = "build --quiet --locked --workspace --exclude e2e --tests --bin differential";
+    shell::run(&mut shell::cargo(&build.split(' ').collect::<Vec<_>>()))?;
+    let everything = ["run", "--report", "docs/differential.md"];
+    let mut suite = Command::new(shell::target().join("debug/differential"));
+    suite
+        .args(if arguments.is_empty() {
+            &everything
+        } else {
+            arguments
+        })
+        .current_dir(shell::root())
+        .env("KUBECONFIG", directory.join("cp/differential/admin.kubeconfig"));
+    control_plane("down", &directory)?;
+    let outcome = control_plane("up", &directory).and_then(|()| shell::run(&mut suite));
+    outcome.and(control_plane("down", &directory))
+}
+
+fn control_plane(verb: &str, directory: &Path) -> anyhow::Result<()> {
+    shell::run(
+        Command::new("bash")
+            .arg(shell::root().join("tests/realkube/control-plane.sh"))
+            .args([verb, "differential", "26800"])
+            .arg(directory)
+            .envs([("PARTS", "api"), ("PURGE", "1"), ("API_FLAGS", API_FLAGS)]),
+    )
+}
