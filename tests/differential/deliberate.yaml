@@ -1,5 +1,5 @@
 # Differences that stay, each with its reason; the report counts them. `signatures` are as a run prints them, with `*`
-# for any text. An entry is narrowed by `kinds`, by `real` (what a run prints as the real server's side) and by `sent`
+# for any text. An entry is narrowed by `kinds`, by `real` and `ours` (the two sides as a run prints them) and by `sent`
 # (a request of the sequence so far, as `show` prints it).
 - signatures: ["cause surplus: FieldValueInvalid patch"]
   reason: A JSON patch that does not fit is told why; Kubernetes answers the same 422 without a cause.
@@ -14,7 +14,7 @@
   reason: An empty map is the same as none; Kubernetes takes it for a change of an immutable object.
 - signatures: ["code 500 here *: duplicate entries for key*"]
   reason: An object with a list item twice can be applied to in any version; Kubernetes fails if it has managers of two.
-- kinds: [pods]
+- kinds: [pods, bindings]
   signatures: ["code 500 here 422: value", "code 500 here 422: value supported values", "code * here 422: FieldValueInvalid target.name"]
   reason: A Binding that names no possible node is refused with 422; Kubernetes answers 500, or binds the pod to that name.
 - signatures: ["field lacking: .metadata.deletion*"]
@@ -24,3 +24,10 @@
   reason: A strategic merge patch that lacks a merge key is the client's fault, 400; Kubernetes answers 500.
 - signatures: ["code 500 here *: unable to find api field in struct*"]
   reason: A strategic merge patch merges maps inside embedded JSON; Kubernetes answers 500.
+- kinds: [serviceaccounts, flowcontrol.apiserver.k8s.io, custom]
+  signatures: ["field surplus: .metadata.managedFields"]
+  sent: "*"
+  reason: Managers outlast a write with a list item without key, or a wrong type in an ignored part; Kubernetes forgets them all.
+- signatures: ["code *", "cause *"]
+  ours: "*must be an integer of 32 bits"
+  reason: A number too large for its field is always refused; Kubernetes cuts it to 32 bits in an apply or a strategic patch.

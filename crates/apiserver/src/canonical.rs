@@ -1,8 +1,13 @@
 //! The one form in which an object is stored, however it was written.
 
-use codec::protobuf::{self, Quantities};
+use codec::protobuf::{self, Quantities, Stage};
 use machinery::quantity::Quantity;
 use serde_json::Value;
+
+const QUANTITIES: Quantities = Quantities {
+    single: |value| Some(read(value)?.to_string()),
+    of_resource: |value| Some(read(value)?.rounded_to_milli().to_string()),
+};
 
 /// Leaves out what is empty and the same as absent, and writes quantities as Kubernetes does: `0.5` is `500m`, and
 /// what lists of resources hold is rounded up to thousandths.
@@ -10,18 +15,12 @@ use serde_json::Value;
 /// # Errors
 /// [`protobuf::Error::Field`] for a value that its field cannot hold.
 pub(crate) fn settle(object: &mut Value) -> Result<(), protobuf::Error> {
-    protobuf::normalize(
-        object,
-        Quantities {
-            single: |value| Some(read(value)?.to_string()),
-            of_resource: |value| Some(read(value)?.rounded_to_milli().to_string()),
-        },
-    )
+    protobuf::normalize(object, QUANTITIES, Stage::Read)
 }
 
 /// The same for what the server itself has made, changed or stored, which is no worse off if it cannot be settled.
 pub(crate) fn restore(object: &mut Value) {
-    if let Err(error) = settle(object) {
+    if let Err(error) = protobuf::normalize(object, QUANTITIES, Stage::Stored) {
         tracing::debug!(%error, "an object stays as it is");
     }
 }

@@ -39,6 +39,8 @@ pub(crate) struct Deliberate {
     signatures: Vec<String>,
     /// What the real server must have said, if that matters.
     real: Option<String>,
+    /// What ours must have said.
+    ours: Option<String>,
     /// What a request so far must look like, if that matters. Such a difference in an object ends its sequence.
     pub(crate) sent: Option<String>,
     pub(crate) reason: String,
@@ -55,6 +57,10 @@ impl Deliberate {
                 .real
                 .as_ref()
                 .is_none_or(|pattern| matches(pattern, &difference.real))
+            && self
+                .ours
+                .as_ref()
+                .is_none_or(|pattern| matches(pattern, &difference.ours))
             && self
                 .sent
                 .as_ref()
@@ -219,7 +225,7 @@ fn values(path: &str, real: Option<&Value>, ours: Option<&Value>, found: &mut Ve
     if real == ours {
         return;
     }
-    if path.ends_with(".metadata.managedFields") {
+    if path.ends_with(".metadata.managedFields") && real.is_some() {
         let before = found.len();
         managers(real.map_or(&[], items), ours.map_or(&[], items), found);
         if found.len() > before || real.map(|list| items(list).len()) == ours.map(|list| items(list).len()) {

@@ -388,7 +388,8 @@ impl<'a> Generator<'a> {
             Value::Null
         };
         let mut step = Step::new(verb, self.collection(), body);
-        let is_alone = self.kind.namespaced && self.dice.percent(70);
+        // The real server writes events of its own.
+        let is_alone = self.kind.namespaced && self.dice.percent(70) && !self.kind.is("events");
         let own = if is_alone {
             "!%3Ddefault".to_owned()
         } else {

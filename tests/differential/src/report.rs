@@ -229,7 +229,7 @@ impl fmt::Display for Finding<'_> {
             };
             let (head, tail) = step
                 .path
-                .split_once(&format!("/{}", kind.plural))
+                .rsplit_once(&format!("/{}", kind.plural))
                 .unwrap_or_default();
             let version = head
                 .split('/')

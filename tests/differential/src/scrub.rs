@@ -84,6 +84,12 @@ impl Placeholders {
         if let Some(token) = body.pointer_mut("/status/token").filter(|token| **token != "") {
             *token = "$TOKEN".into();
         }
+        // The real server gathers a user's rules in the order of a hash map.
+        for field in ["/status/resourceRules", "/status/nonResourceRules"] {
+            if let Some(rules) = body.pointer_mut(field).and_then(Value::as_array_mut) {
+                rules.sort_by_cached_key(Value::to_string);
+            }
+        }
         self.follow_clock(&body);
         self.walk("", &mut body);
         serde_json::from_str(&self.scrub_text(&body.to_string()))

@@ -211,6 +211,13 @@ pub(super) fn check_preconditions(
 /// The object as it looks once it is being deleted.
 fn mark(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadline: Deadline) -> Value {
     let mut marked = object.clone();
+    // A namespace that is being emptied stays as its first delete left it.
+    if call.served.storage.as_str() == "namespaces"
+        && object["metadata"]["deletionTimestamp"].is_string()
+        && object["spec"]["finalizers"][0].is_string()
+    {
+        return marked;
+    }
     let finalizers: Vec<String> = object["metadata"]["finalizers"]
         .as_array()
         .into_iter()
@@ -218,7 +225,7 @@ fn mark(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadline: Dead
         .filter_map(|finalizer| finalizer.as_str().map(str::to_owned))
         .collect();
     let propagation = match call.served.strategy.dependents {
-        Dependents::None => None,
+        Dependents::None => Some(Propagation::Background),
         Dependents::Orphaned if !finalizers.iter().any(|name| name == FOREGROUND || name == ORPHAN) => {
             options.propagation.or(Some(Propagation::Orphan))
         }

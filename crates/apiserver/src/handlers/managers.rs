@@ -64,6 +64,7 @@ fn as_writer<T>(call: &Call<'_>, part: Part, live: &Value, write: impl FnOnce(Wr
     let others = other_versions(call, live);
     let others = others.iter().map(|other| Version {
         api_version: &other.api_version,
+        settle: canonical::restore,
         schema: other.schema.as_ref().map(SchemaRef::get),
         // For a custom resource Kubernetes knows such fields in the request's version alone.
         reset: if served.custom.is_some() { &nothing } else { &reset },

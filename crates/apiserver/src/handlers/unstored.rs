@@ -105,7 +105,6 @@ fn token_request(call: &mut Call<'_>, strategy: &Strategy, body: &Bytes) -> Resu
         api_version: API_VERSION,
         subresource: &call.info.subresource,
         reset: &FieldSet::default(),
-        only: &[],
         others: &[],
         empty: &empty,
         now: call.server.env().now(),

@@ -18,7 +18,7 @@ use serde_json::{Map, Value};
 
 use crate::wire;
 use normal::Normalizer;
-pub use normal::Quantities;
+pub use normal::{Quantities, Stage};
 use table::Table;
 
 /// The media type of one object.
@@ -234,7 +234,7 @@ pub fn encode(object: &Value) -> Result<Bytes, Error> {
 ///
 /// # Errors
 /// [`Error::Field`] for a value that its field's type cannot hold, [`Error::TooDeep`].
-pub fn normalize(object: &mut Value, quantities: Quantities) -> Result<(), Error> {
+pub fn normalize(object: &mut Value, quantities: Quantities, stage: Stage) -> Result<(), Error> {
     let text = |name: &str| object.get(name).and_then(Value::as_str).unwrap_or_default();
     let table = Table::get();
     let own = table.own_kind(text("apiVersion"), text("kind"));
@@ -242,7 +242,9 @@ pub fn normalize(object: &mut Value, quantities: Quantities) -> Result<(), Error
         own.or_else(|| table.own_kind("meta.k8s.io/v1", "PartialObjectMetadata")),
         object,
     ) {
-        (Some(place), Value::Object(fields)) => Normalizer::new(quantities).message(place, fields, DEPTH),
+        (Some(place), Value::Object(fields)) => {
+            Normalizer::new(quantities, stage).message(place, fields, DEPTH)
+        }
         _ => Ok(()),
     }
 }

@@ -21,18 +21,29 @@ pub struct Quantities {
     pub of_resource: fn(&Value) -> Option<String>,
 }
 
+/// How far an object has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// It was read from a request: a list or map that is always shown may be empty.
+    Read,
+    /// It was stored: such a list or map has become null.
+    Stored,
+}
+
 /// One pass over one object.
 pub(super) struct Normalizer {
     table: &'static Table,
     quantities: Quantities,
+    stage: Stage,
     zeros_left: usize,
 }
 
 impl Normalizer {
-    pub(super) fn new(quantities: Quantities) -> Self {
+    pub(super) fn new(quantities: Quantities, stage: Stage) -> Self {
         Self {
             table: Table::get(),
             quantities,
+            stage,
             zeros_left: MOST_ZEROS,
         }
     }
@@ -67,15 +78,18 @@ impl Normalizer {
         Ok(())
     }
 
-    /// Empty lists and maps become null.
     fn field(&mut self, field: &Field, value: &mut Value, depth: usize) -> Result<(), Error> {
         let may_be_nil = matches!(field.zero, Zero::Set | Zero::SetOrNull) || field.kind == Kind::Bytes;
         match (field.many, &mut *value) {
             (Many::One, Value::Null) if may_be_nil => {}
             (Many::One, value) => self.single(field, value, depth)?,
             (Many::List | Many::Map, Value::Null) => {}
-            (Many::List, Value::Array(items)) if items.is_empty() => *value = Value::Null,
-            (Many::Map, Value::Object(entries)) if entries.is_empty() => *value = Value::Null,
+            (Many::List, Value::Array(items)) if items.is_empty() && self.stage == Stage::Stored => {
+                *value = Value::Null
+            }
+            (Many::Map, Value::Object(entries)) if entries.is_empty() && self.stage == Stage::Stored => {
+                *value = Value::Null
+            }
             (Many::List, Value::Array(items)) => {
                 for (at, item) in items.iter_mut().enumerate() {
                     self.single(field, item, depth).map_err(|error| error.at(at))?;

@@ -139,7 +139,7 @@ fn what_go_leaves_out_is_left_out() {
     ];
     for (kind, fields, pointer, want) in table {
         let mut normal = object(kind, fields);
-        normalize(&mut normal, quantities).unwrap();
+        normalize(&mut normal, quantities, Stage::Stored).unwrap();
         assert_eq!(normal.pointer(pointer), Some(&want), "{normal}");
     }
     let pod = |spec: Value| object("v1/Pod", json!({"spec": spec}));
@@ -152,11 +152,15 @@ fn what_go_leaves_out_is_left_out() {
             "is one empty item too many",
         ),
     ] {
-        let error = normalize(&mut pod(spec), quantities).unwrap_err().to_string();
+        let error = normalize(&mut pod(spec), quantities, Stage::Stored)
+            .unwrap_err()
+            .to_string();
         assert!(error.ends_with(end), "{error}");
     }
     let mut bad = pod(json!({"containers": [{"resources": {"limits": {"cpu": null}}}]}));
-    let error = normalize(&mut bad, quantities).unwrap_err().to_string();
+    let error = normalize(&mut bad, quantities, Stage::Stored)
+        .unwrap_err()
+        .to_string();
     assert!(
         error.starts_with("spec.containers[0].resources.limits.cpu: quantities must"),
         "{error}"

@@ -65,6 +65,8 @@ pub struct Writer<'a> {
 pub struct Version<'a> {
     /// Its `apiVersion`.
     pub api_version: &'a str,
+    /// Gives a converted object the fields that its type always has.
+    pub settle: fn(&mut Value),
     /// The type of its objects.
     pub schema: Option<&'a Schema>,
     /// Fields whose changes do not concern its managers.
@@ -103,6 +105,7 @@ impl<'a> Version<'a> {
         if let Some(fields) = object.as_object_mut() {
             fields.insert("apiVersion".to_owned(), self.api_version.into());
         }
+        (self.settle)(&mut object);
         Cow::Owned(object)
     }
 
@@ -123,6 +126,7 @@ impl<'a> Writer<'a> {
         let other = self.others.iter().find(|other| other.api_version == api_version);
         other.copied().unwrap_or(Version {
             api_version: self.api_version,
+            settle: self.others.first().map_or(|_| {}, |other| other.settle),
             schema: self.schema,
             reset: self.reset,
             convert: self.others.iter().find_map(|other| other.convert),

@@ -25,6 +25,7 @@ pub(crate) static POLICY: Strategy = Strategy {
     create: Some(|policy| set_field(policy, "status", json!({}))),
     validate: Some(|policy| policy_spec(policy.at("spec"))),
     validate_status: Some(|policy| status(policy.at("status"))),
+    status_keeps: crate::Kept::USUAL,
     status_resets: &["spec", "metadata"],
     generation: Generation::Spec,
     unconditional_update: false,
