@@ -8,6 +8,21 @@
 - kinds: [custom]
   signatures: ["code 500 here *: failed to convert new object to proper version request to convert*", "code 500 here *: failed to create manager for existing fields*"]
   reason: Apply to the `scale` of a custom resource works as for built-in kinds; Kubernetes fails to convert the Scale.
+- kinds: [roles, clusterroles, endpointslices, limitranges]
+  signatures: ["manager *", "ownership *", "field differs: .metadata.resourceVersion"]
+  sent: '*s":[]*'
+  reason: An empty list is the same as none; Kubernetes stores none too, but takes it for a change that has a manager.
+- kinds: [services]
+  signatures: ["code * here 404*"]
+  sent: "*/status?*"
+  reason: A write to the status of a missing Service is 404; Kubernetes creates the Service, without an address.
+- kinds: [services]
+  signatures: ["code 500 here 422: duplicate*", "code 502 here 422*"]
+  reason: An update that repeats a node port or makes a Service headless is refused with 422; Kubernetes fails on some.
+- kinds: [namespaces]
+  signatures: ["cause lacking: FieldValueInvalid status.Phase"]
+  real: "*metadata.deletionTimestamp*"
+  reason: The phase is held against the stored `deletionTimestamp`; Kubernetes takes the one that it refuses.
 - kinds: [configmaps, secrets]
   signatures: ["cause lacking: FieldValueForbidden *ata", "code 422 here 200: FieldValueForbidden *ata"]
   sent: '*ata":{}*'

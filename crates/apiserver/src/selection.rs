@@ -44,7 +44,8 @@ impl Selection {
         for requirement in options.fields.requirements() {
             let path = requirement.path.as_str();
             let known = path == "metadata.name"
-                || (path == "metadata.namespace" && served.namespaced)
+                || (path == "metadata.namespace"
+                    && (served.namespaced || served.selectable.is_empty() && served.custom.is_none()))
                 || renamed.iter().any(|(known, _)| *known == path)
                 || (renamed.is_empty() && served.selectable.iter().any(|known| known == path));
             if !known {

@@ -44,8 +44,7 @@ const USAGES: &[&str] = &[
 /// The rules of CertificateSigningRequests.
 pub(crate) static SIGNING_REQUEST: Strategy = Strategy {
     name: path_segment,
-    create: Some(|request| set_field(request, "status", json!({}))),
-    update: Some(|new, old| set_field(new, "spec", old["spec"].clone())),
+    resets: &["spec", "status"],
     update_status: Some(prepare_status),
     validate: Some(validate),
     validate_status: Some(validate_status),

@@ -124,6 +124,8 @@ pub struct Strategy {
     pub warn_status: Option<Rule>,
     /// Whether a new object keeps the status that it is sent with.
     pub create_keeps_status: bool,
+    /// What a write to the object itself neither changes nor comes to manage, if there is a `status` subresource.
+    pub resets: &'static [&'static str],
     /// What of `metadata` a write to `status` leaves as it was.
     pub status_keeps: Kept,
     /// The fields that a write to `status` does not come to manage.
@@ -160,6 +162,7 @@ impl Strategy {
         warn: None,
         warn_status: None,
         create_keeps_status: false,
+        resets: &["status"],
         status_keeps: Kept::Fields(&[]),
         status_resets: &["spec"],
         grace_period: None,

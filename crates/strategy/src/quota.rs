@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::formats::{qualified_name, unless};
 use crate::pod::resources::{container_resource, is_extended, quantity, resource_name};
@@ -29,7 +29,6 @@ pub(crate) static LIMIT_RANGE: Strategy = Strategy {
 
 /// The rules of ResourceQuotas.
 pub(crate) static RESOURCE_QUOTA: Strategy = Strategy {
-    create: Some(|quota| set_field(quota, "status", json!({}))),
     validate: Some(validate_quota),
     validate_update: Some(|quota| {
         let scopes = quota.at("spec.scopes");
@@ -275,6 +274,8 @@ fn scope_expression(expression: Field) {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::tests::refusals;
 

@@ -102,11 +102,13 @@ pub(super) async fn remove(
         admit::delete(call, &stored, options).await?;
         let (mut marked, mut holds) = (None, false);
         let is_graceful = served.strategy.grace_period.is_some();
+        // A namespace is Terminating first, with or without finalizers.
+        let terminates = served.storage.as_str() == "namespaces" && !stored.head.deleting;
         if served.storage.as_str() == crate::definitions::DEFINITIONS && !stored.head.deleting {
             let definition = marked.insert(object::parse(served, &stored.json)?);
             strategy::definition::begin_deletion(definition, &call.now());
             holds = true;
-        } else if is_graceful || may_be_held(served.strategy, &stored, options) {
+        } else if is_graceful || terminates || may_be_held(served.strategy, &stored, options) {
             let object = object::parse(served, &stored.json)?;
             let now = call.server.env().now();
             let Some(deadline) = Deadline::of(served.strategy, &object, options.grace_period_seconds, now)
@@ -114,7 +116,7 @@ pub(super) async fn remove(
                 return Ok(Deleted::Going(stored));
             };
             let held = mark(call, &object, options, deadline);
-            holds = deadline.seconds > 0 || metadata::is_held(served, &held);
+            holds = terminates || deadline.seconds > 0 || metadata::is_held(served, &held);
             // Watchers of pods see each one terminating before it is gone.
             marked = Some(held).filter(|held| (holds || is_graceful) && *held != object);
         }

@@ -48,10 +48,7 @@ pub(super) fn empty(api_version: &str, kind: &str) -> Value {
 /// Fields that a request on a part of an object does not come to manage.
 fn reset_fields(served: &Served, part: Part) -> &'static [&'static str] {
     match part {
-        Part::Main if served.storage.as_str() == "certificates.k8s.io/certificatesigningrequests" => {
-            &["spec", "status"]
-        }
-        Part::Main | Part::Finalize if served.has_status => &["status"],
+        Part::Main | Part::Finalize if served.has_status => served.strategy.resets,
         Part::Main | Part::Finalize | Part::EphemeralContainers | Part::Resize => &[],
         Part::Status => served.strategy.status_resets,
         Part::Approval => &["spec", "status.certificate"],

@@ -274,8 +274,8 @@ pub(super) fn prepare(
 ) -> Problems {
     match part {
         Part::Main => {
-            if served.has_status {
-                copy(new, old, "status");
+            for field in served.strategy.resets.iter().filter(|_| served.has_status) {
+                copy(new, old, field);
             }
         }
         Part::Status => {

@@ -10,6 +10,7 @@ mod pods;
 use jiff::Timestamp;
 use machinery::ApiError;
 use serde_json::{Map, Value, json};
+use smol_str::SmolStr;
 
 use crate::query::Query;
 use crate::registry::Served;
@@ -102,6 +103,7 @@ pub(crate) fn templates(
 /// A `Scale` as a table: its columns are its own, whatever it scales.
 pub(crate) fn scale(item: Value, metadata: Value, include: IncludeObject, now: Timestamp) -> Value {
     let layout = Layout {
+        convert: None,
         subject: Subject::Objects,
         columns: std::iter::once(name_column())
             .chain(columns::SCALE.iter().map(|text| built_in_column(text)))
@@ -165,8 +167,12 @@ pub(crate) fn bookmark(metadata: &Value) -> Value {
     })
 }
 
+type Convert = fn(&mut Value, &str);
+
 /// How a kind's rows are made.
 struct Layout {
+    /// How objects get into the version that the columns are about, if they come in another.
+    convert: Option<(Convert, SmolStr)>,
     subject: Subject,
     columns: Vec<(Column, Cell)>,
 }
@@ -184,6 +190,12 @@ enum Cell {
 
 impl Layout {
     fn cells(&self, item: &Value, now: Timestamp) -> Vec<Value> {
+        let converted = self.convert.as_ref().map(|(convert, version)| {
+            let mut item = item.clone();
+            convert(&mut item, version);
+            item
+        });
+        let item = converted.as_ref().unwrap_or(item);
         self.columns
             .iter()
             .map(|(_, cell)| match self.subject {
@@ -285,7 +297,7 @@ fn built_in_column(text: &'static str) -> (Column, Cell) {
     let column = Column {
         name: name.to_owned(),
         kind: kind.to_owned(),
-        format: String::new(),
+        format: if name == "Name" { "name" } else { "" }.to_owned(),
         description: String::new(),
         priority,
     };
@@ -295,6 +307,7 @@ fn built_in_column(text: &'static str) -> (Column, Cell) {
 fn layout(served: &Served, subject: Subject) -> Layout {
     if let Some(custom) = &served.custom {
         return Layout {
+            convert: None,
             subject,
             columns: custom::columns(custom),
         };
@@ -308,7 +321,12 @@ fn layout(served: &Served, subject: Subject) -> Layout {
         "storage.k8s.io/storageclasses" => Some((name_column().0, Cell::Function("class-name"))),
         _ => Some(name_column()),
     };
+    let convert = served
+        .strategy
+        .convert
+        .filter(|_| served.api_version != served.storage_version);
     Layout {
+        convert: convert.map(|convert| (convert, served.storage_version.clone())),
         subject,
         columns: name
             .into_iter()

@@ -17,6 +17,9 @@ pub(crate) static IP_ADDRESS: Strategy = Strategy {
 
 /// The rules of ServiceCIDRs.
 pub(crate) static SERVICE_CIDR: Strategy = Strategy {
+    // Kubernetes does not keep this status apart from the rest.
+    resets: &[],
+    status_resets: &[],
     status_keeps: crate::Kept::USUAL,
     validate: Some(validate_cidrs),
     validate_update: Some(keep_cidrs),

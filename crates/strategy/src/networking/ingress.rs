@@ -4,14 +4,13 @@ use serde_json::json;
 
 use crate::formats::{dns_label, dns_subdomain, dns1035_label, path_segment, unless, wildcard_subdomain};
 use crate::paths::{self, Literal::Text};
-use crate::{Field, Generation, Strategy, ip, set_field};
+use crate::{Field, Generation, Strategy, ip};
 
 /// What named the class before there was a field.
 const CLASS: &str = "kubernetes.io/ingress.class";
 
 /// The rules of Ingresses.
 pub(crate) static INGRESS: Strategy = Strategy {
-    create: Some(|ingress| set_field(ingress, "status", json!({"loadBalancer": {}}))),
     validate: Some(validate),
     validate_status: Some(|ingress| {
         ingress

@@ -129,7 +129,6 @@ fn default(service: &mut Value) {
 }
 
 fn create(service: &mut Value) {
-    set_field(service, "status", json!({"loadBalancer": {}}));
     if let Some(spec) = service.get_mut("spec") {
         align(spec, &Value::Null);
     }

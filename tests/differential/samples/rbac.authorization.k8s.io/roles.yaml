@@ -6,4 +6,4 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-rules: []
+rules: [{apiGroups: ["*"], resources: ["*"], verbs: [watch]}]
