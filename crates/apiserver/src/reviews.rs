@@ -26,7 +26,7 @@ pub(crate) async fn answer(
             access(authorizer, &subject(spec), spec).await?
         }
         "SelfSubjectAccessReview" => access(authorizer, user, spec).await?,
-        "TokenReview" => token(gate, spec).await?,
+        "TokenReview" => token(gate, spec, &review["status"]).await?,
         "SelfSubjectRulesReview" => {
             let status = rules(authorizer, user, text(&spec["namespace"])).await?;
             (review["metadata"], review["spec"]) = (json!({}), json!({}));
@@ -163,7 +163,7 @@ async fn rules(authorizer: &dyn Authorizer, user: &UserInfo, namespace: &str) ->
     Ok(status)
 }
 
-async fn token(gate: &Gate, spec: &Value) -> Result<Value, ApiError> {
+async fn token(gate: &Gate, spec: &Value, sent: &Value) -> Result<Value, ApiError> {
     let token = text(&spec["token"]);
     if token.is_empty() {
         return Err(ApiError::bad_request(
@@ -187,7 +187,13 @@ async fn token(gate: &Gate, spec: &Value) -> Result<Value, ApiError> {
         Ok(found) => Ok(json!({"authenticated": true, "user": found.user, "audiences": found.audiences})),
         // "No" would make whoever asks refuse a token that may be good.
         Err(refusal) if refusal.is_open() => Err(authn::undecided()),
-        Err(refusal) => Ok(json!({"user": {}, "error": refusal.reviewed()})),
+        Err(refusal) => {
+            // As in Kubernetes, the rest of a status that was sent along comes back.
+            let mut status = sent.as_object().cloned().unwrap_or_default();
+            status.remove("authenticated");
+            status.insert("error".to_owned(), refusal.reviewed().into());
+            Ok(status.into())
+        }
     }
 }
 

@@ -242,6 +242,12 @@ impl ApiServer {
             .await;
         let mut response = match answer {
             Ok(Ok(response)) => response,
+            // Kubernetes' refusal of a path has details, with nothing in them.
+            Ok(Err(error)) if error.code == 403 && !info.is_resource_request => {
+                let mut status = error.to_value();
+                strategy::default_field(&mut status, "details", json!({}));
+                respond::status_object(&error, status, error_encoding(accept.as_ref()))
+            }
             Ok(Err(error)) => respond::error(&error, error_encoding(accept.as_ref())),
             Err(_) => {
                 tracing::error!(path = %info.path, verb = %info.verb, "a request handler panicked");

@@ -1,6 +1,7 @@
 //! Joins a control plane to its audit log.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use apiserver::ApiServer;
 use apiserver::audit::{Auditor, LogFile, Policy, Rotation};
@@ -20,12 +21,12 @@ pub struct AuditSettings {
 }
 
 impl AuditSettings {
-    /// Audits a server until what this answers is dropped. That is after the shutdown, when the last answers have ended.
+    /// Audits a server until every clone of what this answers is dropped: the last requests end after the shutdown.
     pub(crate) fn start(
         &self,
         server: &ApiServer,
         tasks: &mut Supervisor,
-    ) -> Result<impl Send + use<>, Error> {
+    ) -> Result<impl Clone + Send + use<>, Error> {
         let Self {
             policy,
             path,
@@ -37,6 +38,6 @@ impl AuditSettings {
         server.audit(auditor);
         let stop = CancellationToken::new();
         tasks.spawn("audit log", file.run(lines, stop.clone()));
-        Ok(stop.drop_guard())
+        Ok(Arc::new(stop.drop_guard()))
     }
 }

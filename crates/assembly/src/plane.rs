@@ -105,8 +105,10 @@ impl Plane {
         };
         let (trusted, trusts) = watch::channel(pki.trusted_pem.clone());
         let mut government = Government::begin(server.clone(), facts, tasks.shutdown()).await?;
+        let audited = auditing.clone();
         tasks.spawn(format!("{name}: garbage collection and namespaces"), async move {
             government.follow(trusts).await;
+            drop(audited);
             Ok::<(), Error>(())
         });
         let certificate = ServingCertificate::new(&pki.serving)?;

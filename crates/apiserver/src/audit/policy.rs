@@ -50,7 +50,12 @@ pub(super) struct Scope {
 
 // Unknown fields are refused throughout: a misspelt condition would make a rule of level `None` match everything.
 #[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+#[serde(
+    rename_all = "camelCase",
+    deny_unknown_fields,
+    default,
+    expecting = "a Policy"
+)]
 struct Document {
     api_version: String,
     kind: String,

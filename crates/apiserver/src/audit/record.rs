@@ -308,7 +308,7 @@ impl Record {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        if let Some(answer) = self.answer.take() {
+        if let Some(answer) = self.answer.take_if(|answer| answer.size > 0) {
             self.take_in(answer);
         }
         if self.event.response_status.is_null() {

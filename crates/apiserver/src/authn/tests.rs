@@ -429,3 +429,18 @@ async fn a_finalizer_keeps_a_token_alive_for_a_minute_only() {
         assert_eq!(world.bearer(&world.token(|_| {})).await, expected);
     }
 }
+
+#[tokio::test]
+async fn a_review_does_not_answer_itself() {
+    let gate = Gate::new(
+        Some(Arc::new(world().authenticator)),
+        Arc::new(crate::authz::AllowAll),
+    );
+    let review =
+        json!({"kind": "TokenReview", "spec": {"token": "x"}, "status": {"authenticated": true, "user": {}}});
+    let answer = crate::reviews::answer(&gate, Timestamp::UNIX_EPOCH, &UserInfo::loopback(), review).await;
+    assert_eq!(
+        answer.unwrap()["status"],
+        json!({"user": {}, "error": "invalid bearer token"})
+    );
+}

@@ -87,7 +87,10 @@ pub(crate) fn answers(server: &Server) -> Answers {
             json!(server.kubectl.try_run(&format!("{node} {line}"))),
         ));
     }
-    let thief = server.kubectl.try_run(&format!("{node} run thief --image a"));
+    let account = json!({"spec": {"serviceAccountName": "other"}});
+    let thief = server
+        .kubectl
+        .try_run(&format!("{node} run thief --image a --overrides {account}"));
     e2e::contains(&thief.unwrap_err(), &["can only create mirror pods"]);
     answers
 }

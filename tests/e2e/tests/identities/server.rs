@@ -89,8 +89,10 @@ impl Server {
         curl.current_dir(self.kubeconfig.with_file_name("pki"));
         for (index, call) in calls.iter().enumerate() {
             curl.args((index > 0).then_some("--next"));
+            // Over HTTP/2, curl 7 may lose an answer that comes before its body is sent (RFC 9113, section 8.1).
             curl.args([
                 "-sS",
+                "--http1.1",
                 "-m60",
                 "-Atest",
                 "-w\x1e",
