@@ -8,10 +8,6 @@
 - kinds: [custom]
   signatures: ["code 500 here *: failed to convert new object to proper version request to convert*", "code 500 here *: failed to create manager for existing fields*"]
   reason: Apply to the `scale` of a custom resource works as for built-in kinds; Kubernetes fails to convert the Scale.
-- kinds: [roles, clusterroles, endpointslices, limitranges]
-  signatures: ["manager *", "ownership *", "field differs: .metadata.resourceVersion"]
-  sent: '*s":[]*'
-  reason: An empty list is the same as none; Kubernetes stores none too, but takes it for a change that has a manager.
 - kinds: [services]
   signatures: ["code * here 404*"]
   sent: "*/status?*"
@@ -30,7 +26,7 @@
 - signatures: ["code 500 here *: duplicate entries for key*"]
   reason: An object with a list item twice can be applied to in any version; Kubernetes fails if it has managers of two.
 - kinds: [pods, bindings]
-  signatures: ["code 500 here 422: value", "code 500 here 422: value supported values", "code * here 422: FieldValueInvalid target.name"]
+  signatures: ["code 500 here 422: value", "code 500 here 422: value supported values", "code * here 422: FieldValueInvalid target.name", "code 404 here 422: pods not found"]
   reason: A Binding that names no possible node is refused with 422; Kubernetes answers 500, or binds the pod to that name.
 - signatures: ["field lacking: .metadata.deletion*"]
   sent: 'Apply *"deletion*'
@@ -46,3 +42,14 @@
 - signatures: ["code *", "cause *"]
   ours: "*must be an integer of 32 bits"
   reason: A number too large for its field is always refused; Kubernetes cuts it to 32 bits in an apply or a strategic patch.
+- kinds: [componentstatuses]
+  signatures: ["field surplus: .metadata.resourceVersion"]
+  reason: The list has a revision like any other; that of Kubernetes has none.
+- kinds: [networkpolicies]
+  signatures: ["field differs: .metadata.generation", "field differs: .metadata.resourceVersion"]
+  sent: '*":[]*'
+  reason: An empty list is the same as none; Kubernetes counts a generation for it.
+- kinds: [networkpolicies]
+  signatures: ["field differs: .metadata.generation", "field differs: .metadata.resourceVersion"]
+  sent: '*"matchLabels":{}*'
+  reason: An empty map is the same as none; Kubernetes counts a generation for it.

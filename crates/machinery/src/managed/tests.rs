@@ -363,7 +363,9 @@ fn sets_survive_their_text_and_are_ordered() {
 #[test]
 fn structs_of_built_in_kinds_are_nobodys() {
     let schema = crate::builtin::schema(&crate::Gvk::new("apps/v1", "Deployment"));
-    let empty = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {}});
+    let empty = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {}, "spec": {
+        "selector": null, "strategy": {}, "template": {"metadata": {}, "spec": {"containers": null}}
+    }});
     let new = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "x", "labels": {"a": "b"}}, "spec": {
         "replicas": 1, "selector": {"matchLabels": {"a": "b"}}, "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1}},
         "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i", "ports": [{"containerPort": 80, "protocol": "TCP"}]}]}}
