@@ -22,6 +22,8 @@ mod lease;
 mod namespace;
 mod networking;
 mod nodes;
+#[cfg(test)]
+mod page;
 mod paths;
 mod pod;
 mod pod_classes;

@@ -147,7 +147,7 @@ fn attachment_spec(spec: Field) {
     spec.at("nodeName").or_empty().is(dns_subdomain);
     let attacher = spec.at("attacher").required();
     if !spec.is_update() {
-        attacher.then(csi_driver_name);
+        csi_driver_name(attacher);
         source.at("persistentVolumeName").is(dns_subdomain);
     }
 }

@@ -8,8 +8,8 @@ use anyhow::{Context, Result};
 use apiserver::authn::{self, Anonymous, Authenticator};
 use apiserver::authz::Rbac;
 use apiserver::bootstrap_policy::{self, Facts};
-use apiserver::controllers::Local;
-use apiserver::pki::Pki;
+use apiserver::controllers::{Local, follow_configuration};
+use apiserver::pki::{Pki, ServingCertificate};
 use apiserver::tokens::TokenKeys;
 use apiserver::{ApiServer, Body, Caller, Config, UserInfo};
 use base64::Engine as _;
@@ -74,11 +74,12 @@ impl Server {
         let mut config = Config::new(store.clone(), env, Arc::new(Rbac::new(store)));
         config.authenticator = Some(Arc::new(authenticator));
         let server = ApiServer::start(config).await?;
-        bootstrap_policy::ensure(
-            &Local::new(&server),
-            &Facts::of(&pki, ([127, 0, 0, 1], 443).into()),
-        )
-        .await?;
+        let facts = Facts {
+            front_proxy: Some(ServingCertificate::new(&pki.front_proxy)?),
+            ..Facts::of(&pki, ([127, 0, 0, 1], 443).into())
+        };
+        bootstrap_policy::ensure(&Local::new(&server), &facts).await?;
+        follow_configuration(&server, &facts, &Default::default()).await?;
         Ok(Self::Ours(server))
     }
 

@@ -235,8 +235,7 @@ impl Session<'_> {
     /// The scrubbed answer to a step, once the server has come to rest.
     pub(crate) async fn step(&mut self, kind: &Kind, step: &Step) -> Result<Answer> {
         let answer = self.send(step).await?;
-        let is_real = matches!(self.site.server, Server::Real(..));
-        if is_real && kind.is_controlled() && step.changes() && answer.is_success() {
+        if kind.is_controlled() && step.changes() && answer.is_success() {
             for path in &self.created {
                 let mut seen = Value::Null;
                 for _ in 0..POLLS {

@@ -86,6 +86,8 @@ pub(crate) struct Registration {
     pub(crate) priority: Priority,
     /// What it was made of.
     pub(crate) spec: Value,
+    /// The conditions that it was last given.
+    pub(crate) conditions: Value,
     /// `None` if this server serves the version.
     pub(crate) backend: Option<Backend>,
 }
@@ -103,6 +105,7 @@ impl Registration {
                 version: number("versionPriority"),
             },
             spec: spec.clone(),
+            conditions: Value::Null,
             backend: None,
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use http::Request;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::swagger::Fragment;
 use super::{Backend, proxy};
@@ -144,27 +144,4 @@ async fn get(remote: &Remote, path: &str, limit: usize) -> Result<Value, Error> 
         .body(Body::empty())
         .map_err(|_| Error::Address(path.to_owned()))?;
     remote.ask(request, TIMEOUT, limit).await
-}
-
-/// An APIService's conditions with `Available` as found; `None` if they say so already.
-pub(crate) fn conditions(old: &Value, mut found: Value, now: &str) -> Option<Vec<Value>> {
-    let mut all = old.as_array().cloned().unwrap_or_default();
-    found["type"] = json!("Available");
-    found["lastTransitionTime"] = json!(now);
-    match all.iter_mut().find(|condition| condition["type"] == "Available") {
-        Some(known) => {
-            if ["status", "reason", "message"]
-                .iter()
-                .all(|field| known[field] == found[field])
-            {
-                return None;
-            }
-            if known["status"] == found["status"] {
-                found["lastTransitionTime"] = known["lastTransitionTime"].take();
-            }
-            *known = found;
-        }
-        None => all.push(found),
-    }
-    Some(all)
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use machinery::ApiError;
+use machinery::{ApiError, conditions};
 use serde_json::{Value, json};
 use smol_str::{SmolStr, format_smolstr};
 use source::{Key, Object, Resource};
@@ -14,10 +14,8 @@ use super::feed::Notice;
 use super::local::Local;
 use super::local_services::stored;
 use super::work::{Controller, Next};
-use crate::aggregation::probe::conditions;
 use crate::aggregation::{API_SERVICES, Backend, COLLECTION, Registration, local};
 use crate::error;
-use crate::handlers::timestamp;
 use crate::outbound::SERVICE_NAME;
 use crate::pki::ServingCertificate;
 use crate::server::ApiServer;
@@ -52,13 +50,12 @@ impl ApiServices {
     fn register(&self, server: &ApiServer, name: &str, spec: &Value) -> Registration {
         const WAY: [&str; 3] = ["service", "caBundle", "insecureSkipTLSVerify"];
         let mut registration = Registration::new(spec);
+        let known = server.aggregator.get(name);
+        registration.conditions = known.as_ref().map(|known| known.conditions.clone()).into();
         let Registration { group, version, .. } = &registration;
         let ours = local::built_in(group, version).is_some() || server.group(group, version).is_some();
         if !ours && !spec["service"].is_null() {
-            let known = server
-                .aggregator
-                .get(name)
-                .filter(|known| WAY.iter().all(|field| known.spec[field] == spec[field]));
+            let known = known.filter(|known| WAY.iter().all(|field| known.spec[field] == spec[field]));
             let fresh = || Backend::new(spec, server.source().clone(), self.certificate.clone());
             registration.backend = Some(
                 known
@@ -81,13 +78,21 @@ impl ApiServices {
         };
         let mut object = parse(&object);
         let mut registration = self.register(&server, name, &object["spec"]);
-        let (found, next) = examine(&mut registration).await;
+        let (mut found, next) = examine(&mut registration).await;
+        found["lastTransitionTime"] = conditions::time(server.env().now()).into();
+        let before = object["status"]["conditions"]
+            .as_array()
+            .map_or(&[][..], Vec::as_slice);
+        let after = conditions::merge(before, found);
+        registration.conditions = json!(after);
         server.aggregator.set(name, Some(registration));
-        let now = timestamp(server.env().now());
-        if let Some(conditions) = conditions(&object["status"]["conditions"], found, &now) {
-            object["status"] = json!({ "conditions": conditions });
+        if after != before {
+            object["status"] = json!({ "conditions": after });
             Local::new(&server)
-                .replace(&format!("{COLLECTION}/{name}/status"), &object)
+                .replace(
+                    &format!("{COLLECTION}/{name}/status?fieldManager=kube-apiserver"),
+                    &object,
+                )
                 .await?;
         }
         Ok(next)
@@ -96,7 +101,6 @@ impl ApiServices {
 
 /// Notes what a probe finds; answers with the condition, and when to look again.
 async fn examine(registration: &mut Registration) -> (Value, Next) {
-    let condition = |status: &str, reason: &str, message: &str| json!({"status": status, "reason": reason, "message": message});
     let Some(backend) = &mut registration.backend else {
         return (
             condition("True", "Local", "Local APIServices are always available"),
@@ -122,6 +126,10 @@ async fn examine(registration: &mut Registration) -> (Value, Next) {
             (condition("False", why.reason, &why.message), next)
         }
     }
+}
+
+fn condition(status: &str, reason: &str, message: &str) -> Value {
+    json!({"type": "Available", "status": status, "reason": reason, "message": message})
 }
 
 fn parse(object: &Object) -> Value {
@@ -152,7 +160,10 @@ impl Controller for ApiServices {
             Notice::Put(object) => {
                 // Our own word on a backend is no reason to probe it: one that fails in ever new ways would set the pace.
                 let known = server.aggregator.get(&object.key.name);
-                if known.is_none_or(|known| known.backend.is_none() || known.spec != parse(object)["spec"]) {
+                let found = parse(object);
+                if known.is_none_or(|known| {
+                    known.spec != found["spec"] || known.conditions != found["status"]["conditions"]
+                }) {
                     wanted.push(object.key.name.clone());
                 }
             }

@@ -19,6 +19,8 @@ use crate::server::ApiServer;
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const SCHEMAS: &str = "flowschemas";
 const LEVELS: &str = "prioritylevelconfigurations";
+/// Who manages the condition `Dangling`, as in Kubernetes.
+const MANAGER: &str = "api-priority-and-fairness-config-consumer-v1";
 
 /// See the module.
 pub(super) struct Flows {
@@ -99,9 +101,14 @@ impl Flows {
         let after = conditions::merge(before, dangling);
         if after != before {
             let revision = &schema["metadata"]["resourceVersion"];
-            let patch = json!({"metadata": {"resourceVersion": revision}, "status": {"conditions": after}});
-            let path = format!("/apis/{GROUP}/v1/{SCHEMAS}/{}/status", meta::name(schema));
-            self.api.merge(&path, &patch).await?;
+            let ours = after.iter().find(|condition| condition["type"] == "Dangling");
+            let name = meta::name(schema);
+            let applied = json!({
+                "apiVersion": schema["apiVersion"], "kind": schema["kind"],
+                "metadata": {"name": name, "resourceVersion": revision}, "status": {"conditions": [ours]},
+            });
+            let path = format!("/apis/{GROUP}/v1/{SCHEMAS}/{name}/status?fieldManager={MANAGER}&force=true");
+            self.api.apply(&path, &applied).await?;
         }
         Ok(())
     }

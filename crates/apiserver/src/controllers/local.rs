@@ -65,6 +65,17 @@ impl Local {
         self.call(Method::PATCH, path, content_type, Some(patch)).await
     }
 
+    /// Applies a configuration on the server's side; the path's query names the manager.
+    pub(super) async fn apply(&self, path: &str, configuration: &Value) -> Result<Value, ApiError> {
+        self.call(
+            Method::PATCH,
+            path,
+            "application/apply-patch+yaml",
+            Some(configuration),
+        )
+        .await
+    }
+
     /// Deletes an object (or a collection) with `DeleteOptions`.
     ///
     /// # Errors

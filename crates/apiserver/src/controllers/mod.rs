@@ -32,6 +32,7 @@ use tokio_util::task::TaskTracker;
 pub use local::Local;
 
 use crate::addresses::{IP_ADDRESSES, SERVICES};
+use crate::aggregation::API_SERVICES;
 use crate::bootstrap_policy::{self, Components, Facts};
 use crate::server::ApiServer;
 use feed::{Observer, feed};
@@ -54,13 +55,9 @@ pub async fn govern(
     if facts.components == Components::Expected {
         bootstrap_policy::ensure_one(&Local::new(server), token_use::beginning(server.env())).await?;
     }
-    let aggregation = match facts.front_proxy.clone() {
-        Some(certificate) => Some(api_services::ApiServices::load(server, certificate).await?),
-        None => None,
-    };
-    flow::Flows::new(server).tend().await?;
+    let tasks = follow_configuration(server, &facts, shutdown).await?;
     probes::add(server);
-    let tasks = start(server, facts.clone(), aggregation, shutdown);
+    start(server, facts.clone(), &tasks, shutdown);
     if let (Components::Expected, Some(authenticator)) = (facts.components, server.gate().authenticator()) {
         let (uses, used) = mpsc::channel(WAITING);
         authenticator.report_uses(uses);
@@ -70,17 +67,44 @@ pub async fn govern(
     Ok(tasks)
 }
 
-fn start(
+/// The part of [`govern`] that makes FlowSchemas and APIServices take effect, and keeps their conditions.
+///
+/// # Errors
+/// The refusal of a default object.
+pub async fn follow_configuration(
     server: &Arc<ApiServer>,
-    facts: Facts,
-    aggregation: Option<api_services::ApiServices>,
+    facts: &Facts,
     shutdown: &CancellationToken,
-) -> TaskTracker {
+) -> Result<TaskTracker, ApiError> {
     let tasks = TaskTracker::new();
-    let api = Local::new(server);
     let start = Start {
         server,
         tasks: &tasks,
+        shutdown,
+    };
+    let flows = flow::Flows::new(server);
+    flows.tend().await?;
+    if let Some(certificate) = facts.front_proxy.clone() {
+        let followed = [API_SERVICES, SERVICES, "discovery.k8s.io/endpointslices"].map(Resource::from);
+        start.one(
+            api_services::ApiServices::load(server, certificate).await?,
+            &followed,
+        );
+        let (source, api) = (server.source().clone(), Local::new(server));
+        start.one(
+            local_services::LocalServices { source, api },
+            &[API_SERVICES, crate::definitions::DEFINITIONS].map(Resource::from),
+        );
+    }
+    start.one(flows, &flow::Flows::resources());
+    Ok(tasks)
+}
+
+fn start(server: &Arc<ApiServer>, facts: Facts, tasks: &TaskTracker, shutdown: &CancellationToken) {
+    let api = Local::new(server);
+    let start = Start {
+        server,
+        tasks,
         shutdown,
     };
     let core = |plural: &str| Resource::new("", plural);
@@ -89,16 +113,6 @@ fn start(
         &[core("namespaces")],
     );
     let crds = Resource::new("apiextensions.k8s.io", "customresourcedefinitions");
-    if let Some(controller) = aggregation {
-        let registrations = Resource::from(crate::aggregation::API_SERVICES);
-        let slices = Resource::new("discovery.k8s.io", "endpointslices");
-        start.one(controller, &[registrations.clone(), core("services"), slices]);
-        let (source, api) = (server.source().clone(), api.clone());
-        start.one(
-            local_services::LocalServices { source, api },
-            &[registrations, crds.clone()],
-        );
-    }
     start.one(definitions::Definitions::new(server), &[crds]);
     let roles = Resource::new("rbac.authorization.k8s.io", "clusterroles");
     start.one(roles::Roles::new(server, api.clone()), &[roles]);
@@ -117,7 +131,7 @@ fn start(
         bootstrap_tokens::BootstrapTokens::new(server, api.clone()),
         &[core("secrets")],
     );
-    start.one(flow::Flows::new(server), &flow::Flows::resources());
+
     if let Some(address) = facts.address {
         start.one(
             own_service::OwnService::new(server, address),
@@ -141,7 +155,6 @@ fn start(
         shutdown.clone(),
     ));
     tasks.close();
-    tasks
 }
 
 struct Start<'a> {

@@ -386,7 +386,10 @@ fn shape_schema(shape: &Shape, allowed: &[String]) -> Schema {
 }
 
 fn field_link(field: &Field) -> Link {
-    let has_facts = field.list_type.is_some()
+    // The one field whose parts have owners of their own although its type is atomic.
+    let is_granular = field.name == "claimRef";
+    let has_facts = is_granular
+        || field.list_type.is_some()
         || field.default.is_some()
         || field.atomic_map
         || field.patch_strategy.is_some()
@@ -406,7 +409,7 @@ fn field_link(field: &Field) -> Link {
         .iter()
         .map(|key| SmolStr::new_static(key))
         .collect();
-    node.atomic_map |= field.atomic_map;
+    node.atomic_map = field.atomic_map || node.atomic_map && !is_granular;
     node.default = field
         .default
         .map(|text| Arc::new(default_value(&field.shape, text)));
