@@ -128,7 +128,11 @@ pub(crate) fn access_modes(modes: Field) {
 fn data_source(source: Field) {
     source.at("name").required();
     let kind = source.at("kind").required().or_empty();
-    let group = source.at("apiGroup").optional().is(dns_subdomain);
+    let group = source.at("apiGroup").optional();
+    // One that is stored cannot be mended.
+    if group.old().is_null() {
+        group.is(dns_subdomain);
+    }
     source.holding(kind.value).must(
         group.is_set() || kind.text() == "PersistentVolumeClaim",
         "must be 'PersistentVolumeClaim' when referencing the default apiGroup",

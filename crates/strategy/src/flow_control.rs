@@ -8,7 +8,7 @@ use crate::{Field, Generation, Strategy, field_mut, set_field};
 
 const SHARED: Strategy = Strategy {
     validate_status: Some(|object| {
-        for condition in object.at("status.conditions").unique_by("type").items() {
+        for condition in object.at("status.conditions").distinct_by("type").items() {
             condition.at("type").required();
         }
     }),

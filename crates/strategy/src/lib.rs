@@ -56,6 +56,8 @@ pub enum Generation {
     None,
     /// Changes of `spec`.
     Spec,
+    /// The same, but a new object has none yet.
+    SpecFromZero,
     /// Changes of anything but `metadata` and `status`.
     Content,
     /// Those of which a function of the new and the old object says so.
@@ -63,9 +65,9 @@ pub enum Generation {
 }
 
 impl Generation {
-    /// Whether objects have a generation.
-    pub fn is_counted(self) -> bool {
-        !matches!(self, Self::None)
+    /// Whether a new object is of generation 1.
+    pub fn begins_at_one(self) -> bool {
+        !matches!(self, Self::None | Self::SpecFromZero)
     }
 }
 

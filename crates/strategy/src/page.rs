@@ -2,7 +2,7 @@
 
 use machinery::builtin::{Resource, resources};
 
-use crate::Strategy;
+use crate::{Generation, Strategy};
 
 /// A sort of rules. Lists of resources are their plurals, between blanks.
 struct Column {
@@ -99,7 +99,7 @@ const COLUMNS: [Column; 8] = [
     Column {
         title: "generation",
         meaning: "`metadata.generation` counts changes",
-        is_done: |rules| rules.generation.is_counted(),
+        is_done: |rules| !matches!(rules.generation, Generation::None),
         original: Among::Only(
             "cronjobs csidrivers customresourcedefinitions daemonsets deployments deviceclasses \
              endpointslices flowschemas ingressclasses ingresses jobs mutatingwebhookconfigurations \

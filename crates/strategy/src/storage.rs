@@ -84,7 +84,7 @@ fn bounded(map: Field) {
 fn topologies(terms: Field) {
     let mut seen = BTreeSet::from([BTreeMap::new()]);
     for term in terms.items() {
-        let expressions = term.at("matchLabelExpressions").unique_by("key");
+        let expressions = term.at("matchLabelExpressions").distinct_by("key");
         let meaning = expressions.items().map(|expression| {
             let values = expression.at("values").required().unique();
             let key = expression.at("key").or_empty().is(qualified_name);
@@ -155,7 +155,7 @@ fn attachment_spec(spec: Field) {
 /// The rules of CSINodes.
 pub(crate) static CSI_NODE: Strategy = Strategy {
     validate: Some(|node| {
-        node.at("spec.drivers").each(installed_driver).unique_by("name");
+        node.at("spec.drivers").each(installed_driver).distinct_by("name");
     }),
     validate_update: Some(|node| {
         let drivers = node.at("spec.drivers");
@@ -204,11 +204,7 @@ pub(crate) static CSI_DRIVER: Strategy = Strategy {
         });
         default_at(driver, "spec", &defaults);
     }),
-    create: Some(|driver| {
-        drop_at(driver, "spec", DRIVER_GATED);
-        // Its generations are counted from the first change.
-        drop_at(driver, "metadata", &["generation"]);
-    }),
+    create: Some(|driver| drop_at(driver, "spec", DRIVER_GATED)),
     update: Some(|driver, _| drop_at(driver, "spec", DRIVER_GATED)),
     validate: Some(|driver| driver_spec(driver.at("spec"))),
     validate_update: Some(|driver| {
@@ -218,7 +214,7 @@ pub(crate) static CSI_DRIVER: Strategy = Strategy {
             .must(!attach.changed(), "field is immutable");
         driver.at("spec.volumeLifecycleModes").immutable();
     }),
-    generation: Generation::Spec,
+    generation: Generation::SpecFromZero,
     unconditional_update: false,
     returns_deleted: true,
     ..Strategy::PLAIN

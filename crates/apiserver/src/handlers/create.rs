@@ -168,7 +168,7 @@ pub(super) fn prepare(served: &Served, now: String, uid: String, object: &mut Va
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.insert("uid".to_owned(), Value::from(uid));
         metadata.insert("creationTimestamp".to_owned(), Value::from(now));
-        if served.strategy.generation.is_counted() {
+        if served.strategy.generation.begins_at_one() {
             metadata.insert("generation".to_owned(), json!(1));
         }
     }

@@ -323,7 +323,7 @@ pub(super) fn prepare(
     if matches!(part, Part::Main | Part::EphemeralContainers | Part::Resize) {
         let changed = match served.strategy.generation {
             Generation::None => false,
-            Generation::Spec => new.get("spec") != old.get("spec"),
+            Generation::Spec | Generation::SpecFromZero => new.get("spec") != old.get("spec"),
             Generation::Content => content_differs(served, new, old),
             Generation::When(differs) => differs(new, old),
         };

@@ -92,7 +92,7 @@ pub(super) fn validate(claim: Field) {
 }
 
 fn consumers(claim: Field) {
-    let consumers = claim.at("status.reservedFor").max_items(256).unique_by("uid");
+    let consumers = claim.at("status.reservedFor").max_items(256).distinct_by("uid");
     for consumer in consumers.items() {
         for name in ["resource", "name", "uid"] {
             consumer.at(name).required();

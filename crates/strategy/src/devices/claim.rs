@@ -106,12 +106,17 @@ impl Requests {
 
 fn validate(claim: Field) {
     let (devices, requests) = (claim.at("spec.devices"), Requests::of(claim));
-    for request in devices.at("requests").max_items(ITEMS).unique_by("name").items() {
+    for request in devices
+        .at("requests")
+        .max_items(ITEMS)
+        .distinct_by("name")
+        .items()
+    {
         request.at("name").or_empty().is(dns_label);
         for alternative in request
             .at("firstAvailable")
             .max_items(8)
-            .unique_by("name")
+            .distinct_by("name")
             .items()
         {
             alternative.at("name").or_empty().is(dns_label);

@@ -77,7 +77,7 @@ fn validate(spec: Field) {
         ways.count(),
         "`nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection`",
     );
-    spec.at("devices").max_items(128).each(device).unique_by("name");
+    spec.at("devices").max_items(128).each(device).distinct_by("name");
 }
 
 fn device(device: Field) {

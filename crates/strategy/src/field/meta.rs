@@ -40,7 +40,9 @@ impl Field<'_> {
             .entries()
             .filter(|(name, _)| !matches!(*name, "annotations" | "labels"))
         {
-            self.at(name).absent("cannot be set");
+            self.at(name)
+                .called(if name == "uid" { "uID" } else { name })
+                .absent("cannot be set");
         }
         self
     }
