@@ -388,9 +388,12 @@ fn shape_schema(shape: &Shape, allowed: &[String]) -> Schema {
 fn field_link(field: &Field) -> Link {
     // The one field whose parts have owners of their own although its type is atomic.
     let is_granular = field.name == "claimRef";
+    // What Go always writes has its zero for a default: an applied list item without such a key has that one.
+    let zero = (field.required && field.shape == Shape::Plain(Plain::Text)).then_some("");
+    let default = field.default.or(zero);
     let has_facts = is_granular
         || field.list_type.is_some()
-        || field.default.is_some()
+        || default.is_some()
         || field.atomic_map
         || field.patch_strategy.is_some()
         || field.patch_merge_key.is_some();
@@ -410,9 +413,7 @@ fn field_link(field: &Field) -> Link {
         .map(|key| SmolStr::new_static(key))
         .collect();
     node.atomic_map = field.atomic_map || node.atomic_map && !is_granular;
-    node.default = field
-        .default
-        .map(|text| Arc::new(default_value(&field.shape, text)));
+    node.default = default.map(|text| Arc::new(default_value(&field.shape, text)));
     node.patch_strategy = field
         .patch_strategy
         .map_or(PatchStrategy::Unset, PatchStrategy::parse);
