@@ -53,3 +53,13 @@
   signatures: ["field differs: .metadata.generation", "field differs: .metadata.resourceVersion"]
   sent: '*"matchLabels":{}*'
   reason: An empty map is the same as none; Kubernetes counts a generation for it.
+- kinds: [persistentvolumeclaims]
+  signatures: ["field differs: .metadata.resourceVersion"]
+  reason: An update that changes nothing writes nothing; Kubernetes stores a new claim's phase only with its first update.
+- kinds: [storageclasses]
+  signatures: ["cause lacking: FieldValueForbidden parameters", "code 422 here 200: FieldValueForbidden parameters"]
+  sent: '*"parameters":{}*'
+  reason: Empty parameters are the same as none; Kubernetes takes them for a change.
+- kinds: [resourceclaims, resourceclaimtemplates]
+  signatures: ["cause lacking: FieldValueForbidden *adminAccess"]
+  reason: Admin access to devices is refused once the rest is valid; Kubernetes tells of both at once.

@@ -48,3 +48,19 @@ fn target(metric: &Value, reading: &Value) -> String {
         (None, false) => format!("{} (avg)", pair("averageValue")),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn two_targets_are_shown_beside_what_was_measured() {
+        let cpu = json!({"resource": {"name": "cpu", "target": {"averageUtilization": 60}}});
+        let queue = json!({"external": {"target": {"averageValue": "3"}}});
+        let status = json!({"currentMetrics": [{"resource": {"current": {"averageUtilization": 70}}}]});
+        let shown = targets(&json!({"spec": {"metrics": [cpu, queue, queue]}, "status": status}));
+        assert_eq!(shown, "cpu: 70%/60%, <unknown>/3 (avg) + 1 more...");
+    }
+}

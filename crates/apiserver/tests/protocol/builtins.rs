@@ -815,3 +815,28 @@ async fn a_pod_needs_its_account() {
         .await
         .expect(422);
 }
+
+#[tokio::test]
+async fn a_system_priority_class_cannot_be_deleted() {
+    let api = Harness::new().await;
+    let path = "/apis/scheduling.k8s.io/v1/priorityclasses/system-node-critical";
+    api.delete(path).await.expect(403);
+}
+
+#[tokio::test]
+async fn admin_access_to_devices_needs_a_labelled_namespace() {
+    const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
+    let api = Harness::new().await;
+    let request = json!({"name": "gpu", "exactly": {"deviceClassName": "gpu", "adminAccess": true}});
+    let claim = json!({"metadata": {"name": "c"}, "spec": {"devices": {"requests": [request]}}});
+    api.post(CLAIMS, claim.clone()).await.expect(422);
+    let label = json!({"metadata": {"labels": {"resource.kubernetes.io/admin-access": "true"}}});
+    api.patch("/api/v1/namespaces/default", "merge", label)
+        .await
+        .expect(200);
+    api.post(CLAIMS, claim).await.expect(201);
+    let table = api
+        .get_as(CLAIMS, "application/json;as=Table;g=meta.k8s.io;v=v1")
+        .await;
+    assert_eq!(table.expect(200)["rows"][0]["cells"][1], "pending");
+}

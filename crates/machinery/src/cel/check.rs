@@ -64,17 +64,35 @@ impl<'a> Checker<'a> {
     /// Goes down; all else is done in functions of their own, so that deep trees take little stack.
     fn expr(&mut self, expr: &'a Expr) -> Type<'a> {
         let (outer, mut parts) = (self.names.len(), Vec::new());
-        for part in &expr.parts {
+        let bound = self.bound(expr);
+        for part in expr.parts.iter().skip(bound.map_or(0, |_| 2)) {
             parts.push(self.expr(part));
             if let (Form::Macro(which, variables), [range]) = (&expr.form, parts.as_slice()) {
                 self.declare(*which, variables, range, part.at);
             }
+            if let (Some(name), [value]) = (bound, parts.as_slice()) {
+                self.names.push((name, value.clone()));
+            }
         }
-        let found = self.node(expr, &parts);
+        let found = bound.map_or_else(|| self.node(expr, &parts), |_| Ok(parts[1].clone()));
         let found = self.noted(expr.at, found);
         self.names.truncate(outer);
         self.types.insert(expr.at, found.clone());
         found
+    }
+
+    /// The name of `cel.bind(NAME, VALUE, BODY)`, where `cel` is declared. That is in selectors of devices, which are
+    /// checked here and evaluated elsewhere.
+    fn bound(&self, expr: &'a Expr) -> Option<&'a str> {
+        let [on, name, _, _] = &expr.parts[..] else {
+            return None;
+        };
+        let (Form::Ident(on), Form::Call(Style::Method, function), Form::Ident(name)) =
+            (&on.form, &expr.form, &name.form)
+        else {
+            return None;
+        };
+        (on == "cel" && function == "bind" && self.names.iter().any(|(known, _)| known == on)).then_some(name)
     }
 
     fn noted(&mut self, at: usize, found: Found<'a>) -> Type<'a> {
