@@ -1,9 +1,8 @@
 //! Built-in kinds: defaults, rules, subresources and forms.
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
-use crate::harness::{Harness, namespace};
+use crate::harness::{Harness, namespace, signing_request};
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
@@ -483,16 +482,11 @@ async fn kubectl_finds_what_it_prints() {
 
 #[tokio::test]
 async fn signing_requests_say_who_asks() {
-    let key = rcgen::KeyPair::generate().unwrap();
-    let request = rcgen::CertificateParams::default()
-        .serialize_request(&key)
-        .unwrap();
-    let request = BASE64_STANDARD.encode(request.pem().unwrap());
     let it = Harness::new().await;
     let made = it
         .post(
             "/apis/certificates.k8s.io/v1/certificatesigningrequests",
-            json!({"metadata": {"name": "c"}, "spec": {"request": request, "usages": ["client auth"],
+            json!({"metadata": {"name": "c"}, "spec": {"request": signing_request(), "usages": ["client auth"],
                 "signerName": "example.com/s", "username": "somebody-else", "groups": ["system:masters"]}}),
         )
         .await

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use apiserver::{ApiServer, Body, Caller, Config, UserInfo};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use futures::StreamExt;
 use http::{HeaderMap, Request, StatusCode};
@@ -183,4 +184,11 @@ impl Events {
             ),
         }
     }
+}
+
+/// What `spec.request` of a CertificateSigningRequest holds, for a new key.
+pub(crate) fn signing_request() -> String {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let request = rcgen::CertificateParams::default().serialize_request(&key);
+    BASE64_STANDARD.encode(request.unwrap().pem().unwrap())
 }

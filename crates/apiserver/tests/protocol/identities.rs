@@ -3,7 +3,7 @@
 use machinery::patch::merge_diff;
 use serde_json::{Value, json};
 
-use crate::harness::Harness;
+use crate::harness::{Harness, signing_request};
 
 const NAMESPACED: &str = "/api/v1/namespaces/default";
 const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/default/deployments/x";
@@ -143,7 +143,7 @@ async fn prepared() -> Harness {
         ),
         (
             REQUESTS,
-            json!({"spec": {"request": "LS0t", "signerName": "a.b/c", "usages": ["client auth"]}}),
+            json!({"spec": {"request": signing_request(), "signerName": "a.b/c", "usages": ["client auth"]}}),
         ),
         (
             DEPLOYMENT.strip_suffix("/x").unwrap(),
