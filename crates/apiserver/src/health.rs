@@ -61,6 +61,21 @@ impl Health {
         checks.push((name.to_owned(), kind, Arc::new(check)));
     }
 
+    /// `/metrics/slis`: how each check of each endpoint goes now, for Prometheus (KEP-3466).
+    pub(crate) async fn indicators(&self) -> Response<Body> {
+        let checks = self.checks.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut text = "# TYPE kubernetes_healthcheck gauge\n".to_owned();
+        for (name, kind, run) in checks {
+            let passes = u8::from(run().await.is_ok());
+            let endpoints: &[&str] = match kind {
+                Kind::Live => &["healthz", "livez", "readyz"],
+                Kind::Ready => &["readyz"],
+            };
+            text.extend(endpoints.iter().map(|endpoint| format!("kubernetes_healthcheck{{name={name:?},type={endpoint:?}}} {passes}\n")));
+        }
+        plain(StatusCode::OK, text)
+    }
+
     /// Answers a path, `None` if it is no health path.
     pub async fn answer(&self, path: &str, query: &Query) -> Option<Response<Body>> {
         let (endpoint, check) = split(path)?;

@@ -39,6 +39,9 @@ pub(crate) async fn answer(
     if info.path == "/metrics" {
         return Ok(server.metrics().answer());
     }
+    if info.path == "/metrics/slis" {
+        return Ok(server.health().indicators().await);
+    }
     if let Some(handler) = server.path(&info.path) {
         return Ok(handler());
     }

@@ -288,7 +288,7 @@ pub(crate) async fn dispatch(
     let (parts, body) = request.into_parts();
     let offer = Offer {
         protobuf: served.has_protobuf(),
-        forms: true,
+        forms: !is_review(&served),
     };
     let accept = parts
         .headers
@@ -396,7 +396,7 @@ async fn main_resource(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body
         ("create", true) if call.served.storage.as_str() == "bindings" => {
             Box::pin(binding::bind(call, body)).await
         }
-        ("create", true) if is_review(call) => Box::pin(unstored::review(call, body)).await,
+        ("create", true) if is_review(&call.served) => Box::pin(unstored::review(call, body)).await,
         ("create", true) => create::create(call, body).await,
         ("update", false) => update::replace(call, Part::Main, body).await,
         ("patch", false) => patch::patch(call, Part::Main, body).await,
@@ -407,6 +407,6 @@ async fn main_resource(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body
 }
 
 /// Whether the resource's objects are answered and never stored.
-fn is_review(call: &Call<'_>) -> bool {
-    call.served.verbs == ["create"]
+fn is_review(served: &Served) -> bool {
+    served.verbs == ["create"]
 }

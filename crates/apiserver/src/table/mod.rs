@@ -141,15 +141,8 @@ fn rows(
             Value::Object(row)
         })
         .collect();
-    let columns: Vec<Value> = if with_columns {
-        layout
-            .columns
-            .iter()
-            .map(|(column, _)| column.to_value())
-            .collect()
-    } else {
-        Vec::new()
-    };
+    let columns = layout.columns.iter().map(|(column, _)| column.to_value());
+    let columns: Option<Vec<Value>> = with_columns.then(|| columns.collect());
     json!({
         "kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": metadata,
         "columnDefinitions": columns, "rows": rows,
