@@ -216,7 +216,10 @@ mod tests {
 
     #[test]
     fn every_default_has_its_own_path() {
-        let facts = Facts::default();
+        let facts = Facts {
+            components: Components::Expected,
+            ..Facts::default()
+        };
         let mut seen = BTreeSet::new();
         for default in objects(&facts).into_iter().flatten() {
             assert!(!default.name().is_empty());
