@@ -28,11 +28,17 @@
 - kinds: [pods, bindings]
   signatures: ["code 500 here 422: value", "code 500 here 422: value supported values", "code * here 422: FieldValueInvalid target.name", "code 404 here 422: pods not found"]
   reason: A Binding that names no possible node is refused with 422; Kubernetes answers 500, or binds the pod to that name.
+- kinds: [pods]
+  signatures: ["code 500 here 422: value", "code 500 here 422: value supported values"]
+  reason: A Binding that names no node is refused with 422; Kubernetes answers 500.
+- kinds: [jobs, cronjobs]
+  signatures: ["code 502 here 422*"]
+  reason: An indexed Job with a success policy and no `completions` is refused with 422; Kubernetes panics and hangs up.
 - signatures: ["field lacking: .metadata.deletion*"]
   sent: 'Apply *"deletion*'
   reason: No new object is being deleted; Kubernetes drops the fields that say so from a create, but not from an apply.
-- signatures: ["code 500 here 400: map does not contain declared merge key*"]
-  reason: A strategic merge patch that lacks a merge key is the client's fault, 400; Kubernetes answers 500.
+- signatures: ["code 500 here 400: map does not contain declared merge key*", "code 500 here 400: list element types are not identical"]
+  reason: A strategic merge patch that lacks a merge key, or mixes types in a list, is the client's fault, 400; Kubernetes answers 500.
 - signatures: ["code 500 here *: unable to find api field in struct*"]
   reason: A strategic merge patch merges maps inside embedded JSON; Kubernetes answers 500.
 - kinds: [serviceaccounts, flowcontrol.apiserver.k8s.io, custom]

@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 
 use super::annotations::MIRROR;
 use super::{defaults, is_sidecar, items, names, resources};
-use crate::formats::dns_subdomain;
 use crate::paths::edit;
 use crate::{Field, default_object, field_mut, items_mut, list_mut, set_field};
 
@@ -167,7 +166,6 @@ pub fn validate_binding(binding: Field) {
     if node.text().is_empty() {
         node.missing("");
     }
-    node.optional().is(dns_subdomain);
     binding.at("metadata.annotations").annotations();
 }
 
