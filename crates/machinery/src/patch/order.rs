@@ -55,7 +55,8 @@ impl<'a> Places<'a> {
     }
 
     pub(super) fn find(&self, item: &Value) -> Option<usize> {
-        let identity = identity(item, self.merge_key)?;
+        // An item that came with null for its key has lost that when it was merged.
+        let identity = identity(item, self.merge_key).unwrap_or(&Value::Null);
         self.at.get(&identity.to_string()).copied()
     }
 }
