@@ -69,3 +69,17 @@
 - kinds: [resourceclaims, resourceclaimtemplates]
   signatures: ["cause lacking: FieldValueForbidden *adminAccess"]
   reason: Admin access to devices is refused once the rest is valid; Kubernetes tells of both at once.
+- kinds: [customresourcedefinitions]
+  signatures: ["code 502 here 422*", "code 500 here 422*"]
+  reason: Selectable fields beside a keyword that is not supported are refused; Kubernetes panics.
+- kinds: [customresourcedefinitions]
+  signatures: ["cause *: FieldValueRequired spec.conversion.webhookClientConfig.service.name*"]
+  reason: A conversion webhook's Service without a name is told so; Kubernetes mixes up `name` and `namespace`.
+- kinds: [customresourcedefinitions]
+  signatures: ["cause lacking: * spec.*x-kubernetes-validations*", "cause lacking: * spec.*.default"]
+  real: "*type: *"
+  reason: Rules and defaults are not looked into in a schema that is refused for an unknown type; Kubernetes tells of them too.
+- kinds: [customresourcedefinitions]
+  signatures: ["ownership *: Update/status .status.conditions*"]
+  sent: "*/status?*conditions*"
+  reason: Whether a client that rewrites conditions changes their times depends on the second in which the server set them.

@@ -240,7 +240,10 @@ impl Session<'_> {
                 let mut seen = Value::Null;
                 for _ in 0..POLLS {
                     let found = self.site.get(path).await?.body;
-                    if std::mem::replace(&mut seen, found) == seen {
+                    // The end of a definition takes seconds, in which nothing changes.
+                    if machinery::meta::has_finalizer(&found, "customresourcecleanup.apiextensions.k8s.io") {
+                        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+                    } else if std::mem::replace(&mut seen, found) == seen {
                         break;
                     }
                     tokio::time::sleep(QUIET).await;

@@ -12,8 +12,8 @@ use machinery::meta;
 use serde_json::Value;
 use smol_str::{SmolStr, ToSmolStr as _};
 use source::{
-    Change, Error, Event, Forms, Key, ListRequest, Object, ObjectSource, Page, Revision, Watch, WatchRequest,
-    Write,
+    Change, Draft, Error, Event, Forms, Key, ListRequest, Object, ObjectSource, Page, Revision, Watch,
+    WatchRequest, Write,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -24,21 +24,26 @@ use crate::registry::Served;
 
 /// The field of a head that holds the generation: the first in order, and none that a selector can name.
 const STAMP: &str = "";
-/// The generation that a shown object has if what is stored of it is not what would be stored now.
+/// The generation that an object has if what is stored of it is not what would be stored now.
 const OUTDATED: &str = "0";
 /// So many objects are trees at a time, and go to a webhook in one call.
 const BATCH: usize = 64;
 
-/// The field for the head of an object that is written now. The first generation goes without saying.
+/// The field for the head of an object that is written now.
 pub(crate) fn stamp(served: &Served) -> Option<(SmolStr, SmolStr)> {
-    let generation = served.custom.as_ref()?.generation;
-    (generation > 1).then(|| (STAMP.into(), generation.to_smolstr()))
+    Some((STAMP.into(), served.custom.as_ref()?.generation?.to_smolstr()))
 }
 
 /// Whether an object that a view showed is to be stored anew even by an update that changes nothing: that is how objects
 /// are migrated to another storage version.
 pub(crate) fn is_outdated(shown: &Object) -> bool {
     shown.head.field(STAMP) == Some(OUTDATED)
+}
+
+fn mark_outdated(draft: &mut Draft) {
+    if let Some((_, generation)) = draft.head.fields.first_mut() {
+        *generation = OUTDATED.into();
+    }
 }
 
 /// The end of the time in which one `spec` of a definition holds.
@@ -120,7 +125,8 @@ impl View {
 
     /// What would be read after an object was written.
     pub(crate) async fn rehearse(&self, object: Value) -> Result<Value, Error> {
-        let stored = self.for_storage(object).await?;
+        let mut stored = self.for_storage(object).await?;
+        self.shared.conversion.refresh(&mut stored)?;
         Ok(self
             .convert(vec![stored], &self.version().api_version)
             .await?
@@ -128,12 +134,27 @@ impl View {
     }
 
     async fn for_storage(&self, object: Value) -> Result<Value, Error> {
-        let mut object = self
+        Ok(self
             .convert(vec![object], &self.version().storage_version)
             .await?
-            .remove(0);
-        self.shared.conversion.refresh(&mut object)?;
-        Ok(object)
+            .remove(0))
+    }
+
+    /// A draft in this version as it is stored. The defaults of the storage version are not in it: they come when it is read.
+    async fn redraft(&self, draft: &Draft) -> Result<Draft, Error> {
+        let object = self
+            .for_storage(serde_json::from_slice(&draft.json).unwrap_or_default())
+            .await?;
+        let mut draft = object::draft(
+            self.shared.conversion.version(&self.version().storage_version)?,
+            &object,
+        );
+        let mut read = object.clone();
+        self.shared.conversion.refresh(&mut read)?;
+        if read != object {
+            mark_outdated(&mut draft);
+        }
+        Ok(draft)
     }
 
     fn version(&self) -> &Served {
@@ -180,7 +201,11 @@ impl View {
             .selectable
             .iter()
             .all(|path| stored.head.field(path).is_some());
-        if version.api_version == version.storage_version && is_indexed && value == before {
+        if version.api_version == version.storage_version
+            && is_indexed
+            && !is_outdated(stored)
+            && value == before
+        {
             self.unaffected().insert(stored.revision);
         }
         Ok(value)
@@ -197,10 +222,8 @@ impl View {
             let values = Box::pin(self.convert(values, &self.version().api_version)).await?;
             for (stored, value) in batch.iter_mut().zip(values) {
                 let mut draft = object::draft(self.version(), &value);
-                if !self.is_current(stored)
-                    && let Some((_, generation)) = draft.head.fields.first_mut()
-                {
-                    *generation = OUTDATED.into();
+                if !self.is_current(stored) {
+                    mark_outdated(&mut draft);
                 }
                 **stored = Arc::new(Object::new(stored.key.clone(), stored.revision, &draft));
             }
@@ -315,9 +338,7 @@ impl ObjectSource for View {
             if let Change::Put(draft) = &mut write.change
                 && !self.is_storage_version()
             {
-                let object = serde_json::from_slice(&draft.json).unwrap_or_default();
-                let storage = self.shared.conversion.version(&self.version().storage_version)?;
-                *draft = object::draft(storage, &Box::pin(self.for_storage(object)).await?);
+                *draft = Box::pin(self.redraft(draft)).await?;
             }
             let mut written = self.shared.store.write(write).await?;
             self.show(vec![&mut written]).await?;

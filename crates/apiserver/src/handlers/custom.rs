@@ -1,6 +1,7 @@
 //! What a custom resource must fulfil: its schema, what its `scale` needs, and then its rules in CEL.
 
 use machinery::Cause;
+use machinery::schema::Schema;
 use serde_json::Value;
 use strategy::Problems;
 
@@ -19,7 +20,16 @@ pub(super) fn validate(
         return;
     };
     let mut causes = std::mem::take(problems).into_causes();
-    causes.extend(schema.get().validate_values(object, old));
+    let is_written = |cause: &Cause| {
+        part != Part::Status || matches!(cause.field.split(['.', '[']).next(), Some("status" | "<nil>"))
+    };
+    causes.extend(
+        schema
+            .get()
+            .validate_values(object, old)
+            .into_iter()
+            .filter(is_written),
+    );
     if let Some(scale) = &served.scale {
         if part != Part::Status {
             causes.extend(unfit(object, &scale.replicas, count));
@@ -36,6 +46,25 @@ pub(super) fn validate(
         problems.warn(format!("{}: {}", tolerated.field, tolerated.message));
     }
     problems.extend(causes);
+}
+
+/// Reads type and metadata of the resources inside of an object as those of the object itself are read.
+pub(super) fn settle_embedded(schema: &Schema, object: &mut Value) -> Result<(), String> {
+    schema.edit_embedded(object, &mut |resource, path| {
+        for field in ["apiVersion", "kind"] {
+            if let Some(value) = resource.get(field).filter(|value| !value.is_string()) {
+                return Err(format!(
+                    "{path}.{field}: Invalid value: {value}: must be a string"
+                ));
+            }
+        }
+        if let Some(metadata) = resource.get_mut("metadata") {
+            let mut alone = Value::from_iter([("metadata", metadata.take())]);
+            crate::canonical::settle(&mut alone).map_err(|error| format!("{path}.{error}"))?;
+            *metadata = alone["metadata"].take();
+        }
+        Ok(())
+    })
 }
 
 fn count(value: &Value) -> Option<&'static str> {

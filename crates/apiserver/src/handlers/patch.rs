@@ -151,6 +151,8 @@ fn finish(call: &mut Call<'_>, kind: Kind, new: &mut Value) -> Result<(), ApiErr
     // What apply makes of a custom resource is not read as a body is: a null stays in it, to be refused.
     if let (Kind::Apply, Some(schema), Some(_)) = (kind, &call.served.schema, &call.served.custom) {
         schema.get().prune(new);
+        super::custom::settle_embedded(schema.get(), new)
+            .map_err(|why| ApiError::new(Reason::Unknown, why))?;
         schema.get().add_defaults(new);
         return canonical::settle(new).map_err(|error| ApiError::new(Reason::Unknown, error.to_string()));
     }

@@ -253,6 +253,8 @@ pub(super) fn fill(served: &Served, object: &mut Value) -> Result<Vec<String>, A
     if let Some(schema) = &served.schema {
         unknown = schema.get().prune(object);
         if served.custom.is_some() {
+            super::custom::settle_embedded(schema.get(), object)
+                .map_err(|why| ApiError::bad_request(format!("{}: {why}", unfit(served))))?;
             schema.get().fill_defaults(object);
         }
     }

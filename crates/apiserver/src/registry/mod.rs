@@ -71,8 +71,8 @@ pub(crate) struct Custom {
     pub(crate) openapi: Option<Arc<Value>>,
     /// Whether clients may ask for this version.
     pub(crate) served: bool,
-    /// The generation of its definition.
-    pub(crate) generation: i64,
+    /// The generation of its definition; `None` while that has never had another schema than this.
+    pub(crate) generation: Option<i64>,
     /// Its objects, where they are this server's.
     pub(crate) view: Option<View>,
     /// Whether its definition is being deleted: nothing new may come.

@@ -56,6 +56,9 @@ impl Schema {
         // Alternatives often find the same fault again.
         let mut seen = BTreeSet::new();
         causes.retain(|cause| seen.insert((cause.field.clone(), cause.message.clone())));
+        for cause in causes.iter_mut().filter(|cause| cause.field.is_empty()) {
+            "<nil>".clone_into(&mut cause.field);
+        }
         structure::embedded(object, self, &Place::Root, &mut causes);
         let list_types = |object: &Value| {
             let mut causes = Vec::new();
@@ -136,7 +139,7 @@ pub(super) fn causes(value: &Value, schema: &Schema, place: &Place<'_>) -> Vec<C
 
 fn check(value: &Value, old: Option<&Value>, schema: &Schema, place: &Place<'_>) -> Report {
     let mut report = Report::default();
-    if old == Some(value) {
+    if old == Some(value) && !place.is_whole(value) {
         return report;
     }
     let wanted = if schema.kind == Kind::IntOrString {
@@ -233,6 +236,8 @@ fn string(value: &Value, text: &str, rules: &Rules, place: &Place<'_>, report: &
 
 fn number(value: &Value, rules: &Rules, place: &Place<'_>, report: &mut Report) {
     let Some(float) = value.as_f64() else { return };
+    // Kubernetes compares an integer with the whole part of a limit.
+    let as_seen = |limit: f64| if value.is_f64() { limit } else { limit.trunc() };
     let bound = |limit: f64| field::go_float(limit);
     let mut bad = |detail: String| {
         report
@@ -259,7 +264,7 @@ fn number(value: &Value, rules: &Rules, place: &Place<'_>, report: &mut Report) 
             }
         }
     }
-    if let Some(limit) = rules.maximum {
+    if let Some(limit) = rules.maximum.map(as_seen) {
         if rules.exclusive_maximum && float >= limit {
             bad(format!("{place} in body should be less than {}", bound(limit)));
         } else if float > limit {
@@ -269,7 +274,7 @@ fn number(value: &Value, rules: &Rules, place: &Place<'_>, report: &mut Report) 
             ));
         }
     }
-    if let Some(limit) = rules.minimum {
+    if let Some(limit) = rules.minimum.map(as_seen) {
         if rules.exclusive_minimum && float <= limit {
             bad(format!("{place} in body should be greater than {}", bound(limit)));
         } else if float < limit {

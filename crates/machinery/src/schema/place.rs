@@ -16,6 +16,11 @@ pub(super) enum Place<'a> {
 }
 
 impl Place<'_> {
+    /// Whether the value here is a whole resource. That never counts as unchanged: no schema describes its metadata.
+    pub(super) fn is_whole(&self, value: &serde_json::Value) -> bool {
+        matches!(self, Self::Root) && value.get("metadata").is_some()
+    }
+
     /// Whether it is `apiVersion` or `kind` of the object itself.
     pub(super) fn is_type(&self) -> bool {
         matches!(self, Self::Field(Place::Root, "apiVersion" | "kind"))

@@ -201,7 +201,9 @@ pub(super) fn check(
     let here = Here {
         value: object,
         old,
-        known: old.map(|old| (object, old)),
+        known: old
+            .filter(|_| !Place::Root.is_whole(object))
+            .map(|old| (object, old)),
     };
     let mut found = Findings {
         causes,

@@ -36,6 +36,39 @@ fn children(
     }
 }
 
+impl Schema {
+    /// Calls back for each resource inside of a value, with its path.
+    ///
+    /// # Errors
+    /// The first that the callback gives.
+    pub fn edit_embedded<E>(
+        &self,
+        value: &mut Value,
+        edit: &mut impl FnMut(&mut Value, &str) -> Result<(), E>,
+    ) -> Result<(), E> {
+        edit_below(value, Some(self), &Place::Root, edit)
+    }
+}
+
+fn edit_below<E>(
+    value: &mut Value,
+    schema: Option<&Schema>,
+    place: &Place<'_>,
+    edit: &mut impl FnMut(&mut Value, &str) -> Result<(), E>,
+) -> Result<(), E> {
+    let Some(schema) = schema.filter(|schema| schema.holds().embedded) else {
+        return Ok(());
+    };
+    if schema.embedded_resource && value.is_object() {
+        edit(value, &place.to_string())?;
+    }
+    for (key, field) in value.as_object_mut().into_iter().flatten() {
+        edit_below(field, schema.property(key), &Place::Field(place, key), edit)?;
+    }
+    let mut items = value.as_array_mut().into_iter().flatten().enumerate();
+    items.try_for_each(|(index, item)| edit_below(item, schema.item(), &Place::Index(place, index), edit))
+}
+
 /// Checks `apiVersion`, `kind` and `metadata` of objects inside of objects.
 pub(super) fn embedded(value: &Value, schema: &Schema, place: &Place<'_>, causes: &mut Vec<Cause>) {
     if !schema.holds().embedded {
@@ -79,21 +112,31 @@ fn embedded_resource(map: &Map<String, Value>, place: &Place<'_>, causes: &mut V
     let mut copy = metadata.clone();
     super::prune::object_meta().drop_nulls(&mut copy);
     causes.extend(check::causes(&copy, super::prune::object_meta(), &here));
-    if let Some(name) = metadata["name"].as_str() {
-        for problem in names::path_segment_problems(name) {
-            causes.push(Cause::invalid(&format!("{at}.name"), &json!(name), &problem));
-        }
+    let mut check = |field: &str, text: Option<&str>, problems: fn(&str) -> Vec<String>| {
+        let invalid = |problem: String| Cause::invalid(&format!("{at}.{field}"), &json!(text), &problem);
+        causes.extend(text.map(problems).into_iter().flatten().map(invalid));
+    };
+    let given = |field: &str| metadata[field].as_str().filter(|text| !text.is_empty());
+    check("generateName", given("generateName"), |prefix| {
+        names::path_segment_problems(&format!("{prefix}a"))
+    });
+    check("name", given("name"), names::path_segment_problems);
+    check("namespace", given("namespace"), names::dns1123_label_problems);
+    for (key, value) in metadata["labels"].as_object().into_iter().flatten() {
+        check("labels", Some(key), names::qualified_name_problems);
+        check("labels", value.as_str(), names::label_value_problems);
     }
-    if let Some(labels) = metadata["labels"].as_object() {
-        for (key, value) in labels {
-            let at = format!("{at}.labels");
-            for problem in names::qualified_name_problems(key) {
-                causes.push(Cause::invalid(&at, &json!(key), &problem));
-            }
-            for problem in names::label_value_problems(value.as_str().unwrap_or_default()) {
-                causes.push(Cause::invalid(&at, value, &problem));
-            }
-        }
+    for key in metadata["annotations"]
+        .as_object()
+        .into_iter()
+        .flat_map(Map::keys)
+    {
+        check("annotations", Some(key), |key| {
+            names::qualified_name_problems(&key.to_lowercase())
+        });
+    }
+    for finalizer in metadata["finalizers"].as_array().into_iter().flatten() {
+        check("finalizers", finalizer.as_str(), names::qualified_name_problems);
     }
 }
 

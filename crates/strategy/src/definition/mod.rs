@@ -55,6 +55,7 @@ fn default(definition: &mut Value) {
     let Some(spec) = field_mut(definition, "spec") else {
         return;
     };
+    versions::prune_schemas(spec);
     default_field(spec, "conversion", json!({"strategy": "None"}));
     if let Some(service) = spec.pointer_mut("/conversion/webhook/clientConfig/service") {
         default_field(service, "port", 443);
@@ -219,7 +220,11 @@ fn validate_stored_versions(definition: Field<'_>) {
         let holds = unknown.remove(name) || version["storage"] != true;
         stored.must(holds, format_args!("must have the storage version {name}"));
     }
-    for version in stored.items().filter(|version| unknown.remove(version.text())) {
+    for version in (0..stored.len())
+        .rev()
+        .map(|at| stored.item(at))
+        .filter(|version| unknown.remove(version.text()))
+    {
         let name = version.text();
         version.invalid(format_args!(
             "missing from spec.versions; {name} was previously a storage version, and must remain in spec.versions \

@@ -30,6 +30,11 @@ pub fn is(definition: &Value, condition: &str) -> bool {
     conditions.any(|found| found["type"] == condition && found["status"] == "True")
 }
 
+fn has_conflict(definition: &Value) -> bool {
+    let mut conditions = items(&definition["status"]["conditions"]).iter();
+    conditions.any(|found| found["type"] == "NamesAccepted" && found["status"] == "False")
+}
+
 fn set(definition: &mut Value, condition: &str, (status, reason, message): State<'_>, now: &str) {
     let condition = json!({
         "type": condition, "status": status, "reason": reason, "message": message, "lastTransitionTime": now,
@@ -50,14 +55,19 @@ pub fn settle(definition: &mut Value, taken: &Taken<'_>, now: &str) {
         let state = (status, &*format!("{approval:?}Annotation"), &*message);
         set(definition, "KubernetesAPIApprovalPolicyConformant", state, now);
     }
-    let conflict = accept_names(definition, taken);
-    let names = match &conflict {
-        Some((reason, message)) => ("False", *reason, message.as_str()),
-        None => ("True", "NoConflicts", "no conflicts found"),
-    };
-    set(definition, "NamesAccepted", names, now);
-    if !is(definition, "Established") {
-        let state = if conflict.is_some() {
+    if definition["spec"]["names"] != definition["status"]["acceptedNames"] || has_conflict(definition) {
+        match accept_names(definition, taken) {
+            Some((reason, message)) => set(definition, "NamesAccepted", ("False", reason, &message), now),
+            None => set(
+                definition,
+                "NamesAccepted",
+                ("True", "NoConflicts", "no conflicts found"),
+                now,
+            ),
+        }
+    }
+    if !is(definition, "Established") && (is(definition, "NamesAccepted") || has_conflict(definition)) {
+        let state = if has_conflict(definition) {
             ("False", "NotAccepted", "not all names are accepted")
         } else if has_usable_bundle(definition) {
             (

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use machinery::Cause;
-use machinery::schema::structural_problems;
+use machinery::schema::{Schema, structural_problems};
+use machinery::{Cause, Gvk, builtin};
 use serde_json::Value;
 
 use super::{items, label};
@@ -215,6 +215,44 @@ fn selected<'a>(schema: &'a Value, path: &str) -> Result<&'a Value, String> {
             .find(|node| node.is_object())
             .ok_or_else(|| "does not refer to a valid field".to_owned())
     })
+}
+
+/// Drops unknown keywords also below those that may hold a schema or something else, which the kind's own schema cannot
+/// describe.
+pub(super) fn prune_schemas(spec: &mut Value) {
+    fn below(node: &mut Value, keywords: &Schema) {
+        for (keyword, inner) in node.as_object_mut().into_iter().flatten() {
+            match (keyword.as_str(), inner) {
+                ("items" | "additionalProperties" | "not", inner @ Value::Object(_)) => {
+                    keywords.prune_value(inner);
+                    below(inner, keywords);
+                }
+                ("properties", Value::Object(fields)) => {
+                    fields.values_mut().for_each(|field| below(field, keywords))
+                }
+                ("allOf" | "anyOf" | "oneOf", Value::Array(all)) => {
+                    all.iter_mut().for_each(|one| below(one, keywords))
+                }
+                _ => {}
+            }
+        }
+    }
+    let kind = builtin::schema(&Gvk::new("apiextensions.k8s.io/v1", "CustomResourceDefinition"));
+    let keywords = kind.and_then(|kind| {
+        kind.at(["spec", "versions"])?
+            .item()?
+            .at(["schema", "openAPIV3Schema"])
+    });
+    for version in spec
+        .get_mut("versions")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+    {
+        if let (Some(root), Some(keywords)) = (version.pointer_mut("/schema/openAPIV3Schema"), keywords) {
+            below(root, keywords);
+        }
+    }
 }
 
 /// The nodes that describe fields, of the schemas of some versions.
