@@ -223,6 +223,15 @@ impl Site {
     }
 }
 
+/// Whether an object is a CustomResourceDefinition that is being established or deleted: for seconds, nothing may change.
+fn is_pending_definition(object: &Value) -> bool {
+    let status = &object["status"];
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    status["acceptedNames"]["plural"] == ""
+        || conditions.any(|condition| condition["reason"] == "Installing")
+        || machinery::meta::has_finalizer(object, "customresourcecleanup.apiextensions.k8s.io")
+}
+
 /// One sequence on one server.
 #[derive(Debug)]
 pub(crate) struct Session<'a> {
@@ -240,10 +249,7 @@ impl Session<'_> {
                 let mut seen = Value::Null;
                 for _ in 0..POLLS {
                     let found = self.site.get(path).await?.body;
-                    // The end of a definition takes seconds, in which nothing changes.
-                    if machinery::meta::has_finalizer(&found, "customresourcecleanup.apiextensions.k8s.io") {
-                        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-                    } else if std::mem::replace(&mut seen, found) == seen {
+                    if std::mem::replace(&mut seen, found) == seen && !is_pending_definition(&seen) {
                         break;
                     }
                     tokio::time::sleep(QUIET).await;

@@ -111,7 +111,7 @@ enum Make {
     Full,
     /// The same, but lists with rules in CEL have their item twice.
     Repeating,
-    /// Two levels deep, with nothing in the values.
+    /// Two levels deep, with negative numbers and nothing in the other values.
     Hollow,
 }
 
@@ -120,6 +120,7 @@ fn value_of(schema: &Value, make: Make, depth: usize) -> Value {
     let is_hollow = make == Make::Hollow && depth >= 2;
     match (text(&schema["type"]), text(&schema["format"])) {
         ("object", _) if is_hollow => json!({}),
+        ("integer", _) if is_hollow => json!(-1),
         _ if is_hollow => json!(""),
         _ if schema["enum"].is_array() => schema["enum"][0].clone(),
         ("object", _) if schema["additionalProperties"].is_object() => {
@@ -157,6 +158,7 @@ fn objects(definitions: &Value, make: Make) -> String {
                 value_of(&version["schema"]["openAPIV3Schema"], make, 0),
             );
             object["apiVersion"] = format!("{}/{name}", text(&spec["group"])).into();
+            object["status"] = json!({});
             object["kind"] = spec["names"]["kind"].clone();
             object["metadata"] = json!({"name": format!("{make:?}-{name}").to_lowercase()});
             objects += &format!("{object}\n");
@@ -277,14 +279,9 @@ fn kubernetes_own_webhook_converts_as_it_does_for_kubernetes() {
     };
     let both = Both::start(&bench, "conversion", 27_620);
     let authority = both.real.ca();
-    let mut webhook = Command::new(bench.realkube.join("bin/agnhost"));
-    webhook.args(["crd-conversion-webhook", "--port", &PORT.to_string()]);
-    webhook
-        .arg("--tls-cert-file")
-        .arg(authority.with_file_name("apiserver.crt"));
-    webhook
-        .arg("--tls-private-key-file")
-        .arg(authority.with_file_name("apiserver.key"));
+    let mut webhook = Command::new(bench.realkube.join("bin/converter"));
+    webhook.arg(format!("127.0.0.1:{PORT}"));
+    webhook.args(["apiserver.crt", "apiserver.key"].map(|file| authority.with_file_name(file)));
     let _webhook = Process::start("webhook", &mut webhook, both.ours.folder.path());
     wait_for("the webhook", LIMIT, || {
         std::net::TcpStream::connect(("127.0.0.1", PORT)).map_err(|error| error.to_string())

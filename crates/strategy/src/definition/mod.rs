@@ -18,7 +18,6 @@ pub use status::{CLEANUP, Taken, begin_deletion, end_deletion, is, settle};
 pub const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
 pub(crate) static DEFINITION: Strategy = Strategy {
-    status_keeps: crate::Kept::USUAL,
     status_resets: &["spec", "metadata"],
     default: Some(default),
     create: Some(|definition| {
