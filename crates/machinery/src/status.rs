@@ -263,10 +263,15 @@ impl ApiError {
             }
         }
         if !self.causes.is_empty() {
-            let causes = self
-                .causes
-                .iter()
-                .map(|cause| json!({"reason": cause.reason, "message": cause.message, "field": cause.field}));
+            let causes = self.causes.iter().map(|cause| {
+                let fields = [
+                    ("reason", &cause.reason),
+                    ("message", &cause.message),
+                    ("field", &cause.field),
+                ];
+                let said = fields.into_iter().filter(|(_, text)| !text.is_empty());
+                Value::from_iter(said.map(|(key, text)| (key, text.as_str())))
+            });
             details.insert("causes".to_owned(), causes.collect());
         }
         if self.retry_after_seconds > 0 {

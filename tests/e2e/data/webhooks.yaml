@@ -18,23 +18,18 @@ spec:
     - name: v1
       served: true
       storage: true
-      schema: {openAPIV3Schema: {type: object, properties: {hostPort: {type: string}}}}
+      schema: {openAPIV3Schema: {type: object, properties: {port: {type: integer}}}}
     - name: v2
       served: true
       storage: false
-      schema: {openAPIV3Schema: {type: object, properties: {host: {type: string}, port: {type: string}}}}
-  conversion:
-    strategy: Webhook
-    webhook:
-      conversionReviewVersions: [v1]
-      clientConfig: {url: "$CONVERTING/crdconvert", caBundle: "$AUTHORITY"}
+      schema: {openAPIV3Schema: {type: object, properties: {port: {type: integer}}}}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata: {name: agnhost}
 webhooks:
   - name: stages.example.com
-    clientConfig: {url: "$ADMITTING/mutating-configmaps", caBundle: "$AUTHORITY"}
+    clientConfig: {url: "$URL/mutating-configmaps", caBundle: "$AUTHORITY"}
     admissionReviewVersions: [v1]
     sideEffects: None
     rules:
@@ -43,7 +38,7 @@ webhooks:
     matchConditions:
       - {name: started, expression: "has(object.data) && 'mutation-start' in object.data"}
   - name: label.example.com
-    clientConfig: {url: "$ADMITTING/add-label", caBundle: "$AUTHORITY"}
+    clientConfig: {url: "$URL/add-label", caBundle: "$AUTHORITY"}
     admissionReviewVersions: [v1beta1]
     sideEffects: None
     rules:
@@ -51,7 +46,7 @@ webhooks:
       - {operations: [CREATE], apiGroups: [stable.example.com], apiVersions: [v2], resources: [crontabs]}
     objectSelector: {matchLabels: {case: labelled}}
   - name: pods.example.com
-    clientConfig: {url: "$ADMITTING/mutating-pods", caBundle: "$AUTHORITY"}
+    clientConfig: {url: "$URL/mutating-pods", caBundle: "$AUTHORITY"}
     admissionReviewVersions: [v1]
     sideEffects: None
     rules:
@@ -62,20 +57,20 @@ kind: ValidatingWebhookConfiguration
 metadata: {name: agnhost}
 webhooks:
   - name: maps.example.com
-    clientConfig: {url: "$ADMITTING/configmaps", caBundle: "$AUTHORITY"}
+    clientConfig: {url: "$URL/configmaps", caBundle: "$AUTHORITY"}
     admissionReviewVersions: [v1]
     sideEffects: None
     rules:
       - {operations: ["*"], apiGroups: [""], apiVersions: [v1], resources: [configmaps]}
     namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: hooked}}
   - name: attach.example.com
-    clientConfig: {url: "$ADMITTING/pods/attach", caBundle: "$AUTHORITY"}
+    clientConfig: {url: "$URL/pods/attach", caBundle: "$AUTHORITY"}
     admissionReviewVersions: [v1]
     sideEffects: None
     rules:
       - {operations: [CONNECT], apiGroups: [""], apiVersions: [v1], resources: [pods/attach]}
   - name: slow.example.com
-    clientConfig: {url: "$ADMITTING/always-allow-delay-5s", caBundle: "$AUTHORITY"}
+    clientConfig: {url: "$URL/always-allow-delay-5s", caBundle: "$AUTHORITY"}
     admissionReviewVersions: [v1]
     sideEffects: None
     rules:
@@ -83,14 +78,14 @@ webhooks:
     objectSelector: {matchLabels: {case: slow}}
     timeoutSeconds: 1
   - name: untrusted.example.com
-    clientConfig: {url: "$ADMITTING/configmaps"}
+    clientConfig: {url: "$URL/configmaps"}
     admissionReviewVersions: [v1]
     sideEffects: None
     rules:
       - {operations: [CREATE], apiGroups: [""], apiVersions: [v1], resources: [configmaps]}
     objectSelector: {matchLabels: {case: untrusted}}
   - name: ignored.example.com
-    clientConfig: {url: "$ADMITTING/always-deny"}
+    clientConfig: {url: "$URL/always-deny"}
     admissionReviewVersions: [v1]
     sideEffects: None
     rules:
@@ -107,10 +102,11 @@ spec:
     resourceRules:
       - {operations: [CREATE], apiGroups: [stable.example.com], apiVersions: [v2], resources: [crontabs]}
   variables:
-    - {name: port, expression: int(object.port)}
+    - {name: port, expression: object.port}
   validations:
     - expression: variables.port >= int(params.data.least)
       messageExpression: "'port %d, sent as %s, is below %s'.format([variables.port, request.requestKind.version, params.data.least])"
+    - expression: object.apiVersion == 'stable.example.com/v2'
     - expression: authorizer.requestResource.check('delete').allowed()
     - expression: "!authorizer.serviceAccount(namespaceObject.metadata.name, 'robot').group('').resource('secrets').check('get').allowed()"
 ---

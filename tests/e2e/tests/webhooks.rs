@@ -32,12 +32,10 @@ fn the_original_admits_so() {
 fn check(bench: &Bench, kubectl: &Kubectl) {
     let folder = tempfile::tempdir().unwrap();
     let authority = certificates(folder.path());
-    let (_admitting, admitting) = agnhost(bench, "webhook", folder.path());
-    let (_converting, converting) = agnhost(bench, "crd-conversion-webhook", folder.path());
+    let (_webhook, url) = agnhost(bench, folder.path());
     let manifests = include_str!("../data/webhooks.yaml")
         .replace("$AUTHORITY", &authority)
-        .replace("$ADMITTING", &admitting)
-        .replace("$CONVERTING", &converting);
+        .replace("$URL", &url);
     kubectl.with_input("create -f -", &manifests);
     config_maps_are_changed_in_turn_and_judged(kubectl);
     pods_are_changed_and_guarded(kubectl);
@@ -66,7 +64,8 @@ fn certificates(folder: &Path) -> String {
 }
 
 /// A running webhook, and its URL.
-fn agnhost(bench: &Bench, name: &str, folder: &Path) -> (Process, String) {
+fn agnhost(bench: &Bench, folder: &Path) -> (Process, String) {
+    let name = "webhook";
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let mut command = Command::new(bench.realkube.join("bin/agnhost"));
     command.args([name, "--tls-cert-file=tls.crt", "--tls-private-key-file=tls.key"]);
@@ -176,13 +175,13 @@ fn failures_follow_their_policy(kubectl: &Kubectl) {
 }
 
 fn custom_resources_are_admitted_in_the_version_that_is_asked_for(kubectl: &Kubectl) {
-    let tab = |address: &str| json!({"apiVersion": "stable.example.com/v1", "kind": "CronTab", "hostPort": address});
+    let tab = |port: u16| json!({"apiVersion": "stable.example.com/v1", "kind": "CronTab", "port": port});
     let denied = "ValidatingAdmissionPolicy 'ports' with binding 'deny' denied request: port 22, sent as v1, is below 80";
-    refused(kubectl, "low", &tab("a:22"), denied);
+    refused(kubectl, "low", &tab(22), denied);
     let warned =
         "Warning: Validation failed for ValidatingAdmissionPolicy 'ports' with binding 'warn': port 443";
-    refused(kubectl, "middle", &tab("a:443"), warned);
-    let made = create(kubectl, "--warnings-as-errors", "labelled", tab("a:8080")).unwrap();
-    assert_eq!(made["hostPort"], "a:8080");
+    refused(kubectl, "middle", &tab(443), warned);
+    let made = create(kubectl, "--warnings-as-errors", "labelled", tab(8080)).unwrap();
+    assert_eq!(made["apiVersion"], "stable.example.com/v1");
     assert_eq!(made["metadata"]["labels"]["added-label"], "yes");
 }

@@ -103,6 +103,14 @@ fn a_long_chain_of_variables_takes_no_stack() {
 }
 
 #[test]
+fn an_expression_that_is_too_expensive_does_not_switch_the_next_off() {
+    let costly = "[1, 2, 3].all(n, authorizer.path('/healthz').check('get').allowed())";
+    let policy =
+        json!({"failurePolicy": "Ignore", "validations": [{"expression": costly}, {"expression": "1 == 2"}]});
+    check_refusal(judge(&policy, &json!({})).denial, "1 == 2");
+}
+
+#[test]
 fn a_message_that_cannot_be_made_is_the_fixed_one() {
     for (expression, words) in [
         ("'has ' + string(object.replicas)", "has 3"),

@@ -69,6 +69,9 @@ pub(super) async fn validate(call: &mut Call<'_>, old: Option<&Value>, new: &Val
 
 /// Both phases for a body that is not stored: a binding, an eviction, a request for a token, a review.
 pub(super) async fn body(call: &mut Call<'_>, body: &mut Value) -> Result<(), ApiError> {
+    if call.served.namespaced {
+        meta::set_text(body, "namespace", call.namespace());
+    }
     mutate(call, None, body).await?;
     validate(call, None, body).await
 }
@@ -105,7 +108,11 @@ pub(super) async fn connect(call: &mut Call<'_>) -> Result<(), ApiError> {
     };
     let (query, subresource) = (call.query, call.served.subresource(request.subresource));
     let mut options = match request.subresource {
-        "proxy" => json!({"path": call.info.rest}),
+        "proxy" => {
+            let rest = &call.info.rest;
+            let slash = |is_there: bool| if is_there { "/" } else { "" };
+            json!({"path": format!("{}{rest}{}", slash(!rest.is_empty()), slash(call.info.path.ends_with('/')))})
+        }
         "portforward" => json!({"ports": ForwardOptions::of_query(query)?.ports}),
         _ => json!({
             "stdin": query.is_on("stdin"), "stdout": query.is_on("stdout"), "stderr": query.is_on("stderr"),
@@ -152,7 +159,9 @@ pub(crate) fn reread(
         let warning = ".metadata.managedFields was in an invalid state after admission, and was put back";
         call.warnings.push(warning.to_owned());
     }
-    update::fill(served, patched).map(drop)
+    // What is no object of its kind any more is not the client's fault.
+    let unfit = |error| ApiError::internal(format!("Internal error occurred: after admission, {error}"));
+    update::fill(served, patched).map(drop).map_err(unfit)
 }
 
 fn request<'a>(call: &Call<'a>, operation: Operation, name: &'a str, old: &'a Value) -> Request<'a> {

@@ -35,6 +35,7 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
         _ => "policy/v1".to_owned(),
     };
     metadata::admit_other(call, &mut eviction, &version, "Eviction")?;
+    eviction["apiVersion"] = "policy/v1".into();
     admit::body(call, &mut eviction).await?;
     let mut options = DeleteOptions::of_body(&eviction["deleteOptions"])?;
     options.dry_run |= call.options.dry_run;

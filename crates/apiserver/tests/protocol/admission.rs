@@ -230,6 +230,25 @@ async fn every_verb_passes_both_phases_once() {
 }
 
 #[tokio::test]
+async fn bodies_that_are_not_stored_are_shown_in_their_usual_form() {
+    let setup = Setup::new(|_| json!({"allowed": false})).await;
+    setup.configure("validating", &[("v", json!({}))]).await;
+    let eviction = json!({"apiVersion": "policy/v1beta1", "kind": "Eviction", "metadata": {"name": "a"}});
+    setup
+        .api
+        .post(&format!("{CORE}/pods/a/eviction"), eviction)
+        .await
+        .expect(400);
+    setup
+        .api
+        .get(&format!("{CORE}/pods/a/proxy/admin/"))
+        .await
+        .expect(400);
+    let asked = setup.asked(&["/object/apiVersion", "/object/metadata/namespace", "/object/path"]);
+    assert_eq!(asked, ["v policy/v1 default -", "v v1 - /admin/"]);
+}
+
+#[tokio::test]
 async fn what_a_webhook_adds_is_defaulted_is_nobodys_and_is_shown_to_those_before_it() {
     let setup = Setup::new(|name| match name {
         "sidecar" => adding(
@@ -334,6 +353,7 @@ async fn a_failed_call_follows_the_failure_policy_and_a_bad_patch_is_always_refu
         "stranger" => json!({"uid": "other"}),
         "garbage" => json!({"patchType": "JSONPatch", "patch": STANDARD.encode("[".repeat(10_000))}),
         "unfit" => adding("/no/such/path", 1),
+        "mistyped" => adding("/data", 1),
         "number" => adding("", 1),
         "moved" => adding("/metadata/namespace", "other"),
         "metadata" => adding("/metadata", 1),
@@ -358,6 +378,7 @@ async fn a_failed_call_follows_the_failure_policy_and_a_bad_patch_is_always_refu
         ("stranger", json!({}), "expected response.uid", [500, 201]),
         ("garbage", json!({}), "undecodable patch", [500, 201]),
         ("unfit", json!({}), "does not apply", [500, 500]),
+        ("mistyped", json!({}), "after admission", [500, 500]),
         ("number", json!({}), "does not apply", [500, 500]),
         ("moved", json!({}), "namespace", [400, 400]),
         ("metadata", json!({}), "metadata", [400, 400]),

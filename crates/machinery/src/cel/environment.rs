@@ -70,7 +70,7 @@ impl<'a> Environment<'a> {
                     .values
                     .iter()
                     .map(|(name, value)| (*name, Val::of(value, None)));
-                eval::run(next, names.collect(), Some(self), budget)
+                budget.apart(|budget| eval::run(next, names.collect(), Some(self), budget))
             });
             if self.wanted.last().copied() != turn {
                 continue;

@@ -72,6 +72,19 @@ impl Budget {
     pub fn is_spent(&self) -> bool {
         self.left == Allowance::NONE
     }
+
+    /// Runs an evaluation that takes no more than its own share if it takes too long, so that others can follow it.
+    pub(super) fn apart<T>(
+        &mut self,
+        evaluation: impl FnOnce(&mut Self) -> Result<T, CelError>,
+    ) -> Result<T, CelError> {
+        let before = self.left;
+        let outcome = evaluation(self);
+        if matches!(outcome, Err(CelError::TooExpensive)) {
+            self.left = before.less(EACH.cost, EACH.work).unwrap_or(Allowance::NONE);
+        }
+        outcome
+    }
 }
 
 /// What one evaluation may still cost.

@@ -79,6 +79,10 @@ fn shape(name: &str) -> Schema {
         ("int", ..) => schema.kind = Kind::Integer,
         ("double", ..) => schema.kind = Kind::Number,
         ("string", ..) => schema.kind = Kind::String,
+        ("duration" | "timestamp", ..) => {
+            schema.kind = Kind::String;
+            schema.rules_mut().format = if name == "duration" { name } else { "date-time" }.into();
+        }
         _ => {}
     }
     schema
@@ -165,10 +169,9 @@ impl Scope {
             .map_err(|problem| format!("compilation failed: {problem}"))?;
         let wanted = match (purpose, found.as_str()) {
             (Purpose::Variable, _)
-            | (_, "dyn")
             | (Purpose::Condition, "bool")
             | (Purpose::Message, "string")
-            | (Purpose::Annotation, "string" | "null_type" | "null") => return Ok(found),
+            | (Purpose::Annotation, "string" | "null") => return Ok(found),
             (Purpose::Condition, _) => "bool",
             (Purpose::Message, _) => "string",
             (Purpose::Annotation, _) => "one of [string null_type]",

@@ -21,6 +21,7 @@ fn an_expression_sees_what_is_declared_and_gives_what_is_wanted() {
         ("validations", "expression", "object.a.b in variables.names", true),
         ("validations", "expression", "variables.names[0] > 1", false),
         ("validations", "expression", "variables.first", false),
+        ("validations", "expression", "object.spec.paused", false),
         ("validations", "expression", "params == null", false),
         ("validations", "expression", "request.nothing == ''", false),
         (
@@ -30,6 +31,7 @@ fn an_expression_sees_what_is_declared_and_gives_what_is_wanted() {
             false,
         ),
         ("validations", "messageExpression", reason, false),
+        ("validations", "messageExpression", "'got ' + object.a", true),
         ("auditAnnotations", "valueExpression", reason, true),
         ("auditAnnotations", "valueExpression", "1", false),
         ("variables", "expression", "variables.names", false),
@@ -62,6 +64,12 @@ fn a_url_is_https_a_host_and_a_path() {
             "{url}"
         );
     }
+}
+
+#[test]
+fn a_missing_namespace_is_reported_as_kubernetes_does() {
+    let config = json!({"service": {"name": "a", "port": 443}});
+    assert_eq!(refusals(client_config, &config, None), "Required service.name");
 }
 
 #[test]

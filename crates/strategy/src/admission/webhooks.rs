@@ -93,8 +93,9 @@ pub(crate) fn client_config(config: Field<'_>) {
     match (config.get("url"), config.get("service")) {
         (Some(given), None) => url(given),
         (None, Some(service)) => {
-            service.at("name").required();
-            service.at("namespace").required();
+            // Kubernetes reports each of the two under the name of the other.
+            service.at("namespace").called("name").required();
+            service.at("name").called("namespace").required();
             let port = service.at("port");
             port.must(
                 matches!(port.int(), Some(1..=65_535)),
