@@ -3,6 +3,18 @@
 # (a request of the sequence so far, as `show` prints it).
 - signatures: ["cause surplus: FieldValueInvalid patch"]
   reason: A JSON patch that does not fit is told why; Kubernetes answers the same 422 without a cause.
+- kinds: [validatingadmissionpolicies]
+  signatures: ["code * here 404*"]
+  sent: "Apply */status?*"
+  reason: An apply to the status of a missing policy is 404; Kubernetes creates the policy, spec and all.
+- kinds: [validatingadmissionpolicies]
+  signatures: ["*: FieldValueInvalid status.typeChecking.expressionWarnings[].fieldRef"]
+  ours: "*invalid JSONPath*"
+  reason: The `fieldRef` of a warning is one path; Kubernetes takes any words that a template could hold.
+- kinds: [mutatingwebhookconfigurations, validatingwebhookconfigurations]
+  signatures: ["field differs: .metadata.generation", "field differs: .metadata.resourceVersion"]
+  sent: "*[]*"
+  reason: An empty list is the same as none; Kubernetes counts a generation each time that one is sent.
 - signatures: ["field lacking: .metadata.selfLink"]
   reason: A `selfLink` is always dropped; Kubernetes echoes it in the answer to an update that it does not store.
 - kinds: [custom]

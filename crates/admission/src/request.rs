@@ -51,7 +51,7 @@ pub struct Request<'a> {
 
 impl Request<'_> {
     /// Whether it is about a Namespace itself.
-    pub fn is_namespace(&self) -> bool {
+    pub(crate) fn is_namespace(&self) -> bool {
         self.group.is_empty() && self.resource == "namespaces"
     }
 

@@ -15,6 +15,10 @@ pub(crate) static NAMESPACE: Strategy = Strategy {
     name: dns_label,
     default: Some(default),
     create: Some(create),
+    permanent: Some(|name| {
+        matches!(name, "default" | "kube-public" | "kube-system")
+            .then_some("this namespace may not be deleted")
+    }),
     update: Some(|new, old| set_field(new, "spec", old["spec"].clone())),
     validate: Some(validate),
     validate_status: Some(validate_status),

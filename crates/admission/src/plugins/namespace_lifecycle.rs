@@ -5,9 +5,6 @@ use serde_json::Value;
 
 use crate::{Operation, Request};
 
-/// Namespaces that are always there.
-const IMMORTAL: [&str; 3] = ["default", "kube-public", "kube-system"];
-
 /// Where a namespace is in its life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
@@ -48,15 +45,4 @@ pub fn check_create(request: &Request<'_>, object: &Value, phase: Phase) -> Resu
             Err(error)
         }
     }
-}
-
-/// The system's namespaces stay.
-///
-/// # Errors
-/// 403 for a delete of one of them.
-pub fn check_delete(request: &Request<'_>) -> Result<(), ApiError> {
-    if request.is_namespace() && IMMORTAL.contains(&request.name) {
-        return Err(request.forbidden(&Value::Null, "this namespace may not be deleted"));
-    }
-    Ok(())
 }

@@ -1,6 +1,5 @@
 //! What each verb shows to admission control.
 
-use admission::plugins::namespace_lifecycle;
 use admission::{Operation, Request};
 use machinery::{ApiError, managed, meta};
 use serde_json::{Value, json};
@@ -83,7 +82,6 @@ pub(super) async fn delete(
     options: &DeleteOptions,
 ) -> Result<(), ApiError> {
     let request = request(call, Operation::Delete, "", &Value::Null);
-    namespace_lifecycle::check_delete(&request)?;
     let (Some(chain), "") = (Chain::of(call.server, &request).await?, request.subresource) else {
         return Ok(());
     };

@@ -686,6 +686,9 @@ async fn an_empty_text_is_an_unset_one() {
         }
         if kind == "Service" {
             object["spec"]["ports"][0]["name"] = json!("a");
+        } else if kind == "Pod" {
+            // the volume of its token would have another name each time
+            object["spec"]["automountServiceAccountToken"] = json!(false);
         }
         let made = it.post(&uri, object.clone()).await.expect(201);
         for (path, want) in want {
