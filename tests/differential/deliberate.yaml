@@ -27,6 +27,17 @@
 - kinds: [services]
   signatures: ["code 500 here 422: duplicate*", "code 502 here 422*"]
   reason: An update that repeats a node port or makes a Service headless is refused with 422; Kubernetes fails on some.
+- kinds: [nodes]
+  signatures: ["field differs: .metadata.resourceVersion", "ownership surplus: * .status.allocatable*"]
+  sent: '*"allocatable":{}*'
+  reason: An empty `allocatable` is the capacity at once; Kubernetes stores it empty and fills it in on each read.
+- kinds: [nodes]
+  signatures: ["field differs: .metadata.resourceVersion", "ownership surplus: * .status.allocatable*"]
+  sent: '*"allocatable":{"cpu":null}*'
+  reason: The same for an `allocatable` that a patch empties.
+- kinds: [events]
+  signatures: ["cause surplus: FieldValueInvalid metadata.name"]
+  reason: A name that fits into no path is told with the other faults; Kubernetes tells it once they are mended.
 - kinds: [namespaces]
   signatures: ["cause lacking: FieldValueInvalid status.Phase"]
   real: "*metadata.deletionTimestamp*"

@@ -102,13 +102,16 @@ pub(super) async fn change(
             .extend(validate(&served, part, &new, &old, problems)?);
         warn(call, part, &new, Some(&old));
         admit::validate(call, Some(&old), &new).await?;
-        if managers::is_unchanged(&new, &old) && !crate::definitions::is_outdated(&stored) {
+        if managers::is_unchanged(&new, &old)
+            && !crate::definitions::is_outdated(&stored)
+            && !is_released(&served, &new)
+        {
             return Ok(Outcome::Stored(stored));
         }
         call.server
             .settle(&served, call.user, Some(&old), &mut new)
             .await?;
-        match store(call, part, &stored, &old, new).await {
+        match store(call, part, &stored, new).await {
             Err(Error::Conflict { .. }) if retry && attempt < ATTEMPTS => {}
             Err(error) => return Err(error::of_object(&served, &name, error)),
             Ok(outcome) => return Ok(outcome),
@@ -127,16 +130,9 @@ pub(super) enum Tracked {
 }
 
 /// Stores a new version, or removes the object if nothing holds it any longer.
-async fn store(
-    call: &Call<'_>,
-    part: Part,
-    stored: &Arc<Object>,
-    old: &Value,
-    new: Value,
-) -> Result<Outcome, Error> {
+async fn store(call: &Call<'_>, part: Part, stored: &Arc<Object>, new: Value) -> Result<Outcome, Error> {
     let served = &call.served;
-    let deleting = !old["metadata"]["deletionTimestamp"].is_null();
-    let gone = deleting && !metadata::is_held(served, &new) && waits_for_nothing(&new);
+    let gone = is_released(served, &new);
     if call.options.dry_run {
         return call.rehearse(new).await.map(Outcome::Tree);
     }
@@ -172,12 +168,12 @@ fn completed(served: &Served, part: Part, new: &Value, stored: &Object) -> Optio
     Some(whole)
 }
 
-/// Whether no grace period runs.
-fn waits_for_nothing(object: &Value) -> bool {
-    object["metadata"]["deletionGracePeriodSeconds"]
-        .as_i64()
-        .unwrap_or(0)
-        == 0
+/// Whether an object is being deleted, and neither a finalizer nor a grace period holds it.
+fn is_released(served: &Served, object: &Value) -> bool {
+    let metadata = &object["metadata"];
+    !metadata["deletionTimestamp"].is_null()
+        && metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0
+        && !metadata::is_held(served, object)
 }
 
 fn check_preconditions(call: &Call<'_>, new: &Value, old: &Value) -> Result<(), ApiError> {
