@@ -37,23 +37,24 @@ impl Bulk {
             return work.await;
         }
         let turn = self.0.acquire().await;
-        let many_threads = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
         let mut work = pin!(work);
         // Step by step, so that it can be dropped while it waits.
-        let mut steps = poll_fn(|context| {
-            let mut step = || work.as_mut().poll(context);
-            if many_threads {
-                tokio::task::block_in_place(step)
-            } else {
-                step()
-            }
-        });
+        let mut steps = poll_fn(|context| aside(|| work.as_mut().poll(context)));
         let done = tokio::time::timeout(TURN, &mut steps).await;
         drop(turn);
         match done {
             Ok(done) => done,
             Err(_) => steps.await,
         }
+    }
+}
+
+/// Does something that takes long, while another thread takes over what waits for this one.
+pub(crate) fn aside<T>(work: impl FnOnce() -> T) -> T {
+    if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
+        tokio::task::block_in_place(work)
+    } else {
+        work()
     }
 }
 

@@ -14,6 +14,7 @@ use machinery::openapi::{CustomKind, path_of, v2, v3, v3_index};
 use serde_json::Value;
 
 use crate::body::Body;
+use crate::bulk::aside;
 use crate::discovery::etag;
 use crate::error;
 use crate::group::GroupHandler;
@@ -85,7 +86,7 @@ impl Documents {
         let document = kept.1.clone();
         // One that takes long keeps nobody from the others.
         drop(documents);
-        document.get_or_init(make).clone()
+        document.get().unwrap_or_else(|| aside(|| document.get_or_init(make))).clone()
     }
 }
 
