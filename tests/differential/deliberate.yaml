@@ -103,6 +103,17 @@
   real: "*type: *"
   reason: Rules and defaults are not looked into in a schema that is refused for an unknown type; Kubernetes tells of them too.
 - kinds: [customresourcedefinitions]
-  signatures: ["ownership *: Update/status .status.conditions*"]
+  signatures: ["ownership *: Update/status .status.conditions[].lastTransitionTime"]
+  sent: "Delete *"
+  reason: A definition without objects is cleared up within the second of its deletion; Kubernetes may take longer.
+- kinds: [customresourcedefinitions]
+  signatures: ["code 200 here 500: failed to create typed patch object element associative list*"]
+  reason: A condition without a type cannot be applied to a definition; Kubernetes gives it the empty type.
+- kinds: [checks]
+  signatures: ["field differs: .metadata.resourceVersion"]
+  sent: 'Apply *"inner":*"finalizers":[]*'
+  reason: Embedded metadata is stored without its empty lists; Kubernetes drops them from an apply only with the next write.
+- kinds: [customresourcedefinitions]
+  signatures: ["ownership *: Update/status .status.conditions*", "manager *: Update/status*"]
   sent: "*/status?*conditions*"
   reason: Whether a client that rewrites conditions changes their times depends on the second in which the server set them.

@@ -56,6 +56,12 @@ fn default(definition: &mut Value) {
     };
     versions::prune_schemas(spec);
     default_field(spec, "conversion", json!({"strategy": "None"}));
+    if let Some(Value::Object(conversion)) = spec.get_mut("conversion") {
+        let says_nothing = |webhook: &Value| {
+            webhook["clientConfig"].is_null() && items(&webhook["conversionReviewVersions"]).is_empty()
+        };
+        conversion.retain(|field, value| field != "webhook" || !says_nothing(value));
+    }
     if let Some(service) = spec.pointer_mut("/conversion/webhook/clientConfig/service") {
         default_field(service, "port", 443);
     }
