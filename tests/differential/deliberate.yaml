@@ -48,10 +48,11 @@
   reason: An empty map is the same as none; Kubernetes takes it for a change of an immutable object.
 - signatures: ["code 500 here *: duplicate entries for key*"]
   reason: An object with a list item twice can be applied to in any version; Kubernetes fails if it has managers of two.
-- kinds: [pods, bindings]
-  signatures: ["code 500 here 422: value", "code 500 here 422: value supported values", "code * here 422: FieldValueInvalid target.name", "code 404 here 422: pods not found"]
-  reason: A Binding that names no possible node is refused with 422; Kubernetes answers 500, or binds the pod to that name.
 - kinds: [pods]
+  signatures: ["code 422 here 200: FieldValueInvalid spec.nodeName"]
+  sent: "*/binding*"
+  reason: A spec that an update leaves alone is not checked again; in Kubernetes a pod bound to an invalid name takes no update.
+- kinds: [pods, bindings]
   signatures: ["code 500 here 422: value", "code 500 here 422: value supported values"]
   reason: A Binding that names no node is refused with 422; Kubernetes answers 500.
 - kinds: [jobs, cronjobs]
@@ -117,3 +118,7 @@
   signatures: ["ownership *: Update/status .status.conditions*", "manager *: Update/status*"]
   sent: "*/status?*conditions*"
   reason: Whether a client that rewrites conditions changes their times depends on the second in which the server set them.
+- kinds: [pods]
+  signatures: ["field *: .status.conditions"]
+  sent: '*/eviction*"propagationPolicy":"other"*'
+  reason: An eviction with invalid options changes nothing; Kubernetes refuses it too, but has marked the pod as evicted.

@@ -9,7 +9,7 @@ use strategy::{Problems, pod_parts};
 
 use super::{Call, admit, metadata};
 use crate::body::Body;
-use crate::{error, object, respond};
+use crate::{canonical, error, object, respond};
 
 const ATTEMPTS: u32 = 16;
 
@@ -17,6 +17,8 @@ const ATTEMPTS: u32 = 16;
 pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let mut binding = call.decode(&body)?;
     metadata::admit_other(call, &mut binding, "v1", "Binding")?;
+    canonical::settle(&mut binding)
+        .map_err(|error| ApiError::bad_request(format!("the body is no Binding: {error}")))?;
     admit::body(call, &mut binding).await?;
     let name = meta::name(&binding);
     if !call.info.name.is_empty() && name != call.info.name {

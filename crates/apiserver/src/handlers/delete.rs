@@ -118,7 +118,8 @@ pub(super) async fn remove(
             let held = mark(call, &object, options, deadline);
             holds = terminates || deadline.seconds > 0 || metadata::is_held(served, &held);
             // Watchers of pods see each one terminating before it is gone.
-            marked = Some(held).filter(|held| (holds || is_graceful) && *held != object);
+            let is_shown = is_graceful && object["metadata"]["deletionGracePeriodSeconds"] != 0;
+            marked = Some(held).filter(|held| (holds || is_shown) && *held != object);
         }
         if let Some(marked) = marked.take_if(|_| options.dry_run) {
             return Ok(Deleted::WouldGo(marked));

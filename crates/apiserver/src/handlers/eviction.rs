@@ -37,6 +37,10 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
     metadata::admit_other(call, &mut eviction, &version, "Eviction")?;
     eviction["apiVersion"] = "policy/v1".into();
     admit::body(call, &mut eviction).await?;
+    // Their place says what they are.
+    if let Some(options) = eviction.get_mut("deleteOptions") {
+        strategy::set_field(options, "kind", Value::Null);
+    }
     let mut options = DeleteOptions::of_body(&eviction["deleteOptions"])?;
     options.dry_run |= call.options.dry_run;
     if meta::name(&eviction) != name {
