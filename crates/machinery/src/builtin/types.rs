@@ -389,7 +389,9 @@ fn field_link(field: &Field) -> Link {
     // The one field whose parts have owners of their own although its type is atomic.
     let is_granular = field.name == "claimRef";
     // What Go always writes has its zero for a default: an applied list item without such a key has that one.
-    let zero = (field.required && field.shape == Shape::Plain(Plain::Text)).then_some("");
+    let zero = [(Plain::Text, ""), (Plain::Int32, "0")]
+        .into_iter()
+        .find_map(|(plain, zero)| (field.required && field.shape == Shape::Plain(plain)).then_some(zero));
     let default = field.default.or(zero);
     let has_facts = is_granular
         || field.list_type.is_some()
