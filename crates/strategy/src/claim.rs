@@ -44,8 +44,8 @@ pub(crate) fn default_phase(object: &mut Value) {
     }
 }
 
-/// `dataSource` and `dataSourceRef` say the same. The older field alone can only name a claim or a snapshot, and sources
-/// in other namespaces are behind a feature gate.
+/// `dataSource` and `dataSourceRef` say the same. The older field alone can only name a claim or a snapshot, and
+/// sources in other namespaces are behind a feature gate.
 fn pair_sources(spec: &mut Value, old: &Value) {
     if old["dataSourceRef"].is_null() && is_foreign(&spec["dataSourceRef"]) {
         set_field(spec, "dataSourceRef", Value::Null);
@@ -171,7 +171,10 @@ fn validate_change(claim: Field) {
         spec
     };
     if fixed(spec.value) != fixed(spec.old()) {
-        spec.forbidden("spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims");
+        spec.forbidden(
+            "spec is immutable after creation except resources.requests and \
+             volumeAttributesClassName for bound claims",
+        );
     }
     if wanted < before && wanted <= amount(claim.at("status.capacity.storage").value) {
         size.forbidden("field can not be less than status.capacity");

@@ -207,7 +207,8 @@ fn iscsi(source: Field) {
     let portal = source.at("targetPortal").called("targetportal");
     portal.must(
         !source.has("initiatorName") || source.root().at("metadata.name").len() + portal.len() < 64,
-        "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if iscsi.initiatorName is specified.",
+        "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters \
+         if iscsi.initiatorName is specified.",
     );
 }
 
@@ -278,7 +279,10 @@ fn warn(volume: Field) {
         .key(OPTIONS_ANNOTATION)
         .then(|options| options.warn("deprecated since v1.31; use \"mountOptions\" attribute instead"));
     if spec.at(POLICY).text() == "Recycle" {
-        spec.at(POLICY).warn("The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning.");
+        spec.at(POLICY).warn(
+            "The Recycle reclaim policy is deprecated. \
+             Instead, the recommended approach is to use dynamic provisioning.",
+        );
     }
     spec.at("nodeAffinity.required.nodeSelectorTerms")
         .each(warnings::node_selector_term);

@@ -62,7 +62,9 @@ pub(crate) fn registered() -> impl Iterator<Item = (&'static str, &'static str)>
 pub(crate) fn api_service(group: &str, version: &str) -> Value {
     let managed = built_in(group, version).map_or("true", |_| "onstart");
     let priority = priority(group, version);
-    let mut spec = json!({"version": version, "groupPriorityMinimum": priority.group, "versionPriority": priority.version});
+    let mut spec = json!({
+        "version": version, "groupPriorityMinimum": priority.group, "versionPriority": priority.version,
+    });
     if !group.is_empty() {
         spec["group"] = group.into();
     }

@@ -158,7 +158,7 @@ impl Controller for ApiServices {
             }
             Notice::Gone(object) => wanted.push(object.key.name.clone()),
             Notice::Put(object) => {
-                // Our own word on a backend is no reason to probe it: one that fails in ever new ways would set the pace.
+                // Our own write is no reason to probe: one that fails in ever new ways would set the pace.
                 let known = server.aggregator.get(&object.key.name);
                 let found = parse(object);
                 if known.is_none_or(|known| {

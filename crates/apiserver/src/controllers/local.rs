@@ -97,7 +97,7 @@ impl Local {
         };
         let body = body.map_or_else(Body::empty, |value| Body::from(value.to_string()));
         let request = Request::builder()
-            .method(method)
+            .method(&method)
             .uri(path)
             .header(ACCEPT, "application/json")
             .header(CONTENT_TYPE, content_type)
@@ -113,6 +113,10 @@ impl Local {
             .map_err(|error| ApiError::internal(error.to_string()))?;
         if code >= 400 {
             return Err(ApiError::from_body(code, &bytes));
+        }
+        if method == Method::GET {
+            // It may be the answer of an aggregated API server: its tree is bounded.
+            return Ok(crate::decode::json(&bytes)?.0);
         }
         serde_json::from_slice(&bytes).map_err(|error| ApiError::internal(error.to_string()))
     }

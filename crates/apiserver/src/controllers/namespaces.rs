@@ -206,9 +206,9 @@ impl Namespaces {
         failures
     }
 
-    /// Deletes one by one, which every server can; says what was there. The next look finds out what still is.
+    /// Deletes a page one by one, which every server can; says what was on it. The next look finds the rest.
     async fn empty_collection(&self, collection: &str) -> Result<Left, ApiError> {
-        let list = self.api.get(collection).await?;
+        let list = self.api.get(&format!("{collection}?limit=500")).await?;
         let objects = list["items"].as_array().map_or(&[][..], Vec::as_slice);
         for object in objects {
             if let (Some(name), false) = (object["metadata"]["name"].as_str(), meta::is_deleting(object)) {

@@ -550,7 +550,7 @@ async fn autoscalers_are_one_set_of_objects_in_two_versions() {
         .post(
             old,
             json!({"metadata": {"name": "h"}, "spec": {"maxReplicas": 3, "targetCPUUtilizationPercentage": 50,
-                "scaleTargetRef": {"kind": "Deployment", "name": "d"}}}),
+                "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}}}),
         )
         .await
         .expect(201);

@@ -247,7 +247,8 @@ fn take(value: &mut Value, path: &str, name: &str) -> Option<Value> {
 
 /// The one metric that v1 has a field for.
 pub(super) fn cpu_target(percent: &Value) -> Value {
-    json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": percent}}})
+    let target = json!({"type": "Utilization", "averageUtilization": percent});
+    json!({"type": "Resource", "resource": {"name": "cpu", "target": target}})
 }
 
 /// The percentage, if a metric is that one; `side` is `target` or `current`.
@@ -303,7 +304,10 @@ fn to_v1(autoscaler: &mut Value) {
 }
 
 fn to_v2(autoscaler: &mut Value) {
-    let current = take(autoscaler, "status", CURRENT).map(|percent| json!([{"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": percent}}}]));
+    let current = take(autoscaler, "status", CURRENT).map(|percent| {
+        let current = json!({"averageUtilization": percent});
+        json!([{"type": "Resource", "resource": {"name": "cpu", "current": current}}])
+    });
     if let Some(status) = autoscaler.get_mut("status").and_then(Value::as_object_mut) {
         status.insert("currentMetrics".to_owned(), current.into());
         status.retain(|name, count| name != "currentReplicas" || *count != 0);

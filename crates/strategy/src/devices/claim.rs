@@ -91,7 +91,11 @@ impl Requests {
         for part in reference.text().split('/').take(2) {
             reference.with_text(part, dns_label);
         }
-        reference.must(known, "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'");
+        reference.must(
+            known,
+            "must be the name of a request in the claim \
+             or the name of a request and a subrequest separated by '/'",
+        );
     }
 
     /// The `requests` that something applies to are among them.
