@@ -61,7 +61,7 @@
 - signatures: ["field lacking: .metadata.deletion*"]
   sent: 'Apply *"deletion*'
   reason: No new object is being deleted; Kubernetes drops the fields that say so from a create, but not from an apply.
-- signatures: ["code 500 here 400: map does not contain declared merge key*", "code 500 here 400: list element types are not identical"]
+- signatures: ["code 500 here 400: map *does not contain declared merge key*", "code 500 here 400: list element types are not identical"]
   reason: A strategic merge patch that lacks a merge key, or mixes types in a list, is the client's fault, 400; Kubernetes answers 500.
 - signatures: ["code 500 here *: unable to find api field in struct*"]
   reason: A strategic merge patch merges maps inside embedded JSON; Kubernetes answers 500.
@@ -122,3 +122,12 @@
   signatures: ["field *: .status.conditions"]
   sent: '*/eviction*"propagationPolicy":"other"*'
   reason: An eviction with invalid options changes nothing; Kubernetes refuses it too, but has marked the pod as evicted.
+- kinds: [apiservices]
+  signatures: ["field differs: .status.conditions[].reason"]
+  real: "*ServiceNotFound*"
+  reason: What makes a backend impossible to call (its name, `caBundle`, `insecureSkipTLSVerify`) is told before a missing Service.
+- kinds: [apiservices]
+  signatures: ["field differs: .status.conditions[].message"]
+  real: "*is not present*"
+  ours: "*: *"
+  reason: The message of such a backend says the same.

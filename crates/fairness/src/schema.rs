@@ -83,7 +83,8 @@ struct Requests {
     api_groups: Vec<String>,
     resources: Vec<String>,
     cluster_scope: bool,
-    namespaces: Vec<String>,
+    /// Stored as null where there are none.
+    namespaces: Option<Vec<String>>,
     #[serde(rename = "nonResourceURLs")]
     paths: Vec<String>,
 }
@@ -151,7 +152,7 @@ impl Requests {
                 let in_scope = if namespace.is_empty() {
                     self.cluster_scope
                 } else {
-                    has(&self.namespaces, namespace)
+                    has(self.namespaces.as_deref().unwrap_or_default(), namespace)
                 };
                 in_scope && has(&self.api_groups, group) && self.resources.iter().any(is_it)
             }
@@ -175,6 +176,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_rule_without_namespaces_is_read() {
+        let rules = json!([{"resourceRules": [{"clusterScope": true, "namespaces": null}]}]);
+        let schema = json!({"spec": {"priorityLevelConfiguration": {"name": "low"}, "rules": rules}});
+        assert_eq!(FlowSchema::of(&schema).level(), "low");
+    }
 
     #[test]
     fn a_request_matches_by_who_asks_and_what() {
