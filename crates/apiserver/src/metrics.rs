@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
-use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
+use smol_str::SmolStr;
 
 use crate::body::Body;
 use crate::request_info::RequestInfo;
@@ -24,23 +25,29 @@ use crate::request_info::RequestInfo;
 /// What a request is counted under.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RequestLabels {
-    verb: String,
-    group: String,
-    version: String,
-    resource: String,
-    subresource: String,
+    verb: &'static str,
+    group: Name,
+    version: Name,
+    resource: Name,
+    subresource: Name,
     scope: &'static str,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct TotalLabels {
-    verb: String,
-    group: String,
-    version: String,
-    resource: String,
-    subresource: String,
-    scope: &'static str,
+    #[prometheus(flatten)]
+    request: RequestLabels,
     code: u16,
+}
+
+/// A label's value that costs a request no allocation.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+struct Name(SmolStr);
+
+impl EncodeLabelValue for Name {
+    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> fmt::Result {
+        self.0.as_str().encode(encoder)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -158,37 +165,14 @@ impl Metrics {
 
     /// A request's answer begins after `elapsed`.
     pub fn answered(&self, info: &RequestInfo, known: Known, code: u16, elapsed: Duration) {
-        let RequestLabels {
-            verb,
-            group,
-            version,
-            resource,
-            subresource,
-            scope,
-        } = labels(info, known);
+        let request = labels(info, known);
         if !info.is_long_running() {
-            let labels = RequestLabels {
-                verb: verb.clone(),
-                group: group.clone(),
-                version: version.clone(),
-                resource: resource.clone(),
-                subresource: subresource.clone(),
-                scope,
-            };
             self.0
                 .durations
-                .get_or_create(&labels)
+                .get_or_create(&request)
                 .observe(elapsed.as_secs_f64());
         }
-        let labels = TotalLabels {
-            verb,
-            group,
-            version,
-            resource,
-            subresource,
-            scope,
-            code,
-        };
+        let labels = TotalLabels { request, code };
         self.0.requests.get_or_create(&labels).inc();
     }
 
@@ -253,9 +237,9 @@ impl Drop for InFlight {
 }
 
 fn labels(info: &RequestInfo, known: Known) -> RequestLabels {
-    let text = |value: &smol_str::SmolStr| match known {
-        Known::Served => value.to_string(),
-        Known::Unknown => String::new(),
+    let text = |value: &SmolStr| match known {
+        Known::Served => Name(value.clone()),
+        Known::Unknown => Name::default(),
     };
     let verb = match info.verb.as_str() {
         "get" => "GET",
@@ -278,7 +262,7 @@ fn labels(info: &RequestInfo, known: Known) -> RequestLabels {
         "cluster"
     };
     RequestLabels {
-        verb: verb.to_owned(),
+        verb,
         group: text(&info.group),
         version: text(&info.version),
         resource: text(&info.resource),

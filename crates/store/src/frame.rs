@@ -134,16 +134,18 @@ pub(crate) fn end(buffer: &mut [u8], salt: u32) {
     front[8..].copy_from_slice(&checksum(salt, length, payload).to_le_bytes());
 }
 
+/// How long the payload claims to be, if the bytes begin as a frame does.
+pub(crate) fn length(bytes: &[u8]) -> Option<u32> {
+    let front = bytes.get(..FRAME)?;
+    (front[..4] == MARK).then(|| u32_at(front, 4))
+}
+
 /// The payload of the frame at an offset, `None` if there is no whole one.
 pub(crate) fn read(file: &[u8], offset: usize, salt: u32) -> Option<&[u8]> {
     let bytes = file.get(offset..)?;
-    let front = bytes.get(..FRAME)?;
-    if front[..4] != MARK {
-        return None;
-    }
-    let length = u32_at(front, 4);
+    let length = length(bytes)?;
     let payload = bytes[FRAME..].get(..usize::try_from(length).ok()?)?;
-    (checksum(salt, length, payload) == u32_at(front, 8)).then_some(payload)
+    (checksum(salt, length, payload) == u32_at(bytes, 8)).then_some(payload)
 }
 
 /// Where the next whole frame begins at or behind an offset.

@@ -3,6 +3,7 @@
 use crate::archive;
 use crate::codec::Decoder;
 use crate::frame::{Header, Kind};
+use crate::input::Input;
 use crate::recover::{self, Log};
 use crate::state::Limits;
 
@@ -10,6 +11,10 @@ const LIMITS: Limits = Limits {
     events: 1_000,
     bytes: 1 << 20,
 };
+
+fn input(bytes: &[u8]) -> Input<'_> {
+    Input::new("fuzz", Box::new(bytes)).expect("memory can be read")
+}
 
 /// Replays the bytes as a segment at the place in a log that they name.
 pub fn fuzz_segment(bytes: &[u8]) {
@@ -19,7 +24,7 @@ pub fn fuzz_segment(bytes: &[u8]) {
     for is_last in [true, false] {
         // Any bytes may be refused; what matters is how.
         Log::at(&header, LIMITS)
-            .replay(header.segment, bytes, is_last, &mut Decoder::default())
+            .replay(header.segment, input(bytes), is_last, &mut Decoder::default())
             .ok();
     }
 }
@@ -34,7 +39,7 @@ pub fn fuzz_snapshot(bytes: &[u8]) {
     recover::load(
         "fuzz",
         u64::from_le_bytes(revision),
-        bytes,
+        &mut input(bytes),
         LIMITS,
         &mut Decoder::default(),
     )

@@ -12,6 +12,7 @@ mod error;
 mod frame;
 pub mod fuzz;
 mod history;
+mod input;
 mod options;
 mod recover;
 mod relief;

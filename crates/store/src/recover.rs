@@ -12,7 +12,8 @@ use source::{Event, EventKind, Forms, Key, Object, Revision};
 
 use crate::codec::{Decoder, Record, Unreadable};
 use crate::error::OpenError;
-use crate::frame::{self, BadHeader, FRAME, HEADER, Header, Kind};
+use crate::frame::{self, BadHeader, Header, Kind};
+use crate::input::Input;
 use crate::state::{Dropped, Limits, State};
 use crate::{segment, snapshot};
 
@@ -128,16 +129,15 @@ pub(crate) fn recover(
         .into_iter()
         .filter(|number| *number >= log.next)
         .collect();
-    if let Some(last) = segments.last().copied() {
-        let bytes = read(disk, &segment::name(last))?;
-        if is_unfinished(&bytes) {
-            segments.pop();
-        }
+    if let Some(last) = segments.last()
+        && is_unfinished(Input::open(disk, &segment::name(*last))?)?
+    {
+        segments.pop();
     }
     let count = segments.len();
     for (index, number) in segments.into_iter().enumerate() {
-        let bytes = read(disk, &segment::name(number))?;
-        log.replay(number, &bytes, index + 1 == count, decoder)?;
+        let file = Input::open(disk, &segment::name(number))?;
+        log.replay(number, file, index + 1 == count, decoder)?;
     }
     let Log {
         state,
@@ -172,14 +172,9 @@ pub(crate) fn recover(
     })
 }
 
-fn read(disk: &dyn Disk, name: &str) -> Result<Vec<u8>, OpenError> {
-    disk.read(name).map_err(disk_error("read", name))
-}
-
 /// Whether a crash stopped the making of a segment: no header yet, and so no frames.
-fn is_unfinished(bytes: &[u8]) -> bool {
-    Header::decode(Kind::Segment, bytes) == Err(BadHeader::Damaged)
-        && bytes.iter().skip(HEADER).all(|byte| *byte == 0)
+fn is_unfinished(mut file: Input<'_>) -> Result<bool, OpenError> {
+    Ok(Header::decode(Kind::Segment, &file.last) == Err(BadHeader::Damaged) && file.rest()?.1.is_empty())
 }
 
 /// A snapshot that was read, or what is wrong with the newest.
@@ -202,15 +197,17 @@ fn newest_snapshot(
     };
     for revision in files.snapshots.iter().rev() {
         let name = snapshot::name(Revision(*revision));
-        let bytes = read(disk, &name)?;
-        match load(&name, *revision, &bytes, limits, decoder) {
+        let mut file = Input::open(disk, &name)?;
+        match load(&name, *revision, &mut file, limits, decoder) {
             Ok(found) => {
                 base.found = Some(found);
-                base.bytes = bytes.len() as u64;
+                base.bytes = file.end as u64;
                 break;
             }
-            Err(error @ (OpenError::Format { .. } | OpenError::Key(_))) => return Err(error),
-            Err(error @ (OpenError::Damaged { .. } | OpenError::Disk { .. } | OpenError::Missing)) => {
+            Err(error @ (OpenError::Format { .. } | OpenError::Key(_) | OpenError::Disk { .. })) => {
+                return Err(error);
+            }
+            Err(error @ (OpenError::Damaged { .. } | OpenError::Missing)) => {
                 base.damage.get_or_insert((*revision, error));
             }
         }
@@ -222,18 +219,18 @@ fn newest_snapshot(
 pub(crate) fn load(
     name: &str,
     revision: u64,
-    bytes: &[u8],
+    file: &mut Input<'_>,
     limits: Limits,
     decoder: &mut Decoder,
 ) -> Result<(Header, State), OpenError> {
-    let (header, salt) = Header::decode(Kind::Snapshot, bytes).map_err(|bad| bad_header(name, bad))?;
+    let (header, salt) = Header::decode(Kind::Snapshot, &file.last).map_err(|bad| bad_header(name, bad))?;
     if header.revision != revision {
         let reason = format!("it is the snapshot of revision {}", header.revision);
         return Err(damaged(name, 0, reason));
     }
     let mut state = State::new(Revision(revision), limits);
     let mut stray = None;
-    snapshot::read(bytes, &header, salt, decoder, |object| {
+    snapshot::read(file, &header, salt, decoder, |object| {
         if object.revision.0 > revision || state.get(&object.key).is_some() {
             stray.get_or_insert_with(|| object.key.to_string());
         } else {
@@ -300,28 +297,28 @@ impl Log {
     pub(crate) fn replay(
         &mut self,
         number: u64,
-        bytes: &[u8],
+        mut file: Input<'_>,
         is_last: bool,
         decoder: &mut Decoder,
     ) -> Result<(), OpenError> {
         let name = segment::name(number);
-        let (header, salt) = Header::decode(Kind::Segment, bytes).map_err(|bad| bad_header(&name, bad))?;
+        let (header, salt) =
+            Header::decode(Kind::Segment, &file.last).map_err(|bad| bad_header(&name, bad))?;
         self.check_header(&name, number, &header)?;
-        let mut last = 0..HEADER;
-        let mut offset = HEADER;
-        while let Some(payload) = frame::read(bytes, offset, salt) {
+        let mut offset = file.end;
+        while let Some(payload) = file.frame(salt)? {
             self.batch(payload, decoder, |reason| {
                 damaged(&name, offset, reason.to_owned())
             })?;
-            let end = offset + FRAME + payload.len();
-            last = offset..end;
-            offset = end;
+            offset = file.end;
         }
-        if is_last && let Some(found) = frame::find(bytes, offset, salt) {
+        let (zeros, rest) = file.rest()?;
+        if is_last && let Some(found) = frame::find(rest, 0, salt) {
+            let found = offset + zeros + found;
             let reason = format!("a checksum is wrong, but the log goes on at byte {found}");
             return Err(damaged(&name, offset, reason));
         }
-        if bytes.len() > offset {
+        if zeros + rest.len() > 0 {
             self.untrimmed.push((number, offset as u64));
         }
         self.log_bytes += offset as u64;
@@ -331,7 +328,7 @@ impl Log {
             number,
             salt,
             end: offset as u64,
-            last: (last.start as u64, bytes[last].to_vec()),
+            last: ((offset - file.last.len()) as u64, file.last),
         });
         Ok(())
     }

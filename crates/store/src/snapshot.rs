@@ -10,7 +10,8 @@ use source::{Object, Revision};
 use crate::codec::{self, Decoder, Record, Unreadable};
 use crate::encryption::Encryption;
 use crate::error::OpenError;
-use crate::frame::{self, HEADER, Header};
+use crate::frame::{self, Header};
+use crate::input::Input;
 use crate::recover::damaged;
 use crate::segment::{Failure, failure, fatal};
 
@@ -96,18 +97,19 @@ fn write_temporary(
 
 /// Reads the objects of a snapshot whose header is already read.
 pub(crate) fn read(
-    file: &[u8],
+    file: &mut Input<'_>,
     header: &Header,
     salt: u32,
     decoder: &mut Decoder,
     mut load: impl FnMut(Object),
 ) -> Result<(), OpenError> {
-    let mut offset = HEADER;
     let mut count = 0;
     loop {
+        let offset = file.end;
         let damage = |reason: &str| damaged(&name(Revision(header.revision)), offset, reason.to_owned());
-        let payload =
-            frame::read(file, offset, salt).ok_or_else(|| damage("a checksum of the snapshot is wrong"))?;
+        let payload = file
+            .frame(salt)?
+            .ok_or_else(|| damage("a checksum of the snapshot is wrong"))?;
         let mut reader = Reader::new(payload);
         match reader.byte() {
             Ok(OBJECTS) => {
@@ -129,6 +131,5 @@ pub(crate) fn read(
             }
             Ok(_) | Err(Malformed) => return Err(damage("a part of the snapshot is of an unknown kind")),
         }
-        offset += frame::FRAME + payload.len();
     }
 }

@@ -93,6 +93,10 @@ impl Disk for SystemDisk {
         std::fs::read(self.path(name)?)
     }
 
+    fn reader(&self, name: &str) -> io::Result<Box<dyn io::Read>> {
+        Ok(Box::new(File::open(self.path(name)?)?))
+    }
+
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
         let file = options().create(true).truncate(true).open(self.path(name)?)?;
         Ok(Box::new(SystemFile(file)))
