@@ -90,7 +90,7 @@ pub(super) async fn create_object(
             }
         }
         prepare(&served, call.now(), call.server.env().uuid(), &mut object);
-        let _grant = addresses::allocate(call.server, &served, &mut object, None).await?;
+        let grant = addresses::allocate(call.server, &served, &mut object, None).await?;
         validate(&served, &object)?;
         update::warn(call, Part::Main, &object, None);
         call.server.settle(&served, call.user, None, &mut object).await?;
@@ -111,7 +111,7 @@ pub(super) async fn create_object(
             expect: Expect::Absent,
             change: Change::Put(object::draft(&served, &update::to_storage(&served, &object))),
         };
-        let error = match call.write(write).await {
+        let error = match call.write_granted(write, grant).await {
             Ok(stored) => return Ok(Outcome::Stored(stored)),
             Err(error) => error,
         };

@@ -33,6 +33,7 @@ use serde_json::Value;
 use smol_str::SmolStr;
 use source::{Key, Object};
 
+use crate::addresses::Grant;
 use crate::body::{Body, ReadError};
 use crate::bulk::Room;
 use crate::decode::{self, BodyFormat};
@@ -121,6 +122,25 @@ impl Call<'_> {
     /// Writes one of them.
     pub(crate) async fn write(&self, write: source::Write) -> Result<Arc<Object>, source::Error> {
         self.server.write(self.source(), write).await
+    }
+
+    /// The same for one that may have been granted addresses. A write that is begun happens even if its request ends
+    /// meanwhile, and until then nobody else may get them: so a task of its own holds the grant.
+    async fn write_granted(
+        &self,
+        write: source::Write,
+        grant: Option<Grant>,
+    ) -> Result<Arc<Object>, source::Error> {
+        let Some(grant) = grant.filter(|grant| !grant.is_empty()) else {
+            return self.write(write).await;
+        };
+        let server = self.server.clone();
+        let task = tokio::spawn(async move {
+            let _held = grant;
+            server.write(server.source().as_ref(), write).await
+        });
+        task.await
+            .map_err(|error| source::Error::Closed(error.to_string()))?
     }
 
     /// What a dry run answers of an object that would be written.

@@ -93,7 +93,7 @@ pub(super) async fn change(
         admit::mutate(call, Some(&old), &mut new).await?;
         call.warnings.extend(metadata::drop_repeated_owners(&mut new));
         let problems = prepare(&served, part, &mut new, &old, call.server.env().now());
-        let _grant = addresses::allocate(call.server, &served, &mut new, Some(&old)).await?;
+        let grant = addresses::allocate(call.server, &served, &mut new, Some(&old)).await?;
         if let Some((whole, convert)) = completed(&served, part, &new, &stored).zip(served.strategy.convert) {
             new = whole;
             convert(&mut new, &served.api_version);
@@ -111,7 +111,7 @@ pub(super) async fn change(
         call.server
             .settle(&served, call.user, Some(&old), &mut new)
             .await?;
-        match store(call, part, &stored, new).await {
+        match store(call, part, &stored, new, grant).await {
             Err(Error::Conflict { .. }) if retry && attempt < ATTEMPTS => {}
             Err(error) => return Err(error::of_object(&served, &name, error)),
             Ok(outcome) => return Ok(outcome),
@@ -130,7 +130,13 @@ pub(super) enum Tracked {
 }
 
 /// Stores a new version, or removes the object if nothing holds it any longer.
-async fn store(call: &Call<'_>, part: Part, stored: &Arc<Object>, new: Value) -> Result<Outcome, Error> {
+async fn store(
+    call: &Call<'_>,
+    part: Part,
+    stored: &Arc<Object>,
+    new: Value,
+    grant: Option<addresses::Grant>,
+) -> Result<Outcome, Error> {
     let served = &call.served;
     let gone = is_released(served, &new);
     if call.options.dry_run {
@@ -147,7 +153,7 @@ async fn store(call: &Call<'_>, part: Part, stored: &Arc<Object>, new: Value) ->
             Change::Put(object::draft(served, &whole))
         },
     };
-    let written = call.write(write).await?;
+    let written = call.write_granted(write, grant).await?;
     Ok(if gone {
         Outcome::Tree(new)
     } else {

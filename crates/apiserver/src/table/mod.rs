@@ -153,7 +153,7 @@ fn rows(
 pub(crate) fn bookmark(metadata: &Value) -> Value {
     json!({
         "kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {"resourceVersion": metadata["resourceVersion"]},
-        "columnDefinitions": [],
+        "columnDefinitions": null,
         "rows": [{"cells": [], "object": {
             "kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": metadata,
         }}],

@@ -69,6 +69,22 @@ async fn a_flood_of_slow_requests_holds_up_nobody_else_and_ends() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn writes_that_wait_for_something_slow_leave_room_for_others() {
+    let plane = Plane::start().await;
+    for (size, count, expected) in [(1, 100, [64, 36]), (200_000, 6, [4, 2])] {
+        let slow = map(size).to_string().replace("map-", "slow-");
+        let flood = join_all((0..count).map(|_| plane.send("noisy", "POST", MAPS, slow.clone().into())));
+        let other = async {
+            pass(3 * SECOND).await;
+            assert_eq!(held(&plane), expected);
+            expect(201, plane.post(&format!("{MAPS}?timeout=1ms"), map(size)).await).await;
+        };
+        let (answers, ()) = tokio::join!(flood, other);
+        assert!(answers.iter().all(|answer| answer.status() == 201));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn clients_that_go_away_leave_their_seats_and_places() {
     let plane = Plane::start().await;
     let flood = stuck(&plane, "noisy", 10).await;

@@ -87,3 +87,16 @@ async fn initial_events_end_with_a_bookmark_and_quiet_watches_get_more() {
         "true"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_the_first_table_of_a_watch_names_its_columns() {
+    let it = Harness::new().await;
+    let mut events = it
+        .watch(
+            "/api/v1/namespaces?watch=1",
+            "application/json;as=Table;v=v1;g=meta.k8s.io",
+        )
+        .await;
+    assert!(events.next().await.unwrap()["object"]["columnDefinitions"].is_array());
+    assert!(events.next().await.unwrap()["object"]["columnDefinitions"].is_null());
+}
