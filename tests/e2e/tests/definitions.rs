@@ -158,7 +158,9 @@ fn objects(definitions: &Value, make: Make) -> String {
                 value_of(&version["schema"]["openAPIV3Schema"], make, 0),
             );
             object["apiVersion"] = format!("{}/{name}", text(&spec["group"])).into();
-            object["status"] = json!({});
+            if let Some(status) = object.get_mut("status") {
+                *status = json!({});
+            }
             object["kind"] = spec["names"]["kind"].clone();
             object["metadata"] = json!({"name": format!("{make:?}-{name}").to_lowercase()});
             objects += &format!("{object}\n");
