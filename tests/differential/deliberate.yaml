@@ -38,6 +38,22 @@
 - kinds: [events]
   signatures: ["cause surplus: FieldValueInvalid metadata.name"]
   reason: A name that fits into no path is told with the other faults; Kubernetes tells it once they are mended.
+- kinds: [limitranges]
+  signatures: ["manager *", "field differs: .metadata.resourceVersion"]
+  sent: '*"1024Mi"*'
+  reason: A quantity in another spelling is no change; Kubernetes stores the same, but hands an atomic list to its writer.
+- kinds: [limitranges]
+  signatures: ["field differs: .metadata.name"]
+  ours: '"$UID*'
+  reason: A LimitRange without a name is named by its UID; Kubernetes draws a second UUID.
+- kinds: [certificatesigningrequests]
+  signatures: ["field differs: .metadata.resourceVersion"]
+  sent: '*certificate"*:""*'
+  reason: An empty certificate is the same as none; Kubernetes writes a revision for it.
+- kinds: [namespaces]
+  signatures: ["field lacking: .metadata.finalizers"]
+  sent: '*"orphanDependents":false*'
+  reason: "`orphanDependents: false` deletes in the background; for namespaces alone Kubernetes takes it for the foreground."
 - kinds: [namespaces]
   signatures: ["cause lacking: FieldValueInvalid status.Phase"]
   real: "*metadata.deletionTimestamp*"
