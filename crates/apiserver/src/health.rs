@@ -71,7 +71,9 @@ impl Health {
                 Kind::Live => &["healthz", "livez", "readyz"],
                 Kind::Ready => &["readyz"],
             };
-            text.extend(endpoints.iter().map(|endpoint| format!("kubernetes_healthcheck{{name={name:?},type={endpoint:?}}} {passes}\n")));
+            text.extend(endpoints.iter().map(|endpoint| {
+                format!("kubernetes_healthcheck{{name={name:?},type={endpoint:?}}} {passes}\n")
+            }));
         }
         plain(StatusCode::OK, text)
     }

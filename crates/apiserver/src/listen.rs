@@ -328,7 +328,19 @@ async fn answer<H: Handle>(
     request: Request<Incoming>,
     peer: Peer,
 ) -> Result<Response<Body>, Infallible> {
-    Ok(answers.answer(request.map(Body::new), peer).await)
+    if http_body::Body::is_end_stream(request.body()) {
+        return Ok(answers.answer(request.map(Body::new), peer).await);
+    }
+    let (parts, body) = request.into_parts();
+    let (lent, rest) = rest::lend(body);
+    let response = answers
+        .answer(Request::from_parts(parts, Body::new(lent)), peer)
+        .await;
+    // A stream that is left open is reset, and curl loses an early refusal over that.
+    if response.status().is_client_error() {
+        rest.take_in(false, Duration::from_secs(1)).await;
+    }
+    Ok(response)
 }
 
 /// The same where the next request comes behind the body of this one.

@@ -86,7 +86,10 @@ impl Documents {
         let document = kept.1.clone();
         // One that takes long keeps nobody from the others.
         drop(documents);
-        document.get().unwrap_or_else(|| aside(|| document.get_or_init(make))).clone()
+        document
+            .get()
+            .unwrap_or_else(|| aside(|| document.get_or_init(make)))
+            .clone()
     }
 }
 

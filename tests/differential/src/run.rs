@@ -206,9 +206,6 @@ impl Suite {
             for difference in faults {
                 report.add(Finding::new(kind, seed, steps.clone(), real.clone(), difference));
             }
-            if !real.is_success() {
-                steps.pop();
-            }
         }
         Ok(())
     }
