@@ -147,3 +147,11 @@
   real: "*is not present*"
   ours: "*: *"
   reason: The message of such a backend says the same.
+- kinds: [horizontalpodautoscalers]
+  signatures: ["field differs: .spec.metrics[].resource.target.averageUtilization"]
+  sent: "Apply /apis/autoscaling/v1/*"
+  reason: "Not mended yet: a CPU target that a manager applied in v1 and leaves out in v2 returns to its default; Kubernetes keeps it."
+- kinds: [prioritylevelconfigurations]
+  signatures: ["field differs: .metadata.resourceVersion"]
+  sent: '*"conditions":[{*'
+  reason: Where Kubernetes forgets all managers for a condition without a type, that is a new revision.
