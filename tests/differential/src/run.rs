@@ -51,7 +51,7 @@ pub(crate) async fn in_lanes<T>(
         }
         Ok(())
     };
-    join_all((0..LANES).map(|index| lane(index)))
+    join_all((0..LANES).map(&lane))
         .await
         .into_iter()
         .collect()
