@@ -1,4 +1,4 @@
-# Differences that stay, each with its reason; the report counts them. `signatures` are as a run prints them, with `*`
+# Differences that we want, or where Kubernetes is at fault or random. `signatures` are as a run prints them, with `*`
 # for any text. An entry is narrowed by `kinds`, by `real` and `ours` (the two sides as a run prints them) and by `sent`
 # (a request of the sequence so far, as `show` prints it).
 - signatures: ["cause surplus: FieldValueInvalid patch"]
@@ -7,13 +7,9 @@
   signatures: ["code * here 404*"]
   sent: "Apply */status?*"
   reason: An apply to the status of a missing policy is 404; Kubernetes creates the policy, spec and all.
-- kinds: [validatingadmissionpolicies]
-  signatures: ["*: FieldValueInvalid status.typeChecking.expressionWarnings[].fieldRef"]
-  ours: "*invalid JSONPath*"
-  reason: The `fieldRef` of a warning is one path; Kubernetes takes any words that a template could hold.
 - kinds: [mutatingwebhookconfigurations, validatingwebhookconfigurations]
   signatures: ["field differs: .metadata.generation", "field differs: .metadata.resourceVersion"]
-  sent: "*[]*"
+  sent: '*":[]*'
   reason: An empty list is the same as none; Kubernetes counts a generation each time that one is sent.
 - signatures: ["field lacking: .metadata.selfLink"]
   reason: A `selfLink` is always dropped; Kubernetes echoes it in the answer to an update that it does not store.
@@ -35,9 +31,6 @@
   signatures: ["field differs: .metadata.resourceVersion", "ownership surplus: * .status.allocatable*"]
   sent: '*"allocatable":{"cpu":null}*'
   reason: The same for an `allocatable` that a patch empties.
-- kinds: [events]
-  signatures: ["cause surplus: FieldValueInvalid metadata.name"]
-  reason: A name that fits into no path is told with the other faults; Kubernetes tells it once they are mended.
 - kinds: [limitranges]
   signatures: ["manager *", "field differs: .metadata.resourceVersion"]
   sent: '*"1024Mi"*'
@@ -83,14 +76,10 @@
   reason: A strategic merge patch merges maps inside embedded JSON; Kubernetes answers 500.
 - kinds: [serviceaccounts, flowcontrol.apiserver.k8s.io, custom]
   signatures: ["field surplus: .metadata.managedFields"]
-  sent: "*"
   reason: Managers outlast a write with a list item without key, or a wrong type in an ignored part; Kubernetes forgets them all.
-- signatures: ["code *", "cause *"]
+- signatures: ["code * here 422*", "code * here 500*", "cause *"]
   ours: "*must be an integer of 32 bits"
   reason: A number too large for its field is always refused; Kubernetes cuts it to 32 bits in an apply or a strategic patch.
-- kinds: [componentstatuses]
-  signatures: ["field surplus: .metadata.resourceVersion"]
-  reason: The list has a revision like any other; that of Kubernetes has none.
 - kinds: [networkpolicies]
   signatures: ["field differs: .metadata.generation", "field differs: .metadata.resourceVersion"]
   sent: '*":[]*'
@@ -101,14 +90,16 @@
   reason: An empty map is the same as none; Kubernetes counts a generation for it.
 - kinds: [persistentvolumeclaims]
   signatures: ["field differs: .metadata.resourceVersion"]
+  ours: '"$REVISION1"'
   reason: An update that changes nothing writes nothing; Kubernetes stores a new claim's phase only with its first update.
+- kinds: [persistentvolumeclaims]
+  signatures: ["field differs: .metadata.resourceVersion"]
+  sent: "Delete *"
+  reason: The same for a claim that is made a second time.
 - kinds: [storageclasses]
   signatures: ["cause lacking: FieldValueForbidden parameters", "code 422 here 200: FieldValueForbidden parameters"]
   sent: '*"parameters":{}*'
   reason: Empty parameters are the same as none; Kubernetes takes them for a change.
-- kinds: [resourceclaims, resourceclaimtemplates]
-  signatures: ["cause lacking: FieldValueForbidden *adminAccess"]
-  reason: Admin access to devices is refused once the rest is valid; Kubernetes tells of both at once.
 - kinds: [customresourcedefinitions]
   signatures: ["code 502 here 422*", "code 500 here 422*"]
   reason: Selectable fields beside a keyword that is not supported are refused; Kubernetes panics.
@@ -116,16 +107,9 @@
   signatures: ["cause *: FieldValueRequired spec.conversion.webhookClientConfig.service.name*"]
   reason: A conversion webhook's Service without a name is told so; Kubernetes mixes up `name` and `namespace`.
 - kinds: [customresourcedefinitions]
-  signatures: ["cause lacking: * spec.*x-kubernetes-validations*", "cause lacking: * spec.*.default"]
-  real: "*type: *"
-  reason: Rules and defaults are not looked into in a schema that is refused for an unknown type; Kubernetes tells of them too.
-- kinds: [customresourcedefinitions]
   signatures: ["ownership *: Update/status .status.conditions[].lastTransitionTime"]
   sent: "Delete *"
   reason: A definition without objects is cleared up within the second of its deletion; Kubernetes may take longer.
-- kinds: [customresourcedefinitions]
-  signatures: ["code 200 here 500: failed to create typed patch object element associative list*"]
-  reason: A condition without a type cannot be applied to a definition; Kubernetes gives it the empty type.
 - kinds: [checks]
   signatures: ["field differs: .metadata.resourceVersion"]
   sent: 'Apply *"inner":*"finalizers":[]*'
@@ -138,20 +122,15 @@
   signatures: ["field *: .status.conditions"]
   sent: '*/eviction*"propagationPolicy":"other"*'
   reason: An eviction with invalid options changes nothing; Kubernetes refuses it too, but has marked the pod as evicted.
-- kinds: [apiservices]
-  signatures: ["field differs: .status.conditions[].reason"]
-  real: "*ServiceNotFound*"
-  reason: What makes a backend impossible to call (its name, `caBundle`, `insecureSkipTLSVerify`) is told before a missing Service.
-- kinds: [apiservices]
-  signatures: ["field differs: .status.conditions[].message"]
-  real: "*is not present*"
-  ours: "*: *"
-  reason: The message of such a backend says the same.
-- kinds: [horizontalpodautoscalers]
-  signatures: ["field differs: .spec.metrics[].resource.target.averageUtilization"]
-  sent: "Apply /apis/autoscaling/v1/*"
-  reason: "Not mended yet: a CPU target that a manager applied in v1 and leaves out in v2 returns to its default; Kubernetes keeps it."
 - kinds: [prioritylevelconfigurations]
   signatures: ["field differs: .metadata.resourceVersion"]
   sent: '*"conditions":[{*'
   reason: Where Kubernetes forgets all managers for a condition without a type, that is a new revision.
+- signatures: ["field lacking: .metadata.deletion*", "ownership lacking: Update/ .metadata*"]
+  sent: 'Replace *"deletion*'
+  reason: No new object is being deleted; Kubernetes lets an update that creates say so.
+- kinds: [resourceclaimtemplates]
+  signatures: ["*: FieldValueForbidden spec.metadata.ownerReferences", "*: FieldValueForbidden spec.metadata.managedFields", "*: FieldValueForbidden spec.metadata.finalizers"]
+  real: "*cannot be set*"
+  sent: '*":[]*'
+  reason: An empty list is the same as none; Kubernetes refuses one in the metadata of a template.

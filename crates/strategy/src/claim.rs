@@ -4,7 +4,7 @@ use machinery::quantity::Quantity;
 use serde_json::{Value, json};
 
 use crate::formats::{dns_label, dns_subdomain, qualified_name};
-use crate::paths::{drop_at, edit};
+use crate::paths::{differ, drop_at, edit};
 use crate::{Field, Strategy, default_field, field_mut, set_field};
 
 /// What named the class before `storageClassName` did.
@@ -168,9 +168,12 @@ fn validate_change(claim: Field) {
         for (place, field, _) in free.iter().filter(|(.., is_free)| *is_free) {
             drop_at(&mut spec, place, &[field]);
         }
+        edit(&mut spec, "resources", |resources| {
+            default_field(resources, "requests", json!({}))
+        });
         spec
     };
-    if fixed(spec.value) != fixed(spec.old()) {
+    if differ(&fixed(spec.value), &fixed(spec.old())) {
         spec.forbidden(
             "spec is immutable after creation except resources.requests and \
              volumeAttributesClassName for bound claims",

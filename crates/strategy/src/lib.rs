@@ -109,6 +109,8 @@ pub struct Strategy {
     pub name: formats::Format,
     /// Fills in what is left out, on every write.
     pub default: Option<fn(&mut Value)>,
+    /// Lists that get no default if they are sent empty: a JSON pointer to the parent, and the name.
+    pub empty_lists: &'static [(&'static str, &'static str)],
     /// Prepares a new object, which has its name, UID and time of creation: removes what a client may not set, adds
     /// what is decided now.
     pub create: Option<fn(&mut Value)>,
@@ -157,6 +159,7 @@ impl Strategy {
     pub const PLAIN: Self = Self {
         name: formats::dns_subdomain,
         default: None,
+        empty_lists: &[],
         create: None,
         update: None,
         update_status: None,

@@ -1,5 +1,6 @@
 //! Editing objects by tables of dotted paths, in which `*` stands for every item of a list or entry of a map.
 
+use machinery::quantity::Quantity;
 use serde_json::{Map, Value};
 
 /// A default in a table.
@@ -69,6 +70,42 @@ pub(crate) fn remove(value: &mut Value, paths: &[&str]) {
     }
 }
 
+/// Whether two values differ in more than the units of the quantities that pods and claims have.
+pub(crate) fn differ(one: &Value, other: &Value) -> bool {
+    !same(one, other, ("", ""))
+}
+
+/// `place` is the last two names on the way to the values.
+fn same(one: &Value, other: &Value, place: (&str, &str)) -> bool {
+    match (one, other, place) {
+        (Value::Object(one), Value::Object(other), (_, parent)) => {
+            one.len() == other.len()
+                && one.iter().all(|(name, one)| {
+                    other
+                        .get(name)
+                        .is_some_and(|other| same(one, other, (parent, name)))
+                })
+        }
+        (Value::Array(one), Value::Array(other), _) => {
+            one.len() == other.len()
+                && one
+                    .iter()
+                    .zip(other)
+                    .all(|(one, other)| same(one, other, ("", "")))
+        }
+        (
+            Value::String(one),
+            Value::String(other),
+            ("limits" | "requests" | "overhead", _)
+            | ("emptyDir", "sizeLimit")
+            | ("resourceFieldRef", "divisor"),
+        ) if one != other => {
+            matches!((Quantity::parse(one), Quantity::parse(other)), (Ok(one), Ok(other)) if one == other)
+        }
+        (one, other, _) => one == other,
+    }
+}
+
 /// Whether two values differ in anything but some fields.
 pub(crate) fn differ_beyond(one: &Value, other: &Value, paths: &[&str]) -> bool {
     let rest = |value: &Value| {
@@ -76,7 +113,7 @@ pub(crate) fn differ_beyond(one: &Value, other: &Value, paths: &[&str]) -> bool 
         remove(&mut value, paths);
         value
     };
-    one != other && rest(one) != rest(other)
+    one != other && differ(&rest(one), &rest(other))
 }
 
 /// Sets what the objects at a path leave out, from an object of defaults.
@@ -93,4 +130,23 @@ pub(crate) fn drop_at(value: &mut Value, path: &str, names: &[&str]) {
             crate::set_field(place, name, Value::Null);
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_quantity_is_the_same_in_other_units() {
+        for (map, other, differs) in [
+            ("limits", "1073741824", false),
+            ("limits", "1G", true),
+            ("labels", "1073741824", true),
+        ] {
+            let [one, other] = ["1Gi", other].map(|amount| json!([{map: {"memory": amount}}]));
+            assert_eq!(differ(&one, &other), differs, "{other}");
+        }
+    }
 }

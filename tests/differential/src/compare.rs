@@ -1,4 +1,4 @@
-//! How two scrubbed answers differ, and which differences are deliberate (`deliberate.yaml`).
+//! How two scrubbed answers differ, and which differences are known (`deliberate.yaml`, `unmended.yaml`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,10 +28,10 @@ pub(crate) struct Difference {
     pub(crate) ours: String,
 }
 
-/// Differences that stay.
+/// Differences that do not fail a run.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Deliberate {
+pub(crate) struct Known {
     /// Of which kinds; none for all.
     #[serde(default)]
     pub(crate) kinds: Vec<String>,
@@ -44,9 +44,12 @@ pub(crate) struct Deliberate {
     /// What a request so far must look like, if that matters. Such a difference in an object ends its sequence.
     pub(crate) sent: Option<String>,
     pub(crate) reason: String,
+    /// Whether it is from `unmended.yaml`: known, but not wanted.
+    #[serde(skip)]
+    pub(crate) is_fault: bool,
 }
 
-impl Deliberate {
+impl Known {
     fn covers(&self, kind: &Kind, steps: &[Step], difference: &Difference) -> bool {
         (self.kinds.is_empty() || self.kinds.iter().any(|word| kind.is(word)))
             && self
@@ -72,23 +75,26 @@ impl Deliberate {
 #[derive(Debug)]
 pub struct Judge {
     depth: Depth,
-    pub(crate) deliberate: Vec<Deliberate>,
+    pub(crate) known: Vec<Known>,
 }
 
 impl Judge {
-    /// Reads the deliberate differences.
+    /// Reads the known differences.
     ///
     /// # Errors
-    /// If their file is ill-formed.
+    /// If one of their files is ill-formed.
     pub fn new(depth: Depth) -> Result<Self> {
-        let list = documents(&home("deliberate.yaml"))?.pop().unwrap_or_default();
-        Ok(Self {
-            depth,
-            deliberate: serde_json::from_value(list)?,
-        })
+        let mut known = Vec::new();
+        for (file, is_fault) in [("deliberate.yaml", false), ("unmended.yaml", true)] {
+            for list in documents(&home(file))? {
+                let entries: Vec<Known> = serde_json::from_value(list)?;
+                known.extend(entries.into_iter().map(|entry| Known { is_fault, ..entry }));
+            }
+        }
+        Ok(Self { depth, known })
     }
 
-    /// The differences that are faults, and the places in the list of those that are deliberate.
+    /// The differences that are faults, and the places in the list of those that are known.
     pub(crate) fn compare(
         &self,
         kind: &Kind,
@@ -99,7 +105,7 @@ impl Judge {
         let (mut faults, mut excused) = (differences(real, ours, self.depth), BTreeSet::new());
         faults.retain(|difference| {
             let entry = self
-                .deliberate
+                .known
                 .iter()
                 .position(|entry| entry.covers(kind, steps, difference));
             excused.extend(entry);

@@ -20,6 +20,7 @@ pub(crate) struct Tally {
     pub(crate) writes: usize,
     pub(crate) accepted: usize,
     pub(crate) deliberate: usize,
+    pub(crate) unmended: usize,
     pub(crate) different: usize,
 }
 
@@ -63,10 +64,12 @@ pub struct Report<'a> {
     seeds: Range<u64>,
     tallies: BTreeMap<&'a str, Tally>,
     pub(crate) findings: BTreeMap<String, Finding<'a>>,
-    /// How often each deliberate difference showed.
-    pub(crate) deliberate: Vec<usize>,
+    /// How often each known difference showed.
+    pub(crate) known: Vec<usize>,
     /// Differences that the same requests did not show a second time.
     pub(crate) fleeting: BTreeSet<String>,
+    /// Sequences that a server did not answer to their end.
+    pub(crate) broken: BTreeSet<String>,
 }
 
 impl<'a> Report<'a> {
@@ -76,7 +79,8 @@ impl<'a> Report<'a> {
             seeds,
             tallies: BTreeMap::new(),
             findings: BTreeMap::new(),
-            deliberate: vec![0; suite.judge.deliberate.len()],
+            known: vec![0; suite.judge.known.len()],
+            broken: BTreeSet::new(),
             fleeting: BTreeSet::new(),
         }
     }
@@ -98,16 +102,16 @@ impl<'a> Report<'a> {
             .insert(finding.difference.signature.clone(), finding);
     }
 
-    /// Whether every kind was compared, and differs in nothing but what is deliberate.
+    /// Whether every kind was compared, and differs in nothing but what is known.
     pub fn is_clean(&self) -> bool {
-        self.findings.is_empty() && self.suite.without_samples.is_empty()
+        self.findings.is_empty() && self.broken.is_empty() && self.suite.without_samples.is_empty()
     }
 
-    fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let sum = |count: fn(&Tally) -> usize| self.tallies.values().map(count).sum::<usize>();
         format!(
             "{} sequences (seeds {:?}) over {} kinds: {} requests, {}% of the writes accepted. {} answers differ, in {} \
-             ways; {} differ deliberately; {} differed once and not again.",
+             ways; {} more by known faults that are not mended; {} differ deliberately; {} differed once and not again.",
             sum(|tally| tally.sequences),
             self.seeds,
             self.tallies.len(),
@@ -115,6 +119,7 @@ impl<'a> Report<'a> {
             100 * sum(|tally| tally.accepted) / sum(|tally| tally.writes).max(1),
             sum(|tally| tally.different),
             self.findings.len(),
+            sum(|tally| tally.unmended),
             sum(|tally| tally.deliberate),
             self.fleeting.len(),
         )
@@ -125,9 +130,12 @@ impl<'a> Report<'a> {
         let mut lines = vec![
             "# The embedded API server beside kube-apiserver\n".to_owned(),
             "Written by `differential run --report`: do not edit. What is sent and compared: \
-             [tests/differential](../tests/differential/README.md).\n".to_owned(),
+             [tests/differential](../tests/differential/README.md).\n"
+                .to_owned(),
             self.summary(),
-            "\n| kind | sequences | requests | writes accepted | deliberate | different |\n|---|--:|--:|--:|--:|--:|".to_owned(),
+            "\n| kind | sequences | requests | writes accepted | deliberate | not mended | different |\n\
+             |---|--:|--:|--:|--:|--:|--:|"
+                .to_owned(),
         ];
         for (id, tally) in &self.tallies {
             let Tally {
@@ -136,11 +144,12 @@ impl<'a> Report<'a> {
                 writes,
                 accepted,
                 deliberate,
+                unmended,
                 different,
             } = *tally;
             let share = 100 * accepted / writes.max(1);
             lines.push(format!(
-                "| {id} | {sequences} | {requests} | {share}% | {deliberate} | {different} |"
+                "| {id} | {sequences} | {requests} | {share}% | {deliberate} | {unmended} | {different} |"
             ));
         }
         let mut section = |title: &str, items: Vec<String>| {
@@ -154,21 +163,21 @@ impl<'a> Report<'a> {
             )
         });
         section("Differences", findings.collect());
-        let deliberate = self
-            .suite
-            .judge
-            .deliberate
-            .iter()
-            .zip(&self.deliberate)
-            .map(|(entry, count)| {
-                let kinds = if entry.kinds.is_empty() {
-                    "any kind".to_owned()
-                } else {
-                    entry.kinds.join(", ")
-                };
-                format!("{count} × {kinds}: {}", entry.reason.trim())
-            });
-        section("Deliberate differences", deliberate.collect());
+        section("Broken off", self.broken.iter().cloned().collect());
+        for (title, is_fault) in [("Not mended", true), ("Deliberate differences", false)] {
+            let entries = self.suite.judge.known.iter().zip(&self.known);
+            let items = entries
+                .filter(|(entry, _)| entry.is_fault == is_fault)
+                .map(|(entry, count)| {
+                    let kinds = if entry.kinds.is_empty() {
+                        "any kind".to_owned()
+                    } else {
+                        entry.kinds.join(", ")
+                    };
+                    format!("{count} × {kinds}: {}", entry.reason.trim())
+                });
+            section(title, items.collect());
+        }
         section(
             "Differed once, and not when the same requests were sent again",
             self.fleeting.iter().cloned().collect(),
@@ -255,6 +264,9 @@ impl fmt::Display for Report<'_> {
         findings
             .iter()
             .try_for_each(|finding| writeln!(f, "{finding}\n"))?;
+        self.broken
+            .iter()
+            .try_for_each(|line| writeln!(f, "broken off: {line}"))?;
         self.fleeting
             .iter()
             .try_for_each(|line| writeln!(f, "only once: {line}"))?;

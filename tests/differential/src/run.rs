@@ -3,11 +3,16 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::io::{Write as _, stderr};
 use std::ops::Range;
+use std::panic::AssertUnwindSafe;
 use std::path::Path;
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use futures::future::join_all;
+use anyhow::{Result, anyhow, ensure};
+use futures::FutureExt as _;
+use futures::future::{join, join_all};
+use tokio::time::Instant;
 
 use crate::compare::Difference;
 use crate::generate::{Generator, LENGTH};
@@ -17,7 +22,11 @@ use crate::session::{Site, Step, Verb};
 use crate::{Judge, Kind};
 
 /// So many sequences run at once: the real server spends most of a request waiting for etcd.
-const LANES: usize = 8;
+const LANES: usize = 12;
+/// Progress is told after so many sequences.
+const PROGRESS: u64 = 250;
+/// After so long, the remaining examples stay as they are.
+const SHRINKING: Duration = Duration::from_secs(20);
 
 /// Both servers, ready for sequences of some kinds.
 #[derive(Debug)]
@@ -51,10 +60,13 @@ pub(crate) async fn in_lanes<T>(
         }
         Ok(())
     };
-    join_all((0..LANES).map(&lane))
-        .await
-        .into_iter()
-        .collect()
+    join_all((0..LANES).map(&lane)).await.into_iter().collect()
+}
+
+/// Takes a panic, which may be our server's, for an error.
+async fn contained(work: impl Future<Output = Result<()>>) -> Result<()> {
+    let outcome = AssertUnwindSafe(work).catch_unwind().await;
+    outcome.unwrap_or_else(|_| Err(anyhow!("panicked")))
 }
 
 impl Suite {
@@ -87,20 +99,39 @@ impl Suite {
         self.real.close().await
     }
 
-    /// One sequence for each seed, of the kinds in turn.
+    /// One sequence for each seed, of the kinds in turn. Those that break off are in the report.
     ///
     /// # Errors
-    /// If a server does not answer.
+    /// If progress cannot be told.
     pub async fn run(&self, seeds: Range<u64>) -> Result<Report<'_>> {
-        let report = RefCell::new(Report::new(self, seeds.clone()));
+        let (report, start) = (RefCell::new(Report::new(self, seeds.clone())), Instant::now());
         let jobs = seeds.zip(self.kinds.iter().cycle());
         in_lanes(jobs, async |lane, (seed, kind)| {
-            self.examine(lane, kind, seed, &report).await
+            if let Err(error) = contained(Box::pin(self.examine(lane, kind, seed, &report))).await {
+                let line = format!("{} {seed}: {error:#}", kind.id);
+                report.borrow_mut().broken.insert(line);
+            }
+            if (seed + 1).is_multiple_of(PROGRESS) {
+                writeln!(
+                    stderr(),
+                    "{} s: {}",
+                    start.elapsed().as_secs(),
+                    report.borrow().summary()
+                )?;
+            }
+            Ok(())
         })
         .await?;
-        let mut report = report.into_inner();
-        in_lanes(report.findings.values_mut(), async |lane, finding| {
-            finding.drop_steps(self, lane).await
+        let (mut report, start) = (report.into_inner(), Instant::now());
+        let findings = report
+            .findings
+            .values_mut()
+            .take_while(|_| start.elapsed() < SHRINKING);
+        in_lanes(findings, async |lane, finding| {
+            if let Err(error) = contained(Box::pin(finding.drop_steps(self, lane))).await {
+                writeln!(stderr(), "an example stays long: {error:#}")?;
+            }
+            Ok(())
         })
         .await?;
         Ok(report)
@@ -138,14 +169,16 @@ impl Suite {
         let (mut steps, mut exchanges, mut parted) = (Vec::new(), Vec::new(), false);
         while exchanges.len() < LENGTH && !parted {
             let step = generator.step();
-            let (real, ours) = (there.step(kind, &step).await?, here.step(kind, &step).await?);
+            let (real, ours) = join(there.step(kind, &step), here.step(kind, &step)).await;
+            let (real, ours) = (real?, ours?);
             generator.observe(&step, &real);
             steps.push(step.clone());
             let (faults, excused) = self.judge.compare(kind, &steps, &real, &ours);
             let lasts = !faults.is_empty()
+                || step.changes() && !excused.is_empty()
                 || excused
                     .iter()
-                    .any(|entry| self.judge.deliberate[*entry].sent.is_some());
+                    .any(|entry| self.judge.known[*entry].sent.is_some());
             parted = real.is_success() != ours.is_success() || real.is_success() && lasts;
             exchanges.push(Exchange {
                 step,
@@ -193,11 +226,11 @@ impl Suite {
             tally.requests += 1;
             tally.writes += usize::from(is_write);
             tally.accepted += usize::from(is_write && real.is_success());
-            tally.deliberate += usize::from(!excused.is_empty());
+            let is_unmended = excused.iter().any(|entry| self.judge.known[*entry].is_fault);
+            tally.unmended += usize::from(is_unmended);
+            tally.deliberate += usize::from(!is_unmended && !excused.is_empty());
             tally.different += usize::from(!faults.is_empty());
-            excused
-                .into_iter()
-                .for_each(|entry| report.deliberate[entry] += 1);
+            excused.into_iter().for_each(|entry| report.known[entry] += 1);
             report.fleeting.extend(
                 fleeting
                     .first()
@@ -217,10 +250,13 @@ impl Suite {
         kind: &Kind,
         steps: &[Step],
     ) -> Result<(Answer, Vec<Difference>)> {
-        let real = self.real.play(lane, kind, steps).await?;
-        let (faults, _) = self
-            .judge
-            .compare(kind, steps, &real, &self.ours.play(lane, kind, steps).await?);
+        let (real, ours) = join(
+            self.real.play(lane, kind, steps),
+            self.ours.play(lane, kind, steps),
+        )
+        .await;
+        let real = real?;
+        let (faults, _) = self.judge.compare(kind, steps, &real, &ours?);
         Ok((real, faults))
     }
 }

@@ -28,7 +28,7 @@ use crate::{documents, text};
 
 /// As `tests/realkube/control-plane.sh` has it.
 const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
-const TIMEOUT: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(40);
 const ANSWER_LIMIT: usize = 16 << 20;
 
 /// What a server said.
@@ -121,7 +121,12 @@ impl Server {
     }
 
     /// One request, as the same user for both servers.
-    pub(crate) async fn ask(
+    pub(crate) async fn ask(&self, how: (&str, &str), path: &str, body: &Value) -> Result<Answer> {
+        let answer = tokio::time::timeout(TIMEOUT, self.exchange(how, path, body)).await;
+        answer.with_context(|| format!("no answer to {} {path}", how.0))?
+    }
+
+    async fn exchange(
         &self,
         (method, content_type): (&str, &str),
         path: &str,
@@ -145,8 +150,7 @@ impl Server {
             }
             Self::Real(url, client) => {
                 let call = client.request(request.uri(format!("{url}{path}")).body(body)?);
-                let response = tokio::time::timeout(TIMEOUT, call).await?;
-                match response {
+                match call.await {
                     Ok(response) => response.map(Body::new),
                     Err(error) if error.is_connect() => return Err(error).context(url.clone()),
                     // A handler of kube-apiserver that panics drops the connection.

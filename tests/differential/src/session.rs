@@ -18,7 +18,8 @@ use crate::{Kind, items, text};
 
 /// A server's own controllers are taken to be done with an object that stays as it is for so long.
 const QUIET: Duration = Duration::from_millis(150);
-const POLLS: usize = 200;
+/// So often an object is looked at; a definition whose names are taken stays pending for good.
+const POLLS: usize = 40;
 
 /// What a request does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

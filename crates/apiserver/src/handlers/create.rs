@@ -182,12 +182,16 @@ pub(super) fn prepare(served: &Served, now: String, uid: String, object: &mut Va
 
 /// Refuses a new object that breaks its kind's rules.
 pub(super) fn validate(served: &Served, object: &Value) -> Result<(), ApiError> {
-    let mut problems = Problems::default();
+    let (mut problems, mut rule) = (Problems::default(), served.strategy.validate);
+    if let Some(rule) = rule.take_if(|_| metadata::is_checked_last(served)) {
+        problems.check(object, None, rule);
+        update::verdict(served, object, std::mem::take(&mut problems))?;
+    }
     problems.check(object, None, |object| {
         metadata::validate(served, Part::Main, object.at("metadata"))
     });
     super::custom::validate(served, Part::Main, object, None, &mut problems);
-    if let Some(rule) = served.strategy.validate {
+    if let Some(rule) = rule {
         problems.check(object, None, rule);
     }
     update::verdict(served, object, problems)

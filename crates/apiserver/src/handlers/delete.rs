@@ -1,5 +1,6 @@
 //! Deleting objects, at once or once nothing holds them any longer.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use source::{Change, Error, Expect, Object, Write};
 use strategy::{Dependents, Strategy};
 
 use super::list::{self, Read};
-use super::{Call, admit, metadata, present};
+use super::{Call, admit, metadata, present, update};
 use crate::body::Body;
 use crate::decode::{self, BodyFormat};
 use crate::options::{DeleteOptions, ListOptions, Propagation};
@@ -132,7 +133,11 @@ pub(super) async fn remove(
         }
         let marks = marked.is_some();
         let change = match marked {
-            Some(marked) => Change::Put(object::draft(served, &super::update::to_storage(served, &marked))),
+            Some(marked) => {
+                let whole = update::completed(served, &marked, &stored, &["spec", "status"])
+                    .map_or_else(|| update::to_storage(served, &marked), Cow::Owned);
+                Change::Put(object::draft(served, &whole))
+            }
             None => Change::Delete,
         };
         let write = Write {

@@ -17,9 +17,15 @@ pub(super) fn track(call: &Call<'_>, part: Part, old: Option<&Value>, new: &mut 
         Some(old) => old,
         None => &empty(&call.served.api_version, &call.served.kind),
     };
-    *new = as_writer(call, part, live, |writer| {
-        managed::update(live, new.take(), &writer)
-    });
+    let tracked = |new| as_writer(call, part, live, |writer| managed::update(live, new, &writer));
+    if update::is_lossy(&call.served) {
+        // The writer manages what it would read back.
+        let stored = update::to_storage(&call.served, new).into_owned();
+        let read = tracked(update::from_storage(&call.served, stored));
+        update::copy(&mut new["metadata"], &read["metadata"], "managedFields");
+    } else {
+        *new = tracked(new.take());
+    }
 }
 
 /// The object with a configuration applied.

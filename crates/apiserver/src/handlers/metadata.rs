@@ -158,6 +158,11 @@ pub(super) fn validate(served: &Served, part: Part, metadata: Field<'_>) {
     }
 }
 
+/// Whether a kind has no rules of its own about metadata: faults in that of a new object are told once the rest is valid.
+pub(super) fn is_checked_last(served: &Served) -> bool {
+    matches!((&*served.group, &*served.plural), ("", "events") | ("policy", _))
+}
+
 /// What Kubernetes asks of some writes of some kinds only.
 struct Checks {
     /// `generateName` begins a name of the kind.
@@ -177,10 +182,7 @@ impl Checks {
             Part::EphemeralContainers | Part::Resize => true,
             Part::Finalize | Part::Approval => false,
         };
-        let is_lax = matches!(
-            (group, plural, part),
-            ("", "events", _) | ("policy", ..) | ("batch", "cronjobs", Part::Status)
-        );
+        let is_lax = is_checked_last(served) || (group, plural, part) == ("batch", "cronjobs", Part::Status);
         Self {
             prefix: !is_lax && (checks_updates || !metadata.is_update()),
             domains: !is_lax && !is_among(&FINALIZERS_WITHOUT_DOMAIN),

@@ -137,7 +137,24 @@ fn unfit(group: &str, kind: &str, name: &str, why: &dyn std::fmt::Display) -> Ap
 fn merged(old: &Value, patch: &Value) -> Value {
     let mut new = old.clone();
     merge_patch(&mut new, patch);
+    drop_nulls(&mut new, patch);
     new
+}
+
+/// Beyond RFC 7386, Kubernetes takes a null for a removal in the items of a patch's lists too.
+fn drop_nulls(merged: &mut Value, patch: &Value) {
+    if let Some((items, sent)) = merged.as_array_mut().zip(patch.as_array()) {
+        for (item, sent) in items.iter_mut().zip(sent) {
+            drop_nulls(item, sent);
+        }
+    }
+    for (name, sent) in update::fields(patch) {
+        if sent.is_null() {
+            strategy::set_field(merged, name, Value::Null);
+        } else if let Some(field) = merged.get_mut(name) {
+            drop_nulls(field, sent);
+        }
+    }
 }
 
 /// Checks a patched object as if it had been sent whole.

@@ -94,15 +94,17 @@ pub(super) async fn change(
         call.warnings.extend(metadata::drop_repeated_owners(&mut new));
         let problems = prepare(&served, part, &mut new, &old, call.server.env().now());
         let grant = addresses::allocate(call.server, &served, &mut new, Some(&old)).await?;
-        if let Some((whole, convert)) = completed(&served, part, &new, &stored).zip(served.strategy.convert) {
-            new = whole;
-            convert(&mut new, &served.api_version);
+        let kept = if part == Part::Status { "spec" } else { "status" };
+        let whole = completed(&served, &new, &stored, &[kept]);
+        if let Some(whole) = &whole {
+            new = from_storage(&served, whole.clone());
         }
         call.warnings
             .extend(validate(&served, part, &new, &old, problems)?);
         warn(call, part, &new, Some(&old));
         admit::validate(call, Some(&old), &new).await?;
         if managers::is_unchanged(&new, &old)
+            && whole.as_ref().is_none_or(|whole| has_content_of(whole, &stored))
             && !crate::definitions::is_outdated(&stored)
             && !is_released(&served, &new)
         {
@@ -111,7 +113,7 @@ pub(super) async fn change(
         call.server
             .settle(&served, call.user, Some(&old), &mut new)
             .await?;
-        match store(call, part, &stored, new, grant).await {
+        match store(call, &stored, new, whole, grant).await {
             Err(Error::Conflict { .. }) if retry && attempt < ATTEMPTS => {}
             Err(error) => return Err(error::of_object(&served, &name, error)),
             Ok(outcome) => return Ok(outcome),
@@ -132,9 +134,9 @@ pub(super) enum Tracked {
 /// Stores a new version, or removes the object if nothing holds it any longer.
 async fn store(
     call: &Call<'_>,
-    part: Part,
     stored: &Arc<Object>,
     new: Value,
+    completed: Option<Value>,
     grant: Option<addresses::Grant>,
 ) -> Result<Outcome, Error> {
     let served = &call.served;
@@ -148,8 +150,7 @@ async fn store(
         change: if gone {
             Change::Delete
         } else {
-            let whole = completed(served, part, &new, stored)
-                .map_or_else(|| to_storage(served, &new), std::borrow::Cow::Owned);
+            let whole = completed.map_or_else(|| to_storage(served, &new), Cow::Owned);
             Change::Put(object::draft(served, &whole))
         },
     };
@@ -161,17 +162,25 @@ async fn store(
     })
 }
 
-/// For a write in an older version, which carries parts of spec and status in annotations: the object in the stored
-/// version, with the one of the two that is not written to exactly as it was.
-fn completed(served: &Served, part: Part, new: &Value, stored: &Object) -> Option<Value> {
-    served
-        .strategy
-        .convert
-        .filter(|_| served.has_status && served.api_version != served.storage_version)?;
-    let mut whole = to_storage(served, new).into_owned();
-    let kept = if part == Part::Status { "spec" } else { "status" };
-    copy(&mut whole, &serde_json::from_slice(&stored.json).ok()?, kept);
+/// Whether this is an older version, which carries parts of spec and status in annotations, and not exactly.
+pub(super) fn is_lossy(served: &Served) -> bool {
+    served.strategy.convert.is_some() && served.has_status && served.api_version != served.storage_version
+}
+
+/// For a write in such a version: the object in the stored version, with what is not written to exactly as it was.
+pub(super) fn completed(served: &Served, new: &Value, stored: &Object, kept: &[&str]) -> Option<Value> {
+    let mut whole = is_lossy(served).then(|| to_storage(served, new).into_owned())?;
+    let stored = serde_json::from_slice(&stored.json).ok()?;
+    for field in kept {
+        copy(&mut whole, &stored, field);
+    }
     Some(whole)
+}
+
+/// Whether an object in the stored version has the spec and status that are stored.
+fn has_content_of(whole: &Value, stored: &Object) -> bool {
+    serde_json::from_slice::<Value>(&stored.json)
+        .is_ok_and(|stored| whole["spec"] == stored["spec"] && whole["status"] == stored["status"])
 }
 
 /// Whether an object is being deleted, and neither a finalizer nor a grace period holds it.
@@ -260,8 +269,19 @@ pub(super) fn fill(served: &Served, object: &mut Value) -> Result<Vec<String>, A
             schema.get().fill_defaults(object);
         }
     }
+    let mut empty = served.strategy.empty_lists.to_vec();
+    empty.retain(|(parent, name)| {
+        object
+            .pointer(parent)
+            .is_some_and(|parent| parent[name] == json!([]))
+    });
     canonical::settle(object)
         .map_err(|error| ApiError::bad_request(format!("{}: {error}", unfit(served))))?;
+    for (parent, name) in empty {
+        if let Some(parent) = object.pointer_mut(parent) {
+            strategy::set_field(parent, name, json!([]));
+        }
+    }
     if let Some(default) = served.strategy.default {
         default(object);
     }
@@ -381,7 +401,7 @@ fn fields_but(object: &Value, without: &[&str]) -> Value {
         .collect()
 }
 
-fn copy(to: &mut Value, from: &Value, field: &str) {
+pub(super) fn copy(to: &mut Value, from: &Value, field: &str) {
     let value = from.get(field).cloned();
     set_or_remove(to, field, value);
 }
@@ -473,6 +493,14 @@ pub(super) fn unfit(served: &Served) -> String {
         served.version,
         kind = served.kind
     )
+}
+
+/// An object of the stored version in the one that is asked for.
+pub(super) fn from_storage(served: &Served, mut object: Value) -> Value {
+    if let Some(convert) = served.strategy.convert {
+        convert(&mut object, &served.api_version);
+    }
+    object
 }
 
 /// An object in the version in which it is stored.

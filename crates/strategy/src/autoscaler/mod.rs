@@ -12,6 +12,10 @@ use crate::{Field, Rule, Strategy, field_mut, set_field};
 /// The rules of HorizontalPodAutoscalers.
 pub(crate) static AUTOSCALER: Strategy = Strategy {
     default: Some(|autoscaler| v1::as_v2(autoscaler, default)),
+    empty_lists: &[
+        ("/spec/behavior/scaleUp", "policies"),
+        ("/spec/behavior/scaleDown", "policies"),
+    ],
     create: Some(|autoscaler| {
         v1::as_v2(autoscaler, |autoscaler| {
             drop_gated(autoscaler);
@@ -43,7 +47,7 @@ fn default(autoscaler: &mut Value) {
     for (place, defaults) in [
         (
             "spec",
-            json!({"minReplicas": 1, "metrics": [v1::cpu_target(&json!(80))]}),
+            json!({"minReplicas": 1, "metrics": [v1::cpu_target(&json!(v1::DEFAULT_PERCENT))]}),
         ),
         ("spec.behavior", json!({"scaleUp": {}, "scaleDown": {}})),
         ("spec.behavior.*", json!({"selectPolicy": "Max"})),

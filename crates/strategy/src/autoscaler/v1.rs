@@ -12,6 +12,9 @@ const V1: &str = "autoscaling/v1";
 pub(super) const V2: &str = "autoscaling/v2";
 const TARGET: &str = "targetCPUUtilizationPercentage";
 const CURRENT: &str = "currentCPUUtilizationPercentage";
+const READINGS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
+/// The utilization of CPUs that an autoscaler without metrics aims at.
+pub(super) const DEFAULT_PERCENT: i64 = 80;
 
 #[derive(Clone, Copy)]
 enum Shape {
@@ -159,11 +162,7 @@ const CARRIED: [(&str, &str, Shape); 4] = [
         "spec.behavior",
         BEHAVIOR,
     ),
-    (
-        "autoscaling.alpha.kubernetes.io/current-metrics",
-        "status.currentMetrics",
-        List(&READING),
-    ),
+    (READINGS, "status.currentMetrics", List(&READING)),
     (
         "autoscaling.alpha.kubernetes.io/conditions",
         "status.conditions",
@@ -262,10 +261,15 @@ fn cpu_percent(metric: &Value, side: &str) -> Option<i64> {
 /// Changes an autoscaler of either version by a function that knows v2.
 pub(super) fn as_v2(autoscaler: &mut Value, change: fn(&mut Value)) {
     let version = if autoscaler["apiVersion"] == V1 { V1 } else { V2 };
+    let has_readings = autoscaler["metadata"]["annotations"][READINGS].is_string();
     convert(autoscaler, V2);
     drop_annotations(autoscaler);
     change(autoscaler);
     convert(autoscaler, version);
+    // It would add an average value of 0 that nobody has sent.
+    if !has_readings {
+        drop_at(autoscaler, "metadata.annotations", &[READINGS]);
+    }
 }
 
 /// Turns an autoscaler into a version.
@@ -340,12 +344,10 @@ fn to_v2(autoscaler: &mut Value) {
             }
         });
     }
-    if let Some(percent) = take(autoscaler, "spec", TARGET)
-        && let Some(metrics) = autoscaler
-            .get_mut("spec")
-            .and_then(|spec| list_mut(spec, "metrics"))
-    {
-        metrics.push(cpu_target(&percent));
+    let percent = take(autoscaler, "spec", TARGET);
+    if let Some(metrics) = field_mut(autoscaler, "spec").and_then(|spec| list_mut(spec, "metrics")) {
+        let percent = percent.or_else(|| metrics.is_empty().then(|| DEFAULT_PERCENT.into()));
+        metrics.extend(percent.as_ref().map(cpu_target));
     }
 }
 
@@ -402,7 +404,12 @@ mod tests {
         ] {
             let mut autoscaler = json!({"apiVersion": V1, "metadata": {"annotations": {CARRIED[0].0: text}}});
             convert(&mut autoscaler, V2);
-            assert_eq!(autoscaler, json!({"apiVersion": V2, "metadata": {}}), "{text}");
+            let spec = json!({"metrics": [cpu_target(&json!(DEFAULT_PERCENT))]});
+            assert_eq!(
+                autoscaler,
+                json!({"apiVersion": V2, "metadata": {}, "spec": spec}),
+                "{text}"
+            );
         }
     }
 }

@@ -237,6 +237,9 @@ impl Field<'_> {
 
     /// An update leaves it as it is.
     pub fn immutable(self) -> Self {
-        self.must(!self.is_update() || !self.changed(), "field is immutable")
+        self.must(
+            !self.is_update() || !crate::paths::differ(self.value, self.old()),
+            "field is immutable",
+        )
     }
 }

@@ -80,7 +80,10 @@ fn run(bench: &Bench, names: &[&str], side_by_side: usize) -> BTreeMap<String, E
     }
     let cluster = Cluster::start(bench, 3);
     // kubeadm makes this, and the tests of bootstrap tokens count on it.
-    cluster.up.kubectl().run("-n kube-public create configmap cluster-info --from-literal=kubeconfig={}");
+    cluster
+        .up
+        .kubectl()
+        .run("-n kube-public create configmap cluster-info --from-literal=kubeconfig={}");
     let literal: Vec<String> = names.iter().map(|name| format!(r"\Q{name}\E")).collect();
     let flags = [
         format!("--focus=^Kubernetes e2e suite ({})$", literal.join("|")),
