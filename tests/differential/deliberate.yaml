@@ -70,8 +70,11 @@
 - signatures: ["field lacking: .metadata.deletion*"]
   sent: 'Apply *"deletion*'
   reason: No new object is being deleted; Kubernetes drops the fields that say so from a create, but not from an apply.
-- signatures: ["code 500 here 400: map *does not contain declared merge key*", "code 500 here 400: list element types are not identical"]
-  reason: A strategic merge patch that lacks a merge key, or mixes types in a list, is the client's fault, 400; Kubernetes answers 500.
+- signatures: ["code 500 here 400: map *"]
+  real: "*does not contain declared merge key*"
+  reason: A strategic merge patch that lacks a merge key is the client's fault, 400; Kubernetes answers 500.
+- signatures: ["code 500 here 400: list element types are not identical"]
+  reason: So is one that mixes types in a list.
 - signatures: ["code 500 here *: unable to find api field in struct*"]
   reason: A strategic merge patch merges maps inside embedded JSON; Kubernetes answers 500.
 - kinds: [serviceaccounts, flowcontrol.apiserver.k8s.io, custom]
@@ -134,3 +137,28 @@
   real: "*cannot be set*"
   sent: '*":[]*'
   reason: An empty list is the same as none; Kubernetes refuses one in the metadata of a template.
+- kinds: [statefulsets]
+  signatures: ["cause *: * spec.template.spec.volumes[].name"]
+  real: "*spec.template.spec.volumes[*].name*"
+  ours: "*spec.template.spec.volumes[*].name*"
+  sent: '*"volumeClaimTemplates"*'
+  reason: The volumes of claim templates are numbered in the order of their names; Kubernetes numbers them at random.
+- kinds: [customresourcedefinitions]
+  signatures: ["code * here 404*", "code * here 201*"]
+  sent: "Delete */customresourcedefinitions?*rphan*"
+  reason: Definitions go with their objects, also when deleted as a collection; then Kubernetes leaves the objects, and waits to orphan.
+- kinds: [customresourcedefinitions]
+  signatures: ["code * here 404*", "code * here 201*"]
+  sent: "Delete */customresourcedefinitions?*Foreground*"
+  reason: The same for a collection that is deleted in the foreground.
+- signatures: ["field differs: .spec.*"]
+  real: "[]"
+  ours: "null"
+  sent: "Delete *"
+  reason: An empty list is shown as it would be stored; Kubernetes echoes it to the update that removes the last finalizer.
+- kinds: [services]
+  signatures: ["field differs: .spec.clusterIP*", "field differs: .spec.*odePort"]
+  real: '"$*'
+  ours: '"$*'
+  sent: "Create *dryRun=All*"
+  reason: A dry run shows an address and ports that are free; Kubernetes shows the same placeholders each time.

@@ -25,3 +25,7 @@
   real: "*is not present*"
   ours: "*: *"
   reason: The message of such a backend says the same.
+- kinds: [pods]
+  signatures: ["ownership *downwardAPI.items", "manager lacking: Update/*", "field differs: .metadata.resourceVersion"]
+  sent: '*Patch *"downwardAPI":{"items":[{"path":"memory","resourceFieldRef":{"containerName":"web","resource"*'
+  reason: A patch that repeats `downwardAPI.items` without a `divisor` changes nothing; Kubernetes hands the list to its writer.

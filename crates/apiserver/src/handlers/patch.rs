@@ -164,7 +164,13 @@ fn finish(call: &mut Call<'_>, kind: Kind, new: &mut Value) -> Result<(), ApiErr
     if call.served.custom.is_none() && meta::api_version(new).is_empty() {
         return Err(identity::undeterminable(&name));
     }
-    metadata::admit(&call.served, call.namespace(), new, Some(&name))?;
+    if let Err(error) = metadata::admit(&call.served, call.namespace(), new, Some(&name)) {
+        // A value of the wrong type is told before another name or namespace.
+        if !meta::name(new).is_empty() && kind != Kind::Apply {
+            canonical::settle(new).map_err(|why| unfit("", &call.served.kind, &name, &why))?;
+        }
+        return Err(error);
+    }
     // What apply makes of a custom resource is not read as a body is: a null stays in it, to be refused.
     if let (Kind::Apply, Some(schema), Some(_)) = (kind, &call.served.schema, &call.served.custom) {
         schema.get().prune(new);

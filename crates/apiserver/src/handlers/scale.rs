@@ -117,7 +117,8 @@ async fn write(
         managed::scale::lend(old, &paths.replicas, &mut live);
         let scale = wanted(call, &live, kind, body)?;
         let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
-        if replicas < 0 {
+        // A custom resource refuses it in its own name.
+        if replicas < 0 && call.served.custom.is_none() {
             let mut problems = Problems::default();
             problems.invalid(
                 "spec.replicas",

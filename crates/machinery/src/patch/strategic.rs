@@ -243,7 +243,7 @@ fn merge_list(
     if let Some(order) = order {
         check_order(patch, order, key)?;
     }
-    let before = original.clone();
+    let mut before = original.clone();
     let (merged, named) = if maps == 0 {
         let mut merged: Vec<Value> = Vec::with_capacity(original.len() + patch.len());
         let mut places = Places::of(&[], None);
@@ -262,6 +262,10 @@ fn merge_list(
         };
         merge_maps(original, patch, key, node.and_then(TypeInfo::item))?
     };
+    // Under a directive, Kubernetes counts one new item for each deleted one as if the server had had it last.
+    if order.is_some() && maps > 0 {
+        before = merged.iter().take(before.len()).cloned().collect();
+    }
     Ok(arrange(merged, order.unwrap_or(&named), &before, key))
 }
 

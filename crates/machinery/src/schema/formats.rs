@@ -48,9 +48,8 @@ fn verdict(format: &str, text: &str) -> Option<bool> {
         "isbn13" => isbn13(text),
         "creditcard" => luhn(text),
         "bsonobjectid" => text.len() == 24 && text.bytes().all(|byte| byte.is_ascii_hexdigit()),
-        "k8sshortname" => text.len() <= 63 && crate::names::is_dns1123_label(text).is_ok(),
-        "k8slongname" => text.len() <= 253 && crate::names::is_dns1123_subdomain(text).is_ok(),
-        "password" => true,
+        // Kubernetes 1.34 does not check its two formats of names yet.
+        "password" | "k8sshortname" | "k8slongname" => true,
         _ => return None,
     })
 }

@@ -7,7 +7,7 @@ use super::{
     runs_forever, selects_something, selects_template,
 };
 use crate::paths::Literal::{Int, Object, Text};
-use crate::paths::{Defaults, edit};
+use crate::paths::{Defaults, edit, fill};
 use crate::{Field, Strategy, field_mut, pod, set_field};
 
 /// Counts the templates that a set has had; its controller labels pods with the number.
@@ -18,6 +18,11 @@ const SPEC: &Defaults = &[
     ("updateStrategy.type", Text("RollingUpdate")),
 ];
 const ROLLING: &Defaults = &[("maxSurge", Int(0)), ("maxUnavailable", Int(1))];
+/// Of a `rollingUpdate` beside another type of strategy.
+const UNUSED_ROLLING: &Defaults = &[
+    ("rollingUpdate.maxSurge", Int(0)),
+    ("rollingUpdate.maxUnavailable", Int(0)),
+];
 const COUNTS: [&str; 8] = [
     "currentNumberScheduled",
     "numberMisscheduled",
@@ -52,7 +57,8 @@ fn default(set: &mut Value) {
     default_spec(set, SPEC);
     set_template_generation(set, template_generation(set));
     edit(set, "spec.updateStrategy", |strategy| {
-        default_rolling(strategy, ROLLING)
+        default_rolling(strategy, ROLLING);
+        fill(strategy, UNUSED_ROLLING);
     });
 }
 

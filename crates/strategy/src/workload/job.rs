@@ -99,8 +99,9 @@ fn create(job: &mut Value) {
     }
     // Labels that a named job has from its template get the generated ones too; only their being equal still tells that.
     let labels = &job["metadata"]["labels"];
+    let prefix = job["metadata"]["generateName"].as_str();
     let inherits = labels.is_null()
-        || job["metadata"]["generateName"].is_null()
+        || prefix.is_none_or(|prefix| !machinery::meta::name(job).starts_with(prefix))
             && *labels == job["spec"]["template"]["metadata"]["labels"];
     let own = own_labels(job);
     fill(
