@@ -8,8 +8,7 @@ use crate::handlers::list_token;
 use crate::impersonate;
 use crate::negotiate::{Offer, accepts_gzip, negotiate};
 use crate::options::{
-    DeleteOptions, ForwardOptions, ListOptions, LogOptions, Match, Propagation, WriteOptions, Writes,
-    get_revision,
+    DeleteOptions, ForwardOptions, ListOptions, LogOptions, Match, WriteOptions, Writes, get_revision,
 };
 use crate::query::Query;
 use crate::registry::Registry;
@@ -183,28 +182,6 @@ pub fn fuzz_options(bytes: &[u8]) {
         .chain([DeleteOptions::of_query(&query)])
         .flatten()
     {
-        assert_eq!(DeleteOptions::of_body(&delete_body(&options)), Ok(options));
+        assert_eq!(DeleteOptions::of_body(&options.to_value()), Ok(options));
     }
-}
-
-/// A delete's options as a body.
-fn delete_body(options: &DeleteOptions) -> Value {
-    let DeleteOptions {
-        orphan_dependents: _,
-        uid,
-        revision,
-        propagation,
-        grace_period_seconds,
-        dry_run,
-    } = options;
-    let policy = propagation.map(|propagation| match propagation {
-        Propagation::Background => "Background",
-        Propagation::Foreground => "Foreground",
-        Propagation::Orphan => "Orphan",
-    });
-    json!({
-        "kind": "DeleteOptions", "preconditions": {"uid": uid, "resourceVersion": revision},
-        "gracePeriodSeconds": grace_period_seconds,
-        "propagationPolicy": policy, "dryRun": if *dry_run { json!(["All"]) } else { json!([]) },
-    })
 }

@@ -121,5 +121,7 @@ fn admit(served: &Served, object: &mut Value, name: Option<&str>) -> Result<(), 
 /// What clients see of an object that is stored.
 fn read_back(served: &Served, object: &Value) -> Value {
     let draft = object::draft(served, &update::to_storage(served, object));
-    object::parse(served, &draft.json).expect("what is stored can be read")
+    let mut stored = object::parse(served, &draft.json).expect("what is stored can be read");
+    stored["metadata"]["resourceVersion"] = json!("1");
+    stored
 }

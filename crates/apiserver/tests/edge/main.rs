@@ -434,8 +434,8 @@ async fn who_may_only_change_objects_makes_none_by_changing_them() {
             message.contains("\"system:serviceaccount:default:robot\" cannot create resource"),
             "{message}"
         );
-        plane.admin("POST", &collection, object.clone()).await;
-        let (code, answer) = change(method, &path, object).await;
+        let made = plane.admin("POST", &collection, object.clone()).await;
+        let (code, answer) = change(method, &path, if method == "PUT" { &made } else { object }).await;
         assert_eq!(code, 200, "{method} {path}: {answer}");
         plane
             .admin("DELETE", &format!("{collection}/s"), Value::Null)

@@ -382,7 +382,7 @@ async fn events_are_one_set_of_objects_in_two_groups() {
         .await
         .expect(200);
     assert_eq!(core["items"][0]["message"], "hello");
-    assert_eq!(core["items"][0]["apiVersion"], "v1");
+    assert_eq!(core["apiVersion"], "v1");
     let new = it
         .get("/apis/events.k8s.io/v1/namespaces/default/events/e")
         .await

@@ -233,6 +233,10 @@ async fn a_body_that_lost_its_identity_is_not_written() {
                         assert_eq!(after["metadata"][field], before["metadata"][field], "{case}");
                     }
                 }
+                // Kubernetes' answer to whatever is applied with a wrong type.
+                Some(_) if (verb, flaw, answered.0) == ("apply", "metadata that are a list", 500) => {
+                    assert_eq!(after, before, "{case}");
+                }
                 Some(message) => {
                     assert_eq!(
                         (answered.0, &answered.1["reason"]),

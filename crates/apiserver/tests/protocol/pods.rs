@@ -84,7 +84,9 @@ async fn ephemeral_containers_are_added_and_nothing_else() {
         after["metadata"]["generation"].as_i64()
     );
     let (before, after) = put("ephemeralcontainers", |_| {}).await.unwrap();
-    assert_eq!(before, after);
+    // As in Kubernetes, managers lose the fields that were sent changed, though these are ignored.
+    assert_eq!(before["metadata"]["generation"], after["metadata"]["generation"]);
+    assert_eq!(rest(before, &[]), rest(after, &[]));
     let cases: &[(Change, &str)] = &[
         (
             |pod| pod["spec"]["ephemeralContainers"] = json!([]),
@@ -168,7 +170,8 @@ async fn a_resize_changes_processors_and_memory_and_nothing_else() {
     let cases: &[(Change, &str)] = &[
         (
             |pod| pod["spec"]["containers"][0]["resources"]["limits"]["example.com/gpu"] = json!("2"),
-            only,
+            "422 spec.containers[0].resources.requests: Invalid value: \"1\": must be equal to example.com/gpu limit of 2; \
+             spec: Forbidden: only cpu and memory resources are mutable",
         ),
         (
             |pod| {
@@ -177,13 +180,17 @@ async fn a_resize_changes_processors_and_memory_and_nothing_else() {
             },
             only,
         ),
-        (|pod| pod["spec"]["containers"][0]["name"] = json!("other"), only),
         (
-            |pod| push(pod, "containers", json!({"name": "other", "image": "i"})),
-            only,
+            |pod| pod["spec"]["containers"][0]["name"] = json!("other"),
+            "422 spec.ephemeralContainers[0].targetContainerName: Not found: \"c\"; \
+             spec.containers[0].name: Forbidden: containers may not be renamed or reordered on resize",
         ),
         (
-            |pod| pod["spec"]["containers"][0]["resources"]["limits"]["cpu"] = Value::Null,
+            |pod| push(pod, "containers", json!({"name": "other", "image": "i"})),
+            "422 spec.containers: Forbidden: containers may not be added or removed on resize",
+        ),
+        (
+            |pod| pod["spec"]["containers"][0]["resources"]["limits"] = json!({"example.com/gpu": "1"}),
             "422 spec.containers[0].resources.limits: Forbidden: resource limits cannot be removed",
         ),
         (
