@@ -10,7 +10,7 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 
-use crate::bulk::{LARGE, Room, hold};
+use crate::bulk::{LARGE, Pace, Room, hold};
 
 /// Whatever goes wrong while a body is read.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -92,11 +92,19 @@ impl Body {
         let mut first = Bytes::new();
         let mut rest: Option<BytesMut> = None;
         let mut place = None;
-        while let Some(frame) = stream.frame().await {
+        let mut pace: Option<Pace> = None;
+        loop {
+            let so_far = rest.as_ref().map_or(first.len(), BytesMut::len);
+            let frame = match &pace {
+                Some(pace) => tokio::time::timeout_at(pace.due(so_far), stream.frame()).await,
+                None => Ok(stream.frame().await),
+            };
+            let Some(frame) = frame.map_err(|_| ReadError::Broken("it comes too slowly".into()))? else {
+                break;
+            };
             let Ok(data) = frame.map_err(ReadError::Broken)?.into_data() else {
                 continue;
             };
-            let so_far = rest.as_ref().map_or(first.len(), BytesMut::len);
             let size = so_far + data.len();
             if size > limit {
                 discard(stream).await;
@@ -116,7 +124,9 @@ impl Body {
                 let left = stream.size_hint().exact();
                 let left = left.and_then(|left| usize::try_from(left).ok());
                 if size + left.unwrap_or(0) >= LARGE {
-                    place = room.take(left.map_or(limit, |left| size + left)).await;
+                    let whole = left.map_or(limit, |left| size + left);
+                    place = room.take(whole).await;
+                    pace = Some(Pace::from_now(whole));
                 }
             }
         }
@@ -262,6 +272,16 @@ mod tests {
         let (sender, receiver) = mpsc::unbounded_channel();
         let length = length.map(|length| length as u64);
         (sender, Body::new(Sent(length, receiver)))
+    }
+
+    #[tokio::test]
+    async fn a_body_that_stalls_soon_loses_its_room() {
+        tokio::time::pause();
+        let (room, start) = (Room::of(LARGE), tokio::time::Instant::now());
+        let (sender, body) = sent(Some(LARGE));
+        sender.send(Bytes::from_static(b"{")).unwrap();
+        assert!(body.read_within(LARGE, &room).await.is_err());
+        assert_eq!((start.elapsed().as_secs(), room.left()), (5, LARGE));
     }
 
     #[tokio::test]

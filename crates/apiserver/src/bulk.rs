@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
 /// Bodies of this size are large.
 pub(crate) const LARGE: usize = 128 * 1_024;
@@ -90,6 +91,28 @@ impl Room {
     #[cfg(test)]
     pub(crate) fn left(&self) -> usize {
         self.free.available_permits()
+    }
+}
+
+/// How fast a body that has room must come, while others may wait for that room: fast enough to be whole in a minute.
+pub(crate) struct Pace {
+    since: Instant,
+    whole: usize,
+}
+
+impl Pace {
+    /// Of a body of so many bytes.
+    pub(crate) fn from_now(whole: usize) -> Self {
+        Self {
+            since: Instant::now(),
+            whole,
+        }
+    }
+
+    /// By when more than so many bytes must be there.
+    pub(crate) fn due(&self, bytes: usize) -> Instant {
+        const SLACK: Duration = Duration::from_secs(5);
+        self.since + SLACK + Duration::from_secs((60 * bytes / self.whole) as u64)
     }
 }
 

@@ -25,6 +25,11 @@ impl Cluster {
             command.current_dir(up.data()).args(flags.split_whitespace());
             Process::start(name, &mut command, up.folder.path())
         };
+        std::fs::copy(
+            bench.realkube.join("bin/kwok-stages.yaml"),
+            up.folder.path().join("stages.yaml"),
+        )
+        .expect("kwok is built with its stages");
         let programs = [
             start(
                 "kube-controller-manager",
@@ -36,7 +41,7 @@ impl Cluster {
             start("kube-scheduler", "--kubeconfig=kube-scheduler.kubeconfig --secure-port=0"),
             start(
                 "kwok",
-                "--kubeconfig=kubeconfig --manage-nodes-with-annotation-selector=kwok.x-k8s.io/node=fake
+                "--kubeconfig=kubeconfig --config=../stages.yaml --manage-nodes-with-annotation-selector=kwok.x-k8s.io/node=fake
                  --node-lease-duration-seconds=40 --cidr=10.78.0.0/16 --node-ip=127.0.0.1",
             ),
         ];

@@ -166,6 +166,7 @@ fn d8_a_compromised_child_reaches_nothing_but_its_own() {
         r#"{"metadata":{"labels":{"env":"prod"}}}"#,
         r#"{"metadata":{"labels":{"clusters.clusternet.io/cluster-name":"member-2"}}}"#,
         r#"{"metadata":{"finalizers":[]}}"#,
+        r#"{"metadata":{"ownerReferences":[{"apiVersion":"v1","kind":"ConfigMap","name":"gone","uid":"1"}]}}"#,
         r#"{"spec":{"syncMode":"Push"}}"#,
         r#"{"spec":{"taints":[]}}"#,
     ];

@@ -260,8 +260,7 @@ fn oddities(kubectl: &Kubectl) {
         &["\"targetCPUUtilizationPercentage\":80"],
     );
     contains(
-        &kubectl
-            .with_input("create -f -", "apiVersion: certificates.k8s.io/v1\nkind: CertificateSigningRequest\nmetadata: {name: odd}\nspec: {request: AA==, signerName: example.com/odd, usages: [client auth]}\n"),
+        &kubectl.with_input("create -f -", include_str!("../data/signing-request.yaml")),
         &["created"],
     );
     contains(&kubectl.run("get csr odd"), &["kubernetes-admin"]);

@@ -15,6 +15,7 @@ const SPEC: &str = "the spec of a ManagedCluster is the parent's to change, not 
 const LABELS: &str = "a child changes only those labels of its ManagedCluster that it takes over from its nodes: clusters \
                       are selected by the others";
 const FINALIZERS: &str = "the finalizers of a ManagedCluster are the parent's to change, not the child's";
+const OWNERS: &str = "the owners of a ManagedCluster are the parent's to change: it is deleted with them";
 
 /// The policy for a real parent, and its binding. `prefixes` are those of the labels that children take over.
 pub(super) fn policy(prefixes: &[String]) -> Vec<Value> {
@@ -27,7 +28,8 @@ pub(super) fn policy(prefixes: &[String]) -> Vec<Value> {
     let labels = format!(
         "{now}.all(k, {own} || (k in {was} && {was}[k] == {now}[k])) && {was}.all(k, {own} || k in {now})"
     );
-    let finalizers = "object.metadata.?finalizers.orValue([]) == oldObject.metadata.?finalizers.orValue([])";
+    let same =
+        |list: &str| format!("object.metadata.?{list}.orValue([]) == oldObject.metadata.?{list}.orValue([])");
     vec![
         json!({
             "apiVersion": ADMISSION, "kind": "ValidatingAdmissionPolicy", "metadata": {"name": POLICY},
@@ -44,7 +46,8 @@ pub(super) fn policy(prefixes: &[String]) -> Vec<Value> {
                 "validations": [
                     {"expression": "object.spec == oldObject.spec", "message": SPEC, "reason": "Forbidden"},
                     {"expression": labels, "message": LABELS, "reason": "Forbidden"},
-                    {"expression": finalizers, "message": FINALIZERS, "reason": "Forbidden"},
+                    {"expression": same("finalizers"), "message": FINALIZERS, "reason": "Forbidden"},
+                    {"expression": same("ownerReferences"), "message": OWNERS, "reason": "Forbidden"},
                 ],
             },
         }),
@@ -75,13 +78,10 @@ pub fn refusal(
     if selected(old, prefixes) != selected(new, prefixes) {
         return Some(LABELS);
     }
-    let finalizers = |object: &Value| {
-        object["metadata"]["finalizers"]
-            .as_array()
-            .cloned()
-            .unwrap_or_default()
-    };
-    (finalizers(old) != finalizers(new)).then_some(FINALIZERS)
+    let items = |object: &Value, list: &str| object["metadata"][list].as_array().cloned().unwrap_or_default();
+    [("finalizers", FINALIZERS), ("ownerReferences", OWNERS)]
+        .into_iter()
+        .find_map(|(list, why)| (items(old, list) != items(new, list)).then_some(why))
 }
 
 /// Whether a user is an account of the object's own namespace.
@@ -142,6 +142,10 @@ mod tests {
             (json!({"metadata": {"labels": null}}), Some(LABELS)),
             (json!({"metadata": {"finalizers": []}}), Some(FINALIZERS)),
             (json!({"metadata": {"finalizers": ["f", "g"]}}), Some(FINALIZERS)),
+            (
+                json!({"metadata": {"ownerReferences": [{"uid": "gone"}]}}),
+                Some(OWNERS),
+            ),
             (json!({"spec": {"taints": null}}), Some(SPEC)),
             (json!({"spec": {"syncMode": "Push"}}), Some(SPEC)),
         ] {

@@ -6,6 +6,7 @@
 pub(crate) mod local;
 pub(crate) mod probe;
 mod proxy;
+mod room;
 pub(crate) mod swagger;
 
 use std::collections::BTreeMap;
@@ -14,7 +15,6 @@ use std::sync::{Arc, PoisonError, RwLock};
 use serde_json::Value;
 use smol_str::SmolStr;
 use source::ObjectSource;
-use tokio::sync::Semaphore;
 
 use crate::outbound::{self, Address, Remote};
 use crate::pki::ServingCertificate;
@@ -25,9 +25,6 @@ use probe::{Offer, Unavailable};
 pub(crate) const API_SERVICES: &str = "apiregistration.k8s.io/apiservices";
 /// Their collection.
 pub(crate) const COLLECTION: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
-
-/// How many requests may be open to one backend, watches among them: each takes a connection.
-const OPEN_REQUESTS: usize = 2_048;
 
 /// The place of a version in discovery: the higher, the earlier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +39,7 @@ pub(crate) struct Priority {
 pub(crate) struct Backend {
     /// The way to it, or why it is never called.
     pub(crate) remote: Result<Arc<Remote>, Unavailable>,
-    room: Arc<Semaphore>,
+    room: Arc<room::Room>,
     pub(crate) available: bool,
     /// What it served when it last answered; `None` if it has not since this process started.
     pub(crate) offer: Option<Arc<Offer>>,
@@ -71,7 +68,7 @@ impl Backend {
         };
         Self {
             remote,
-            room: Arc::new(Semaphore::new(OPEN_REQUESTS)),
+            room: Arc::default(),
             available: false,
             offer: None,
         }

@@ -26,7 +26,7 @@ impl Backend {
         let (Ok(remote), true) = (self.remote, self.available) else {
             return Err(ApiError::new(Reason::ServiceUnavailable, "service unavailable"));
         };
-        let seat = self.room.try_acquire_owned().map_err(|_| {
+        let seat = self.room.enter(&user.name).ok_or_else(|| {
             let mut error = ApiError::new(
                 Reason::TooManyRequests,
                 "too many requests are open to this API service",

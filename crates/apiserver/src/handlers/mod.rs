@@ -299,7 +299,9 @@ pub(crate) async fn dispatch(
             error::no_such_path()
         });
     }
-    if !served.namespaced && !info.namespace.is_empty() && served.plural != "namespaces" {
+    // The request was authorized within its namespace, where no cluster-scoped object lies but that Namespace itself.
+    let is_own_namespace = served.storage.as_str() == "namespaces" && info.name == info.namespace;
+    if !served.namespaced && !info.namespace.is_empty() && !is_own_namespace {
         return Err(error::no_such_path());
     }
     if !info.rest.is_empty() && info.subresource != "proxy" {
@@ -366,7 +368,7 @@ pub(crate) async fn dispatch(
         } else {
             read_body(body).await?
         };
-        let size = body.len();
+        let size = body.len().max(size_changed(&call).await);
         let answer = pin!(async {
             if info.subresource.is_empty() {
                 main_resource(&mut call, body).await
@@ -382,6 +384,15 @@ pub(crate) async fn dispatch(
     };
     respond::add_warnings(&mut response, &call.warnings);
     Ok(response)
+}
+
+/// The size of the stored object that a request changes: the smallest patch is as much work as that.
+async fn size_changed(call: &Call<'_>) -> usize {
+    if !matches!(call.info.verb.as_str(), "update" | "patch" | "delete") {
+        return 0;
+    }
+    let stored = call.server.source().get(&call.key()).await;
+    stored.ok().flatten().map_or(0, |stored| stored.json.len())
 }
 
 /// Whether the resource, or its subresource, has the verb.

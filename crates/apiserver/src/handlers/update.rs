@@ -266,7 +266,10 @@ pub(super) fn fill(served: &Served, object: &mut Value) -> Result<Vec<String>, A
         if served.custom.is_some() {
             super::custom::settle_embedded(schema.get(), object)
                 .map_err(|why| ApiError::bad_request(format!("{}: {why}", unfit(served))))?;
-            schema.get().fill_defaults(object);
+            if !schema.get().fill_defaults(object) {
+                let message = "Request entity too large: the defaults of its schema add more than 3 MiB";
+                return Err(ApiError::new(machinery::Reason::RequestEntityTooLarge, message));
+            }
         }
     }
     let mut empty = served.strategy.empty_lists.to_vec();

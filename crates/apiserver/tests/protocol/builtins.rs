@@ -837,3 +837,23 @@ async fn admin_access_to_devices_needs_a_labelled_namespace() {
         .await;
     assert_eq!(table.expect(200)["rows"][0]["cells"][1], "pending");
 }
+
+/// Rights within a namespace would count for them.
+#[tokio::test]
+async fn cluster_scoped_objects_are_not_reached_through_a_namespace() {
+    let it = Harness::new().await;
+    let named = |name: &str| json!({"metadata": {"name": name}});
+    for plural in ["namespaces", "nodes"] {
+        it.post(&format!("/api/v1/{plural}"), named("victim"))
+            .await
+            .expect(201);
+        let inside = format!("/api/v1/namespaces/default/{plural}");
+        it.get(&inside).await.expect(404);
+        it.post(&inside, named("new")).await.expect(404);
+        for path in ["victim", "victim/status"] {
+            it.put(&format!("{inside}/{path}"), named("victim"))
+                .await
+                .expect(404);
+        }
+    }
+}

@@ -20,7 +20,7 @@ pub(crate) enum Patch {
     Apply(Value),
 }
 
-/// What a body holds, and the fields that it names twice.
+/// What a body holds, and what is to be said of fields that it names twice.
 pub(crate) struct Read<T> {
     pub(crate) value: T,
     pub(crate) repeated: Vec<String>,
@@ -114,7 +114,10 @@ mod tests {
             Ok(Value::Null)
         );
         let twice = read(&HeaderMap::new(), Body::from("{\"a\":1,\"a\":2}")).await;
-        assert_eq!(twice.map(|read| read.repeated), Ok(vec!["a".to_owned()]));
+        assert_eq!(
+            twice.map(|read| read.repeated),
+            Ok(vec!["duplicate field \"a\"".to_owned()])
+        );
     }
 
     #[tokio::test]

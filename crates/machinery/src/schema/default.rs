@@ -7,17 +7,23 @@ use super::{Additional, Kind, Schema};
 /// Recursive types with defaults must end somewhere.
 const MAX_DEPTH: usize = 256;
 
+/// Bytes of JSON that defaults add to one object at most: each item of a long list may ask for a large one.
+const MAX_ADDED: usize = 3 << 20;
+
 impl Schema {
     /// Fills in defaults, as for a custom resource: a `null` that is not allowed is dropped, or replaced where there
-    /// is a default; then missing fields get theirs, and theirs are filled in again.
-    pub fn fill_defaults(&self, value: &mut Value) {
+    /// is a default; then missing fields get theirs, and theirs are filled in again. Says whether all did: it ends
+    /// once 3 MiB are added.
+    pub fn fill_defaults(&self, value: &mut Value) -> bool {
         drop_nulls(value, self, 0);
-        fill(value, self, 0);
+        let mut added = 0;
+        fill(value, self, 0, &mut added);
+        added <= MAX_ADDED
     }
 
     /// The same without dropping any `null`.
     pub fn add_defaults(&self, value: &mut Value) {
-        fill(value, self, 0);
+        fill(value, self, 0, &mut 0);
     }
 
     /// Reads nulls as the decoder of a built-in kind does, whatever is nullable: a known field that is null is not
@@ -109,42 +115,61 @@ fn zero(node: &Schema) -> Option<Value> {
     }
 }
 
-fn fill(value: &mut Value, schema: &Schema, depth: usize) {
-    if depth > MAX_DEPTH {
+fn fill(value: &mut Value, schema: &Schema, depth: usize, added: &mut usize) {
+    if depth > MAX_DEPTH || *added > MAX_ADDED {
         return;
     }
+    let below = |value: &mut Value, node: &Schema, added: &mut usize| {
+        if value.is_null() && node.refuses_null() {
+            *value = default_of(node, added).unwrap_or_default();
+        }
+        fill(value, node, depth + 1, added);
+    };
     match value {
         Value::Object(map) => {
             for (key, node) in &schema.properties {
-                let Some(default) = &node.default else { continue };
-                match map.get_mut(key.as_str()) {
-                    None => {
-                        map.insert(key.to_string(), (**default).clone());
-                    }
-                    Some(slot) if slot.is_null() && node.refuses_null() => *slot = (**default).clone(),
-                    Some(_) => {}
+                let lacks = node.default.is_some() && !map.contains_key(key.as_str());
+                if lacks && let Some(default) = default_of(node, added) {
+                    *added += key.len();
+                    map.insert(key.to_string(), default);
                 }
             }
             for (key, value) in map {
-                let Some(node) = child(schema, key) else { continue };
-                replace_null(value, node);
-                fill(value, node, depth + 1);
+                if let Some(node) = child(schema, key) {
+                    below(value, node, added);
+                }
             }
         }
         Value::Array(items) => {
             if let Some(node) = schema.item() {
-                for item in items {
-                    replace_null(item, node);
-                    fill(item, node, depth + 1);
-                }
+                items.iter_mut().for_each(|item| below(item, node, added));
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
 
-fn replace_null(value: &mut Value, node: &Schema) {
-    if let (true, Some(default)) = (value.is_null() && node.refuses_null(), &node.default) {
-        *value = (**default).clone();
+fn default_of(node: &Schema, added: &mut usize) -> Option<Value> {
+    let default = node.default.as_deref().filter(|_| *added <= MAX_ADDED)?;
+    *added += default.to_string().len();
+    Some(default.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn defaults_do_not_blow_an_object_up() {
+        let text = json!({"type": "string", "default": "x".repeat(5_000)});
+        let holder = json!({"type": "object", "properties": {"text": text}});
+        for (items, item) in [(holder, json!({})), (text, Value::Null)] {
+            let schema = json!({"type": "object", "properties": {"list": {"type": "array", "items": items}}});
+            let mut object = json!({"list": vec![item; 20_000]});
+            assert!(!Schema::from_openapi(&schema).unwrap().fill_defaults(&mut object));
+            assert!(object.to_string().len() < 2 * MAX_ADDED);
+        }
     }
 }
