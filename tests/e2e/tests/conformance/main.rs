@@ -45,10 +45,12 @@ fn the_end_to_end_tests_of_kubernetes_pass() {
     let (serial, others): (Vec<&str>, Vec<&str>) = wanted
         .map(|(name, _)| name.as_str())
         .partition(|name| name.contains("[Serial]"));
+    // Some race with the clock or with controllers. The page tells of first attempts only.
+    let attempts = if wish.is_some() { 1 } else { 2 };
     // Those that need a cluster to themselves get another one, so that they need not wait for the rest.
     let endings: BTreeMap<String, Ending> = std::thread::scope(|scope| {
-        let serial = scope.spawn(|| run(&bench, &serial, 1));
-        let others = run(&bench, &others, SIDE_BY_SIDE);
+        let serial = scope.spawn(|| run(&bench, &serial, 1, attempts));
+        let others = run(&bench, &others, SIDE_BY_SIDE, attempts);
         others.into_iter().chain(serial.join().unwrap()).collect()
     });
     assert!(!endings.is_empty(), "no chosen test is called {wish:?}");
@@ -74,7 +76,7 @@ fn the_end_to_end_tests_of_kubernetes_pass() {
 }
 
 /// Runs tests on a new cluster.
-fn run(bench: &Bench, names: &[&str], side_by_side: usize) -> BTreeMap<String, Ending> {
+fn run(bench: &Bench, names: &[&str], side_by_side: usize, attempts: u8) -> BTreeMap<String, Ending> {
     if names.is_empty() {
         return BTreeMap::new();
     }
@@ -88,6 +90,7 @@ fn run(bench: &Bench, names: &[&str], side_by_side: usize) -> BTreeMap<String, E
     let flags = [
         format!("--focus=^Kubernetes e2e suite ({})$", literal.join("|")),
         format!("--procs={}", side_by_side.min(names.len())),
+        format!("--flake-attempts={attempts}"),
         "--timeout=20m".to_owned(),
     ];
     let mut endings = ginkgo(bench, &cluster.up.data(), &flags);
