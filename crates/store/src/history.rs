@@ -85,6 +85,11 @@ impl History {
         self.all.evicted
     }
 
+    /// The revision of the oldest event.
+    pub(crate) fn first(&self) -> Option<Revision> {
+        self.all.events.front().map(|event| event.revision())
+    }
+
     /// The lane of a namespace, or of all. One that is watched is there.
     pub(crate) fn lane(&self, namespace: Option<&str>) -> Option<&Lane> {
         namespace.map_or(Some(&self.all), |namespace| self.namespaces.get(namespace))

@@ -50,6 +50,8 @@ pub(crate) struct Limits {
 pub(crate) struct Table {
     namespaces: BTreeMap<SmolStr, BTreeMap<SmolStr, Entry>>,
     history: History,
+    /// What its events take of the window.
+    window_bytes: usize,
 }
 
 /// One key: its newest version, and what came before within the window.
@@ -81,6 +83,7 @@ impl Table {
         Self {
             namespaces: BTreeMap::new(),
             history: History::new(evicted),
+            window_bytes: 0,
         }
     }
 
@@ -314,24 +317,36 @@ impl State {
         };
         table.put(key, slot);
         table.history.push(&event);
+        table.window_bytes += cost(&event);
         self.revision = revision;
         self.window_bytes += cost(&event);
         self.window.push_back(event);
         while self.window.len() > self.limits.events.max(1)
             || (self.window_bytes > self.limits.bytes && self.window.len() > 1)
         {
-            self.evict(dropped);
+            self.evict(self.oldest_of_flood().unwrap_or(0), dropped);
         }
     }
 
-    fn evict(&mut self, dropped: &mut Dropped) {
-        let Some(event) = self.window.pop_front() else {
+    /// The place of the oldest event of the resource last written, if that fills nearly all of the window. It then makes
+    /// room at its own expense: else a flood of one resource would expire the watches of all others.
+    fn oldest_of_flood(&self) -> Option<usize> {
+        let table = self.tables.get(&self.window.back()?.object.key.resource)?;
+        let first = table.history.first().filter(|first| *first < self.revision)?;
+        (table.window_bytes > self.limits.bytes / 8 * 7)
+            .then(|| self.window.partition_point(|event| event.revision() < first))
+    }
+
+    /// Takes an event out of the window, which must be the oldest of its resource.
+    fn evict(&mut self, place: usize, dropped: &mut Dropped) {
+        let Some(event) = self.window.remove(place) else {
             return;
         };
         let revision = event.revision();
         self.window_bytes -= cost(&event);
-        self.oldest = revision;
+        self.oldest = self.oldest.max(revision);
         if let Some(table) = self.tables.get_mut(&event.object.key.resource) {
+            table.window_bytes -= cost(&event);
             table.history.evict(&event.object.key.namespace);
             table.forget(&event.object.key, revision, &mut dropped.objects);
         }
@@ -342,7 +357,7 @@ impl State {
     pub(crate) fn jump(&mut self, revision: Revision) {
         let mut dropped = Dropped::default();
         while !self.window.is_empty() {
-            self.evict(&mut dropped);
+            self.evict(0, &mut dropped);
         }
         self.revision = revision;
         self.base = revision;
