@@ -303,3 +303,31 @@ async fn a_thousand_watchers_see_a_thousand_creations() {
     let all = tokio::time::timeout(Duration::from_secs(60), watchers.join_all());
     assert_eq!(all.await.expect("every watcher gets there").len(), 1_000);
 }
+
+#[tokio::test]
+async fn a_flood_of_one_resource_expires_only_its_own_history() {
+    let options = Options {
+        window_bytes: 100_000,
+        ..Options::default()
+    };
+    let store = open(&SimDisk::new(1), options, Mode::Thread).unwrap();
+    let (after, leases) = (store.revision(), Resource::new("", "leases"));
+    let mut quiet = put("quiet", "");
+    quiet.key.resource = leases.clone();
+    store.write(quiet).await.unwrap();
+    for _ in 0..100 {
+        store.write(put("flood", &"x".repeat(2_000))).await.unwrap();
+    }
+    let (pods, namespace) = (Resource::new("", "pods"), None);
+    let of = |resource| WatchRequest {
+        resource,
+        namespace,
+        after,
+    };
+    let events = store.watch(&of(&leases)).await.unwrap().next().await.unwrap();
+    assert_eq!(events[0].object.key.name, "quiet");
+    assert!(matches!(
+        store.watch(&of(&pods)).await,
+        Err(Error::Expired { .. })
+    ));
+}

@@ -272,7 +272,7 @@ impl Session<'_> {
             }
         }
         let target = format!("{path}?{}", self.placeholders.expand_text(&step.query.join("&")));
-        let answer = self.site.server.ask(step.verb.http(), &target, &body).await?;
+        let mut answer = self.site.server.ask(step.verb.http(), &target, &body).await?;
         let metadata = &answer.body["metadata"];
         if answer.code == 201 && step.changes() && metadata["resourceVersion"].is_string() {
             let is_named = step.verb != Verb::Create;
@@ -280,6 +280,16 @@ impl Session<'_> {
                 path
             } else {
                 format!("{path}/{}", text(&metadata["name"]))
+            });
+        }
+        // An earlier sequence may have left an object that takes no update, and so keeps its finalizer.
+        if let Some(listed) = answer.body.get_mut("items").and_then(Value::as_array_mut) {
+            let of_another = format!("d{}a", self.site.run);
+            listed.retain(|item| {
+                !self
+                    .placeholders
+                    .scrub_text(text(&item["metadata"]["name"]))
+                    .contains(&of_another)
             });
         }
         Ok(Answer {
