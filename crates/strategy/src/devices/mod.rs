@@ -1,4 +1,4 @@
-//! The kinds of `resource.k8s.io`: classes of devices here with what all share, the devices themselves in [`slice`],
+//! The kinds of `resource.k8s.io`: classes of devices here with what all share, the devices themselves in [`mod@slice`],
 //! and who gets them in [`claim`] and [`allocation`].
 
 mod allocation;
