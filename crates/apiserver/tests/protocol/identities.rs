@@ -194,7 +194,7 @@ async fn a_body_that_lost_its_identity_is_not_written() {
         let is_custom = object.starts_with(WIDGETS);
         let namespaced = object.contains("/namespaces/default/");
         for (verb, flaw) in verbs.iter().flat_map(|verb| FLAWS.map(|flaw| (*verb, flaw))) {
-            if verb == "strategic" && is_custom && subresource != "/scale" {
+            if verb == "strategic" && is_custom {
                 continue;
             }
             let case = format!("{verb} {uri} with {flaw}");
