@@ -68,6 +68,8 @@ impl World {
         let mut config = client_config(self.pki.authority.certificate_pem(), identity).unwrap();
         config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
         let stream = TcpStream::connect(self.address).await.unwrap();
+        // What is written is with the server before that runs again: no deadline passes while the kernel holds it back.
+        stream.set_nodelay(true).unwrap();
         let name = ServerName::try_from("localhost").unwrap();
         TlsConnector::from(Arc::new(config))
             .connect(name, stream)
@@ -126,16 +128,24 @@ async fn many_unfinished_handshakes_hold_little_and_keep_nobody_out() {
 }
 
 #[tokio::test]
-async fn a_handshake_and_headers_that_trickle_are_ended() {
+async fn a_handshake_that_trickles_is_ended() {
     let world = world(Limits {
         handshake_timeout: Duration::from_millis(50),
-        header_timeout: Duration::from_millis(50),
         ..Limits::default()
     })
     .await;
     let mut silent = TcpStream::connect(world.address).await.unwrap();
     let mut byte = [0];
     assert_eq!(silent.read(&mut byte).await.unwrap_or(0), 0);
+}
+
+#[tokio::test]
+async fn headers_that_trickle_are_ended() {
+    let world = world(Limits {
+        header_timeout: Duration::from_millis(50),
+        ..Limits::default()
+    })
+    .await;
     let mut slow = world.connect(None, "http/1.1").await;
     slow.write_all(b"GET / HTTP/1.1\r\nX-One: ").await.unwrap();
     let mut answer = Vec::new();
@@ -225,11 +235,6 @@ async fn lets_running_answers_end_and_then_no_longer() {
 /// An answer that comes before its request's body: the connection goes on behind the body, or says that it ends.
 #[tokio::test]
 async fn a_body_that_nobody_read_is_taken_in_or_ends_the_connection() {
-    let world = world(Limits {
-        body_rest: Duration::from_millis(100),
-        ..Limits::default()
-    })
-    .await;
     let large = 256 * 1_024 + 1;
     let long = "x".repeat(large);
     for (headers, body, goes_on) in [
@@ -247,11 +252,16 @@ async fn a_body_that_nobody_read_is_taken_in_or_ends_the_connection() {
         ("Content-Length: 5", None, false),
         ("Transfer-Encoding: chunked", None, false),
     ] {
+        // Only a body that never comes may run out of time.
+        let world = world(Limits {
+            body_rest: body.map_or(Duration::from_millis(100), |_| Duration::from_secs(120)),
+            ..Limits::default()
+        })
+        .await;
         let mut stream = world.connect(None, "http/1.1").await;
-        let answered = world.handler.answered.load(Ordering::SeqCst);
         let head = format!("POST /a HTTP/1.1\r\nHost: x\r\n{headers}\r\n\r\n");
         stream.write_all(head.as_bytes()).await.unwrap();
-        while world.handler.answered.load(Ordering::SeqCst) == answered {
+        while world.handler.answered.load(Ordering::SeqCst) == 0 {
             tokio::task::yield_now().await;
         }
         if let Some(body) = body {
