@@ -317,6 +317,11 @@ fn attaches(member: &Kubectl) {
     ] {
         let run = format!("run once {options} --image=busybox -- {command}");
         contains(&member.with_input(&run, input), &[says, "pod \"once\" deleted"]);
+        // kubectl does not wait for it, and a bound pod stays until its kubelet lets it go.
+        wait_for("the pod is gone", Duration::from_secs(60), || {
+            let left = member.try_run("get pod once --ignore-not-found")?;
+            left.is_empty().then_some(()).ok_or(left)
+        });
     }
     contains(&member.run("get pods"), &["web-"]);
     member.try_run("get pod once").expect_err("it is gone");
