@@ -19,7 +19,7 @@ use jiff::Timestamp;
 use kubeio::Client;
 use runtime::{CancellationToken, Chain, Supervisor, TaskTracker};
 use store::{Mode, Options, Store};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 
 use crate::certificates::{Certificates, SETTLING};
@@ -32,6 +32,10 @@ pub(crate) const OBJECTS: &str = "store";
 
 /// Between two tries to tell whom to trust.
 const RETRY_PERIOD: Duration = Duration::from_secs(10);
+
+/// How many connections may wait to be accepted: as many as Linux allows by default. One more is dropped, and its client
+/// tries again only after a second.
+const BACKLOG: u32 = 4_096;
 
 /// A running control plane.
 #[derive(Debug, Clone)]
@@ -95,7 +99,7 @@ impl Plane {
             .metrics()
             .hook(move |text| text.push_str(&measured.stats().to_metrics()));
 
-        let (listener, address) = bind(listen).await?;
+        let (listener, address) = bind(listen)?;
         let url = format!("https://{address}");
         let front_proxy = ServingCertificate::new(&pki.front_proxy)?;
         let facts = Facts {
@@ -173,12 +177,20 @@ impl Plane {
 }
 
 /// A listener, and where a client on this machine finds it.
-async fn bind(listen: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
+fn bind(listen: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
     let failed = |source| Error::Listen {
         address: listen.to_string(),
         source,
     };
-    let listener = TcpListener::bind(listen).await.map_err(failed)?;
+    let socket = match listen {
+        SocketAddr::V4(_) => TcpSocket::new_v4(),
+        SocketAddr::V6(_) => TcpSocket::new_v6(),
+    };
+    let socket = socket.map_err(failed)?;
+    // Connections of the last start may linger.
+    socket.set_reuseaddr(true).map_err(failed)?;
+    socket.bind(listen).map_err(failed)?;
+    let listener = socket.listen(BACKLOG).map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?;
     Ok((listener, reachable(address)))
 }
