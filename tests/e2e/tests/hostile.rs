@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use e2e::{Bench, Process, Up, plain_http, wait_for};
+use e2e::{Bench, Process, Up, contains, plain_http, wait_for};
 
 /// What the attacks below may add to the memory in use, in MiB.
 const ROOM: u64 = 96;
@@ -45,6 +45,8 @@ fn d11_strangers_hold_little_and_keep_nobody_out() {
     let up = Up::start(&bench, &["--members", "1", "--log", "info"]);
     let kubectl = up.kubectl();
     let mut watch = kubectl.start("get configmaps -n default -o name --watch");
+    // Its own handshake must be over, or it is among those that are ended.
+    contains(&watch.line(), &["configmap/"]);
     let before = resident(&up.process);
 
     // Some say nothing, some begin a ClientHello that never ends.
