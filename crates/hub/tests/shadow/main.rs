@@ -763,7 +763,7 @@ async fn the_garbage_collector_of_the_parent_is_told_that_its_streaming_list_is_
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn watches_show_changes_of_their_kind_only() {
     let fixture = Fixture::start().await;
     fixture.create(DEPLOYMENTS, &deployment("old")).await;
