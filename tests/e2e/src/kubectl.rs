@@ -3,8 +3,11 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Command, Stdio};
+use std::time::Duration;
 
 use serde_json::Value;
+
+use crate::wait_for;
 
 /// A kubectl with a kubeconfig.
 #[derive(Debug, Clone)]
@@ -97,6 +100,21 @@ impl Kubectl {
             .expect("kubectl starts");
         let lines = BufReader::new(child.stdout.take().expect("its output is piped"));
         Running { child, lines }
+    }
+
+    /// Waits until discovery lists these resources (`PLURAL.GROUP`). kube-apiserver gets there only after their
+    /// definitions are established, and `kubectl wait` fails on one that has no conditions yet.
+    ///
+    /// # Panics
+    /// When one is still missing after two minutes.
+    pub fn wait_until_served(&self, resources: &[&str]) {
+        wait_for("the resources are served", Duration::from_secs(120), || {
+            // It fails for any group that is unavailable, and lists the others all the same.
+            let listed = self.try_run("api-resources -o name").unwrap_or_else(|said| said);
+            let names: Vec<&str> = listed.split_whitespace().collect();
+            let are_served = resources.iter().all(|resource| names.contains(resource));
+            are_served.then_some(()).ok_or(listed)
+        });
     }
 
     /// `get … -o json`, parsed.

@@ -177,10 +177,11 @@ fn the_definitions_of_cluster_api_and_cert_manager_work_as_on_kubernetes() {
     let (both, files) = (Both::start(&bench, "definitions", 27_610), definition_files());
     let applied = both.ask(&format!("apply --server-side {files}"), "");
     assert_eq!(applied.matches("serverside-applied").count(), 25, "{applied}");
-    both.real
-        .kubectl()
-        .run("wait crd --all --for condition=Established --timeout 120s");
     let definitions = both.real.kubectl().json("crd").unwrap();
+    let names: Vec<&str> = items(&definitions["items"])
+        .map(|definition| text(&definition["metadata"]["name"]))
+        .collect();
+    both.real.kubectl().wait_until_served(&names);
 
     let [full, repeating, hollow] = [Make::Full, Make::Repeating, Make::Hollow].map(|make| {
         let file = both.ours.folder.path().join("objects.json");
@@ -292,6 +293,9 @@ fn kubernetes_own_webhook_converts_as_it_does_for_kubernetes() {
         "create -f -",
         &converted_definition(PORT, &std::fs::read(authority).unwrap()).to_string(),
     );
+    both.real
+        .kubectl()
+        .wait_until_served(&["peers.stable.example.com"]);
     wait_for("the definition", LIMIT, || {
         both.real.kubectl().try_run("get peers")
     });

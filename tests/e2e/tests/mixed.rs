@@ -432,8 +432,7 @@ fn share(fleet: &Fleet, suite: &Suite<'_>) {
             "labels": {"apps.clusternet.io/subs.namespace": "default"}}});
     for (_, kubectl) in &suite.clusters {
         kubectl.with_input("apply -f -", &definition.to_string());
-        kubectl
-            .run("wait --for=condition=Established crd/serviceexports.multicluster.x-k8s.io --timeout=30s");
+        kubectl.wait_until_served(&["serviceexports.multicluster.x-k8s.io"]);
         kubectl.with_input("apply -f -", &export.to_string());
     }
     let import = json!({

@@ -377,8 +377,7 @@ fn share_a_service(admin: &Kubectl, children: &[ControlPlane]) {
     for child in children {
         let kubectl = child.kubectl();
         kubectl.with_input("apply -f -", &definition.to_string());
-        kubectl
-            .run("wait --for=condition=Established crd/serviceexports.multicluster.x-k8s.io --timeout=30s");
+        kubectl.wait_until_served(&["serviceexports.multicluster.x-k8s.io"]);
         kubectl.run(&format!("apply -f {}", example("export.yaml")));
     }
     admin.run(&format!("apply -f {}", example("import.yaml")));
