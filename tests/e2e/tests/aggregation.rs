@@ -98,10 +98,12 @@ fn the_sample_api_server_is_served_and_outlived() {
         ],
     );
     contains(&kubectl.run("api-resources"), &["flunders", "fischers"]);
+    // A backend that is slow with its documents is available without them, until the next probe.
     for output in ["plaintext", "plaintext-openapiv2"] {
-        contains(
-            &kubectl.run(&format!("explain flunders.spec --output={output}")),
-            &["referenceType"],
+        shows(
+            &kubectl,
+            &format!("explain flunders.spec --output={output}"),
+            "referenceType",
         );
     }
 
