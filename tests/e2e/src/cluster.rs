@@ -30,15 +30,21 @@ impl Cluster {
             up.folder.path().join("stages.yaml"),
         )
         .expect("kwok is built with its stages");
+        // By default a leader exits when it has not renewed its lease for ten seconds, and here nobody starts it again.
         let programs = [
             start(
                 "kube-controller-manager",
                 "--kubeconfig=kube-controller-manager.kubeconfig --secure-port=0 --use-service-account-credentials
                  --service-account-private-key-file=pki/sa.key --root-ca-file=pki/ca.crt
                  --cluster-signing-cert-file=pki/ca.crt --cluster-signing-key-file=pki/ca.key
-                 --controllers=*,bootstrapsigner,tokencleaner --kube-api-qps=200 --kube-api-burst=200",
+                 --controllers=*,bootstrapsigner,tokencleaner --kube-api-qps=200 --kube-api-burst=200
+                 --leader-elect-lease-duration=150s --leader-elect-renew-deadline=120s",
             ),
-            start("kube-scheduler", "--kubeconfig=kube-scheduler.kubeconfig --secure-port=0"),
+            start(
+                "kube-scheduler",
+                "--kubeconfig=kube-scheduler.kubeconfig --secure-port=0
+                 --leader-elect-lease-duration=150s --leader-elect-renew-deadline=120s",
+            ),
             start(
                 "kwok",
                 "--kubeconfig=kubeconfig --config=../stages.yaml --manage-nodes-with-annotation-selector=kwok.x-k8s.io/node=fake
