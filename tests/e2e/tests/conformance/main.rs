@@ -106,6 +106,8 @@ fn run(bench: &Bench, names: &[&str], side_by_side: usize, attempts: u8) -> BTre
 fn ginkgo(bench: &Bench, folder: &Path, flags: &[String]) -> BTreeMap<String, Ending> {
     let programs = bench.realkube.join("bin");
     let log = std::fs::File::create(folder.join("ginkgo.log")).expect("a log file can be made");
+    // The suite leaves files behind. Not below `folder`: the paths of its unix sockets must be short.
+    let litter = tempfile::tempdir().expect("a temporary folder");
     Command::new(programs.join("ginkgo"))
         .args(flags)
         .args([
@@ -125,6 +127,7 @@ fn ginkgo(bench: &Bench, folder: &Path, flags: &[String]) -> BTreeMap<String, En
         .arg(programs.join("kubectl"))
         .env("KUBECONFIG", folder.join("kubeconfig"))
         .env("HOME", folder)
+        .env("TMPDIR", litter.path())
         .stdout(log)
         .status()
         .expect("ginkgo starts");
