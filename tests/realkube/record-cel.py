@@ -15,6 +15,7 @@ server = http.client.HTTPSConnection("127.0.0.1", int(port), context=tls)
 subject = json.load(open(f"{data}/cel-subject.json"))
 rows = [{"rule": json.loads(line)["rule"]} for line in open(f"{data}/cel.jsonl")]
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
+SUBJECTS = "/apis/cel.example.com/v1/subjects"
 
 
 def call(method, path, body=None):
@@ -27,6 +28,13 @@ def causes(path, body):
     status, answer = call("POST", path, body)
     assert status in (201, 422), answer
     return json.loads(answer).get("details", {}).get("causes", [])
+
+
+def wait_until_served(path):
+    deadline = time.monotonic() + 120
+    while (answer := call("GET", path))[0] != 200:
+        assert time.monotonic() < deadline, answer
+        time.sleep(0.1)  # between two questions
 
 
 def definition(rules, times):
@@ -54,9 +62,9 @@ for index, message in refusals([f"[] == [] && ({row['rule']}\n)" for row in acce
 guarded = [f"self.turn != {turn} || ({row['rule']}\n)" for turn, row in enumerate(accepted)]
 assert not causes(DEFINITIONS, definition(guarded, 1))
 try:
-    time.sleep(6)  # writes are held up while a definition is new
+    wait_until_served(SUBJECTS)
     for turn, row in enumerate(accepted):
-        found = causes("/apis/cel.example.com/v1/subjects?dryRun=All", {
+        found = causes(SUBJECTS + "?dryRun=All", {
             "apiVersion": "cel.example.com/v1", "kind": "Subject", "metadata": {"name": "a"},
             "spec": [subject["value"] | {"turn": turn}]})
         row["answer"] = found[0]["message"].split('"object": ', 1)[1] if found else "true"
