@@ -7,4 +7,4 @@ mod tracing_setup;
 pub use supervisor::{BoxError, Chain, Supervisor, TaskError};
 pub use tokio_util::sync::CancellationToken;
 pub use tokio_util::task::TaskTracker;
-pub use tracing_setup::{LogFormat, init_tracing};
+pub use tracing_setup::{LogFormat, init_tracing, trace_thread};

@@ -1,7 +1,11 @@
-//! Where log lines go, decided once per process.
+//! Where log lines go: decided once per process, or for a while on one thread.
 
 use std::io::IsTerminal as _;
+use std::sync::LazyLock;
 
+use tracing::level_filters::LevelFilter;
+use tracing::subscriber::DefaultGuard;
+use tracing::{Dispatch, Subscriber};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt;
 use tracing_subscriber::layer::SubscriberExt;
@@ -42,4 +46,28 @@ pub fn init_tracing(filter: &str, format: LogFormat) -> Result<(), super::BoxErr
             .try_init()?,
     }
     Ok(())
+}
+
+/// Sends the log lines of this thread to a subscriber, until the guard is dropped.
+#[expect(clippy::disallowed_methods, reason = "this is what stands in for it")]
+pub fn trace_thread(subscriber: impl Subscriber + Send + Sync + 'static) -> DefaultGuard {
+    // While a process has one subscriber alone, `tracing` lets the first thread that reaches a line decide for all
+    // whether it is wanted, and a thread without a subscriber wants none. With two, both are asked.
+    static SECOND: LazyLock<Dispatch> =
+        LazyLock::new(|| Dispatch::new(tracing_subscriber::registry().with(LevelFilter::OFF)));
+    LazyLock::force(&SECOND);
+    tracing::subscriber::set_default(subscriber)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_hears_a_line_that_a_thread_without_a_subscriber_reached_first() {
+        let is_heard = || tracing::enabled!(tracing::Level::INFO);
+        let _listening = trace_thread(tracing_subscriber::registry());
+        assert!(!std::thread::spawn(is_heard).join().unwrap());
+        assert!(is_heard());
+    }
 }

@@ -215,10 +215,9 @@ fn record(config: &SimConfig, trace: Trace, story: Story) -> Result<SimReport, B
     let subscriber = tracing_subscriber::registry()
         .with(LevelFilter::WARN)
         .with(Listener(trace.clone()));
-    let outcome = tracing::subscriber::with_default(subscriber, || {
-        // A panic in any task ends the run here.
-        std::panic::catch_unwind(AssertUnwindSafe(|| live(config, &trace, story)))
-    });
+    let _listening = runtime::trace_thread(subscriber);
+    // A panic in any task ends the run here.
+    let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| live(config, &trace, story)));
     let outcome = match outcome {
         Ok(Ok(virtual_seconds)) => trace.violated().map_or(Ok(virtual_seconds), Err),
         Ok(Err(violated)) => Err(violated),

@@ -74,7 +74,7 @@ impl Subscriber for Lines {
 #[tokio::test(start_paused = true)]
 async fn d3_a_group_with_only_subresources_does_no_harm() {
     let lines = Lines::default();
-    let _listening = tracing::subscriber::set_default(lines.clone());
+    let _listening = runtime::trace_thread(lines.clone());
     let fixture = Fixture::start_beside(Some(Arc::new(Buttons))).await;
     let mut machines = widget_crd();
     machines["metadata"]["name"] = json!("machines.example.io");
