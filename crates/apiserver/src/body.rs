@@ -69,11 +69,11 @@ impl Body {
     }
 
     /// The same. If it is large and still under way, it has room of its own until all that refers to its bytes is gone.
-    pub(crate) async fn read_within(self, limit: usize, room: &Room) -> Result<Bytes, ReadError> {
-        self.read_to_end(limit, Some(room)).await
+    pub(crate) async fn read_within(self, limit: usize, room: &Room, user: &str) -> Result<Bytes, ReadError> {
+        self.read_to_end(limit, Some((room, user))).await
     }
 
-    async fn read_to_end(self, limit: usize, room: Option<&Room>) -> Result<Bytes, ReadError> {
+    async fn read_to_end(self, limit: usize, room: Option<(&Room, &str)>) -> Result<Bytes, ReadError> {
         let mut stream = match self.0 {
             Inner::Full(bytes) => {
                 let bytes = bytes.unwrap_or_default();
@@ -120,12 +120,12 @@ impl Body {
                     rest = Some(buffer);
                 }
             }
-            if let Some(room) = room.filter(|_| place.is_none() && !stream.is_end_stream()) {
+            if let Some((room, user)) = room.filter(|_| place.is_none() && !stream.is_end_stream()) {
                 let left = stream.size_hint().exact();
                 let left = left.and_then(|left| usize::try_from(left).ok());
                 if size + left.unwrap_or(0) >= LARGE {
                     let whole = left.map_or(limit, |left| size + left);
-                    place = room.take(whole).await;
+                    place = room.take(user, whole).await;
                     pace = Some(Pace::from_now(whole));
                 }
             }
@@ -277,37 +277,40 @@ mod tests {
     #[tokio::test]
     async fn a_body_that_stalls_soon_loses_its_room() {
         tokio::time::pause();
-        let (room, start) = (Room::of(LARGE), tokio::time::Instant::now());
+        let (room, start) = (Room::of(LARGE, LARGE), tokio::time::Instant::now());
         let (sender, body) = sent(Some(LARGE));
         sender.send(Bytes::from_static(b"{")).unwrap();
-        assert!(body.read_within(LARGE, &room).await.is_err());
+        assert!(body.read_within(LARGE, &room, "ann").await.is_err());
         assert_eq!((start.elapsed().as_secs(), room.left()), (5, LARGE));
     }
 
     #[tokio::test]
     async fn large_bodies_are_read_as_there_is_room_and_no_other_waits() {
         const LIMIT: usize = 4 * LARGE;
-        let room = Room::of(LIMIT);
+        let room = Room::of(LIMIT, LIMIT);
         let bytes = |size: usize| Bytes::from(vec![b'x'; size]);
         // One of a length that nobody knows takes all of it, once it is seen to be large.
         let (sender, unknown) = sent(None);
-        let mut unknown = std::pin::pin!(unknown.read_within(LIMIT, &room));
+        let mut unknown = std::pin::pin!(unknown.read_within(LIMIT, &room, "ann"));
         for (chunk, left) in [(LARGE - 1, LIMIT), (1, 0), (LARGE, 0)] {
             sender.send(bytes(chunk)).unwrap();
             assert!(futures::poll!(unknown.as_mut()).is_pending());
             assert_eq!(room.left(), left);
         }
         let (large, waiting) = sent(Some(LARGE));
-        let mut waiting = std::pin::pin!(waiting.read_within(LIMIT, &room));
+        let mut waiting = std::pin::pin!(waiting.read_within(LIMIT, &room, "ann"));
         large.send(bytes(1)).unwrap();
         large.send(bytes(LARGE - 1)).unwrap();
         assert!(futures::poll!(waiting.as_mut()).is_pending());
         // Small ones, and those that are in memory as a whole, take none.
         let (small, read) = sent(Some(LARGE - 1));
         small.send(bytes(LARGE - 1)).unwrap();
-        assert_eq!(read.read_within(LIMIT, &room).await.unwrap().len(), LARGE - 1);
+        assert_eq!(
+            read.read_within(LIMIT, &room, "ann").await.unwrap().len(),
+            LARGE - 1
+        );
         let whole = Body::new(http_body_util::Full::new(bytes(LIMIT)));
-        assert_eq!(whole.read_within(LIMIT, &room).await.unwrap().len(), LIMIT);
+        assert_eq!(whole.read_within(LIMIT, &room, "ann").await.unwrap().len(), LIMIT);
         // The room is free again when the bytes are gone.
         drop(sender);
         let read = unknown.await.unwrap();
@@ -321,7 +324,7 @@ mod tests {
         // So it is when a client goes away.
         let (large, left) = sent(Some(LARGE));
         large.send(bytes(1)).unwrap();
-        let mut left = Box::pin(left.read_within(LIMIT, &room));
+        let mut left = Box::pin(left.read_within(LIMIT, &room, "ann"));
         assert!(futures::poll!(left.as_mut()).is_pending());
         assert_eq!(room.left(), LIMIT - LARGE);
         drop(left);

@@ -2,9 +2,10 @@
 //! worked on a few at a time, and away from the threads that answer everybody else. Those that wait for that, and those
 //! that are still coming in, have a bounded [`Room`].
 
+use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +17,8 @@ use tokio::time::Instant;
 pub(crate) const LARGE: usize = 128 * 1_024;
 /// Large bodies have at most so many bytes together.
 const ROOM: usize = 64 * 1_024 * 1_024;
+/// Those of one user have at most so many, also of one whom flow control exempts.
+const SHARE: usize = ROOM / 4;
 /// So many are worked on at a time.
 const AT_A_TIME: usize = 2;
 /// One that still waits for something after this long, as for a slow webhook, no longer counts among them.
@@ -63,29 +66,46 @@ pub(crate) fn aside<T>(work: impl FnOnce() -> T) -> T {
 #[derive(Debug)]
 pub(crate) struct Room {
     free: Arc<Semaphore>,
-    size: usize,
+    share: usize,
+    /// What is free of the share of each user who has a place or waits for one.
+    shares: Mutex<BTreeMap<String, Weak<Semaphore>>>,
 }
 
 impl Default for Room {
     fn default() -> Self {
-        Self::of(ROOM)
+        Self::of(ROOM, SHARE)
     }
 }
 
 impl Room {
-    pub(crate) fn of(size: usize) -> Self {
+    /// Of so many bytes, of which one user gets at most `share`.
+    pub(crate) fn of(size: usize, share: usize) -> Self {
         Self {
             free: Arc::new(Semaphore::new(size)),
-            size,
+            share,
+            shares: Mutex::default(),
         }
     }
 
     /// Waits until there is room for so many bytes, and takes it: all at once, so that nobody who has some waits for
-    /// more.
-    pub(crate) async fn take(&self, bytes: usize) -> Option<Place> {
-        let bytes = u32::try_from(bytes.min(self.size)).unwrap_or(u32::MAX);
-        // It is never closed.
-        self.free.clone().acquire_many_owned(bytes).await.ok()
+    /// more. What is beyond a user's share waits for that first, where it is in nobody else's way.
+    pub(crate) async fn take(&self, user: &str, bytes: usize) -> Option<Place> {
+        let bytes = u32::try_from(bytes.min(self.share)).unwrap_or(u32::MAX);
+        // Neither is ever closed.
+        let own = self.share_of(user).acquire_many_owned(bytes).await.ok()?;
+        let common = self.free.clone().acquire_many_owned(bytes).await.ok()?;
+        Some([common, own])
+    }
+
+    fn share_of(&self, user: &str) -> Arc<Semaphore> {
+        let mut shares = self.shares.lock().unwrap_or_else(PoisonError::into_inner);
+        shares.retain(|_, share| share.strong_count() > 0);
+        let known = shares.entry(user.to_owned()).or_default();
+        let share = known
+            .upgrade()
+            .unwrap_or_else(|| Arc::new(Semaphore::new(self.share)));
+        *known = Arc::downgrade(&share);
+        share
     }
 
     #[cfg(test)]
@@ -116,8 +136,8 @@ impl Pace {
     }
 }
 
-/// Some of a room, free again when this is dropped.
-pub(crate) type Place = OwnedSemaphorePermit;
+/// Some of a room and of a share in it, free again when this is dropped.
+pub(crate) type Place = [OwnedSemaphorePermit; 2];
 
 /// The same bytes, which keep a place as long as they are referred to.
 pub(crate) fn hold(bytes: Bytes, place: Place) -> Bytes {
@@ -169,6 +189,20 @@ mod tests {
         tokio::time::advance(2 * TURN).await;
         assert!(futures::poll!(&mut stuck).is_pending());
         assert!(futures::poll!(pin!(bulk.run(LARGE, async {}))).is_ready());
+    }
+
+    #[tokio::test]
+    async fn one_user_neither_holds_all_the_room_nor_stands_in_line_for_it() {
+        const BODY: usize = 3 << 20;
+        let room = Room::default();
+        let mut flood = futures::future::join_all((0..24).map(|_| room.take("noisy", BODY)));
+        assert!(futures::poll!(&mut flood).is_pending());
+        assert_eq!(room.left(), ROOM - SHARE / BODY * BODY);
+        assert!(room.take("quiet", BODY).await.is_some());
+        drop(flood);
+        let _place = room.take("last", BODY).await;
+        assert_eq!(room.left(), ROOM - BODY);
+        assert_eq!(room.shares.lock().unwrap().len(), 1);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -253,12 +253,12 @@ pub(crate) fn timestamp(time: jiff::Timestamp) -> String {
 /// So many unknown or repeated fields of one body are named: some clients take no more than 100 headers.
 const FIELDS_LIMIT: usize = 50;
 
-/// Reads a whole body, in a time in which any honest client sends one.
+/// Reads the whole body that a user (by name) sends, in a time in which any honest client sends one.
 ///
 /// # Errors
 /// 413 for one of more than 3 MiB, 504 for one that takes longer than a minute, 400 for one that breaks off.
-pub async fn read_body(body: Body) -> Result<Bytes, ApiError> {
-    let read = tokio::time::timeout(BODY_TIMEOUT, body.read_within(BODY_LIMIT, &ROOM)).await;
+pub async fn read_body(body: Body, user: &str) -> Result<Bytes, ApiError> {
+    let read = tokio::time::timeout(BODY_TIMEOUT, body.read_within(BODY_LIMIT, &ROOM, user)).await;
     let read = read.map_err(|_| {
         ApiError::new(
             Reason::Timeout,
@@ -366,7 +366,7 @@ pub(crate) async fn dispatch(
         let body = if matches!(info.verb.as_str(), "get" | "list" | "watch") {
             Bytes::new()
         } else {
-            read_body(body).await?
+            read_body(body, &user.name).await?
         };
         let size = body.len().max(size_changed(&call).await);
         let answer = pin!(async {

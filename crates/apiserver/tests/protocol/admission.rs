@@ -31,7 +31,7 @@ impl Handle for Script {
     fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
         Box::pin(async move {
             let name = request.uri().path()[1..].to_owned();
-            let body = apiserver::read_body(request.into_body()).await.unwrap();
+            let body = request.into_body().read(usize::MAX).await.unwrap();
             let mut review: Value = serde_json::from_slice(&body).unwrap();
             if name == "hang" {
                 std::future::pending::<()>().await;

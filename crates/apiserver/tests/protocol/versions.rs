@@ -37,7 +37,7 @@ impl Handle for Webhook {
             if mood == Mood::Hangs {
                 std::future::pending::<()>().await;
             }
-            let body = apiserver::read_body(request.into_body()).await.unwrap();
+            let body = request.into_body().read(usize::MAX).await.unwrap();
             let mut review: Value = serde_json::from_slice(&body).unwrap();
             let (version, mut objects) = (
                 review["request"]["desiredAPIVersion"].take(),

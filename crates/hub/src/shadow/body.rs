@@ -27,15 +27,15 @@ pub(crate) struct Read<T> {
 }
 
 /// An object.
-pub(crate) async fn read(headers: &HeaderMap, body: Body) -> Result<Read<Value>, ApiError> {
-    let bytes = apiserver::read_body(body).await?;
+pub(crate) async fn read(user: &str, headers: &HeaderMap, body: Body) -> Result<Read<Value>, ApiError> {
+    let bytes = apiserver::read_body(body, user).await?;
     let (value, repeated) = decode::decode(BodyFormat::from_content_type(media_type(headers))?, &bytes)?;
     Ok(Read { value, repeated })
 }
 
 /// Options, which may be missing.
-pub(crate) async fn read_optional(headers: &HeaderMap, body: Body) -> Result<Value, ApiError> {
-    let bytes = apiserver::read_body(body).await?;
+pub(crate) async fn read_optional(user: &str, headers: &HeaderMap, body: Body) -> Result<Value, ApiError> {
+    let bytes = apiserver::read_body(body, user).await?;
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
@@ -44,7 +44,7 @@ pub(crate) async fn read_optional(headers: &HeaderMap, body: Body) -> Result<Val
 }
 
 /// A patch.
-pub(crate) async fn read_patch(headers: &HeaderMap, body: Body) -> Result<Read<Patch>, ApiError> {
+pub(crate) async fn read_patch(user: &str, headers: &HeaderMap, body: Body) -> Result<Read<Patch>, ApiError> {
     type Make = fn(Value) -> Patch;
     let kinds: [(&str, Make); 4] = [
         ("application/json-patch+json", Patch::Json),
@@ -56,7 +56,7 @@ pub(crate) async fn read_patch(headers: &HeaderMap, body: Body) -> Result<Read<P
     let Some((known, make)) = kinds.iter().find(|(known, _)| *known == media_type) else {
         return Err(decode::unsupported(&kinds.map(|(known, _)| known)));
     };
-    let bytes = apiserver::read_body(body).await?;
+    let bytes = apiserver::read_body(body, user).await?;
     let (value, repeated) = if known.ends_with("yaml") {
         decode::decode(BodyFormat::Yaml, &bytes)?
     } else {
@@ -106,14 +106,14 @@ mod tests {
             ("application/yaml", "a: 1\n"),
             ("", "{\"a\":1}"),
         ] {
-            let read = read(&headers(media_type), Body::from(body)).await;
+            let read = read("ann", &headers(media_type), Body::from(body)).await;
             assert_eq!(read.map(|read| read.value), Ok(json!({"a": 1})), "{media_type}");
         }
         assert_eq!(
-            read_optional(&HeaderMap::new(), Body::empty()).await,
+            read_optional("ann", &HeaderMap::new(), Body::empty()).await,
             Ok(Value::Null)
         );
-        let twice = read(&HeaderMap::new(), Body::from("{\"a\":1,\"a\":2}")).await;
+        let twice = read("ann", &HeaderMap::new(), Body::from("{\"a\":1,\"a\":2}")).await;
         assert_eq!(
             twice.map(|read| read.repeated),
             Ok(vec!["duplicate field \"a\"".to_owned()])
@@ -123,7 +123,7 @@ mod tests {
     #[tokio::test]
     async fn knows_patches_of_four_kinds_and_refuses_the_rest_with_its_code() {
         let check = async |media_type: &'static str, body: &'static str| {
-            let read = read_patch(&headers(media_type), Body::from(body)).await;
+            let read = read_patch("ann", &headers(media_type), Body::from(body)).await;
             read.map(|read| read.value).map_err(|error| error.code)
         };
         assert_eq!(
@@ -139,7 +139,7 @@ mod tests {
         assert_eq!(check("application/merge-patch+json", "{").await, Err(400));
         assert_eq!(check("application/json", "{}").await, Err(415));
         let code = async |media_type: &'static str, body: Body| {
-            read(&headers(media_type), body)
+            read("ann", &headers(media_type), body)
                 .await
                 .map(|_| ())
                 .map_err(|error| error.code)

@@ -20,7 +20,7 @@ impl Deletion {
     /// From a request's body, or without one from its query.
     pub(super) async fn read(call: &Call<'_>, body: Body) -> Result<Self, ApiError> {
         let mut parameters = Parameters::default();
-        let mut body = body::read_optional(&call.headers, body).await?;
+        let mut body = body::read_optional(&call.user.name, &call.headers, body).await?;
         if body.is_null() {
             DeleteOptions::of_query(&call.query)?;
             for key in [

@@ -253,17 +253,17 @@ impl Shadow {
             // A template has no status of its own.
             ("get", "" | "status") => self.get(call).await,
             ("create", "") => {
-                let read = body::read(&call.headers, body).await?;
+                let read = body::read(&call.user.name, &call.headers, body).await?;
                 let object = call.take(read)?;
                 self.create(call, object).await
             }
             ("update", "") => {
-                let read = body::read(&call.headers, body).await?;
+                let read = body::read(&call.user.name, &call.headers, body).await?;
                 let object = call.take(read)?;
                 self.update(call, object).await
             }
             ("patch", "") => {
-                let read = body::read_patch(&call.headers, body).await?;
+                let read = body::read_patch(&call.user.name, &call.headers, body).await?;
                 let patch = call.take(read)?;
                 self.patch(call, patch).await
             }
@@ -282,12 +282,12 @@ impl Shadow {
             }
             ("get", "scale") => self.get_scale(call).await,
             ("update", "scale") => {
-                let read = body::read(&call.headers, body).await?;
+                let read = body::read(&call.user.name, &call.headers, body).await?;
                 let scale = call.take(read)?;
                 self.update_scale(call, &scale).await
             }
             ("patch", "scale") => {
-                let read = body::read_patch(&call.headers, body).await?;
+                let read = body::read_patch(&call.user.name, &call.headers, body).await?;
                 let patch = call.take(read)?;
                 self.patch_scale(call, &patch).await
             }
