@@ -107,6 +107,8 @@ impl Body {
             };
             let size = so_far + data.len();
             if size > limit {
+                // The rest is held to no pace.
+                drop((first, rest, data, place));
                 discard(stream).await;
                 return Err(ReadError::TooLarge(limit));
             }
@@ -282,6 +284,18 @@ mod tests {
         sender.send(Bytes::from_static(b"{")).unwrap();
         assert!(body.read_within(LARGE, &room, "ann").await.is_err());
         assert_eq!((start.elapsed().as_secs(), room.left()), (5, LARGE));
+    }
+
+    #[tokio::test]
+    async fn a_body_that_turns_out_too_large_has_no_room_while_its_rest_comes() {
+        let room = Room::of(LARGE, LARGE);
+        let (sender, body) = sent(None);
+        let mut read = std::pin::pin!(body.read_within(LARGE, &room, "ann"));
+        for (chunk, left) in [(LARGE, 0), (1, LARGE)] {
+            sender.send(Bytes::from(vec![b'x'; chunk])).unwrap();
+            assert!(futures::poll!(read.as_mut()).is_pending());
+            assert_eq!(room.left(), left);
+        }
     }
 
     #[tokio::test]
