@@ -283,7 +283,7 @@ impl Government {
     }
 }
 
-/// Keeps children from changing more of their ManagedClusters than the labels with these prefixes.
+/// Holds children to their [`limits`]: of the labels of their ManagedClusters they change those with these prefixes.
 pub(crate) fn guard(child_labels: Vec<String>) -> apiserver::Guard {
     Arc::new(move |user, kind, old, new| limits::refusal(&child_labels, user, kind, old, new))
 }

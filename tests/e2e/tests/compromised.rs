@@ -235,6 +235,9 @@ fn d8_a_compromised_child_is_expelled() {
         let name = child.try_run(&format!("get descriptions -n {home} -o name"))?;
         (!name.is_empty()).then(|| name.trim().to_owned()).ok_or(name)
     });
+    let owned = r#"{"metadata":{"ownerReferences":[{"apiVersion":"v1","kind":"ConfigMap","name":"gone","uid":"1"}]}}"#;
+    let attempt = format!("patch {description} -n {home} --type merge -p '{owned}'");
+    contains(&child.try_run(&attempt).expect_err(&attempt), &["orbidden"]);
     let hold = r#"{"metadata":{"finalizers":["apps.clusternet.io/finalizer","of.the.child/own"]}}"#;
     child.run(&format!("patch {description} -n {home} --type merge -p '{hold}'"));
     let held = json!({"apiVersion": "v1", "kind": "Secret",

@@ -1,21 +1,30 @@
 //! What a child may not change of its own ManagedCluster although it may write it: who it is, and what is selected by.
+//! Nor the owners of anything of the parent's that it may write but not delete: garbage collection would do that for it.
 //! RBAC knows no fields, so an API server is told twice: a real one by a policy of admission, the embedded one by a
 //! function that says the same.
 
+use machinery::ApiResource;
 use serde_json::{Value, json};
 
-use crate::clusters;
+use crate::{apps, clusters};
 
 /// Name of the policy and of its binding.
 pub const POLICY: &str = "tombolo-children";
 const ADMISSION: &str = "admissionregistration.k8s.io/v1";
+
+/// What the parent makes for a child, which may update it but not delete it.
+static KEPT: [ApiResource; 3] = [
+    clusters::MANAGED_CLUSTERS,
+    apps::DESCRIPTIONS,
+    apps::HELM_RELEASES,
+];
 
 /// What is said of a change that is refused.
 const SPEC: &str = "the spec of a ManagedCluster is the parent's to change, not the child's";
 const LABELS: &str = "a child changes only those labels of its ManagedCluster that it takes over from its nodes: clusters \
                       are selected by the others";
 const FINALIZERS: &str = "the finalizers of a ManagedCluster are the parent's to change, not the child's";
-const OWNERS: &str = "the owners of a ManagedCluster are the parent's to change: it is deleted with them";
+const OWNERS: &str = "the owners of this object are the parent's to change: it is deleted with them";
 
 /// The policy for a real parent, and its binding. `prefixes` are those of the labels that children take over.
 pub(super) fn policy(prefixes: &[String]) -> Vec<Value> {
@@ -30,23 +39,32 @@ pub(super) fn policy(prefixes: &[String]) -> Vec<Value> {
     );
     let same =
         |list: &str| format!("object.metadata.?{list}.orValue([]) == oldObject.metadata.?{list}.orValue([])");
+    let of_clusters = |rule: &str| {
+        format!(
+            "request.resource.resource != '{}' || ({rule})",
+            clusters::MANAGED_CLUSTERS.plural
+        )
+    };
+    let updates = KEPT.each_ref().map(|kept| {
+        json!({
+            "apiGroups": [&*kept.group], "apiVersions": ["*"],
+            "operations": ["UPDATE"], "resources": [&*kept.plural],
+        })
+    });
     vec![
         json!({
             "apiVersion": ADMISSION, "kind": "ValidatingAdmissionPolicy", "metadata": {"name": POLICY},
             "spec": {
                 "failurePolicy": "Fail",
-                "matchConstraints": {"resourceRules": [{
-                    "apiGroups": [&*clusters::MANAGED_CLUSTERS.group], "apiVersions": ["*"],
-                    "operations": ["UPDATE"], "resources": [&*clusters::MANAGED_CLUSTERS.plural],
-                }]},
+                "matchConstraints": {"resourceRules": updates},
                 "matchConditions": [{
                     "name": "by-the-child",
                     "expression": "request.userInfo.username.startsWith('system:serviceaccount:' + request.namespace + ':')",
                 }],
                 "validations": [
-                    {"expression": "object.spec == oldObject.spec", "message": SPEC, "reason": "Forbidden"},
-                    {"expression": labels, "message": LABELS, "reason": "Forbidden"},
-                    {"expression": same("finalizers"), "message": FINALIZERS, "reason": "Forbidden"},
+                    {"expression": of_clusters("object.spec == oldObject.spec"), "message": SPEC, "reason": "Forbidden"},
+                    {"expression": of_clusters(&labels), "message": LABELS, "reason": "Forbidden"},
+                    {"expression": of_clusters(&same("finalizers")), "message": FINALIZERS, "reason": "Forbidden"},
                     {"expression": same("ownerReferences"), "message": OWNERS, "reason": "Forbidden"},
                 ],
             },
@@ -68,8 +86,24 @@ pub fn refusal(
     new: &Value,
 ) -> Option<&'static str> {
     let (group, plural) = kind.split_once('/')?;
-    let resource = &clusters::MANAGED_CLUSTERS;
-    if (group, plural) != (&*resource.group, &*resource.plural) || !is_child(user, new) {
+    let resource = KEPT
+        .iter()
+        .find(|kept| kept.plural == plural && kept.group == group)?;
+    if !is_child(user, new) {
+        return None;
+    }
+    let changes = |list: &str| {
+        let [old, new] = [old, new].map(|object| {
+            object["metadata"][list]
+                .as_array()
+                .filter(|items| !items.is_empty())
+        });
+        old != new
+    };
+    if changes("ownerReferences") {
+        return Some(OWNERS);
+    }
+    if *resource != clusters::MANAGED_CLUSTERS {
         return None;
     }
     if old["spec"] != new["spec"] {
@@ -78,10 +112,7 @@ pub fn refusal(
     if selected(old, prefixes) != selected(new, prefixes) {
         return Some(LABELS);
     }
-    let items = |object: &Value, list: &str| object["metadata"][list].as_array().cloned().unwrap_or_default();
-    [("finalizers", FINALIZERS), ("ownerReferences", OWNERS)]
-        .into_iter()
-        .find_map(|(list, why)| (items(old, list) != items(new, list)).then_some(why))
+    changes("finalizers").then_some(FINALIZERS)
 }
 
 /// Whether a user is an account of the object's own namespace.
@@ -153,10 +184,21 @@ mod tests {
             machinery::patch::merge_patch(&mut changed, &change);
             let refusal = |user: &str, kind: &str| super::refusal(&prefixes, user, kind, &cluster, &changed);
             assert_eq!(refusal(child, KIND), refused, "{change}");
+            for kind in [
+                "apps.clusternet.io/descriptions",
+                "apps.clusternet.io/helmreleases",
+            ] {
+                assert_eq!(
+                    refusal(child, kind),
+                    refused.filter(|why| *why == OWNERS),
+                    "{change}"
+                );
+            }
             for (user, kind) in [
                 (other, KIND),
                 ("admin", KIND),
-                (child, "apps.clusternet.io/descriptions"),
+                (other, "apps.clusternet.io/descriptions"),
+                (child, "discovery.k8s.io/endpointslices"),
             ] {
                 assert_eq!(refusal(user, kind), None, "{user} {change}");
             }
