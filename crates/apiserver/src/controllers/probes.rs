@@ -1,7 +1,7 @@
 //! The health checks of a control plane, under the names that probes and scripts for kube-apiserver ask for.
 //!
-//! There each step of the start has a check. Here the start is one step, so all those names are aliases of one check:
-//! it is there once the start is over, and passes while the store, on which all that was started depends, answers.
+//! `etcd` asks the store. The others stand for steps of the start, which is one step here, or for a part that has no
+//! check: they are there, and pass, once the start is over.
 
 use source::{Key, Resource};
 
@@ -29,21 +29,20 @@ const HOOKS: [&str; 16] = [
 
 /// Adds the checks to a server whose start is over.
 pub(super) fn add(server: &ApiServer) {
-    let add = |name: &str, kind| {
-        let source = server.source().clone();
-        server.health().add(name, kind, move || {
-            let source = source.clone();
-            Box::pin(async move {
-                let key = Key::new(&Resource::new("", "namespaces"), "", "default");
-                source
-                    .get(&key)
-                    .await
-                    .map(drop)
-                    .map_err(|error| error.to_string())
-            })
-        });
-    };
-    for name in ["etcd", "log", "autoregister-completion"] {
+    let source = server.source().clone();
+    server.health().add("etcd", Kind::Live, move || {
+        let source = source.clone();
+        Box::pin(async move {
+            let key = Key::new(&Resource::new("", "namespaces"), "", "default");
+            source
+                .get(&key)
+                .await
+                .map(drop)
+                .map_err(|error| error.to_string())
+        })
+    });
+    let add = |name: &str, kind| server.health().add(name, kind, || Box::pin(async { Ok(()) }));
+    for name in ["log", "autoregister-completion"] {
         add(name, Kind::Live);
     }
     for hook in HOOKS {

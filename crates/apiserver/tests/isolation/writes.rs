@@ -125,4 +125,6 @@ async fn a_disk_that_fails_shows_in_the_health_checks() {
     plane.disk.fail_sync_at(0);
     assert!(plane.post(MAPS, map(1)).await.status().is_server_error());
     assert_eq!(plane.get("quiet", "/livez/etcd").await.status(), 500);
+    assert_eq!(plane.get("quiet", "/livez").await.status(), 500);
+    assert_eq!(plane.get("quiet", "/livez?exclude=etcd").await.status(), 200);
 }

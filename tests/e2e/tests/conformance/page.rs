@@ -14,7 +14,7 @@ kube-controller-manager, kube-scheduler and three nodes of kwok. No container ru
 CI runs those marked below, and allows a second.
 
 Not ours is what the original's admission does for running pods: quotas, limit ranges, node restriction, pod security.
-The health checks that one test asks for by name are aliases of a single check here ([differences](differences.md)).
+Most health checks that one test asks for by name only say here that the start is over ([differences](differences.md)).
 See also the [rules of each kind](kinds.md), the [differential suite](differential.md) and the [figures](figures.md).
 ";
 
