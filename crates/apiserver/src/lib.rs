@@ -50,6 +50,7 @@ mod table;
 pub mod tokens;
 pub mod user;
 
+pub use self::admission::starting;
 pub use body::{Body, BoxError};
 pub use group::{GroupHandler, PodBackend, Subject};
 pub use handlers::read_body;

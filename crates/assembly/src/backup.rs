@@ -339,7 +339,7 @@ async fn fill(
         path: folder.join(OBJECTS),
         source,
     })?;
-    let held = hold(&store, &pki, env).await;
+    let held = apiserver::starting(hold(&store, &pki, env)).await;
     store.close().await;
     Ok((contents, held?))
 }

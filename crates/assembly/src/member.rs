@@ -63,11 +63,11 @@ pub async fn start_member(
         planes,
     )
     .await?;
-    ensure(
+    apiserver::starting(ensure(
         &plane.administrator(),
         &manifest_resources(),
         &child(&ChildOptions::default()),
-    )
+    ))
     .await?;
 
     let metrics = SimulatedMetrics::new(plane.administrator(), env.clone());

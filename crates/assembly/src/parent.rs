@@ -41,7 +41,7 @@ pub(crate) fn manifests() -> Vec<Value> {
 /// # Errors
 /// [`Error::Object`] of the first that cannot be made.
 pub(crate) async fn prepare(administrator: &Client) -> Result<Ensured, Error> {
-    ensure(administrator, &manifest_resources(), &manifests()).await
+    apiserver::starting(ensure(administrator, &manifest_resources(), &manifests())).await
 }
 
 /// A role that can run in a process of its own instead.

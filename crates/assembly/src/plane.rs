@@ -232,7 +232,7 @@ impl Government {
         shutdown: &CancellationToken,
     ) -> Result<Self, Error> {
         let stop = shutdown.child_token();
-        let running = govern(&server, facts.clone(), &stop)
+        let running = apiserver::starting(govern(&server, facts.clone(), &stop))
             .await
             .map_err(|source| Error::Object {
                 object: "a default object".into(),

@@ -10,11 +10,11 @@ use std::time::Duration;
 use agent::Leaving;
 use api::apps::{DESCRIPTIONS, SUBSCRIPTIONS};
 use api::clusters::{MANAGED_CLUSTERS, REGISTRATION_REQUESTS};
-use api::kubernetes::{DEPLOYMENTS, PODS, SECRETS};
+use api::kubernetes::{CLUSTER_ROLES, DEPLOYMENTS, PODS, SECRETS};
 use api::names::{BOOTSTRAP_GROUP, PARENT_CLUSTER_SECRET, SYSTEM_NAMESPACE};
 use assembly::{Earlier, HttpsParent, MemberConfig, Origin, Plane, UpConfig, start_member, up};
 use clock::Env;
-use kubeio::{Choice, Client, Kubeconfig, ListOptions, Patch};
+use kubeio::{Choice, Client, DeleteOptions, Kubeconfig, ListOptions, Patch};
 use machinery::{ApiResource, meta};
 use runtime::{CancellationToken, Supervisor};
 use serde_json::{Value, json};
@@ -105,6 +105,30 @@ impl Hub {
             let resource = known.cloned().unwrap_or(SUBSCRIPTIONS);
             self.client.create(&resource, namespace, object).await.unwrap();
         }
+    }
+
+    /// Has a webhook that is not there judge the writes of a resource for which a condition holds.
+    async fn lock_out(&self, resource: &ApiResource, condition: &str) {
+        let kind = "ValidatingWebhookConfiguration";
+        let webhooks = ApiResource::cluster(
+            "admissionregistration.k8s.io",
+            "v1",
+            "validatingwebhookconfigurations",
+            kind,
+        );
+        let configuration = json!({
+            "apiVersion": webhooks.api_version(), "kind": kind, "metadata": {"name": "gone"},
+            "webhooks": [{
+                "name": "gone.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+                "clientConfig": {"service": {"namespace": "default", "name": "gone"}},
+                "matchConditions": [{"name": "whose", "expression": condition}],
+                "rules": [{
+                    "apiGroups": [&*resource.group], "apiVersions": ["*"],
+                    "operations": ["*"], "resources": [&*resource.plural],
+                }],
+            }],
+        });
+        self.client.create(&webhooks, None, &configuration).await.unwrap();
     }
 
     /// A bootstrap token of it.
@@ -394,6 +418,12 @@ async fn agents_that_never_stopped_come_back_to_a_restored_hub_by_themselves() {
     hub.distribute().await;
     let known = Member::named("edge-1", &one.path().join("data"), &parent, token.clone()).await;
     known.pods(2).await;
+    // The restore marks the cluster all the same.
+    hub.lock_out(
+        &MANAGED_CLUSTERS,
+        "request.userInfo.username == 'system:apiserver'",
+    )
+    .await;
     let running = Origin::Running(hub.client.clone());
     assembly::backup(running, &backup, Earlier::Keep, &mut |_| {})
         .await
@@ -448,5 +478,30 @@ async fn agents_that_never_stopped_come_back_to_a_restored_hub_by_themselves() {
     }
     known.stop(async |_| {}).await;
     unknown.stop(async |_| {}).await;
+    hub.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_webhook_that_is_gone_does_not_keep_a_hub_from_starting() {
+    let data = tempfile::tempdir().unwrap();
+    let (roles, options) = (
+        ["system:node-proxier", "clusternet:system:joining"],
+        DeleteOptions::default(),
+    );
+    let hub = Hub::start(data.path(), ANYWHERE, false).await;
+    for role in roles {
+        hub.client
+            .delete(&CLUSTER_ROLES, None, role, &options)
+            .await
+            .unwrap();
+    }
+    hub.lock_out(&CLUSTER_ROLES, "true").await;
+    hub.stop().await;
+    let hub = Hub::start(data.path(), ANYWHERE, false).await;
+    for role in roles {
+        hub.client.get(&CLUSTER_ROLES, None, role).await.unwrap();
+        let deleted = hub.client.delete(&CLUSTER_ROLES, None, role, &options).await;
+        assert!(deleted.is_err(), "it counts for everybody else");
+    }
     hub.stop().await;
 }

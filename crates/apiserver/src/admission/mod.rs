@@ -24,6 +24,16 @@ use dynamic::Dynamic;
 use facts::Decider;
 use metrics::Counts;
 
+tokio::task_local! {
+    static STARTING: ();
+}
+
+/// Does work without which a control plane does not start. The requests that it makes in this process, but for those of
+/// tasks that it spawns, pass no webhook and no policy: nobody could delete one that refuses them.
+pub fn starting<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    STARTING.scope((), work)
+}
+
 /// What a server keeps for admission.
 #[derive(Default)]
 pub(crate) struct Admission {
@@ -68,7 +78,8 @@ impl Chain {
             .admission
             .configured
             .concerning(server.source().as_ref(), request)
-            .await?;
+            .await?
+            .filter(|_| STARTING.try_with(|_| ()).is_err());
         let has_plugins = !plugins::mutators(request).is_empty() || !plugins::validators(request).is_empty();
         Ok((has_plugins || configuration.is_some()).then_some(Self(configuration)))
     }
