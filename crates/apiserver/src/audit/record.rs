@@ -300,7 +300,19 @@ impl Record {
             (event.request_object, event.response_object) = (None, None);
             event.annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
         }
-        let mut line = serde_json::to_vec(event).expect("all its keys are strings");
+        let text = |event: &Event| serde_json::to_vec(event).expect("all its keys are strings");
+        let mut line = text(event);
+        // A refusal repeats what it refuses, so a client can make it as large as an object.
+        if let Some(message) = event.response_status["message"].as_str()
+            && line.len() > 4 * TEXT_LIMIT
+            && !self.auditor.has_room_for_objects(line.len())
+        {
+            let message = cut(message);
+            event.response_status["message"] = message.into();
+            event.response_status["details"] = json!({});
+            event.annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
+            line = text(event);
+        }
         line.push(b'\n');
         self.auditor.send(line.into());
     }

@@ -152,3 +152,16 @@ async fn a_slow_log_costs_objects_before_it_costs_events() {
     assert_eq!(event["annotations"]["audit.k8s.io/truncated"], "true");
     assert!(event["requestObject"].is_null() && event["objectRef"]["name"] == "a");
 }
+
+#[tokio::test]
+async fn long_refusals_crowd_out_no_event() {
+    let mut world = World::at("Metadata").await;
+    world.auditor.send(vec![0; BACKLOG / 2].into());
+    let _unwritten = world.lines.try_recv().unwrap();
+    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a".repeat(50_000)}});
+    let response = world.begin(Request::post(NODES), node.to_string().into()).await;
+    response.into_body().read(usize::MAX).await.unwrap();
+    let event = world.events().pop().unwrap();
+    assert_eq!(event["responseStatus"]["code"], 422);
+    assert!(event.to_string().len() < 5_000);
+}
