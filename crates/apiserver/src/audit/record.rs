@@ -98,6 +98,7 @@ impl Answer {
 pub(super) struct Record {
     auditor: Arc<Auditor>,
     action: Attributes,
+    is_long_running: bool,
     /// That of nobody, until the request is authenticated.
     scope: Scope,
     event: Event,
@@ -111,7 +112,8 @@ impl Record {
     pub(super) fn new(auditor: Arc<Auditor>, request: &Request<Body>, caller: &Caller) -> Self {
         let (uri, headers) = (request.uri(), request.headers());
         let query = Query::parse(uri.query().unwrap_or_default());
-        let action = Attributes::of_request(&RequestInfo::parse(request.method(), uri.path(), &query));
+        let info = RequestInfo::parse(request.method(), uri.path(), &query);
+        let action = Attributes::of_request(&info);
         let mut event = Event {
             kind: "Event",
             api_version: "audit.k8s.io/v1",
@@ -143,6 +145,7 @@ impl Record {
             scope: auditor.policy.scope(&event.user, &action),
             auditor,
             action,
+            is_long_running: info.is_long_running(),
             event,
             // Every kind of patch is YAML.
             request_format: format_of(headers).unwrap_or(BodyFormat::Yaml),
@@ -155,7 +158,7 @@ impl Record {
     pub(super) fn authenticated(&mut self, user: &UserInfo) {
         self.scope = self.auditor.policy.scope(user, &self.action);
         self.event.user = self.without_secrets(user);
-        self.closing = if self.is_long_running() {
+        self.closing = if self.is_long_running {
             &[Stage::ResponseStarted, Stage::ResponseComplete]
         } else {
             &[Stage::ResponseComplete]
@@ -205,7 +208,7 @@ impl Record {
     pub(super) fn answered(&mut self, response: &Response<Body>) {
         let (code, headers) = (response.status().as_u16(), response.headers());
         self.event.response_status = json!({"metadata": {}, "code": code});
-        if code < 400 && self.is_long_running() {
+        if code < 400 && self.is_long_running {
             self.closing = &[Stage::ResponseComplete];
             return self.emit(Stage::ResponseStarted);
         }
@@ -253,15 +256,6 @@ impl Record {
             }
         }
         self.event.response_object = self.shown(Level::RequestResponse, object);
-    }
-
-    fn is_long_running(&self) -> bool {
-        let subresource = self.event.object_ref.get("subresource").map(String::as_str);
-        self.action.verb == "watch"
-            || matches!(
-                subresource,
-                Some("attach" | "exec" | "log" | "portforward" | "proxy")
-            )
     }
 
     fn without_secrets(&self, user: &UserInfo) -> UserInfo {
