@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::ast::{Access, Expr, Form, Macro};
 use super::functions::{self, fail, operate};
 use super::meter::{Budget, Meter};
+use super::parse::MAX_DEPTH;
 use super::value::{Val, same, type_named};
 use super::{CelError, Environment, Given, Program, prices};
 use crate::schema::Schema;
@@ -57,6 +58,10 @@ pub(super) fn run<'a>(
     };
     let made = machine.eval(&program.root)?;
     machine.meter.weigh(&made)?;
+    // It may become a variable, which the next expression wraps again.
+    if made.is_deeper_than(MAX_DEPTH) {
+        return fail(format!("a value may not nest deeper than {MAX_DEPTH} levels"));
+    }
     Ok(made)
 }
 

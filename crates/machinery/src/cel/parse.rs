@@ -7,8 +7,8 @@ use super::value::type_named;
 
 /// How deep brackets may nest.
 const MAX_NESTING: usize = 48;
-/// How deep the tree of an expression may be: all that walk over it call themselves.
-const MAX_DEPTH: usize = 250;
+/// How deep the tree of an expression may be, and a value that it makes: all that walk over them call themselves.
+pub(super) const MAX_DEPTH: usize = 250;
 /// How long an expression may be, in characters.
 const MAX_LENGTH: usize = 100_000;
 
@@ -44,13 +44,21 @@ pub(super) fn program(text: &str) -> Result<Expr, Issue> {
 struct Tree {
     expr: Expr,
     depth: usize,
+    /// By how many levels its value can be deeper than those of its variables.
+    wraps: usize,
 }
 
 type Parsed = Result<Tree, Issue>;
 
 fn tree(at: usize, form: Form, parts: Vec<Tree>) -> Parsed {
     let depth = 1 + parts.iter().map(|part| part.depth).max().unwrap_or(0);
-    if depth > MAX_DEPTH {
+    let wraps = if let (Form::Macro(..), [range, rest @ ..]) = (&form, parts.as_slice()) {
+        // The body is beside the range in the tree, but around its elements in the value.
+        range.wraps.max(1) + rest.iter().map(|part| part.wraps).max().unwrap_or(0)
+    } else {
+        parts.iter().map(|part| part.wraps + 1).max().unwrap_or(0)
+    };
+    if depth.max(wraps) > MAX_DEPTH {
         return Err(Issue::new(
             at,
             format!("expression recursion limit exceeded: {MAX_DEPTH}"),
@@ -60,6 +68,7 @@ fn tree(at: usize, form: Form, parts: Vec<Tree>) -> Parsed {
     Ok(Tree {
         expr: Expr { at, form, parts },
         depth,
+        wraps,
     })
 }
 

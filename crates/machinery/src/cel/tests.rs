@@ -403,3 +403,20 @@ fn checker_and_evaluation_know_the_same_types() {
         }
     }
 }
+
+#[test]
+fn values_nest_no_deeper_than_expressions() {
+    let wrapped = |inner: &str| format!("{}{inner}{}", "[".repeat(20), "]".repeat(20));
+    let link = format!(".map(a, {})", wrapped("a"));
+    assert!(run(&format!("[1]{}", link.repeat(2))).is_ok());
+    assert!(Program::parse(&format!("[1]{}", link.repeat(200))).is_err());
+
+    // Each sees the one before it.
+    let mut variables = vec![("v".to_owned(), Program::parse("1"))];
+    variables.resize(20, ("v".to_owned(), Program::parse(&wrapped("variables.v"))));
+    let program = Program::parse("size(variables.v)").unwrap();
+    let error = Environment::new(&[], &variables, &|_| None)
+        .evaluate(&program, &mut Budget::default())
+        .unwrap_err();
+    assert!(error.to_string().ends_with("deeper than 250 levels"), "{error}");
+}

@@ -364,6 +364,18 @@ impl<'a> Val<'a> {
         }
     }
 
+    /// Whether expressions have put more than so many levels around anything in it.
+    pub(super) fn is_deeper_than(&self, levels: usize) -> bool {
+        let exceeds = |inner: &Self| levels == 0 || inner.is_deeper_than(levels - 1);
+        if let Self::List(items, _) = self {
+            return items.iter().any(exceeds);
+        }
+        if let Self::Map(entries) = self {
+            return entries.iter().any(|(key, value)| exceeds(key) || exceeds(value));
+        }
+        matches!(self, Self::Optional(Some(value)) if exceeds(value.as_ref()))
+    }
+
     /// What it costs to find something in it: maps that expressions make are searched from end to end.
     pub(super) fn span(&self) -> usize {
         if let Self::Map(entries) = self {
