@@ -420,3 +420,11 @@ fn values_nest_no_deeper_than_expressions() {
         .unwrap_err();
     assert!(error.to_string().ends_with("deeper than 250 levels"), "{error}");
 }
+
+#[test]
+fn a_long_key_weighs_as_much_as_a_long_value() {
+    let key = "k".repeat(1_000_000);
+    let this = json!({key: 1});
+    let copies = run_on("lists.range(100).map(n, self)", &this, &this);
+    assert_eq!(copies.err(), Some(CelError::TooExpensive));
+}

@@ -500,15 +500,15 @@ impl<'a> Val<'a> {
 }
 
 fn weigh_data(value: &Value, sum: &mut usize, limit: usize) {
-    let mut below = |value: &Value| {
+    let mut below = |key: &str, value: &Value| {
         if *sum <= limit {
-            *sum += 1;
+            *sum += 1 + key.len() / 64;
             weigh_data(value, sum, limit);
         }
     };
     match value {
-        Value::Array(items) => items.iter().for_each(&mut below),
-        Value::Object(map) => map.values().for_each(&mut below),
+        Value::Array(items) => items.iter().for_each(|item| below("", item)),
+        Value::Object(map) => map.iter().for_each(|(key, value)| below(key.as_str(), value)),
         Value::String(text) => *sum += text.len() / 64,
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
