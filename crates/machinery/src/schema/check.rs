@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::former::Former;
 use super::place::Place;
-use super::{Additional, Kind, Link, Rules, Schema, formats, rules, structure};
+use super::{Additional, Kind, Link, MAX_CAUSES, Rules, Schema, formats, rules, structure};
 use crate::{Cause, field};
 
 impl Schema {
@@ -85,6 +85,10 @@ impl Report {
     fn merge(&mut self, other: Self) {
         self.causes.extend(other.causes);
         self.passed += other.passed;
+    }
+
+    fn is_full(&self) -> bool {
+        self.causes.len() >= MAX_CAUSES
     }
 
     fn is_good(&self) -> bool {
@@ -297,6 +301,9 @@ fn list(
     if let Some(node) = schema.item() {
         let former = Former::new(old, schema);
         for (index, item) in items.iter().enumerate() {
+            if report.is_full() {
+                break;
+            }
             report.merge(check(item, former.of(item), node, &Place::Index(place, index)));
         }
     }
@@ -344,6 +351,9 @@ fn object(
             .push(Cause::too_many(&place.to_string(), size, limit));
     }
     for (key, value) in map {
+        if report.is_full() {
+            break;
+        }
         match (schema.properties.get(key.as_str()), &schema.additional) {
             (Some(link), _) | (None, Additional::Values(link)) => {
                 let here = Place::Field(place, key);

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-use super::Schema;
-use super::keywords::{MAX_CAUSES, Site};
+use super::keywords::Site;
 use super::structural::{branches, text};
+use super::{MAX_CAUSES, Schema};
 use crate::Cause;
 use crate::cel::{Program, Scope};
 

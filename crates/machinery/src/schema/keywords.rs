@@ -4,11 +4,8 @@
 use serde_json::{Value, json};
 
 use super::structural::{branches, flag, junctors, properties, text};
-use super::{Additional, Schema, rules};
+use super::{Additional, MAX_CAUSES, Schema, rules};
 use crate::Cause;
-
-/// No more is looked for in a schema that is refused for so much.
-pub(super) const MAX_CAUSES: usize = 1_000;
 
 /// A node, and what the nodes above it mean for it.
 #[derive(Clone)]

@@ -63,6 +63,9 @@ pub use raw::{RawError, duplicate_fields, nesting_depth};
 pub use rules::Rule;
 pub use structural::structural_problems;
 
+/// No more is looked for in an object, or in a schema, that is refused for so much.
+const MAX_CAUSES: usize = 1_000;
+
 /// The JSON type that a node allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Kind {

@@ -31,10 +31,16 @@ impl fmt::Display for Place<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Root => Ok(()),
-            Self::Field(Self::Root, key) => f.write_str(key),
-            Self::Field(parent, key) => write!(f, "{parent}.{key}"),
+            Self::Field(Self::Root, key) => f.write_str(cut(key)),
+            Self::Field(parent, key) => write!(f, "{parent}.{}", cut(key)),
             Self::Index(parent, index) => write!(f, "{parent}[{index}]"),
-            Self::Key(parent, key) => write!(f, "{parent}[{key}]"),
+            Self::Key(parent, key) => write!(f, "{parent}[{}]", cut(key)),
         }
     }
+}
+
+/// As much of a key as a path shows: it is repeated in the path of everything below it.
+pub(super) fn cut(key: &str) -> &str {
+    const LONGEST: usize = 512;
+    &key[..key.floor_char_boundary(LONGEST)]
 }

@@ -5,12 +5,10 @@ use serde_json::Value;
 
 use super::former::Former;
 use super::place::Place;
-use super::{Additional, Schema};
+use super::{Additional, MAX_CAUSES, Schema};
 use crate::Cause;
 use crate::cel::{Budget, CelError, Given, Program};
 
-/// No more is looked for in an object that is refused for so much.
-const MAX_FINDINGS: usize = 1_000;
 /// A longer message is not taken from a `messageExpression`, in bytes.
 const MAX_MESSAGE: usize = 5 * 1_024;
 
@@ -77,7 +75,7 @@ impl Rule {
 
     fn check(&self, here: &Here<'_>, schema: &Schema, place: &Place<'_>, found: &mut Findings<'_>) {
         if found.is_over
-            || found.causes.len() >= MAX_FINDINGS
+            || found.causes.len() >= MAX_CAUSES
             || (self.transition && here.old.is_none() && !self.optional_old)
         {
             return;
@@ -113,7 +111,7 @@ impl Rule {
                 );
                 if !self.transition && here.is_unchanged() {
                     found.tolerated.push(cause);
-                    found.tolerated.truncate(MAX_FINDINGS);
+                    found.tolerated.truncate(MAX_CAUSES);
                 } else {
                     found.causes.push(cause);
                 }

@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Pattern, Schema, SchemaError, compile, keywords};
+use super::{MAX_CAUSES, Pattern, Schema, SchemaError, compile, keywords};
 use crate::Cause;
 
 /// Where a node stands.
@@ -104,7 +104,7 @@ fn is_int_or_string(branches: &[Value]) -> bool {
 
 /// Looks at a node and those below.
 fn node(schema: &Value, level: Level, path: &str, causes: &mut Vec<Cause>) {
-    if causes.len() >= keywords::MAX_CAUSES {
+    if causes.len() >= MAX_CAUSES {
         return;
     }
     let at = |key: &str| format!("{path}.{key}");
@@ -358,7 +358,7 @@ fn check_defaults(node: &Schema, path: &str, causes: &mut Vec<Cause>) {
         .iter()
         .filter(|(key, _)| !node.embedded_resource || *key != "metadata")
     {
-        if causes.len() < keywords::MAX_CAUSES {
+        if causes.len() < MAX_CAUSES {
             check_defaults(field, &format!("{path}.properties[{key}]"), causes);
         }
     }

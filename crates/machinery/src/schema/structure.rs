@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use super::place::Place;
-use super::{Additional, ListType, Schema, check};
+use super::{Additional, ListType, MAX_CAUSES, Schema, check};
 use crate::{Cause, names};
 
 /// Runs over each child that has a node.
@@ -71,7 +71,7 @@ fn edit_below<E>(
 
 /// Checks `apiVersion`, `kind` and `metadata` of objects inside of objects.
 pub(super) fn embedded(value: &Value, schema: &Schema, place: &Place<'_>, causes: &mut Vec<Cause>) {
-    if !schema.holds().embedded {
+    if !schema.holds().embedded || causes.len() >= MAX_CAUSES {
         return;
     }
     if let (true, Value::Object(map)) = (schema.embedded_resource, value) {
@@ -114,7 +114,9 @@ fn embedded_resource(map: &Map<String, Value>, place: &Place<'_>, causes: &mut V
     causes.extend(check::causes(&copy, super::prune::object_meta(), &here));
     let mut check = |field: &str, text: Option<&str>, problems: fn(&str) -> Vec<String>| {
         let invalid = |problem: String| Cause::invalid(&format!("{at}.{field}"), &json!(text), &problem);
-        causes.extend(text.map(problems).into_iter().flatten().map(invalid));
+        if causes.len() < MAX_CAUSES {
+            causes.extend(text.map(problems).into_iter().flatten().map(invalid));
+        }
     };
     let given = |field: &str| metadata[field].as_str().filter(|text| !text.is_empty());
     check("generateName", given("generateName"), |prefix| {
@@ -142,7 +144,7 @@ fn embedded_resource(map: &Map<String, Value>, place: &Place<'_>, causes: &mut V
 
 /// Checks that items of sets and keyed lists are unique.
 pub(super) fn list_types(value: &Value, schema: &Schema, place: &Place<'_>, causes: &mut Vec<Cause>) {
-    if !schema.holds().list_types {
+    if !schema.holds().list_types || causes.len() >= MAX_CAUSES {
         return;
     }
     if let Value::Array(items) = value {
@@ -198,7 +200,7 @@ fn duplicates(items: &[Value], place: &Place<'_>, causes: &mut Vec<Cause>, key: 
         let key = key(item);
         let times = seen.entry(key.to_string()).or_default();
         *times += 1;
-        if *times == 2 {
+        if *times == 2 && causes.len() < MAX_CAUSES {
             causes.push(Cause::duplicate(&Place::Index(place, index).to_string(), &key));
         }
     }

@@ -501,3 +501,22 @@ fn a_schema_that_restricts_names_keeps_the_other_metadata() {
     let object = json!({"metadata": {"name": "a", "labels": {"b": "c"}, "x": 1}});
     assert_eq!(node.unknown_fields(&object), ["metadata.x"]);
 }
+
+#[test]
+fn an_object_is_not_refused_with_a_multiple_of_itself() {
+    let key = "k".repeat(10_000);
+    let pairs: Vec<usize> = (0..10_000).map(|at| at / 2).collect();
+    let embedded = json!({"items": {"x-kubernetes-embedded-resource": true}});
+    let held = json!({"metadata": {"finalizers": vec!["-"; 5_000]}});
+    for (list, items) in [
+        (json!({"items": {"type": "string"}}), json!(pairs)),
+        (json!({"x-kubernetes-list-type": "set"}), json!(pairs)),
+        (embedded.clone(), Value::Array(vec![json!({}); 5_000])),
+        (embedded, json!([held])),
+    ] {
+        let object = Value::from_iter([(key.as_str(), items)]);
+        let causes = schema(json!({"additionalProperties": list})).validate(&object);
+        assert_eq!(causes.len(), MAX_CAUSES, "{list}");
+        assert!(causes.iter().all(|cause| cause.field.len() < 1_000), "{list}");
+    }
+}
