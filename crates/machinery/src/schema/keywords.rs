@@ -3,6 +3,7 @@
 
 use serde_json::{Value, json};
 
+use super::place::cut;
 use super::structural::{branches, flag, junctors, properties, text};
 use super::{Additional, MAX_CAUSES, Schema, rules};
 use crate::Cause;
@@ -85,7 +86,7 @@ impl<'a> Site<'a> {
 
     fn field(&self, name: &str, raw: &'a Value, root: &Value) -> Self {
         let read = self.read.and_then(|read| read.property(name));
-        let mut field = self.below(raw, read, self.at(&format!("properties[{name}]")));
+        let mut field = self.below(raw, read, self.at(&format!("properties[{}]", cut(name))));
         if matches!(name, "apiVersion" | "kind" | "metadata") {
             field.is_meta |= flag(self.raw, "x-kubernetes-embedded-resource");
             if std::ptr::eq(self.raw, root) {
@@ -139,9 +140,7 @@ impl<'a> Findings<'a> {
             .into_iter()
             .flatten()
             .map(|(name, raw)| site.field(name, raw, root));
-        let restrictions = junctors(site.raw, &site.path)
-            .into_iter()
-            .map(|(path, raw)| site.below(raw, None, path));
+        let restrictions = junctors(site.raw, &site.path).map(|(path, raw)| site.below(raw, None, path));
         for below in site
             .values()
             .into_iter()

@@ -3,6 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::place::cut;
 use super::{MAX_CAUSES, Pattern, Schema, SchemaError, compile, keywords};
 use crate::Cause;
 
@@ -84,17 +85,13 @@ pub(super) fn branches<'a>(node: &'a Value, keyword: &str) -> &'a [Value] {
 }
 
 /// The value restrictions of a node, each with its path.
-pub(super) fn junctors<'a>(node: &'a Value, path: &str) -> Vec<(String, &'a Value)> {
-    let mut found = Vec::new();
-    for keyword in ["allOf", "anyOf", "oneOf"] {
-        for (index, branch) in branches(node, keyword).iter().enumerate() {
-            found.push((format!("{path}.{keyword}[{index}]"), branch));
-        }
-    }
-    if let Some(not) = node.get("not").filter(|not| not.is_object()) {
-        found.push((format!("{path}.not"), not));
-    }
-    found
+pub(super) fn junctors<'a>(node: &'a Value, path: &str) -> impl Iterator<Item = (String, &'a Value)> {
+    let listed = ["allOf", "anyOf", "oneOf"].into_iter().flat_map(move |keyword| {
+        let numbered = branches(node, keyword).iter().enumerate();
+        numbered.map(move |(index, branch)| (format!("{path}.{keyword}[{index}]"), branch))
+    });
+    let not = node.get("not").filter(|not| not.is_object());
+    listed.chain(not.map(|not| (format!("{path}.not"), not)))
 }
 
 /// `anyOf: [{type: integer}, {type: string}]`, the one place where restrictions may have types.
@@ -112,7 +109,7 @@ fn node(schema: &Value, level: Level, path: &str, causes: &mut Vec<Cause>) {
     embedded(schema, level, path, causes);
     pattern(schema, path, causes);
     for (key, field) in properties(schema).into_iter().flatten() {
-        let place = format!("{path}.properties[{key}]");
+        let place = format!("{path}.properties[{}]", cut(key));
         if key == "metadata" && level == Level::Root {
             metadata(field, &place, causes);
         }
@@ -247,6 +244,9 @@ fn metadata(schema: &Value, path: &str, causes: &mut Vec<Cause>) {
 
 /// A node below `allOf` and the like may not describe anything.
 fn restriction(schema: &Value, skip_any: bool, path: &str, causes: &mut Vec<Cause>) {
+    if causes.len() >= MAX_CAUSES {
+        return;
+    }
     pattern(schema, path, causes);
     for (keyword, why) in [
         ("type", "must be empty to be structural"),
@@ -278,7 +278,7 @@ fn restriction(schema: &Value, skip_any: bool, path: &str, causes: &mut Vec<Caus
     }
     if let Some(fields) = properties(schema) {
         for (key, field) in fields {
-            let place = format!("{path}.properties[{key}]");
+            let place = format!("{path}.properties[{}]", cut(key));
             if key == "metadata" {
                 causes.push(Cause::forbidden(
                     &place,
@@ -312,6 +312,9 @@ fn complete(
 }
 
 fn covered(branch: &Value, described: Option<&Value>, path: &str, place: &str, causes: &mut Vec<Cause>) {
+    if causes.len() >= MAX_CAUSES {
+        return;
+    }
     let Some(described) = described else {
         causes.push(Cause::required(
             path,
@@ -333,7 +336,7 @@ fn covered(branch: &Value, described: Option<&Value>, path: &str, place: &str, c
     if let Some(fields) = properties(branch) {
         for (key, field) in fields {
             let inner = properties(described).and_then(|fields| fields.get(key));
-            let step = format!("properties[{key}]");
+            let step = format!("properties[{}]", cut(key));
             covered(
                 field,
                 inner,
@@ -359,7 +362,7 @@ fn check_defaults(node: &Schema, path: &str, causes: &mut Vec<Cause>) {
         .filter(|(key, _)| !node.embedded_resource || *key != "metadata")
     {
         if causes.len() < MAX_CAUSES {
-            check_defaults(field, &format!("{path}.properties[{key}]"), causes);
+            check_defaults(field, &format!("{path}.properties[{}]", cut(key)), causes);
         }
     }
 }

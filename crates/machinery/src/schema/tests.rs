@@ -520,3 +520,17 @@ fn an_object_is_not_refused_with_a_multiple_of_itself() {
         assert!(causes.iter().all(|cause| cause.field.len() < 1_000), "{list}");
     }
 }
+
+#[test]
+fn a_schema_is_not_refused_with_a_multiple_of_itself() {
+    let key = "k".repeat(10_000);
+    let (typed, stray) = (json!({"type": "string"}), json!({"items": {}}));
+    for root in [
+        json!({"type": "object", "properties": {key: {"type": "string", "allOf": vec![typed; 5_000]}}}),
+        json!({"type": "object", "allOf": vec![stray; 5_000]}),
+    ] {
+        let causes = structural_problems(&root, "s");
+        assert_eq!(causes.len(), MAX_CAUSES);
+        assert!(causes.iter().all(|cause| cause.field.len() < 1_000));
+    }
+}
