@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 use super::former::Former;
 use super::place::Place;
 use super::{Additional, Kind, Link, MAX_CAUSES, Rules, Schema, formats, rules, structure};
+use crate::cel::Budget;
 use crate::{Cause, field};
 
 impl Schema {
@@ -47,7 +48,7 @@ impl Schema {
             causes.push(Cause::invalid("<nil>", &Value::Null, why));
             return Vec::new();
         }
-        rules::check(object, old, self, causes)
+        rules::check(object, old, self, &mut Budget::default(), causes)
     }
 
     /// The first half of validation: all but the rules in CEL.

@@ -51,7 +51,7 @@ struct Findings<'a> {
     causes: &'a mut Vec<Cause>,
     /// Of values that are what they were.
     tolerated: Vec<Cause>,
-    budget: Budget,
+    budget: &'a mut Budget,
     /// Whether the budget ran out, and a cause says so.
     is_over: bool,
 }
@@ -86,7 +86,7 @@ impl Rule {
         } else if let Some(old) = here.old {
             variables.push(("oldSelf", Given::Value(old)));
         }
-        let mut evaluate = |program: &Program| program.evaluate(&variables, Some(schema), &mut found.budget);
+        let mut evaluate = |program: &Program| program.evaluate(&variables, Some(schema), found.budget);
         let field = |below: &str| match format!("{place}.{below}").trim_matches('.') {
             "" => "<nil>".to_owned(),
             field => field.to_owned(),
@@ -189,11 +189,12 @@ impl<'a> Here<'a> {
     }
 }
 
-/// Evaluates all rules of an object, as far as one budget goes; `old` is what it replaces. Gives what is tolerated.
+/// Evaluates all rules of an object, as far as a budget goes; `old` is what it replaces. Gives what is tolerated.
 pub(super) fn check(
     object: &Value,
     old: Option<&Value>,
     schema: &Schema,
+    budget: &mut Budget,
     causes: &mut Vec<Cause>,
 ) -> Vec<Cause> {
     let here = Here {
@@ -206,7 +207,7 @@ pub(super) fn check(
     let mut found = Findings {
         causes,
         tolerated: Vec::new(),
-        budget: Budget::default(),
+        budget,
         is_over: false,
     };
     check_below(&here, schema, &Place::Root, &mut found);

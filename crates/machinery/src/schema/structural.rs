@@ -4,8 +4,9 @@
 use serde_json::{Map, Value, json};
 
 use super::place::cut;
-use super::{MAX_CAUSES, Pattern, Schema, SchemaError, compile, keywords};
+use super::{MAX_CAUSES, Pattern, Schema, SchemaError, compile, keywords, rules};
 use crate::Cause;
+use crate::cel::Budget;
 
 /// Where a node stands.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,7 +30,7 @@ pub fn structural_problems(openapi: &Value, path: &str) -> Vec<Cause> {
     complete(openapi, Some(openapi), path, path, &mut causes);
     causes.sort_by_cached_key(|cause| format!("{}: {}", cause.field, cause.message));
     if let (Ok(read), []) = (&read, causes.as_slice()) {
-        check_defaults(read, path, &mut causes);
+        check_defaults(read, path, &mut Budget::default(), &mut causes);
     }
     let is_sound = causes.is_empty();
     causes.extend(keywords.causes);
@@ -348,12 +349,13 @@ fn covered(branch: &Value, described: Option<&Value>, path: &str, place: &str, c
     }
 }
 
-fn check_defaults(node: &Schema, path: &str, causes: &mut Vec<Cause>) {
+/// The rules about all defaults share one budget: they run before their cost is estimated.
+fn check_defaults(node: &Schema, path: &str, budget: &mut Budget, causes: &mut Vec<Cause>) {
     if let Some(default) = node.default.as_deref().filter(|default| !default.is_null()) {
-        check_default(node, default, &format!("{path}.default"), causes);
+        check_default(node, default, &format!("{path}.default"), budget, causes);
     }
     if let Some(item) = node.item() {
-        check_defaults(item, &format!("{path}.items"), causes);
+        check_defaults(item, &format!("{path}.items"), budget, causes);
     }
     // Metadata has fields that no schema needs to name.
     for (key, field) in node
@@ -362,13 +364,13 @@ fn check_defaults(node: &Schema, path: &str, causes: &mut Vec<Cause>) {
         .filter(|(key, _)| !node.embedded_resource || *key != "metadata")
     {
         if causes.len() < MAX_CAUSES {
-            check_defaults(field, &format!("{path}.properties[{}]", cut(key)), causes);
+            check_defaults(field, &format!("{path}.properties[{}]", cut(key)), budget, causes);
         }
     }
 }
 
 /// A default has no unknown fields and is valid.
-fn check_default(node: &Schema, default: &Value, path: &str, causes: &mut Vec<Cause>) {
+fn check_default(node: &Schema, default: &Value, path: &str, budget: &mut Budget, causes: &mut Vec<Cause>) {
     if !node.prune_value(&mut default.clone()).is_empty() {
         causes.push(Cause::invalid(path, default, "must not have unknown fields"));
     }
@@ -376,7 +378,7 @@ fn check_default(node: &Schema, default: &Value, path: &str, causes: &mut Vec<Ca
     // Items that repeat are found only once an object has them.
     problems.retain(|problem| problem.reason != "FieldValueDuplicate");
     if problems.is_empty() {
-        let unchanged = node.validate_rules(default, Some(default), &mut problems);
+        let unchanged = rules::check(default, Some(default), node, budget, &mut problems);
         problems.extend(unchanged);
     }
     for problem in problems {

@@ -534,3 +534,14 @@ fn a_schema_is_not_refused_with_a_multiple_of_itself() {
         assert!(causes.iter().all(|cause| cause.field.len() < 1_000));
     }
 }
+
+#[test]
+fn the_rules_of_all_defaults_share_one_budget() {
+    // Each costs 810,000.
+    let field = json!({"type": "string", "default": "x".repeat(9_000),
+        "x-kubernetes-validations": [{"rule": "self.contains(self)"}]});
+    let fields: Value = (0..13).map(|at| (format!("f{at:02}"), field.clone())).collect();
+    let causes = structural_problems(&json!({"type": "object", "properties": fields}), "s");
+    assert_eq!(causes[0].field, "s.properties[f12].default");
+    assert!(causes[0].message.contains("running out of cost budget"));
+}
