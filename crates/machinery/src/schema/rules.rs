@@ -109,7 +109,7 @@ impl Rule {
                     &kind(),
                     made.as_ref().and_then(Value::as_str),
                 );
-                if !self.transition && here.is_unchanged() {
+                if !self.transition && here.is_unchanged {
                     found.tolerated.push(cause);
                     found.tolerated.truncate(MAX_CAUSES);
                 } else {
@@ -168,8 +168,8 @@ struct Here<'a> {
     value: &'a Value,
     /// What stood in its place, if that is known and was not null.
     old: Option<&'a Value>,
-    /// The value itself or the nearest above that was known again, as it is and was.
-    known: Option<(&'a Value, &'a Value)>,
+    /// Whether the value itself, or else the nearest above that was known again, is what it was.
+    is_unchanged: bool,
 }
 
 impl<'a> Here<'a> {
@@ -179,13 +179,8 @@ impl<'a> Here<'a> {
         Here {
             value,
             old,
-            known: old.map(|old| (value, old)).or(self.known),
+            is_unchanged: old.map_or(self.is_unchanged, |old| old == value),
         }
-    }
-
-    /// Whether it is surely what it was.
-    fn is_unchanged(&self) -> bool {
-        self.known.is_some_and(|(new, old)| new == old)
     }
 }
 
@@ -200,9 +195,7 @@ pub(super) fn check(
     let here = Here {
         value: object,
         old,
-        known: old
-            .filter(|_| !Place::Root.is_whole(object))
-            .map(|old| (object, old)),
+        is_unchanged: !Place::Root.is_whole(object) && old == Some(object),
     };
     let mut found = Findings {
         causes,
@@ -233,7 +226,7 @@ fn check_below(here: &Here<'_>, schema: &Schema, place: &Place<'_>, found: &mut 
                 };
                 let mut below = here.below(value, here.old.and_then(|old| old.get(key)));
                 if place.is_type() {
-                    below.known = None;
+                    below.is_unchanged = false;
                 }
                 check_below(&below, link, &place, found);
             }

@@ -545,3 +545,11 @@ fn the_rules_of_all_defaults_share_one_budget() {
     assert_eq!(causes[0].field, "s.properties[f12].default");
     assert!(causes[0].message.contains("running out of cost budget"));
 }
+
+/// Comparing the list for each of its items would take minutes.
+#[test]
+fn a_long_list_that_stays_wrong_is_compared_once() {
+    let node = schema(json!({"items": {"x-kubernetes-validations": [{"rule": "false"}]}}));
+    let list = Value::from(vec![1; 100_000]);
+    assert_eq!(node.validate_update(&list, &list), []);
+}
