@@ -74,8 +74,7 @@ impl fmt::Debug for Pattern {
     }
 }
 
-/// Makes classes mean ASCII, quotes what only our crate would treat as special inside brackets, and spells out
-/// `\Q…\E`.
+/// Makes classes mean ASCII, quotes what only our crate would treat as special, and spells out `\Q…\E`.
 fn translate(pattern: &str) -> String {
     let mut out = String::with_capacity(pattern.len() + 16);
     let mut chars = pattern.chars().peekable();
@@ -109,6 +108,12 @@ fn translate(pattern: &str) -> String {
                         out.push_str(&regex::escape(&literal));
                     }
                     'E' => {}
+                    // To our crate these are the ends of a word.
+                    '<' | '>' => out.push(next),
+                    'p' | 'P' | 'x' => {
+                        out.extend(['\\', next]);
+                        out.extend(chars.next_if_eq(&'{'));
+                    }
                     other => {
                         out.push('\\');
                         out.push(other);
@@ -169,10 +174,23 @@ fn translate(pattern: &str) -> String {
                 out.push(c);
                 class = Some(n + 1);
             }
+            ('{', None) if !is_count(chars.clone()) => out.push_str(r"\{"),
             (_, None) => out.push(c),
         }
     }
     out
+}
+
+/// Whether `2}`, `2,}` or `2,5}` follows a brace. Any other brace is itself.
+fn is_count(mut rest: impl Iterator<Item = char>) -> bool {
+    if !rest.next().is_some_and(|c| c.is_ascii_digit()) {
+        return false;
+    }
+    let mut signs = rest.filter(|c| !c.is_ascii_digit());
+    matches!(
+        (signs.next(), signs.next()),
+        (Some('}'), _) | (Some(','), Some('}'))
+    )
 }
 
 #[cfg(test)]
@@ -197,6 +215,12 @@ mod tests {
             (r"\bfoo\b", "a foo b", true),
             (r"^(?i)ab$", "AB", true),
             (r"^[+--]$", ",", true),
+            (r"^\${[a-z]+}$", "${ab}", true),
+            (r"^{{.*}}$", "{{ a }}", true),
+            (r"^a{,2}$", "a{,2}", true),
+            (r"^a{2}b{1,}c{1,12}$", "aabcc", true),
+            (r"^\p{Lu}\x{6a}\pL{2}$", "Ajbc", true),
+            (r"^\<[^\>]\>$", "<a>", true),
             (r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$", "my-name", true),
         ] {
             let compiled = Pattern::new(pattern).unwrap_or_else(|error| panic!("{pattern}: {error}"));
