@@ -234,7 +234,7 @@ fn isbn10(text: &str) -> bool {
             }
         })
         .collect();
-    let sum: u32 = (1..).zip(&digits).map(|(weight, digit)| weight * digit).sum();
+    let sum: u32 = (1..=10).zip(&digits).map(|(weight, digit)| weight * digit).sum();
     digits.len() == 10 && sum.is_multiple_of(11)
 }
 
@@ -266,6 +266,11 @@ fn luhn(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_number_is_no_isbn() {
+        assert!(!holds("isbn10", &"9".repeat(40_000)));
+    }
 
     #[test]
     fn knows_the_formats() {
