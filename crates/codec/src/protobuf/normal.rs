@@ -6,11 +6,14 @@ use base64::engine::general_purpose::STANDARD;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use serde_json::{Map, Value};
 
+use super::decode::is_zero;
 use super::table::{Field, Kind, Many, Shape, Table, Zero};
 use super::{Error, encode, special};
 
 /// So many zeros are filled into one object: a long list of `{}` must not grow a hundredfold.
 const MOST_ZEROS: usize = 100_000;
+/// So many items of an object's lists may be messages that say nothing: defaults and owners make kilobytes of each.
+const MOST_BLANKS: usize = 1_000;
 
 /// How quantities are written; `None` for what is no quantity.
 #[derive(Debug, Clone, Copy)]
@@ -36,6 +39,7 @@ pub(super) struct Normalizer {
     quantities: Quantities,
     stage: Stage,
     zeros_left: usize,
+    blanks_left: usize,
 }
 
 impl Normalizer {
@@ -45,6 +49,7 @@ impl Normalizer {
             quantities,
             stage,
             zeros_left: MOST_ZEROS,
+            blanks_left: MOST_BLANKS,
         }
     }
 
@@ -66,10 +71,7 @@ impl Normalizer {
                     object.remove(field.json);
                 }
             } else if is_always_shown(field) {
-                self.zeros_left = self
-                    .zeros_left
-                    .checked_sub(1)
-                    .ok_or(Error::field("is one empty item too many"))?;
+                spend(&mut self.zeros_left)?;
                 let mut zero = Value::Null;
                 self.field(field, &mut zero, depth)?;
                 object.insert(field.json.to_owned(), zero);
@@ -93,6 +95,12 @@ impl Normalizer {
             (Many::List, Value::Array(items)) => {
                 for (at, item) in items.iter_mut().enumerate() {
                     self.single(field, item, depth).map_err(|error| error.at(at))?;
+                    if item
+                        .as_object()
+                        .is_some_and(|fields| fields.values().all(is_zero))
+                    {
+                        spend(&mut self.blanks_left).map_err(|error| error.at(at))?;
+                    }
                 }
             }
             (Many::Map, Value::Object(entries)) => {
@@ -179,6 +187,13 @@ impl Normalizer {
     }
 }
 
+fn spend(left: &mut usize) -> Result<(), Error> {
+    *left = left
+        .checked_sub(1)
+        .ok_or(Error::field("is one empty item too many"))?;
+    Ok(())
+}
+
 /// Go's, which is shown as null.
 const ZERO_TIME: &str = "0001-01-01T00:00:00";
 
@@ -225,5 +240,5 @@ fn is_always_shown(field: &Field) -> bool {
 
 /// Whether a field says no more than if it were not there.
 fn is_left_out(field: &Field, value: &Value) -> bool {
-    !is_always_shown(field) && (value.is_null() || field.zero != Zero::Set && super::decode::is_zero(value))
+    !is_always_shown(field) && (value.is_null() || field.zero != Zero::Set && is_zero(value))
 }

@@ -148,7 +148,15 @@ fn what_go_leaves_out_is_left_out() {
         (json!({"tolerations": {}}), "spec.tolerations: must be a list"),
         (json!({"priority": 1_i64 << 31}), "must be an integer of 32 bits"),
         (
-            json!({"containers": vec![json!({}); 60_000]}),
+            json!({"containers": vec![json!({}); 1_001]}),
+            "spec.containers[1000]: is one empty item too many",
+        ),
+        (
+            json!({"tolerations": vec![json!({"key": ""}); 1_001]}),
+            "spec.tolerations[1000]: is one empty item too many",
+        ),
+        (
+            json!({"containers": vec![json!({"tty": true}); 60_000]}),
             "is one empty item too many",
         ),
     ] {
