@@ -10,10 +10,14 @@ use serde_json::Value;
 pub struct Problems {
     causes: Vec<Cause>,
     warnings: Vec<String>,
+    /// The bytes of the values that causes were about.
+    blamed_bytes: usize,
 }
 
 /// Rules stop spelling out what they find beyond so many causes, or warnings.
 const LIMIT: usize = 1_000;
+/// The same once causes were about so many bytes: one large value may be blamed again and again.
+const BYTES_LIMIT: usize = 16 << 20;
 
 impl Problems {
     /// A field that must be set is not.
@@ -28,22 +32,23 @@ impl Problems {
 
     /// A field's value breaks a rule.
     pub fn invalid(&mut self, field: impl Into<String>, value: &Value, why: impl Display) {
+        let value = self.shown(value);
         self.push(
             "FieldValueInvalid",
             field,
-            format!("Invalid value: {}: {why}", shown(value)),
+            format!("Invalid value: {value}: {why}"),
         );
     }
 
     /// A field's value is none of those allowed.
     pub fn unsupported(&mut self, field: impl Into<String>, value: &Value, supported: &[&str]) {
+        let value = self.shown(value);
         let list: Vec<String> = supported.iter().map(|word| format!("\"{word}\"")).collect();
         self.push(
             "FieldValueNotSupported",
             field,
             format!(
-                "Unsupported value: {}: supported values: {}",
-                shown(value),
+                "Unsupported value: {value}: supported values: {}",
                 list.join(", ")
             ),
         );
@@ -56,11 +61,8 @@ impl Problems {
 
     /// A value is there already.
     pub fn duplicate(&mut self, field: impl Into<String>, value: &Value) {
-        self.push(
-            "FieldValueDuplicate",
-            field,
-            format!("Duplicate value: {}", shown(value)),
-        );
+        let value = self.shown(value);
+        self.push("FieldValueDuplicate", field, format!("Duplicate value: {value}"));
     }
 
     /// A value is larger than allowed.
@@ -70,11 +72,8 @@ impl Problems {
 
     /// A value refers to something that is not there.
     pub fn not_found(&mut self, field: impl Into<String>, value: &Value) {
-        self.push(
-            "FieldValueNotFound",
-            field,
-            format!("Not found: {}", shown(value)),
-        );
+        let value = self.shown(value);
+        self.push("FieldValueNotFound", field, format!("Not found: {value}"));
     }
 
     /// A field that must stay as it is was changed.
@@ -104,12 +103,22 @@ impl Problems {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.count() >= LIMIT
+        self.count() >= LIMIT || self.blamed_bytes >= BYTES_LIMIT
     }
 
     /// Everything found.
     pub fn into_causes(self) -> Vec<Cause> {
         self.causes
+    }
+
+    /// A value as messages show it: strings in quotes, `null` for nothing, long ones cut.
+    fn shown(&mut self, value: &Value) -> String {
+        let text = value.to_string();
+        self.blamed_bytes += text.len();
+        match text.char_indices().nth(512) {
+            Some((index, _)) => format!("{}…", &text[..index]),
+            None => text,
+        }
     }
 
     fn push(&mut self, reason: &str, field: impl Into<String>, message: String) {
@@ -118,14 +127,5 @@ impl Problems {
             message,
             field: field.into(),
         });
-    }
-}
-
-/// A value as messages show it: strings in quotes, `null` for nothing, long ones cut.
-fn shown(value: &Value) -> String {
-    let text = value.to_string();
-    match text.char_indices().nth(512) {
-        Some((index, _)) => format!("{}…", &text[..index]),
-        None => text,
     }
 }

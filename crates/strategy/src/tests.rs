@@ -18,3 +18,18 @@ pub(crate) fn refusals(rule: crate::Rule, object: &Value, old: Option<&Value>) -
     });
     causes.collect::<Vec<_>>().join(", ")
 }
+
+#[test]
+fn rules_stop_once_enough_is_found() {
+    let list = Value::from(vec![0; 5_000]);
+    for (blamed, wanted) in [(Value::Null, 1_000), (Value::from("x".repeat(1 << 20)), 16)] {
+        let mut visited = 0;
+        Problems::default().check(&list, None, |list| {
+            for item in list.items() {
+                visited += 1;
+                item.holding(&blamed).invalid("is wrong");
+            }
+        });
+        assert_eq!(visited, wanted);
+    }
+}

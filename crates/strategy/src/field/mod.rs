@@ -100,9 +100,11 @@ impl<'a> Field<'a> {
         self.child(Step::Index(index), &self.value[index])
     }
 
-    /// The items of a list.
+    /// The items of a list. They end early once more has been found than any answer tells.
     pub fn items(&self) -> impl Iterator<Item = Field<'_>> + Clone {
-        (0..self.list().len()).map(move |index| self.item(index))
+        (0..self.list().len())
+            .take_while(move |_| !self.review.problems.borrow().is_full())
+            .map(move |index| self.item(index))
     }
 
     /// The entries of a map.
