@@ -28,6 +28,27 @@ pub fn annotation_key(text: &str) -> Vec<String> {
     qualified_name(&text.to_lowercase())
 }
 
+/// A path behind a domain, such as `acme.io/foo`.
+pub fn domain_prefixed_path(text: &str) -> Vec<String> {
+    let Some((domain, path)) = text
+        .split_once('/')
+        .filter(|(domain, path)| !domain.is_empty() && !path.is_empty())
+    else {
+        return vec!["must be a domain-prefixed path (such as \"acme.io/foo\")".to_owned()];
+    };
+    let is_path = path
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte));
+    [
+        dns_subdomain(domain),
+        unless(
+            is_path,
+            "Invalid path (regex used for validation is '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')",
+        ),
+    ]
+    .concat()
+}
+
 /// An IP address, as [`parse_ip`] reads it.
 pub fn ip(text: &str) -> Vec<String> {
     unless(

@@ -2,7 +2,9 @@
 
 use serde_json::json;
 
-use crate::formats::{dns_label, dns_subdomain, dns1035_label, path_segment, unless, wildcard_subdomain};
+use crate::formats::{
+    dns_label, dns_subdomain, dns1035_label, domain_prefixed_path, path_segment, unless, wildcard_subdomain,
+};
 use crate::paths::{self, Literal::Text};
 use crate::{Field, Generation, Strategy, ip};
 
@@ -149,19 +151,6 @@ fn scope(parameters: Field) {
         }
         _ => {}
     }
-}
-
-fn domain_prefixed_path(text: &str) -> Vec<String> {
-    let Some((domain, path)) = text
-        .split_once('/')
-        .filter(|(domain, path)| !domain.is_empty() && !path.is_empty())
-    else {
-        return vec!["must be a domain-prefixed path (such as \"acme.io/foo\")".to_owned()];
-    };
-    let is_path = path
-        .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte));
-    [dns_subdomain(domain), unless(is_path, "Invalid path")].concat()
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::{WORKLOAD, default_spec, drop_disabled, inherit_labels, job_status, selects, selects_template};
-use crate::formats::{dns_label, dns_subdomain, qualified_name, unless};
+use crate::formats::{dns_label, domain_prefixed_path, qualified_name};
 use crate::paths::Literal::{Bool, Int, Object, Text};
 use crate::paths::{Defaults, differ_beyond, edit, fill};
 use crate::{Dependents, Field, Strategy, default_field, default_object, pod, set_field};
@@ -206,26 +206,6 @@ pub(super) fn validate_spec(spec: Field) {
         "OnFailure" | "Never" => {}
         _ => restart.unsupported(&["OnFailure", "Never"]),
     }
-}
-
-fn domain_prefixed_path(text: &str) -> Vec<String> {
-    let Some((domain, path)) = text
-        .split_once('/')
-        .filter(|(domain, path)| !domain.is_empty() && !path.is_empty())
-    else {
-        return vec!["must be a domain-prefixed path (such as \"acme.io/foo\")".to_owned()];
-    };
-    let is_path = path
-        .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte));
-    [
-        dns_subdomain(domain),
-        unless(
-            is_path,
-            "Invalid path (regex used for validation is '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')",
-        ),
-    ]
-    .concat()
 }
 
 fn indexed(spec: Field) {
