@@ -14,6 +14,7 @@ use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilde
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use machinery::json::items;
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::Value;
 use source::{Key, ListRequest, ObjectSource, Resource};
@@ -280,10 +281,6 @@ fn ready_endpoints(slice: &Value, served: &Value) -> Vec<SocketAddr> {
             Some((endpoint["addresses"][0].as_str()?.parse::<IpAddr>().ok()?, port?).into())
         })
         .collect()
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 /// The PEM of a `caBundle`; `None` if it is not set. One that is no text holds no certificate.

@@ -7,6 +7,7 @@ pub mod cel;
 pub mod conditions;
 pub mod field;
 pub mod fuzz;
+pub mod json;
 pub mod jsonpath;
 pub mod managed;
 pub mod meta;

@@ -2,6 +2,7 @@
 //!
 //! `roles.txt` has a paragraph for each: kind, name and labels, then a line for each rule, selector, role and subject.
 
+use machinery::json::list;
 use serde_json::{Value, json};
 
 use super::{Components, DefaultObject, Mend};
@@ -75,10 +76,6 @@ fn push(list: &mut Value, item: Value) {
     }
 }
 
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
 /// What it takes for a stored role or binding to grant all that its default does. What was added to it stays.
 pub(super) fn mend(wanted: &Value, found: &Value) -> Mend {
     if found["metadata"]["annotations"][AUTOUPDATE] == "false" {
@@ -102,7 +99,7 @@ pub(super) fn mend(wanted: &Value, found: &Value) -> Mend {
     }
     for path in [&["subjects"][..], &["aggregationRule", "clusterRoleSelectors"]] {
         let [wanted, found] =
-            [wanted, found].map(|object| items(path.iter().fold(object, |at, key| &at[key])));
+            [wanted, found].map(|object| list(path.iter().fold(object, |at, key| &at[key])));
         for item in wanted.iter().filter(|item| !found.contains(item)) {
             push(
                 path.iter().fold(&mut mended, |at, key| &mut at[key]),

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use machinery::json::list;
 use machinery::jsonpath::JsonPath;
 use machinery::resource::ALL_VERBS;
 use machinery::schema::Schema;
@@ -25,10 +26,6 @@ pub(crate) struct CustomColumn {
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
 fn words(value: &Value) -> Vec<SmolStr> {

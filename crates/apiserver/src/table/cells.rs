@@ -1,6 +1,7 @@
 //! The cells that are more than a field of the object.
 
 use jiff::Timestamp;
+use machinery::json::list;
 use machinery::selector::LabelSelector;
 use serde_json::{Map, Value};
 
@@ -9,10 +10,6 @@ use super::pods;
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
 fn or(text: String, absent: &str) -> String {

@@ -1,6 +1,7 @@
 //! A pod's row: what its containers' states amount to.
 
 use jiff::Timestamp;
+use machinery::json::list;
 use serde_json::Value;
 
 use super::age::since;
@@ -8,10 +9,6 @@ use super::cells::condition;
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
 /// Whether an init container runs beside the others.

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Additional, Kind, Schema};
+use super::{Kind, Schema};
 
 /// Recursive types with defaults must end somewhere.
 const MAX_DEPTH: usize = 256;
@@ -37,20 +37,13 @@ impl Schema {
     }
 }
 
-fn child<'a>(schema: &'a Schema, key: &str) -> Option<&'a Schema> {
-    match (schema.properties.get(key), &schema.additional) {
-        (Some(link), _) | (None, Additional::Values(link)) => Some(link),
-        (None, Additional::Unset | Additional::Any | Additional::Forbidden) => None,
-    }
-}
-
 fn drop_nulls(value: &mut Value, schema: &Schema, depth: usize) {
     if depth > MAX_DEPTH {
         return;
     }
     match value {
         Value::Object(map) => map.retain(|key, value| {
-            let Some(node) = child(schema, key) else {
+            let Some(node) = schema.property(key) else {
                 return true;
             };
             if value.is_null() {
@@ -77,7 +70,7 @@ fn forget_nulls(value: &mut Value, schema: &Schema, depth: usize) {
     match value {
         Value::Object(map) => map.retain(|key, value| {
             let known = schema.properties.contains_key(key.as_str());
-            let Some(node) = child(schema, key) else {
+            let Some(node) = schema.property(key) else {
                 return true;
             };
             if value.is_null() {
@@ -135,7 +128,7 @@ fn fill(value: &mut Value, schema: &Schema, depth: usize, added: &mut usize) {
                 }
             }
             for (key, value) in map {
-                if let Some(node) = child(schema, key) {
+                if let Some(node) = schema.property(key) {
                     below(value, node, added);
                 }
             }

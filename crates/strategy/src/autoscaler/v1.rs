@@ -1,6 +1,7 @@
 //! `autoscaling/v1`, which knows only the utilization of CPUs. The rest travels in annotations, as JSON of an older
 //! layout; one table of that layout serves both directions.
 
+use machinery::json::items;
 use machinery::quantity::Quantity;
 use serde_json::{Map, Value, json};
 
@@ -223,10 +224,6 @@ impl Shape {
             }
         }
     }
-}
-
-fn items(list: &Value) -> impl DoubleEndedIterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 /// What is at a dotted path, made where there is nothing.

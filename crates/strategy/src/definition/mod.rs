@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use machinery::json::list;
 use machinery::names;
 use serde_json::{Value, json};
 
@@ -33,13 +34,9 @@ pub(crate) static DEFINITION: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
 /// The name of the version in which objects are written.
 pub fn storage_version(definition: &Value) -> Option<&str> {
-    let mut versions = items(&definition["spec"]["versions"]).iter();
+    let mut versions = list(&definition["spec"]["versions"]).iter();
     Some(
         versions.find(|version| version["storage"] == true)?["name"]
             .as_str()
@@ -48,7 +45,7 @@ pub fn storage_version(definition: &Value) -> Option<&str> {
 }
 
 fn default(definition: &mut Value) {
-    if items(&definition["status"]["storedVersions"]).is_empty() {
+    if list(&definition["status"]["storedVersions"]).is_empty() {
         note_storage_version(definition);
     }
     let Some(spec) = field_mut(definition, "spec") else {
@@ -58,7 +55,7 @@ fn default(definition: &mut Value) {
     default_field(spec, "conversion", json!({"strategy": "None"}));
     if let Some(Value::Object(conversion)) = spec.get_mut("conversion") {
         let says_nothing = |webhook: &Value| {
-            webhook["clientConfig"].is_null() && items(&webhook["conversionReviewVersions"]).is_empty()
+            webhook["clientConfig"].is_null() && list(&webhook["conversionReviewVersions"]).is_empty()
         };
         conversion.retain(|field, value| field != "webhook" || !says_nothing(value));
     }
@@ -75,7 +72,7 @@ fn default(definition: &mut Value) {
 }
 
 fn note_storage_version(definition: &mut Value) {
-    let mut stored = items(&definition["status"]["storedVersions"]).to_vec();
+    let mut stored = list(&definition["status"]["storedVersions"]).to_vec();
     if let Some(version) = storage_version(definition).map(Value::from)
         && !stored.contains(&version)
     {

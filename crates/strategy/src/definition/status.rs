@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use machinery::json::list;
 use machinery::{conditions, meta};
 use serde_json::{Map, Value, json};
 
-use super::{has_usable_bundle, items};
+use super::has_usable_bundle;
 
 /// Keeps a definition until its objects are gone.
 pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
@@ -26,12 +27,12 @@ pub struct Taken<'a> {
 
 /// Whether a condition of a definition is true.
 pub fn is(definition: &Value, condition: &str) -> bool {
-    let mut conditions = items(&definition["status"]["conditions"]).iter();
+    let mut conditions = list(&definition["status"]["conditions"]).iter();
     conditions.any(|found| found["type"] == condition && found["status"] == "True")
 }
 
 fn has_conflict(definition: &Value) -> bool {
-    let mut conditions = items(&definition["status"]["conditions"]).iter();
+    let mut conditions = list(&definition["status"]["conditions"]).iter();
     conditions.any(|found| found["type"] == "NamesAccepted" && found["status"] == "False")
 }
 
@@ -39,7 +40,7 @@ fn set(definition: &mut Value, condition: &str, (status, reason, message): State
     let condition = json!({
         "type": condition, "status": status, "reason": reason, "message": message, "lastTransitionTime": now,
     });
-    let merged = conditions::merge(items(&definition["status"]["conditions"]), condition);
+    let merged = conditions::merge(list(&definition["status"]["conditions"]), condition);
     meta::ensure_map(definition, "status").insert("conditions".to_owned(), merged.into());
 }
 
@@ -97,7 +98,7 @@ pub fn settle(definition: &mut Value, taken: &Taken<'_>, now: &str) {
 /// Accepts each name that is free or the definition's already. Tells of the last that is neither.
 fn accept_names(definition: &mut Value, taken: &Taken<'_>) -> Option<(&'static str, String)> {
     fn words(value: &Value) -> impl Iterator<Item = &str> {
-        items(value).iter().chain([value]).filter_map(Value::as_str)
+        list(value).iter().chain([value]).filter_map(Value::as_str)
     }
     let (wanted, had) = (
         &definition["spec"]["names"],

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use machinery::json::list;
 use machinery::schema::{Schema, structural_problems};
 use machinery::{Cause, Gvk, builtin};
 use serde_json::Value;
 
-use super::{items, label};
+use super::label;
 use crate::Field;
 
 const MAX_SELECTABLE_FIELDS: usize = 8;
@@ -91,7 +92,7 @@ fn schema(part: Field<'_>, versions: &[Value]) {
         root_with_status(schema);
     }
     // What was accepted stays so, also by a release that looks closer.
-    let mut stored = items(&part.root().old()["spec"]["versions"]).iter();
+    let mut stored = list(&part.root().old()["spec"]["versions"]).iter();
     if !stored.any(|old| old["schema"] == *part.value) {
         schema.report(|problems| problems.extend(structural_problems(schema.value, &schema.to_string())));
     }
@@ -163,7 +164,7 @@ fn columns(columns: Field<'_>, _: &[Value]) {
 
 fn selectable_fields(fields: Field<'_>, versions: &[Value]) {
     // Kubernetes finds the schema only if it is shared by all versions, or not, just as the fields are.
-    let all = items(&fields.root().value["spec"]["versions"]);
+    let all = list(&fields.root().value["spec"]["versions"]);
     let is_shared = versions.len() == all.len();
     let schema = &versions[0]["schema"]["openAPIV3Schema"];
     if schema.is_null() || is_shared != agree(all, "schema") {
@@ -281,7 +282,7 @@ fn nodes(versions: &[Value]) -> impl Iterator<Item = &Value> {
 /// Warns of formats of strings that are new in the definition, and that nothing checks.
 pub(super) fn warn_of_formats(definition: Field<'_>) {
     fn formats(definition: &Value) -> BTreeSet<&str> {
-        let strings = nodes(items(&definition["spec"]["versions"])).filter(|node| node["type"] == "string");
+        let strings = nodes(list(&definition["spec"]["versions"])).filter(|node| node["type"] == "string");
         strings.filter_map(|node| node["format"].as_str()).collect()
     }
     for format in formats(definition.value).difference(&formats(definition.old())) {

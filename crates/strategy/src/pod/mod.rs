@@ -17,6 +17,7 @@ pub(crate) mod update;
 pub(crate) mod volumes;
 pub(crate) mod warnings;
 
+pub(crate) use machinery::json::items;
 use serde_json::{Value, json};
 
 use crate::formats::dns_subdomain;
@@ -171,11 +172,6 @@ fn each_container(spec: Field, mut rule: impl FnMut(Field)) {
     for list in CONTAINER_LISTS {
         spec.at(list).each(&mut rule);
     }
-}
-
-/// The items of a list, none where there is none.
-pub(crate) fn items(list: &Value) -> std::slice::Iter<'_, Value> {
-    list.as_array().map(Vec::as_slice).unwrap_or_default().iter()
 }
 
 /// The names of a list's items.

@@ -1,0 +1,13 @@
+//! Reading lists that may be missing, or of another type: those have no items.
+
+use serde_json::Value;
+
+/// A list, empty where there is none.
+pub fn list(value: &Value) -> &[Value] {
+    value.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+/// The items of a list, none where there is none.
+pub fn items(value: &Value) -> std::slice::Iter<'_, Value> {
+    list(value).iter()
+}
