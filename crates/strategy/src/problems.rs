@@ -76,11 +76,6 @@ impl Problems {
         self.push("FieldValueNotFound", field, format!("Not found: {value}"));
     }
 
-    /// A field that must stay as it is was changed.
-    pub fn immutable(&mut self, field: impl Into<String>, value: &Value) {
-        self.invalid(field, value, "field is immutable");
-    }
-
     /// Adds what another check found.
     pub fn extend(&mut self, causes: Vec<Cause>) {
         self.causes.extend(causes);
