@@ -1,6 +1,7 @@
 //! Calls that the server makes itself: to webhooks, aggregated API servers and identity providers, always over TLS
 //! that is verified. Knows how a Service is found, and nothing of what is said. The entry type is [`Remote`].
 
+use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -66,9 +67,9 @@ pub enum Error {
     /// The answer is no JSON.
     #[error("the answer is no JSON")]
     Json(#[from] serde_json::Error),
-    /// The whole answer was not there in time.
-    #[error("no answer within {0:?}: context deadline exceeded")]
-    Timeout(Duration),
+    /// The whole answer from a URL was not there in time.
+    #[error("no answer from {0} within {1:?}: context deadline exceeded")]
+    Timeout(String, Duration),
 }
 
 impl Error {
@@ -110,6 +111,15 @@ impl Address {
             .and_then(|uri| uri.authority().zip(uri.path_and_query()));
         let (host, path) = parts.ok_or_else(|| Error::Address(url.to_owned()))?;
         Ok((Self::Host(host.to_string()), path.to_string()))
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Host(host) => f.write_str(host),
+            Self::Service { key, port } => write!(f, "{}.{}.svc:{port}", key.name, key.namespace),
+        }
     }
 }
 
@@ -208,6 +218,7 @@ impl Remote {
         timeout: Duration,
         limit: usize,
     ) -> Result<Value, Error> {
+        let path = request.uri().clone();
         let call = async {
             let response = self.send(request).await?;
             if !response.status().is_success() {
@@ -220,7 +231,7 @@ impl Remote {
         };
         tokio::time::timeout(timeout, call)
             .await
-            .map_err(|_| Error::Timeout(timeout))?
+            .map_err(|_| Error::Timeout(format!("https://{}{path}", self.address), timeout))?
     }
 
     /// `HOST:PORT` for the next call. No kube-proxy runs beside us, so a Service is reached by its endpoints, in turn.

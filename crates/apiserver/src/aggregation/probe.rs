@@ -54,7 +54,7 @@ impl From<Error> for Unavailable {
             | Error::Status(_)
             | Error::Body(_)
             | Error::Json(_)
-            | Error::Timeout(_) => (
+            | Error::Timeout(..) => (
                 "FailedDiscoveryCheck",
                 format!("failing or missing response: {:.MESSAGE_CHARS$}", error.told()),
             ),

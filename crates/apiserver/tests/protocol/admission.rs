@@ -372,7 +372,7 @@ async fn a_failed_call_follows_the_failure_policy_and_a_bad_patch_is_always_refu
         (
             "hang",
             json!({"timeoutSeconds": 1}),
-            "deadline exceeded",
+            "/hang?timeout=1s within 1s: context deadline exceeded",
             [500, 201],
         ),
         ("stranger", json!({}), "expected response.uid", [500, 201]),
