@@ -10,6 +10,7 @@ use crate::json::text;
 use crate::{Access, Facts, Request, Stop};
 
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
+const BEGINNING: &str = "-----BEGIN CERTIFICATE REQUEST";
 
 /// No client's certificate is requested for the group whose rights cannot be taken away.
 pub(super) fn check_subject(request: &Request<'_>, object: &Value, _: &Facts) -> Result<(), Stop> {
@@ -24,9 +25,14 @@ pub(super) fn check_subject(request: &Request<'_>, object: &Value, _: &Facts) ->
     Err(request.forbidden(object, &why).into())
 }
 
-/// The organizations of a request's subject; `None` unless all of them can be read.
+/// The organizations of a request's subject; `None` unless all of them can be read. There must be no second request
+/// behind it: a signer skips a damaged block that is read here, and signs the next.
 fn organizations(encoded: &str) -> Option<Vec<String>> {
-    let (_, pem) = parse_x509_pem(&STANDARD.decode(encoded).ok()?).ok()?;
+    let bytes = STANDARD.decode(encoded).ok()?;
+    if String::from_utf8_lossy(&bytes).matches(BEGINNING).count() > 1 {
+        return None;
+    }
+    let (_, pem) = parse_x509_pem(&bytes).ok()?;
     let (_, parsed) = X509CertificationRequest::from_der(&pem.contents).ok()?;
     let all = parsed.certification_request_info.subject.iter_organization();
     all.map(|name| name.as_str().ok().map(str::to_owned)).collect()

@@ -284,8 +284,11 @@ fn nobody_gains_by_a_new_object_what_he_does_not_have() {
             json!({"spec": spec}),
         )
     };
+    let mut hidden = include_str!("people.csr").replace("END CERTIFICATE", "END OTHER");
+    hidden.push_str(include_str!("masters.csr"));
     for ((at, object), words) in [
         (client(include_str!("people.csr")), ""),
+        (client(&hidden), "failed to parse CSR"),
         (
             client(include_str!("masters.csr")),
             "system:masters group is not allowed",
