@@ -10,9 +10,9 @@ use strategy::set_field;
 use super::{Call, metadata, scale, update};
 use crate::admission::Chain;
 use crate::authz::forbidden;
-use crate::object;
 use crate::options::{DeleteOptions, ForwardOptions};
 use crate::registry::Served;
+use crate::{canonical, object};
 
 /// Lets admission change an object whose defaults are filled in and whose managers are noted.
 pub(super) async fn mutate(
@@ -144,7 +144,8 @@ pub(crate) fn reread(
     patched: &mut Value,
 ) -> Result<(), ApiError> {
     if meta::kind(patched) != served.kind {
-        return metadata::admit_other(call, patched, meta::api_version(before), meta::kind(before));
+        metadata::admit_other(call, patched, meta::api_version(before), meta::kind(before))?;
+        return canonical::settle(patched).map_err(unfit);
     }
     let name = Some(call.info.name.as_str()).filter(|name| !name.is_empty());
     metadata::admit(served, call.namespace(), patched, name)?;
@@ -157,9 +158,12 @@ pub(crate) fn reread(
         let warning = ".metadata.managedFields was in an invalid state after admission, and was put back";
         call.warnings.push(warning.to_owned());
     }
-    // What is no object of its kind any more is not the client's fault.
-    let unfit = |error| ApiError::internal(format!("Internal error occurred: after admission, {error}"));
     update::fill(served, patched).map(drop).map_err(unfit)
+}
+
+/// What is no object of its kind any more is not the client's fault.
+fn unfit(error: impl std::fmt::Display) -> ApiError {
+    ApiError::internal(format!("Internal error occurred: after admission, {error}"))
 }
 
 fn request<'a>(call: &Call<'a>, operation: Operation, name: &'a str, old: &'a Value) -> Request<'a> {

@@ -444,3 +444,13 @@ async fn applying_a_pod_again_undoes_nothing_that_admission_gave_it() {
     assert_eq!(made["spec"]["tolerations"][2]["tolerationSeconds"], 300);
     assert_eq!(api.patch(&path, "apply", pod()).await.expect(200), made);
 }
+
+#[tokio::test]
+async fn what_a_webhook_makes_of_a_binding_must_be_a_binding() {
+    let setup = Setup::new(|_| adding("/metadata/annotations", json!({"a": 1}))).await;
+    setup.api.post(&format!("{CORE}/pods"), pod()).await.expect(201);
+    setup.configure("mutating", &[("m", json!({}))]).await;
+    let binding = json!({"metadata": {"name": "a"}, "target": {"name": "n"}});
+    let answer = setup.api.post(&format!("{CORE}/pods/a/binding"), binding).await;
+    assert!(answer.expect(500).to_string().contains("after admission"));
+}
