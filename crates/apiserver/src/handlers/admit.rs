@@ -61,7 +61,9 @@ pub(super) async fn validate(call: &mut Call<'_>, old: Option<&Value>, new: &Val
         let [old, new] = scales.as_ref().map_or([request.old, new], <[Value; 2]>::each_ref);
         chain
             .validate(call, Request { old, ..request }, write_options, new)
-            .await
+            .await?;
+        // A namespace ends in less time than a webhook may take, and the next of its name would inherit the object.
+        crate::admission::check_namespace(call.server, &request, new).await
     })
     .await
 }

@@ -20,7 +20,7 @@ const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 const CORE: &str = "/api/v1/namespaces/default";
 
 /// Answers by a function of the webhook's name, and keeps what it was asked. `meet…` waits for another such call,
-/// `hang` for ever.
+/// `held` until the test has met it twice, `hang` for ever.
 struct Script {
     respond: fn(&str) -> Value,
     asked: Mutex<Vec<(String, Value)>>,
@@ -35,6 +35,9 @@ impl Handle for Script {
             let mut review: Value = serde_json::from_slice(&body).unwrap();
             if name == "hang" {
                 std::future::pending::<()>().await;
+            } else if name == "held" {
+                self.meeting.wait().await;
+                self.meeting.wait().await;
             } else if name.starts_with("meet") {
                 self.meeting.wait().await;
             }
@@ -453,4 +456,20 @@ async fn what_a_webhook_makes_of_a_binding_must_be_a_binding() {
     let binding = json!({"metadata": {"name": "a"}, "target": {"name": "n"}});
     let answer = setup.api.post(&format!("{CORE}/pods/a/binding"), binding).await;
     assert!(answer.expect(500).to_string().contains("after admission"));
+}
+
+#[tokio::test]
+async fn nothing_is_created_in_a_namespace_that_was_deleted_while_a_webhook_was_asked() {
+    const OTHER: &str = "/api/v1/namespaces/other";
+    let setup = Setup::new(|_| json!({})).await;
+    let held = json!({"rules": rules("*", "configmaps"), "timeoutSeconds": 30});
+    setup.configure("validating", &[("held", held)]).await;
+    let meanwhile = async {
+        setup.script.meeting.wait().await;
+        setup.api.delete(OTHER).await.expect(200);
+        setup.script.meeting.wait().await;
+    };
+    let path = format!("{OTHER}/configmaps");
+    let (answer, ()) = futures::join!(setup.api.post(&path, named("a")), meanwhile);
+    answer.expect(403);
 }
