@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use apiserver::audit::{Auditor, Policy};
 use apiserver::listen::{Handle, Limits, serve};
 use apiserver::pki::{Pki, ServingCertificate, server_config};
 use apiserver::{ApiServer, Body, Config, Peer};
@@ -472,4 +473,88 @@ async fn nothing_is_created_in_a_namespace_that_was_deleted_while_a_webhook_was_
     let path = format!("{OTHER}/configmaps");
     let (answer, ()) = futures::join!(setup.api.post(&path, named("a")), meanwhile);
     answer.expect(403);
+}
+
+#[tokio::test]
+async fn the_audit_log_tells_what_admission_did_and_shows_patches_only_with_bodies() {
+    for level in ["Metadata", "Request"] {
+        let setup = Setup::new(|name| match name {
+            "adds" => adding("/data", json!({"a": "b"})),
+            "stranger" => json!({"uid": "other"}),
+            _ => json!({"auditAnnotations": {"seen": "yes"}}),
+        })
+        .await;
+        setup.configure("mutating", &[("adds", json!({}))]).await;
+        let ignored = json!({"failurePolicy": "Ignore"});
+        setup
+            .configure("validating", &[("notes", json!({})), ("stranger", ignored)])
+            .await;
+        let policy = json!({
+            "matchConstraints": {"resourceRules": rules("*", "configmaps")},
+            "validations": [{"expression": "false", "message": "unwise"}],
+            "auditAnnotations": [{"key": "said", "valueExpression": "'much'"}],
+        });
+        let binding = json!({"policyName": "p", "validationActions": ["Audit"]});
+        for (plural, spec) in [("policies", policy), ("policybindings", binding)] {
+            let path = format!("{GROUP}/validatingadmission{plural}");
+            let object = json!({"metadata": {"name": "p"}, "spec": spec});
+            setup.api.post(&path, object).await.expect(201);
+        }
+        let audited = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": level}]});
+        let audited = Policy::parse(&audited.to_string()).unwrap();
+        let (auditor, mut lines) = Auditor::new(audited, clock::Env::system(), |_| false);
+        setup.api.server.audit(auditor);
+
+        setup
+            .api
+            .post(&format!("{CORE}/configmaps"), named("a"))
+            .await
+            .expect(201);
+        let last = std::iter::from_fn(|| lines.try_recv().ok()).last().unwrap();
+        let event: Value = serde_json::from_slice(&last.text).unwrap();
+        let notes = &event["annotations"];
+        for (key, words) in [
+            (
+                "mutation.webhook.admission.k8s.io/round_0_index_0",
+                "\"mutated\":true",
+            ),
+            (
+                "failed-open.validating.webhook.admission.k8s.io/round_0_index_1",
+                "stranger.example.com",
+            ),
+            ("notes.example.com/seen", "yes"),
+            ("validation.policy.admission.k8s.io/validation_failure", "unwise"),
+            ("p/said", "much"),
+        ] {
+            let note = notes[key].as_str().unwrap_or_default();
+            assert!(note.contains(words), "{key}: {event}");
+        }
+        let patch = &notes["patch.webhook.admission.k8s.io/round_0_index_0"];
+        assert_eq!(patch.is_string(), level == "Request", "{event}");
+    }
+}
+
+#[tokio::test]
+async fn a_webhook_for_an_equivalent_version_is_reached_through_the_conversion_webhook() {
+    let mut setup = Setup::new(|_| adding("/color", "green")).await;
+    setup.api = crate::versions::with_red_pot().await;
+    let matching = |policy: &str| json!({"rules": rules("v2", "pots"), "matchPolicy": policy});
+    let webhooks = [
+        ("exact", matching("Exact")),
+        ("equivalent", matching("Equivalent")),
+    ];
+    setup.configure("mutating", &webhooks).await;
+    let pot = setup
+        .api
+        .patch("/apis/example.com/v1/pots/a", "merge", json!({"colour": "blue"}))
+        .await
+        .expect(200);
+    assert_eq!((&pot["colour"], pot.get("color")), (&json!("green"), None));
+    let asked = setup.asked(&[
+        "/requestKind/version",
+        "/kind/version",
+        "/oldObject/color",
+        "/object/color",
+    ]);
+    assert_eq!(asked, ["equivalent v1 v2 red blue"]);
 }

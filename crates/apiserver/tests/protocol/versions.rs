@@ -104,6 +104,11 @@ async fn start() -> (Harness, Arc<Webhook>) {
     (it, webhook)
 }
 
+/// The same, for tests that leave the webhook alone.
+pub(crate) async fn with_red_pot() -> Harness {
+    start().await.0
+}
+
 async fn apply(it: &Harness, manager: &str, version: &str, name: &str, mut pot: Value) -> Answer {
     pot["apiVersion"] = format!("example.com/{version}").into();
     pot["kind"] = "Pot".into();
