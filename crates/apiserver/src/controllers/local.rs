@@ -1,6 +1,7 @@
 //! A client of the server in its own process: JSON requests through [`ApiServer::handle`], so that every rule of the
 //! API holds for controllers too.
 
+use std::fmt::Write as _;
 use std::sync::{Arc, Weak};
 
 use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
@@ -137,9 +138,22 @@ pub(super) fn path(served: &Served, namespace: &str, name: &str) -> String {
     path.push_str(&served.plural);
     if !name.is_empty() {
         path.push('/');
-        path.push_str(name);
+        path.push_str(&segment(name));
     }
     path
+}
+
+/// A name as part of a path. That of a role may have blanks, `?` and `#` in it.
+pub(super) fn segment(name: &str) -> String {
+    let mut segment = String::with_capacity(name.len());
+    for byte in name.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-.:_".contains(&byte) {
+            segment.push(char::from(byte));
+        } else {
+            write!(segment, "%{byte:02X}").expect("a String takes any text");
+        }
+    }
+    segment
 }
 
 /// `DeleteOptions` that hold for one object only.

@@ -13,7 +13,7 @@ use source::{Key, ListRequest, Object, ObjectSource, Resource};
 
 use super::feed::Notice;
 use super::garbage::{RegistryOf, served_from};
-use super::local::{Local, path};
+use super::local::{Local, path, segment};
 use super::work::{Controller, Next};
 use crate::aggregation::probe;
 use crate::error;
@@ -214,7 +214,9 @@ impl Namespaces {
             if let (Some(name), false) = (object["metadata"]["name"].as_str(), meta::is_deleting(object)) {
                 let options =
                     json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"});
-                self.api.delete(&format!("{collection}/{name}"), &options).await?;
+                self.api
+                    .delete(&format!("{collection}/{}", segment(name)), &options)
+                    .await?;
             }
         }
         Ok(count(objects.iter().cloned()))

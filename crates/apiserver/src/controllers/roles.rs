@@ -12,7 +12,7 @@ use smol_str::SmolStr;
 use source::{Key, ListRequest, Object, ObjectSource, Resource};
 
 use super::feed::Notice;
-use super::local::Local;
+use super::local::{Local, segment};
 use super::work::{Controller, Next};
 use crate::error;
 use crate::server::ApiServer;
@@ -69,7 +69,10 @@ impl Roles {
             .collect();
         let rules = union(&parts);
         if role["rules"].as_array().map(Vec::as_slice).unwrap_or_default() != rules.as_slice() {
-            let place = format!("/apis/rbac.authorization.k8s.io/v1/clusterroles/{name}");
+            let place = format!(
+                "/apis/rbac.authorization.k8s.io/v1/clusterroles/{}",
+                segment(name)
+            );
             self.api.merge(&place, &json!({ "rules": rules })).await?;
         }
         Ok(Next::Done)

@@ -415,3 +415,27 @@ async fn the_default_account_comes_back() {
     assert!(world.server.env().now().as_second() > 0);
     world.end().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_name_is_not_taken_for_the_end_of_a_path() {
+    const STORAGE: &str = "rbac.authorization.k8s.io/clusterroles";
+    const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
+    let world = world().await;
+    let selectors = json!([{"matchLabels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"}}]);
+    let gone = json!([{"apiVersion": "v1", "kind": "Node", "name": "gone", "uid": "1"}]);
+    for role in [
+        json!({"metadata": {"name": "a"}}),
+        json!({"metadata": {"name": "a?b"}, "aggregationRule": {"clusterRoleSelectors": selectors}}),
+        json!({"metadata": {"name": "a #b", "ownerReferences": gone}}),
+    ] {
+        world.api.create(ROLES, &role).await.unwrap();
+    }
+    world
+        .until("one is filled, one collected", async |world| {
+            let filled = world.find(STORAGE, "", "a?b").await.unwrap();
+            filled["rules"][0].is_object() && world.find(STORAGE, "", "a #b").await.is_none()
+        })
+        .await;
+    assert!(world.find(STORAGE, "", "a").await.unwrap()["rules"][0].is_null());
+    world.end().await;
+}
