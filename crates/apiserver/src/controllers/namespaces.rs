@@ -34,7 +34,7 @@ const BACKEND_TIMEOUT: Duration = Duration::from_secs(10);
 struct Failures {
     /// The aggregated versions that are not available.
     discovery: Vec<String>,
-    /// The aggregated resources that could not be deleted.
+    /// The resources that could not be deleted.
     deletion: Vec<String>,
 }
 
@@ -95,12 +95,11 @@ impl Namespaces {
         if !meta::is_deleting(&namespace) || !ours {
             return Ok(Next::Done);
         }
-        let mut left = self.empty(name).await?;
-        let failures = if left.contains_key(PODS) {
-            Failures::default()
-        } else {
-            self.empty_aggregated(name, &mut left).await
-        };
+        let mut failures = Failures::default();
+        let mut left = self.empty(name, &mut failures).await?;
+        if !left.contains_key(PODS) {
+            self.empty_aggregated(name, &mut left, &mut failures).await;
+        }
         if left.is_empty() && failures.discovery.is_empty() && failures.deletion.is_empty() {
             self.finalize(namespace, name).await?;
             return Ok(Next::Done);
@@ -121,7 +120,7 @@ impl Namespaces {
     }
 
     /// Deletes what is in a namespace; says what is still there afterwards, by resource.
-    async fn empty(&self, name: &str) -> Result<BTreeMap<String, Left>, ApiError> {
+    async fn empty(&self, name: &str, failures: &mut Failures) -> Result<BTreeMap<String, Left>, ApiError> {
         let snapshot = self.registry.snapshot();
         let mut resources: Vec<&Resource> = snapshot
             .all()
@@ -142,9 +141,12 @@ impl Namespaces {
             };
             if content.iter().any(|object| !object.head.deleting) {
                 let collection = path(served, name, "");
-                self.api
-                    .delete(&collection, &json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"}))
-                    .await?;
+                if let Err(error) = self.api.delete(&collection, &in_background()).await {
+                    tracing::warn!(%collection, %error, "the content of a namespace could not be deleted");
+                    // A webhook's words may differ each time, and each new condition brings the next look at once.
+                    let failure = format!("{}: refused with status {}", served.qualified(), error.code);
+                    failures.deletion.push(failure);
+                }
             }
             let content = self.content(resource, name).await?;
             if !content.is_empty() {
@@ -162,8 +164,7 @@ impl Namespaces {
 
     /// The same for what other servers hold. One that is never called, or is known to have nothing to delete, is not
     /// waited for.
-    async fn empty_aggregated(&self, name: &str, left: &mut BTreeMap<String, Left>) -> Failures {
-        let mut failures = Failures::default();
+    async fn empty_aggregated(&self, name: &str, left: &mut BTreeMap<String, Left>, failures: &mut Failures) {
         let registered = self.server.upgrade().map(|server| server.aggregator.all());
         for registration in registered.unwrap_or_default() {
             let Some(backend) = registration
@@ -203,7 +204,6 @@ impl Namespaces {
                 }
             }
         }
-        failures
     }
 
     /// Deletes a page one by one, which every server can; says what was on it. The next look finds the rest.
@@ -212,10 +212,8 @@ impl Namespaces {
         let objects = list["items"].as_array().map_or(&[][..], Vec::as_slice);
         for object in objects {
             if let (Some(name), false) = (object["metadata"]["name"].as_str(), meta::is_deleting(object)) {
-                let options =
-                    json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"});
                 self.api
-                    .delete(&format!("{collection}/{}", segment(name)), &options)
+                    .delete(&format!("{collection}/{}", segment(name)), &in_background())
                     .await?;
             }
         }
@@ -235,6 +233,10 @@ impl Namespaces {
             done => done.map(drop),
         }
     }
+}
+
+fn in_background() -> Value {
+    json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"})
 }
 
 fn count(objects: impl Iterator<Item = Value>) -> Left {

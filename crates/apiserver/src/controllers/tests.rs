@@ -89,6 +89,20 @@ impl World {
         self.api.create(&path, &object).await.unwrap()
     }
 
+    /// Has a policy refuse an operation on a resource, until the binding at [`REFUSAL`] is deleted.
+    async fn refuse(&self, operation: &str, resource: &str) {
+        let rule = json!({"operations": [operation], "apiGroups": ["*"], "apiVersions": ["*"], "resources": [resource]});
+        let policy = json!({
+            "matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false", "reason": "Forbidden"}],
+        });
+        let binding = json!({"policyName": "no", "validationActions": ["Deny"]});
+        for (plural, spec) in [("policies", policy), ("policybindings", binding)] {
+            let path = format!("/apis/admissionregistration.k8s.io/v1/validatingadmission{plural}");
+            let object = json!({"metadata": {"name": "no"}, "spec": spec});
+            self.api.create(&path, &object).await.unwrap();
+        }
+    }
+
     async fn end(self) -> FakeSource {
         self.shutdown.cancel();
         self.tasks.wait().await;
@@ -103,6 +117,7 @@ fn owned_by(owner: &Value, blocks: bool) -> Value {
     }]})
 }
 
+const REFUSAL: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings/no";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 #[tokio::test(start_paused = true)]
@@ -437,5 +452,33 @@ async fn a_name_is_not_taken_for_the_end_of_a_path() {
         })
         .await;
     assert!(world.find(STORAGE, "", "a").await.unwrap()["rules"][0].is_null());
+    world.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_namespace_says_what_admission_keeps_and_deletes_the_rest() {
+    const SHOP: &str = "/api/v1/namespaces/shop";
+    let world = world().await;
+    world.namespace("shop").await;
+    world.config_map("shop", "kept", json!({})).await;
+    let secret = json!({"metadata": {"name": "a"}});
+    world
+        .api
+        .create(&format!("{SHOP}/secrets"), &secret)
+        .await
+        .unwrap();
+    world.refuse("DELETE", "configmaps").await;
+    world.api.delete(SHOP, &json!({})).await.unwrap();
+    world
+        .until("the condition", async |world| {
+            let namespace = world.api.get(SHOP).await.unwrap().to_string();
+            namespace.contains("configmaps: refused with status 403")
+        })
+        .await;
+    assert_eq!(world.find("secrets", "shop", "a").await, None);
+    world.api.delete(REFUSAL, &json!({})).await.unwrap();
+    world
+        .until("its end", async |world| world.api.get(SHOP).await.is_err())
+        .await;
     world.end().await;
 }
