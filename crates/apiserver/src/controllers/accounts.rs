@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use machinery::ApiError;
+use machinery::{ApiError, Cause};
 use serde_json::{Value, json};
 use smol_str::SmolStr;
 use source::{Key, ObjectSource, Resource};
@@ -80,14 +80,15 @@ impl Accounts {
     }
 
     async fn create(&self, namespace: &str, plural: &str, object: &Value) -> Result<(), ApiError> {
+        let is_ending = |cause: &Cause| cause.reason == "NamespaceTerminating";
         match self
             .api
             .create(&format!("/api/v1/namespaces/{namespace}/{plural}"), object)
             .await
         {
             Err(error) if error.code == 409 => Ok(()),
-            // The namespace went away or is about to.
-            Err(error) if matches!(error.code, 403 | 404) => Ok(()),
+            // The namespace went away or is about to. What else admission refuses, it may let in later.
+            Err(error) if error.code == 404 || error.causes.iter().any(is_ending) => Ok(()),
             done => done.map(drop),
         }
     }

@@ -482,3 +482,15 @@ async fn a_namespace_says_what_admission_keeps_and_deletes_the_rest() {
         .await;
     world.end().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_default_account_that_admission_refuses_is_not_given_up() {
+    let world = world().await;
+    world.refuse("CREATE", "serviceaccounts").await;
+    world.namespace("shop").await;
+    let controller = accounts::Accounts::new(&world.server, world.api.clone(), None);
+    let key = smol_str::SmolStr::new("shop");
+    let looked = controller.look(&key, &mut Vec::new()).await;
+    assert_eq!(looked.map_err(|error| error.code), Err(403));
+    world.end().await;
+}
