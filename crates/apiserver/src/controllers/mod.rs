@@ -70,7 +70,7 @@ pub async fn govern(
 /// The part of [`govern`] that makes FlowSchemas and APIServices take effect, and keeps their conditions.
 ///
 /// # Errors
-/// The refusal of a default object.
+/// If the APIServices cannot be read.
 pub async fn follow_configuration(
     server: &Arc<ApiServer>,
     facts: &Facts,
@@ -83,7 +83,10 @@ pub async fn follow_configuration(
         shutdown,
     };
     let flows = flow::Flows::new(server);
-    flows.tend().await?;
+    // Admission may refuse its writes, which only a server that runs can be told to stop. The controller tries again.
+    if let Err(error) = flows.tend().await {
+        tracing::warn!(%error, "the objects of flow control could not be brought in order");
+    }
     if let Some(certificate) = facts.front_proxy.clone() {
         let followed = [API_SERVICES, SERVICES, "discovery.k8s.io/endpointslices"].map(Resource::from);
         start.one(

@@ -494,3 +494,21 @@ async fn a_default_account_that_admission_refuses_is_not_given_up() {
     assert_eq!(looked.map_err(|error| error.code), Err(403));
     world.end().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_server_starts_though_admission_refuses_the_status_of_a_flow_schema() {
+    const SCHEMAS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
+    let world = world().await;
+    world.refuse("UPDATE", "flowschemas/status").await;
+    let schema = json!({"metadata": {"name": "a"}, "spec": {"priorityLevelConfiguration": {"name": "none"}}});
+    world.api.create(SCHEMAS, &schema).await.unwrap();
+    let world = world_on(world.end().await).await;
+    world.api.delete(REFUSAL, &json!({})).await.unwrap();
+    world
+        .until("the condition", async |world| {
+            let schema = world.api.get(&format!("{SCHEMAS}/a")).await.unwrap();
+            schema["status"]["conditions"][0]["type"] == "Dangling"
+        })
+        .await;
+    world.end().await;
+}
