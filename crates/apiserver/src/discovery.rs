@@ -292,7 +292,9 @@ fn converted(group: &str, version: &str, list: &Value) -> Vec<Value> {
         Some(true) => "Namespaced",
         Some(false) | None => "Cluster",
     };
-    for resource in list["resources"].as_array().into_iter().flatten() {
+    let mut listed: Vec<&Value> = list["resources"].as_array().into_iter().flatten().collect();
+    listed.sort_by_key(|resource| resource["name"].as_str().is_some_and(|name| name.contains('/')));
+    for resource in listed {
         let name = text(&resource["name"]);
         let response = kind(
             &own(resource, "group", group),
@@ -361,6 +363,14 @@ mod tests {
             (&json!("machines"), &json!([]), &json!("Namespaced"))
         );
         assert_eq!(converted[0]["subresources"][1]["subresource"], "stop");
+    }
+
+    #[test]
+    fn a_subresource_may_be_listed_before_its_resource() {
+        let list = json!({"resources": [{"name": "machines/start"}, {"name": "machines"}]});
+        let converted = converted("example.io", "v1", &list);
+        assert_eq!(converted.len(), 1);
+        assert_eq!(converted[0]["subresources"][0]["subresource"], "start");
     }
 
     #[test]
