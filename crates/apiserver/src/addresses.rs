@@ -9,12 +9,13 @@ use std::sync::{Arc, Weak};
 
 use machinery::ApiError;
 use serde_json::Value;
-use source::{Key, ListRequest, Object, ObjectSource, Resource};
+use source::{Key, Object, ObjectSource, Resource};
 use strategy::service::{Claim, Pool, Refusal, claims};
 use tokio::sync::Mutex;
 
 use crate::registry::Served;
 use crate::server::ApiServer;
+use crate::stored::{self, tree};
 use crate::{error, handlers};
 
 /// What the default ServiceCIDR and the server's own Service are called.
@@ -175,19 +176,6 @@ async fn networks(source: &dyn ObjectSource) -> Result<Vec<String>, source::Erro
     Ok(networks)
 }
 
-/// A stored object as a tree.
-pub(crate) fn tree(object: &Object) -> Value {
-    serde_json::from_slice(&object.json).unwrap_or_default()
-}
-
 async fn all(source: &dyn ObjectSource, resource: &str) -> Result<Vec<Arc<Object>>, source::Error> {
-    let request = ListRequest {
-        resource: &Resource::from(resource),
-        namespace: None,
-        filter: &|_| true,
-        at: None,
-        after: None,
-        limit: 0,
-    };
-    Ok(source.list(&request).await?.objects)
+    Ok(stored::all(source, &Resource::from(resource)).await?.objects)
 }

@@ -46,6 +46,7 @@ pub mod respond;
 mod reviews;
 mod selection;
 pub mod server;
+mod stored;
 mod table;
 pub mod tokens;
 pub mod user;

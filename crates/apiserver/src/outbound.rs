@@ -18,10 +18,11 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use machinery::json::items;
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::Value;
-use source::{Key, ListRequest, ObjectSource, Resource};
+use source::{Key, Object, ObjectSource, Resource};
 
 use crate::body::{Body, ReadError};
 use crate::pki::{self, Identity, PkiError};
+use crate::stored;
 
 /// A peer that has not taken the connection by then is not there.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -252,15 +253,12 @@ impl Remote {
         }
         let served = items(&spec["ports"]).find(|served| served["port"] == port);
         let served = served.ok_or_else(|| Error::NoPort(key.clone(), port))?;
-        let slices = ListRequest {
-            resource: &Resource::new("discovery.k8s.io", "endpointslices"),
-            namespace: Some(&key.namespace),
-            filter: &|slice| slice.head.label(SERVICE_NAME) == Some(&key.name),
-            at: None,
-            after: None,
-            limit: 0,
-        };
-        let slices = self.source.list(&slices).await?.objects;
+        let resource = Resource::new("discovery.k8s.io", "endpointslices");
+        let is_its = |slice: &Object| slice.head.label(SERVICE_NAME) == Some(key.name.as_str());
+        let namespace = Some(key.namespace.as_str());
+        let slices = stored::matching(self.source.as_ref(), &resource, namespace, &is_its)
+            .await?
+            .objects;
         if slices.is_empty() {
             return Err(Error::NoSlices(key.clone()));
         }

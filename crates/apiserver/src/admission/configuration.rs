@@ -9,11 +9,11 @@ use admission::{Binding, Policy, Request, Webhook};
 use machinery::ApiError;
 use serde_json::Value;
 use smol_str::SmolStr;
-use source::{ListRequest, Object, ObjectSource, Resource, Revision, Write};
+use source::{Object, ObjectSource, Resource, Revision, Write};
 use tokio::sync::Mutex;
 
 use super::webhooks::Hook;
-use crate::error;
+use crate::{error, stored};
 
 /// What was made of the objects of one resource, in the order of their names.
 type Compiled<T> = BTreeMap<(SmolStr, Revision), Arc<T>>;
@@ -140,16 +140,8 @@ async fn compile<T>(
     old: &Compiled<T>,
     make: fn(&Value) -> T,
 ) -> Result<Compiled<T>, source::Error> {
-    let request = ListRequest {
-        resource: &Resource::new(admission::GROUP, plural),
-        namespace: None,
-        filter: &|_| true,
-        at: None,
-        after: None,
-        limit: 0,
-    };
-    let stored = source.list(&request).await?.objects;
-    let compiled = stored.iter().map(|object| {
+    let page = stored::all(source, &Resource::new(admission::GROUP, plural)).await?;
+    let compiled = page.objects.iter().map(|object| {
         let key = (object.key.name.clone(), object.revision);
         let anew = || Arc::new(make(&serde_json::from_slice(&object.json).unwrap_or_default()));
         let made = old.get(&key).cloned().unwrap_or_else(anew);

@@ -4,13 +4,13 @@ use admission::{Access, Facts, Need, Request, Stop, Which, plugins};
 use machinery::selector::LabelSelector;
 use machinery::{ApiError, Gvk};
 use serde_json::{Value, json};
-use source::{Key, ListRequest, Object, ObjectSource};
+use source::{Key, Object, ObjectSource};
 
 use crate::authz::Attributes;
 use crate::registry::Served;
 use crate::server::ApiServer;
 use crate::user::UserInfo;
-use crate::{error, object};
+use crate::{error, object, stored};
 
 /// Makes decisions about one request, and keeps what it has looked up for them.
 pub(super) struct Decider<'a> {
@@ -111,18 +111,13 @@ impl<'a> Decider<'a> {
         };
         let selector =
             LabelSelector::parse(selector).map_err(|error| ApiError::internal(error.to_string()))?;
-        let request = ListRequest {
-            resource: &served.storage,
-            namespace: served.namespaced.then_some(namespace),
-            filter: &|stored: &Object| {
-                selector.matches(|key| stored.head.label(key))
-                    && memchr::memmem::find(&stored.json, word.as_bytes()).is_some()
-            },
-            at: None,
-            after: None,
-            limit: 0,
+        let is_meant = |object: &Object| {
+            selector.matches(|key| object.head.label(key))
+                && memchr::memmem::find(&object.json, word.as_bytes()).is_some()
         };
-        let found = source.list(&request).await.map_err(error::of_source)?.objects;
+        let namespace = served.namespaced.then_some(namespace);
+        let page = stored::matching(source, &served.storage, namespace, &is_meant).await;
+        let found = page.map_err(error::of_source)?.objects;
         found
             .iter()
             .map(|stored| object::parse(served, &stored.json))

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use futures::FutureExt as _;
-use source::{
-    Error, EventKind, Key, ListRequest, Object, ObjectSource, Resource, Revision, Watch, WatchRequest,
-};
+use source::{Error, EventKind, Key, Object, ObjectSource, Resource, Revision, Watch, WatchRequest};
+
+use crate::stored;
 
 /// What a follower learns.
 pub(crate) enum News<'a> {
@@ -95,15 +95,7 @@ async fn list(
     source: &dyn ObjectSource,
     learn: &mut (dyn FnMut(News<'_>) + Send),
 ) -> Result<Revision, Error> {
-    let request = ListRequest {
-        resource,
-        namespace: None,
-        filter: &|_| true,
-        at: None,
-        after: None,
-        limit: 0,
-    };
-    let page = source.list(&request).await?;
+    let page = stored::all(source, resource).await?;
     learn(News::All(&page.objects));
     Ok(page.revision)
 }

@@ -8,17 +8,16 @@ use futures::future::BoxFuture;
 use machinery::{ApiError, conditions};
 use serde_json::{Value, json};
 use smol_str::{SmolStr, format_smolstr};
-use source::{Key, Object, Resource};
+use source::{Key, Resource};
 
 use super::feed::Notice;
 use super::local::Local;
-use super::local_services::stored;
 use super::work::{Controller, Next};
 use crate::aggregation::{API_SERVICES, Backend, COLLECTION, Registration, local};
-use crate::error;
 use crate::outbound::SERVICE_NAME;
 use crate::pki::ServingCertificate;
 use crate::server::ApiServer;
+use crate::{error, stored};
 
 /// Between two probes of a backend that is available.
 const PROBE_PERIOD: Duration = Duration::from_secs(30);
@@ -40,8 +39,9 @@ impl ApiServices {
             server: Arc::downgrade(server),
             certificate,
         };
-        for object in stored(server.source().as_ref(), API_SERVICES, |_| true).await? {
-            this.register(server, &object.key.name, &parse(&object)["spec"]);
+        let page = stored::all(server.source().as_ref(), &Resource::from(API_SERVICES)).await;
+        for object in page.map_err(error::of_source)?.objects {
+            this.register(server, &object.key.name, &stored::tree(&object)["spec"]);
         }
         Ok(this)
     }
@@ -76,7 +76,7 @@ impl ApiServices {
             server.aggregator.set(name, None);
             return Ok(Next::Done);
         };
-        let mut object = parse(&object);
+        let mut object = stored::tree(&object);
         let mut registration = self.register(&server, name, &object["spec"]);
         let (mut found, next) = examine(&mut registration).await;
         found["lastTransitionTime"] = conditions::time(server.env().now()).into();
@@ -132,10 +132,6 @@ fn condition(status: &str, reason: &str, message: &str) -> Value {
     json!({"type": "Available", "status": status, "reason": reason, "message": message})
 }
 
-fn parse(object: &Object) -> Value {
-    serde_json::from_slice(&object.json).unwrap_or_default()
-}
-
 impl Controller for ApiServices {
     type Key = SmolStr;
     const NAME: &'static str = "apiservices";
@@ -160,7 +156,7 @@ impl Controller for ApiServices {
             Notice::Put(object) => {
                 // Our own write is no reason to probe: one that fails in ever new ways would set the pace.
                 let known = server.aggregator.get(&object.key.name);
-                let found = parse(object);
+                let found = stored::tree(object);
                 if known.is_none_or(|known| {
                     known.spec != found["spec"] || known.conditions != found["status"]["conditions"]
                 }) {

@@ -6,8 +6,10 @@ use std::time::Duration;
 use clock::Env;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
-use source::{Change, Error, Expect, ListRequest, ObjectSource, Resource, Write};
+use source::{Change, Error, Expect, ObjectSource, Resource, Write};
 use tokio_util::sync::CancellationToken;
+
+use crate::stored;
 
 const KEPT: SignedDuration = SignedDuration::from_hours(1);
 const EVERY: Duration = Duration::from_secs(120);
@@ -30,15 +32,7 @@ pub(super) async fn sweep(source: Arc<dyn ObjectSource>, env: Env, shutdown: Can
 
 async fn sweep_once(source: &dyn ObjectSource, now: Timestamp) -> Result<(), Error> {
     let resource = Resource::new("", "events");
-    let request = ListRequest {
-        resource: &resource,
-        namespace: None,
-        filter: &|_| true,
-        at: None,
-        after: None,
-        limit: 0,
-    };
-    for object in source.list(&request).await?.objects {
+    for object in stored::all(source, &resource).await?.objects {
         let event: Value = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
         if !is_over(&event, now) {
             continue;
@@ -107,16 +101,7 @@ mod tests {
             .await
             .unwrap();
         let resource = Resource::new("", "events");
-        let request = ListRequest {
-            resource: &resource,
-            namespace: None,
-            filter: &|_| true,
-            at: None,
-            after: None,
-            limit: 0,
-        };
-        let left: Vec<String> = source
-            .list(&request)
+        let left: Vec<String> = stored::all(&source, &resource)
             .await
             .unwrap()
             .objects

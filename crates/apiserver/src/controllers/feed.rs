@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use source::{Error, EventKind, ListRequest, Object, ObjectSource, Resource, WatchRequest};
+use source::{Error, EventKind, Object, ObjectSource, Resource, WatchRequest};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::work::Controller;
 use crate::server::ApiServer;
+use crate::stored;
 
 /// What a controller learns.
 #[derive(Debug)]
@@ -92,15 +93,7 @@ async fn follow<C: Controller>(
     resource: &Resource,
     observer: &Observer<C>,
 ) -> Result<(), Error> {
-    let request = ListRequest {
-        resource,
-        namespace: None,
-        filter: &|_| true,
-        at: None,
-        after: None,
-        limit: 0,
-    };
-    let page = source.list(&request).await?;
+    let page = stored::all(source, resource).await?;
     let after = page.revision;
     let shown = page.objects.into_iter().map(Notice::Put);
     let first = std::iter::once(Notice::Reset(resource.clone()));

@@ -7,14 +7,14 @@ use fairness::{FlowSchema, defaults};
 use futures::future::{BoxFuture, try_join_all};
 use machinery::{ApiError, conditions, meta};
 use serde_json::{Value, json};
-use source::{ListRequest, ObjectSource, Resource};
+use source::{ObjectSource, Resource};
 
 use super::feed::Notice;
 use super::local::Local;
 use super::work::{Controller, Next};
-use crate::error;
 use crate::flow::FlowControl;
 use crate::server::ApiServer;
+use crate::{error, stored};
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const SCHEMAS: &str = "flowschemas";
@@ -57,20 +57,9 @@ impl Flows {
     }
 
     async fn all(&self, plural: &str) -> Result<Vec<Value>, ApiError> {
-        let request = ListRequest {
-            resource: &Resource::new(GROUP, plural),
-            namespace: None,
-            filter: &|_| true,
-            at: None,
-            after: None,
-            limit: 0,
-        };
-        let page = self.source.list(&request).await.map_err(error::of_source)?;
-        Ok(page
-            .objects
-            .iter()
-            .filter_map(|object| serde_json::from_slice(&object.json).ok())
-            .collect())
+        let page = stored::all(self.source.as_ref(), &Resource::new(GROUP, plural)).await;
+        let objects = page.map_err(error::of_source)?.objects;
+        Ok(objects.iter().map(Arc::as_ref).map(stored::tree).collect())
     }
 
     /// Creates those that are missing.

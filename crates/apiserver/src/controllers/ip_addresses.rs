@@ -13,9 +13,10 @@ use strategy::formats::parse_ip;
 use super::feed::Notice;
 use super::local::{Local, only};
 use super::work::{Controller, Next};
-use crate::addresses::{IP_ADDRESSES, MIRROR, SERVICES, is_mirror, tree};
+use crate::addresses::{IP_ADDRESSES, MIRROR, SERVICES, is_mirror};
 use crate::error;
 use crate::server::ApiServer;
+use crate::stored::tree;
 
 const COLLECTION: &str = "/apis/networking.k8s.io/v1/ipaddresses";
 

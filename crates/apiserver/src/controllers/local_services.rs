@@ -9,7 +9,7 @@ use machinery::ApiError;
 use serde::Deserialize;
 use serde_json::Value;
 use smol_str::SmolStr;
-use source::{ListRequest, Object, ObjectSource, Resource};
+use source::{Object, ObjectSource, Resource};
 
 use super::feed::Notice;
 use super::local::{Local, only};
@@ -17,7 +17,7 @@ use super::work::{Controller, Next};
 use crate::aggregation::local::{MANAGED, api_service, registered};
 use crate::aggregation::{API_SERVICES, COLLECTION};
 use crate::definitions::DEFINITIONS;
-use crate::error;
+use crate::{error, stored};
 
 /// As much of a definition as is needed here: its schemas are large.
 #[derive(Deserialize)]
@@ -44,15 +44,16 @@ pub(super) struct LocalServices {
 }
 
 impl LocalServices {
+    async fn of_group(&self, resource: &str, group: &str) -> Result<Vec<Arc<Object>>, ApiError> {
+        let belongs = |object: &Object| group_of(object) == group;
+        let page = stored::matching(self.source.as_ref(), &Resource::from(resource), None, &belongs).await;
+        Ok(page.map_err(error::of_source)?.objects)
+    }
+
     async fn tend(&self, group: &str) -> Result<Next, ApiError> {
-        let of_group = |resource| {
-            stored(self.source.as_ref(), resource, move |object| {
-                group_of(object) == group
-            })
-        };
         let built_in = registered().filter(|(of, _)| *of == group);
         let mut missing: BTreeSet<String> = built_in.map(|(_, version)| version.to_owned()).collect();
-        for object in of_group(DEFINITIONS).await? {
+        for object in self.of_group(DEFINITIONS, group).await? {
             let versions = serde_json::from_slice(&object.json).map(|Definition { spec }| spec.versions);
             missing.extend(
                 versions
@@ -62,7 +63,7 @@ impl LocalServices {
                     .map(|version| version.name),
             );
         }
-        for object in of_group(API_SERVICES).await? {
+        for object in self.of_group(API_SERVICES, group).await? {
             let (version, _) = object.key.name.split_once('.').unwrap_or_default();
             let served = missing.remove(version);
             if object.head.label(MANAGED) != Some("true") || object.head.deleting {
@@ -89,23 +90,6 @@ impl LocalServices {
 /// Definitions and APIServices alike have their group behind the first dot of their names.
 fn group_of(object: &Object) -> &str {
     object.key.name.split_once('.').unwrap_or_default().1
-}
-
-/// Some objects of a resource.
-pub(super) async fn stored(
-    source: &dyn ObjectSource,
-    resource: &str,
-    filter: impl Fn(&Object) -> bool + Send + Sync,
-) -> Result<Vec<Arc<Object>>, ApiError> {
-    let request = ListRequest {
-        resource: &Resource::from(resource),
-        namespace: None,
-        filter: &filter,
-        at: None,
-        after: None,
-        limit: 0,
-    };
-    Ok(source.list(&request).await.map_err(error::of_source)?.objects)
 }
 
 impl Controller for LocalServices {

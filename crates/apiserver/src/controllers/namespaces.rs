@@ -9,16 +9,16 @@ use futures::future::BoxFuture;
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 use smol_str::SmolStr;
-use source::{Key, ListRequest, Object, ObjectSource, Resource};
+use source::{Key, Object, ObjectSource, Resource};
 
 use super::feed::Notice;
 use super::garbage::{RegistryOf, served_from};
 use super::local::{Local, path, segment};
 use super::work::{Controller, Next};
 use crate::aggregation::probe;
-use crate::error;
 use crate::handlers::timestamp;
 use crate::server::ApiServer;
+use crate::{error, stored};
 
 /// The finalizer in `spec.finalizers` that is ours.
 const FINALIZER: &str = "kubernetes";
@@ -67,20 +67,8 @@ impl Namespaces {
     }
 
     async fn content(&self, resource: &Resource, namespace: &str) -> Result<Vec<Arc<Object>>, ApiError> {
-        let request = ListRequest {
-            resource,
-            namespace: Some(namespace),
-            filter: &|_| true,
-            at: None,
-            after: None,
-            limit: 0,
-        };
-        Ok(self
-            .source
-            .list(&request)
-            .await
-            .map_err(error::of_source)?
-            .objects)
+        let page = stored::matching(self.source.as_ref(), resource, Some(namespace), &|_| true).await;
+        Ok(page.map_err(error::of_source)?.objects)
     }
 
     async fn tend(&self, name: &SmolStr) -> Result<Next, ApiError> {

@@ -13,8 +13,9 @@ use source::{Change, Expect, Key, Resource, Write};
 use super::feed::Notice;
 use super::local::{Local, path};
 use super::work::{Controller, Next};
-use crate::addresses::{DEFAULT_NETWORK, KUBERNETES, SERVICE_CIDRS, SERVICES, tree};
+use crate::addresses::{DEFAULT_NETWORK, KUBERNETES, SERVICE_CIDRS, SERVICES};
 use crate::server::ApiServer;
+use crate::stored::tree;
 use crate::{error, handlers, object};
 
 const ENDPOINTS: &str = "endpoints";

@@ -9,13 +9,13 @@ use machinery::ApiError;
 use machinery::selector::LabelSelector;
 use serde_json::{Value, json};
 use smol_str::SmolStr;
-use source::{Key, ListRequest, Object, ObjectSource, Resource};
+use source::{Key, Object, ObjectSource, Resource};
 
 use super::feed::Notice;
 use super::local::{Local, segment};
 use super::work::{Controller, Next};
-use crate::error;
 use crate::server::ApiServer;
+use crate::{error, stored};
 
 /// See the module.
 pub(super) struct Roles {
@@ -52,15 +52,9 @@ impl Roles {
         };
         let chosen = |object: &Object| object.key.name != *name && first_to_choose(object).is_some();
         let resource = resource();
-        let request = ListRequest {
-            resource: &resource,
-            namespace: None,
-            filter: &chosen,
-            at: None,
-            after: None,
-            limit: 0,
-        };
-        let mut page = self.source.list(&request).await.map_err(error::of_source)?;
+        let mut page = stored::matching(self.source.as_ref(), &resource, None, &chosen)
+            .await
+            .map_err(error::of_source)?;
         page.objects.sort_by_key(|object| first_to_choose(object));
         let parts: Vec<Value> = page
             .objects

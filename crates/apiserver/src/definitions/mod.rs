@@ -14,12 +14,13 @@ use machinery::managed::{self, FieldSet, Writer};
 use machinery::meta;
 use serde_json::Value;
 use smol_str::SmolStr;
-use source::{Change, Error, Expect, Key, ListRequest, Object, ObjectSource, Resource, Revision, Write};
+use source::{Change, Error, Expect, Key, Object, Resource, Revision, Write};
 use strategy::definition::{self, Taken};
 use tokio::sync::Mutex;
 
 use crate::registry::{SchemaRef, Snapshot};
 use crate::server::ApiServer;
+use crate::stored::{all, tree};
 use crate::{handlers, object};
 use conversion::Conversion;
 pub(crate) use memo::Memo;
@@ -48,26 +49,11 @@ fn key(name: &str) -> Key {
     Key::new(&Resource::from(DEFINITIONS), "", name)
 }
 
-fn tree(stored: &Object) -> Value {
-    serde_json::from_slice(&stored.json).unwrap_or_default()
-}
-
-async fn all(source: &dyn ObjectSource, resource: &Resource) -> Result<Vec<Arc<Object>>, Error> {
-    let request = ListRequest {
-        resource,
-        namespace: None,
-        filter: &|_| true,
-        at: None,
-        after: None,
-        limit: 0,
-    };
-    Ok(source.list(&request).await?.objects)
-}
-
 /// Serves every stored definition as its status says. Writes nothing: what a crash left undone is the controller's.
 pub(crate) async fn load(server: &ApiServer) -> Result<(), Error> {
     let mut known = server.definitions.0.lock().await;
-    for stored in all(server.source().as_ref(), &Resource::from(DEFINITIONS)).await? {
+    let page = all(server.source().as_ref(), &Resource::from(DEFINITIONS)).await?;
+    for stored in page.objects {
         let served = serve(server, &tree(&stored), stored.revision, None);
         known.insert(stored.key.name.clone(), served);
     }

@@ -6,8 +6,9 @@ use serde_json::Value;
 use source::{Change, Error, Object, Resource};
 use strategy::definition::{self, CLEANUP};
 
-use super::{all, key, replace, tree, write_status};
+use super::{key, replace, write_status};
 use crate::server::ApiServer;
+use crate::stored::{all, tree};
 use crate::{handlers, object};
 
 /// Deletes the objects of a definition that is being deleted, and lets it go once there is none. Tells whether this
@@ -49,7 +50,7 @@ fn lost_a_race<T>(written: Result<T, Error>) -> Result<bool, Error> {
 /// Deletes all objects of a resource; whether none is left.
 async fn remove_objects(server: &ApiServer, resource: &Resource, now: &str) -> Result<bool, Error> {
     let mut left = false;
-    for stored in all(server.source().as_ref(), resource).await? {
+    for stored in all(server.source().as_ref(), resource).await?.objects {
         if stored.head.deleting {
             left = true;
             continue;

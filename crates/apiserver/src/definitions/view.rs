@@ -18,9 +18,9 @@ use source::{
 use tokio_util::sync::CancellationToken;
 
 use super::conversion::Conversion;
-use super::tree;
 use crate::object;
 use crate::registry::Served;
+use crate::stored::tree;
 
 /// The field of a head that holds the generation: the first in order, and none that a selector can name.
 const STAMP: &str = "";

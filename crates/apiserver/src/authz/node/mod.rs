@@ -12,11 +12,11 @@ use futures::future::BoxFuture;
 use machinery::{ApiError, meta};
 use memchr::memmem::Finder;
 use serde_json::Value;
-use source::{Key, ListRequest, Object, ObjectSource, Resource};
+use source::{Key, Object, ObjectSource, Resource};
 
 use super::{Attributes, Authorizer, Decision, RoleRef, Rule, forbidden};
-use crate::error;
 use crate::user::UserInfo;
+use crate::{error, stored};
 use references::{CLAIMS, is_mirror};
 use rights::Right;
 
@@ -143,15 +143,9 @@ impl<A: Authorizer> WithNodes<A> {
         namespace: Option<&str>,
         filter: &(dyn Fn(&Object) -> bool + Send + Sync),
     ) -> Result<Vec<Arc<Object>>, source::Error> {
-        let request = ListRequest {
-            resource: &Resource::new("", plural),
-            namespace,
-            filter,
-            at: None,
-            after: None,
-            limit: 0,
-        };
-        Ok(self.source.list(&request).await?.objects)
+        let resource = Resource::new("", plural);
+        let page = stored::matching(self.source.as_ref(), &resource, namespace, filter).await?;
+        Ok(page.objects)
     }
 }
 

@@ -13,14 +13,14 @@ use futures::future::BoxFuture;
 use machinery::meta::{self, OwnerReference};
 use machinery::{ApiError, Gvk};
 use serde_json::{Value, json};
-use source::{Key, ListRequest, ObjectSource};
+use source::{Key, Object, ObjectSource};
 
 use super::feed::Notice;
 use super::local::{Local, only, path};
 use super::work::{Controller, Next};
-use crate::error;
 use crate::registry::{Registry, Served, Snapshot};
 use crate::server::ApiServer;
+use crate::{error, stored};
 use graph::Graph;
 use plan::{Dependents, FOREGROUND, ORPHAN, Owner, Verdict, judge};
 
@@ -167,17 +167,13 @@ impl Garbage {
     async fn search_dependents(&self, owner: &Key, uid: &str) -> Result<Vec<Key>, ApiError> {
         let snapshot = self.registry.snapshot();
         let resources: BTreeSet<_> = snapshot.all().iter().map(|served| &served.storage).collect();
+        let namespace = Some(owner.namespace.as_str()).filter(|namespace| !namespace.is_empty());
+        let depends = |object: &Object| object.head.owners().any(|named| named == uid);
         let mut found = Vec::new();
         for resource in resources {
-            let request = ListRequest {
-                resource,
-                namespace: Some(owner.namespace.as_str()).filter(|namespace| !namespace.is_empty()),
-                filter: &|object| object.head.owners().any(|named| named == uid),
-                at: None,
-                after: None,
-                limit: 0,
-            };
-            let page = self.source.list(&request).await.map_err(error::of_source)?;
+            let page = stored::matching(self.source.as_ref(), resource, namespace, &depends)
+                .await
+                .map_err(error::of_source)?;
             found.extend(page.objects.iter().map(|object| object.key.clone()));
         }
         Ok(found)

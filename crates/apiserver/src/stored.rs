@@ -1,0 +1,32 @@
+//! What the server reads from a source for itself, past every rule: whole lists, and objects as trees.
+
+use serde_json::Value;
+use source::{Error, ListRequest, Object, ObjectSource, Page, Resource};
+
+/// The newest objects of a resource that a filter lets through, in one namespace or in all.
+pub(crate) async fn matching(
+    source: &dyn ObjectSource,
+    resource: &Resource,
+    namespace: Option<&str>,
+    filter: &(dyn Fn(&Object) -> bool + Send + Sync),
+) -> Result<Page, Error> {
+    let request = ListRequest {
+        resource,
+        namespace,
+        filter,
+        at: None,
+        after: None,
+        limit: 0,
+    };
+    source.list(&request).await
+}
+
+/// All objects of a resource.
+pub(crate) async fn all(source: &dyn ObjectSource, resource: &Resource) -> Result<Page, Error> {
+    matching(source, resource, None, &|_| true).await
+}
+
+/// An object in the version in which it is stored; null if it is no JSON.
+pub(crate) fn tree(object: &Object) -> Value {
+    serde_json::from_slice(&object.json).unwrap_or_default()
+}
