@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::fmt;
 
-use codec::yaml;
+use codec::{Room, TooLarge, protobuf, yaml};
 use machinery::{ApiError, Reason};
 use serde::de::{self, Deserialize, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
@@ -54,7 +54,7 @@ pub fn unsupported(supported: &[&str]) -> ApiError {
 /// A body as a tree, and what is to be said of fields that it names twice.
 ///
 /// # Errors
-/// 400 for what cannot be read.
+/// 400 for what cannot be read, 413 for what would take too much memory.
 pub fn decode(format: BodyFormat, body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
     match format {
         BodyFormat::Json => json(body),
@@ -68,12 +68,14 @@ pub fn decode(format: BodyFormat, body: &[u8]) -> Result<(Value, Vec<String>), A
             }
             let text = std::str::from_utf8(body)
                 .map_err(|error| ApiError::bad_request(format!("error converting YAML to JSON: {error}")))?;
-            let (mut documents, repeated) = match yaml::parse(text) {
+            let room = Room::default();
+            let (mut documents, repeated) = match yaml::parse_with(text, yaml::Duplicates::Refuse, &room) {
                 Ok(documents) => (documents, None),
+                Err(_) if room.is_spent() => return Err(too_large()),
                 Err(strict) => {
-                    let lenient = yaml::parse_with(text, yaml::Duplicates::LastWins).map_err(|error| {
-                        ApiError::bad_request(format!("error converting YAML to JSON: {error}"))
-                    })?;
+                    let room = Room::default();
+                    let lenient = yaml::parse_with(text, yaml::Duplicates::LastWins, &room)
+                        .map_err(|error| unread(&room, format!("error converting YAML to JSON: {error}")))?;
                     (lenient, Some(format!("line {}: {}", strict.line, strict.message)))
                 }
             };
@@ -84,45 +86,54 @@ pub fn decode(format: BodyFormat, body: &[u8]) -> Result<(Value, Vec<String>), A
             };
             Ok((value, Vec::from_iter(repeated)))
         }
-        BodyFormat::Protobuf => codec::protobuf::decode(body)
-            .map(|value| (value, Vec::new()))
-            .map_err(|error| ApiError::bad_request(format!("the body cannot be decoded: {error}"))),
+        BodyFormat::Protobuf => match protobuf::decode(body) {
+            Ok(value) => Ok((value, Vec::new())),
+            Err(protobuf::Error::TooLarge(_)) => Err(too_large()),
+            Err(error) => Err(ApiError::bad_request(format!(
+                "the body cannot be decoded: {error}"
+            ))),
+        },
+    }
+}
+
+fn too_large() -> ApiError {
+    ApiError::new(
+        Reason::RequestEntityTooLarge,
+        format!("Request entity too large: {TooLarge}"),
+    )
+}
+
+/// Why a body was not read: for want of room, or else as the message says.
+fn unread(room: &Room, message: String) -> ApiError {
+    if room.is_spent() {
+        too_large()
+    } else {
+        ApiError::bad_request(message)
     }
 }
 
 /// JSON as a tree, and what is to be said of fields that it names twice (the last one counts).
 ///
 /// # Errors
-/// 400 for what cannot be read.
+/// 400 for what cannot be read, 413 for what would take too much memory.
 pub fn json(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
-    let bounds = Bounds {
-        room: Cell::new(ROOM),
-        repeated: Cell::new(false),
-    };
+    let repeated = Cell::new(false);
     let read = |names| {
-        bounds.room.set(ROOM);
+        let room = Room::default();
         let seed = Tree {
-            bounds: &bounds,
+            room: &room,
+            repeated: &repeated,
             names,
             path: "",
             path_length: 0,
         };
         let mut deserializer = serde_json::Deserializer::from_slice(body);
-        let value = seed.deserialize(&mut deserializer)?;
-        deserializer.end()?;
-        Ok::<Value, serde_json::Error>(value)
+        seed.deserialize(&mut deserializer)
+            .and_then(|value| deserializer.end().map(|()| value))
+            .map_err(|error| unread(&room, format!("the body is no valid JSON: {error}")))
     };
-    let value = read(None).map_err(|error| {
-        if bounds.room.get() == 0 {
-            ApiError::new(
-                Reason::RequestEntityTooLarge,
-                format!("Request entity too large: {TOO_MUCH}"),
-            )
-        } else {
-            ApiError::bad_request(format!("the body is no valid JSON: {error}"))
-        }
-    })?;
-    if !bounds.repeated.get() {
+    let value = read(None)?;
+    if !repeated.get() {
         return Ok((value, Vec::new()));
     }
     let names = RefCell::new(BTreeSet::new());
@@ -137,41 +148,16 @@ pub fn json(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
     ))
 }
 
-/// About so many bytes of memory may a tree take: small values take many times what they take in JSON.
-const ROOM: usize = 64 << 20;
-const TOO_MUCH: &str = "limit is 64 MiB for the values of a body";
-/// What a list or map takes for its first value.
-const FIRST: usize = 640;
-/// What a value takes in a list or map.
-const EACH: usize = 64;
 /// The names on the way to a field may have so many bytes together: messages repeat them.
 const PATH_LIMIT: usize = 8 * 1_024;
 /// So many fields that come twice are told.
 const NAMES_LIMIT: usize = 1_000;
 
-struct Bounds {
-    /// How many bytes the tree may still take; 0 once it wanted more.
-    room: Cell<usize>,
-    repeated: Cell<bool>,
-}
-
-impl Bounds {
-    fn take<E: de::Error>(&self, bytes: usize) -> Result<(), E> {
-        match self.room.get().checked_sub(bytes) {
-            Some(left) if left > 0 => self.room.set(left),
-            Some(_) | None => {
-                self.room.set(0);
-                return Err(E::custom(TOO_MUCH));
-            }
-        }
-        Ok(())
-    }
-}
-
 /// Reads a tree and notices names that come twice in one object; only if asked does it keep their paths.
 #[derive(Clone, Copy)]
 struct Tree<'a> {
-    bounds: &'a Bounds,
+    room: &'a Room,
+    repeated: &'a Cell<bool>,
     names: Option<&'a RefCell<BTreeSet<String>>>,
     path: &'a str,
     path_length: usize,
@@ -236,11 +222,7 @@ impl<'de> Visitor<'de> for Tree<'_> {
                 path = format!("{}[{}]", self.path, items.len());
             }
             match sequence.next_element_seed(Tree { path: &path, ..self })? {
-                Some(item) => {
-                    self.bounds
-                        .take(if items.is_empty() { FIRST / 4 } else { EACH })?;
-                    items.push(item);
-                }
+                Some(item) => self.room.push(&mut items, item).map_err(de::Error::custom)?,
                 None => return Ok(Value::Array(items)),
             }
         }
@@ -256,7 +238,6 @@ impl<'de> Visitor<'de> for Tree<'_> {
                     "the names on the way to a field have more than {PATH_LIMIT} bytes"
                 )));
             }
-            self.bounds.take(if map.is_empty() { FIRST } else { EACH })?;
             if self.names.is_some() {
                 path = if self.path.is_empty() {
                     key.clone()
@@ -270,8 +251,9 @@ impl<'de> Visitor<'de> for Tree<'_> {
                 ..self
             };
             let value = entries.next_value_seed(inner)?;
-            if map.insert(key, value).is_some() {
-                self.bounds.repeated.set(true);
+            let former = self.room.insert(&mut map, key, value);
+            if former.map_err(de::Error::custom)?.is_some() {
+                self.repeated.set(true);
                 if let Some(names) = self.names
                     && names.borrow().len() < NAMES_LIMIT
                 {

@@ -10,7 +10,11 @@ pub fn fuzz_yaml(bytes: &[u8]) {
         return;
     };
     // the answer is not looked at: only that the lenient reading ends
-    drop(yaml::parse_with(text, yaml::Duplicates::LastWins));
+    drop(yaml::parse_with(
+        text,
+        yaml::Duplicates::LastWins,
+        &crate::Room::default(),
+    ));
     let Ok(documents) = yaml::parse(text) else { return };
     for document in documents {
         let written = yaml::to_string(&document);

@@ -6,4 +6,7 @@ pub mod openapi;
 pub mod protobuf;
 pub mod yaml;
 
+mod room;
 mod wire;
+
+pub use room::{Room, TooLarge};

@@ -5,24 +5,23 @@ use serde_json::{Map, Number, Value};
 
 use super::table::{Field, Kind, Many, Shape, Table, Zero};
 use super::{Error, special};
-use crate::wire;
+use crate::{Room, wire};
 
 /// Decodes a message's fields into an object that may hold some already.
 pub(super) fn message(
-    table: &Table,
+    room: &Room,
     place: usize,
     mut from: &[u8],
     object: &mut Map<String, Value>,
     depth: usize,
 ) -> Result<(), Error> {
     let depth = depth.checked_sub(1).ok_or(Error::TooDeep)?;
-    let known = table.message(place);
+    let known = Table::get().message(place);
     while let Some((number, wire)) = wire::tag(&mut from)? {
         match known.field(number) {
             None => wire::skip(&mut from, wire, number, depth)?,
             Some(field) => {
-                set(table, field, wire, &mut from, object, depth)
-                    .map_err(|error| error.within(field.json))?;
+                set(room, field, wire, &mut from, object, depth).map_err(|error| error.within(field.json))?;
             }
         }
     }
@@ -30,7 +29,7 @@ pub(super) fn message(
 }
 
 fn set(
-    table: &Table,
+    room: &Room,
     field: &Field,
     wire: u8,
     from: &mut &[u8],
@@ -41,17 +40,17 @@ fn set(
         (Many::One, Kind::Message(place)) => {
             let bytes = delimited(wire, from)?;
             if field.is_inline() {
-                return message(table, place, bytes, object, depth);
+                return message(room, place, bytes, object, depth);
             }
-            let value = value(table, place, bytes, object.remove(field.json), depth)?;
+            let value = value(room, place, bytes, object.remove(field.json), depth)?;
             let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
             let left_out = match field.zero {
                 Zero::OmittedMessage => empty,
                 Zero::Set | Zero::SetOrNull => value.is_null(),
-                Zero::Omitted | Zero::Shown => value.is_null() && is_raw(table, place),
+                Zero::Omitted | Zero::Shown => value.is_null() && is_raw(place),
             };
             if !left_out {
-                object.insert(field.json.to_owned(), value);
+                room.insert(object, field.json.to_owned(), value)?;
             }
         }
         (Many::One, kind) => {
@@ -60,17 +59,19 @@ fn set(
             if left_out {
                 object.remove(field.json);
             } else {
-                object.insert(field.json.to_owned(), value);
+                room.insert(object, field.json.to_owned(), value)?;
             }
         }
         (Many::List, kind) => {
-            let slot = slot(object, field.json, Value::Array(Vec::new()));
+            let slot = slot(room, object, field.json, Value::Array(Vec::new()))?;
             let Value::Array(items) = slot else {
                 return Err(Error::Damaged);
             };
             match kind {
-                Kind::Message(place) => items.push(value(table, place, delimited(wire, from)?, None, depth)?),
-                Kind::Text | Kind::Bytes => items.push(scalar(kind, wire, from)?),
+                Kind::Message(place) => {
+                    room.push(items, value(room, place, delimited(wire, from)?, None, depth)?)?
+                }
+                Kind::Text | Kind::Bytes => room.push(items, scalar(kind, wire, from)?)?,
                 // numbers may stand packed in one run of bytes
                 Kind::Bool | Kind::Int32 | Kind::Int64 | Kind::Double if wire == wire::BYTES => {
                     let mut packed = wire::bytes(from)?;
@@ -80,35 +81,43 @@ fn set(
                         wire::VARINT
                     };
                     while !packed.is_empty() {
-                        items.push(scalar(kind, inner, &mut packed)?);
+                        room.push(items, scalar(kind, inner, &mut packed)?)?;
                     }
                 }
                 Kind::Bool | Kind::Int32 | Kind::Int64 | Kind::Double => {
-                    items.push(scalar(kind, wire, from)?)
+                    room.push(items, scalar(kind, wire, from)?)?
                 }
             }
         }
         (Many::Map, kind) => {
-            let (key, value) = entry(table, kind, delimited(wire, from)?, depth)?;
-            let slot = slot(object, field.json, Value::Object(Map::new()));
+            let (key, value) = entry(room, kind, delimited(wire, from)?, depth)?;
+            let slot = slot(room, object, field.json, Value::Object(Map::new()))?;
             let Value::Object(entries) = slot else {
                 return Err(Error::Damaged);
             };
-            entries.insert(key, value);
+            room.insert(entries, key, value)?;
         }
     }
     Ok(())
 }
 
-fn slot<'a>(object: &'a mut Map<String, Value>, name: &str, empty: Value) -> &'a mut Value {
+fn slot<'a>(
+    room: &Room,
+    object: &'a mut Map<String, Value>,
+    name: &str,
+    empty: Value,
+) -> Result<&'a mut Value, Error> {
     if !object.contains_key(name) {
-        object.insert(name.to_owned(), empty);
+        room.insert(object, name.to_owned(), empty)?;
     }
-    &mut object[name]
+    Ok(&mut object[name])
 }
 
-fn is_raw(table: &Table, place: usize) -> bool {
-    matches!(table.message(place).shape, Shape::RawExtension | Shape::Json)
+fn is_raw(place: usize) -> bool {
+    matches!(
+        Table::get().message(place).shape,
+        Shape::RawExtension | Shape::Json
+    )
 }
 
 pub(super) fn is_zero(value: &Value) -> bool {
@@ -122,14 +131,14 @@ pub(super) fn is_zero(value: &Value) -> bool {
     }
 }
 
-fn entry(table: &Table, kind: Kind, mut from: &[u8], depth: usize) -> Result<(String, Value), Error> {
+fn entry(room: &Room, kind: Kind, mut from: &[u8], depth: usize) -> Result<(String, Value), Error> {
     let mut key = String::new();
     let mut found = None;
     while let Some((number, wire)) = wire::tag(&mut from)? {
         match (number, kind) {
             (1, _) => wire::text(delimited(wire, &mut from)?)?.clone_into(&mut key),
             (2, Kind::Message(place)) => {
-                found = Some(value(table, place, delimited(wire, &mut from)?, None, depth)?)
+                found = Some(value(room, place, delimited(wire, &mut from)?, None, depth)?)
             }
             (2, kind) => found = Some(scalar(kind, wire, &mut from)?),
             _ => wire::skip(&mut from, wire, number, depth)?,
@@ -137,7 +146,7 @@ fn entry(table: &Table, kind: Kind, mut from: &[u8], depth: usize) -> Result<(St
     }
     let value = match (found, kind) {
         (Some(value), _) => value,
-        (None, Kind::Message(place)) => value(table, place, &[], None, depth)?,
+        (None, Kind::Message(place)) => value(room, place, &[], None, depth)?,
         (None, kind) => zero(kind),
     };
     Ok((key, value))
@@ -188,20 +197,20 @@ fn scalar(kind: Kind, wire: u8, from: &mut &[u8]) -> Result<Value, Error> {
 
 /// Decodes a message to what stands for it in JSON; `before` is what an earlier piece of the same field gave.
 pub(super) fn value(
-    table: &Table,
+    room: &Room,
     place: usize,
     bytes: &[u8],
     before: Option<Value>,
     depth: usize,
 ) -> Result<Value, Error> {
-    let shape = table.message(place).shape;
+    let shape = Table::get().message(place).shape;
     if shape == Shape::Object {
         let mut object = match before {
             Some(Value::Object(object)) => object,
             _ => Map::new(),
         };
-        message(table, place, bytes, &mut object, depth)?;
+        message(room, place, bytes, &mut object, depth)?;
         return Ok(Value::Object(object));
     }
-    special::read(table, place, shape, bytes, depth)
+    special::read(room, place, shape, bytes, depth)
 }

@@ -24,7 +24,7 @@ pub(super) fn message(
                 let before = out.len();
                 message(table, inner, object, out, depth)?;
                 written = out.len() - before;
-                Ok(())
+                Ok::<(), Error>(())
             })?;
             if written == 0 {
                 out.truncate(start);

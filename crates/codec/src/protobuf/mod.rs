@@ -16,7 +16,7 @@ mod tests;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::{Map, Value};
 
-use crate::wire;
+use crate::{Room, TooLarge, wire};
 use normal::Normalizer;
 pub use normal::{Quantities, Stage};
 use table::Table;
@@ -44,6 +44,9 @@ pub enum Error {
     /// Messages nest deeper than any real object.
     #[error("the object nests deeper than {DEPTH} levels")]
     TooDeep,
+    /// Its values would take more memory than those of a body may.
+    #[error(transparent)]
+    TooLarge(#[from] TooLarge),
     /// Compressed or otherwise encoded content.
     #[error("the content encoding {0:?} is not supported")]
     ContentEncoding(String),
@@ -94,6 +97,7 @@ impl Error {
             Self::NoMagic
             | Self::Damaged
             | Self::TooDeep
+            | Self::TooLarge(_)
             | Self::ContentEncoding(_)
             | Self::UnknownKind { .. }
             | Self::FrameTooLarge(_) => self,
@@ -166,6 +170,7 @@ pub fn supports(api_version: &str, kind: &str) -> bool {
 pub fn decode(body: &[u8]) -> Result<Value, Error> {
     let envelope = envelope(body)?;
     if envelope.content_type == "application/json" {
+        Room::default().take_json(envelope.raw)?;
         return serde_json::from_slice(envelope.raw).map_err(|_| Error::Damaged);
     }
     decode_as(envelope.raw, envelope.api_version, envelope.kind)
@@ -186,7 +191,7 @@ pub fn decode_as(raw: &[u8], api_version: &str, kind: &str) -> Result<Value, Err
     let mut object = Map::new();
     object.insert("apiVersion".to_owned(), api_version.into());
     object.insert("kind".to_owned(), kind.into());
-    decode::message(table, message, raw, &mut object, DEPTH)?;
+    decode::message(&Room::default(), message, raw, &mut object, DEPTH)?;
     if kind.ends_with("List")
         && table
             .message(message)
@@ -218,8 +223,7 @@ pub fn encode(object: &Value) -> Result<Bytes, Error> {
     wire::nested(&mut out, 1, |out| {
         wire::put_bytes(out, 1, api_version.as_bytes());
         wire::put_bytes(out, 2, kind.as_bytes());
-        Ok(())
-    })?;
+    });
     wire::nested(&mut out, 2, |out| {
         encode::message(table, message, fields, out, DEPTH)
     })?;

@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 use super::decode::is_zero;
 use super::table::{Field, Kind, Many, Shape, Table, Zero};
 use super::{Error, encode, special};
+use crate::Room;
 
 /// So many zeros are filled into one object: a long list of `{}` must not grow a hundredfold.
 const MOST_ZEROS: usize = 100_000;
@@ -180,7 +181,7 @@ impl Normalizer {
             (_, _) => {
                 let mut wire = Vec::new();
                 special::write(self.table, place, shape, value, &mut wire, depth)?;
-                *value = special::read(self.table, place, shape, &wire, depth)?;
+                *value = special::read(&Room::default(), place, shape, &wire, depth)?;
             }
         }
         Ok(())

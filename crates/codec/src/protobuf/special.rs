@@ -4,21 +4,21 @@ use serde_json::Value;
 
 use super::table::{Kind, Shape, Table};
 use super::{Error, MAGIC, decode, encode};
-use crate::wire;
+use crate::{Room, wire};
 
 /// Nanoseconds of a second.
 const SECOND: i64 = 1_000_000_000;
 
 /// Decodes a message of a special shape.
 pub(super) fn read(
-    table: &Table,
+    room: &Room,
     place: usize,
     shape: Shape,
     bytes: &[u8],
     depth: usize,
 ) -> Result<Value, Error> {
     match shape {
-        Shape::Object => decode::value(table, place, bytes, None, depth),
+        Shape::Object => decode::value(room, place, bytes, None, depth),
         Shape::Quantity => {
             let parts = Parts::read(bytes, depth)?;
             Ok(Value::String(wire::text(parts.bytes[0])?.to_owned()))
@@ -37,47 +37,47 @@ pub(super) fn read(
             time(parts.ints[0], parts.ints[1], true)
         }
         Shape::Duration => Ok(Value::String(go_duration(Parts::read(bytes, depth)?.ints[0]))),
-        Shape::Json => raw_json(Parts::read(bytes, depth)?.bytes[0]),
+        Shape::Json => raw_json(room, Parts::read(bytes, depth)?.bytes[0]),
         Shape::RawExtension => {
             let raw = Parts::read(bytes, depth)?.bytes[0];
             if raw.starts_with(&MAGIC) {
-                nested_object(table, raw, depth)
+                nested_object(room, raw, depth)
             } else {
-                raw_json(raw)
+                raw_json(room, raw)
             }
         }
         Shape::Texts => {
             let mut items = Vec::new();
             each(bytes, depth, |number, bytes| {
                 if number == 1 {
-                    items.push(Value::String(wire::text(bytes)?.to_owned()));
+                    room.push(&mut items, Value::String(wire::text(bytes)?.to_owned()))?;
                 }
                 Ok(())
             })?;
             Ok(Value::Array(items))
         }
         Shape::SchemaOrArray | Shape::SchemaOrBool | Shape::SchemaOrTexts => {
-            union(table, place, shape, bytes, depth)
+            union(room, place, shape, bytes, depth)
         }
     }
 }
 
 /// An object in an envelope inside another one counts against the same depth.
-fn nested_object(table: &Table, raw: &[u8], depth: usize) -> Result<Value, Error> {
+fn nested_object(room: &Room, raw: &[u8], depth: usize) -> Result<Value, Error> {
     let envelope = super::envelope(raw)?;
     if envelope.content_type == "application/json" {
-        return raw_json(envelope.raw);
+        return raw_json(room, envelope.raw);
     }
-    let Some(place) = table.kind(envelope.api_version, envelope.kind) else {
+    let Some(place) = Table::get().kind(envelope.api_version, envelope.kind) else {
         return Err(Error::UnknownKind {
             api_version: envelope.api_version.to_owned(),
             kind: envelope.kind.to_owned(),
         });
     };
     let mut object = serde_json::Map::new();
-    object.insert("apiVersion".to_owned(), envelope.api_version.into());
-    object.insert("kind".to_owned(), envelope.kind.into());
-    decode::message(table, place, envelope.raw, &mut object, depth)?;
+    room.insert(&mut object, "apiVersion".to_owned(), envelope.api_version.into())?;
+    room.insert(&mut object, "kind".to_owned(), envelope.kind.into())?;
+    decode::message(room, place, envelope.raw, &mut object, depth)?;
     Ok(Value::Object(object))
 }
 
@@ -119,10 +119,11 @@ fn each<'a>(
     Ok(())
 }
 
-fn raw_json(raw: &[u8]) -> Result<Value, Error> {
+fn raw_json(room: &Room, raw: &[u8]) -> Result<Value, Error> {
     if raw.is_empty() {
         return Ok(Value::Null);
     }
+    room.take_json(raw)?;
     serde_json::from_slice(raw).map_err(|_| Error::field("must hold JSON"))
 }
 
@@ -147,18 +148,18 @@ pub(super) fn low_32(value: i64) -> i32 {
 }
 
 /// The three unions of `JSONSchemaProps` with something simpler.
-fn union(table: &Table, place: usize, shape: Shape, bytes: &[u8], depth: usize) -> Result<Value, Error> {
-    let schema = schema_of(table, place)?;
+fn union(room: &Room, place: usize, shape: Shape, bytes: &[u8], depth: usize) -> Result<Value, Error> {
+    let schema = schema_of(Table::get(), place)?;
     let mut found = None;
     let mut list = Vec::new();
     let own = if shape == Shape::SchemaOrBool { 2 } else { 1 };
     each(bytes, depth, |number, bytes| {
         if number == own {
-            found = Some(decode::value(table, schema, bytes, None, depth)?);
+            found = Some(decode::value(room, schema, bytes, None, depth)?);
         } else if number == 2 && shape == Shape::SchemaOrArray {
-            list.push(decode::value(table, schema, bytes, None, depth)?);
+            room.push(&mut list, decode::value(room, schema, bytes, None, depth)?)?;
         } else if number == 2 && shape == Shape::SchemaOrTexts {
-            list.push(Value::String(wire::text(bytes)?.to_owned()));
+            room.push(&mut list, Value::String(wire::text(bytes)?.to_owned()))?;
         }
         Ok(())
     })?;

@@ -312,3 +312,19 @@ fn embedded_json_stays_json() {
         "data": {"spec": {"template": [1, "a", null]}}, "revision": 3});
     assert_eq!(decode(&encode(&revision).unwrap()).unwrap(), revision);
 }
+
+#[test]
+fn small_values_take_bounded_memory() {
+    let room_is_enough = |object: Value| {
+        let place = Table::get().kind("v1", "Pod").unwrap();
+        let mut raw = Vec::new();
+        encode::message(Table::get(), place, object.as_object().unwrap(), &mut raw, DEPTH).unwrap();
+        let read = decode::message(&Room::of(50_000), place, &raw, &mut Map::new(), DEPTH);
+        read != Err(Error::TooLarge(TooLarge))
+    };
+    let owning = |fields: Value| json!({"metadata": {"managedFields": [{"fieldsV1": fields}]}});
+    let many = json!({"containers": vec![json!({"name": "a"}); 100]});
+    assert!(!room_is_enough(json!({"spec": many})));
+    assert!(room_is_enough(owning(json!({"quoted": many.to_string()}))));
+    assert!(!room_is_enough(owning(many)));
+}

@@ -11,6 +11,8 @@ mod tests;
 
 use serde_json::Value;
 
+use crate::Room;
+
 /// Why a text is not YAML that Kubernetes takes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("yaml: line {line}, column {column}: {message}")]
@@ -37,16 +39,16 @@ pub enum Duplicates {
 /// # Errors
 /// When the text is not YAML, expands its aliases without measure, or has values that JSON has not (`.inf`).
 pub fn parse(text: &str) -> Result<Vec<Value>, Error> {
-    parse_with(text, Duplicates::Refuse)
+    parse_with(text, Duplicates::Refuse, &Room::of(usize::MAX))
 }
 
-/// Like [`parse`], with a choice about keys that stand twice.
+/// Like [`parse`], with a choice about keys that stand twice, and in bounded memory.
 ///
 /// # Errors
-/// As [`parse`].
-pub fn parse_with(text: &str, duplicates: Duplicates) -> Result<Vec<Value>, Error> {
-    let read = read::documents(text, duplicates, usize::MAX);
-    if read.is_err() && text.trim_start().starts_with('{') {
+/// As [`parse`], and when the room is spent.
+pub fn parse_with(text: &str, duplicates: Duplicates, room: &Room) -> Result<Vec<Value>, Error> {
+    let read = read::documents(text, duplicates, usize::MAX, room);
+    if read.is_err() && text.trim_start().starts_with('{') && room.take_json(text.as_bytes()).is_ok() {
         // several JSON objects in a row are no YAML, but kubectl takes them
         let stream = serde_json::Deserializer::from_str(text).into_iter::<Value>();
         if let Ok(values) = stream.collect::<Result<Vec<_>, _>>() {
@@ -59,9 +61,9 @@ pub fn parse_with(text: &str, duplicates: Duplicates) -> Result<Vec<Value>, Erro
 /// Reads the first document of a text, `null` when there is none; what follows it is not looked at.
 ///
 /// # Errors
-/// As [`parse`].
+/// As [`parse_with`], with the room of a body.
 pub fn parse_one(text: &str) -> Result<Value, Error> {
-    Ok(read::documents(text, Duplicates::Refuse, 1)?
+    Ok(read::documents(text, Duplicates::Refuse, 1, &Room::default())?
         .into_iter()
         .next()
         .unwrap_or(Value::Null))

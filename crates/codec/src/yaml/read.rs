@@ -8,12 +8,18 @@ use serde_json::{Map, Number, Value};
 
 use super::scalar::{self, Scalar};
 use super::{Duplicates, Error};
+use crate::{Room, TooLarge};
 
 /// The most text, in bytes, that aliases may add to a document.
 const ALIASED_BYTES: usize = 64 << 20;
 
 /// Reads up to `most` documents.
-pub(super) fn documents(text: &str, duplicates: Duplicates, most: usize) -> Result<Vec<Value>, Error> {
+pub(super) fn documents(
+    text: &str,
+    duplicates: Duplicates,
+    most: usize,
+    room: &Room,
+) -> Result<Vec<Value>, Error> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut options = granit_parser::Options::default();
     options.set_emit_comments(false);
@@ -21,6 +27,7 @@ pub(super) fn documents(text: &str, duplicates: Duplicates, most: usize) -> Resu
     let mut reader = Reader {
         events: Parser::new_from_str_with_options(text, options),
         duplicates,
+        room,
         anchors: BTreeMap::new(),
         nodes: 0,
         aliased: Size::default(),
@@ -61,6 +68,7 @@ impl Size {
 struct Reader<'a> {
     events: Parser<'a, granit_parser::StrInput<'a>>,
     duplicates: Duplicates,
+    room: &'a Room,
     anchors: BTreeMap<usize, (Value, Size)>,
     nodes: usize,
     aliased: Size,
@@ -120,6 +128,7 @@ impl<'a> Reader<'a> {
             return Err(fault(span, "a node was expected".to_owned()));
         };
         if anchor > 0 {
+            self.room.take_copy(&value).map_err(too_large(span))?;
             self.anchors.insert(anchor, (value.clone(), size));
         }
         Ok((value, size))
@@ -134,6 +143,7 @@ impl<'a> Reader<'a> {
         if excessive(self.aliased.nodes, self.nodes) || self.aliased.bytes > ALIASED_BYTES {
             return Err(fault(span, "document contains excessive aliasing".to_owned()));
         }
+        self.room.take_copy(value).map_err(too_large(span))?;
         Ok((value.clone(), *size))
     }
 
@@ -147,7 +157,7 @@ impl<'a> Reader<'a> {
             }
             let (value, size) = self.node(event, span)?;
             total.add(size);
-            items.push(value);
+            self.room.push(&mut items, value).map_err(too_large(span))?;
         }
     }
 
@@ -175,7 +185,9 @@ impl<'a> Reader<'a> {
                     if self.duplicates == Duplicates::Refuse && !written.insert(name.clone()) {
                         return Err(fault(span, format!("key {name:?} already set in map")));
                     }
-                    entries.insert(name, value);
+                    self.room
+                        .insert(&mut entries, name, value)
+                        .map_err(too_large(span))?;
                 }
             }
         }
@@ -218,6 +230,10 @@ fn float_key(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Option<String
         return value.is_finite().then(|| scalar::go_float(value));
     }
     None
+}
+
+fn too_large(span: Span) -> impl FnOnce(TooLarge) -> Error {
+    move |error| fault(span, error.to_string())
 }
 
 fn fault(span: Span, message: String) -> Error {

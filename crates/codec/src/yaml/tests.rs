@@ -1,6 +1,7 @@
 use serde_json::{Value, json};
 
 use super::{Duplicates, parse, parse_one, parse_with, to_string};
+use crate::Room;
 
 /// Texts and what sigs.k8s.io/yaml v1.6.0 makes of them.
 const CASES: &str = include_str!("../../tests/data/yaml-cases.json");
@@ -15,7 +16,7 @@ fn agrees_with_recorded_answers() {
             assert_eq!(Some(to_string(&value)), answer, "{text}");
             continue;
         }
-        let read = parse_with(&text, Duplicates::LastWins)
+        let read = parse_with(&text, Duplicates::LastWins, &Room::default())
             .map(|found| found.into_iter().next().unwrap_or(Value::Null));
         match (read, answer) {
             (Ok(value), Some(answer)) => {
@@ -80,4 +81,22 @@ fn refuses_alias_bombs() {
 fn refuses_bottomless_nesting() {
     assert!(parse(&"[".repeat(100_000)).is_err());
     assert!(parse(&"- ".repeat(100_000)).is_err());
+}
+
+#[test]
+fn small_values_and_copies_take_bounded_memory() {
+    let long = "x".repeat(20_000);
+    for text in [
+        "- a: 1\n".repeat(100),
+        r#"{"a":1}"#.repeat(100),
+        format!("&a [&b [&c [{long}]]]"),
+        format!("[&a {long}, *a, *a]"),
+    ] {
+        let room = Room::of(50_000);
+        assert!(
+            parse_with(&text, Duplicates::Refuse, &room).is_err(),
+            "{text:.20}"
+        );
+        assert!(room.is_spent(), "{text:.20}");
+    }
 }

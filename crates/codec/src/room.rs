@@ -1,0 +1,107 @@
+//! [`Room`]: the memory that the tree of one body may take, in whatever format it came. Small values take many times
+//! what they take on the wire. Texts count only where they are copied: the body's own size bounds the others.
+
+use std::cell::Cell;
+
+use serde_json::{Map, Value};
+
+/// About so many bytes may the tree of a body take.
+const BODY: usize = 64 << 20;
+/// What a map takes for its first entry.
+const FIRST_ENTRY: usize = 640;
+/// What a list takes for its first item.
+const FIRST_ITEM: usize = 160;
+/// What any other value takes in a list or map.
+const EACH: usize = 64;
+
+/// A tree wanted more than its [`Room`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("limit is 64 MiB for the values of a body")]
+pub struct TooLarge;
+
+/// How many bytes a tree may still take; by default, that of a request's body.
+#[derive(Debug)]
+pub struct Room(Cell<usize>);
+
+impl Default for Room {
+    fn default() -> Self {
+        Self::of(BODY)
+    }
+}
+
+impl Room {
+    pub(crate) fn of(bytes: usize) -> Self {
+        Self(Cell::new(bytes))
+    }
+
+    /// Whether more was wanted than there was.
+    pub fn is_spent(&self) -> bool {
+        self.0.get() == 0
+    }
+
+    /// Adds an item to a list.
+    ///
+    /// # Errors
+    /// [`TooLarge`]
+    #[inline]
+    pub fn push(&self, items: &mut Vec<Value>, item: Value) -> Result<(), TooLarge> {
+        self.take(if items.is_empty() { FIRST_ITEM } else { EACH })?;
+        items.push(item);
+        Ok(())
+    }
+
+    /// Sets an entry of a map, and gives what it was.
+    ///
+    /// # Errors
+    /// [`TooLarge`]
+    #[inline]
+    pub fn insert(
+        &self,
+        map: &mut Map<String, Value>,
+        key: String,
+        value: Value,
+    ) -> Result<Option<Value>, TooLarge> {
+        self.take(if map.is_empty() { FIRST_ENTRY } else { EACH })?;
+        Ok(map.insert(key, value))
+    }
+
+    /// Takes what a copy of a value will.
+    pub(crate) fn take_copy(&self, value: &Value) -> Result<(), TooLarge> {
+        match value {
+            Value::Null | Value::Bool(_) | Value::Number(_) => Ok(()),
+            Value::String(text) => self.take(text.len()),
+            Value::Array(items) => {
+                self.take(items.len() * EACH)?;
+                items.iter().try_for_each(|item| self.take_copy(item))
+            }
+            Value::Object(map) => {
+                self.take(FIRST_ENTRY + map.keys().map(|key| key.len() + EACH).sum::<usize>())?;
+                map.values().try_for_each(|value| self.take_copy(value))
+            }
+        }
+    }
+
+    /// Takes what the tree of a JSON text will, as told by its brackets and commas.
+    pub(crate) fn take_json(&self, json: &[u8]) -> Result<(), TooLarge> {
+        let (mut bytes, mut is_quoted) = (json.iter(), false);
+        while let Some(&byte) = bytes.next() {
+            match byte {
+                b'\\' => {
+                    bytes.next();
+                }
+                b'"' => is_quoted = !is_quoted,
+                _ if is_quoted => {}
+                b'{' if !bytes.as_slice().starts_with(b"}") => self.take(FIRST_ENTRY)?,
+                b'[' => self.take(FIRST_ITEM)?,
+                b',' => self.take(EACH)?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn take(&self, bytes: usize) -> Result<(), TooLarge> {
+        self.0.set(self.0.get().saturating_sub(bytes));
+        if self.is_spent() { Err(TooLarge) } else { Ok(()) }
+    }
+}
