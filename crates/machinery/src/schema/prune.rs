@@ -4,6 +4,7 @@ use std::sync::OnceLock;
 
 use serde_json::Value;
 
+use super::place::cut;
 use super::{Additional, Kind, Link, ListType, PatchStrategy, Schema};
 
 /// The fields of `metadata`, used wherever a schema says no more than `type: object` about it.
@@ -124,7 +125,7 @@ impl Pruner {
         if length > 0 {
             self.path.push('.');
         }
-        self.path.push_str(key);
+        self.path.push_str(cut(key));
         run(self);
         self.path.truncate(length);
     }

@@ -553,3 +553,10 @@ fn a_long_list_that_stays_wrong_is_compared_once() {
     let list = Value::from(vec![1; 100_000]);
     assert_eq!(node.validate_update(&list, &list), []);
 }
+
+#[test]
+fn a_long_key_is_cut_in_the_paths_of_unknown_fields() {
+    let object = Value::from_iter([("k".repeat(10_000), json!({"a": 1}))]);
+    let unknown = schema(json!({"additionalProperties": {}})).unknown_fields(&object);
+    assert_eq!(unknown, ["k".repeat(512) + ".a"]);
+}
