@@ -53,7 +53,7 @@ impl Schema {
 
     /// The first half of validation: all but the rules in CEL.
     pub fn validate_values(&self, object: &Value, old: Option<&Value>) -> Vec<Cause> {
-        let mut causes = check(object, old, self, &Place::Root).causes;
+        let mut causes = check(object, old, &mut Former::default(), self, &Place::Root).causes;
         // Alternatives often find the same fault again.
         let mut seen = BTreeSet::new();
         causes.retain(|cause| seen.insert((cause.field.clone(), cause.message.clone())));
@@ -139,10 +139,20 @@ static NO_RULES: LazyLock<Rules> = LazyLock::new(Rules::default);
 
 /// What a value breaks of its own node's types and rules and of those below.
 pub(super) fn causes(value: &Value, schema: &Schema, place: &Place<'_>) -> Vec<Cause> {
-    check(value, None, schema, place).causes
+    check_new(value, schema, place).causes
 }
 
-fn check(value: &Value, old: Option<&Value>, schema: &Schema, place: &Place<'_>) -> Report {
+fn check_new(value: &Value, schema: &Schema, place: &Place<'_>) -> Report {
+    check(value, None, &mut Former::default(), schema, place)
+}
+
+fn check(
+    value: &Value,
+    old: Option<&Value>,
+    former: &mut Former,
+    schema: &Schema,
+    place: &Place<'_>,
+) -> Report {
     let mut report = Report::default();
     if old == Some(value) && !place.is_whole(value) {
         return report;
@@ -171,12 +181,12 @@ fn check(value: &Value, old: Option<&Value>, schema: &Schema, place: &Place<'_>)
     match value {
         Value::String(text) => string(value, text, rules, place, &mut report),
         Value::Number(_) => number(value, rules, place, &mut report),
-        Value::Array(items) => list(items, old, schema, rules, place, &mut report),
+        Value::Array(items) => list(items, old, former, schema, rules, place, &mut report),
         Value::Null | Value::Bool(_) | Value::Object(_) => {}
     }
     allowed(value, rules, place, &mut report);
     if let Value::Object(map) = value {
-        object(map, old, schema, rules, place, &mut report);
+        object(map, old, former, schema, rules, place, &mut report);
     }
     report.passed += 1;
     report
@@ -294,18 +304,19 @@ fn number(value: &Value, rules: &Rules, place: &Place<'_>, report: &mut Report) 
 fn list(
     items: &[Value],
     old: Option<&Value>,
+    former: &mut Former,
     schema: &Schema,
     rules: &Rules,
     place: &Place<'_>,
     report: &mut Report,
 ) {
     if let Some(node) = schema.item() {
-        let former = Former::new(old, schema);
         for (index, item) in items.iter().enumerate() {
             if report.is_full() {
                 break;
             }
-            report.merge(check(item, former.of(item), node, &Place::Index(place, index)));
+            let old = former.of(item, old, schema);
+            report.merge(check(item, old, former, node, &Place::Index(place, index)));
         }
     }
     let size = items.len() as u64;
@@ -334,6 +345,7 @@ fn list(
 fn object(
     map: &Map<String, Value>,
     old: Option<&Value>,
+    former: &mut Former,
     schema: &Schema,
     rules: &Rules,
     place: &Place<'_>,
@@ -359,7 +371,7 @@ fn object(
             (Some(link), _) | (None, Additional::Values(link)) => {
                 let here = Place::Field(place, key);
                 let old = old.filter(|_| !here.is_type()).and_then(|old| old.get(key));
-                report.merge(check(value, old, link, &here));
+                report.merge(check(value, old, former, link, &here));
             }
             (None, Additional::Forbidden) => {
                 let detail = format!("{place}.{key} in body is a forbidden property");
@@ -411,7 +423,7 @@ fn alternatives(value: &Value, rules: &Rules, place: &Place<'_>, report: &mut Re
     if !rules.all_of.is_empty() {
         let mut good = 0;
         for link in &rules.all_of {
-            let result = check(value, None, link, place);
+            let result = check_new(value, link, place);
             good += usize::from(result.is_good());
             report.merge(result);
         }
@@ -424,7 +436,7 @@ fn alternatives(value: &Value, rules: &Rules, place: &Place<'_>, report: &mut Re
         }
     }
     if let Some(link) = &rules.not
-        && check(value, None, link, place).is_good()
+        && check_new(value, link, place).is_good()
     {
         whole(report, format!("\"{place}\" must not validate the schema (not)"));
     }
@@ -435,7 +447,7 @@ fn best(value: &Value, links: &[Link], place: &Place<'_>) -> (Report, usize) {
     let mut best: Option<Report> = None;
     let mut good = 0;
     for link in links {
-        let result = check(value, None, link, place);
+        let result = check_new(value, link, place);
         let better = match &best {
             None => true,
             Some(best) => match (best.is_good(), result.is_good()) {

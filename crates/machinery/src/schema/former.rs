@@ -6,42 +6,41 @@ use serde_json::Value;
 
 use super::{ListType, Schema};
 
-/// The former items of a list by their keys; only those of keyed lists are known again.
-pub(super) struct Former<'a> {
-    keys: &'a [smol_str::SmolStr],
-    items: BTreeMap<Vec<String>, &'a Value>,
+/// Where the items of one old object's keyed lists are; those of other lists are not known again.
+#[derive(Default)]
+pub(super) struct Former {
+    /// By the address of the list, then by keys. Each is made once, though items that repeat lead to it many times.
+    places: BTreeMap<usize, BTreeMap<Vec<String>, usize>>,
 }
 
-impl<'a> Former<'a> {
-    /// The items of what was a list.
-    pub(super) fn new(old: Option<&'a Value>, schema: &'a Schema) -> Self {
-        let mut former = Self {
-            keys: &schema.list_map_keys,
-            items: BTreeMap::new(),
-        };
-        if schema.list_type == Some(ListType::Map) {
-            for item in old.and_then(Value::as_array).into_iter().flatten() {
-                if let Some(keys) = former.keys(item) {
-                    former.items.entry(keys).or_insert(item);
+impl Former {
+    /// What an item was in the `old` list, whose node is `list`.
+    pub(super) fn of<'a>(
+        &mut self,
+        item: &Value,
+        old: Option<&'a Value>,
+        list: &Schema,
+    ) -> Option<&'a Value> {
+        let old = old
+            .filter(|_| list.list_type == Some(ListType::Map))?
+            .as_array()?;
+        let places = self.places.entry(old.as_ptr().addr()).or_insert_with(|| {
+            let mut places = BTreeMap::new();
+            for (at, item) in old.iter().enumerate() {
+                if let Some(keys) = keys(item, list) {
+                    places.entry(keys).or_insert(at);
                 }
             }
-        }
-        former
+            places
+        });
+        old.get(*places.get(&keys(item, list)?)?)
     }
+}
 
-    /// What an item of the new list was.
-    pub(super) fn of(&self, item: &Value) -> Option<&'a Value> {
-        if self.items.is_empty() {
-            return None;
-        }
-        self.items.get(&self.keys(item)?).copied()
-    }
-
-    fn keys(&self, item: &Value) -> Option<Vec<String>> {
-        let scalar = |value: &&Value| !(value.is_null() || value.is_array() || value.is_object());
-        self.keys
-            .iter()
-            .map(|key| item.get(key.as_str()).filter(scalar).map(Value::to_string))
-            .collect()
-    }
+fn keys(item: &Value, list: &Schema) -> Option<Vec<String>> {
+    let scalar = |value: &&Value| !(value.is_null() || value.is_array() || value.is_object());
+    list.list_map_keys
+        .iter()
+        .map(|key| item.get(key.as_str()).filter(scalar).map(Value::to_string))
+        .collect()
 }

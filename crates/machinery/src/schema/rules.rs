@@ -52,6 +52,7 @@ struct Findings<'a> {
     /// Of values that are what they were.
     tolerated: Vec<Cause>,
     budget: &'a mut Budget,
+    former: Former,
     /// Whether the budget ran out, and a cause says so.
     is_over: bool,
 }
@@ -201,6 +202,7 @@ pub(super) fn check(
         causes,
         tolerated: Vec::new(),
         budget,
+        former: Former::default(),
         is_over: false,
     };
     check_below(&here, schema, &Place::Root, &mut found);
@@ -233,9 +235,8 @@ fn check_below(here: &Here<'_>, schema: &Schema, place: &Place<'_>, found: &mut 
         }
         Value::Array(items) => {
             let Some(node) = schema.item() else { return };
-            let former = Former::new(here.old, schema);
             for (index, item) in items.iter().enumerate() {
-                let below = here.below(item, former.of(item));
+                let below = here.below(item, found.former.of(item, here.old, schema));
                 check_below(&below, node, &Place::Index(place, index), found);
             }
         }

@@ -560,3 +560,16 @@ fn a_long_key_is_cut_in_the_paths_of_unknown_fields() {
     let unknown = schema(json!({"additionalProperties": {}})).unknown_fields(&object);
     assert_eq!(unknown, ["k".repeat(512) + ".a"]);
 }
+
+/// Going over the old inner list for each repetition would take a minute.
+#[test]
+fn items_that_repeat_look_into_their_old_item_once() {
+    let keyed = |item: Value| json!({"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"], "items": item});
+    let inner = keyed(json!({"x-kubernetes-validations": [{"rule": "false"}]}));
+    let node = schema(keyed(json!({"properties": {"inner": inner}})));
+    let long: Value = (0..3_000).map(|key| json!({"k": key})).collect();
+    let new = Value::from(vec![json!({"k": 0, "inner": [{"k": 7}]}); 3_000]);
+    let causes = node.validate_update(&new, &json!([{"k": 0, "inner": long}]));
+    assert_eq!(causes.len(), 1);
+    assert_eq!(causes[0].reason, "FieldValueDuplicate");
+}
