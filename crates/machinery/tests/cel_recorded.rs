@@ -4,6 +4,7 @@
 //! there is the `answer` for the subject's value, and the `estimate`: by how much the rule exceeds the budget when it is
 //! asked a million times, which tells its cost to the unit. `self.show[TEXT]` fails with a message that holds the text.
 
+use machinery::cel::Budget;
 use machinery::schema::{Schema, structural_problems};
 use serde_json::{Value, json};
 
@@ -27,12 +28,13 @@ fn behind<'a>(message: &'a str, mark: &str) -> &'a str {
 
 fn answers(subject: &Value, rule: &str) -> Value {
     let once = schema(subject, rule, 1);
-    if let Some(cause) = structural_problems(&once, "").first() {
+    if let Some(cause) = structural_problems(&once, "", &mut Budget::default()).first() {
         return json!({"refused": behind(&cause.message, "\"}: ")});
     }
     let often = structural_problems(
         &schema(subject, &format!("[] == [] && ({rule}\n)"), 1_000_000),
         "",
+        &mut Budget::default(),
     );
     let read = Schema::from_openapi(&once).expect("it was accepted");
     let causes = read.validate(&json!({"spec": [subject["value"]]}));

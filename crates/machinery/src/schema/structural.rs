@@ -18,8 +18,8 @@ enum Level {
 
 /// Everything that keeps a definition from having a schema, in Kubernetes' words, each with its path below `path` (such as
 /// `spec.versions[0].schema.openAPIV3Schema`). Keywords are always looked at; of structure, defaults and rules, each only
-/// if those before it are right.
-pub fn structural_problems(openapi: &Value, path: &str) -> Vec<Cause> {
+/// if those before it are right. Rules about defaults are paid from the budget.
+pub fn structural_problems(openapi: &Value, path: &str, budget: &mut Budget) -> Vec<Cause> {
     let read = Schema::from_openapi(openapi);
     let keywords = keywords::check(openapi, read.as_ref().ok(), path);
     let mut causes = Vec::new();
@@ -30,7 +30,7 @@ pub fn structural_problems(openapi: &Value, path: &str) -> Vec<Cause> {
     complete(openapi, Some(openapi), path, path, &mut causes);
     causes.sort_by_cached_key(|cause| format!("{}: {}", cause.field, cause.message));
     if let (Ok(read), []) = (&read, causes.as_slice()) {
-        check_defaults(read, path, &mut Budget::default(), &mut causes);
+        check_defaults(read, path, budget, &mut causes);
     }
     let is_sound = causes.is_empty();
     causes.extend(keywords.causes);
@@ -407,7 +407,7 @@ mod tests {
                 "map": {"type": "object", "additionalProperties": {"type": "string"}}
             }}
         }});
-        assert_eq!(structural_problems(&schema, "s"), []);
+        assert_eq!(structural_problems(&schema, "s", &mut Budget::default()), []);
     }
 
     #[test]
@@ -474,7 +474,7 @@ mod tests {
                 "Unsupported value: \"x\": supported values: \"array\", \"boolean\", \"integer\", \"number\", \"object\", \"string\"",
             ),
         ] {
-            let causes = structural_problems(&schema, "s");
+            let causes = structural_problems(&schema, "s", &mut Budget::default());
             let found: Vec<(&str, &str)> = causes
                 .iter()
                 .map(|cause| (cause.field.as_str(), cause.message.as_str()))

@@ -1,6 +1,7 @@
 use serde_json::json;
 
 use super::*;
+use crate::cel::Budget;
 
 fn schema(value: Value) -> Schema {
     Schema::from_openapi(&value).unwrap_or_else(|error| panic!("{error}"))
@@ -529,7 +530,7 @@ fn a_schema_is_not_refused_with_a_multiple_of_itself() {
         json!({"type": "object", "properties": {key: {"type": "string", "allOf": vec![typed; 5_000]}}}),
         json!({"type": "object", "allOf": vec![stray; 5_000]}),
     ] {
-        let causes = structural_problems(&root, "s");
+        let causes = structural_problems(&root, "s", &mut Budget::default());
         assert_eq!(causes.len(), MAX_CAUSES);
         assert!(causes.iter().all(|cause| cause.field.len() < 1_000));
     }
@@ -541,7 +542,11 @@ fn the_rules_of_all_defaults_share_one_budget() {
     let field = json!({"type": "string", "default": "x".repeat(9_000),
         "x-kubernetes-validations": [{"rule": "self.contains(self)"}]});
     let fields: Value = (0..13).map(|at| (format!("f{at:02}"), field.clone())).collect();
-    let causes = structural_problems(&json!({"type": "object", "properties": fields}), "s");
+    let causes = structural_problems(
+        &json!({"type": "object", "properties": fields}),
+        "s",
+        &mut Budget::default(),
+    );
     assert_eq!(causes[0].field, "s.properties[f12].default");
     assert!(causes[0].message.contains("running out of cost budget"));
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use machinery::cel::Budget;
 use machinery::json::list;
 use machinery::schema::{Schema, structural_problems};
 use machinery::{Cause, Gvk, builtin};
@@ -11,24 +12,19 @@ use super::label;
 use crate::Field;
 
 const MAX_SELECTABLE_FIELDS: usize = 8;
-
-/// A rule about a part of some versions, which all have it alike.
-type PartRule = fn(Field<'_>, &[Value]);
-
-/// The parts of a version, each with the field of `spec` under which it is reported when all versions agree on it.
-const PARTS: [(&str, &str, PartRule); 4] = [
-    ("schema", "validation", schema),
-    ("subresources", "subresources", subresources),
-    ("additionalPrinterColumns", "additionalPrinterColumns", columns),
-    ("selectableFields", "selectableFields", selectable_fields),
-];
+/// Versions are compared each with each, and every one is served with a schema of its own.
+const MAX_VERSIONS: usize = 100;
 
 fn agree(versions: &[Value], part: &str) -> bool {
     versions.windows(2).all(|pair| pair[0][part] == pair[1][part])
 }
 
 pub(super) fn validate(spec: Field<'_>) {
-    let versions = spec.at("versions").each(|version| {
+    let versions = spec.at("versions").max_items(MAX_VERSIONS);
+    if versions.len() > MAX_VERSIONS {
+        return;
+    }
+    versions.each(|version| {
         version.at("schema.openAPIV3Schema").required();
         version.at("name").or_empty().is(label);
         deprecation(version);
@@ -48,15 +44,30 @@ pub(super) fn validate(spec: Field<'_>) {
         );
     let first = &versions.value[0];
     spec.at("version").holding(&first["name"]).optional().is(label);
-    for (part, shared, rule) in PARTS {
-        if agree(all, part) {
-            spec.at(shared).holding(&first[part]).then(|part| rule(part, all));
-        } else {
-            for version in versions.items() {
-                version
-                    .at(part)
-                    .then(|part| rule(part, std::slice::from_ref(version.value)));
-            }
+    let mut budget = Budget::default();
+    each_part(spec, "schema", |part, versions| {
+        schema(part, versions, &mut budget)
+    });
+    each_part(spec, "subresources", subresources);
+    each_part(spec, "additionalPrinterColumns", columns);
+    each_part(spec, "selectableFields", selectable_fields);
+}
+
+/// Applies a rule to a part of each version; once, and as to a field of `spec`, if all versions agree on it. The rule is
+/// told which versions have the part.
+fn each_part(spec: Field<'_>, part: &str, mut rule: impl FnMut(Field<'_>, &[Value])) {
+    let versions = spec.at("versions");
+    let all = versions.list();
+    if agree(all, part) {
+        let shared = if part == "schema" { "validation" } else { part };
+        spec.at(shared)
+            .holding(&versions.value[0][part])
+            .then(|part| rule(part, all));
+    } else {
+        for version in versions.items() {
+            version
+                .at(part)
+                .then(|part| rule(part, std::slice::from_ref(version.value)));
         }
     }
 }
@@ -81,7 +92,7 @@ fn deprecation(version: Field<'_>) {
     }
 }
 
-fn schema(part: Field<'_>, versions: &[Value]) {
+fn schema(part: Field<'_>, versions: &[Value], budget: &mut Budget) {
     let Some(schema) = part.get("openAPIV3Schema") else {
         return;
     };
@@ -94,7 +105,9 @@ fn schema(part: Field<'_>, versions: &[Value]) {
     // What was accepted stays so, also by a release that looks closer.
     let mut stored = list(&part.root().old()["spec"]["versions"]).iter();
     if !stored.any(|old| old["schema"] == *part.value) {
-        schema.report(|problems| problems.extend(structural_problems(schema.value, &schema.to_string())));
+        schema.report(|problems| {
+            problems.extend(structural_problems(schema.value, &schema.to_string(), budget))
+        });
     }
 }
 
@@ -288,6 +301,35 @@ pub(super) fn warn_of_formats(definition: Field<'_>) {
     for format in formats(definition.value).difference(&formats(definition.old())) {
         if !machinery::schema::is_known_format(format) {
             definition.warn(format_args!("unrecognized format {format:?}"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::tests::refusals;
+
+    #[test]
+    fn many_versions_do_not_multiply_the_work() {
+        // Its default costs 810,000.
+        let field = json!({"type": "string", "maxLength": 9_000, "default": "x".repeat(9_000),
+            "x-kubernetes-validations": [{"rule": format!("self.contains('{}')", "x".repeat(9_000))}]});
+        let version = |at: usize| {
+            let root = json!({"type": "object", "title": at.to_string(), "properties": {"f": field}});
+            json!({"name": format!("v{at}"), "storage": at == 0, "schema": {"openAPIV3Schema": root}})
+        };
+        for (count, want) in [
+            (
+                13,
+                "Invalid versions[12].schema.openAPIV3Schema.properties[f].default",
+            ),
+            (MAX_VERSIONS + 1, "TooMany versions"),
+        ] {
+            let versions: Value = (0..count).map(version).collect();
+            assert_eq!(refusals(validate, &json!({"versions": versions}), None), want);
         }
     }
 }
