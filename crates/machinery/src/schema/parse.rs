@@ -29,33 +29,17 @@ impl Schema {
     /// [`SchemaError`] where a keyword has a value of the wrong type, a type, list type or pattern is not known or
     /// a `$ref` is found, and where the schema is deeper than [`MAX_DEPTH`] or larger than [`MAX_NODES`].
     pub fn from_openapi(value: &Value) -> Result<Self, SchemaError> {
-        Self::from_openapi_with(value, &|_| None)
-    }
-
-    /// The same, with a way to resolve `$ref`s (the whole reference text is given).
-    ///
-    /// # Errors
-    /// As [`Schema::from_openapi`].
-    pub fn from_openapi_with(
-        value: &Value,
-        refs: &dyn Fn(&str) -> Option<Link>,
-    ) -> Result<Self, SchemaError> {
-        let mut reader = Reader {
-            refs,
-            nodes: 0,
-            path: Vec::new(),
-        };
-        reader.node(value)
+        Reader::default().node(value)
     }
 }
 
-struct Reader<'a> {
-    refs: &'a dyn Fn(&str) -> Option<Link>,
+#[derive(Default)]
+struct Reader {
     nodes: usize,
     path: Vec<String>,
 }
 
-impl Reader<'_> {
+impl Reader {
     fn error<T>(&self, at: &str, problem: impl Into<String>) -> Result<T, SchemaError> {
         let mut path = self.path.join(".");
         if !at.is_empty() {
@@ -76,13 +60,10 @@ impl Reader<'_> {
 
     fn link(&mut self, value: &Value, step: String) -> Result<Link, SchemaError> {
         self.path.push(step);
-        let link = match value.get("$ref").and_then(Value::as_str) {
-            Some(reference) => match (self.refs)(reference) {
-                Some(link) => link,
-                None => return self.error("$ref", "Forbidden: $ref is not supported"),
-            },
-            None => Link::of(self.node(value)?),
-        };
+        if value["$ref"].is_string() {
+            return self.error("$ref", "Forbidden: $ref is not supported");
+        }
+        let link = Link::of(self.node(value)?);
         self.path.pop();
         Ok(link)
     }
