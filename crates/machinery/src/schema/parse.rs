@@ -1,5 +1,6 @@
 //! Reading `openAPIV3Schema`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
@@ -11,6 +12,8 @@ use super::{Additional, Kind, Link, ListType, PatchStrategy, Pattern, Rule, Rule
 pub const MAX_DEPTH: usize = 128;
 /// How many nodes a schema may have.
 pub const MAX_NODES: usize = 100_000;
+/// How much memory the different patterns of a schema may take together.
+const PATTERNS_MIB: usize = 32;
 
 /// Why a value is no schema that can be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -27,7 +30,8 @@ impl Schema {
     ///
     /// # Errors
     /// [`SchemaError`] where a keyword has a value of the wrong type, a type, list type or pattern is not known or
-    /// a `$ref` is found, and where the schema is deeper than [`MAX_DEPTH`] or larger than [`MAX_NODES`].
+    /// a `$ref` is found, and where the schema is deeper than [`MAX_DEPTH`] or larger than [`MAX_NODES`],
+    /// or its patterns take too much memory.
     pub fn from_openapi(value: &Value) -> Result<Self, SchemaError> {
         Reader::default().node(value)
     }
@@ -37,6 +41,8 @@ impl Schema {
 struct Reader {
     nodes: usize,
     path: Vec<String>,
+    patterns: BTreeMap<String, Pattern>,
+    pattern_bytes: usize,
 }
 
 impl Reader {
@@ -221,15 +227,7 @@ impl Reader {
         };
         let pattern = self.text(map, "pattern")?;
         if !pattern.is_empty() {
-            rules.pattern = match Pattern::new(pattern) {
-                Ok(pattern) => Some(pattern),
-                Err(problem) => {
-                    return self.error(
-                        "pattern",
-                        format!("Invalid value: {pattern:?}: must be a valid regular expression, but isn't: {problem}"),
-                    );
-                }
-            };
+            rules.pattern = Some(self.pattern(pattern)?);
         }
         for (keyword, index) in [("allOf", 0), ("anyOf", 1), ("oneOf", 2)] {
             let mut links = Vec::new();
@@ -246,6 +244,25 @@ impl Reader {
             rules.not = Some(self.link(value, "not".to_owned())?);
         }
         Ok(Some(Box::new(rules)))
+    }
+
+    fn pattern(&mut self, text: &str) -> Result<Pattern, SchemaError> {
+        if let Some(known) = self.patterns.get(text) {
+            return Ok(known.clone());
+        }
+        let pattern = Pattern::new(text).or_else(|problem| {
+            let why = "must be a valid regular expression, but isn't";
+            self.error("pattern", format!("Invalid value: {text:?}: {why}: {problem}"))
+        })?;
+        self.pattern_bytes += pattern.bytes();
+        if self.pattern_bytes > PATTERNS_MIB << 20 {
+            return self.error(
+                "pattern",
+                format!("Too many: the schema's patterns take more than {PATTERNS_MIB} MiB"),
+            );
+        }
+        self.patterns.insert(text.to_owned(), pattern.clone());
+        Ok(pattern)
     }
 
     fn text<'v>(&self, map: &'v Map<String, Value>, key: &str) -> Result<&'v str, SchemaError> {
@@ -321,5 +338,23 @@ fn short(value: &Value) -> String {
     match text.char_indices().nth(64) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn different_patterns_count_together() {
+        let mut reader = Reader {
+            pattern_bytes: (PATTERNS_MIB << 20) - 40_000,
+            ..Reader::default()
+        };
+        for _ in 0..3 {
+            assert!(reader.pattern("a+").is_ok());
+        }
+        let error = reader.pattern("[a-z]{1,900}").unwrap_err();
+        assert!(error.problem.starts_with("Too many"), "{error}");
     }
 }

@@ -1,17 +1,19 @@
 //! Regular expressions as Go's `regexp` reads them, on top of a crate with a slightly different dialect.
 
 use std::fmt;
+use std::sync::Arc;
 
 use regex::{Regex, RegexBuilder};
 
 /// The most memory that one compiled pattern may take, in bytes.
 const SIZE_LIMIT: usize = 1 << 20;
 
-/// A compiled pattern with its original text.
+/// A compiled pattern with its original text. Copies share it.
 #[derive(Clone)]
 pub struct Pattern {
     text: String,
-    regex: Regex,
+    regex: Arc<Regex>,
+    bytes: usize,
 }
 
 impl Pattern {
@@ -20,7 +22,10 @@ impl Pattern {
     /// # Errors
     /// What is wrong with it, in one line.
     pub fn new(text: &str) -> Result<Self, String> {
-        Self::sized(text, SIZE_LIMIT)
+        // The crate tells no size, only whether a limit is enough.
+        Self::sized(text, SIZE_LIMIT / 64)
+            .or_else(|_| Self::sized(text, SIZE_LIMIT / 8))
+            .or_else(|_| Self::sized(text, SIZE_LIMIT))
     }
 
     /// The same with another limit of memory, in bytes.
@@ -31,7 +36,8 @@ impl Pattern {
             .build()
             .map(|regex| Self {
                 text: text.to_owned(),
-                regex,
+                regex: Arc::new(regex),
+                bytes: limit,
             })
             .map_err(|error| told(&error))
     }
@@ -40,6 +46,11 @@ impl Pattern {
     pub(crate) fn syntax_error(text: &str) -> Option<String> {
         let error = RegexBuilder::new(&translate(text)).size_limit(0).build().err()?;
         matches!(error, regex::Error::Syntax(_)).then(|| format!("error parsing regexp: {}", told(&error)))
+    }
+
+    /// About how much memory it takes at most.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// The pattern's text.
