@@ -16,9 +16,9 @@ const EACH: Allowance = Allowance::of(1_000_000);
 const IN_ALL: Allowance = Allowance::of(10_000_000);
 /// The longest text that an expression may make, in bytes.
 const MAX_TEXT: usize = 4 << 20;
-/// What compiling a pattern costs that only the data know, in steps.
+/// What compiling a pattern costs, in steps.
 const COMPILING: usize = 5_000;
-/// How many such patterns are kept.
+/// How many patterns are kept that only the data know.
 const MAX_PATTERNS: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -190,6 +190,9 @@ impl<'b> Meter<'b> {
         self.step((text.len() / 64 + 1).saturating_mul(pattern.len() / 4 + 1))?;
         let compile = || Pattern::new(pattern).map(Arc::new);
         let compiled = if let Some(stated) = self.stated.get(pattern) {
+            if stated.get().is_none() {
+                self.step(COMPILING)?;
+            }
             stated.get_or_init(compile).clone()
         } else if let Some(known) = self.budget.patterns.get(pattern) {
             known.clone()

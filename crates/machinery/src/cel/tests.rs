@@ -428,3 +428,9 @@ fn a_long_key_weighs_as_much_as_a_long_value() {
     let copies = run_on("lists.range(100).map(n, self)", &this, &this);
     assert_eq!(copies.err(), Some(CelError::TooExpensive));
 }
+
+#[test]
+fn pays_for_compiling_the_patterns_that_it_states() {
+    let searches: Vec<String> = (0..201).map(|at| format!("''.matches('a{at}')")).collect();
+    assert_eq!(run(&searches.join(" || ")), Err(CelError::TooExpensive));
+}
