@@ -434,3 +434,9 @@ fn pays_for_compiling_the_patterns_that_it_states() {
     let searches: Vec<String> = (0..201).map(|at| format!("''.matches('a{at}')")).collect();
     assert_eq!(run(&searches.join(" || ")), Err(CelError::TooExpensive));
 }
+
+#[test]
+fn a_very_long_duration_stays_a_text() {
+    let (schema, long) = (cron(), Value::from("1s".repeat(100)));
+    assert_eq!(value::Val::of(&long, schema.property("every")).kind(), "string");
+}

@@ -516,11 +516,14 @@ fn weigh_data(value: &Value, sum: &mut usize, limit: usize) {
 
 /// A text of a format as what it stands for.
 fn formatted<'a>(text: &str, format: &str) -> Option<Val<'a>> {
+    /// Times are read anew at each use, at no price: a longer text stays a text.
+    const LONGEST_TIME: usize = 128;
     match format {
         "byte" => BASE64_STANDARD
             .decode(text)
             .ok()
             .map(|bytes| Val::Bytes(bytes.into())),
+        _ if text.len() > LONGEST_TIME => None,
         "date-time" => text.parse().ok().map(Val::Timestamp),
         "date" => format!("{text}T00:00:00Z").parse().ok().map(Val::Timestamp),
         "duration" => formats::duration(text).map(Val::Duration),
