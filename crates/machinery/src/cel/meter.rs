@@ -74,6 +74,7 @@ impl Budget {
     }
 
     /// Runs an evaluation that takes no more than its own share if it takes too long, so that others can follow it.
+    /// One that has to wait will start anew and pay then; only its work counts each time.
     pub(super) fn apart<T>(
         &mut self,
         evaluation: impl FnOnce(&mut Self) -> Result<T, CelError>,
@@ -82,6 +83,8 @@ impl Budget {
         let outcome = evaluation(self);
         if matches!(outcome, Err(CelError::TooExpensive)) {
             self.left = before.less(EACH.cost, EACH.work).unwrap_or(Allowance::NONE);
+        } else if matches!(outcome, Err(CelError::Pending)) {
+            self.left.cost = before.cost;
         }
         outcome
     }

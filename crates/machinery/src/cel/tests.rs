@@ -440,3 +440,20 @@ fn a_very_long_duration_stays_a_text() {
     let (schema, long) = (cron(), Value::from("1s".repeat(100)));
     assert_eq!(value::Val::of(&long, schema.property("every")).kind(), "string");
 }
+
+#[test]
+fn pays_once_for_what_comes_before_new_variables() {
+    let (authorizer, answer) = (json!({}), json!({"allowed": true}));
+    let mut text = "authorizer.path('/').check('get').allowed()".to_owned();
+    let mut variables = Vec::new();
+    for at in 0..40 {
+        text += &format!(" && variables.v{at}");
+        variables.push((format!("v{at}"), Program::parse("true")));
+    }
+    let program = Program::parse(&text).unwrap();
+    let values = [("authorizer", &authorizer)];
+    let authorize = |_: &Value| Some(&answer);
+    let outcome =
+        Environment::new(&values, &variables, &authorize).evaluate(&program, &mut Budget::default());
+    assert_eq!(outcome, Ok(json!(true)));
+}
