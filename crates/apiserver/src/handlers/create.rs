@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use machinery::{ApiError, Reason};
+use machinery::{ApiError, Reason, meta};
 use serde_json::{Value, json};
 use smol_str::SmolStr;
 use source::{Change, Error, Expect, Key, Object, Write};
 
 use super::update::Tracked;
 use super::{Call, Part, admit, managers, metadata, present, update};
-use crate::authz::{Attributes, require};
+use crate::authz::{Attributes, forbidden, require};
 use crate::body::Body;
 use crate::registry::Served;
 use crate::{addresses, canonical, error, object};
@@ -60,14 +60,7 @@ pub(super) async fn create_object(
     may_create(call).await?;
     let text =
         |object: &Value, field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
-    if served.custom.as_ref().is_some_and(|custom| custom.terminating) {
-        return Err(crate::authz::forbidden(
-            &served.group,
-            &served.plural,
-            &text(&object, "name"),
-            "create not allowed while custom resource definition is terminating",
-        ));
-    }
+    check_definition(call, &object)?;
 
     // What admission and the server itself decide is nobody's.
     if tracked == Tracked::ByDifference {
@@ -95,6 +88,7 @@ pub(super) async fn create_object(
         update::warn(call, Part::Main, &object, None);
         call.server.settle(&served, call.user, None, &mut object).await?;
         admit::validate(call, None, &object).await?;
+        check_definition(call, &object)?;
         let name = text(&object, "name");
         let key = Key::new(&served.storage, call.namespace(), &name);
         if call.options.dry_run {
@@ -129,6 +123,26 @@ pub(super) async fn create_object(
         }
     }
     Err(ApiError::internal("no name could be made"))
+}
+
+/// Refuses a new object whose definition is being deleted, or has gone while the body or a webhook was waited for: the
+/// next definition of its name would inherit the object.
+fn check_definition(call: &Call<'_>, object: &Value) -> Result<(), ApiError> {
+    let served = &call.served;
+    let Some(custom) = &served.custom else {
+        return Ok(());
+    };
+    let snapshot = call.server.registry.snapshot();
+    let current = snapshot
+        .find(&served.group, &served.version, &served.plural)
+        .and_then(|current| current.custom.as_ref())
+        .filter(|current| current.uid == custom.uid)
+        .ok_or_else(error::no_such_path)?;
+    if current.terminating {
+        let why = "create not allowed while custom resource definition is terminating";
+        return Err(forbidden(&served.group, &served.plural, meta::name(object), why));
+    }
+    Ok(())
 }
 
 /// An update or an apply of what is not there needs the right to create it, besides that to its own verb.

@@ -125,6 +125,7 @@ fn of_version(definition: &Value, version: &Value) -> Served {
             deprecation: (version["deprecated"] == true).then(|| deprecation(spec, version)),
             openapi: published(version).map(Arc::new),
             served: version["served"] == true,
+            uid: SmolStr::new(machinery::meta::uid(definition)),
             generation: Some(machinery::meta::generation(definition))
                 .filter(|generation| *generation > 1 || list(&spec["versions"]).len() > 1),
             terminating: machinery::meta::is_deleting(definition),

@@ -71,6 +71,8 @@ pub(crate) struct Custom {
     pub(crate) openapi: Option<Arc<Value>>,
     /// Whether clients may ask for this version.
     pub(crate) served: bool,
+    /// The UID of its definition.
+    pub(crate) uid: SmolStr,
     /// The generation of its definition; `None` while that has never had another schema than this.
     pub(crate) generation: Option<i64>,
     /// Its objects, where they are this server's.

@@ -558,3 +558,26 @@ async fn a_webhook_for_an_equivalent_version_is_reached_through_the_conversion_w
     ]);
     assert_eq!(asked, ["equivalent v1 v2 red blue"]);
 }
+
+#[tokio::test]
+async fn a_slow_create_does_not_outlive_its_definition() {
+    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    const POTS: &str = "/apis/example.com/v1/pots";
+    let setup = Setup::new(|_| json!({})).await;
+    let (api, definition) = (&setup.api, crate::versions::definition("pots"));
+    api.post(DEFINITIONS, definition.clone()).await.expect(201);
+    let held = json!({"rules": rules("*", "pots"), "timeoutSeconds": 30});
+    setup.configure("validating", &[("held", held)]).await;
+    let meanwhile = async {
+        setup.script.meeting.wait().await;
+        api.delete(&format!("{DEFINITIONS}/pots.example.com"))
+            .await
+            .expect(200);
+        api.post(DEFINITIONS, definition).await.expect(201);
+        setup.script.meeting.wait().await;
+    };
+    let pot = json!({"apiVersion": "example.com/v1", "kind": "Pot", "metadata": {"name": "a"}});
+    let (answer, ()) = futures::join!(api.post(POTS, pot), meanwhile);
+    answer.expect(404);
+    assert_eq!(api.get(POTS).await.expect(200)["items"], json!([]));
+}

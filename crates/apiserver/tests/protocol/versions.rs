@@ -62,7 +62,7 @@ impl Handle for Webhook {
     }
 }
 
-fn definition(plural: &str) -> Value {
+pub(crate) fn definition(plural: &str) -> Value {
     let version = |name: &str, field: &str| {
         json!({
             "name": name, "served": true, "storage": name == "v1", "selectableFields": [{"jsonPath": format!(".{field}")}],
