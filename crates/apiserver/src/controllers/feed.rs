@@ -59,18 +59,20 @@ impl<C: Controller> Observer<C> {
 
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Shows one resource until the controller's queue or the source is gone.
+/// Shows one resource until the controller's queue or the source is gone, or it is `retired` and all that has happened
+/// to it is shown.
 pub(super) async fn feed<C: Controller>(
     source: Arc<dyn ObjectSource>,
     resource: Resource,
     observer: Observer<C>,
+    retired: CancellationToken,
     shutdown: CancellationToken,
 ) {
     loop {
         let ended = tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
-            ended = follow(source.as_ref(), &resource, &observer) => ended,
+            ended = follow(source.as_ref(), &resource, &observer, &retired) => ended,
         };
         match ended {
             Ok(()) | Err(Error::Closed(_)) => return,
@@ -87,11 +89,12 @@ pub(super) async fn feed<C: Controller>(
     }
 }
 
-/// `Ok` once nobody listens.
+/// `Ok` once nobody listens, or nothing more is to come.
 async fn follow<C: Controller>(
     source: &dyn ObjectSource,
     resource: &Resource,
     observer: &Observer<C>,
+    retired: &CancellationToken,
 ) -> Result<(), Error> {
     let page = stored::all(source, resource).await?;
     let after = page.revision;
@@ -110,7 +113,12 @@ async fn follow<C: Controller>(
     };
     let mut watch = source.watch(&request).await?;
     loop {
-        for event in watch.next().await? {
+        let events = tokio::select! {
+            biased;
+            events = watch.next() => events?,
+            () = retired.cancelled() => return Ok(()),
+        };
+        for event in events {
             let notice = match event.kind {
                 EventKind::Added | EventKind::Modified => Notice::Put(event.object.clone()),
                 EventKind::Deleted => Notice::Gone(event.object.clone()),
@@ -153,9 +161,15 @@ pub(super) async fn feed_all<C: Controller>(
             });
             for resource in wanted.into_keys() {
                 running.entry(resource).or_insert_with_key(|resource| {
-                    let end = shutdown.child_token();
+                    let end = CancellationToken::new();
                     let source = server.source().clone();
-                    tasks.spawn(feed(source, resource.clone(), observer.clone(), end.clone()));
+                    tasks.spawn(feed(
+                        source,
+                        resource.clone(),
+                        observer.clone(),
+                        end.clone(),
+                        shutdown.clone(),
+                    ));
                     end
                 });
             }

@@ -172,7 +172,8 @@ impl Start<'_> {
         let observer = self.run(controller);
         for resource in resources {
             let source = self.server.source().clone();
-            let task = feed(source, resource.clone(), observer.clone(), self.shutdown.clone());
+            let (never, shutdown) = (CancellationToken::new(), self.shutdown.clone());
+            let task = feed(source, resource.clone(), observer.clone(), never, shutdown);
             self.tasks.spawn(task);
         }
     }

@@ -512,3 +512,31 @@ async fn a_server_starts_though_admission_refuses_the_status_of_a_flow_schema() 
         .await;
     world.end().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_collector_hears_of_the_last_deletions_of_a_resource_that_is_retired() {
+    let (world, source) = (world().await, FakeSource::default());
+    source.put("pots", &json!({"metadata": {"name": "owner", "uid": "1"}}));
+    source.put(
+        "pots",
+        &json!({"metadata": {"name": "child", "ownerReferences": [{"uid": "1"}]}}),
+    );
+    let collector = Arc::new(garbage::Garbage::new(&world.server, world.api.clone()));
+    let (sender, mut wanted) = mpsc::channel(WAITING);
+    let retired = CancellationToken::new();
+    tokio::spawn(feed(
+        Arc::new(source.clone()),
+        Resource::from("pots"),
+        Observer::new(collector, sender),
+        retired.clone(),
+        CancellationToken::new(),
+    ));
+    for why in ["it is listed", "the list is over"] {
+        assert_eq!(wanted.recv().await.unwrap().name, "child", "{why}");
+    }
+    source.remove("pots", "", "owner");
+    retired.cancel();
+    assert_eq!(wanted.recv().await.unwrap().name, "child");
+    assert_eq!(wanted.recv().await, None);
+    world.end().await;
+}
