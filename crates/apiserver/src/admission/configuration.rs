@@ -15,6 +15,19 @@ use tokio::sync::Mutex;
 use super::webhooks::Hook;
 use crate::{error, stored};
 
+const MUTATING: &str = "mutatingwebhookconfigurations";
+const VALIDATING: &str = "validatingwebhookconfigurations";
+const POLICIES: &str = "validatingadmissionpolicies";
+const BINDINGS: &str = "validatingadmissionpolicybindings";
+
+/// Whether the objects of a resource are part of the configuration.
+pub(crate) fn is_configuration(resource: &Resource) -> bool {
+    matches!(
+        resource.as_str().split_once('/'),
+        Some((admission::GROUP, MUTATING | VALIDATING | POLICIES | BINDINGS))
+    )
+}
+
 /// What was made of the objects of one resource, in the order of their names.
 type Compiled<T> = BTreeMap<(SmolStr, Revision), Arc<T>>;
 
@@ -75,14 +88,14 @@ pub(crate) struct Configured {
 }
 
 impl Configured {
-    /// Makes any write, and counts those to the configuration. One that is given up midway may still be stored at any
-    /// time, so it never counts as ended, and from then on every request looks whether anything has changed.
+    /// Makes any write, and counts those to the configuration. Such a one is not to be given up midway: until it has
+    /// ended, every request looks whether anything has changed.
     pub(crate) async fn write(
         &self,
         source: &dyn ObjectSource,
         write: Write,
     ) -> Result<Arc<Object>, source::Error> {
-        if !write.key.resource.as_str().starts_with(admission::GROUP) {
+        if !is_configuration(&write.key.resource) {
             return source.write(write).await;
         }
         self.writes_begun.fetch_add(1, Ordering::SeqCst);
@@ -117,16 +130,10 @@ impl Configured {
         let hooks = |configuration: &Value| Webhook::all_of(configuration).map(Hook::new).collect();
         let new = Arc::new(Configuration {
             writes: Some(writes),
-            mutating: compile(source, "mutatingwebhookconfigurations", &old.mutating, hooks).await?,
-            validating: compile(source, "validatingwebhookconfigurations", &old.validating, hooks).await?,
-            policies: compile(source, "validatingadmissionpolicies", &old.policies, Policy::new).await?,
-            bindings: compile(
-                source,
-                "validatingadmissionpolicybindings",
-                &old.bindings,
-                Binding::new,
-            )
-            .await?,
+            mutating: compile(source, MUTATING, &old.mutating, hooks).await?,
+            validating: compile(source, VALIDATING, &old.validating, hooks).await?,
+            policies: compile(source, POLICIES, &old.policies, Policy::new).await?,
+            bindings: compile(source, BINDINGS, &old.bindings, Binding::new).await?,
         });
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = new.clone();
         Ok(new)
@@ -148,4 +155,29 @@ async fn compile<T>(
         (key, made)
     });
     Ok(compiled.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use serde_json::json;
+
+    use super::*;
+    use crate::authz::AllowAll;
+    use crate::authz::fake::FakeSource;
+    use crate::controllers::Local;
+    use crate::{ApiServer, Config};
+
+    #[tokio::test]
+    async fn a_write_ends_though_its_request_is_given_up() {
+        let source = Arc::new(FakeSource::default());
+        let config = Config::new(source, clock::Env::system(), Arc::new(AllowAll));
+        let server = ApiServer::start(config).await.unwrap();
+        let (api, object) = (Local::new(&server), json!({"metadata": {"name": "a"}}));
+        let path = format!("/apis/{}/v1/{MUTATING}", admission::GROUP);
+        assert!(api.create(&path, &object).now_or_never().is_none());
+        while server.admission.configured.writes_ended.load(Ordering::SeqCst) == 0 {
+            tokio::task::yield_now().await;
+        }
+    }
 }

@@ -19,6 +19,7 @@ use crate::complaint::Complaint;
 use crate::error;
 use crate::handlers::Call;
 use crate::server::ApiServer;
+pub(crate) use configuration::is_configuration;
 use configuration::{Configuration, Configured};
 use dynamic::Dynamic;
 use facts::Decider;

@@ -121,19 +121,21 @@ impl Call<'_> {
 
     /// Writes one of them.
     pub(crate) async fn write(&self, write: source::Write) -> Result<Arc<Object>, source::Error> {
-        self.server.write(self.source(), write).await
+        self.write_granted(write, None).await
     }
 
     /// The same for one that may have been granted addresses. A write that is begun happens even if its request ends
-    /// meanwhile, and until then nobody else may get them: so a task of its own holds the grant.
+    /// meanwhile, and until then nobody else may get them: so a task of its own holds the grant. A write to what
+    /// configures admission has such a task too, so that its end is seen.
     async fn write_granted(
         &self,
         write: source::Write,
         grant: Option<Grant>,
     ) -> Result<Arc<Object>, source::Error> {
-        let Some(grant) = grant.filter(|grant| !grant.is_empty()) else {
-            return self.write(write).await;
-        };
+        let grant = grant.filter(|grant| !grant.is_empty());
+        if grant.is_none() && !crate::admission::is_configuration(&write.key.resource) {
+            return self.server.write(self.source(), write).await;
+        }
         let server = self.server.clone();
         let task = tokio::spawn(async move {
             let _held = grant;
