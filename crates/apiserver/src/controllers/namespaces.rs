@@ -38,6 +38,17 @@ struct Failures {
     deletion: Vec<String>,
 }
 
+impl Failures {
+    /// The words of a webhook or a backend go to the log alone: they may differ each time, and each new condition
+    /// brings the next look at once.
+    fn refused(&mut self, namespace: &str, resource: &str, refusal: &ApiError) {
+        let error = format!("{:.1024}", refusal.message);
+        tracing::warn!(namespace, resource, %error, "the content of a namespace could not be deleted");
+        self.deletion
+            .push(format!("{resource}: refused with status {}", refusal.code));
+    }
+}
+
 /// What is left of one resource in a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Left {
@@ -130,10 +141,7 @@ impl Namespaces {
             if content.iter().any(|object| !object.head.deleting) {
                 let collection = path(served, name, "");
                 if let Err(error) = self.api.delete(&collection, &in_background()).await {
-                    tracing::warn!(%collection, %error, "the content of a namespace could not be deleted");
-                    // A webhook's words may differ each time, and each new condition brings the next look at once.
-                    let failure = format!("{}: refused with status {}", served.qualified(), error.code);
-                    failures.deletion.push(failure);
+                    failures.refused(name, &served.qualified(), &error);
                 }
             }
             let content = self.content(resource, name).await?;
@@ -184,9 +192,7 @@ impl Namespaces {
                 match emptied.unwrap_or_else(|late| Err(ApiError::internal(late.to_string()))) {
                     Ok(rest) => left.extend((rest.count > 0).then_some((qualified, rest))),
                     Err(error) => {
-                        failures
-                            .deletion
-                            .push(format!("{qualified}: {:.256}", error.message));
+                        failures.refused(name, &qualified, &error);
                         break;
                     }
                 }
@@ -347,6 +353,17 @@ impl Controller for Namespaces {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refusal_in_other_words_is_no_new_condition() {
+        let [first, second] = ["request 1 failed", "request 2 failed"].map(|words| {
+            let mut failures = Failures::default();
+            failures.refused("shop", "things.example.com", &ApiError::internal(words));
+            conditions(&Value::Null, &BTreeMap::new(), &failures, "t1")
+        });
+        assert_eq!(first[2]["reason"], "ContentDeletionFailed");
+        assert_eq!(first, second);
+    }
 
     #[test]
     fn conditions_say_what_is_left_and_settle() {
