@@ -51,8 +51,10 @@ pub(crate) async fn answer(
                 Some(handler) => shown(handler.as_ref(), headers).await,
                 None => version_three(server, &snapshot, group, version, headers)?,
             };
-            let hash = Query::parse(request.uri.query().unwrap_or_default());
-            if hash.get("hash").is_some() {
+            let query = Query::parse(request.uri.query().unwrap_or_default());
+            // An earlier hash comes back when a definition is changed back: no cache may keep this document for it.
+            let tags = query.get("hash").zip(response.headers().get(http::header::ETAG));
+            if tags.is_some_and(|(hash, tag)| *tag == format!("\"{hash}\"")) {
                 response.headers_mut().insert(
                     http::header::CACHE_CONTROL,
                     http::HeaderValue::from_static("public, immutable"),

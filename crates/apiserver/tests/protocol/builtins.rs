@@ -410,6 +410,12 @@ async fn the_server_says_what_it_serves() {
     let answer = it.get(&url).await;
     let tag = answer.headers["etag"].to_str().unwrap().to_owned();
     assert!(url.ends_with(tag.trim_matches('"')), "{url}: {tag}");
+    assert_eq!(answer.headers["cache-control"], "public, immutable");
+    let stale = it.get(&format!("{url}0")).await;
+    assert_ne!(
+        stale.headers.get("cache-control"),
+        answer.headers.get("cache-control")
+    );
     let again = it.send("GET", &url, &[("if-none-match", &tag)], Vec::new()).await;
     assert_eq!((again.status.as_u16(), again.bytes.len()), (304, 0));
     let document = answer.expect(200);
