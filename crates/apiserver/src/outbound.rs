@@ -205,6 +205,7 @@ impl Remote {
         let request = Request::builder()
             .method(body.map_or(Method::GET, |_| Method::POST))
             .uri(path)
+            .header(header::HOST, self.address.to_string())
             .header(header::ACCEPT, "application/json")
             .header(header::CONTENT_TYPE, "application/json")
             .body(body.map_or_else(Body::empty, |body| Bytes::from(body.to_string()).into()))

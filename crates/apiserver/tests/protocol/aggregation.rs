@@ -33,6 +33,9 @@ impl listen::Handle for Backend {
                 .status(307)
                 .header("location", "https://example.com")
                 .body(Body::empty()),
+            Some("teapot") if request.headers()["host"].to_str().unwrap().starts_with(HOST) => {
+                answer.status(418).body(Body::empty())
+            }
             Some("echo") => {
                 let upgrade = hyper::upgrade::on(&mut request);
                 tokio::spawn(async {
@@ -311,4 +314,26 @@ async fn a_local_service_comes_and_goes_with_its_definition() {
         .expect(200);
     assert_eq!(events.line().await, "DELETED v2.example.com");
     api.get(&format!("{SERVICES}/{NAME}")).await.expect(200);
+}
+
+#[tokio::test]
+async fn a_webhook_is_called_by_the_name_of_its_service() {
+    let (api, identity) = (Harness::new().await, self_signed(HOST, 3000));
+    let port = serve(Arc::new(Backend(json!({}))), &identity).await;
+    service(&api, json!({"type": "ExternalName", "externalName": "localhost"})).await;
+    let configuration = json!({"metadata": {"name": "a"}, "webhooks": [{
+        "name": "a.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"], "timeoutSeconds": 30,
+        "rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["nodes"]}],
+        "clientConfig": {
+            "service": {"namespace": "default", "name": "api", "port": port, "path": "/teapot"},
+            "caBundle": BASE64_STANDARD.encode(&identity.certificate_pem),
+        },
+    }]});
+    let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    api.post(path, configuration).await.expect(201);
+    let answer = api
+        .post("/api/v1/nodes", json!({"metadata": {"name": "a"}}))
+        .await;
+    let status = answer.expect(500).to_string();
+    assert!(status.contains("the answer is 418"), "{status}");
 }
