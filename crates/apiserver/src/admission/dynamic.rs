@@ -120,16 +120,16 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         }
         let (patch, remarks) = hook.call(self.call.server, request.operation, review, turn).await;
         self.take(remarks);
-        let patch = patch?;
-        let patched = webhook.patched(&review.object, &patch)?;
+        let outcome = patch.and_then(|patch| Ok((webhook.patched(&review.object, &patch)?, patch)));
+        let mutated = matches!(outcome, Ok((Some(_), _)));
         drop(reviews);
         let (configuration, name) = (&webhook.configuration, &webhook.name);
-        let note = json!({"configuration": configuration, "webhook": name, "mutated": patched.is_some()});
+        let note = json!({"configuration": configuration, "webhook": name, "mutated": mutated});
         audit::annotate(
             &format!("mutation.webhook.admission.k8s.io/{turn}"),
             &note.to_string(),
         );
-        let Some(mut patched) = patched else {
+        let (Some(mut patched), patch) = outcome? else {
             return Ok(Some(false));
         };
         let note = json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});

@@ -581,3 +581,20 @@ async fn a_slow_create_does_not_outlive_its_definition() {
     answer.expect(404);
     assert_eq!(api.get(POTS).await.expect(200)["items"], json!([]));
 }
+
+#[tokio::test]
+async fn the_audit_log_names_a_mutating_webhook_that_denies() {
+    let setup = Setup::new(|_| json!({"allowed": false})).await;
+    setup.configure("mutating", &[("denies", json!({}))]).await;
+    let audited =
+        json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "Metadata"}]});
+    let audited = Policy::parse(&audited.to_string()).unwrap();
+    let (auditor, mut lines) = Auditor::new(audited, clock::Env::system(), |_| false);
+    setup.api.server.audit(auditor);
+    let answer = setup.api.post(&format!("{CORE}/configmaps"), named("a")).await;
+    assert!(!answer.status.is_success());
+    let last = std::iter::from_fn(|| lines.try_recv().ok()).last().unwrap();
+    let event: Value = serde_json::from_slice(&last.text).unwrap();
+    let note = &event["annotations"]["mutation.webhook.admission.k8s.io/round_0_index_0"];
+    assert!(note.as_str().unwrap().contains("\"mutated\":false"), "{event}");
+}
