@@ -540,3 +540,44 @@ async fn the_collector_hears_of_the_last_deletions_of_a_resource_that_is_retired
     assert_eq!(wanted.recv().await, None);
     world.end().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_escalation_is_refused_before_it_is_validated() {
+    const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+    let world = world().await;
+    let role = |name: &str, resource: &str| {
+        let rule = json!({"apiGroups": ["*"], "resources": [resource], "verbs": ["create", "update"]});
+        json!({"metadata": {"name": name}, "rules": [rule]})
+    };
+    let binding = json!({
+        "metadata": {"name": "ann"}, "subjects": [{"kind": "User", "name": "ann"}],
+        "roleRef": {"kind": "ClusterRole", "name": "held"},
+    });
+    for (plural, object) in [
+        ("clusterroles", role("held", "clusterroles")),
+        ("clusterroles", role("other", "pods")),
+        ("clusterrolebindings", binding),
+    ] {
+        world
+            .api
+            .create(&format!("{RBAC}/{plural}"), &object)
+            .await
+            .unwrap();
+    }
+    let mut invalid = role("other", "pods");
+    invalid["metadata"]["labels"] = json!({"no label": ""});
+    for (method, path, object, code) in [
+        ("POST", "clusterroles", invalid.clone(), 403),
+        ("PUT", "clusterroles/other", invalid, 403),
+        ("PUT", "clusterroles/other", role("other", "pods"), 200),
+    ] {
+        let request = http::Request::builder()
+            .method(method)
+            .uri(format!("{RBAC}/{path}"));
+        let request = request.body(crate::Body::from(object.to_string())).unwrap();
+        let ann = crate::Caller::User(crate::UserInfo::new("ann", &[]));
+        let answer = world.server.handle(request, ann).await;
+        assert_eq!(answer.status().as_u16(), code, "{method} {object}");
+    }
+    world.end().await;
+}

@@ -83,10 +83,10 @@ pub(super) async fn create_object(
             }
         }
         prepare(&served, call.now(), call.server.env().uuid(), &mut object);
+        call.server.settle(&served, call.user, None, &mut object).await?;
         let grant = addresses::allocate(call.server, &served, &mut object, None).await?;
         validate(&served, &object)?;
         update::warn(call, Part::Main, &object, None);
-        call.server.settle(&served, call.user, None, &mut object).await?;
         admit::validate(call, None, &object).await?;
         check_definition(call, &object)?;
         let name = text(&object, "name");

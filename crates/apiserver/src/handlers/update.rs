@@ -93,6 +93,9 @@ pub(super) async fn change(
         admit::mutate(call, Some(&old), &mut new).await?;
         call.warnings.extend(metadata::drop_repeated_owners(&mut new));
         let problems = prepare(&served, part, &mut new, &old, call.server.env().now());
+        call.server
+            .settle(&served, call.user, Some(&old), &mut new)
+            .await?;
         let grant = addresses::allocate(call.server, &served, &mut new, Some(&old)).await?;
         let kept = if part == Part::Status { "spec" } else { "status" };
         let whole = completed(&served, &new, &stored, &[kept]);
@@ -110,9 +113,6 @@ pub(super) async fn change(
         {
             return Ok(Outcome::Stored(stored));
         }
-        call.server
-            .settle(&served, call.user, Some(&old), &mut new)
-            .await?;
         match store(call, &stored, new, whole, grant).await {
             Err(Error::Conflict { .. }) if retry && attempt < ATTEMPTS => {}
             Err(error) => return Err(error::of_object(&served, &name, error)),
