@@ -9,7 +9,7 @@ mod record;
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use http_body::{Frame, SizeHint};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::body::{Body, BoxError};
+use crate::bulk::Bulk;
 use crate::complaint::Complaint;
 use crate::user::{Caller, UserInfo};
 
@@ -160,9 +161,12 @@ pub(crate) fn impersonated(user: &UserInfo) {
     note(|record| record.impersonated(user));
 }
 
-/// Shows its body.
-pub(crate) fn received(body: &[u8]) {
-    note(|record| record.received(body));
+/// Shows its body, which is decoded for that.
+pub(crate) async fn received(body: &[u8]) {
+    static BULK: LazyLock<Bulk> = LazyLock::new(Bulk::default);
+    if let Ok(record) = RECORD.try_with(Shared::clone) {
+        BULK.run(body.len(), async { record.lock().received(body) }).await;
+    }
 }
 
 /// Says that its handler panicked.

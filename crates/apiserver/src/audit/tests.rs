@@ -165,3 +165,14 @@ async fn long_refusals_crowd_out_no_event() {
     assert_eq!(event["responseStatus"]["code"], 422);
     assert!(event.to_string().len() < 5_000);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_body_is_recorded_like_a_small_one() {
+    let mut world = World::at("Request").await;
+    let mut node = json!({"metadata": {"name": "a"}}).to_string();
+    node.push_str(&" ".repeat(crate::bulk::LARGE));
+    let response = world.begin(Request::post(NODES), node.into()).await;
+    response.into_body().read(usize::MAX).await.unwrap();
+    let event = world.events().pop().unwrap();
+    assert_eq!(event["requestObject"]["metadata"]["name"], "a");
+}

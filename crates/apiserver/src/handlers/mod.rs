@@ -270,14 +270,15 @@ pub async fn read_body(body: Body, user: &str) -> Result<Bytes, ApiError> {
             ),
         )
     })?;
-    let read = read.inspect(|body| crate::audit::received(body));
-    read.map_err(|error| match error {
+    let body = read.map_err(|error| match error {
         ReadError::TooLarge(limit) => ApiError::new(
             Reason::RequestEntityTooLarge,
             format!("Request entity too large: limit is {limit}"),
         ),
         ReadError::Broken(error) => ApiError::bad_request(format!("the body ended early: {error}")),
-    })
+    })?;
+    crate::audit::received(&body).await;
+    Ok(body)
 }
 
 /// Answers a request about objects that is authorized.
