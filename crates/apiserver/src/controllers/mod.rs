@@ -83,7 +83,7 @@ pub async fn follow_configuration(
         shutdown,
     };
     let flows = flow::Flows::new(server);
-    // Admission may refuse its writes, which only a server that runs can be told to stop. The controller tries again.
+    // What is stored is in force even if a write fails, so that is no reason not to start. The controller tries again.
     if let Err(error) = flows.tend().await {
         tracing::warn!(%error, "the objects of flow control could not be brought in order");
     }
