@@ -43,41 +43,43 @@ pub struct Child {
 ///
 /// # Errors
 /// [`Error::Config`] at once; everything else is tried again for ever.
-pub async fn run(
+pub fn run(
     config: Config,
     child: Child,
     parent: Arc<dyn ParentConnector>,
     env: Env,
     shutdown: CancellationToken,
-) -> Result<(), Error> {
-    config.check()?;
-    let child = Child {
-        client: child.client.with_user_agent(names::AGENT),
-        ..child
-    };
-    ensure_namespace(&child.client, &config.namespace).await;
-    let mut election = ElectorConfig::new(
-        config.namespace.clone(),
-        config.lease_name.clone(),
-        config.identity.clone(),
-    );
-    election.lease_duration = config.lease_duration;
-    election.renew_deadline = config.renew_deadline;
-    election.retry_period = config.retry_period;
-    let elector = Elector::new(child.client.clone(), env.clone(), election);
-    let agent = Arc::new(Agent {
-        config: Arc::new(config),
-        child,
-        parent,
-        env,
-    });
-    // Boxed: the compiler cannot show otherwise that the whole is Send.
-    let lead = |leadership| -> BoxFuture<'static, ()> {
-        let agent = agent.clone();
-        Box::pin(async move { agent.lead(leadership).await })
-    };
-    elector.run(&shutdown, lead).await;
-    Ok(())
+) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(async move {
+        config.check()?;
+        let child = Child {
+            client: child.client.with_user_agent(names::AGENT),
+            ..child
+        };
+        ensure_namespace(&child.client, &config.namespace).await;
+        let mut election = ElectorConfig::new(
+            config.namespace.clone(),
+            config.lease_name.clone(),
+            config.identity.clone(),
+        );
+        election.lease_duration = config.lease_duration;
+        election.renew_deadline = config.renew_deadline;
+        election.retry_period = config.retry_period;
+        let elector = Elector::new(child.client.clone(), env.clone(), election);
+        let agent = Arc::new(Agent {
+            config: Arc::new(config),
+            child,
+            parent,
+            env,
+        });
+        // Boxed: the compiler cannot show otherwise that the whole is Send.
+        let lead = |leadership| -> BoxFuture<'static, ()> {
+            let agent = agent.clone();
+            Box::pin(async move { agent.lead(leadership).await })
+        };
+        elector.run(&shutdown, lead).await;
+        Ok(())
+    })
 }
 
 /// Makes the agent's namespace if it may; if not, the Lease's error tells.

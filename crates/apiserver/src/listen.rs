@@ -39,7 +39,7 @@ pub trait Handle: Send + Sync + 'static {
 
 impl Handle for ApiServer {
     fn handle(self: Arc<Self>, request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>> {
-        Box::pin(async move { ApiServer::handle(&self, request, Caller::Peer(peer)).await })
+        ApiServer::handle(&self, request, Caller::Peer(peer))
     }
 }
 
@@ -80,10 +80,20 @@ impl Default for Limits {
 }
 
 /// Serves a listener until `shutdown`, then lets running answers end for [`Limits::drain`].
-pub async fn serve<H: Handle>(
+pub fn serve(
     listener: TcpListener,
     tls: Arc<ServerConfig>,
-    handler: Arc<H>,
+    handler: Arc<dyn Handle>,
+    limits: Limits,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(accept(listener, tls, handler, limits, shutdown))
+}
+
+async fn accept(
+    listener: TcpListener,
+    tls: Arc<ServerConfig>,
+    handler: Arc<dyn Handle>,
     limits: Limits,
     shutdown: CancellationToken,
 ) {
@@ -145,8 +155,8 @@ pub async fn serve<H: Handle>(
     }
 }
 
-struct Door<H> {
-    handler: Arc<H>,
+struct Door {
+    handler: Arc<dyn Handle>,
     acceptor: TlsAcceptor,
     limits: Limits,
     /// Ends connections when their running requests are answered.
@@ -163,7 +173,7 @@ struct Door<H> {
     too_large: Arc<Complaint>,
 }
 
-impl<H: Handle> Door<H> {
+impl Door {
     async fn attend(&self, stream: TcpStream, address: SocketAddr, ticket: Ticket) {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "a connection's delay cannot be switched off");
@@ -215,7 +225,7 @@ impl<H: Handle> Door<H> {
         }
     }
 
-    fn answers(&self) -> Answers<H> {
+    fn answers(&self) -> Answers {
         Answers {
             handler: self.handler.clone(),
             too_large: self.too_large.clone(),
@@ -296,21 +306,13 @@ fn is_nonsense(error: &hyper::Error) -> bool {
 }
 
 /// What one connection's requests are answered by.
-struct Answers<H> {
-    handler: Arc<H>,
+#[derive(Clone)]
+struct Answers {
+    handler: Arc<dyn Handle>,
     too_large: Arc<Complaint>,
 }
 
-impl<H> Clone for Answers<H> {
-    fn clone(&self) -> Self {
-        Self {
-            handler: self.handler.clone(),
-            too_large: self.too_large.clone(),
-        }
-    }
-}
-
-impl<H: Handle> Answers<H> {
+impl Answers {
     async fn answer(self, request: Request<Body>, peer: Peer) -> Response<Body> {
         let address = peer.address;
         let response = self.handler.handle(request, peer).await;
@@ -323,8 +325,8 @@ impl<H: Handle> Answers<H> {
     }
 }
 
-async fn answer<H: Handle>(
-    answers: Answers<H>,
+async fn answer(
+    answers: Answers,
     request: Request<Incoming>,
     peer: Peer,
 ) -> Result<Response<Body>, Infallible> {
@@ -344,8 +346,8 @@ async fn answer<H: Handle>(
 }
 
 /// The same where the next request comes behind the body of this one.
-async fn answer_in_turn<H: Handle>(
-    answers: Answers<H>,
+async fn answer_in_turn(
+    answers: Answers,
     request: Request<Incoming>,
     peer: Peer,
     time: Duration,

@@ -24,7 +24,7 @@ pub(crate) fn draft(served: &Served, object: &Value) -> Draft {
 
 /// The same for an object whose resource is not at hand.
 pub(crate) fn draft_as(api_version: &str, kind: &str, object: &Value, head: Head) -> Draft {
-    let mut json = Vec::with_capacity(1_024);
+    let mut json = Vec::with_capacity(2_048);
     json.extend_from_slice(b"{\"apiVersion\":\"");
     json.extend_from_slice(api_version.as_bytes());
     json.extend_from_slice(b"\",\"kind\":\"");

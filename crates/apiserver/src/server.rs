@@ -222,12 +222,15 @@ impl ApiServer {
         self: &Arc<Self>,
         request: Request<Body>,
         caller: Caller,
-    ) -> impl Future<Output = Response<Body>> + Send {
-        let respond = move |request, caller| self.respond(request, caller);
-        match self.auditor.get() {
-            None => respond(request, caller).left_future(),
-            Some(auditor) => auditor.observe(request, caller, respond).right_future(),
-        }
+    ) -> BoxFuture<'static, Response<Body>> {
+        let server = self.clone();
+        Box::pin(async move {
+            let respond = |request, caller| server.respond(request, caller);
+            match server.auditor.get() {
+                None => respond(request, caller).await,
+                Some(auditor) => auditor.observe(request, caller, respond).await,
+            }
+        })
     }
 
     async fn respond(self: &Arc<Self>, request: Request<Body>, caller: Caller) -> Response<Body> {
@@ -303,14 +306,15 @@ impl ApiServer {
         let terms = Terms::of(&caller, info, query, request.body())?;
         let user = self.gate.admit(caller, request.headers_mut(), info).await?;
         *class = self.flow.classify(info, &user);
-        let terms = self
-            .aggregator
-            .backend_for(info)
-            .map_or(terms, |_| terms.proxied());
+        let backend = self.aggregator.backend_for(info);
+        let terms = backend.as_ref().map_or(terms, |_| terms.proxied());
         let mut pass = self.flow.admit(terms, class.as_deref(), info, &user).await?;
         // Boxed, so that requests that wait in a queue are small.
-        pass.run(info, Box::pin(self.route(info, query, user, request)))
-            .await
+        let answer = match backend {
+            Some(backend) => backend.forward(user, request).boxed(),
+            None => self.route(info, query, user, request).boxed(),
+        };
+        pass.run(info, answer).await
     }
 
     async fn route(
@@ -320,9 +324,6 @@ impl ApiServer {
         user: UserInfo,
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
-        if let Some(backend) = self.aggregator.backend_for(info) {
-            return Box::pin(backend.forward(user, request)).await;
-        }
         if !info.is_resource_request {
             let (parts, _) = request.into_parts();
             return paths::answer(self, info, query, &parts).await;
@@ -381,13 +382,13 @@ impl ApiServer {
     }
 
     /// Serves connections over TLS until `shutdown`, then lets running answers end.
-    pub async fn serve(
+    pub fn serve(
         self: &Arc<Self>,
         listener: tokio::net::TcpListener,
         tls: Arc<rustls::ServerConfig>,
         shutdown: tokio_util::sync::CancellationToken,
-    ) {
-        listen::serve(listener, tls, self.clone(), listen::Limits::default(), shutdown).await;
+    ) -> BoxFuture<'static, ()> {
+        listen::serve(listener, tls, self.clone(), listen::Limits::default(), shutdown)
     }
 
     /// A client's service in this process that acts as a user: through authorization like any other.
@@ -499,7 +500,7 @@ mod tests {
         let config = Config::new(source, clock::Env::system(), Arc::new(AllowAll));
         let server = ApiServer::start(config).await.unwrap();
         let future = server.handle(Request::new(Body::empty()), Caller::Peer(Peer::default()));
-        let size = std::mem::size_of_val(&future);
+        let size = std::mem::size_of_val(&*future);
         assert!(size <= 4_096, "{size} bytes are copied for each request");
     }
 }

@@ -29,6 +29,7 @@ use std::sync::Arc;
 
 use api::names;
 use clock::Env;
+use futures::future::BoxFuture;
 use kubeio::{Client, Elector, Recorder};
 use runtime::CancellationToken;
 
@@ -60,25 +61,35 @@ impl From<Client> for Clients {
 ///
 /// # Errors
 /// None at present: what fails is tried again.
-pub async fn run(
+pub fn run(
     config: Config,
     clients: impl Into<Clients>,
     env: Env,
     shutdown: CancellationToken,
-) -> Result<(), kubeio::Error> {
-    let clients = clients.into();
-    let (config, clients, env) = (&config, &clients, &env);
-    Elector::lead(
-        config.election.clone(),
-        &clients.parent,
-        env,
-        &shutdown,
-        |stop| async move {
-            work(config, clients, env, &stop).await;
-        },
-    )
-    .await;
-    Ok(())
+) -> BoxFuture<'static, Result<(), kubeio::Error>> {
+    lead(config, clients.into(), env, shutdown)
+}
+
+fn lead(
+    config: Config,
+    clients: Clients,
+    env: Env,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<(), kubeio::Error>> {
+    Box::pin(async move {
+        let (config, clients, env) = (&config, &clients, &env);
+        Elector::lead(
+            config.election.clone(),
+            &clients.parent,
+            env,
+            &shutdown,
+            |stop| async move {
+                work(config, clients, env, &stop).await;
+            },
+        )
+        .await;
+        Ok(())
+    })
 }
 
 async fn work(config: &Config, clients: &Clients, env: &Env, stop: &CancellationToken) {

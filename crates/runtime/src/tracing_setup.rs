@@ -13,8 +13,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 /// What passes at most, whatever the filter asks for: `kube`'s client reports failures that its caller handles and
 /// reports, and the lowest level of the protocol crates prints headers, tokens among them.
-const CEILING: &str = "trace,kube_client::client::builder=off,tungstenite=debug,tokio_tungstenite=debug,hyper=debug,\
-                      hyper_util=debug,h2=debug,rustls=debug,tower=debug";
+const CEILING: &str = "debug,kube_client::client::builder=off";
 
 /// How log lines look.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -8,6 +8,7 @@ use std::time::Duration;
 use api::{apps, clusters, names, reasons};
 use clock::Env;
 use clock::settle::{Settling, Window};
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use kubeio::{Cache, CacheOptions, Change, Changes, Client, Elector, Error, EventType, ObjectKey, Recorder};
 use placement::queue::{Item, Queue};
@@ -35,19 +36,26 @@ const ROOM_PERIOD: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// None at present: what fails is tried again.
-pub async fn run(config: Config, client: Client, env: Env, shutdown: CancellationToken) -> Result<(), Error> {
-    let (config, client, env) = (&config, &client, &env);
-    Elector::lead(
-        config.election.clone(),
-        client,
-        env,
-        &shutdown,
-        |stop| async move {
-            work(config, client, env, &stop).await;
-        },
-    )
-    .await;
-    Ok(())
+pub fn run(
+    config: Config,
+    client: Client,
+    env: Env,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(async move {
+        let (config, client, env) = (&config, &client, &env);
+        Elector::lead(
+            config.election.clone(),
+            client,
+            env,
+            &shutdown,
+            |stop| async move {
+                work(config, client, env, &stop).await;
+            },
+        )
+        .await;
+        Ok(())
+    })
 }
 
 /// Schedules until the token is cancelled.

@@ -43,14 +43,18 @@ impl FrontProxyHeaders {
     /// # Errors
     /// One of them is not UTF-8: without it the user would be another one.
     pub(crate) fn take(&self, headers: &mut HeaderMap) -> Result<Option<UserInfo>, Refusal> {
+        let is_one = |name: &&HeaderName| {
+            let mut named = self.user.iter().chain(&self.uid).chain(&self.group);
+            named.any(|known| known.eq_ignore_ascii_case(name.as_str()))
+                || self.extra(name.as_str()).is_some()
+        };
+        let gone: Vec<HeaderName> = headers.keys().filter(is_one).cloned().collect();
+        if gone.is_empty() {
+            return Ok(None);
+        }
         let said = self.read(headers);
-        let is_extra = |name: &HeaderName| self.extra(name.as_str()).is_some();
-        let gone: Vec<HeaderName> = headers.keys().filter(|name| is_extra(name)).cloned().collect();
         for header in gone {
             headers.remove(header);
-        }
-        for header in self.user.iter().chain(&self.uid).chain(&self.group) {
-            headers.remove(header.as_str());
         }
         said
     }

@@ -13,10 +13,7 @@ use crate::registry::{SchemaRef, Served};
 
 /// Notes that what differs from before is the writer's.
 pub(super) fn track(call: &Call<'_>, part: Part, old: Option<&Value>, new: &mut Value) {
-    let live = match old {
-        Some(old) => old,
-        None => &empty(&call.served.api_version, &call.served.kind),
-    };
+    let live = old.unwrap_or_else(|| empty_of(&call.served));
     let tracked = |new| as_writer(call, part, live, |writer| managed::update(live, new, &writer));
     if update::is_lossy(&call.served) {
         // The writer manages what it would read back.
@@ -36,7 +33,7 @@ pub(super) fn apply(
     config: &Value,
 ) -> Result<Value, ApiError> {
     let served = &call.served;
-    let empty = &empty(&served.api_version, &served.kind);
+    let empty = empty_of(served);
     let live = old.unwrap_or(empty);
     as_writer(call, part, live, |writer| {
         managed::apply(live, config, call.options.force, &Writer { empty, ..writer })
@@ -49,6 +46,12 @@ pub(super) fn empty(api_version: &str, kind: &str) -> Value {
     let mut empty = json!({"apiVersion": api_version, "kind": kind});
     canonical::restore(&mut empty);
     empty
+}
+
+fn empty_of(served: &Served) -> &Value {
+    served
+        .empty
+        .get_or_init(|| empty(&served.api_version, &served.kind))
 }
 
 /// Fields that a request on a part of an object does not come to manage.

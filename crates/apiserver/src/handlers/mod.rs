@@ -20,6 +20,7 @@ mod update;
 mod watch;
 
 pub(crate) use list::token_is_valid as list_token;
+pub(crate) use machinery::conditions::time as timestamp;
 pub(crate) use scale::{scale_of, set};
 pub(crate) use update::verdict;
 
@@ -245,11 +246,6 @@ fn unknowns(paths: Vec<String>) -> Vec<String> {
         .iter()
         .map(|path| format!("unknown field \"{path}\""))
         .collect()
-}
-
-/// A point in time as objects write it: whole seconds, UTC.
-pub(crate) fn timestamp(time: jiff::Timestamp) -> String {
-    time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 /// So many unknown or repeated fields of one body are named: some clients take no more than 100 headers.

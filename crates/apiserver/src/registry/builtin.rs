@@ -108,6 +108,7 @@ fn served(resource: &'static machinery::builtin::Resource) -> Served {
         strategy: strategy::of(storage_group, plural),
         custom: None,
         stated: OnceLock::new(),
+        empty: OnceLock::new(),
     }
 }
 

@@ -132,6 +132,7 @@ fn of_version(definition: &Value, version: &Value) -> Served {
             view: None,
         }),
         stated: OnceLock::new(),
+        empty: OnceLock::new(),
     }
 }
 

@@ -112,6 +112,8 @@ pub(crate) struct Served {
     pub(crate) custom: Option<Custom>,
     /// Changes with what OpenAPI documents say of it. Made when it is first asked for.
     pub(crate) stated: OnceLock<String>,
+    /// An object in which nothing is set. Made when it is first asked for.
+    pub(crate) empty: OnceLock<Value>,
 }
 
 impl Served {

@@ -62,10 +62,15 @@ impl Normalizer {
         depth: usize,
     ) -> Result<(), Error> {
         let depth = depth.checked_sub(1).ok_or(Error::TooDeep)?;
+        // Most fields are absent, and the lengths of the names that are there show that without a search.
+        let bit = |name: &str| 1_u64 << (name.len() % 64);
+        let lengths = object.keys().fold(0, |lengths, name| lengths | bit(name));
         for field in &self.table.message(place).fields {
             if let (true, Kind::Message(inner)) = (field.is_inline(), field.kind) {
                 self.message(inner, object, depth)?;
-            } else if let Some(value) = object.get_mut(field.json) {
+            } else if lengths & bit(field.json) != 0
+                && let Some(value) = object.get_mut(field.json)
+            {
                 self.field(field, value, depth)
                     .map_err(|error| error.within(field.json))?;
                 if is_left_out(field, value) {

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::set::FieldSet;
 use super::{Writer, walk};
-use crate::{field, meta};
+use crate::{conditions, field, meta};
 
 /// How many managers by update are kept apart; the oldest beyond are put together.
 const MAX_UPDATERS: usize = 10;
@@ -136,7 +136,7 @@ pub(super) fn encode<'a>(object: &mut Value, managers: &'a Managers) {
             entry.insert("operation".to_owned(), json!(operation));
             entry.insert("apiVersion".to_owned(), json!(managed.api_version));
             if let Some(time) = managed.time {
-                entry.insert("time".to_owned(), json!(seconds(time)));
+                entry.insert("time".to_owned(), conditions::time(time).into());
             }
             entry.insert("fieldsType".to_owned(), json!("FieldsV1"));
             entry.insert("fieldsV1".to_owned(), managed.set.to_value());
@@ -151,13 +151,6 @@ pub(super) fn encode<'a>(object: &mut Value, managers: &'a Managers) {
     } else {
         meta::ensure_metadata(object).insert("managedFields".to_owned(), Value::Array(entries));
     }
-}
-
-/// RFC 3339 without fractions.
-fn seconds(time: Timestamp) -> String {
-    Timestamp::from_second(time.as_second())
-        .unwrap_or(time)
-        .to_string()
 }
 
 /// Takes `metadata.managedFields` away.

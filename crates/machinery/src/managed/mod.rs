@@ -298,7 +298,11 @@ fn track(live: &Value, new: &Value, managers: &mut Managers, writer: &Writer<'_>
     managers.insert(
         manager,
         Managed {
-            set: taken.union(&before),
+            set: if before.is_empty() {
+                taken
+            } else {
+                before.union(&taken)
+            },
             api_version: writer.api_version.to_owned(),
             time: Some(writer.now),
         },

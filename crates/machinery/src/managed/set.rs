@@ -66,8 +66,8 @@ impl FieldSet {
         }
         self.members.extend(other.members.iter().cloned());
         for (step, set) in &other.children {
-            let mine = self.children.remove(step).unwrap_or_default();
-            self.children.insert(step.clone(), mine.union(set));
+            let mine = self.children.entry(step.clone()).or_default();
+            *mine = std::mem::take(mine).union(set);
         }
         self
     }

@@ -266,11 +266,13 @@ impl Compare {
             self.leaf(pair);
             return true;
         }
-        let only_left = left.keys().filter(|key| !right.contains_key(*key));
-        for key in only_left.chain(right.keys()) {
+        let gone = left.iter().filter(|(key, _)| !right.contains_key(*key));
+        let gone = gone.map(|(key, before)| (key, Some(before), None));
+        let there = right.iter().map(|(key, now)| (key, left.get(key), Some(now)));
+        // Most of an object is as it was, which is far quicker to see without its type.
+        for (key, before, now) in gone.chain(there).filter(|(_, before, now)| before != now) {
             self.path.push(PathElement::field(key));
-            let of = shape.field(key).unwrap_or(Type::Deduced);
-            self.visit(left.get(key), right.get(key), of);
+            self.visit(before, now, shape.field(key).unwrap_or(Type::Deduced));
             self.path.pop();
         }
         false

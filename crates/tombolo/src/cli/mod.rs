@@ -54,8 +54,7 @@ impl Cli {
         let by_level = match role.and_then(|role: &LogArgs| role.v) {
             None => "warn",
             Some(0..=3) => "info",
-            Some(4..=5) => "debug",
-            Some(6..) => "trace",
+            Some(4..) => "debug",
         };
         let json = self.log_json || role.is_some_and(|role| role.logging_format == LoggingFormat::Json);
         let format = if json { LogFormat::Json } else { LogFormat::Text };

@@ -42,7 +42,7 @@ pub(crate) struct ClusterArgs {
 /// How a role's log is written, in the words of upstream's daemons.
 #[derive(Debug, Args)]
 pub(crate) struct LogArgs {
-    /// How much is logged if --log does not say: info up to 3, debug with 4 and 5, trace from 6 on.
+    /// How much is logged if --log does not say: info up to 3, debug from 4 on.
     #[arg(short, long, value_name = "LEVEL")]
     pub(crate) v: Option<u8>,
     /// `json` is what --log-json is too.
