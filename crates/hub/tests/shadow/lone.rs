@@ -74,6 +74,8 @@ impl Subscriber for Lines {
 #[tokio::test(start_paused = true)]
 async fn d3_a_group_with_only_subresources_does_no_harm() {
     let lines = Lines::default();
+    // While there is only one subscriber, the first thread to reach a log line decides for all whether it is wanted.
+    let _second = tracing::Dispatch::new(Lines::default());
     let _listening = tracing::subscriber::set_default(lines.clone());
     let fixture = Fixture::start_beside(Some(Arc::new(Buttons))).await;
     let mut machines = widget_crd();
