@@ -1,36 +1,17 @@
-# Differences that we want, or where Kubernetes is at fault or random. `signatures` are as a run prints them, with `*`
-# for any text. An entry is narrowed by `kinds`, by `real` and `ours` (the two sides as a run prints them) and by `sent`
-# (a request of the sequence so far, as `show` prints it).
-- signatures: ["cause surplus: FieldValueInvalid patch"]
-  reason: A JSON patch that does not fit is told why; Kubernetes answers the same 422 without a cause.
-- kinds: [validatingadmissionpolicies]
-  signatures: ["code * here 404*"]
-  sent: "Apply */status?*"
-  reason: An apply to the status of a missing policy is 404; Kubernetes creates the policy, spec and all.
+# Differences where Kubernetes panics, is random or racy, loses or corrupts data, or tells apart two values of Go that
+# are stored alike. `signatures` are as a run prints them, with `*` for any text. An entry is narrowed by `kinds`, by `real`
+# and `ours` (the two sides as a run prints them) and by `sent` (a request of the sequence so far, as `show` prints it).
 - kinds: [mutatingwebhookconfigurations, validatingwebhookconfigurations]
   signatures: ["field differs: .metadata.generation", "field differs: .metadata.resourceVersion"]
   sent: '*":[]*'
   reason: An empty list is the same as none; Kubernetes counts a generation each time that one is sent.
-- signatures: ["field lacking: .metadata.selfLink"]
-  reason: A `selfLink` is always dropped; Kubernetes echoes it in the answer to an update that it does not store.
-- kinds: [custom]
-  signatures: ["code 500 here *: failed to convert new object to proper version request to convert*", "code 500 here *: failed to create manager for existing fields*"]
-  reason: Apply to the `scale` of a custom resource works as for built-in kinds; Kubernetes fails to convert the Scale.
 - kinds: [services]
-  signatures: ["code * here 404*"]
-  sent: "*/status?*"
-  reason: A write to the status of a missing Service is 404; Kubernetes creates the Service, without an address.
-- kinds: [services]
-  signatures: ["code 500 here 422: duplicate*", "code 502 here 422*"]
-  reason: An update that repeats a node port or makes a Service headless is refused with 422; Kubernetes fails on some.
+  signatures: ["code 502 here 422*"]
+  reason: An update that makes a Service headless is refused with 422; Kubernetes panics on some and hangs up.
 - kinds: [nodes]
   signatures: ["field differs: .metadata.resourceVersion", "ownership surplus: * .status.allocatable*"]
   sent: '*"allocatable":{}*'
   reason: An empty `allocatable` is the capacity at once; Kubernetes stores it empty and fills it in on each read.
-- kinds: [nodes]
-  signatures: ["field differs: .metadata.resourceVersion", "ownership surplus: * .status.allocatable*"]
-  sent: '*"allocatable":{"cpu":null}*'
-  reason: The same for an `allocatable` that a patch empties.
 - kinds: [limitranges]
   signatures: ["manager *", "field differs: .metadata.resourceVersion"]
   sent: '*"1024Mi"*'
@@ -39,44 +20,13 @@
   signatures: ["field differs: .metadata.name"]
   ours: '"$UID*'
   reason: A LimitRange without a name is named by its UID; Kubernetes draws a second UUID.
-- kinds: [certificatesigningrequests]
-  signatures: ["field differs: .metadata.resourceVersion"]
-  sent: '*certificate"*:""*'
-  reason: An empty certificate is the same as none; Kubernetes writes a revision for it.
-- kinds: [namespaces]
-  signatures: ["field lacking: .metadata.finalizers"]
-  sent: '*"orphanDependents":false*'
-  reason: "`orphanDependents: false` deletes in the background; for namespaces alone Kubernetes takes it for the foreground."
-- kinds: [namespaces]
-  signatures: ["cause lacking: FieldValueInvalid status.Phase"]
-  real: "*metadata.deletionTimestamp*"
-  reason: The phase is held against the stored `deletionTimestamp`; Kubernetes takes the one that it refuses.
 - kinds: [configmaps, secrets]
   signatures: ["cause lacking: FieldValueForbidden *ata", "code 422 here 200: FieldValueForbidden *ata"]
   sent: '*ata":{}*'
   reason: An empty map is the same as none; Kubernetes takes it for a change of an immutable object.
-- signatures: ["code 500 here *: duplicate entries for key*"]
-  reason: An object with a list item twice can be applied to in any version; Kubernetes fails if it has managers of two.
-- kinds: [pods]
-  signatures: ["code 422 here 200: FieldValueInvalid spec.nodeName"]
-  sent: "*/binding*"
-  reason: A spec that an update leaves alone is not checked again; in Kubernetes a pod bound to an invalid name takes no update.
-- kinds: [pods, bindings]
-  signatures: ["code 500 here 422: value", "code 500 here 422: value supported values"]
-  reason: A Binding that names no node is refused with 422; Kubernetes answers 500.
 - kinds: [jobs, cronjobs]
   signatures: ["code 502 here 422*"]
   reason: An indexed Job with a success policy and no `completions` is refused with 422; Kubernetes panics and hangs up.
-- signatures: ["field lacking: .metadata.deletion*"]
-  sent: 'Apply *"deletion*'
-  reason: No new object is being deleted; Kubernetes drops the fields that say so from a create, but not from an apply.
-- signatures: ["code 500 here 400: map *"]
-  real: "*does not contain declared merge key*"
-  reason: A strategic merge patch that lacks a merge key is the client's fault, 400; Kubernetes answers 500.
-- signatures: ["code 500 here 400: list element types are not identical"]
-  reason: So is one that mixes types in a list.
-- signatures: ["code 500 here *: unable to find api field in struct*"]
-  reason: A strategic merge patch merges maps inside embedded JSON; Kubernetes answers 500.
 - kinds: [serviceaccounts, flowcontrol.apiserver.k8s.io, custom]
   signatures: ["field surplus: .metadata.managedFields"]
   reason: Managers outlast a write with a list item without key, or a wrong type in an ignored part; Kubernetes forgets them all.
@@ -91,32 +41,17 @@
   signatures: ["field differs: .metadata.generation", "field differs: .metadata.resourceVersion"]
   sent: '*"matchLabels":{}*'
   reason: An empty map is the same as none; Kubernetes counts a generation for it.
-- kinds: [persistentvolumeclaims]
-  signatures: ["field differs: .metadata.resourceVersion"]
-  ours: '"$REVISION1"'
-  reason: An update that changes nothing writes nothing; Kubernetes stores a new claim's phase only with its first update.
-- kinds: [persistentvolumeclaims]
-  signatures: ["field differs: .metadata.resourceVersion"]
-  sent: "Delete *"
-  reason: The same for a claim that is made a second time.
 - kinds: [storageclasses]
   signatures: ["cause lacking: FieldValueForbidden parameters", "code 422 here 200: FieldValueForbidden parameters"]
   sent: '*"parameters":{}*'
   reason: Empty parameters are the same as none; Kubernetes takes them for a change.
 - kinds: [customresourcedefinitions]
-  signatures: ["code 502 here 422*", "code 500 here 422*"]
+  signatures: ["code 502 here 422*"]
   reason: Selectable fields beside a keyword that is not supported are refused; Kubernetes panics.
-- kinds: [customresourcedefinitions]
-  signatures: ["cause *: FieldValueRequired spec.conversion.webhookClientConfig.service.name*"]
-  reason: A conversion webhook's Service without a name is told so; Kubernetes mixes up `name` and `namespace`.
 - kinds: [customresourcedefinitions]
   signatures: ["ownership *: Update/status .status.conditions[].lastTransitionTime"]
   sent: "Delete *"
   reason: A definition without objects is cleared up within the second of its deletion; Kubernetes may take longer.
-- kinds: [checks]
-  signatures: ["field differs: .metadata.resourceVersion"]
-  sent: 'Apply *"inner":*"finalizers":[]*'
-  reason: Embedded metadata is stored without its empty lists; Kubernetes drops them from an apply only with the next write.
 - kinds: [customresourcedefinitions]
   signatures: ["ownership *: Update/status .status.conditions*", "manager *: Update/status*"]
   sent: "*/status?*conditions*"
@@ -125,18 +60,6 @@
   signatures: ["field *: .status.conditions"]
   sent: '*/eviction*"propagationPolicy":"other"*'
   reason: An eviction with invalid options changes nothing; Kubernetes refuses it too, but has marked the pod as evicted.
-- kinds: [prioritylevelconfigurations]
-  signatures: ["field differs: .metadata.resourceVersion"]
-  sent: '*"conditions":[{*'
-  reason: Where Kubernetes forgets all managers for a condition without a type, that is a new revision.
-- signatures: ["field lacking: .metadata.deletion*", "ownership lacking: Update/ .metadata*"]
-  sent: 'Replace *"deletion*'
-  reason: No new object is being deleted; Kubernetes lets an update that creates say so.
-- kinds: [resourceclaimtemplates]
-  signatures: ["*: FieldValueForbidden spec.metadata.ownerReferences", "*: FieldValueForbidden spec.metadata.managedFields", "*: FieldValueForbidden spec.metadata.finalizers"]
-  real: "*cannot be set*"
-  sent: '*":[]*'
-  reason: An empty list is the same as none; Kubernetes refuses one in the metadata of a template.
 - kinds: [statefulsets]
   signatures: ["cause *: * spec.template.spec.volumes[].name"]
   real: "*spec.template.spec.volumes[*].name*"
@@ -156,9 +79,36 @@
   ours: "null"
   sent: "Delete *"
   reason: An empty list is shown as it would be stored; Kubernetes echoes it to the update that removes the last finalizer.
-- kinds: [services]
-  signatures: ["field differs: .spec.clusterIP*", "field differs: .spec.*odePort"]
-  real: '"$*'
-  ours: '"$*'
-  sent: "Create *dryRun=All*"
-  reason: A dry run shows an address and ports that are free; Kubernetes shows the same placeholders each time.
+- kinds: [namespaces]
+  signatures: ["field differs: .metadata.finalizers[]"]
+  sent: 'Delete *? {"*'
+  reason: A delete that adds a finalizer leaves the others in their order; Kubernetes shuffles those of a namespace.
+- kinds: [custom]
+  signatures: ["field differs: .metadata.resourceVersion"]
+  sent: 'Apply *"metadata":{*s":[]*'
+  reason: An empty list in applied metadata is the same as none; Kubernetes stores it in a new revision, and never shows it.
+- kinds: [checks]
+  signatures: ["field differs: .metadata.resourceVersion"]
+  sent: 'Apply *"inner":*"metadata":{"annotations":{}*'
+  reason: The same for an empty map in embedded metadata, which Kubernetes drops with the next write.
+- kinds: [persistentvolumes]
+  signatures: ["manager lacking: Update/ *", "ownership surplus: * .spec.nodeAffinity*", "field differs: .metadata.resourceVersion"]
+  sent: '*"matchFields":[]*'
+  reason: An empty list within an atomic value is no change; Kubernetes stores the same, but hands the value to its writer.
+- kinds: [networkpolicies]
+  signatures: ["manager surplus: Update/ *", "ownership lacking: Update/ .spec.ingress"]
+  sent: '*"from":[]*'
+  reason: The same within a rule.
+- kinds: [pods]
+  signatures: ["ownership *: * .spec.volumes[]", "ownership *: * .spec.volumes[].downwardAPI"]
+  sent: 'Replace *"resourceFieldRef":{"containerName":"web","resource"*'
+  reason: A `divisor` that is left out is the stored `"0"`; Kubernetes stores the same, but hands the atomic list to its writer.
+- kinds: [prioritylevelconfigurations]
+  signatures: ["field differs: .metadata.resourceVersion"]
+  sent: '*"conditions":[{*'
+  reason: Where Kubernetes forgets all managers for a condition without a type, that is a new revision.
+- kinds: [jobs]
+  signatures: ["field differs: .metadata.resourceVersion"]
+  real: '"$REVISION1"'
+  sent: '*"template":{"metadata":{"labels":{}*'
+  reason: Empty labels of a template are the same as none; in Kubernetes only none make a Job's first update a new revision.

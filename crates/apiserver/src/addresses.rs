@@ -7,14 +7,13 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
-use machinery::ApiError;
+use machinery::{ApiError, Reason};
 use serde_json::Value;
 use source::{Key, ListRequest, Object, ObjectSource, Resource};
 use strategy::service::{Claim, Pool, Refusal, claims};
 use tokio::sync::Mutex;
 
-use crate::registry::Served;
-use crate::server::ApiServer;
+use crate::handlers::Call;
 use crate::{error, handlers};
 
 /// What the default ServiceCIDR and the server's own Service are called.
@@ -49,24 +48,32 @@ struct Ledger {
 /// # Errors
 /// 422 for what it asks for and cannot have, 500 if nothing is left.
 pub(crate) async fn allocate(
-    server: &ApiServer,
-    served: &Served,
+    call: &Call<'_>,
     object: &mut Value,
     old: Option<&Value>,
 ) -> Result<Option<Grant>, ApiError> {
-    if served.storage.as_str() != SERVICES || old.is_some_and(|old| old["spec"] == object["spec"]) {
+    let (served, by_status) = (&call.served, call.info.subresource == "status");
+    let is_complete =
+        |old: &Value| by_status || old["spec"] == object["spec"] && old["spec"]["clusterIP"].is_string();
+    if served.storage.as_str() != SERVICES || old.is_some_and(is_complete) {
         return Ok(None);
     }
     let before = &old.unwrap_or(&Value::Null)["spec"];
-    match Box::pin(assign(server, &object["spec"], before))
+    match Box::pin(assign(call, &object["spec"], before))
         .await
         .map_err(error::of_source)?
     {
+        // What a write to `status` creates is given nothing, unless it names something that no other may have.
+        Ok(_) if by_status && claims(&object["spec"]).next().is_none() => Ok(None),
         Ok((spec, grant)) => {
             strategy::set_field(object, "spec", spec);
             Ok(Some(grant))
         }
         Err(Refusal::Failed(why)) => Err(ApiError::internal(why)),
+        Err(Refusal::Repeated(port)) => Err(ApiError::new(
+            Reason::Unknown,
+            format!("duplicate nodePort: spec.ports has {port} twice for one protocol"),
+        )),
         Err(Refusal::Invalid(causes)) => {
             let mut problems = strategy::Problems::default();
             problems.extend(causes);
@@ -76,10 +83,11 @@ pub(crate) async fn allocate(
 }
 
 async fn assign(
-    server: &ApiServer,
+    call: &Call<'_>,
     spec: &Value,
     before: &Value,
 ) -> Result<Result<(Value, Grant), Refusal>, source::Error> {
+    let (server, dry_run) = (call.server, call.options.dry_run);
     let source = server.source().as_ref();
     let networks = &networks(source).await?;
     let random = u32::try_from(server.env().random_u64() >> 32).unwrap_or_default();
@@ -89,6 +97,7 @@ async fn assign(
             networks,
             taken,
             random,
+            dry_run,
         }
         .assign(&mut spec, before)?;
         Ok((spec, Arc::new(drawn)))
@@ -108,7 +117,7 @@ async fn assign(
         ledger.read(source).await?;
         outcome = attempt(&ledger.taken);
     }
-    if let Ok((_, grant)) = &outcome {
+    if !dry_run && let Ok((_, grant)) = &outcome {
         ledger.note(grant);
     }
     Ok(outcome)

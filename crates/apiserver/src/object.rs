@@ -148,11 +148,26 @@ pub(crate) fn parse(served: &Served, json: &[u8]) -> Result<Value, ApiError> {
     Ok(value)
 }
 
-/// An object's stored bytes in the version that is asked for: the same bytes, where that is the stored one.
+/// The same without what its kind hides.
+pub(crate) fn shown(served: &Served, json: &[u8]) -> Result<Value, ApiError> {
+    let mut value = parse(served, json)?;
+    if let Some(hidden) = served.strategy.hidden {
+        (hidden.hide)(&mut value);
+    }
+    Ok(value)
+}
+
+/// Whether an object may have fields that its kind hides.
+pub(crate) fn may_hide(served: &Served, json: &[u8]) -> bool {
+    let hidden = served.strategy.hidden;
+    hidden.is_some_and(|hidden| memchr::memmem::find(json, hidden.sign.as_bytes()).is_some())
+}
+
+/// An object's stored bytes as the version that is asked for shows them: mostly the same bytes.
 pub(crate) fn in_version<'a>(served: &Served, object: &'a Object) -> Cow<'a, [u8]> {
     const START: &[u8] = b"{\"apiVersion\":\"";
     let json = &object.json;
-    if let Some(rest) = json.strip_prefix(START) {
+    if let Some(rest) = json.strip_prefix(START).filter(|_| !may_hide(served, json)) {
         let wanted = served.api_version.as_bytes();
         if rest.starts_with(wanted) && rest.get(wanted.len()) == Some(&b'"') {
             return Cow::Borrowed(json);
@@ -167,7 +182,7 @@ pub(crate) fn in_version<'a>(served: &Served, object: &'a Object) -> Cow<'a, [u8
             return Cow::Owned(bytes);
         }
     }
-    match parse(served, json) {
+    match shown(served, json) {
         Ok(value) => {
             let Draft { json, splice, .. } =
                 draft_as(&served.api_version, &served.kind, &value, Head::default());

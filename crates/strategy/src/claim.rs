@@ -20,6 +20,7 @@ pub(crate) static PERSISTENT_VOLUME_CLAIM: Strategy = Strategy {
         default_phase(claim);
         edit(claim, "spec", |spec| pair_sources(spec, &Value::Null));
     }),
+    defaults_late: Some(|_| true),
     update: Some(|claim, old| edit(claim, "spec", |spec| pair_sources(spec, &old["spec"]))),
     validate: Some(|claim| validate_spec(claim.at("spec"))),
     validate_update: Some(validate_change),

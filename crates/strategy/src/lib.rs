@@ -102,6 +102,15 @@ impl Kept {
     ]);
 }
 
+/// Fields that are without effect in some objects of a kind: they are kept, but only `status` shows them.
+#[derive(Debug, Clone, Copy)]
+pub struct Hidden {
+    /// A word in the JSON of all such objects: the others need not be parsed.
+    pub sign: &'static str,
+    /// Takes the fields out of such an object, and leaves any other alone.
+    pub hide: fn(&mut Value),
+}
+
 /// The rules of a kind.
 #[derive(Debug)]
 pub struct Strategy {
@@ -114,6 +123,11 @@ pub struct Strategy {
     /// Prepares a new object, which has its name, UID and time of creation: removes what a client may not set, adds
     /// what is decided now.
     pub create: Option<fn(&mut Value)>,
+    /// Whether, given a new object before it is prepared, Kubernetes would store it without a default that it is read
+    /// with: then its first update is a new revision, whatever it changes.
+    pub defaults_late: Option<fn(&Value) -> bool>,
+    /// What is stored and not shown.
+    pub hidden: Option<Hidden>,
     /// Prepares a new version of an object, given the old: takes over what a client may not change.
     pub update: Option<fn(&mut Value, &Value)>,
     /// The same for a write to `status`, given the time as well.
@@ -150,6 +164,8 @@ pub struct Strategy {
     pub unconditional_update: bool,
     /// Whether an update may create.
     pub create_on_update: bool,
+    /// Whether a write to `status` creates where the same write to the object would.
+    pub create_by_status: bool,
     /// Whether a delete answers with the object instead of a status.
     pub returns_deleted: bool,
 }
@@ -161,6 +177,8 @@ impl Strategy {
         default: None,
         empty_lists: &[],
         create: None,
+        defaults_late: None,
+        hidden: None,
         update: None,
         update_status: None,
         validate: None,
@@ -179,6 +197,7 @@ impl Strategy {
         convert: None,
         unconditional_update: true,
         create_on_update: false,
+        create_by_status: false,
         returns_deleted: false,
     };
 }

@@ -247,7 +247,7 @@ fn oddities(kubectl: &Kubectl) {
         &kubectl
             .try_run("-n odd patch deployment web --type=json -p '[{\"op\":\"remove\",\"path\":\"/none\"}]'")
             .expect_err("there is no such field"),
-        &["patch:", "/none"],
+        &["The request is invalid", "/none"],
     );
     let mut watch = kubectl.start("-n odd get deployments -w --no-headers --request-timeout=20s");
     contains(&watch.line(), &["web", "0/2"]);

@@ -62,6 +62,9 @@ pub(crate) async fn check_namespace(
 pub(crate) struct Chain(Option<Arc<Configuration>>);
 
 impl Chain {
+    /// The plugins alone.
+    pub(crate) const PLUGINS: Self = Self(None);
+
     /// `None` for a request that nothing looks at, as most are.
     pub(crate) async fn of(server: &ApiServer, request: &Request<'_>) -> Result<Option<Self>, ApiError> {
         let configuration = server

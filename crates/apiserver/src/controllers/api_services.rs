@@ -16,7 +16,7 @@ use super::local_services::stored;
 use super::work::{Controller, Next};
 use crate::aggregation::{API_SERVICES, Backend, COLLECTION, Registration, local};
 use crate::error;
-use crate::outbound::SERVICE_NAME;
+use crate::outbound::{self, Address, SERVICE_NAME};
 use crate::pki::ServingCertificate;
 use crate::server::ApiServer;
 
@@ -78,7 +78,7 @@ impl ApiServices {
         };
         let mut object = parse(&object);
         let mut registration = self.register(&server, name, &object["spec"]);
-        let (mut found, next) = examine(&mut registration).await;
+        let (mut found, next) = examine(&server, &mut registration).await;
         found["lastTransitionTime"] = conditions::time(server.env().now()).into();
         let before = object["status"]["conditions"]
             .as_array()
@@ -100,14 +100,21 @@ impl ApiServices {
 }
 
 /// Notes what a probe finds; answers with the condition, and when to look again.
-async fn examine(registration: &mut Registration) -> (Value, Next) {
+async fn examine(server: &ApiServer, registration: &mut Registration) -> (Value, Next) {
     let Some(backend) = &mut registration.backend else {
         return (
             condition("True", "Local", "Local APIServices are always available"),
             Next::Done,
         );
     };
-    let found = backend.probe(&registration.group, &registration.version).await;
+    // A missing Service is told before anything else that keeps the backend from being called.
+    let found = if let Address::Service { key, .. } = Address::of_service(&registration.spec["service"])
+        && matches!(server.source().get(&key).await, Ok(None))
+    {
+        Err(outbound::Error::NoService(key).into())
+    } else {
+        backend.probe(&registration.group, &registration.version).await
+    };
     backend.available = found.is_ok();
     match found {
         Ok(offer) => {

@@ -23,7 +23,7 @@ use crate::server::ApiServer;
 use crate::{handlers, object};
 use conversion::Conversion;
 pub(crate) use memo::Memo;
-pub(crate) use view::{View, is_outdated, stamp};
+pub(crate) use view::{View, is_outdated, mark_outdated, stamp};
 
 /// The storage name of definitions.
 pub(crate) const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";

@@ -34,16 +34,23 @@ pub(crate) fn stamp(served: &Served) -> Option<(SmolStr, SmolStr)> {
     Some((STAMP.into(), served.custom.as_ref()?.generation?.to_smolstr()))
 }
 
-/// Whether an object that a view showed is to be stored anew even by an update that changes nothing: that is how objects
+/// Whether an object as it was shown is to be stored anew even by an update that changes nothing: that is how objects
 /// are migrated to another storage version.
 pub(crate) fn is_outdated(shown: &Object) -> bool {
     shown.head.field(STAMP) == Some(OUTDATED)
 }
 
-fn mark_outdated(draft: &mut Draft) {
-    if let Some((_, generation)) = draft.head.fields.first_mut() {
-        *generation = OUTDATED.into();
-    }
+/// Has the next update store an object anew.
+pub(crate) fn mark_outdated(draft: &mut Draft) {
+    let others = draft
+        .head
+        .fields
+        .iter()
+        .filter(|(path, _)| path != STAMP)
+        .cloned();
+    draft.head.fields = std::iter::once((STAMP.into(), OUTDATED.into()))
+        .chain(others)
+        .collect();
 }
 
 /// The end of the time in which one `spec` of a definition holds.

@@ -66,6 +66,23 @@ pub(super) async fn validate(call: &mut Call<'_>, old: Option<&Value>, new: &Val
     .await
 }
 
+/// The refusal of an invalid object, with what plugins say that stand for rules of its kind: those about devices.
+pub(super) async fn in_full(
+    call: &mut Call<'_>,
+    old: Option<&Value>,
+    new: &Value,
+    invalid: ApiError,
+) -> ApiError {
+    let request = write(call, meta::name(new), old);
+    if request.group == "resource.k8s.io"
+        && let Err(more) = Box::pin(Chain::PLUGINS.validate(call, request, write_options, new)).await
+    {
+        let causes = [invalid.causes, more.causes].concat();
+        return ApiError::invalid(&invalid.group, &invalid.kind, &invalid.name, causes);
+    }
+    invalid
+}
+
 /// Both phases for a body that is not stored: a binding, an eviction, a request for a token, a review.
 pub(super) async fn body(call: &mut Call<'_>, body: &mut Value) -> Result<(), ApiError> {
     if call.served.namespaced {
@@ -182,7 +199,12 @@ fn request<'a>(call: &Call<'a>, operation: Operation, name: &'a str, old: &'a Va
 
 fn write<'a>(call: &Call<'a>, name: &'a str, old: Option<&'a Value>) -> Request<'a> {
     let operation = old.map_or(Operation::Create, |_| Operation::Update);
-    request(call, operation, name, old.unwrap_or(&Value::Null))
+    let mut request = request(call, operation, name, old.unwrap_or(&Value::Null));
+    // What is created through `status` passes all that looks at new objects.
+    if old.is_none() && request.subresource == "status" {
+        request.subresource = "";
+    }
+    request
 }
 
 /// The options of a write. Those of a patch are shown as those of what it comes to.

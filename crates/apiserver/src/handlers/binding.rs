@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use machinery::{ApiError, meta};
+use machinery::{ApiError, Gvk, Reason, builtin, meta};
 use serde_json::{Value, json};
 use source::{Change, Error, Expect, Key, Object, Write};
 use strategy::{Problems, pod_parts};
 
-use super::{Call, admit, metadata};
+use super::{Call, admit, metadata, unknowns};
 use crate::body::Body;
 use crate::{canonical, error, object, respond};
 
@@ -17,6 +17,12 @@ const ATTEMPTS: u32 = 16;
 pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let mut binding = call.decode(&body)?;
     metadata::admit_other(call, &mut binding, "v1", "Binding")?;
+    let schema = builtin::schema(&Gvk::new("v1", "Binding"));
+    call.report_fields(unknowns(
+        schema
+            .map(|schema| schema.prune(&mut binding))
+            .unwrap_or_default(),
+    ))?;
     canonical::settle(&mut binding)
         .map_err(|error| ApiError::bad_request(format!("the body is no Binding: {error}")))?;
     admit::body(call, &mut binding).await?;
@@ -30,7 +36,9 @@ pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Bo
     problems.check(&binding, None, pod_parts::validate_binding);
     let causes = problems.into_causes();
     if !causes.is_empty() {
-        return Err(ApiError::invalid("", "Binding", name, causes));
+        // Kubernetes gives this refusal neither a reason nor causes.
+        let invalid = ApiError::invalid("", "Binding", name, causes);
+        return Err(ApiError::new(Reason::Unknown, invalid.message));
     }
     change_pod(call, name, |pod, _| pod_parts::bind(pod, &binding, &call.now())).await?;
     Ok(respond::json(

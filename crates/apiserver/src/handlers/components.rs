@@ -35,7 +35,7 @@ pub(super) async fn answer(call: &Call<'_>) -> Result<Response<Body>, ApiError> 
     if call.info.verb == "list" {
         let selection = Selection::new(&call.served, &ListOptions::of_query(false, call.query)?)?;
         let meta = ListMeta {
-            revision: component.revision.to_string(),
+            revision: String::new(),
             token: None,
             remaining: None,
         };

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use machinery::{ApiError, Reason};
 use serde_json::{Value, json};
-use smol_str::SmolStr;
 use source::{Change, Error, Expect, Key, Object, Write};
 
 use super::update::Tracked;
@@ -28,7 +27,8 @@ pub(super) async fn create(call: &mut Call<'_>, body: Bytes) -> Result<Response<
     drop(body);
     metadata::admit(&call.served, call.namespace(), &mut object, None)?;
     update::check_whole(call, &mut object)?;
-    let outcome = create_object(call, object, Tracked::ByDifference).await?;
+    metadata::wipe_system_fields(&mut object);
+    let outcome = create_object(call, Part::Main, object, Tracked::ByDifference).await?;
     outcome.respond(call, StatusCode::CREATED)
 }
 
@@ -53,6 +53,7 @@ impl Outcome {
 /// Creates an object that is admitted and has its defaults.
 pub(super) async fn create_object(
     call: &mut Call<'_>,
+    part: Part,
     mut object: Value,
     tracked: Tracked,
 ) -> Result<Outcome, ApiError> {
@@ -71,10 +72,11 @@ pub(super) async fn create_object(
 
     // What admission and the server itself decide is nobody's.
     if tracked == Tracked::ByDifference {
-        metadata::wipe_system_fields(&mut object);
-        managers::track(call, Part::Main, None, &mut object);
+        managers::track(call, part, None, &mut object);
     }
     admit::mutate(call, None, &mut object).await?;
+    metadata::drop_self_link(call, &mut object);
+    let defaults_late = served.strategy.defaults_late.is_some_and(|late| late(&object));
     let prefix = text(&object, "generateName");
     let generated = text(&object, "name").is_empty() && !prefix.is_empty();
     // What a name is generated for is made anew for each name: rules may look at it.
@@ -90,8 +92,10 @@ pub(super) async fn create_object(
             }
         }
         prepare(&served, call.now(), call.server.env().uuid(), &mut object);
-        let grant = addresses::allocate(call.server, &served, &mut object, None).await?;
-        validate(&served, &object)?;
+        let grant = addresses::allocate(call, &mut object, None).await?;
+        if let Err(invalid) = validate(&served, &object) {
+            return Err(admit::in_full(call, None, &object, invalid).await);
+        }
         update::warn(call, Part::Main, &object, None);
         call.server.settle(&served, call.user, None, &mut object).await?;
         admit::validate(call, None, &object).await?;
@@ -106,10 +110,14 @@ pub(super) async fn create_object(
                 "resourceVersion should not be set on objects to be created",
             ));
         }
+        let mut draft = object::draft(&served, &update::to_storage(&served, &object));
+        if defaults_late {
+            crate::definitions::mark_outdated(&mut draft);
+        }
         let write = Write {
             key,
             expect: Expect::Absent,
-            change: Change::Put(object::draft(&served, &update::to_storage(&served, &object))),
+            change: Change::Put(draft),
         };
         let error = match call.write_granted(write, grant).await {
             Ok(stored) => return Ok(Outcome::Stored(stored)),
@@ -131,13 +139,39 @@ pub(super) async fn create_object(
     Err(ApiError::internal("no name could be made"))
 }
 
+/// Whether a write to a part of an object that is not there can create it.
+pub(super) fn is_possible_by(served: &Served, part: Part) -> bool {
+    part == Part::Main || part == Part::Status && served.strategy.create_by_status
+}
+
+/// 409 for an update or an apply that names the UID of an object that is not there.
+pub(super) fn check_no_uid(call: &Call<'_>, object: &Value) -> Result<(), ApiError> {
+    let Some(uid) = object["metadata"]["uid"].as_str() else {
+        return Ok(());
+    };
+    let why =
+        format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
+    Err(ApiError::conflict(
+        &call.served.group,
+        &call.served.plural,
+        &call.info.name,
+        &why,
+    ))
+}
+
 /// An update or an apply of what is not there needs the right to create it, besides that to its own verb.
 async fn may_create(call: &Call<'_>) -> Result<(), ApiError> {
     if call.info.verb == "create" {
         return Ok(());
     }
-    let mut wanted = Attributes::of_request(call.info);
-    wanted.verb = SmolStr::new_static("create");
+    let (served, info) = (&call.served, call.info);
+    let wanted = Attributes::resource(
+        "create",
+        &served.group,
+        &served.plural,
+        &info.namespace,
+        &info.name,
+    );
     require(call.server.gate.authorizer(), call.user, &wanted).await
 }
 
@@ -164,7 +198,6 @@ pub(super) fn prepare(served: &Served, now: String, uid: String, object: &mut Va
     {
         map.remove("status");
     }
-    metadata::wipe_system_fields(object);
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.insert("uid".to_owned(), Value::from(uid));
         metadata.insert("creationTimestamp".to_owned(), Value::from(now));

@@ -119,7 +119,9 @@ pub(super) async fn remove(
             let held = mark(call, &object, options, deadline);
             holds = terminates || deadline.seconds > 0 || metadata::is_held(served, &held);
             // Watchers of pods see each one terminating before it is gone.
-            let is_shown = is_graceful && object["metadata"]["deletionGracePeriodSeconds"] != 0;
+            let is_shown = is_graceful
+                && (!stored.head.deleting
+                    || object["metadata"]["deletionGracePeriodSeconds"].as_i64() > Some(0));
             marked = Some(held).filter(|held| (holds || is_shown) && *held != object);
         }
         if let Some(marked) = marked.take_if(|_| options.dry_run) {
@@ -234,6 +236,14 @@ fn mark(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadline: Dead
         .collect();
     let propagation = match call.served.strategy.dependents {
         Dependents::None => Some(Propagation::Background),
+        // The older option means the background for everything but the first delete of a namespace.
+        Dependents::Deleted
+            if options.orphan_dependents == Some(false)
+                && call.served.storage.as_str() == "namespaces"
+                && object["metadata"]["deletionTimestamp"].is_null() =>
+        {
+            Some(Propagation::Foreground)
+        }
         Dependents::Orphaned if !finalizers.iter().any(|name| name == FOREGROUND || name == ORPHAN) => {
             options.propagation.or(Some(Propagation::Orphan))
         }

@@ -48,6 +48,8 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
             "name in URL does not match name in Eviction object",
         ));
     }
+    // Only the delete itself takes an empty UID for a precondition.
+    let empty_uid = options.uid.take_if(|uid| uid.is_empty());
     let stored = call.existing().await?;
     check_preconditions(call, &name, &stored, &options)?;
     let pod = object::parse(&call.served, &stored.json)?;
@@ -65,6 +67,7 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
         .await?;
         options.revision = None;
     }
+    options.uid = empty_uid.or(options.uid);
     remove(call, &name, &options).await?;
     Ok(respond::json(
         StatusCode::CREATED,

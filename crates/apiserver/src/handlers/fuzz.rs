@@ -94,6 +94,7 @@ fn created(served: &Served, mut object: Value) -> Result<Value, ApiError> {
     admit(served, &mut object, None)?;
     update::fill(served, &mut object)?;
     let now = "2026-01-01T00:00:00Z".to_owned();
+    metadata::wipe_system_fields(&mut object);
     create::prepare(served, now, "0-1-2-3".to_owned(), &mut object);
     create::validate(served, &object)?;
     Ok(read_back(served, &object))

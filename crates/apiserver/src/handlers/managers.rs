@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use machinery::managed::{self, FieldSet, Version, Writer};
+use machinery::managed::{self, ApplyError, FieldSet, Version, Writer};
 use machinery::{ApiError, Gvk};
 use serde_json::{Value, json};
 
@@ -39,7 +39,15 @@ pub(super) fn apply(
     let empty = &empty(&served.api_version, &served.kind);
     let live = old.unwrap_or(empty);
     as_writer(call, part, live, |writer| {
-        managed::apply(live, config, call.options.force, &Writer { empty, ..writer })
+        let applied = managed::apply(live, config, call.options.force, &Writer { empty, ..writer });
+        // Conflicts with the managers of another version are found only in what can be converted to it.
+        if matches!(applied, Err(ApplyError::Conflict(_)))
+            && served.custom.is_none()
+            && !writer.others.is_empty()
+        {
+            canonical::settle(&mut config.clone()).map_err(|error| ApplyError::Typed(error.to_string()))?;
+        }
+        applied
     })
     .map_err(|error| ApiError::from(error).about(&served.group, &served.plural, &call.info.name))
 }
@@ -122,17 +130,20 @@ fn entries(object: &Value) -> &[Value] {
         .map_or(&[], Vec::as_slice)
 }
 
+/// Whose an entry is.
+fn identity(entry: &Value) -> [Option<&str>; 4] {
+    ["manager", "operation", "subresource", "apiVersion"].map(|field| entry[field].as_str())
+}
+
 /// Whether two versions differ in nothing but when their managers wrote.
-pub(super) fn same_but_for_times(new: &Value, old: &Value) -> bool {
+fn same_but_for_times(new: &Value, old: &Value) -> bool {
     fn same_but(one: &Value, other: &Value, left_out: &str) -> bool {
         let rest = |object| update::fields(object).filter(|(field, _)| *field != left_out);
         rest(one).eq(rest(other))
     }
     fn by_manager(object: &Value) -> Vec<&Value> {
         let mut sorted: Vec<&Value> = entries(object).iter().collect();
-        sorted.sort_by_key(|&entry| {
-            ["manager", "operation", "subresource", "apiVersion"].map(|field| entry[field].as_str())
-        });
+        sorted.sort_by_key(|&entry| identity(entry));
         sorted
     }
     same_but(new, old, "metadata")
@@ -144,7 +155,8 @@ pub(super) fn same_but_for_times(new: &Value, old: &Value) -> bool {
             .all(|(now, before)| same_but(now, before, "time"))
 }
 
-/// Whether a new version is not worth storing: what was sent has been undone, and no manager has got its first time.
+/// Whether a new version is not worth storing: what was sent has been undone, and no manager has changed places
+/// by getting or losing its time.
 pub(super) fn is_unchanged(new: &Value, old: &Value) -> bool {
     let timed = |object| {
         entries(object)
@@ -152,5 +164,6 @@ pub(super) fn is_unchanged(new: &Value, old: &Value) -> bool {
             .filter(|entry| entry["time"].is_string())
             .count()
     };
-    same_but_for_times(new, old) && timed(new) == timed(old)
+    let order = |object| entries(object).iter().map(identity);
+    same_but_for_times(new, old) && (timed(new) == timed(old) || order(new).eq(order(old)))
 }

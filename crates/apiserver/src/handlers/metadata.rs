@@ -54,7 +54,6 @@ pub(super) fn admit(
     let Some(metadata) = metadata.as_object_mut() else {
         return Err(ApiError::bad_request("metadata must be an object"));
     };
-    metadata.remove("selfLink");
     // Both ask to forget all managers, but an empty list does not outlast the normal form.
     if let Some(managers) = metadata
         .get_mut("managedFields")
@@ -305,27 +304,23 @@ pub(super) fn wipe_system_fields(object: &mut Value) {
             "creationTimestamp",
             "deletionTimestamp",
             "deletionGracePeriodSeconds",
+            "selfLink",
         ] {
             metadata.remove(field);
         }
     }
 }
 
-/// Refuses another identity and another end of life; leaving them out is fine.
-pub(super) fn no_change_of_life(new: &Value, old: &Value, problems: &mut Problems) {
-    let (new, old) = (&new["metadata"], &old["metadata"]);
-    for field in ["uid", "deletionTimestamp", "deletionGracePeriodSeconds"] {
-        let (wanted, found) = (&new[field], &old[field]);
-        // Once it is deleted, the time of that is the server's own.
-        let is_kept = field == "deletionTimestamp" && !found.is_null();
-        if !(wanted.is_null() || wanted == "" || wanted == found || is_kept) {
-            problems.invalid(format!("metadata.{field}"), wanted, "field is immutable");
-        }
+/// A `selfLink` is never stored, but a dry run shows it.
+pub(super) fn drop_self_link(call: &Call<'_>, object: &mut Value) {
+    if !call.options.dry_run {
+        strategy::set_field(&mut object["metadata"], "selfLink", Value::Null);
     }
 }
 
-/// Takes over from the old version what no client may change.
-pub(super) fn keep_system_fields(new: &mut Value, old: &Value) {
+/// Takes over from the old version what no client may change. Another identity or end of life is refused instead, and
+/// stays for the kind's rules to see.
+pub(super) fn keep_system_fields(new: &mut Value, old: &Value, problems: &mut Problems) {
     let Some(metadata) = new["metadata"].as_object_mut() else {
         return;
     };
@@ -337,13 +332,19 @@ pub(super) fn keep_system_fields(new: &mut Value, old: &Value) {
         "generation",
         "resourceVersion",
     ] {
-        match old["metadata"].get(field) {
-            None => {
-                metadata.remove(field);
-            }
-            Some(value) => {
-                metadata.insert(field.to_owned(), value.clone());
-            }
+        let (wanted, found) = (
+            metadata.get(field).unwrap_or(&Value::Null),
+            &old["metadata"][field],
+        );
+        // Once it is deleted, the time of that is the server's own.
+        let is_checked = matches!(field, "uid" | "deletionGracePeriodSeconds")
+            || field == "deletionTimestamp" && found.is_null();
+        if is_checked && !(wanted.is_null() || wanted == "" || wanted == found) {
+            problems.invalid(format!("metadata.{field}"), wanted, "field is immutable");
+        } else if found.is_null() {
+            metadata.remove(field);
+        } else {
+            metadata.insert(field.to_owned(), found.clone());
         }
     }
 }

@@ -67,8 +67,7 @@ pub(super) async fn patch(call: &mut Call<'_>, part: Part, body: Bytes) -> Resul
     let outcome = update::change(call, part, !named, Tracked::ByDifference, |call, old| {
         let served = &call.served;
         let schema = served.schema.as_ref().map(SchemaRef::get);
-        let about = (&*served.group, &*served.kind, &*call.info.name);
-        let mut new = patched(kind, schema, about, old, &patch)?;
+        let mut new = patched(kind, schema, old, &patch)?;
         finish(call, kind, &mut new)?;
         Ok(new)
     })
@@ -98,20 +97,21 @@ pub(super) fn check(kind: Kind, patch: &Value) -> Result<(), ApiError> {
     }
 }
 
-/// The patched object, before defaults. What it is about, as answers name it: group, kind and name.
+/// The patched object, before defaults.
 pub(super) fn patched(
     kind: Kind,
     schema: Option<&Schema>,
-    (group, of_kind, name): (&str, &str, &str),
     old: &Value,
     patch: &Value,
 ) -> Result<Value, ApiError> {
     match kind {
-        Kind::Json => json_patch(old, patch).map_err(|error| unfit(group, of_kind, name, &error)),
+        // An operation that makes no sense is refused like one that does not fit.
+        Kind::Json => {
+            json_patch(old, patch).map_err(|error| ApiError::new(Reason::Invalid, error.to_string()))
+        }
         Kind::Strategic => match schema {
             Some(schema) => {
-                let mut new = strategic_merge(old, patch, schema)
-                    .map_err(|error| ApiError::bad_request(error.to_string()))?;
+                let mut new = strategic_merge(old, patch, schema)?;
                 // It is applied to a value of the kind, which has no such fields.
                 for field in ["apiVersion", "kind"] {
                     new[field] = old[field].clone();
@@ -124,14 +124,14 @@ pub(super) fn patched(
     }
 }
 
-/// Says why a patch does not fit its object. kubectl prints nothing but the causes of such an answer.
-fn unfit(group: &str, kind: &str, name: &str, why: &dyn std::fmt::Display) -> ApiError {
+/// Says why what a patch makes is no object of its kind. kubectl prints nothing but the causes of such an answer.
+fn unfit(kind: &str, name: &str, why: &dyn std::fmt::Display) -> ApiError {
     let cause = machinery::Cause {
         reason: "FieldValueInvalid".to_owned(),
         message: why.to_string(),
         field: "patch".to_owned(),
     };
-    ApiError::invalid(group, kind, name, vec![cause])
+    ApiError::invalid("", kind, name, vec![cause])
 }
 
 fn merged(old: &Value, patch: &Value) -> Value {
@@ -167,7 +167,7 @@ fn finish(call: &mut Call<'_>, kind: Kind, new: &mut Value) -> Result<(), ApiErr
     if let Err(error) = metadata::admit(&call.served, call.namespace(), new, Some(&name)) {
         // A value of the wrong type is told before another name or namespace.
         if !meta::name(new).is_empty() && kind != Kind::Apply {
-            canonical::settle(new).map_err(|why| unfit("", &call.served.kind, &name, &why))?;
+            canonical::settle(new).map_err(|why| unfit(&call.served.kind, &name, &why))?;
         }
         return Err(error);
     }
@@ -192,7 +192,7 @@ fn finish(call: &mut Call<'_>, kind: Kind, new: &mut Value) -> Result<(), ApiErr
 pub(super) fn unreadable(kind: Kind, of_kind: &str, name: &str, error: &ApiError) -> ApiError {
     match kind {
         Kind::Apply => ApiError::new(Reason::Unknown, &error.message),
-        Kind::Json | Kind::Merge | Kind::Strategic => unfit("", of_kind, name, &error.message),
+        Kind::Json | Kind::Merge | Kind::Strategic => unfit(of_kind, name, &error.message),
     }
 }
 
@@ -219,8 +219,8 @@ async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response
         .get(&call.key())
         .await
         .map_err(error::of_source)?;
-    if found.is_none() && part == Part::Main && call.info.subresource.is_empty() {
-        return create_applied(call, &config).await;
+    if found.is_none() && create::is_possible_by(&call.served, part) {
+        return create_applied(call, part, &config).await;
     }
     let outcome = update::change(call, part, true, Tracked::Already, |call, old| {
         let mut new = managers::apply(call, part, Some(old), &config)?;
@@ -232,22 +232,11 @@ async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response
 }
 
 /// Creates the object that is applied and not there.
-async fn create_applied(call: &mut Call<'_>, config: &Value) -> Result<Response<Body>, ApiError> {
-    let name = call.info.name.clone();
-    let mut object = managers::apply(call, Part::Main, None, config)?;
+async fn create_applied(call: &mut Call<'_>, part: Part, config: &Value) -> Result<Response<Body>, ApiError> {
+    let mut object = managers::apply(call, part, None, config)?;
     finish(call, Kind::Apply, &mut object)?;
-    if let Some(uid) = object["metadata"]["uid"].as_str() {
-        return Err(ApiError::conflict(
-            &call.served.group,
-            &call.served.plural,
-            &name,
-            &format!(
-                "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
-            ),
-        ));
-    }
-
+    create::check_no_uid(call, &object)?;
     call.warnings.extend(metadata::drop_repeated_owners(&mut object));
-    let outcome = create::create_object(call, object, Tracked::Already).await?;
+    let outcome = create::create_object(call, part, object, Tracked::Already).await?;
     outcome.respond(call, StatusCode::CREATED)
 }

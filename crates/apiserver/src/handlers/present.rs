@@ -33,7 +33,9 @@ pub(super) fn stored(
 ) -> Result<Response<Body>, ApiError> {
     let served = &call.served;
     let body = match (call.accepted.form, call.accepted.encoding) {
-        _ if call.accepted.beta => return tree(call, status, object::parse(served, &object.json)?),
+        _ if call.accepted.beta || object::may_hide(served, &object.json) => {
+            return tree(call, status, object::parse(served, &object.json)?);
+        }
         (Form::Object, Encoding::Json) => json_of(served, object),
         (Form::Object, Encoding::Protobuf) => protobuf(served, object)?,
         (Form::Metadata, Encoding::Json) => metadata(object),
@@ -47,7 +49,18 @@ pub(super) fn stored(
 }
 
 /// An object that is not stored as it is answered.
-pub(super) fn tree(call: &Call<'_>, status: StatusCode, value: Value) -> Result<Response<Body>, ApiError> {
+pub(super) fn tree(
+    call: &Call<'_>,
+    status: StatusCode,
+    mut value: Value,
+) -> Result<Response<Body>, ApiError> {
+    // A delete that only marks an object answers it as it is stored, too.
+    if let Some(hidden) = call.served.strategy.hidden
+        && call.info.subresource.is_empty()
+        && !(call.info.verb == "delete" && machinery::meta::is_deleting(&value))
+    {
+        (hidden.hide)(&mut value);
+    }
     let value = in_form(call, value)?;
     let body = respond::encode(call.accepted.encoding, &call.accepted.in_version(&value))?;
     Ok(respond::bytes(
@@ -77,6 +90,7 @@ fn in_form(call: &Call<'_>, value: Value) -> Result<Value, ApiError> {
 
 /// Which page a list is.
 pub(super) struct ListMeta {
+    /// Empty for what is not stored.
     pub(super) revision: String,
     pub(super) token: Option<String>,
     pub(super) remaining: Option<usize>,
@@ -84,7 +98,10 @@ pub(super) struct ListMeta {
 
 impl ListMeta {
     fn to_value(&self) -> Value {
-        let mut meta = json!({"resourceVersion": self.revision});
+        let mut meta = json!({});
+        if !self.revision.is_empty() {
+            meta["resourceVersion"] = json!(self.revision);
+        }
         if let Some(token) = &self.token {
             meta["continue"] = json!(token);
         }
@@ -141,7 +158,7 @@ pub(super) async fn list(
 
 fn list_tree(call: &Call<'_>, objects: &[Arc<Object>], meta: &ListMeta) -> Result<Value, ApiError> {
     let served = &call.served;
-    let items = objects.iter().map(|object| object::parse(served, &object.json));
+    let items = objects.iter().map(|object| object::shown(served, &object.json));
     let (api_version, kind, items): (&str, &str, Result<Value, ApiError>) = match call.accepted.form {
         Form::Table => {
             let (items, include) = (
@@ -211,7 +228,7 @@ fn json_of(served: &Served, object: &Object) -> Bytes {
 
 /// A stored object in protobuf, made once for its stored version.
 pub(super) fn protobuf(served: &Served, object: &Object) -> Result<Bytes, ApiError> {
-    let encode = || respond::encode(Encoding::Protobuf, &object::parse(served, &object.json)?);
+    let encode = || respond::encode(Encoding::Protobuf, &object::shown(served, &object.json)?);
     if !object::is_native(served, object) {
         return encode();
     }

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use machinery::managed::{self, FieldSet, Writer};
+use machinery::patch::equal_except;
 use machinery::selector::LabelSelector;
-use machinery::{ApiError, Gvk, builtin, meta};
+use machinery::{ApiError, Gvk, Reason, builtin, meta};
 use serde_json::{Map, Value, json};
 
 use super::create::Outcome;
@@ -83,8 +84,8 @@ fn wanted(
     };
     let mut scale = match kind {
         None => body.clone(),
-        Some(patch::Kind::Apply) => managed::apply(live, body, call.options.force, &writer)?,
-        Some(kind) => patch::patched(kind, schema, ("autoscaling", KIND, name), live, body)?,
+        Some(patch::Kind::Apply) => applied(call, live, body, &writer)?,
+        Some(kind) => patch::patched(kind, schema, live, body)?,
     };
     if kind.is_some() && meta::api_version(&scale).is_empty() {
         return Err(identity::undeterminable(name));
@@ -104,6 +105,21 @@ fn wanted(
     } else {
         managed::update(live, scale, &writer)
     })
+}
+
+/// A scale with a configuration applied. Of a custom resource's, Kubernetes 1.34 can only share replicas that somebody
+/// manages already.
+fn applied(call: &Call<'_>, live: &Value, config: &Value, writer: &Writer<'_>) -> Result<Value, ApiError> {
+    const MANAGERS: &str = "/metadata/managedFields";
+    let applied = managed::apply(live, config, call.options.force, writer);
+    let changes = applied
+        .as_ref()
+        .is_ok_and(|scale| !equal_except(live, scale, &[MANAGERS]));
+    if call.served.custom.is_some() && (changes || live.pointer(MANAGERS).is_none()) {
+        let why = "the scale of a custom resource cannot be set by server-side apply: use a merge patch";
+        return Err(ApiError::new(Reason::Unknown, why));
+    }
+    Ok(applied?)
 }
 
 async fn write(

@@ -21,6 +21,7 @@ const KIND: &str = "TokenRequest";
 pub(super) async fn review(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let mut review = call.decode(&body)?;
     metadata::admit(&call.served, call.namespace(), &mut review, None)?;
+    metadata::wipe_system_fields(&mut review);
     update::check_whole(call, &mut review)?;
     if let Some(metadata) = review["metadata"].as_object_mut() {
         for decided in [

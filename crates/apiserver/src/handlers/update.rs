@@ -32,7 +32,7 @@ pub(super) async fn replace(
     let name = call.info.name.clone();
     metadata::admit(&call.served, call.namespace(), &mut wanted, Some(&name))?;
     check_whole(call, &mut wanted)?;
-    if part == Part::Main && call.served.strategy.create_on_update {
+    if call.served.strategy.create_on_update && create::is_possible_by(&call.served, part) {
         let found = call
             .server
             .config
@@ -41,7 +41,8 @@ pub(super) async fn replace(
             .await
             .map_err(error::of_source)?;
         if found.is_none() {
-            let outcome = create::create_object(call, wanted, Tracked::ByDifference).await?;
+            create::check_no_uid(call, &wanted)?;
+            let outcome = create::create_object(call, part, wanted, Tracked::ByDifference).await?;
             return outcome.respond(call, StatusCode::CREATED);
         }
     }
@@ -87,20 +88,31 @@ pub(super) async fn change(
             }
         };
         check_preconditions(call, &new, &old)?;
-        if managers::same_but_for_times(&new, &old) {
+        let is_idle = managers::is_unchanged(&new, &old);
+        if is_idle {
             copy(&mut new["metadata"], &old["metadata"], "managedFields");
         }
         admit::mutate(call, Some(&old), &mut new).await?;
+        metadata::drop_self_link(call, &mut new);
         call.warnings.extend(metadata::drop_repeated_owners(&mut new));
         let problems = prepare(&served, part, &mut new, &old, call.server.env().now());
-        let grant = addresses::allocate(call.server, &served, &mut new, Some(&old)).await?;
-        let kept = if part == Part::Status { "spec" } else { "status" };
-        let whole = completed(&served, &new, &stored, &[kept]);
+        let grant = addresses::allocate(call, &mut new, Some(&old)).await?;
+        // An apply that changes nothing does not take the object through its version.
+        let kept: &[&str] = if is_idle && tracked == Tracked::Already && managers::is_unchanged(&new, &old) {
+            &["spec", "status"]
+        } else if part == Part::Status {
+            &["spec"]
+        } else {
+            &["status"]
+        };
+        let whole = completed(&served, &new, &stored, kept);
         if let Some(whole) = &whole {
             new = from_storage(&served, whole.clone());
         }
-        call.warnings
-            .extend(validate(&served, part, &new, &old, problems)?);
+        match validate(&served, part, &new, &old, problems) {
+            Ok(warnings) => call.warnings.extend(warnings),
+            Err(invalid) => return Err(admit::in_full(call, Some(&old), &new, invalid).await),
+        }
         warn(call, part, &new, Some(&old));
         admit::validate(call, Some(&old), &new).await?;
         if managers::is_unchanged(&new, &old)
@@ -310,7 +322,10 @@ pub(super) fn prepare(
             let metadata = take_metadata(new, old, served.strategy.status_keeps);
             *new = fields_but(old, &["status", "metadata"]);
             set_or_remove(new, "metadata", Some(metadata));
-            set_or_remove(new, "status", status);
+            // The null that an apply leaves of it is for the schema to judge.
+            if let Some(status) = status {
+                new["status"] = status;
+            }
         }
         Part::Finalize => {
             let finalizers = new["spec"].get("finalizers").cloned();
@@ -332,8 +347,7 @@ pub(super) fn prepare(
         }
     }
     let mut problems = Problems::default();
-    metadata::no_change_of_life(new, old, &mut problems);
-    metadata::keep_system_fields(new, old);
+    metadata::keep_system_fields(new, old, &mut problems);
     if part == Part::Main
         && let Some(update) = served.strategy.update
     {

@@ -334,7 +334,7 @@ impl Framer {
 
     /// A frame about an object's JSON.
     fn bytes(&self, word: &str, json: &[u8]) -> Bytes {
-        match object::parse(&self.served, json) {
+        match object::shown(&self.served, json) {
             Ok(value) => self.tree(word, value),
             Err(error) => self.failure(&error),
         }

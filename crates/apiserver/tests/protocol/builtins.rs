@@ -450,12 +450,13 @@ async fn kubectl_finds_what_it_prints() {
         .expect(200);
     assert!(bare["metadata"].get("labels").is_none(), "{bare}");
 
-    // Of an invalid patch kubectl prints only the causes.
+    // Of an invalid patch kubectl prints the message only if there are no details.
     let failed = it
         .patch(&uri, "json", json!([{"op": "remove", "path": "/none"}]))
         .await
         .expect(422);
-    assert_eq!(failed["details"]["causes"][0]["field"], "patch", "{failed}");
+    assert!(failed["details"].is_null(), "{failed}");
+    assert!(failed["message"].as_str().unwrap().contains("/none"), "{failed}");
 
     let tables = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
     let table = it.get_as(&format!("{uri}/scale"), tables).await.expect(200);

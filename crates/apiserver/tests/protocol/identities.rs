@@ -188,7 +188,7 @@ async fn a_body_that_lost_its_identity_is_not_written() {
         (DEPLOYMENT.to_owned(), "/scale", patches),
         (format!("{WIDGETS}/x"), "", patches),
         (format!("{WIDGETS}/x"), "/status", patches),
-        (format!("{WIDGETS}/x"), "/scale", patches),
+        (format!("{WIDGETS}/x"), "/scale", &["put", "json", "merge"]),
     ] {
         let uri = format!("{object}{subresource}");
         let is_custom = object.starts_with(WIDGETS);

@@ -79,3 +79,15 @@ async fn an_ip_address_of_anothers_reserves_its_address() {
     it.delete(&format!("{ADDRESSES}/10.96.0.10")).await.expect(200);
     it.post(SERVICES, service("a", "10.96.0.10")).await.expect(201);
 }
+
+#[tokio::test]
+async fn what_a_write_to_status_creates_is_admitted_and_holds_its_address() {
+    let it = Harness::new().await;
+    let nowhere = "/api/v1/namespaces/none/services/a/status";
+    it.put(nowhere, service("a", "")).await.expect(404);
+    for (name, code) in [("a", 201), ("b", 422)] {
+        it.put(&format!("{SERVICES}/{name}/status"), service(name, "10.96.0.10"))
+            .await
+            .expect(code);
+    }
+}

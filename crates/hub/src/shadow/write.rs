@@ -5,7 +5,7 @@ use apiserver::{Body, identity};
 use http::header::WARNING;
 use http::{Response, StatusCode};
 use machinery::managed::{self, FieldSet, Writer};
-use machinery::patch::{self, PatchError};
+use machinery::patch;
 use machinery::schema::Schema;
 use machinery::{ApiError, ApiResource, Cause, Reason, builtin, meta};
 use serde_json::{Value, json};
@@ -438,26 +438,17 @@ fn patched(resource: &ApiResource, patch: &Patch, object: &Value) -> Result<Valu
         );
         return Err(ApiError::new(Reason::UnsupportedMediaType, text));
     };
-    patch::strategic_merge(object, patch, schema).map_err(patch_error)
+    patch::strategic_merge(object, patch, schema).map_err(ApiError::from)
 }
 
 /// Applies a patch that needs no type; all but a JSON patch are taken as merge patches.
 pub(super) fn patched_plain(patch: &Patch, object: &Value) -> Result<Value, ApiError> {
     match patch {
-        Patch::Json(operations) => patch::json_patch(object, operations).map_err(patch_error),
+        Patch::Json(operations) => patch::json_patch(object, operations).map_err(ApiError::from),
         Patch::Merge(patch) | Patch::Strategic(patch) | Patch::Apply(patch) => {
             let mut changed = object.clone();
             patch::merge_patch(&mut changed, patch);
             Ok(changed)
         }
     }
-}
-
-fn patch_error(error: PatchError) -> ApiError {
-    let reason = match error {
-        PatchError::Malformed(_) => Reason::BadRequest,
-        PatchError::TooManyOperations { .. } => Reason::RequestEntityTooLarge,
-        PatchError::DoesNotApply(_) | PatchError::TestFailed { .. } => Reason::Invalid,
-    };
-    ApiError::new(reason, error.to_string())
 }

@@ -298,6 +298,8 @@ impl Library {
                 node
             }
         };
+        // OpenAPI does not tell the one struct without fields from an object that may hold anything.
+        node.preserve_unknown &= !define.full_name.ends_with(".CustomResourceSubresourceStatus");
         node.name = define.full_name.into();
         node.atomic_map = define.atomic;
         node

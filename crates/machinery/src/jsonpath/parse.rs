@@ -66,6 +66,42 @@ fn nested(text: &str, depth: usize) -> Result<Vec<Step>, JsonPathError> {
     Ok(steps)
 }
 
+/// Checks that a text may stand between the braces of a template: any row of paths, names, numbers and quotations,
+/// whether or not it can be evaluated.
+///
+/// # Errors
+/// [`JsonPathError::Syntax`]
+pub fn check_words(mut rest: &str) -> Result<(), JsonPathError> {
+    while let Some(first) = rest.chars().next() {
+        let after = &rest[first.len_utf8()..];
+        rest = match first {
+            '}' => after.split_once('{').unwrap_or_default().1,
+            '"' | '\'' => match after.split_once(first) {
+                Some((_, after)) => after,
+                None => return syntax("unterminated quoted string"),
+            },
+            '+' | '-' | '0'..='9' => {
+                let after = after.trim_start_matches(|c: char| c == '.' || c.is_ascii_digit());
+                let number = &rest[..rest.len() - after.len()];
+                if number.parse::<f64>().is_err() {
+                    return syntax(format!("cannot parse number {number}"));
+                }
+                after
+            }
+            '[' => {
+                let (index, after) = rest.split_at(bracketed(after)?.len() + 2);
+                steps(index)?;
+                after
+            }
+            ' ' | '@' | '$' => after,
+            '.' if after.starts_with('.') => &after[1..],
+            _ if matches!(first, '.' | '_') || first.is_alphanumeric() => field(after, &mut Vec::new()),
+            _ => return syntax(format!("unrecognized character in action: {first:?}")),
+        };
+    }
+    Ok(())
+}
+
 fn ends_field(c: char) -> bool {
     matches!(
         c,

@@ -421,6 +421,13 @@ fn apply_once(
             listed(&problems)
         )));
     }
+    // What has a list item twice cannot be shown to the managers of another version.
+    if !writer.others.is_empty() {
+        walk::validate(live, of, "", &mut problems);
+        if !problems.is_empty() {
+            return Err(ApplyError::Typed(listed(&problems)));
+        }
+    }
     entries::reconcile(&mut managers, writer);
     let merged = merge::merge(live, config, of)
         .map_err(|problem| ApplyError::Typed(format!("failed to merge config: {problem}")))?;

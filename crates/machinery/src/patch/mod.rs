@@ -11,6 +11,7 @@ mod tests;
 mod three_way;
 
 use crate::schema::Schema;
+use crate::{ApiError, Reason};
 
 pub use changes::{changed_paths, equal_except};
 pub use json::{MAX_OPERATIONS, json_patch};
@@ -38,10 +39,26 @@ pub enum PatchError {
     /// It does not fit the object (422).
     #[error("{0}")]
     DoesNotApply(String),
+    /// There is no rule by which to merge it into the object (500).
+    #[error("{0}")]
+    Unmergeable(String),
     /// A `test` operation found something else (422).
     #[error("testing value {path} failed: test failed")]
     TestFailed {
         /// Where.
         path: String,
     },
+}
+
+/// Without details: where a 422 has any, kubectl prints those instead of the message.
+impl From<PatchError> for ApiError {
+    fn from(error: PatchError) -> Self {
+        let reason = match error {
+            PatchError::Malformed(_) => Reason::BadRequest,
+            PatchError::TooManyOperations { .. } => Reason::RequestEntityTooLarge,
+            PatchError::DoesNotApply(_) | PatchError::TestFailed { .. } => Reason::Invalid,
+            PatchError::Unmergeable(_) => Reason::Unknown,
+        };
+        Self::new(reason, error.to_string())
+    }
 }

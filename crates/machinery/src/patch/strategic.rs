@@ -16,8 +16,9 @@ pub(super) const DELETE_PRIMITIVES: &str = "$deleteFromPrimitiveList/";
 /// JSON merge patch treats them.
 ///
 /// # Errors
-/// [`PatchError::Malformed`] for directives that make no sense, items without their merge key and lists of mixed
-/// types.
+/// [`PatchError::Malformed`] for directives of the wrong form, [`PatchError::DoesNotApply`] for lists of lists and keys
+/// that are not retained, [`PatchError::Unmergeable`] for unknown directives, items out of order or without their
+/// merge key, lists of mixed types and what nests in embedded JSON.
 pub fn strategic_merge(doc: &Value, patch: &Value, info: &TypeInfo) -> Result<Value, PatchError> {
     let (Value::Object(doc), Value::Object(patch)) = (doc, patch) else {
         return Err(malformed("invalid JSON document"));
@@ -68,14 +69,14 @@ fn merge_map(
             "delete" => return Ok(Map::new()),
             "merge" => {}
             _ => {
-                return Err(malformed(format!(
+                return Err(PatchError::Unmergeable(format!(
                     "unknown patch type: {word} in map: {}",
                     show(patch)
                 )));
             }
         },
         Some(other) => {
-            return Err(malformed(format!(
+            return Err(PatchError::Unmergeable(format!(
                 "unknown patch type: {other} in map: {}",
                 show(patch)
             )));
@@ -97,6 +98,14 @@ fn merge_map(
     for (key, value) in patch {
         if is_directive(key) {
             continue;
+        }
+        if info.is_some_and(|info| info.name.ends_with("runtime.RawExtension"))
+            && (value.is_object() || value.is_array())
+            && original.get(key).map(type_name) == Some(type_name(value))
+        {
+            return Err(PatchError::Unmergeable(format!(
+                "{key:?} is in embedded JSON, which has no patch strategy: use a merge patch"
+            )));
         }
         let node = info.and_then(|info| info.property(key));
         let order = patch.get(&format!("{SET_ORDER}{key}"));
@@ -141,7 +150,9 @@ fn retain_keys(
         .iter()
         .any(|(key, value)| !is_directive(key) && !value.is_null() && !keep(key));
     if stray {
-        return Err(malformed("patch content doesn't match retainKeys list"));
+        return Err(PatchError::DoesNotApply(
+            "patch content doesn't match retainKeys list".into(),
+        ));
     }
     original.retain(|key, _| keep(key));
     Ok(())
@@ -207,7 +218,7 @@ fn check_order(patch: &[Value], order: &[Value], merge_key: Option<&str>) -> Res
         match position(&order[from..], item, merge_key) {
             Some(at) => from += at + 1,
             None => {
-                return Err(malformed(format!(
+                return Err(PatchError::Unmergeable(format!(
                     "The order in patch list:\n{}\n doesn't match {} list:\n{}\n",
                     Value::from(patch.to_vec()),
                     SET_ORDER.trim_end_matches('/'),
@@ -234,10 +245,14 @@ fn merge_list(
         .filter(|item| item.is_object())
         .count();
     if maps > 0 && maps < original.len() + patch.len() {
-        return Err(malformed("list element types are not identical"));
+        return Err(PatchError::Unmergeable(
+            "list element types are not identical".into(),
+        ));
     }
     if original.iter().chain(patch).any(Value::is_array) {
-        return Err(malformed("lists of lists are not supported"));
+        return Err(PatchError::DoesNotApply(
+            "lists of lists are not supported".into(),
+        ));
     }
     let key = if maps > 0 { merge_key(node) } else { None };
     if let Some(order) = order {
@@ -256,7 +271,7 @@ fn merge_list(
     } else {
         let Some(key) = key else {
             let name = node.map_or("", |node| node.name.as_str());
-            return Err(malformed(format!(
+            return Err(PatchError::Unmergeable(format!(
                 "cannot merge lists without merge key for {name}"
             )));
         };
@@ -290,10 +305,14 @@ fn merge_maps(
             }
             Some("replace") => replace = true,
             Some("merge") => {
-                return Err(malformed("merging lists cannot yet be specified in the patch"));
+                return Err(PatchError::Unmergeable(
+                    "merging lists cannot yet be specified in the patch".into(),
+                ));
             }
             Some(word) => {
-                return Err(malformed(format!("unknown patch type: {word} in map: {item}")));
+                return Err(PatchError::Unmergeable(format!(
+                    "unknown patch type: {word} in map: {item}"
+                )));
             }
         }
     }
@@ -326,7 +345,7 @@ fn merge_maps(
 
 fn no_merge_key(item: &Value, key: &str) -> PatchError {
     let shown: String = item.to_string().chars().take(256).collect();
-    malformed(format!("map: {shown} does not contain declared merge key: {key}"))
+    PatchError::Unmergeable(format!("map: {shown} does not contain declared merge key: {key}"))
 }
 
 /// Takes directives and nulls out of a value that becomes part of the object as it is; false if all of it is a

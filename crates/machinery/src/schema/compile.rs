@@ -27,6 +27,14 @@ struct Account {
 pub(super) fn problems(sites: &[Site<'_>], root: &Schema, path: &str) -> Vec<Cause> {
     let mut account = Account::default();
     for (site, schema) in sites.iter().filter_map(|site| Some((site, site.read?))) {
+        if site.is_untyped {
+            account.causes.push(Cause {
+                reason: "InternalError".to_owned(),
+                message: "Internal error: rules cannot be compiled below an unknown type".to_owned(),
+                field: format!("{}.x-kubernetes-validations", site.path),
+            });
+            continue;
+        }
         for (index, rule) in branches(site.raw, "x-kubernetes-validations").iter().enumerate() {
             let (variables, optional) =
                 ["self", "oldSelf"].split_at(if rule["optionalOldSelf"] == true { 1 } else { 2 });

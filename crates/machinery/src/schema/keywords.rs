@@ -10,6 +10,13 @@ use crate::Cause;
 /// No more is looked for in a schema that is refused for so much.
 pub(super) const MAX_CAUSES: usize = 1_000;
 
+const TYPES: &[&str] = &["array", "boolean", "integer", "number", "object", "string"];
+
+/// The type that a node names, if there is no such type.
+pub(super) fn unknown_type(node: &Value) -> Option<&str> {
+    Some(text(node, "type")).filter(|name| !name.is_empty() && !TYPES.contains(name))
+}
+
 /// A node, and what the nodes above it mean for it.
 #[derive(Clone)]
 pub(super) struct Site<'a> {
@@ -21,6 +28,10 @@ pub(super) struct Site<'a> {
     pub(super) times: Option<u64>,
     /// The outermost list above whose items are not known again when their object is replaced.
     pub(super) uncorrelatable: Option<String>,
+    /// Whether a node above has rules.
+    is_ruled: bool,
+    /// Whether a node above that rules can see is of an unknown type.
+    pub(super) is_untyped: bool,
     /// Whether it is in `apiVersion`, `kind` or `metadata` of a resource.
     is_meta: bool,
     /// Why it may have no default.
@@ -50,10 +61,18 @@ pub(super) fn check<'a>(raw: &'a Value, read: Option<&'a Schema>, path: &str) ->
         path: path.to_owned(),
         times: Some(1),
         uncorrelatable: None,
+        is_ruled: false,
+        is_untyped: false,
         is_meta: false,
         no_default: None,
     };
     found.visit(root, raw);
+    // The one unsupported keyword that is not refused in its place.
+    if found.is_unsupported && found.causes.is_empty() {
+        found
+            .causes
+            .push(Cause::invalid(path, &json!(""), "$schema is not supported"));
+    }
     found
 }
 
@@ -77,11 +96,14 @@ impl<'a> Site<'a> {
             .times
             .zip(each)
             .map(|(times, each)| times.saturating_mul(each));
+        let is_ruled = self.is_ruled || !branches(self.raw, "x-kubernetes-validations").is_empty();
         Self {
             raw,
             read,
             path,
             times,
+            is_ruled,
+            is_untyped: self.is_untyped || is_ruled && unknown_type(self.raw).is_some(),
             ..self.clone()
         }
     }
@@ -89,6 +111,12 @@ impl<'a> Site<'a> {
     fn field(&self, name: &str, raw: &'a Value, root: &Value) -> Self {
         let read = self.read.and_then(|read| read.property(name));
         let mut field = self.below(raw, read, self.at(&format!("properties[{name}]")));
+        if !matches!(
+            self.raw["x-kubernetes-map-type"].as_str(),
+            None | Some("atomic" | "granular")
+        ) {
+            field.uncorrelatable.get_or_insert_with(|| self.path.clone());
+        }
         if matches!(name, "apiVersion" | "kind" | "metadata") {
             field.is_meta |= flag(self.raw, "x-kubernetes-embedded-resource");
             if std::ptr::eq(self.raw, root) {
@@ -136,7 +164,7 @@ impl<'a> Findings<'a> {
             return;
         }
         unsupported(&site, &mut self.causes);
-        self.is_unsupported |= self.causes.len() > before;
+        self.is_unsupported |= self.causes.len() > before || !site.raw["$schema"].is_null();
         misplaced(&site, &mut self.causes);
         let fields = properties(site.raw)
             .into_iter()
@@ -176,7 +204,6 @@ fn unsupported(site: &Site<'_>, causes: &mut Vec<Cause>) {
     const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
     for keyword in [
         "id",
-        "$schema",
         "additionalItems",
         "patternProperties",
         "definitions",
@@ -217,10 +244,7 @@ fn one_of(of: &Value, keyword: &str, supported: &[&str], path: &str) -> Option<C
 fn misplaced(site: &Site<'_>, causes: &mut Vec<Cause>) {
     let raw = site.raw;
     for (keyword, supported) in [
-        (
-            "type",
-            &["array", "boolean", "integer", "number", "object", "string"][..],
-        ),
+        ("type", TYPES),
         ("x-kubernetes-map-type", &["atomic", "granular"]),
         ("x-kubernetes-list-type", &["atomic", "set", "map"]),
     ] {

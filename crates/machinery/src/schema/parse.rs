@@ -23,10 +23,11 @@ pub struct SchemaError {
 }
 
 impl Schema {
-    /// Reads an OpenAPI v3 schema, as in a CustomResourceDefinition's `openAPIV3Schema`.
+    /// Reads an OpenAPI v3 schema, as in a CustomResourceDefinition's `openAPIV3Schema`. An unknown type, list type or
+    /// map type counts as none: [`structural_problems`](super::structural_problems) refuses it.
     ///
     /// # Errors
-    /// [`SchemaError`] where a keyword has a value of the wrong type, a type, list type or pattern is not known or
+    /// [`SchemaError`] where a keyword has a value of the wrong type, a pattern cannot be read or
     /// a `$ref` is found, and where the schema is deeper than [`MAX_DEPTH`] or larger than [`MAX_NODES`].
     pub fn from_openapi(value: &Value) -> Result<Self, SchemaError> {
         Self::from_openapi_with(value, &|_| None)
@@ -119,27 +120,12 @@ impl Reader<'_> {
             ..Schema::default()
         };
         node.list_type = match self.text(map, "x-kubernetes-list-type")? {
-            "" => None,
             "atomic" => Some(ListType::Atomic),
             "set" => Some(ListType::Set),
             "map" => Some(ListType::Map),
-            other => {
-                return self.error(
-                    "x-kubernetes-list-type",
-                    format!("Unsupported value: {other:?}: supported values: \"atomic\", \"map\", \"set\""),
-                );
-            }
+            _ => None,
         };
-        node.atomic_map = match self.text(map, "x-kubernetes-map-type")? {
-            "" | "granular" => false,
-            "atomic" => true,
-            other => {
-                return self.error(
-                    "x-kubernetes-map-type",
-                    format!("Unsupported value: {other:?}: supported values: \"atomic\", \"granular\""),
-                );
-            }
-        };
+        node.atomic_map = self.text(map, "x-kubernetes-map-type")? == "atomic";
         if let Some(properties) = self.object(map, "properties")? {
             for (key, value) in properties {
                 let link = self.link(value, format!("properties[{key}]"))?;
@@ -169,21 +155,13 @@ impl Reader<'_> {
             "string" if map.get("format").is_some_and(|format| format == "int-or-string") => {
                 Kind::IntOrString
             }
-            "" => Kind::Any,
             "object" => Kind::Object,
             "array" => Kind::Array,
             "string" => Kind::String,
             "integer" => Kind::Integer,
             "number" => Kind::Number,
             "boolean" => Kind::Boolean,
-            other => {
-                return self.error(
-                    "type",
-                    format!(
-                        "Unsupported value: {other:?}: supported values: \"array\", \"boolean\", \"integer\", \"number\", \"object\", \"string\""
-                    ),
-                );
-            }
+            _ => Kind::Any,
         })
     }
 

@@ -28,7 +28,7 @@ pub fn structural_problems(openapi: &Value, path: &str) -> Vec<Cause> {
     complete(openapi, Some(openapi), path, path, &mut causes);
     causes.sort_by_cached_key(|cause| format!("{}: {}", cause.field, cause.message));
     if let (Ok(read), []) = (&read, causes.as_slice()) {
-        check_defaults(read, path, &mut causes);
+        check_defaults(read, openapi, path, &mut causes);
     }
     let is_sound = causes.is_empty();
     causes.extend(keywords.causes);
@@ -56,7 +56,6 @@ fn unreadable(error: SchemaError, path: &str) -> Cause {
 fn reason_of(problem: &str) -> &'static str {
     match problem.split(':').next() {
         Some("Forbidden") => "FieldValueForbidden",
-        Some("Unsupported value") => "FieldValueNotSupported",
         Some("Required value") => "FieldValueRequired",
         Some("Too long") => "FieldValueTooLong",
         Some("Too many") => "FieldValueTooMany",
@@ -345,12 +344,20 @@ fn covered(branch: &Value, described: Option<&Value>, path: &str, place: &str, c
     }
 }
 
-fn check_defaults(node: &Schema, path: &str, causes: &mut Vec<Cause>) {
+fn check_defaults(node: &Schema, raw: &Value, path: &str, causes: &mut Vec<Cause>) {
     if let Some(default) = node.default.as_deref().filter(|default| !default.is_null()) {
-        check_default(node, default, &format!("{path}.default"), causes);
+        let path = format!("{path}.default");
+        match keywords::unknown_type(raw) {
+            Some(name) => causes.push(Cause::type_invalid(
+                &path,
+                default,
+                &format!("must be of type {name}"),
+            )),
+            None => check_default(node, default, &path, causes),
+        }
     }
     if let Some(item) = node.item() {
-        check_defaults(item, &format!("{path}.items"), causes);
+        check_defaults(item, &raw["items"], &format!("{path}.items"), causes);
     }
     // Metadata has fields that no schema needs to name.
     for (key, field) in node
@@ -359,7 +366,12 @@ fn check_defaults(node: &Schema, path: &str, causes: &mut Vec<Cause>) {
         .filter(|(key, _)| !node.embedded_resource || *key != "metadata")
     {
         if causes.len() < keywords::MAX_CAUSES {
-            check_defaults(field, &format!("{path}.properties[{key}]"), causes);
+            check_defaults(
+                field,
+                &raw["properties"][key.as_str()],
+                &format!("{path}.properties[{key}]"),
+                causes,
+            );
         }
     }
 }

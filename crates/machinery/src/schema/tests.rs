@@ -181,10 +181,6 @@ fn refuses_schemas_that_make_no_sense() {
     for (value, want) in [
         (json!([]), ": Invalid value: []: must be an object"),
         (
-            json!({"properties": {"a": {"type": "x"}}}),
-            "properties[a].type: Unsupported value: \"x\": supported values: \"array\", \"boolean\", \"integer\", \"number\", \"object\", \"string\"",
-        ),
-        (
             json!({"items": {"$ref": "#/x"}}),
             "items.$ref: Forbidden: $ref is not supported",
         ),

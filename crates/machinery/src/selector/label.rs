@@ -1,6 +1,5 @@
 //! Label selectors, as text (`a=b,c in (d),!e`) and as `metav1.LabelSelector`.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use serde_json::Value;
@@ -53,7 +52,8 @@ impl LabelOp {
 pub struct LabelRequirement {
     key: String,
     op: LabelOp,
-    values: BTreeSet<String>,
+    /// Sorted; one that is given twice is shown twice.
+    values: Vec<String>,
 }
 
 impl LabelRequirement {
@@ -67,7 +67,7 @@ impl LabelRequirement {
         op: LabelOp,
         values: impl IntoIterator<Item = String>,
     ) -> Result<Self, SelectorError> {
-        let values: Vec<String> = values.into_iter().collect();
+        let mut values: Vec<String> = values.into_iter().collect();
         let mut problems = Vec::new();
         if let Err(problem) = names::validate_label_key(key) {
             problems.push(format!("key: Invalid value: {key:?}: {problem}"));
@@ -102,11 +102,12 @@ impl LabelRequirement {
                 ));
             }
         }
+        values.sort();
         match problems.as_slice() {
             [] => Ok(Self {
                 key: key.to_owned(),
                 op,
-                values: values.into_iter().collect(),
+                values,
             }),
             [one] => Err(SelectorError::Requirement(one.clone())),
             many => Err(SelectorError::Requirement(format!("[{}]", many.join(", ")))),
@@ -123,6 +124,10 @@ impl LabelRequirement {
         self.op
     }
 
+    fn has(&self, value: &str) -> bool {
+        self.values.binary_search_by_key(&value, String::as_str).is_ok()
+    }
+
     /// The values, in order.
     pub fn values(&self) -> impl Iterator<Item = &str> {
         self.values.iter().map(String::as_str)
@@ -132,9 +137,9 @@ impl LabelRequirement {
     pub fn matches(&self, value: Option<&str>) -> bool {
         match self.op {
             LabelOp::Equals | LabelOp::DoubleEquals | LabelOp::In => {
-                value.is_some_and(|value| self.values.contains(value))
+                value.is_some_and(|value| self.has(value))
             }
-            LabelOp::NotEquals | LabelOp::NotIn => value.is_none_or(|value| !self.values.contains(value)),
+            LabelOp::NotEquals | LabelOp::NotIn => value.is_none_or(|value| !self.has(value)),
             LabelOp::Exists => value.is_some(),
             LabelOp::DoesNotExist => value.is_none(),
             LabelOp::GreaterThan => self.compare(value, |have, want| have > want),

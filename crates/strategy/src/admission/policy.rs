@@ -1,6 +1,6 @@
 //! ValidatingAdmissionPolicies and their bindings.
 
-use machinery::jsonpath::JsonPath;
+use machinery::jsonpath;
 use serde_json::json;
 
 use super::expressions::{Purpose, Scope};
@@ -25,6 +25,7 @@ pub(crate) static POLICY: Strategy = Strategy {
     create: Some(|policy| set_field(policy, "status", json!({}))),
     validate: Some(|policy| policy_spec(policy.at("spec"))),
     validate_status: Some(|policy| status(policy.at("status"))),
+    create_by_status: true,
     status_keeps: crate::Kept::USUAL,
     status_resets: &["spec", "metadata"],
     generation: Generation::Spec,
@@ -163,7 +164,7 @@ fn status(status: Field<'_>) {
         match reference.text().trim() {
             "" => reference.missing(""),
             path => {
-                if let Err(error) = JsonPath::parse(path) {
+                if let Err(error) = jsonpath::check_words(path) {
                     reference.invalid(format_args!("invalid JSONPath: {error}"));
                 }
             }

@@ -25,6 +25,7 @@ pub(crate) static DEFINITION: Strategy = Strategy {
         note_storage_version(definition);
     }),
     update: Some(|definition, _| note_storage_version(definition)),
+    update_status: Some(|definition, _, _| default_stored_versions(definition)),
     validate: Some(validate),
     validate_status: Some(|definition| validate_names(definition.at("status.acceptedNames"))),
     warn: Some(versions::warn_of_formats),
@@ -47,10 +48,14 @@ pub fn storage_version(definition: &Value) -> Option<&str> {
     )
 }
 
-fn default(definition: &mut Value) {
+fn default_stored_versions(definition: &mut Value) {
     if items(&definition["status"]["storedVersions"]).is_empty() {
         note_storage_version(definition);
     }
+}
+
+fn default(definition: &mut Value) {
+    default_stored_versions(definition);
     let Some(spec) = field_mut(definition, "spec") else {
         return;
     };

@@ -21,7 +21,7 @@ const SHARED: Strategy = Strategy {
 pub(crate) static CLAIM: Strategy = Strategy {
     default: Some(default),
     create: Some(drop_gated),
-    update: Some(|claim, _| drop_gated(claim)),
+    update: Some(drop_newly_gated),
     update_status: Some(|claim, old, _| allocation::prepare(claim, old)),
     validate: Some(validate),
     validate_status: Some(allocation::validate),
@@ -33,7 +33,7 @@ pub(crate) static CLAIM: Strategy = Strategy {
 pub(crate) static TEMPLATE: Strategy = Strategy {
     default: Some(|template| edit(template, "spec", default)),
     create: Some(|template| edit(template, "spec", drop_gated)),
-    update: Some(|template, _| edit(template, "spec", drop_gated)),
+    update: Some(|template, old| edit(template, "spec", |claim| drop_newly_gated(claim, &old["spec"]))),
     validate: Some(|template| {
         template.at("spec.metadata").template_metadata();
         validate(template.at("spec"));
@@ -64,6 +64,17 @@ fn default(claim: &mut Value) {
 fn drop_gated(claim: &mut Value) {
     for pattern in DEMANDS {
         drop_at(claim, pattern, &["capacity"]);
+    }
+}
+
+/// A claim with a `distinctAttribute` counts as using the feature that capacities belong to.
+fn drop_newly_gated(claim: &mut Value, old: &Value) {
+    let mut constraints = old["spec"]["devices"]["constraints"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    if constraints.all(|constraint| constraint["distinctAttribute"].is_null()) {
+        drop_gated(claim);
     }
 }
 

@@ -89,6 +89,9 @@ fn validate(pod: Field) {
     if spec.changed() {
         spec::validate(spec);
         runnable(spec, pod.text_at("metadata.name"));
+    } else {
+        // A binding sets it unchecked.
+        spec.at("nodeName").is(dns_subdomain);
     }
     if !pod.is_update() {
         spec.at("ephemeralContainers")

@@ -8,7 +8,8 @@ use machinery::Cause;
 use serde_json::{Value, json};
 
 use super::{
-    families, has_cluster_ip, has_health_check, is_given_node_ports, may_have_node_ports, node_ports, ports,
+    align, families, has_cluster_ip, has_health_check, is_given_node_ports, may_have_node_ports, node_ports,
+    ports,
 };
 use crate::formats::parse_ip;
 use crate::ip::Network;
@@ -68,6 +69,8 @@ pub enum Refusal {
     Invalid(Vec<Cause>),
     /// Kubernetes blames no field for this, and answers with an internal error.
     Failed(String),
+    /// An update names this node port twice for one protocol, which Kubernetes refuses without a reason.
+    Repeated(i64),
 }
 
 /// What there is to give.
@@ -79,6 +82,8 @@ pub struct Pool<'a> {
     pub taken: &'a BTreeSet<Claim>,
     /// Picks where the search for something free starts.
     pub random: u32,
+    /// Whether placeholders are given: the address of the network itself, and the port after the highest so far.
+    pub dry_run: bool,
 }
 
 impl Pool<'_> {
@@ -91,9 +96,14 @@ impl Pool<'_> {
             pool: self,
             drawn: BTreeSet::new(),
         };
+        if before.is_null() {
+            align(spec, before);
+        }
         if has_cluster_ip(spec) {
             families::settle(spec, before)?;
-            if before["clusterIP"].is_null() && spec["clusterIP"] != "None" {
+            // One that was created through `status` stays without an address until it names one.
+            let is_due = before.is_null() || !has_cluster_ip(before) || !spec["clusterIP"].is_null();
+            if is_due && before["clusterIP"].is_null() && spec["clusterIP"] != "None" {
                 draw.cluster_ip(spec)?;
             }
         }
@@ -133,7 +143,7 @@ impl Draw<'_> {
         if let Some(wanted) = spec["clusterIP"].as_str().and_then(parse_ip).and_then(ipv4) {
             let why = if !ranges.any(|range| range.contains(&wanted.to_bits())) {
                 "the provided network does not match the current range"
-            } else if self.take(Claim::Address(wanted)) {
+            } else if self.pool.dry_run || self.take(Claim::Address(wanted)) {
                 return Ok(());
             } else {
                 "provided IP is already allocated"
@@ -146,6 +156,9 @@ impl Draw<'_> {
             )]));
         }
         let free = ranges.find_map(|range| {
+            if self.pool.dry_run {
+                return Some(range.start - 1);
+            }
             // The band that KEP-3070 leaves to well-known addresses.
             let spared = (range.end - range.start).div_ceil(16).clamp(16, 256);
             self.any(range, spared, |bits| Claim::Address(bits.into()))
@@ -168,6 +181,7 @@ impl Draw<'_> {
             .into_iter()
             .map(|number| (None, number))
             .collect();
+        let mut seen = BTreeSet::new();
         for (index, port) in items_mut(spec, &["ports"]).enumerate() {
             let (group, named) = (group(port), port["nodePort"].as_i64());
             if named.is_none() && !is_given {
@@ -185,6 +199,9 @@ impl Draw<'_> {
                     number
                 }
             };
+            if !is_new && !seen.insert((number, port["protocol"].to_string())) {
+                return Err(Refusal::Repeated(number));
+            }
             own.insert((group, number));
             set_field(port, "nodePort", number);
         }
@@ -216,6 +233,14 @@ impl Draw<'_> {
     }
 
     fn any_port(&mut self) -> Result<i64, Refusal> {
+        if self.pool.dry_run {
+            let port = match self.drawn.last() {
+                Some(Claim::NodePort(highest)) => highest + 1,
+                Some(Claim::Address(_)) | None => NODE_PORTS.end + 1,
+            };
+            self.drawn.insert(Claim::NodePort(port));
+            return Ok(port.into());
+        }
         self.any(NODE_PORTS, STATIC_PORTS, Claim::NodePort)
             .map(i64::from)
             .ok_or_else(|| full("nodePort"))

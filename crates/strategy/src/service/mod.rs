@@ -14,13 +14,12 @@ use serde_json::{Value, json};
 pub use allocation::{Claim, Pool, Refusal, claims};
 
 use crate::formats::dns1035_label;
-use crate::{Strategy, default_field, field_mut, ip, items_mut, set_field};
+use crate::{Hidden, Strategy, default_field, field_mut, ip, items_mut, set_field};
 
 /// The rules of Services.
 pub(crate) static SERVICE: Strategy = Strategy {
     name: dns1035_label,
     default: Some(default),
-    create: Some(create),
     update: Some(update),
     validate: Some(validation::validate),
     validate_update: Some(validation::validate_update),
@@ -29,6 +28,15 @@ pub(crate) static SERVICE: Strategy = Strategy {
     warn_status: Some(ip::warn_of_load_balancer),
     returns_deleted: true,
     create_on_update: true,
+    create_by_status: true,
+    hidden: Some(Hidden {
+        sign: "ExternalName",
+        hide: |service| {
+            if let Some(spec) = service.get_mut("spec").filter(|spec| !has_cluster_ip(spec)) {
+                set_field(spec, "internalTrafficPolicy", Value::Null);
+            }
+        },
+    }),
     ..Strategy::PLAIN
 };
 
@@ -128,12 +136,6 @@ fn default(service: &mut Value) {
     }
 }
 
-fn create(service: &mut Value) {
-    if let Some(spec) = service.get_mut("spec") {
-        align(spec, &Value::Null);
-    }
-}
-
 fn update(new: &mut Value, old: &Value) {
     let (Some(spec), before) = (new.get_mut("spec"), &old["spec"]) else {
         return;
@@ -159,17 +161,11 @@ fn update(new: &mut Value, old: &Value) {
     }
 }
 
-/// Lets `clusterIPs` follow `clusterIP` for clients that know only the latter, and drops a policy without effect.
+/// Lets `clusterIPs` follow `clusterIP` for clients that know only the latter.
 fn align(spec: &mut Value, before: &Value) {
     if spec["clusterIPs"] == before["clusterIPs"] || spec["clusterIPs"].is_null() {
         let list = spec.get("clusterIP").map(|address| json!([address]));
         set_field(spec, "clusterIPs", list);
-    }
-    let is_policy = validation::POLICIES
-        .iter()
-        .any(|policy| spec["internalTrafficPolicy"] == *policy);
-    if is_policy && !has_cluster_ip(spec) {
-        set_field(spec, "internalTrafficPolicy", Value::Null);
     }
 }
 

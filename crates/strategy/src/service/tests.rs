@@ -15,21 +15,22 @@ fn write(spec: &Value, before: Option<&Value>, taken: &mut BTreeSet<Claim>) -> R
     let (mut new, old) = (json!({"spec": spec}), json!({"spec": before}));
     default_field(&mut new["spec"], "ports", json!([{"port": 80}]));
     default(&mut new);
-    match before {
-        Some(_) => update(&mut new, &old),
-        None => create(&mut new),
+    if before.is_some() {
+        update(&mut new, &old);
     }
     let networks = ["10.0.0.0/30", "fd00::/112", "10.9.9.9/32", "10.1.0.0/27"].map(String::from);
     let pool = Pool {
         networks: &networks,
         taken,
         random: 7,
+        dry_run: false,
     };
     let drawn = pool
         .assign(&mut new["spec"], &old["spec"])
         .map_err(|refusal| match refusal {
             Refusal::Invalid(causes) => fields(causes),
             Refusal::Failed(why) => why,
+            Refusal::Repeated(port) => format!("{port} twice"),
         })?;
     let mut problems = Problems::default();
     problems.check(&new, Some(&old), validation::validate);

@@ -9,7 +9,7 @@ use crate::formats::{cidr, dns_subdomain, qualified_name};
 use crate::{Field, endpoints, ip};
 
 /// The values of both traffic policies.
-pub(super) const POLICIES: &[&str] = &["Cluster", "Local"];
+const POLICIES: &[&str] = &["Cluster", "Local"];
 const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 /// The former name of [`TOPOLOGY_MODE`].
 const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
@@ -22,6 +22,9 @@ pub(super) fn validate(service: Field) {
             mode.value == hints.value,
             format_args!("must match annotations[{TOPOLOGY_HINTS}] when both are specified"),
         );
+    }
+    if spec.has("clusterIP") {
+        spec.at("clusterIPs").required();
     }
     by_type(spec);
     ports(spec);
@@ -91,6 +94,8 @@ fn traffic(spec: Field) {
             has_health_check(spec.value),
             "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'",
         );
+    } else if has_health_check(spec.value) {
+        spec.at("healthCheckNodePort").required();
     }
     spec.at("internalTrafficPolicy").one_of(POLICIES);
     spec.at("trafficDistribution")

@@ -47,6 +47,7 @@ const RULES_LIMIT: usize = 20;
 pub(crate) static JOB: Strategy = Strategy {
     default: Some(default),
     create: Some(create),
+    defaults_late: Some(|job| job["metadata"]["labels"].is_null() && job["spec"]["manualSelector"] != true),
     validate: Some(validate),
     validate_update: Some(validate_update),
     validate_status: Some(job_status::validate),
