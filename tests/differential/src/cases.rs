@@ -3,6 +3,7 @@
 
 use std::io::Write as _;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -42,10 +43,10 @@ pub async fn record(report: Report<'_>) -> Result<()> {
     let mut findings: Vec<_> = report.findings.into_values().collect();
     findings.sort_by_key(|finding| (&finding.kind.id, finding.seed));
     findings.dedup_by(|one, other| one.answer.body == other.answer.body);
-    in_lanes(findings.into_iter(), async |lane, mut finding| {
+    in_lanes(findings.into_iter(), async |_, mut finding| {
         let name = format!("{} (seed {})", finding.difference.signature, finding.seed);
         if read(finding.kind)?.iter().all(|case| case.name != name) {
-            finding.drop_fields(report.suite, lane).await?;
+            finding.drop_fields(report.suite).await?;
             let case = Case {
                 name,
                 steps: finding.steps,
@@ -77,7 +78,7 @@ pub async fn replay(kinds: &[Kind], judge: &Judge) -> Result<(usize, Vec<String>
                 kind,
                 &case.steps,
                 &case.answer,
-                &ours.play(0, kind, &case.steps).await?,
+                &ours.play(kind, &case.steps, Duration::ZERO).await?,
             );
             failures.extend(
                 faults

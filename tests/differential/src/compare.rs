@@ -1,4 +1,4 @@
-//! How two scrubbed answers differ, and which differences are known (`deliberate.yaml`, `unmended.yaml`).
+//! How two scrubbed answers differ, and which differences are deliberate (`deliberate.yaml`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,9 +44,6 @@ pub(crate) struct Known {
     /// What a request so far must look like, if that matters. Such a difference in an object ends its sequence.
     pub(crate) sent: Option<String>,
     pub(crate) reason: String,
-    /// Whether it is from `unmended.yaml`: known, but not wanted.
-    #[serde(skip)]
-    pub(crate) is_fault: bool,
 }
 
 impl Known {
@@ -82,15 +79,10 @@ impl Judge {
     /// Reads the known differences.
     ///
     /// # Errors
-    /// If one of their files is ill-formed.
+    /// If their file is ill-formed.
     pub fn new(depth: Depth) -> Result<Self> {
-        let mut known = Vec::new();
-        for (file, is_fault) in [("deliberate.yaml", false), ("unmended.yaml", true)] {
-            for list in documents(&home(file))? {
-                let entries: Vec<Known> = serde_json::from_value(list)?;
-                known.extend(entries.into_iter().map(|entry| Known { is_fault, ..entry }));
-            }
-        }
+        let list = documents(&home("deliberate.yaml"))?.pop();
+        let known = serde_json::from_value(list.unwrap_or_default())?;
         Ok(Self { depth, known })
     }
 

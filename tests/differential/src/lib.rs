@@ -11,6 +11,7 @@ mod generate;
 mod kinds;
 mod mutate;
 mod report;
+mod rest;
 mod run;
 mod scrub;
 mod server;

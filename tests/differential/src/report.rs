@@ -20,7 +20,6 @@ pub(crate) struct Tally {
     pub(crate) writes: usize,
     pub(crate) accepted: usize,
     pub(crate) deliberate: usize,
-    pub(crate) unmended: usize,
     pub(crate) different: usize,
 }
 
@@ -111,7 +110,7 @@ impl<'a> Report<'a> {
         let sum = |count: fn(&Tally) -> usize| self.tallies.values().map(count).sum::<usize>();
         format!(
             "{} sequences (seeds {:?}) over {} kinds: {} requests, {}% of the writes accepted. {} answers differ, in {} \
-             ways; {} more by known faults that are not mended; {} differ deliberately; {} differed once and not again.",
+             ways; {} differ deliberately; {} differed once and not again.",
             sum(|tally| tally.sequences),
             self.seeds,
             self.tallies.len(),
@@ -119,7 +118,6 @@ impl<'a> Report<'a> {
             100 * sum(|tally| tally.accepted) / sum(|tally| tally.writes).max(1),
             sum(|tally| tally.different),
             self.findings.len(),
-            sum(|tally| tally.unmended),
             sum(|tally| tally.deliberate),
             self.fleeting.len(),
         )
@@ -133,8 +131,8 @@ impl<'a> Report<'a> {
              [tests/differential](../tests/differential/README.md).\n"
                 .to_owned(),
             self.summary(),
-            "\n| kind | sequences | requests | writes accepted | deliberate | not mended | different |\n\
-             |---|--:|--:|--:|--:|--:|--:|"
+            "\n| kind | sequences | requests | writes accepted | deliberate | different |\n\
+             |---|--:|--:|--:|--:|--:|"
                 .to_owned(),
         ];
         for (id, tally) in &self.tallies {
@@ -144,12 +142,11 @@ impl<'a> Report<'a> {
                 writes,
                 accepted,
                 deliberate,
-                unmended,
                 different,
             } = *tally;
             let share = 100 * accepted / writes.max(1);
             lines.push(format!(
-                "| {id} | {sequences} | {requests} | {share}% | {deliberate} | {unmended} | {different} |"
+                "| {id} | {sequences} | {requests} | {share}% | {deliberate} | {different} |"
             ));
         }
         let mut section = |title: &str, items: Vec<String>| {
@@ -164,20 +161,16 @@ impl<'a> Report<'a> {
         });
         section("Differences", findings.collect());
         section("Broken off", self.broken.iter().cloned().collect());
-        for (title, is_fault) in [("Not mended", true), ("Deliberate differences", false)] {
-            let entries = self.suite.judge.known.iter().zip(&self.known);
-            let items = entries
-                .filter(|(entry, _)| entry.is_fault == is_fault)
-                .map(|(entry, count)| {
-                    let kinds = if entry.kinds.is_empty() {
-                        "any kind".to_owned()
-                    } else {
-                        entry.kinds.join(", ")
-                    };
-                    format!("{count} × {kinds}: {}", entry.reason.trim())
-                });
-            section(title, items.collect());
-        }
+        let entries = self.suite.judge.known.iter().zip(&self.known);
+        let deliberate = entries.map(|(entry, count)| {
+            let kinds = if entry.kinds.is_empty() {
+                "any kind".to_owned()
+            } else {
+                entry.kinds.join(", ")
+            };
+            format!("{count} × {kinds}: {}", entry.reason.trim())
+        });
+        section("Deliberate differences", deliberate.collect());
         section(
             "Differed once, and not when the same requests were sent again",
             self.fleeting.iter().cloned().collect(),

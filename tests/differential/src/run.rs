@@ -27,6 +27,9 @@ const LANES: usize = 12;
 const PROGRESS: u64 = 250;
 /// After so long, the remaining examples stay as they are.
 const SHRINKING: Duration = Duration::from_secs(20);
+/// A difference counts if it shows again with each of these pauses between its requests. After a second caches have
+/// caught up, and no two requests write the same time on either server, however busy the machine is.
+const REPEATS: [Duration; 3] = [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(1)];
 
 /// Both servers, ready for sequences of some kinds.
 #[derive(Debug)]
@@ -127,8 +130,8 @@ impl Suite {
             .findings
             .values_mut()
             .take_while(|_| start.elapsed() < SHRINKING);
-        in_lanes(findings, async |lane, finding| {
-            if let Err(error) = contained(Box::pin(finding.drop_steps(self, lane))).await {
+        in_lanes(findings, async |_, finding| {
+            if let Err(error) = contained(Box::pin(finding.drop_steps(self))).await {
                 writeln!(stderr(), "an example stays long: {error:#}")?;
             }
             Ok(())
@@ -212,23 +215,22 @@ impl Suite {
             steps.push(step);
             // The real server is not always of one mind: its caches lag, and its own controllers race with clients.
             let mut fleeting = Vec::new();
-            if faults
-                .iter()
-                .any(|fault| !report.borrow().findings.contains_key(&fault.signature))
-            {
-                let (_, again) = self.play(lane, kind, &steps).await?;
-                (faults, fleeting) = faults
-                    .into_iter()
-                    .partition(|fault| again.iter().any(|other| other.signature == fault.signature));
+            for pause in REPEATS {
+                let is_found = |fault: &Difference| report.borrow().findings.contains_key(&fault.signature);
+                if faults.iter().all(is_found) {
+                    break;
+                }
+                let (_, again) = self.play(kind, &steps, pause).await?;
+                fleeting.extend(faults.extract_if(.., |fault| {
+                    again.iter().all(|other| other.signature != fault.signature)
+                }));
             }
             let mut report = report.borrow_mut();
             let tally = report.tally(kind);
             tally.requests += 1;
             tally.writes += usize::from(is_write);
             tally.accepted += usize::from(is_write && real.is_success());
-            let is_unmended = excused.iter().any(|entry| self.judge.known[*entry].is_fault);
-            tally.unmended += usize::from(is_unmended);
-            tally.deliberate += usize::from(!is_unmended && !excused.is_empty());
+            tally.deliberate += usize::from(!excused.is_empty());
             tally.different += usize::from(!faults.is_empty());
             excused.into_iter().for_each(|entry| report.known[entry] += 1);
             report.fleeting.extend(
@@ -246,13 +248,13 @@ impl Suite {
     /// The real server's answer to the last of some steps, and how ours differs.
     pub(crate) async fn play(
         &self,
-        lane: usize,
         kind: &Kind,
         steps: &[Step],
+        pause: Duration,
     ) -> Result<(Answer, Vec<Difference>)> {
         let (real, ours) = join(
-            self.real.play(lane, kind, steps),
-            self.ours.play(lane, kind, steps),
+            self.real.play(kind, steps, pause),
+            self.ours.play(kind, steps, pause),
         )
         .await;
         let real = real?;

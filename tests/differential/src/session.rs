@@ -12,14 +12,16 @@ use machinery::patch::merge_patch;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::rest::is_at_rest;
 use crate::scrub::Placeholders;
 use crate::server::{Answer, Server};
 use crate::{Kind, items, text};
 
-/// A server's own controllers are taken to be done with an object that stays as it is for so long.
-const QUIET: Duration = Duration::from_millis(150);
-/// So often an object is looked at; a definition whose names are taken stays pending for good.
-const POLLS: usize = 40;
+/// The pauses between looks at what a server has yet to do: 90 s in all, for kube-apiserver leaves a FlowSchema that
+/// changes often alone for up to 75 s.
+fn pauses() -> impl Iterator<Item = Duration> {
+    (1..135).map(|look| Duration::from_millis(10 * look))
+}
 
 /// What a request does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,6 +107,7 @@ pub(crate) struct Site {
     env: clock::Env,
     run: String,
     sessions: Cell<u32>,
+    lanes: Cell<usize>,
     furniture: BTreeSet<String>,
 }
 
@@ -117,26 +120,17 @@ impl Site {
             run: env.suffix(5),
             env,
             sessions: Cell::new(0),
+            lanes: Cell::new(lanes),
             furniture: BTreeSet::new(),
         };
         for lane in 0..lanes {
-            let named = |name: &str| json!({"metadata": {"name": name}});
-            site.furnish(lane, "/api/v1/namespaces", named("$NAMESPACE"))
-                .await?;
-            site.furnish(
-                lane,
-                "/api/v1/namespaces/$NAMESPACE/serviceaccounts",
-                named("default"),
-            )
-            .await?;
+            let made = site.make_namespace(lane).await?;
+            site.furniture.extend(made);
         }
         for definition in kinds.iter().filter_map(|kind| kind.definition.clone()) {
-            site.furnish(
-                0,
-                "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
-                definition,
-            )
-            .await?;
+            let collection = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+            let made = site.make(0, [(collection, definition)]).await?;
+            site.furniture.extend(made);
         }
         for kind in kinds.iter().filter(|kind| kind.definition.is_some()) {
             site.await_served(kind).await?;
@@ -144,13 +138,27 @@ impl Site {
         Ok(site)
     }
 
-    async fn furnish(&mut self, lane: usize, collection: &str, object: Value) -> Result<()> {
+    /// Creates objects, each in its collection; tells their paths.
+    async fn make(
+        &self,
+        lane: usize,
+        objects: impl IntoIterator<Item = (&str, Value)>,
+    ) -> Result<BTreeSet<String>> {
         let mut session = self.session(lane);
-        let answer = session.send(&Step::new(Verb::Create, collection, object)).await?;
-        ensure!(answer.is_success(), "{collection}: {}", answer.body);
-        let created = session.created;
-        self.furniture.extend(created);
-        Ok(())
+        for (collection, object) in objects {
+            let answer = session.send(&Step::new(Verb::Create, collection, object)).await?;
+            ensure!(answer.is_success(), "{collection}: {}", answer.body);
+        }
+        Ok(session.created)
+    }
+
+    async fn make_namespace(&self, lane: usize) -> Result<BTreeSet<String>> {
+        let named = |name: &str| json!({"metadata": {"name": name}});
+        let objects = [
+            ("/api/v1/namespaces", named("$NAMESPACE")),
+            ("/api/v1/namespaces/$NAMESPACE/serviceaccounts", named("default")),
+        ];
+        self.make(lane, objects).await
     }
 
     async fn await_served(&self, kind: &Kind) -> Result<()> {
@@ -159,13 +167,24 @@ impl Site {
             kind.collection(&kind.versions[0].api_version),
             Value::Null,
         );
-        for _ in 0..POLLS {
+        for pause in pauses() {
             if self.session(0).send(&list).await?.is_success() {
                 return Ok(());
             }
-            tokio::time::sleep(QUIET).await;
+            tokio::time::sleep(pause).await;
         }
         bail!("{} is not served", kind.id)
+    }
+
+    /// An object that never comes to rest is compared as it is.
+    async fn await_rest(&self, path: &str) -> Result<()> {
+        for pause in pauses() {
+            if is_at_rest(&self.get(path).await?.body) {
+                break;
+            }
+            tokio::time::sleep(pause).await;
+        }
+        Ok(())
     }
 
     /// Removes what [`Site::open`] made.
@@ -190,13 +209,17 @@ impl Site {
         }
     }
 
-    /// The answer to the last of some steps.
-    pub(crate) async fn play(&self, lane: usize, kind: &Kind, steps: &[Step]) -> Result<Answer> {
+    /// The answer to the last of some steps, with a pause before each. They get a new lane, where nothing is left over.
+    pub(crate) async fn play(&self, kind: &Kind, steps: &[Step], pause: Duration) -> Result<Answer> {
+        let lane = self.lanes.replace(self.lanes.get() + 1);
+        let made = self.make_namespace(lane).await?;
         let (mut session, mut answer) = (self.session(lane), Answer::default());
         for step in steps {
+            tokio::time::sleep(pause).await;
             answer = session.step(kind, step).await?;
         }
         session.close().await?;
+        self.remove(&made).await?;
         Ok(answer)
     }
 
@@ -224,15 +247,6 @@ impl Site {
     }
 }
 
-/// Whether an object is a CustomResourceDefinition that is being established or deleted: for seconds, nothing may change.
-fn is_pending_definition(object: &Value) -> bool {
-    let status = &object["status"];
-    let mut conditions = status["conditions"].as_array().into_iter().flatten();
-    status["acceptedNames"]["plural"] == ""
-        || conditions.any(|condition| condition["reason"] == "Installing")
-        || machinery::meta::has_finalizer(object, "customresourcecleanup.apiextensions.k8s.io")
-}
-
 /// One sequence on one server.
 #[derive(Debug)]
 pub(crate) struct Session<'a> {
@@ -247,14 +261,7 @@ impl Session<'_> {
         let answer = self.send(step).await?;
         if kind.is_controlled() && step.changes() && answer.is_success() {
             for path in &self.created {
-                let mut seen = Value::Null;
-                for _ in 0..POLLS {
-                    let found = self.site.get(path).await?.body;
-                    if std::mem::replace(&mut seen, found) == seen && !is_pending_definition(&seen) {
-                        break;
-                    }
-                    tokio::time::sleep(QUIET).await;
-                }
+                self.site.await_rest(path).await?;
             }
         }
         Ok(answer)
@@ -277,7 +284,7 @@ impl Session<'_> {
         if answer.code == 201 && step.changes() && metadata["resourceVersion"].is_string() {
             let is_named = step.verb != Verb::Create;
             self.created.insert(if is_named {
-                path
+                path.trim_end_matches("/status").to_owned()
             } else {
                 format!("{path}/{}", text(&metadata["name"]))
             });

@@ -1,5 +1,7 @@
 //! Makes the example of a difference smaller for as long as it shows that difference.
 
+use std::time::Duration;
+
 use anyhow::Result;
 
 use crate::Suite;
@@ -14,8 +16,8 @@ const SMALL: usize = 60;
 
 impl Finding<'_> {
     /// Takes the steps as the example if they show the difference.
-    async fn attempt(&mut self, suite: &Suite, lane: usize, steps: Vec<Step>) -> Result<bool> {
-        let (answer, faults) = suite.play(lane, self.kind, &steps).await?;
+    async fn attempt(&mut self, suite: &Suite, steps: Vec<Step>) -> Result<bool> {
+        let (answer, faults) = suite.play(self.kind, &steps, Duration::ZERO).await?;
         let same = faults
             .into_iter()
             .find(|fault| fault.signature == self.difference.signature);
@@ -25,21 +27,20 @@ impl Finding<'_> {
     }
 
     /// Leaves out the requests that do not matter.
-    pub(crate) async fn drop_steps(&mut self, suite: &Suite, lane: usize) -> Result<()> {
+    pub(crate) async fn drop_steps(&mut self, suite: &Suite) -> Result<()> {
         if let [first, _, _, .., last] = self.steps.as_slice() {
-            self.attempt(suite, lane, vec![first.clone(), last.clone()])
-                .await?;
+            self.attempt(suite, vec![first.clone(), last.clone()]).await?;
         }
         for index in (0..self.steps.len() - 1).rev() {
             let mut steps = self.steps.clone();
             steps.remove(index);
-            self.attempt(suite, lane, steps).await?;
+            self.attempt(suite, steps).await?;
         }
         Ok(())
     }
 
     /// Leaves out fields that do not matter, the largest first, from all bodies at once.
-    pub(crate) async fn drop_fields(&mut self, suite: &Suite, lane: usize) -> Result<()> {
+    pub(crate) async fn drop_fields(&mut self, suite: &Suite) -> Result<()> {
         let mut needed = ["", "/metadata", "/spec"].map(String::from).to_vec();
         for _ in 0..ATTEMPTS {
             let sized = self.steps.iter().flat_map(|step| {
@@ -57,7 +58,7 @@ impl Finding<'_> {
             for step in &mut steps {
                 remove(&mut step.body, &pointer);
             }
-            if !self.attempt(suite, lane, steps).await? {
+            if !self.attempt(suite, steps).await? {
                 needed.push(pointer);
             }
         }
