@@ -158,7 +158,7 @@ pub async fn serve(
     let serving = listen::serve(
         listener,
         server_config(certificate, &[])?,
-        Arc::clone(&upkeep.delegated),
+        upkeep.delegated.clone(),
         config.limits,
         shutdown.clone(),
     );

@@ -30,7 +30,7 @@ pub fn structural_problems(openapi: &Value, path: &str, budget: &mut Budget) -> 
     complete(openapi, Some(openapi), path, path, &mut causes);
     causes.sort_by_cached_key(|cause| format!("{}: {}", cause.field, cause.message));
     if let (Ok(read), []) = (&read, causes.as_slice()) {
-        check_defaults(read, path, budget, &mut causes);
+        check_defaults(read, openapi, path, budget, &mut causes);
     }
     let is_sound = causes.is_empty();
     causes.extend(keywords.causes);
@@ -58,7 +58,6 @@ fn unreadable(error: SchemaError, path: &str) -> Cause {
 fn reason_of(problem: &str) -> &'static str {
     match problem.split(':').next() {
         Some("Forbidden") => "FieldValueForbidden",
-        Some("Unsupported value") => "FieldValueNotSupported",
         Some("Required value") => "FieldValueRequired",
         Some("Too long") => "FieldValueTooLong",
         Some("Too many") => "FieldValueTooMany",
@@ -350,12 +349,20 @@ fn covered(branch: &Value, described: Option<&Value>, path: &str, place: &str, c
 }
 
 /// The rules about all defaults share one budget: they run before their cost is estimated.
-fn check_defaults(node: &Schema, path: &str, budget: &mut Budget, causes: &mut Vec<Cause>) {
+fn check_defaults(node: &Schema, raw: &Value, path: &str, budget: &mut Budget, causes: &mut Vec<Cause>) {
     if let Some(default) = node.default.as_deref().filter(|default| !default.is_null()) {
-        check_default(node, default, &format!("{path}.default"), budget, causes);
+        let path = format!("{path}.default");
+        match keywords::unknown_type(raw) {
+            Some(name) => causes.push(Cause::type_invalid(
+                &path,
+                default,
+                &format!("must be of type {name}"),
+            )),
+            None => check_default(node, default, &path, budget, causes),
+        }
     }
     if let Some(item) = node.item() {
-        check_defaults(item, &format!("{path}.items"), budget, causes);
+        check_defaults(item, &raw["items"], &format!("{path}.items"), budget, causes);
     }
     // Metadata has fields that no schema needs to name.
     for (key, field) in node
@@ -364,7 +371,13 @@ fn check_defaults(node: &Schema, path: &str, budget: &mut Budget, causes: &mut V
         .filter(|(key, _)| !node.embedded_resource || *key != "metadata")
     {
         if causes.len() < MAX_CAUSES {
-            check_defaults(field, &format!("{path}.properties[{}]", cut(key)), budget, causes);
+            check_defaults(
+                field,
+                &raw["properties"][key.as_str()],
+                &format!("{path}.properties[{}]", cut(key)),
+                budget,
+                causes,
+            );
         }
     }
 }
