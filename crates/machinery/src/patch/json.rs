@@ -4,11 +4,47 @@
 use serde_json::{Map, Value};
 
 use super::PatchError;
+use crate::json::items;
 
 /// How many operations one patch may have.
 pub const MAX_OPERATIONS: usize = 10_000;
 /// How much `copy` operations may add in all, in bytes of JSON.
 const MAX_COPIED: usize = 3 * 1024 * 1024;
+/// How much memory the values that are copied or moved may take in all, in bytes: small ones take many times their JSON.
+const MAX_CARRIED: usize = 64 << 20;
+/// How deep a path may be, and a value that is carried to one: all that walks over a value calls itself.
+const MAX_DEPTH: usize = 256;
+
+/// What the operations so far have used of [`MAX_COPIED`] and [`MAX_CARRIED`].
+#[derive(Default)]
+struct Used {
+    copied: usize,
+    carried: usize,
+}
+
+impl Used {
+    /// Counts a value that goes to another place, and may have so many levels.
+    fn carry(&mut self, value: &Value, levels: usize) -> Result<(), PatchError> {
+        let levels = levels.checked_sub(1).ok_or_else(too_deep)?;
+        self.carried += if value.is_object() { 640 } else { 64 };
+        if self.carried > MAX_CARRIED {
+            return Err(PatchError::DoesNotApply(format!(
+                "the values that a patch copies and moves may take {} MiB of memory",
+                MAX_CARRIED >> 20
+            )));
+        }
+        let fields = value.as_object().into_iter().flat_map(Map::values);
+        fields
+            .chain(items(value))
+            .try_for_each(|inner| self.carry(inner, levels))
+    }
+}
+
+fn too_deep() -> PatchError {
+    PatchError::DoesNotApply(format!(
+        "a patch may not nest values deeper than {MAX_DEPTH} levels"
+    ))
+}
 
 /// Applies all operations or none.
 ///
@@ -27,14 +63,14 @@ pub fn json_patch(doc: &Value, operations: &Value) -> Result<Value, PatchError> 
         });
     }
     let mut doc = doc.clone();
-    let mut copied = 0;
+    let mut used = Used::default();
     for operation in operations {
         let Some(operation) = operation.as_object() else {
             return Err(PatchError::Malformed(
                 "an operation of a JSON patch must be an object".to_owned(),
             ));
         };
-        apply(&mut doc, operation, &mut copied)?;
+        apply(&mut doc, operation, &mut used)?;
     }
     Ok(doc)
 }
@@ -45,9 +81,10 @@ fn failed(text: String, cause: &str) -> PatchError {
 
 const MISSING: &str = "missing value";
 
-fn apply(doc: &mut Value, operation: &Map<String, Value>, copied: &mut usize) -> Result<(), PatchError> {
+fn apply(doc: &mut Value, operation: &Map<String, Value>, used: &mut Used) -> Result<(), PatchError> {
     let kind = operation.get("op").and_then(Value::as_str).unwrap_or("unknown");
     let text = |field: &str, what: &str| match operation.get(field) {
+        Some(Value::String(text)) if text.matches('/').count() > MAX_DEPTH => Err(too_deep()),
         Some(Value::String(text)) => Ok(text.as_str()),
         Some(_) | None => Err(failed(
             format!("{kind} operation failed to decode {what}"),
@@ -84,6 +121,7 @@ fn apply(doc: &mut Value, operation: &Map<String, Value>, copied: &mut usize) ->
             };
             let moved = remove(container, &key)
                 .map_err(|cause| failed(format!("error in move for path: '{key}'"), &cause))?;
+            used.carry(&moved, MAX_DEPTH)?;
             let Some((container, key)) = find(doc, path) else {
                 let text = format!("move operation does not apply: doc is missing destination path: {path}");
                 return Err(failed(text, MISSING));
@@ -91,7 +129,7 @@ fn apply(doc: &mut Value, operation: &Map<String, Value>, copied: &mut usize) ->
             add(container, &key, moved)
                 .map_err(|cause| failed(format!("error in move for path: '{path}'"), &cause))
         }
-        "copy" => copy(doc, text("from", "from")?, text("path", "path")?, copied),
+        "copy" => copy(doc, text("from", "from")?, text("path", "path")?, used),
         "test" => test(doc, text("path", "path")?, &value()),
         other => Err(PatchError::DoesNotApply(format!("Unexpected kind: {other}"))),
     }
@@ -130,17 +168,18 @@ fn replace(doc: &mut Value, path: &str, value: Value) -> Result<(), PatchError> 
     }
 }
 
-fn copy(doc: &mut Value, from: &str, path: &str, copied: &mut usize) -> Result<(), PatchError> {
+fn copy(doc: &mut Value, from: &str, path: &str, used: &mut Used) -> Result<(), PatchError> {
     let Some((container, key)) = find(doc, from) else {
         let text = format!("copy operation does not apply: doc is missing from path: {from}");
         return Err(failed(text, MISSING));
     };
     let value = get(container, &key)
         .map_err(|cause| failed(format!("error in copy for from: '{from}'"), &cause))?
-        .cloned()
-        .unwrap_or(Value::Null);
-    *copied += value.to_string().len();
-    if *copied > MAX_COPIED {
+        .unwrap_or(&Value::Null);
+    used.carry(value, MAX_DEPTH)?;
+    used.copied += value.to_string().len();
+    let (value, copied) = (value.clone(), used.copied);
+    if copied > MAX_COPIED {
         return Err(PatchError::DoesNotApply(format!(
             "Unable to complete the copy, the accumulated size increase of copy is {copied}, exceeding the limit {MAX_COPIED}"
         )));

@@ -136,6 +136,40 @@ fn json_patch_says_what_does_not_apply() {
 }
 
 #[test]
+fn no_json_patch_nests_or_grows_without_bound() {
+    let add = |path: &str| json!({"op": "add", "path": path, "value": {}});
+    let carry = |op: &str, from: &str, path: &str| json!({"op": op, "from": from, "path": path});
+    let wrap = |op| [add("/b"), carry(op, "/a", "/b/a"), carry(op, "/b", "/a")];
+    let patches: [(Value, &str); 5] = [
+        (
+            (2..300).map(|depth| add(&"/a".repeat(depth))).collect(),
+            "256 levels",
+        ),
+        (
+            (0..17)
+                .map(|at| carry("copy", "/a", &"/a".repeat((1 << at) + 1)))
+                .collect(),
+            "256 levels",
+        ),
+        ((0..300).flat_map(|_| wrap("copy")).collect(), "256 levels"),
+        ((0..300).flat_map(|_| wrap("move")).collect(), "256 levels"),
+        (
+            (0..18)
+                .map(|at| carry("copy", "/a", &format!("/a/{at}")))
+                .collect(),
+            "64 MiB",
+        ),
+    ];
+    for (patch, limit) in patches {
+        let refusal = json_patch(&json!({"a": {}}), &patch)
+            .map(drop)
+            .unwrap_err()
+            .to_string();
+        assert!(refusal.contains(limit), "{refusal}");
+    }
+}
+
+#[test]
 fn merge_patch_follows_the_rfc() {
     for (doc, patch, want) in [
         (json!({"a": "b"}), json!({"a": "c"}), json!({"a": "c"})),
