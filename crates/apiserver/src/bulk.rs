@@ -19,28 +19,28 @@ pub(crate) const LARGE: usize = 128 * 1_024;
 const ROOM: usize = 64 * 1_024 * 1_024;
 /// Those of one user have at most so many, also of one whom flow control exempts.
 const SHARE: usize = ROOM / 4;
-/// So many are worked on at a time.
+/// So many of one user are worked on at a time. One more turn is always left for the others.
 const AT_A_TIME: usize = 2;
 /// One that still waits for something after this long, as for a slow webhook, no longer counts among them.
 const TURN: Duration = Duration::from_secs(1);
 
 /// Admits large bodies.
 #[derive(Debug)]
-pub(crate) struct Bulk(Semaphore);
+pub(crate) struct Bulk(Room);
 
 impl Default for Bulk {
     fn default() -> Self {
-        Self(Semaphore::new(AT_A_TIME))
+        Self(Room::of(AT_A_TIME + 1, AT_A_TIME))
     }
 }
 
 impl Bulk {
-    /// Does what is to be done with a body of a size.
-    pub(crate) async fn run<T>(&self, size: usize, work: impl Future<Output = T>) -> T {
+    /// Does what is to be done with a user's body of a size.
+    pub(crate) async fn run<T>(&self, user: &str, size: usize, work: impl Future<Output = T>) -> T {
         if size < LARGE {
             return work.await;
         }
-        let turn = self.0.acquire().await;
+        let turn = self.0.take(user, 1).await;
         let mut work = pin!(work);
         // Step by step, so that it can be dropped while it waits.
         let mut steps = poll_fn(|context| aside(|| work.as_mut().poll(context)));
@@ -62,7 +62,7 @@ pub(crate) fn aside<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Memory for large bodies.
+/// Bytes of memory for large bodies, or turns to work on them.
 #[derive(Debug)]
 pub(crate) struct Room {
     free: Arc<Semaphore>,
@@ -171,7 +171,7 @@ mod tests {
                     tokio::task::yield_now().await;
                     running.fetch_sub(1, Ordering::SeqCst);
                 };
-                bulk.run(size, busy).await;
+                bulk.run("ann", size, busy).await;
             }
         };
         futures::future::join_all((0..9).map(|_| work(LARGE))).await;
@@ -183,12 +183,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn work_that_waits_for_ever_lets_others_have_their_turn() {
         let bulk = Bulk::default();
-        let stuck = (0..AT_A_TIME).map(|_| bulk.run(LARGE, std::future::pending::<()>()));
+        let stuck = (0..AT_A_TIME).map(|_| bulk.run("ann", LARGE, std::future::pending::<()>()));
         let mut stuck = futures::future::join_all(stuck);
         assert!(futures::poll!(&mut stuck).is_pending());
+        assert!(futures::poll!(pin!(bulk.run("ann", LARGE, async {}))).is_pending());
+        assert!(futures::poll!(pin!(bulk.run("bob", LARGE, async {}))).is_ready());
         tokio::time::advance(2 * TURN).await;
         assert!(futures::poll!(&mut stuck).is_pending());
-        assert!(futures::poll!(pin!(bulk.run(LARGE, async {}))).is_ready());
+        assert!(futures::poll!(pin!(bulk.run("ann", LARGE, async {}))).is_ready());
     }
 
     #[tokio::test]
@@ -211,7 +213,7 @@ mod tests {
         let (tell, told) = std::sync::mpsc::channel();
         let busy = tokio::spawn(async move {
             // blocks its thread until somebody else has run
-            bulk.run(LARGE, async move { told.recv().is_ok() }).await
+            bulk.run("ann", LARGE, async move { told.recv().is_ok() }).await
         });
         let other = tokio::spawn(async move { tell.send(()).is_ok() });
         assert!(busy.await.unwrap() && other.await.unwrap());

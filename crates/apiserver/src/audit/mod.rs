@@ -162,10 +162,11 @@ pub(crate) fn impersonated(user: &UserInfo) {
 }
 
 /// Shows its body, which is decoded for that.
-pub(crate) async fn received(body: &[u8]) {
+pub(crate) async fn received(user: &str, body: &[u8]) {
     static BULK: LazyLock<Bulk> = LazyLock::new(Bulk::default);
     if let Ok(record) = RECORD.try_with(Shared::clone) {
-        BULK.run(body.len(), async { record.lock().received(body) }).await;
+        BULK.run(user, body.len(), async { record.lock().received(body) })
+            .await;
     }
 }
 

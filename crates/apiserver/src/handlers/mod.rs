@@ -273,7 +273,7 @@ pub async fn read_body(body: Body, user: &str) -> Result<Bytes, ApiError> {
         ),
         ReadError::Broken(error) => ApiError::bad_request(format!("the body ended early: {error}")),
     })?;
-    crate::audit::received(&body).await;
+    crate::audit::received(user, &body).await;
     Ok(body)
 }
 
@@ -375,7 +375,7 @@ pub(crate) async fn dispatch(
                 Box::pin(subresources::answer(&mut call, body)).await
             }
         });
-        server.bulk.run(size, answer).await
+        server.bulk.run(&user.name, size, answer).await
     };
     let mut response = match answer {
         Err(error) if !call.warnings.is_empty() => respond::error(&error, call.accepted.encoding),

@@ -150,7 +150,7 @@ pub(super) async fn list(
                     &call.accepted.in_version(&list_tree(call, &objects, meta)?),
                 )
             };
-            let body = call.server.bulk.run(size, encoded).await?;
+            let body = call.server.bulk.run(&call.user.name, size, encoded).await?;
             Ok(respond::large_bytes(encoding.content_type(), body, call.headers))
         }
     }

@@ -221,7 +221,7 @@ pub(super) fn cap(managers: &mut Managers) {
             managers.insert(
                 bucket,
                 Managed {
-                    set: managed.set.union(&older),
+                    set: older.union(&managed.set),
                     ..managed
                 },
             );

@@ -105,17 +105,13 @@ impl FieldSet {
 
     /// Takes out the members of another set.
     pub fn subtract(&mut self, other: &Self) {
-        for member in &other.members {
-            self.members.remove(member);
-        }
-        for (step, theirs) in &other.children {
-            if let Some(mine) = self.children.get_mut(step) {
+        self.members.retain(|member| !other.members.contains(member));
+        self.children.retain(|step, mine| {
+            if let Some(theirs) = other.children.get(step) {
                 mine.subtract(theirs);
-                if mine.is_empty() {
-                    self.children.remove(step);
-                }
             }
-        }
+            !mine.is_empty()
+        });
     }
 
     /// Members that the other does not have and that do not lie below one of the other's members.
