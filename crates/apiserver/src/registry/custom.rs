@@ -113,6 +113,7 @@ fn of_version(definition: &Value, version: &Value) -> Served {
         has_status,
         scale,
         schema: Schema::from_openapi(openapi)
+            .inspect_err(|error| tracing::warn!(group, plural, %error, "a schema is not enforced"))
             .ok()
             .map(|schema| SchemaRef::Shared(Arc::new(schema))),
         selectable,

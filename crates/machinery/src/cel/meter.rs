@@ -20,6 +20,8 @@ const MAX_TEXT: usize = 4 << 20;
 const COMPILING: usize = 5_000;
 /// How many patterns are kept that only the data know.
 const MAX_PATTERNS: usize = 32;
+/// How much memory a compiled pattern may take. Less than one of a schema: whoever writes an object may choose it.
+const MAX_PATTERN_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Allowance {
@@ -56,6 +58,8 @@ pub(super) type Patterns = BTreeMap<String, OnceLock<Compiled>>;
 pub struct Budget {
     left: Allowance,
     patterns: BTreeMap<String, Compiled>,
+    /// Where the object is a definition: the memory that the patterns of its schemas have taken so far.
+    pub(crate) pattern_bytes: usize,
 }
 
 impl Default for Budget {
@@ -63,6 +67,7 @@ impl Default for Budget {
         Self {
             left: IN_ALL,
             patterns: BTreeMap::new(),
+            pattern_bytes: 0,
         }
     }
 }
@@ -191,7 +196,7 @@ impl<'b> Meter<'b> {
     /// A pattern that will be looked for in a text.
     pub(super) fn pattern(&mut self, pattern: &str, text: &str) -> Result<Arc<Pattern>, CelError> {
         self.step((text.len() / 64 + 1).saturating_mul(pattern.len() / 4 + 1))?;
-        let compile = || Pattern::new(pattern).map(Arc::new);
+        let compile = || Pattern::sized(pattern, MAX_PATTERN_BYTES).map(Arc::new);
         let compiled = if let Some(stated) = self.stated.get(pattern) {
             if stated.get().is_none() {
                 self.step(COMPILING)?;

@@ -114,7 +114,7 @@ fn email(text: &str) -> bool {
 fn hostname(text: &str) -> bool {
     static SHAPE: OnceLock<Option<Pattern>> = OnceLock::new();
     const PATTERN: &str = r"^([a-zA-Z0-9\p{S}\p{L}]((-?[a-zA-Z0-9\p{S}\p{L}]{0,62})?)|([a-zA-Z0-9\p{S}\p{L}](([a-zA-Z0-9-\p{S}\p{L}]{0,61}[a-zA-Z0-9\p{S}\p{L}])?)(\.)){1,}([a-zA-Z\p{L}]){2,63})$";
-    let shape = SHAPE.get_or_init(|| Pattern::sized(PATTERN, 16 << 20).ok());
+    let shape = SHAPE.get_or_init(|| Pattern::new(PATTERN).ok());
     text.len() <= 255
         && text.split('.').all(|label| label.len() <= 63)
         && shape.as_ref().is_some_and(|shape| shape.is_match(text))

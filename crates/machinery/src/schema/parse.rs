@@ -12,8 +12,8 @@ use super::{Additional, Kind, Link, ListType, PatchStrategy, Pattern, Rule, Rule
 pub const MAX_DEPTH: usize = 128;
 /// How many nodes a schema may have.
 pub const MAX_NODES: usize = 100_000;
-/// How much memory the different patterns of a schema may take together.
-const PATTERNS_MIB: usize = 32;
+/// How much memory the different patterns of new schemas may take together, in all versions of a definition.
+const PATTERNS_MIB: usize = 256;
 
 /// Why a value is no schema that can be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -31,10 +31,20 @@ impl Schema {
     ///
     /// # Errors
     /// [`SchemaError`] where a keyword has a value of the wrong type, a pattern cannot be read or
-    /// a `$ref` is found, and where the schema is deeper than [`MAX_DEPTH`] or larger than [`MAX_NODES`],
-    /// or its patterns take too much memory.
+    /// a `$ref` is found, and where the schema is deeper than [`MAX_DEPTH`] or larger than [`MAX_NODES`].
     pub fn from_openapi(value: &Value) -> Result<Self, SchemaError> {
         Reader::default().node(value)
+    }
+
+    /// The same for one that is not accepted yet: its patterns must fit beside the bytes that others have `taken`.
+    pub(super) fn from_proposed(value: &Value, taken: &mut usize) -> Result<Self, SchemaError> {
+        let mut reader = Reader {
+            pattern_bytes: Some(*taken),
+            ..Reader::default()
+        };
+        let read = reader.node(value);
+        *taken = reader.pattern_bytes.unwrap_or_default();
+        read
     }
 }
 
@@ -43,7 +53,8 @@ struct Reader {
     nodes: usize,
     path: Vec<String>,
     patterns: BTreeMap<String, Pattern>,
-    pattern_bytes: usize,
+    /// Not counted for a schema that is stored: what was accepted once stays in force.
+    pattern_bytes: Option<usize>,
 }
 
 impl Reader {
@@ -228,17 +239,17 @@ impl Reader {
         if let Some(known) = self.patterns.get(text) {
             return Ok(known.clone());
         }
+        if self.pattern_bytes > Some(PATTERNS_MIB << 20) {
+            let why = format!(
+                "Too many: the definition's patterns take more than {PATTERNS_MIB} MiB; bound lengths by maxLength instead"
+            );
+            return self.error("pattern", why);
+        }
         let pattern = Pattern::new(text).or_else(|problem| {
             let why = "must be a valid regular expression, but isn't";
             self.error("pattern", format!("Invalid value: {text:?}: {why}: {problem}"))
         })?;
-        self.pattern_bytes += pattern.bytes();
-        if self.pattern_bytes > PATTERNS_MIB << 20 {
-            return self.error(
-                "pattern",
-                format!("Too many: the schema's patterns take more than {PATTERNS_MIB} MiB"),
-            );
-        }
+        self.pattern_bytes = self.pattern_bytes.map(|taken| taken + pattern.bytes());
         self.patterns.insert(text.to_owned(), pattern.clone());
         Ok(pattern)
     }
@@ -324,15 +335,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn different_patterns_count_together() {
-        let mut reader = Reader {
-            pattern_bytes: (PATTERNS_MIB << 20) - 40_000,
-            ..Reader::default()
-        };
-        for _ in 0..3 {
-            assert!(reader.pattern("a+").is_ok());
-        }
-        let error = reader.pattern("[a-z]{1,900}").unwrap_err();
+    fn different_patterns_of_new_schemas_count_together() {
+        let schema = serde_json::json!({"pattern": "a+", "items": {"pattern": "a+"}});
+        let mut taken = PATTERNS_MIB << 20;
+        assert!(Schema::from_proposed(&schema, &mut taken).is_ok());
+        let error = Schema::from_proposed(&schema, &mut taken).unwrap_err();
         assert!(error.problem.starts_with("Too many"), "{error}");
+
+        let mut stored = Reader::default();
+        assert!(stored.node(&schema).is_ok() && stored.pattern_bytes.is_none());
     }
 }

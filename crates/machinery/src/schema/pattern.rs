@@ -5,8 +5,12 @@ use std::sync::Arc;
 
 use regex::{Regex, RegexBuilder};
 
-/// The most memory that one compiled pattern may take, in bytes.
-const SIZE_LIMIT: usize = 1 << 20;
+/// The most memory that one compiled pattern may take, in bytes: enough for `\pL{1,256}`.
+const SIZE_LIMIT: usize = 16 << 20;
+/// How many bytes a pattern may have.
+const MAX_LENGTH: usize = 128 << 10;
+/// How many classes of Unicode it may name: each is kilobytes before any limit of the crate's holds.
+const MAX_CLASSES: usize = 256;
 
 /// A compiled pattern with its original text. Copies share it.
 #[derive(Clone)]
@@ -22,29 +26,32 @@ impl Pattern {
     /// # Errors
     /// What is wrong with it, in one line.
     pub fn new(text: &str) -> Result<Self, String> {
-        // The crate tells no size, only whether a limit is enough.
-        Self::sized(text, SIZE_LIMIT / 64)
-            .or_else(|_| Self::sized(text, SIZE_LIMIT / 8))
-            .or_else(|_| Self::sized(text, SIZE_LIMIT))
+        Self::sized(text, SIZE_LIMIT)
     }
 
     /// The same with another limit of memory, in bytes.
-    pub(super) fn sized(text: &str, limit: usize) -> Result<Self, String> {
-        RegexBuilder::new(&translate(text))
-            .size_limit(limit)
-            .nest_limit(64)
-            .build()
-            .map(|regex| Self {
-                text: text.to_owned(),
-                regex: Arc::new(regex),
-                bytes: limit,
-            })
-            .map_err(|error| told(&error))
+    pub(crate) fn sized(text: &str, limit: usize) -> Result<Self, String> {
+        let mut builder = builder(text)?;
+        // The crate tells no size, only whether a limit is enough.
+        let mut bytes = 16 << 10;
+        loop {
+            match builder.nest_limit(64).size_limit(bytes).build() {
+                Ok(regex) => {
+                    let (text, regex) = (text.to_owned(), Arc::new(regex));
+                    return Ok(Self { text, regex, bytes });
+                }
+                Err(regex::Error::CompiledTooBig(_)) if bytes < limit => bytes *= 4,
+                Err(error) => return Err(told(&error)),
+            }
+        }
     }
 
     /// Why a text is no pattern, found without compiling it.
     pub(crate) fn syntax_error(text: &str) -> Option<String> {
-        let error = RegexBuilder::new(&translate(text)).size_limit(0).build().err()?;
+        let error = match builder(text) {
+            Ok(mut builder) => builder.size_limit(0).build().err()?,
+            Err(too_long) => return Some(too_long),
+        };
         matches!(error, regex::Error::Syntax(_)).then(|| format!("error parsing regexp: {}", told(&error)))
     }
 
@@ -68,6 +75,15 @@ impl Pattern {
         let found = self.regex.find_iter(text).take(limit);
         found.map(|found| found.as_str()).collect()
     }
+}
+
+fn builder(text: &str) -> Result<RegexBuilder, String> {
+    if text.len() > MAX_LENGTH || text.matches(r"\p").chain(text.matches(r"\P")).count() > MAX_CLASSES {
+        return Err(format!(
+            "a pattern may have {MAX_LENGTH} bytes and {MAX_CLASSES} classes of Unicode"
+        ));
+    }
+    Ok(RegexBuilder::new(&translate(text)))
 }
 
 fn told(error: &regex::Error) -> String {
@@ -231,6 +247,7 @@ mod tests {
             (r"^a{,2}$", "a{,2}", true),
             (r"^a{2}b{1,}c{1,12}$", "aabcc", true),
             (r"^\p{Lu}\x{6a}\pL{2}$", "Ajbc", true),
+            (r"^[\p{L}\p{Z}\p{N}_.:/=+\-@]{0,256}$", "é 1", true),
             (r"^\<[^\>]\>$", "<a>", true),
             (r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$", "my-name", true),
         ] {
@@ -238,6 +255,9 @@ mod tests {
             assert_eq!(compiled.is_match(text), want, "{pattern} {text:?}");
         }
         assert!(Pattern::new("(").is_err());
+        for long in [r"\pL".repeat(MAX_CLASSES + 1), "a".repeat(MAX_LENGTH + 1)] {
+            assert!(Pattern::new(&long).is_err() && Pattern::syntax_error(&long).is_some());
+        }
         assert!(
             Pattern::new("(((a{900}){900}){900})").is_err(),
             "must not eat memory"

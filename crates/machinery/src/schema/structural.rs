@@ -18,9 +18,9 @@ enum Level {
 
 /// Everything that keeps a definition from having a schema, in Kubernetes' words, each with its path below `path` (such as
 /// `spec.versions[0].schema.openAPIV3Schema`). Keywords are always looked at; of structure, defaults and rules, each only
-/// if those before it are right. Rules about defaults are paid from the budget.
+/// if those before it are right. Patterns, and rules about defaults, are paid from the budget.
 pub fn structural_problems(openapi: &Value, path: &str, budget: &mut Budget) -> Vec<Cause> {
-    let read = Schema::from_openapi(openapi);
+    let read = Schema::from_proposed(openapi, &mut budget.pattern_bytes);
     let keywords = keywords::check(openapi, read.as_ref().ok(), path);
     let mut causes = Vec::new();
     if keywords.is_unsupported {
