@@ -222,12 +222,21 @@ fn takes_one_label_out_of_a_selector() {
     }
 }
 
+#[test]
+fn a_repeated_value_is_shown_twice_and_read_once_as_in_kubernetes() {
+    let term = LabelRequirement::new("a", LabelOp::In, ["b", "b"].map(String::from)).unwrap();
+    let text = LabelSelector::of([term]).to_string();
+    assert_eq!(text, "a in (b,b)");
+    assert_eq!(LabelSelector::parse(&text).unwrap().to_string(), "a in (b)");
+}
+
 proptest! {
     #[test]
     fn label_selectors_survive_their_text(
-        terms in proptest::collection::vec(("[a-z]{1,3}", 0..7u8, proptest::collection::vec("[a-z0-9]{1,3}", 1..4)), 0..5)
+        terms in proptest::collection::vec(("[a-z]{1,3}", 0..7u8, proptest::collection::btree_set("[a-z0-9]{1,3}", 1..4)), 0..5)
     ) {
         let terms = terms.into_iter().map(|(key, op, values)| {
+            let values = Vec::from_iter(values);
             let one = values[..1].to_vec();
             let (op, values) = match op {
                 0 => (LabelOp::Equals, one),
