@@ -1,6 +1,7 @@
 //! Disruption budgets: how many of their pods may be evicted.
 
-use jiff::SignedDuration;
+use std::time::Duration;
+
 use machinery::selector::LabelSelector;
 use serde_json::{Value, json};
 
@@ -11,7 +12,7 @@ use crate::world::{
 };
 
 /// An eviction after which the pod is still there did not happen.
-const FORGOTTEN_AFTER: SignedDuration = SignedDuration::from_mins(2);
+const FORGOTTEN_AFTER: Duration = Duration::from_mins(2);
 
 pub(crate) fn plan(world: &World, clockwork: &mut Clockwork, actions: &mut Vec<Action>) {
     for budget in world.budgets.iter().filter(|budget| !deleting(budget)) {
@@ -38,8 +39,8 @@ pub(crate) fn plan(world: &World, clockwork: &mut Clockwork, actions: &mut Vec<A
         {
             let there = pods.iter().any(|pod| name(pod) == pod_name);
             let pointer = format!("/status/disruptedPods/{pod_name}");
-            let due = time(budget, &pointer).and_then(|time| time.checked_add(FORGOTTEN_AFTER).ok());
-            if there && due.is_some_and(|due| !clockwork.is_due(due)) {
+            if there && time(budget, &pointer).is_some_and(|since| !clockwork.is_over(since, FORGOTTEN_AFTER))
+            {
                 evicted.push(pod_name.as_str());
             } else {
                 status["disruptedPods"][pod_name] = Value::Null;

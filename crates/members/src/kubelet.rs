@@ -1,6 +1,6 @@
 //! What a node does with its pods: start them, let them end, take them away.
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::action::Action;
@@ -49,15 +49,12 @@ pub(crate) fn remove(pod: &Value) -> Action {
 /// The pod's next status, `None` while there is nothing to do or it is not time yet.
 fn next_status(pod: &Value, clockwork: &mut Clockwork) -> Option<Value> {
     let behaviour = Behaviour::of(pod);
-    let span =
-        |duration: std::time::Duration| SignedDuration::try_from(duration).unwrap_or(SignedDuration::MAX);
     match text(pod, "/status/phase") {
         "Succeeded" | "Failed" => None,
         "Running" => {
             let exit_after = behaviour.exit_after.filter(|_| pod_ready(pod))?;
             let started = condition(pod, "Ready").and_then(|ready| time(ready, "/lastTransitionTime"))?;
-            let due = started.checked_add(span(exit_after)).ok()?;
-            if !clockwork.is_due(due) {
+            if !clockwork.is_over(started, exit_after) {
                 return None;
             }
             Some(if behaviour.restarts {
@@ -74,8 +71,7 @@ fn next_status(pod: &Value, clockwork: &mut Clockwork) -> Option<Value> {
                     "hostIP": "198.18.0.1", "conditions": [ready("PodScheduled", true, "", clockwork.now)],
                 }));
             };
-            let due = bound.checked_add(span(behaviour.start_after)).ok()?;
-            if !clockwork.is_due(due) {
+            if !clockwork.is_over(bound, behaviour.start_after) {
                 return None;
             }
             match behaviour.fail {

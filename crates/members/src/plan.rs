@@ -1,5 +1,7 @@
 //! One planning pass over everything that a simulated cluster runs.
 
+use std::time::Duration;
+
 use jiff::Timestamp;
 
 use crate::action::Action;
@@ -50,9 +52,11 @@ pub(crate) struct Clockwork {
 }
 
 impl Clockwork {
-    /// Whether `due` has come; if not it is remembered as a time to wake.
-    pub(crate) fn is_due(&mut self, due: Timestamp) -> bool {
-        if due <= self.now {
+    /// Whether a span is over; if not, its end is remembered as a time to wake. One that has not even begun counts as
+    /// over: the clock was set back, by who knows how much.
+    pub(crate) fn is_over(&mut self, since: Timestamp, span: Duration) -> bool {
+        let due = since.checked_add(span).unwrap_or(Timestamp::MAX);
+        if !(since..due).contains(&self.now) {
             return true;
         }
         self.wake_at = Some(self.wake_at.map_or(due, |wake| wake.min(due)));

@@ -195,6 +195,22 @@ fn nodes_say_that_they_are_simulated() {
 }
 
 #[test]
+fn a_clock_that_is_set_back_at_any_step_keeps_no_pod_from_starting() {
+    for steps in 0..10 {
+        let mut cluster = Cluster::new(1);
+        cluster.create("deployments", workload("Deployment", 1, json!({})));
+        for step in 0..steps {
+            let plan = plan(&cluster.specs, &cluster.world(), cluster.now, step);
+            plan.actions.into_iter().for_each(|action| cluster.apply(action));
+        }
+        cluster.now -= SignedDuration::from_hours(1);
+        let latest = cluster.now + SignedDuration::from_mins(1);
+        cluster.settle_until_running();
+        assert!(cluster.now < latest, "after {steps} steps");
+    }
+}
+
+#[test]
 fn a_deployment_comes_up_scales_and_rolls() {
     let mut cluster = Cluster::new(2);
     cluster.create("deployments", workload("Deployment", 3, json!({})));
