@@ -74,6 +74,22 @@ impl FakeSource {
         state.oldest = state.log.len();
     }
 
+    /// A copy as a crash after a revision would have left it.
+    pub(crate) fn as_of(&self, revision: u64) -> Self {
+        let copy = Self::default();
+        for event in &self.state.lock().unwrap().log[..revision as usize] {
+            let (mut state, key) = (copy.state.lock().unwrap(), &event.object.key);
+            match event.kind {
+                EventKind::Added | EventKind::Modified => {
+                    state.objects.insert(key.clone(), event.object.clone())
+                }
+                EventKind::Deleted => state.objects.remove(key),
+            };
+            state.log.push(event.clone());
+        }
+        copy
+    }
+
     fn apply(&self, key: Key, expect: Expect, change: Change) -> Result<Arc<Object>, Error> {
         let mut state = self.state.lock().unwrap();
         let previous = state.objects.get(&key).cloned();

@@ -232,6 +232,70 @@ async fn dependents_go_after_their_owner() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_deletion_ends_whichever_of_its_writes_was_the_last_before_a_crash() {
+    const TEAM: &str = "/api/v1/namespaces/team";
+    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let world = world().await;
+    world.namespace("team").await;
+    let has_account = async |world: &World| world.find("serviceaccounts", "team", "default").await.is_some();
+    world.until("the default account", has_account).await;
+    let definition = json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "crews.example.com"},
+        "spec": {
+            "group": "example.com", "scope": "Cluster", "names": {"plural": "crews", "kind": "Crew"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}],
+        },
+    });
+    world.api.create(DEFINITIONS, &definition).await.unwrap();
+    let crew = json!({"apiVersion": "example.com/v1", "kind": "Crew", "metadata": {"name": "one"}});
+    world
+        .api
+        .create("/apis/example.com/v1/crews", &crew)
+        .await
+        .unwrap();
+    let owner = world.config_map("team", "owner", json!({})).await;
+    let mut pod =
+        json!({"metadata": owned_by(&owner, true), "spec": {"containers": [{"name": "a", "image": "a"}]}});
+    pod["metadata"]["name"] = json!("web");
+    world.api.create(&format!("{TEAM}/pods"), &pod).await.unwrap();
+    let whole = world.end().await;
+
+    let (pod, owner) = (format!("{TEAM}/pods/web"), format!("{TEAM}/configmaps/owner"));
+    let definition = format!("{DEFINITIONS}/crews.example.com");
+    for (deleted, policy, last) in [
+        (&*pod, "Background", &*pod),
+        (&owner, "Background", &pod),
+        (&owner, "Foreground", &owner),
+        (&owner, "Orphan", &owner),
+        (TEAM, "Background", TEAM),
+        (&definition, "Background", &definition),
+    ] {
+        let is_gone = async |world: &World| world.api.get(last).await.is_err_and(|error| error.code == 404);
+        let world = world_on(whole.as_of(whole.revision().0)).await;
+        let first = world.source.revision().0 + 1;
+        world
+            .api
+            .delete(deleted, &json!({"propagationPolicy": policy}))
+            .await
+            .unwrap();
+        world.until(last, is_gone).await;
+        let source = world.end().await;
+        assert!(source.revision().0 > first, "{deleted} takes several writes");
+        for crash in first..source.revision().0 {
+            let world = world_on(source.as_of(crash)).await;
+            world
+                .until(
+                    &format!("{deleted}, {policy}, from write {}", crash - first),
+                    is_gone,
+                )
+                .await;
+            world.end().await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_circle_of_owners_does_not_wait_for_itself() {
     for length in 1..=3 {
         let world = world().await;

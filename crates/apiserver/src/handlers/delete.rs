@@ -159,6 +159,7 @@ pub(super) async fn remove(
 }
 
 /// Removes what was just marked and is held by nothing. Any other write to it since has removed it already.
+/// If it does not come to this, the garbage collector does it.
 async fn finish(call: &Call<'_>, marked: Arc<Object>) -> Result<Deleted, ApiError> {
     let write = Write {
         key: marked.key.clone(),

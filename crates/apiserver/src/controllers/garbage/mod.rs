@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use machinery::meta::{self, OwnerReference};
 use machinery::{ApiError, Gvk};
 use serde_json::{Value, json};
-use source::{Key, Object, ObjectSource};
+use source::{Change, Error, Expect, Key, Object, ObjectSource, Revision, Write};
 
 use super::feed::Notice;
 use super::local::{Local, only, path};
@@ -89,6 +89,9 @@ impl Garbage {
             if meta::has_finalizer(&object, FOREGROUND) {
                 return self.release(key, &object, &place, wanted).await;
             }
+            if served.strategy.grace_period.is_some() {
+                self.finish(key, &object).await?;
+            }
             return Ok(Next::Done);
         }
         let references = meta::owner_references(&object);
@@ -122,6 +125,26 @@ impl Garbage {
                     done => done.map(|_| Next::Done),
                 }
             }
+        }
+    }
+
+    /// Removes a pod that nothing holds any more. Its deletion is two writes, so that watchers see it terminating; a
+    /// crash, or a client that goes away, can come between them. It was admitted before the first.
+    async fn finish(&self, key: &Key, object: &Value) -> Result<(), ApiError> {
+        if object["metadata"]["deletionGracePeriodSeconds"] != 0 || meta::finalizers(object).next().is_some()
+        {
+            return Ok(());
+        }
+        let write = Write {
+            key: key.clone(),
+            expect: Expect::Revision(Revision(
+                meta::resource_version(object).parse().unwrap_or_default(),
+            )),
+            change: Change::Delete,
+        };
+        match self.source.write(write).await {
+            Ok(_) | Err(Error::Conflict { .. } | Error::NotFound(_)) => Ok(()),
+            Err(error) => Err(error::of_source(error)),
         }
     }
 
