@@ -55,11 +55,16 @@ impl Bulk {
 
 /// Does something that takes long, while another thread takes over what waits for this one.
 pub(crate) fn aside<T>(work: impl FnOnce() -> T) -> T {
-    if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
+    if has_threads() {
         tokio::task::block_in_place(work)
     } else {
         work()
     }
+}
+
+/// Whether another thread can take over: in a simulation none can.
+pub(crate) fn has_threads() -> bool {
+    Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
 /// Bytes of memory for large bodies, or turns to work on them.

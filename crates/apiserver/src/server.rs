@@ -309,12 +309,13 @@ impl ApiServer {
         let backend = self.aggregator.backend_for(info);
         let terms = backend.as_ref().map_or(terms, |_| terms.proxied());
         let mut pass = self.flow.admit(terms, class.as_deref(), info, &user).await?;
+        let name = user.name.clone();
         // Boxed, so that requests that wait in a queue are small.
         let answer = match backend {
             Some(backend) => backend.forward(user, request).boxed(),
             None => self.route(info, query, user, request).boxed(),
         };
-        pass.run(info, answer).await
+        pass.run(info, self.flow.work(terms, &name, answer)).await
     }
 
     async fn route(

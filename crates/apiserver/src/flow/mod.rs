@@ -2,6 +2,7 @@
 //! answered under a [`Pass`]. Where the configuration comes from is `controllers::flow`'s matter; a server without that
 //! controller has deadlines and no queues. The entry type is [`FlowControl`].
 
+mod hogs;
 mod level;
 mod pass;
 
@@ -23,6 +24,7 @@ use crate::health;
 use crate::query::Query;
 use crate::request_info::RequestInfo;
 use crate::user::{Caller, UserInfo};
+use hogs::Hogs;
 use level::Level;
 use pass::{Pass, Streams};
 
@@ -126,6 +128,7 @@ pub(crate) struct FlowControl {
     /// The limited levels by name.
     levels: Mutex<BTreeMap<String, Arc<Level>>>,
     streams: Arc<Streams>,
+    hogs: Hogs,
 }
 
 impl FlowControl {
@@ -214,6 +217,19 @@ impl FlowControl {
             }
         }
         Ok(pass)
+    }
+
+    /// Works out an answer, out of the way of others if its user's requests take much processor time.
+    pub(crate) async fn work<T>(
+        &self,
+        terms: Terms,
+        user: &str,
+        answer: impl Future<Output = T> + Unpin,
+    ) -> T {
+        match terms.weight {
+            Some(_) => self.hogs.run(user, answer).await,
+            None => answer.await,
+        }
     }
 
     /// Appends its metrics in the text format.

@@ -2,6 +2,7 @@
 //! done here, which bounds time and memory where a price does not, as for lists that hold each other many times.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use super::CelError;
@@ -16,12 +17,14 @@ const EACH: Allowance = Allowance::of(1_000_000);
 const IN_ALL: Allowance = Allowance::of(10_000_000);
 /// The longest text that an expression may make, in bytes.
 const MAX_TEXT: usize = 4 << 20;
-/// What compiling a pattern costs, in steps.
+/// What compiling a pattern costs at least, in steps. A large one costs a step for every 8 bytes that it takes.
 const COMPILING: usize = 5_000;
-/// How many patterns are kept that only the data know.
+/// How many patterns are kept for one object.
 const MAX_PATTERNS: usize = 32;
 /// How much memory a compiled pattern may take. Less than one of a schema: whoever writes an object may choose it.
 const MAX_PATTERN_BYTES: usize = 1 << 20;
+/// How much more memory the expressions of this process may keep in patterns. Others are compiled for each object.
+static PATTERN_ROOM: AtomicUsize = AtomicUsize::new(256 << 20);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Allowance {
@@ -51,7 +54,28 @@ impl Allowance {
 type Compiled = Result<Arc<Pattern>, String>;
 
 /// The patterns that an expression itself states, each compiled when it is first asked for.
-pub(super) type Patterns = BTreeMap<String, OnceLock<Compiled>>;
+pub(super) type Patterns = BTreeMap<String, OnceLock<Kept>>;
+
+/// A pattern that takes up some of a room as long as it is kept.
+#[derive(Debug)]
+pub(super) struct Kept {
+    pattern: Arc<Pattern>,
+    room: &'static AtomicUsize,
+}
+
+impl Kept {
+    /// `None` if it does not fit.
+    pub(super) fn within(room: &'static AtomicUsize, pattern: Arc<Pattern>) -> Option<Self> {
+        let taken = room.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(pattern.bytes()));
+        taken.ok().map(|_| Self { pattern, room })
+    }
+}
+
+impl Drop for Kept {
+    fn drop(&mut self) {
+        self.room.fetch_add(self.pattern.bytes(), Relaxed);
+    }
+}
 
 /// What the evaluations for one object may still cost together, and the patterns they have in common.
 #[derive(Debug)]
@@ -196,23 +220,32 @@ impl<'b> Meter<'b> {
     /// A pattern that will be looked for in a text.
     pub(super) fn pattern(&mut self, pattern: &str, text: &str) -> Result<Arc<Pattern>, CelError> {
         self.step((text.len() / 64 + 1).saturating_mul(pattern.len() / 4 + 1))?;
-        let compile = || Pattern::sized(pattern, MAX_PATTERN_BYTES).map(Arc::new);
-        let compiled = if let Some(stated) = self.stated.get(pattern) {
-            if stated.get().is_none() {
-                self.step(COMPILING)?;
-            }
-            stated.get_or_init(compile).clone()
-        } else if let Some(known) = self.budget.patterns.get(pattern) {
-            known.clone()
-        } else {
-            self.step(COMPILING)?;
-            let compiled = compile();
-            if self.budget.patterns.len() >= MAX_PATTERNS {
-                self.budget.patterns.clear();
-            }
-            self.budget.patterns.insert(pattern.to_owned(), compiled.clone());
-            compiled
+        if let Some(kept) = self.stated.get(pattern).and_then(OnceLock::get) {
+            return Ok(kept.pattern.clone());
+        }
+        let compiled = match self.budget.patterns.get(pattern) {
+            Some(known) => known.clone(),
+            None => self.compile(pattern)?,
         };
         compiled.map_err(|problem| CelError::Evaluate(format!("bad pattern: {problem}")))
+    }
+
+    /// Pays for a pattern and keeps it: with the expression that states it, else for this object.
+    fn compile(&mut self, text: &str) -> Result<Compiled, CelError> {
+        self.step(COMPILING)?;
+        let compiled = Pattern::sized(text, MAX_PATTERN_BYTES).map(Arc::new);
+        let bytes = compiled.as_deref().map_or(MAX_PATTERN_BYTES, Pattern::bytes);
+        self.step((bytes / 8).saturating_sub(COMPILING))?;
+        if let (Some(place), Ok(pattern)) = (self.stated.get(text), &compiled)
+            && let Some(kept) = Kept::within(&PATTERN_ROOM, pattern.clone())
+        {
+            place.get_or_init(|| kept);
+            return Ok(compiled);
+        }
+        if self.budget.patterns.len() >= MAX_PATTERNS {
+            self.budget.patterns.clear();
+        }
+        self.budget.patterns.insert(text.to_owned(), compiled.clone());
+        Ok(compiled)
     }
 }

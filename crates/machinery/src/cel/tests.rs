@@ -431,8 +431,28 @@ fn a_long_key_weighs_as_much_as_a_long_value() {
 
 #[test]
 fn pays_for_compiling_the_patterns_that_it_states() {
-    let searches: Vec<String> = (0..201).map(|at| format!("''.matches('a{at}')")).collect();
-    assert_eq!(run(&searches.join(" || ")), Err(CelError::TooExpensive));
+    for (pattern, count, fits) in [
+        ("a", 190, true),
+        ("a", 201, false),
+        (r"\pL{9}", 8, false),
+        (r"\pL{99}", 8, false),
+    ] {
+        let searches: Vec<String> = (0..count)
+            .map(|at| format!("''.matches(r'{pattern}{at}')"))
+            .collect();
+        let want = fits.then_some(json!(false)).ok_or(CelError::TooExpensive);
+        assert_eq!(run(&searches.join(" || ")), want, "{count} of {pattern}");
+    }
+}
+
+#[test]
+fn keeps_patterns_as_far_as_there_is_room() {
+    static ROOM: std::sync::atomic::AtomicUsize = std::sync::atomic::AtomicUsize::new(40 << 10);
+    let pattern = Arc::new(crate::schema::Pattern::new("a").unwrap());
+    for _again_once_they_are_gone in 0..2 {
+        let kept = [(); 3].map(|()| meter::Kept::within(&ROOM, pattern.clone()));
+        assert_eq!(kept.map(|kept| kept.is_some()), [true, true, false]);
+    }
 }
 
 #[test]
