@@ -174,6 +174,7 @@ async fn snapshot(shared: &Shared, request: &Value, home: Option<&str>) -> Resul
         request: request.clone(),
         waits_for_init: shared.cluster_init,
         now: shared.env.now(),
+        suffix: shared.env.suffix(5),
         ..plan::View::default()
     };
     if !plan::is_named_after(request, id) {

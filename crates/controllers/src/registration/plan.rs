@@ -30,6 +30,8 @@ pub struct View {
     pub waits_for_init: bool,
     /// What time it is.
     pub now: Timestamp,
+    /// A random end for a new name. With `generateName`, a create that arrives twice would make two objects.
+    pub suffix: String,
     /// The dedicated namespace.
     pub namespace: Option<Value>,
     /// The ManagedCluster.
@@ -114,7 +116,7 @@ pub fn plan(view: &View) -> Plan {
         return plan;
     }
     let Some(namespace) = &view.namespace else {
-        plan.push(create(&kubernetes::NAMESPACES, new_namespace(request)));
+        plan.push(create(&kubernetes::NAMESPACES, new_namespace(view)));
         return plan;
     };
     if view.cluster.is_none() {
@@ -166,11 +168,10 @@ pub fn keep_up(view: &View) -> Plan {
 
 /// As what a cluster works on the parent: its account and its rights. Gives the account once it is there.
 fn enable<'a>(view: &'a View, id: &str, namespace: &Value, plan: &mut Plan) -> Option<&'a Value> {
-    let request = &view.request;
     let Some(account) = &view.service_account else {
         plan.push(create(
             &kubernetes::SERVICE_ACCOUNTS,
-            new_account(request, namespace),
+            new_account(view, namespace),
         ));
         return None;
     };
@@ -316,17 +317,16 @@ fn own_labels(request: &Value) -> Map<String, Value> {
     ])
 }
 
-fn new_namespace(request: &Value) -> Value {
-    let mut namespace =
-        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"labels": own_labels(request)}});
-    match request["spec"]["clusterNamespace"]
-        .as_str()
+fn new_name(view: &View) -> String {
+    format!("{}{}", names::PREFIX, view.suffix)
+}
+
+fn new_namespace(view: &View) -> Value {
+    let asked = view.request["spec"]["clusterNamespace"].as_str();
+    let name = asked
         .filter(|name| !name.is_empty())
-    {
-        Some(name) => namespace["metadata"]["name"] = json!(name),
-        None => namespace["metadata"]["generateName"] = json!(names::PREFIX),
-    }
-    namespace
+        .map_or_else(|| new_name(view), str::to_owned);
+    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": own_labels(&view.request)}})
 }
 
 fn new_cluster(view: &View, namespace: &Value) -> Value {
@@ -368,10 +368,10 @@ fn new_cluster(view: &View, namespace: &Value) -> Value {
     cluster
 }
 
-fn new_account(request: &Value, namespace: &Value) -> Value {
+fn new_account(view: &View, namespace: &Value) -> Value {
     json!({
         "apiVersion": "v1", "kind": "ServiceAccount",
-        "metadata": {"namespace": meta::name(namespace), "generateName": names::PREFIX, "labels": own_labels(request)},
+        "metadata": {"namespace": meta::name(namespace), "name": new_name(view), "labels": own_labels(&view.request)},
     })
 }
 
@@ -460,14 +460,14 @@ mod tests {
         for action in &plan.actions {
             match action {
                 Action::Create { resource, object } => {
-                    let mut object = object.clone();
-                    let metadata = object["metadata"].as_object_mut().unwrap();
-                    if let Some(prefix) = metadata.remove("generateName") {
-                        metadata.insert("name".into(), json!(format!("{}x7k2p", prefix.as_str().unwrap())));
-                    }
+                    assert_ne!(
+                        meta::name(object),
+                        "",
+                        "it would be made twice if it arrived twice"
+                    );
                     let slot = slot(view, resource);
                     assert!(slot.is_none(), "{} twice", resource.plural);
-                    *slot = Some(object);
+                    *slot = Some(object.clone());
                 }
                 Action::Patch { resource, patch, .. } if *resource == clusters::REGISTRATION_REQUESTS => {
                     machinery::patch::merge_patch(&mut view.request, patch);
@@ -489,6 +489,7 @@ mod tests {
     }
 
     fn settle_by(plan: fn(&View) -> Plan, view: &mut View) -> Next {
+        view.suffix = "x7k2p".to_owned();
         for _ in 0..10 {
             let plan = plan(view);
             if !plan.writes() {
