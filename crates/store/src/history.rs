@@ -10,12 +10,23 @@ use smol_str::SmolStr;
 use source::{Error, Event, Revision};
 use tokio::sync::Notify;
 
+/// What an event costs besides the JSON of its versions.
+const EVENT_OVERHEAD: usize = 512;
+
+/// How many bytes of the window an event takes.
+pub(crate) fn cost(event: &Event) -> usize {
+    let previous = event.previous.as_ref().map_or(0, |object| object.json.len());
+    EVENT_OVERHEAD + event.object.json.len() + previous
+}
+
 /// The events of one resource that are still known.
 #[derive(Debug)]
 pub(crate) struct History {
     all: Lane,
     /// The namespaces that have events here, or are watched.
     namespaces: BTreeMap<SmolStr, Lane>,
+    /// No other namespace has had an event behind this revision.
+    forgotten: Revision,
 }
 
 /// The events that one watch reads.
@@ -25,6 +36,8 @@ pub(crate) struct Lane {
     events: VecDeque<Arc<Event>>,
     /// No event behind this revision has left the lane.
     evicted: Revision,
+    /// What its events take of the window.
+    bytes: usize,
     watches: usize,
     /// There while it is watched.
     changed: Option<Arc<Notify>>,
@@ -35,15 +48,21 @@ impl Lane {
         Self {
             events: VecDeque::new(),
             evicted,
+            bytes: 0,
             watches: 0,
             changed: None,
         }
     }
 
-    fn evict(&mut self) {
-        if let Some(event) = self.events.pop_front() {
-            self.evicted = event.revision();
-        }
+    fn evict(&mut self, event: &Event) {
+        self.events.remove(place_of(event.revision(), &self.events));
+        self.evicted = self.evicted.max(event.revision());
+        self.bytes -= cost(event);
+    }
+
+    /// The revision of its oldest event, if they take more than so many bytes and that is not the only one.
+    pub(crate) fn first_beyond(&self, bytes: usize) -> Option<Revision> {
+        (self.bytes > bytes && self.events.len() > 1).then(|| self.events[0].revision())
     }
 
     /// The first events behind a revision: one, or as many as have at most so many bytes of JSON.
@@ -71,23 +90,29 @@ impl Lane {
     }
 }
 
+/// Where the event of a revision stands among others that are in order: mostly first.
+pub(crate) fn place_of(revision: Revision, events: &VecDeque<Arc<Event>>) -> usize {
+    match events.front() {
+        Some(first) if first.revision() < revision => {
+            events.partition_point(|event| event.revision() < revision)
+        }
+        Some(_) | None => 0,
+    }
+}
+
 impl History {
     /// Nothing is known up to `evicted`.
     pub(crate) fn new(evicted: Revision) -> Self {
         Self {
             all: Lane::new(evicted),
             namespaces: BTreeMap::new(),
+            forgotten: evicted,
         }
     }
 
-    /// Reads and watches begin here or later.
-    pub(crate) fn evicted(&self) -> Revision {
-        self.all.evicted
-    }
-
-    /// The revision of the oldest event.
-    pub(crate) fn first(&self) -> Option<Revision> {
-        self.all.events.front().map(|event| event.revision())
+    /// Reads and watches of a namespace, or of all, begin here or later.
+    pub(crate) fn evicted(&self, namespace: Option<&str>) -> Revision {
+        self.lane(namespace).map_or(self.forgotten, |lane| lane.evicted)
     }
 
     /// The lane of a namespace, or of all. One that is watched is there.
@@ -100,25 +125,29 @@ impl History {
             return &mut self.all;
         };
         let lane = self.namespaces.entry(namespace.clone());
-        lane.or_insert_with(|| Lane::new(self.all.evicted))
+        lane.or_insert_with(|| Lane::new(self.forgotten))
     }
 
     /// Adds the newest event. Nobody is woken.
     pub(crate) fn push(&mut self, event: &Arc<Event>) {
         for namespace in [None, Some(&event.object.key.namespace)] {
-            self.lane_mut(namespace).events.push_back(Arc::clone(event));
+            let lane = self.lane_mut(namespace);
+            lane.events.push_back(Arc::clone(event));
+            lane.bytes += cost(event);
         }
     }
 
-    /// Forgets the oldest event, which is one of this namespace.
-    pub(crate) fn evict(&mut self, namespace: &SmolStr) {
-        self.all.evict();
-        self.lane_mut(Some(namespace)).evict();
+    /// Forgets an event, which is the oldest of its namespace.
+    pub(crate) fn evict(&mut self, event: &Event) {
+        let namespace = &event.object.key.namespace;
+        self.all.evict(event);
+        self.lane_mut(Some(namespace)).evict(event);
         self.drop_unused(namespace);
     }
 
     /// Nothing is known up to a revision any more. All events have been evicted.
     pub(crate) fn jump(&mut self, revision: Revision) {
+        self.forgotten = revision;
         for lane in self.namespaces.values_mut().chain([&mut self.all]) {
             lane.evicted = revision;
         }
@@ -145,7 +174,8 @@ impl History {
 
     fn drop_unused(&mut self, namespace: &str) {
         let lane = self.namespaces.get(namespace);
-        if lane.is_some_and(|it| it.watches == 0 && it.events.is_empty()) {
+        if let Some(unused) = lane.filter(|it| it.watches == 0 && it.events.is_empty()) {
+            self.forgotten = self.forgotten.max(unused.evicted);
             self.namespaces.remove(namespace);
         }
     }

@@ -11,10 +11,7 @@ use smol_str::SmolStr;
 use source::{Error, Event, EventKind, Key, Object, Resource, Revision};
 
 use crate::codec;
-use crate::history::History;
-
-/// What an event costs besides the JSON of its versions.
-const EVENT_OVERHEAD: usize = 512;
+use crate::history::{History, cost, place_of};
 
 /// Everything that readers see, at one revision.
 #[derive(Debug)]
@@ -50,8 +47,6 @@ pub(crate) struct Limits {
 pub(crate) struct Table {
     namespaces: BTreeMap<SmolStr, BTreeMap<SmolStr, Entry>>,
     history: History,
-    /// What its events take of the window.
-    window_bytes: usize,
 }
 
 /// One key: its newest version, and what came before within the window.
@@ -83,7 +78,6 @@ impl Table {
         Self {
             namespaces: BTreeMap::new(),
             history: History::new(evicted),
-            window_bytes: 0,
         }
     }
 
@@ -317,7 +311,6 @@ impl State {
         };
         table.put(key, slot);
         table.history.push(&event);
-        table.window_bytes += cost(&event);
         self.revision = revision;
         self.window_bytes += cost(&event);
         self.window.push_back(event);
@@ -328,16 +321,21 @@ impl State {
         }
     }
 
-    /// The place of the oldest event of the resource last written, if that fills nearly all of the window. It then makes
-    /// room at its own expense: else a flood of one resource would expire the watches of all others.
+    /// The place of the oldest event of the resource last written, in its namespace or in all, if that fills most of the
+    /// window. It then makes room at its own expense: else a flood would expire the lists and watches of all others.
     fn oldest_of_flood(&self) -> Option<usize> {
-        let table = self.tables.get(&self.window.back()?.object.key.resource)?;
-        let first = table.history.first().filter(|first| *first < self.revision)?;
-        (table.window_bytes > self.limits.bytes / 8 * 7)
-            .then(|| self.window.partition_point(|event| event.revision() < first))
+        let key = &self.window.back()?.object.key;
+        let history = self.history(&key.resource)?;
+        let beyond = |namespace, eighths| {
+            history
+                .lane(namespace)?
+                .first_beyond(self.limits.bytes / 8 * eighths)
+        };
+        let first = beyond(Some(key.namespace.as_str()), 6).or_else(|| beyond(None, 7))?;
+        Some(place_of(first, &self.window))
     }
 
-    /// Takes an event out of the window, which must be the oldest of its resource.
+    /// Takes an event out of the window, which must be the oldest of its resource in its namespace.
     fn evict(&mut self, place: usize, dropped: &mut Dropped) {
         let Some(event) = self.window.remove(place) else {
             return;
@@ -346,8 +344,7 @@ impl State {
         self.window_bytes -= cost(&event);
         self.oldest = self.oldest.max(revision);
         if let Some(table) = self.tables.get_mut(&event.object.key.resource) {
-            table.window_bytes -= cost(&event);
-            table.history.evict(&event.object.key.namespace);
+            table.history.evict(&event);
             table.forget(&event.object.key, revision, &mut dropped.objects);
         }
         dropped.events.push(event);
@@ -367,8 +364,13 @@ impl State {
         }
     }
 
-    /// Checks that a resource's state at a revision is still known.
-    pub(crate) fn check(&self, resource: &Resource, asked: Revision) -> Result<(), Error> {
+    /// Checks that a resource's state at a revision is still known, in a namespace or in all.
+    pub(crate) fn check(
+        &self,
+        resource: &Resource,
+        namespace: Option<&str>,
+        asked: Revision,
+    ) -> Result<(), Error> {
         if asked > self.revision {
             return Err(Error::Future {
                 asked,
@@ -376,7 +378,7 @@ impl State {
             });
         }
         let table = self.tables.get(resource);
-        let oldest = table.map_or(self.base, |table| table.history.evicted());
+        let oldest = table.map_or(self.base, |table| table.history.evicted(namespace));
         if asked < oldest {
             return Err(Error::Expired { asked, oldest });
         }
@@ -432,9 +434,4 @@ impl State {
 pub(crate) struct Dropped {
     events: Vec<Arc<Event>>,
     objects: Vec<Arc<Object>>,
-}
-
-fn cost(event: &Event) -> usize {
-    let previous = event.previous.as_ref().map_or(0, |object| object.json.len());
-    EVENT_OVERHEAD + event.object.json.len() + previous
 }

@@ -316,7 +316,7 @@ impl Store {
             let state = self.shared.read();
             state.check_open()?;
             let revision = *at.get_or_insert(state.revision());
-            state.check(request.resource, revision)?;
+            state.check(request.resource, request.namespace, revision)?;
             let scan = Scan {
                 resource: request.resource,
                 namespace: request.namespace,

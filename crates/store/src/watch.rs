@@ -31,7 +31,7 @@ impl Cursor {
         let namespace = request.namespace.map(SmolStr::new);
         let mut state = shared.write();
         state.check_open()?;
-        state.check(request.resource, request.after)?;
+        state.check(request.resource, request.namespace, request.after)?;
         Ok(Self {
             changed: state.history_mut(request.resource).watch(namespace.as_ref()),
             shared: Arc::clone(shared),

@@ -183,6 +183,8 @@ struct Run {
 fn open(disk: &SimDisk) -> Arc<Store> {
     let options = Options {
         window_events: WINDOW,
+        // About as many: either limit may be the one that is reached.
+        window_bytes: WINDOW * 700,
         ..small()
     };
     common::open(disk, options, Mode::Inline).unwrap()
@@ -405,6 +407,12 @@ proptest! {
             let mut run = Run { disk, store, model: Model::new() };
             for step in &steps {
                 run.step(step).await;
+                // Now and then a flood, whose events leave the window before older ones.
+                if matches!(step, Step::Write { length, .. } if length % 4 == 0) {
+                    for _ in 0..WINDOW {
+                        run.step(step).await;
+                    }
+                }
             }
         });
     }

@@ -305,29 +305,54 @@ async fn a_thousand_watchers_see_a_thousand_creations() {
 }
 
 #[tokio::test]
-async fn a_flood_of_one_resource_expires_only_its_own_history() {
-    let options = Options {
-        window_bytes: 100_000,
-        ..Options::default()
-    };
-    let store = open(&SimDisk::new(1), options, Mode::Thread).unwrap();
-    let (after, leases) = (store.revision(), Resource::new("", "leases"));
-    let mut quiet = put("quiet", "");
-    quiet.key.resource = leases.clone();
-    store.write(quiet).await.unwrap();
-    for _ in 0..100 {
-        store.write(put("flood", &"x".repeat(2_000))).await.unwrap();
+async fn a_flood_expires_only_its_own_history() {
+    for (flooded, read, namespace, holds) in [
+        (1, "leases", None, true),
+        (1, "pods", Some("quiet"), true),
+        (1, "pods", Some("idle"), true),
+        (1, "pods", Some("loud-0"), false),
+        (1, "pods", None, false),
+        (5, "leases", None, true),
+        (5, "pods", None, false),
+    ] {
+        let options = Options {
+            window_bytes: 100_000,
+            ..Options::default()
+        };
+        let store = open(&SimDisk::new(1), options, Mode::Thread).unwrap();
+        let after = store.revision();
+        let write = |resource: &str, namespace: &str| {
+            let mut write = put("one", &"x".repeat(2_000));
+            (write.key.resource, write.key.namespace) = (Resource::new("", resource), namespace.into());
+            store.write(write)
+        };
+        for resource in ["leases", "pods"] {
+            write(resource, "quiet").await.unwrap();
+        }
+        for index in 0..100 {
+            write("pods", &format!("loud-{}", index % flooded)).await.unwrap();
+        }
+        let resource = &Resource::new("", read);
+        let watch = WatchRequest {
+            resource,
+            namespace,
+            after,
+        };
+        let list = ListRequest {
+            resource,
+            namespace,
+            filter: &|_| true,
+            at: Some(after),
+            after: None,
+            limit: 0,
+        };
+        for error in [store.watch(&watch).await.err(), store.list(&list).await.err()] {
+            let expired = error.map(|error| matches!(error, Error::Expired { .. }));
+            assert_eq!(
+                expired,
+                (!holds).then_some(true),
+                "{read} in {namespace:?} beside {flooded}"
+            );
+        }
     }
-    let (pods, namespace) = (Resource::new("", "pods"), None);
-    let of = |resource| WatchRequest {
-        resource,
-        namespace,
-        after,
-    };
-    let events = store.watch(&of(&leases)).await.unwrap().next().await.unwrap();
-    assert_eq!(events[0].object.key.name, "quiet");
-    assert!(matches!(
-        store.watch(&of(&pods)).await,
-        Err(Error::Expired { .. })
-    ));
 }
