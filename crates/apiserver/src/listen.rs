@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::Future;
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use rustix::process::{Resource, getrlimit};
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -31,6 +33,9 @@ use crate::user::{Caller, Peer};
 /// How much of a body an HTTP/2 client may send before it is read.
 const STREAM_WINDOW: u32 = 128 * 1024;
 
+/// Open connections, where the process has descriptors enough.
+const CONNECTIONS: usize = 20_000;
+
 /// Answers the requests of a listener.
 pub trait Handle: Send + Sync + 'static {
     /// Answers one request of a peer.
@@ -43,7 +48,8 @@ impl Handle for ApiServer {
     }
 }
 
-/// What a listener may be made to hold.
+/// What a listener may be made to hold. By default handshakes and connections are fewer, in proportion, where there are
+/// not as many descriptors.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// Unfinished TLS handshakes (default 1,024). One more ends the oldest of them.
@@ -52,6 +58,9 @@ pub struct Limits {
     pub handshake_timeout: Duration,
     /// Open connections (default 20,000). One more is closed at once.
     pub connections: usize,
+    /// Open files of the whole process from which on a new connection is closed too (default: its limit less an eighth,
+    /// or less 256 at most). The rest is for the store and for calls to other servers.
+    pub descriptors: usize,
     /// How long an HTTP/1.1 client may take for a request's headers, and be idle between requests (default 60 s).
     pub header_timeout: Duration,
     /// How long the rest of a body is waited for that nobody read (default 5 s); then the connection ends.
@@ -66,10 +75,25 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
+        let files = getrlimit(Resource::Nofile).current;
+        Self::within(
+            files
+                .and_then(|files| usize::try_from(files).ok())
+                .unwrap_or(usize::MAX),
+        )
+    }
+}
+
+impl Limits {
+    /// The defaults of a process that may have so many open files.
+    fn within(files: usize) -> Self {
+        let descriptors = files - (files / 8).min(256);
+        let connections = descriptors.min(CONNECTIONS);
         Self {
-            handshakes: 1_024,
+            handshakes: 1_024 * connections / CONNECTIONS,
             handshake_timeout: Duration::from_secs(10),
-            connections: 20_000,
+            connections,
+            descriptors,
             header_timeout: Duration::from_secs(60),
             body_rest: Duration::from_secs(5),
             header_bytes: 64 * 1024,
@@ -125,7 +149,10 @@ async fn accept(
                 continue;
             }
         };
-        if door.open.load(Ordering::Relaxed) >= limits.connections {
+        // A new descriptor has the lowest free number, so this counts tunnels and other listeners' connections too.
+        let is_reserved =
+            usize::try_from(stream.as_raw_fd()).is_ok_and(|number| number >= limits.descriptors);
+        if is_reserved || door.open.load(Ordering::Relaxed) >= limits.connections {
             door.complaint
                 .about("too many connections are open: a new one is closed", &address);
             continue;

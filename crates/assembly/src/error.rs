@@ -95,6 +95,12 @@ pub enum Error {
         #[source]
         source: store::OpenError,
     },
+    /// The object store takes and gives nothing any more.
+    #[error("the object store is closed ({reason}): check its disk, and start again")]
+    Closed {
+        /// Why.
+        reason: String,
+    },
     /// Keys and certificates cannot be had.
     #[error("keys and certificates cannot be had")]
     Pki(#[from] apiserver::pki::PkiError),

@@ -33,6 +33,9 @@ pub(crate) const OBJECTS: &str = "store";
 /// Between two tries to tell whom to trust.
 const RETRY_PERIOD: Duration = Duration::from_secs(10);
 
+/// Between two looks at whether the store is still open.
+const LOOK_PERIOD: Duration = Duration::from_secs(2);
+
 /// How many connections may wait to be accepted: as many as Linux allows by default. One more is dropped, and its client
 /// tries again only after a second.
 const BACKLOG: u32 = 4_096;
@@ -127,12 +130,8 @@ impl Plane {
             drop(auditing);
             Ok::<(), Error>(())
         });
-        let (closing, shutdown) = (store.clone(), tasks.shutdown().clone());
-        tasks.spawn(format!("{name}: store"), async move {
-            shutdown.cancelled().await;
-            closing.close().await;
-            Ok::<(), Error>(())
-        });
+        let keeping = keep(store.clone(), tasks.shutdown().clone());
+        tasks.spawn(format!("{name}: store"), keeping);
         let (sender, kubeconfigs) = watch::channel(Files::new());
         let certificates = Certificates {
             name: name.to_owned(),
@@ -174,6 +173,20 @@ impl Plane {
     pub fn administrator(&self) -> Client {
         Client::from_service(self.server.client_service(UserInfo::loopback()))
     }
+}
+
+/// Closes a store at the shutdown. Fails if its disk has closed it before: only another start opens it again.
+async fn keep(store: Arc<Store>, shutdown: CancellationToken) -> Result<(), Error> {
+    while tokio::time::timeout(LOOK_PERIOD, shutdown.cancelled())
+        .await
+        .is_err()
+    {
+        if let Some(reason) = store.closed() {
+            return Err(Error::Closed { reason });
+        }
+    }
+    store.close().await;
+    Ok(())
 }
 
 /// A listener, and where a client on this machine finds it.
@@ -321,4 +334,21 @@ pub(crate) async fn serve_source(
         ..apiserver::Config::new(store.clone(), env.clone(), Arc::new(authorizer))
     };
     Ok(ApiServer::start(config).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use clock::disk::SimDisk;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_store_that_closes_before_the_shutdown_is_a_failure() {
+        let store = Store::open(Arc::new(SimDisk::new(1)), Options::default(), Mode::Inline).unwrap();
+        let keeping = tokio::spawn(keep(store.clone(), CancellationToken::new()));
+        tokio::time::sleep(LOOK_PERIOD * 3).await;
+        assert!(!keeping.is_finished());
+        store.close().await;
+        assert!(matches!(keeping.await.unwrap(), Err(Error::Closed { .. })));
+    }
 }

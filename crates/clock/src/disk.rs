@@ -30,7 +30,7 @@ pub trait Disk: Send + Sync + fmt::Debug {
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Makes creations, renames and removals durable.
+    /// Makes creations, renames and removals durable. It opens nothing, so it cannot lack a descriptor.
     fn sync_directory(&self) -> io::Result<()>;
 }
 
@@ -53,4 +53,12 @@ pub fn is_full(error: &io::Error) -> bool {
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
     )
+}
+
+/// Whether something was not opened because the machine or the process has too many open files.
+pub fn lacks_descriptor(error: &io::Error) -> bool {
+    // They have no `ErrorKind`, and the same numbers on Linux, macOS and the BSDs.
+    const ENFILE: i32 = 23;
+    const EMFILE: i32 = 24;
+    matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
 }

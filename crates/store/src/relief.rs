@@ -31,7 +31,7 @@ impl Writer {
             self.relieve()?;
         } else if room::is_long(self.snapshot_bytes, stored, self.log_bytes) {
             match self.rotate(true) {
-                Ok(()) | Err(Failure::Full) => {}
+                Ok(()) | Err(Failure::Full | Failure::NoDescriptor) => {}
                 Err(error @ Failure::Fatal(_)) => return Err(error),
             }
         }
@@ -69,7 +69,7 @@ impl Writer {
         match &result {
             Ok(()) if need == Need::Ordinary => self.note_room(length, room)?,
             Err(Failure::Full) => self.note_shortage(length, room)?,
-            Ok(()) | Err(Failure::Fatal(_)) => {}
+            Ok(()) | Err(Failure::NoDescriptor | Failure::Fatal(_)) => {}
         }
         result
     }
@@ -112,8 +112,15 @@ impl Writer {
         if is_hopeless || !room::is_worthwhile(self.reserve_bytes, stored, replaced) {
             return Ok(waited);
         }
-        let made = self.compact()?;
-        self.shortage.hopeless = (!made).then_some(stored);
+        let made = match self.compact() {
+            Ok(made) => {
+                self.shortage.hopeless = (!made).then_some(stored);
+                made
+            }
+            // That says nothing about room: the next write tries again.
+            Err(Failure::NoDescriptor) => false,
+            Err(error @ (Failure::Full | Failure::Fatal(_))) => return Err(error),
+        };
         self.segment.keep_back(self.room(0).all())?;
         Ok(waited || made)
     }
@@ -134,7 +141,7 @@ impl Writer {
             match Segment::create(self.disk.as_ref(), &header, self.segment_bytes, 0) {
                 Ok(next) => self.segment = next,
                 Err(Failure::Full) => return Ok(false),
-                Err(error @ Failure::Fatal(_)) => return Err(error),
+                Err(error @ (Failure::NoDescriptor | Failure::Fatal(_))) => return Err(error),
             }
         }
         let objects = self.shared.read().all();
@@ -152,7 +159,7 @@ impl Writer {
                 self.shared.counters.snapshots_full.add(1);
                 Ok(false)
             }
-            Err(error @ Failure::Fatal(_)) => Err(error),
+            Err(error @ (Failure::NoDescriptor | Failure::Fatal(_))) => Err(error),
         }
     }
 

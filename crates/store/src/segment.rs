@@ -4,7 +4,7 @@
 
 use std::io;
 
-use clock::disk::{Disk, DiskFile, is_full};
+use clock::disk::{Disk, DiskFile, is_full, lacks_descriptor};
 
 use crate::frame::{HEADER, Header};
 
@@ -18,14 +18,18 @@ const MAX_AHEAD: u64 = 8 << 20;
 pub(crate) enum Failure {
     /// There is no room; everything is as it was.
     Full,
+    /// Too many files are open to open another; everything is as it was.
+    NoDescriptor,
     /// What the disk holds is uncertain: nothing may be written any more.
     Fatal(String),
 }
 
-/// Tells a full disk from a broken one.
+/// Tells what passes from a broken disk.
 pub(crate) fn failure(action: &str, file: &str, error: &io::Error) -> Failure {
     if is_full(error) {
         Failure::Full
+    } else if lacks_descriptor(error) {
+        Failure::NoDescriptor
     } else {
         fatal(action, file, error)
     }
@@ -69,7 +73,7 @@ impl Segment {
         });
         let mut file = match made {
             Ok(file) => file,
-            Err(error) if is_full(&error) => {
+            Err(error) if is_full(&error) || lacks_descriptor(&error) => {
                 // A half-made segment must not come back beside frames that go to the one before.
                 match disk.remove(&name) {
                     Ok(()) => {}
@@ -78,7 +82,7 @@ impl Segment {
                 }
                 disk.sync_directory()
                     .map_err(|error| fatal("sync the directory of", &name, &error))?;
-                return Err(Failure::Full);
+                return Err(failure("create", &name, &error));
             }
             Err(error) => return Err(fatal("create", &name, &error)),
         };
@@ -137,6 +141,11 @@ impl Segment {
     /// Whether a frame of this length would make it longer than it should be.
     pub(crate) fn is_full_for(&self, length: u64) -> bool {
         self.offset > HEADER as u64 && self.offset + length > self.limit
+    }
+
+    /// Lets it become so many bytes longer than it is.
+    pub(crate) fn prolong(&mut self, bytes: u64) {
+        self.limit = self.offset + bytes;
     }
 
     /// Whether it has no frames.

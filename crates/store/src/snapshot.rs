@@ -38,7 +38,7 @@ pub(crate) fn write(
     encryption: &Encryption,
 ) -> Result<u64, Failure> {
     let result = write_temporary(disk, header, objects, encryption);
-    if matches!(result, Err(Failure::Full)) {
+    if matches!(result, Err(Failure::Full | Failure::NoDescriptor)) {
         match disk.remove(TEMPORARY) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -387,6 +387,7 @@ fn open_failure(action: &'static str) -> impl FnOnce(Failure) -> OpenError {
     move |failure| {
         let error = match failure {
             Failure::Full => std::io::Error::from(std::io::ErrorKind::StorageFull),
+            Failure::NoDescriptor => std::io::Error::other("too many open files"),
             Failure::Fatal(reason) => std::io::Error::other(reason),
         };
         disk_error(action, "")(error)

@@ -14,10 +14,10 @@ use crate::decide::decide;
 use crate::encryption::Encryption;
 use crate::frame::{self, Header, Kind};
 use crate::options::Mode;
-use crate::recover::{self, BATCH};
+use crate::recover::{self, BATCH, Files};
 use crate::relief::Shortage;
 use crate::room::Need;
-use crate::segment::{self, Failure, Segment, fatal};
+use crate::segment::{self, Failure, Segment, failure, fatal};
 use crate::snapshot;
 use crate::state::{Dropped, State};
 use crate::stats::Counters;
@@ -202,7 +202,7 @@ impl Writer {
                 let signals = self.publish(events);
                 Committed { answers, signals }
             }
-            Err(Failure::Full) => {
+            Err(Failure::Full | Failure::NoDescriptor) => {
                 self.shared.counters.full.add(events.len() as u64);
                 self.commit_removals(count, removals)
             }
@@ -286,6 +286,11 @@ impl Writer {
             match self.rotate(false) {
                 // Without room for another segment this one goes on.
                 Ok(()) | Err(Failure::Full) => {}
+                Err(Failure::NoDescriptor) => {
+                    tracing::warn!("too many open files: the object store's log goes on in its old segment");
+                    // Not with every write: each try gives up the room that is kept back, and reserves it anew.
+                    self.segment.prolong(self.segment_bytes / 8);
+                }
                 Err(error @ Failure::Fatal(_)) => return Err(error),
             }
         }
@@ -405,6 +410,11 @@ impl Writer {
                 self.log_bytes += log_bytes;
                 Ok(())
             }
+            Err(Failure::NoDescriptor) => {
+                tracing::warn!("too many open files for a snapshot of the object store, its log grows on");
+                self.log_bytes += log_bytes;
+                Ok(())
+            }
             Err(error @ Failure::Fatal(_)) => Err(error),
         }
     }
@@ -449,8 +459,10 @@ pub(crate) fn make_snapshot(
     objects: &[Arc<Object>],
     encryption: &Encryption,
 ) -> Result<u64, Failure> {
+    // First: listing takes a descriptor, and a snapshot that replaces nothing only takes room.
+    let files = recover::files(disk).map_err(|error| failure("list", "what a snapshot replaces", &error))?;
     let bytes = snapshot::write(disk, header, objects, encryption)?;
-    remove_old(disk, header).map_err(|error| fatal("remove", "what a snapshot replaces", &error))?;
+    remove_old(disk, files, header).map_err(|error| fatal("remove", "what a snapshot replaces", &error))?;
     Ok(bytes)
 }
 
@@ -462,7 +474,7 @@ pub(crate) fn tidy(disk: &dyn Disk, base: Option<&Header>, untrimmed: &[(u64, u6
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
-    base.map_or(Ok(()), |header| remove_old(disk, header))?;
+    base.map_or(Ok(()), |header| remove_old(disk, recover::files(disk)?, header))?;
     for (number, end) in untrimmed {
         disk.open(&segment::name(*number))?.truncate(*end)?;
     }
@@ -471,8 +483,7 @@ pub(crate) fn tidy(disk: &dyn Disk, base: Option<&Header>, untrimmed: &[(u64, u6
 }
 
 /// Removes segments and snapshots that a durable snapshot replaces.
-pub(crate) fn remove_old(disk: &dyn Disk, header: &Header) -> io::Result<()> {
-    let files = recover::files(disk)?;
+fn remove_old(disk: &dyn Disk, files: Files, header: &Header) -> io::Result<()> {
     for number in files.segments {
         if number < header.segment {
             disk.remove(&segment::name(number))?;

@@ -9,6 +9,7 @@ mod run;
 use std::process::ExitCode;
 
 use clap::Parser as _;
+use rustix::process::{Resource, getrlimit, setrlimit};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -23,6 +24,7 @@ fn main() -> ExitCode {
     for cli::Passed { flag, why } in passed_over {
         tracing::warn!(flag, why, "a flag does nothing here");
     }
+    allow_all_descriptors();
     match run::run(cli.command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(run::Failure { error: None, code }) => ExitCode::from(code),
@@ -30,5 +32,14 @@ fn main() -> ExitCode {
             error: Some(error),
             code,
         }) => run::complain(&error, code),
+    }
+}
+
+/// Raises the soft limit of open files to the hard one: it is often 1,024, and each connection is a file.
+fn allow_all_descriptors() {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::debug!(%error, "the limit of open files cannot be raised");
     }
 }

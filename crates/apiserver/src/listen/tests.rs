@@ -281,3 +281,33 @@ async fn a_body_that_nobody_read_is_taken_in_or_ends_the_connection() {
         assert_eq!(second.ends_with("/b 0"), goes_on, "{headers}: {answers}");
     }
 }
+
+#[test]
+fn fewer_descriptors_mean_fewer_connections_and_handshakes() {
+    for (files, expected) in [
+        (256, (224, 224, 11)),
+        (1_024, (896, 896, 45)),
+        (20_000, (19_744, 19_744, 1_010)),
+        (usize::MAX, (usize::MAX - 256, 20_000, 1_024)),
+    ] {
+        let limits = Limits::within(files);
+        assert_eq!(
+            (limits.descriptors, limits.connections, limits.handshakes),
+            expected
+        );
+    }
+}
+
+#[tokio::test]
+async fn no_connection_keeps_a_reserved_descriptor_whoever_holds_the_others() {
+    let world = world(Limits {
+        descriptors: 3,
+        ..Limits::default()
+    })
+    .await;
+    let config = client_config(world.pki.authority.certificate_pem(), None).unwrap();
+    let stream = TcpStream::connect(world.address).await.unwrap();
+    let name = ServerName::try_from("localhost").unwrap();
+    let connected = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
+    assert!(connected.is_err());
+}

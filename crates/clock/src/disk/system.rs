@@ -24,6 +24,8 @@ const ZEROS: &[u8] = &[0; 256 * 1024];
 #[derive(Debug)]
 pub struct SystemDisk {
     root: PathBuf,
+    /// Kept open: a sync cannot wait until a descriptor is free.
+    directory: File,
     /// Holds the advisory lock until it is closed.
     _lock: File,
 }
@@ -52,6 +54,7 @@ impl SystemDisk {
         }
         Ok(Self {
             root: root.to_owned(),
+            directory: File::open(root)?,
             _lock: lock,
         })
     }
@@ -115,7 +118,7 @@ impl Disk for SystemDisk {
     }
 
     fn sync_directory(&self) -> io::Result<()> {
-        File::open(&self.root)?.sync_all()
+        self.directory.sync_all()
     }
 }
 

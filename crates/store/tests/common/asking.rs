@@ -17,6 +17,11 @@ pub(crate) enum Change {
 /// Who is asked before a change of a file (or of the directory, which has no name). It runs on the thread that asks.
 pub(crate) trait Ask: Debug + Send + Sync + 'static {
     fn ask(&self, change: Change, file: &str) -> io::Result<()>;
+
+    /// Before whatever takes a file descriptor.
+    fn descriptor(&self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 #[derive(Debug)]
@@ -60,16 +65,20 @@ impl<A: Ask> AskingDisk<A> {
 
 impl<A: Ask> Disk for AskingDisk<A> {
     fn list(&self) -> io::Result<Vec<String>> {
+        self.asked.descriptor()?;
         self.disk.list()
     }
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        self.asked.descriptor()?;
         self.disk.read(name)
     }
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
         self.asked.ask(Change::Other, name)?;
+        self.asked.descriptor()?;
         Ok(self.file(name, self.disk.create(name)?))
     }
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
+        self.asked.descriptor()?;
         Ok(self.file(name, Disk::open(&self.disk, name)?))
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
