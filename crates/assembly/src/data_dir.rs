@@ -5,6 +5,7 @@ use std::io::{Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use clock::disk::is_full;
 use tokio::sync::watch;
 
 use crate::Error;
@@ -51,14 +52,19 @@ impl DataDir {
                 lock.read_to_string(&mut holder).map_err(failed)?;
                 return Err(Error::Locked {
                     path: root.to_owned(),
-                    holder: holder.trim().to_owned(),
+                    holder: holder.lines().next().unwrap_or("another process").to_owned(),
                 });
             }
             Err(TryLockError::Error(source)) => return Err(failed(source)),
         }
         lock.set_len(0).map_err(failed)?;
         lock.rewind().map_err(failed)?;
-        writeln!(lock, "process {}", std::process::id()).map_err(failed)?;
+        // The lock holds without its holder's name.
+        if let Err(error) = writeln!(lock, "process {}", std::process::id())
+            && !is_full(&error)
+        {
+            return Err(failed(error));
+        }
         Ok(Self {
             root: root.to_owned(),
             _lock: lock,
@@ -100,9 +106,15 @@ pub(crate) fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
         .truncate(true)
         .mode(0o600)
         .open(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(&temporary, path)
+    let written = file
+        .write_all(text.as_bytes())
+        .and_then(|()| file.sync_all())
+        .and_then(|()| std::fs::rename(&temporary, path));
+    if written.is_err() {
+        // The first error is the one to tell.
+        std::fs::remove_file(&temporary).ok();
+    }
+    written
 }
 
 /// Makes durable which names a folder holds.
@@ -112,10 +124,20 @@ pub(crate) fn sync(path: &Path) -> std::io::Result<()> {
 }
 
 /// Writes private files into a folder.
-pub(crate) fn write_all_private(folder: &Path, files: &Files) -> std::io::Result<()> {
+fn write_all_private(folder: &Path, files: &Files) -> std::io::Result<()> {
     files
         .iter()
         .try_for_each(|(name, text)| write_private(&folder.join(name), text))
+}
+
+/// Writes the kubeconfigs. On a full disk those of the last start will do, and these are left to [`rewrite_private`].
+pub(crate) fn write_kubeconfigs(folder: &Path, files: &mut watch::Receiver<Files>) -> std::io::Result<()> {
+    let written = write_all_private(folder, &files.borrow_and_update());
+    if written.as_ref().is_err_and(is_full) && folder.join(KUBECONFIG).is_file() {
+        files.mark_changed();
+        return Ok(());
+    }
+    written
 }
 
 /// Writes private files anew whenever they change.
@@ -161,6 +183,25 @@ mod tests {
         assert_eq!(std::fs::read_to_string(&path).expect("it is there"), "new");
         drop(sender);
         rewriting.await.expect("it ends with its text");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test(start_paused = true)]
+    async fn on_a_full_disk_the_last_kubeconfig_will_do_until_there_is_room() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(KUBECONFIG);
+        let fill = || std::os::unix::fs::symlink("/dev/full", path.with_extension("new")).unwrap();
+        let (sender, mut files) = watch::channel(vec![(KUBECONFIG.to_owned(), "new".to_owned())]);
+        fill();
+        write_kubeconfigs(folder.path(), &mut files).expect_err("there is no last one");
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+        write_private(&path, "old").unwrap();
+        fill();
+        write_kubeconfigs(folder.path(), &mut files).unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "old");
+        drop(sender);
+        rewrite_private(folder.path().to_owned(), files).await;
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "new");
     }
 
     #[test]

@@ -14,8 +14,7 @@ use members::{NodeSpec, SimulatedMetrics, SimulatedPods};
 use runtime::Supervisor;
 use tunnel::TcpDialer;
 
-use crate::ensure::ensure;
-use crate::parent::manifest_resources;
+use crate::parent::prepare;
 use crate::{Error, HttpsParent, Plane, Settings};
 
 /// How often a member's agent reports.
@@ -63,12 +62,7 @@ pub async fn start_member(
         planes,
     )
     .await?;
-    apiserver::starting(ensure(
-        &plane.administrator(),
-        &manifest_resources(),
-        &child(&ChildOptions::default()),
-    ))
-    .await?;
+    prepare(&plane.administrator(), || child(&ChildOptions::default()), roles).await?;
 
     let metrics = SimulatedMetrics::new(plane.administrator(), env.clone());
     plane.server.add_group(Arc::new(metrics));

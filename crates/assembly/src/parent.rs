@@ -5,18 +5,19 @@ use std::collections::BTreeMap;
 use api::install::{ParentOptions, roles};
 use api::kubernetes as k8s;
 use api::names;
+use apiserver::controllers::ROOM_PERIOD;
 use clock::Env;
 use hub::Hub;
 use kubeio::Client;
 use machinery::ApiResource;
-use runtime::Supervisor;
+use runtime::{Chain, Supervisor};
 use serde_json::Value;
 
 use crate::ensure::{Ensured, ensure};
 use crate::{Error, Plane};
 
 /// How the kinds of manifests are addressed.
-pub(crate) fn manifest_resources() -> BTreeMap<&'static str, ApiResource> {
+fn manifest_resources() -> BTreeMap<&'static str, ApiResource> {
     [
         ("Namespace", k8s::NAMESPACES),
         ("ServiceAccount", k8s::SERVICE_ACCOUNTS),
@@ -36,12 +37,38 @@ pub(crate) fn manifests() -> Vec<Value> {
     objects
 }
 
-/// Brings a parent to what its roles need.
+/// Brings a control plane to what its roles need; on a full disk a task does, once there is room.
 ///
 /// # Errors
 /// [`Error::Object`] of the first that cannot be made.
-pub(crate) async fn prepare(administrator: &Client) -> Result<Ensured, Error> {
-    apiserver::starting(ensure(administrator, &manifest_resources(), &manifests())).await
+pub(crate) async fn prepare(
+    administrator: &Client,
+    objects: fn() -> Vec<Value>,
+    tasks: &mut Supervisor,
+) -> Result<Ensured, Error> {
+    match install(administrator, objects).await {
+        Err(Error::Object {
+            source: kubeio::Error::Api(error),
+            ..
+        }) if error.code == 507 => {}
+        outcome => return outcome,
+    }
+    let (administrator, shutdown) = (administrator.clone(), tasks.shutdown().clone());
+    let trying = async move {
+        while let Err(error) = install(&administrator, objects).await {
+            tracing::warn!(error = %Chain(&error), "the objects that roles need are not all there yet");
+            tokio::time::sleep(ROOM_PERIOD).await;
+        }
+    };
+    tasks.spawn("preparation", async move {
+        shutdown.run_until_cancelled(trying).await;
+        Ok::<(), Error>(())
+    });
+    Ok(Ensured::default())
+}
+
+async fn install(administrator: &Client, objects: fn() -> Vec<Value>) -> Result<Ensured, Error> {
+    apiserver::starting(ensure(administrator, &manifest_resources(), &objects())).await
 }
 
 /// A role that can run in a process of its own instead.

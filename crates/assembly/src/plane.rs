@@ -338,9 +338,38 @@ pub(crate) async fn serve_source(
 
 #[cfg(test)]
 mod tests {
+    use api::kubernetes::NAMESPACES;
+    use apiserver::controllers::ROOM_PERIOD;
     use clock::disk::SimDisk;
+    use serde_json::json;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn what_a_start_finds_no_room_for_is_made_once_there_is_some() {
+        let (disk, env) = (Arc::new(SimDisk::new(1)), Env::system());
+        let store = Store::open(disk.clone(), Options::default(), Mode::Inline).unwrap();
+        disk.set_capacity(Some(disk.used()));
+        let pki = Pki::ephemeral(&[], &env).unwrap();
+        let server = serve_source(&store, &pki, &env, None, &Settings::default())
+            .await
+            .unwrap();
+        let client = Client::from_service(server.client_service(UserInfo::loopback()));
+        let mut tasks = Supervisor::new(CancellationToken::new());
+        let _running = govern(&server, Facts::default(), tasks.shutdown()).await.unwrap();
+        let objects = || vec![json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "ours"}})];
+        crate::parent::prepare(&client, objects, &mut tasks)
+            .await
+            .unwrap();
+        for has_room in [false, true] {
+            tokio::time::sleep(ROOM_PERIOD * 2).await;
+            for name in ["kube-public", "ours"] {
+                let found = client.get_opt(&NAMESPACES, None, name).await.unwrap();
+                assert_eq!(found.is_some(), has_room, "{name}");
+            }
+            disk.set_capacity(None);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_store_that_closes_before_the_shutdown_is_a_failure() {

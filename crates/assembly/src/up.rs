@@ -136,7 +136,7 @@ async fn start(
     ))?;
     backup::serve(&parent);
     let administrator = parent.administrator();
-    let prepared = parent::prepare(&administrator).await?;
+    let prepared = parent::prepare(&administrator, parent::manifests, &mut tasks.roles).await?;
     let hub = parent::start_roles(&parent, env, &config.without, &mut tasks.roles);
     // Not before: whoever finds it finds everything behind it.
     hand_out_kubeconfigs(folder, &parent, &mut tasks.roles)?;
@@ -267,11 +267,9 @@ fn running(without: &[Role]) -> String {
 /// Writes the kubeconfigs, now and whenever their certificates are renewed.
 fn hand_out_kubeconfigs(folder: &DataDir, parent: &Plane, roles: &mut Supervisor) -> Result<(), Error> {
     let mut files = parent.kubeconfigs.clone();
-    data_dir::write_all_private(folder.root(), &files.borrow_and_update()).map_err(|source| {
-        Error::Folder {
-            path: folder.root().to_owned(),
-            source,
-        }
+    data_dir::write_kubeconfigs(folder.root(), &mut files).map_err(|source| Error::Folder {
+        path: folder.root().to_owned(),
+        source,
     })?;
     let rewriting = data_dir::rewrite_private(folder.root().to_owned(), files);
     let shutdown = roles.shutdown().clone();

@@ -22,6 +22,7 @@ mod token_use;
 mod work;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use machinery::ApiError;
 use source::Resource;
@@ -41,21 +42,34 @@ use work::{Controller, run};
 /// How many keys may wait for a controller: a full channel slows its feeds down, nothing is lost.
 const WAITING: usize = 1_024;
 
+/// Between two tries to make what a start found no room for.
+pub const ROOM_PERIOD: Duration = Duration::from_secs(10);
+
 /// Takes charge of a control plane: makes what every one starts with, then runs every controller. They end with
 /// `shutdown`; the tracker tells when. Tokens of Secrets are signed with the keys of the server's authenticator.
 ///
 /// # Errors
-/// The refusal of a default object.
+/// The refusal of a default object, but for a full disk: then it is made once there is room.
 pub async fn govern(
     server: &Arc<ApiServer>,
     facts: Facts,
     shutdown: &CancellationToken,
 ) -> Result<TaskTracker, ApiError> {
-    bootstrap_policy::ensure(&Local::new(server), &facts).await?;
-    if facts.components == Components::Expected {
-        bootstrap_policy::ensure_one(&Local::new(server), token_use::beginning(server.env())).await?;
-    }
+    let is_full = match make_defaults(server, &facts).await {
+        Ok(()) => false,
+        Err(error) if error.code == 507 => true,
+        Err(error) => return Err(error),
+    };
     let tasks = follow_configuration(server, &facts, shutdown).await?;
+    if is_full {
+        let (server, facts) = (server.clone(), facts.clone());
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move {
+            while let Err(error) = crate::starting(make_defaults(&server, &facts)).await {
+                tracing::warn!(%error, "the default objects are not all there yet");
+                tokio::time::sleep(ROOM_PERIOD).await;
+            }
+        }));
+    }
     probes::add(server);
     start(server, facts.clone(), &tasks, shutdown);
     if let (Components::Expected, Some(authenticator)) = (facts.components, server.gate().authenticator()) {
@@ -65,6 +79,14 @@ pub async fn govern(
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(labelling));
     }
     Ok(tasks)
+}
+
+async fn make_defaults(server: &Arc<ApiServer>, facts: &Facts) -> Result<(), ApiError> {
+    bootstrap_policy::ensure(&Local::new(server), facts).await?;
+    if facts.components == Components::Expected {
+        bootstrap_policy::ensure_one(&Local::new(server), token_use::beginning(server.env())).await?;
+    }
+    Ok(())
 }
 
 /// The part of [`govern`] that makes FlowSchemas and APIServices take effect, and keeps their conditions.

@@ -4,7 +4,7 @@
 use std::io;
 
 use clock::Env;
-use clock::disk::Disk;
+use clock::disk::{Disk, is_full};
 use jiff::{SignedDuration, Timestamp};
 use rcgen::KeyPair;
 
@@ -51,7 +51,24 @@ fn write(disk: &dyn Disk, file: &str, text: &str) -> Result<(), PkiError> {
         disk.rename(&fresh, file)?;
         disk.sync_directory()
     };
-    save().map_err(file_error(file))
+    let saved = save();
+    if saved.as_ref().is_err_and(is_full) {
+        // The first error is the one to tell.
+        disk.remove(&fresh).ok();
+    }
+    saved.map_err(file_error(file))
+}
+
+/// Writes a certificate. One that follows another and finds no room is used all the same: its key is on the disk, and the
+/// next load certifies that again.
+fn write_certificate(disk: &dyn Disk, file: &str, pem: &str) -> Result<(), PkiError> {
+    match write(disk, file, pem) {
+        Err(PkiError::File { source, .. }) if is_full(&source) && disk.read(file).is_ok() => {
+            tracing::warn!(file, "no room for a renewed certificate: it is kept in memory");
+            Ok(())
+        }
+        written => written,
+    }
 }
 
 fn load_key(disk: &dyn Disk, file: &str) -> Result<Option<KeyPair>, PkiError> {
@@ -198,7 +215,7 @@ pub(super) fn authority(
         }
     }
     let authority = Authority::create_with(common_name, key, now, env)?;
-    write(disk, &certificate_file, authority.certificate_pem())?;
+    write_certificate(disk, &certificate_file, authority.certificate_pem())?;
     Ok(authority)
 }
 
@@ -237,7 +254,7 @@ pub(super) fn leaf(
         }
     }
     let certificate_pem = authority.certify(leaf, &key, LEAF_LIFETIME, now, env)?;
-    write(disk, &certificate_file, &certificate_pem)?;
+    write_certificate(disk, &certificate_file, &certificate_pem)?;
     Ok(Identity {
         certificate_pem,
         key_pem,

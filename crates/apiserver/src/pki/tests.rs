@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use clock::disk::DiskFile;
+use clock::disk::{DiskFile, SimDisk};
 use clock::{Clock, OsRandom};
 
 use super::*;
@@ -273,4 +273,18 @@ fn writes_a_kubeconfig_that_is_yaml() {
     );
     assert_eq!(value["contexts"][0]["context"]["user"], "admin");
     assert!(value["users"][0]["user"]["client-key-data"].is_string());
+}
+
+#[test]
+fn renews_every_certificate_on_a_full_disk_and_leaves_nothing_behind() {
+    let disk = SimDisk::new(1);
+    Pki::load_or_create(&disk, &[], &env_at(NOW).0).unwrap();
+    let files = disk.list().unwrap();
+    disk.set_capacity(Some(disk.used()));
+    for age in [LEAF_LIFETIME, AUTHORITY_LIFETIME] {
+        let (env, _) = env_at(NOW + age.as_secs());
+        let pki = Pki::load_or_create(&disk, &[], &env).unwrap();
+        assert!(pki.renewal_at() > env.now() && pki.authority.not_after() > env.now());
+        assert_eq!(disk.list().unwrap(), files);
+    }
 }
