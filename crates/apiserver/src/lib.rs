@@ -38,6 +38,7 @@ pub mod options;
 pub mod outbound;
 mod paths;
 pub mod pki;
+mod pretty;
 pub mod query;
 mod registry;
 pub mod relay;

@@ -2,6 +2,7 @@
 //! [`Handle`]. Knows nothing of what requests mean. The entry point is [`serve`].
 
 mod rest;
+mod websocket;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -271,8 +272,10 @@ impl Door {
             )
             .max_headers(256);
         let rest = self.limits.body_rest;
+        let switch = websocket::Switch::default();
+        let switched = switch.clone().carry(self.shutdown.clone());
         let service = service_fn(move |request| {
-            let answered = answer_in_turn(self.answers(), request, peer.clone(), rest);
+            let answered = answer_in_turn(self.answers(), request, peer.clone(), rest, switch.clone());
             Box::pin(answered)
         });
         let connection = builder
@@ -281,7 +284,10 @@ impl Door {
         let mut connection = std::pin::pin!(connection);
         tokio::select! {
             biased;
-            result = connection.as_mut() => return result,
+            result = connection.as_mut() => {
+                result?;
+                return self.until_end(switched).await;
+            }
             () = self.shutdown.cancelled() => connection.as_mut().graceful_shutdown(),
         }
         self.until_end(connection).await
@@ -378,12 +384,14 @@ async fn answer_in_turn(
     request: Request<Incoming>,
     peer: Peer,
     time: Duration,
+    switch: websocket::Switch,
 ) -> Result<Response<Body>, Infallible> {
+    let offer = websocket::Offer::of(&request);
     let waits = request.headers().contains_key(header::EXPECT);
     let (parts, body) = request.into_parts();
     let (lent, rest) = rest::lend(body);
     let request = Request::from_parts(parts, Body::new(lent));
-    let mut response = answers.answer(request, peer).await;
+    let mut response = switch.answer(offer, answers.answer(request, peer).await);
     if response.status() != StatusCode::SWITCHING_PROTOCOLS && !rest.take_in(waits, time).await {
         let close = HeaderValue::from_static("close");
         response.headers_mut().insert(header::CONNECTION, close);

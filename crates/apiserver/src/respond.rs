@@ -31,6 +31,19 @@ pub fn bytes(status: StatusCode, content_type: &'static str, body: Bytes) -> Res
     response
 }
 
+/// Marks an answer as made by [`watch`].
+#[derive(Clone, Copy)]
+pub(crate) struct Events(pub(crate) Encoding);
+
+/// The answer to a watch. Each chunk of its body must hold whole events: for a client that asks for a WebSocket the
+/// listener makes messages of them.
+pub fn watch(encoding: Encoding, body: Body) -> Response<Body> {
+    let mut response = bytes(StatusCode::OK, encoding.stream_content_type(), Bytes::new());
+    *response.body_mut() = body;
+    response.extensions_mut().insert(Events(encoding));
+    response
+}
+
 /// An answer of some bytes, compressed if they are many and the client takes that.
 pub fn large_bytes(content_type: &'static str, body: Bytes, request: &HeaderMap) -> Response<Body> {
     if body.len() < GZIP_FROM || !takes_gzip(request) {

@@ -21,12 +21,15 @@ const OF_EVENTS: &[(&str, &str)] = &[
     ("type", "type"),
 ];
 
+/// What pods are also selected by. The second is not stored: in Kubernetes too it is empty for every pod.
+const OF_PODS: &[(&str, &str)] = &[("spec.host", "spec.nodeName"), ("status.podIPs", "status.podIPs")];
+
 /// A label and a field selector.
 #[derive(Debug, Clone)]
 pub(crate) struct Selection {
     labels: LabelSelector,
     fields: FieldSelector,
-    /// Every selectable field with its stored name; empty where these are the same.
+    /// Further names of fields, each with the stored one.
     renamed: &'static [(&'static str, &'static str)],
 }
 
@@ -36,8 +39,11 @@ impl Selection {
     /// # Errors
     /// 400 for a field that is not selectable.
     pub(crate) fn new(served: &Served, options: &ListOptions) -> Result<Self, ApiError> {
-        let renamed = if served.group == "events.k8s.io" {
+        let is_events = served.group == "events.k8s.io";
+        let renamed = if is_events {
             OF_EVENTS
+        } else if served.group.is_empty() && served.plural == "pods" {
+            OF_PODS
         } else {
             &[]
         };
@@ -47,7 +53,7 @@ impl Selection {
                 || (path == "metadata.namespace"
                     && (served.namespaced || served.selectable.is_empty() && served.custom.is_none()))
                 || renamed.iter().any(|(known, _)| *known == path)
-                || (renamed.is_empty() && served.selectable.iter().any(|known| known == path));
+                || (!is_events && served.selectable.iter().any(|known| known == path));
             if !known {
                 return Err(ApiError::bad_request(
                     if served.selectable.is_empty() && served.custom.is_none() {

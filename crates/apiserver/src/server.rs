@@ -33,6 +33,7 @@ use crate::listen;
 use crate::metrics::{Known, Metrics};
 use crate::negotiate::{Encoding, Offer, negotiate};
 use crate::paths;
+use crate::pretty;
 use crate::query::Query;
 use crate::registry::{Registry, Served};
 use crate::request_info::RequestInfo;
@@ -220,15 +221,22 @@ impl ApiServer {
     /// Answers one request; never fails, every error is a `Status`.
     pub fn handle(
         self: &Arc<Self>,
-        request: Request<Body>,
+        mut request: Request<Body>,
         caller: Caller,
     ) -> BoxFuture<'static, Response<Body>> {
         let server = self.clone();
+        let is_pretty = pretty::prepare(&mut request, |info| self.aggregator.backend_for(info).is_some());
         Box::pin(async move {
             let respond = |request, caller| server.respond(request, caller);
-            match server.auditor.get() {
+            let response = match server.auditor.get() {
                 None => respond(request, caller).await,
                 Some(auditor) => auditor.observe(request, caller, respond).await,
+            };
+            // Behind the audit: blanks must not push an answer over its limit.
+            if is_pretty {
+                pretty::indent(response)
+            } else {
+                response
             }
         })
     }

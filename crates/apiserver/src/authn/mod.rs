@@ -249,11 +249,11 @@ pub(crate) fn undecided() -> ApiError {
 }
 
 /// The sub-protocol by which browsers, which cannot set headers on WebSockets, send a token.
-const WEBSOCKET_TOKEN: &str = "base64url.bearer.authorization.k8s.io.";
+pub(crate) const WEBSOCKET_TOKEN: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// Takes the bearer token out of a request. Any other scheme is no credential: `Basic` is what kubeconfigs with
 /// `username: system:anonymous` send, and Kubernetes takes them for anonymous too.
-fn take_token(headers: &mut HeaderMap) -> Option<String> {
+pub(crate) fn take_token(headers: &mut HeaderMap) -> Option<String> {
     let authorization = headers.remove(AUTHORIZATION);
     let from_protocols = take_websocket_token(headers);
     if let Some(value) = authorization {
@@ -273,13 +273,17 @@ fn take_websocket_token(headers: &mut HeaderMap) -> Option<String> {
     let mut found = None;
     let mut kept: Vec<String> = Vec::new();
     for value in headers.get_all(SEC_WEBSOCKET_PROTOCOL) {
-        for protocol in value.to_str().ok()?.split(',').map(str::trim) {
+        for protocol in String::from_utf8_lossy(value.as_bytes())
+            .split(',')
+            .map(str::trim)
+        {
             match protocol.strip_prefix(WEBSOCKET_TOKEN) {
                 Some(encoded) => {
-                    let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD
-                        .decode(encoded)
-                        .ok()?;
-                    found = Some(String::from_utf8(bytes).ok()?);
+                    // One that is badly encoded is a secret all the same: it stays as one that will be refused.
+                    let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(encoded);
+                    let token = bytes.ok().and_then(|bytes| String::from_utf8(bytes).ok());
+                    let token = token.filter(|token| !token.is_empty());
+                    found = Some(token.unwrap_or_else(|| protocol.to_owned()));
                 }
                 None => kept.push(protocol.to_owned()),
             }

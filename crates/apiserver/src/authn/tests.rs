@@ -356,6 +356,18 @@ async fn takes_a_token_from_the_protocols_of_a_websocket() {
 }
 
 #[tokio::test]
+async fn a_badly_encoded_token_of_a_websocket_is_refused_and_goes_no_further() {
+    let world = world();
+    for encoded in ["YQ==", "_w", "a.b", ""] {
+        let protocols = format!("{WEBSOCKET_TOKEN}{encoded}, other");
+        let mut all = headers(&[("sec-websocket-protocol", &protocols)]);
+        let user = world.authenticator.authenticate(&Peer::default(), &mut all).await;
+        assert_eq!(user.unwrap_err().code, 401, "{encoded}");
+        assert_eq!(all["sec-websocket-protocol"], "other");
+    }
+}
+
+#[tokio::test]
 async fn refuses_hostile_tokens() {
     let world = world();
     for token in [

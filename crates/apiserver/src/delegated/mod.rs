@@ -13,12 +13,11 @@ use std::sync::{Arc, PoisonError, RwLock};
 use clock::Env;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use http::header::AUTHORIZATION;
 use http::{HeaderMap, Request, Response, StatusCode};
 use machinery::ApiError;
 use serde_json::{Value, json};
 
-use crate::authn::unauthorized;
+use crate::authn::{take_token, unauthorized};
 use crate::authz::{Attributes, Decision};
 use crate::body::Body;
 use crate::discovery::{AGGREGATED, Discovery};
@@ -31,6 +30,7 @@ use crate::negotiate::Encoding;
 use crate::openapi;
 use crate::paths;
 use crate::pki::PkiError;
+use crate::pretty;
 use crate::query::Query;
 use crate::registry::Snapshot;
 use crate::request_info::RequestInfo;
@@ -141,7 +141,8 @@ impl Delegated {
     }
 
     /// Answers one request of a peer; never fails, every error is a `Status`.
-    pub async fn answer(&self, request: Request<Body>, peer: &Peer) -> Response<Body> {
+    pub async fn answer(&self, mut request: Request<Body>, peer: &Peer) -> Response<Body> {
+        let is_pretty = pretty::prepare(&mut request, |_| false);
         let running = self.metrics.begin();
         let start = tokio::time::Instant::now();
         let query = Query::parse(request.uri().query().unwrap_or_default());
@@ -165,7 +166,11 @@ impl Delegated {
         self.metrics
             .answered(&info, known, response.status().as_u16(), start.elapsed());
         drop(running);
-        response
+        if is_pretty {
+            pretty::indent(response)
+        } else {
+            response
+        }
     }
 
     async fn try_answer(
@@ -198,7 +203,7 @@ impl Delegated {
 
     async fn authenticate(&self, peer: &Peer, headers: &mut HeaderMap) -> Result<UserInfo, ApiError> {
         let trust = self.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let authorization = headers.remove(AUTHORIZATION);
+        let token = take_token(headers);
         let now = self.env.now();
         let refused = match trust.user(peer, headers, now) {
             Ok(Some(user)) => return Ok(user),
@@ -208,12 +213,6 @@ impl Delegated {
                 true
             }
         };
-        let token = authorization.as_ref().and_then(|value| {
-            let (scheme, token) = value.to_str().ok()?.trim().split_once(' ')?;
-            scheme
-                .eq_ignore_ascii_case("bearer")
-                .then(|| token.trim().to_owned())
-        });
         let Some(token) = token else {
             return if refused {
                 Err(unauthorized())

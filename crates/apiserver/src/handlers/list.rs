@@ -102,7 +102,11 @@ pub(super) enum Read {
 
 /// Answers a list.
 pub(super) async fn list(call: &mut Call<'_>) -> Result<Response<Body>, ApiError> {
-    let options = ListOptions::of_query(false, call.query)?;
+    let mut options = ListOptions::of_query(false, call.query)?;
+    if options.revision == "0" {
+        // Kubernetes never pages these, so clients may not look for a next page.
+        options.limit = 0;
+    }
     let selection = Selection::new(&call.served, &options)?;
     match page(call, &options, &selection).await? {
         Read::Page(page, meta) => present::list(call, page.objects, &meta).await,

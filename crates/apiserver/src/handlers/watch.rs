@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::stream::{self, StreamExt};
-use http::{HeaderValue, Response, StatusCode, header};
+use http::Response;
 use machinery::ApiError;
 use prometheus_client::metrics::counter::Counter;
 use serde_json::{Value, json};
@@ -150,18 +150,7 @@ fn stream_of(call: &Call<'_>, state: Vec<Arc<Object>>, last: Option<Bytes>, feed
         let frames = feed.next().await?;
         Some((Ok::<Bytes, BoxError>(frames), feed))
     });
-    let mut response = Response::new(Body::from_stream(head.chain(tail)));
-    *response.status_mut() = StatusCode::OK;
-    let headers = response.headers_mut();
-    headers.insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static(call.accepted.encoding.stream_content_type()),
-    );
-    headers.insert(
-        header::CACHE_CONTROL,
-        HeaderValue::from_static("no-cache, private"),
-    );
-    response
+    respond::watch(call.accepted.encoding, Body::from_stream(head.chain(tail)))
 }
 
 /// How long a watch lasts.

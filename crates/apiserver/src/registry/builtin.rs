@@ -44,7 +44,6 @@ const SELECTABLE: &[(&str, &str, &[&str])] = &[
     ("", "nodes", &["spec.unschedulable"]),
     ("", "replicationcontrollers", &["status.replicas"]),
     ("", "services", &["spec.clusterIP", "spec.type"]),
-    ("apps", "replicasets", &["status.replicas"]),
     (
         "resource.k8s.io",
         "resourceslices",

@@ -155,6 +155,8 @@ fn rarer_cell(name: &str, object: &Value) -> String {
         ),
         "scale-metrics" => super::autoscalers::targets(object),
         "claim-state" => claim_state(object),
+        "param-kind" => param_kind(&spec["paramKind"]),
+        "param-ref" => param_ref(&spec["paramRef"]),
         "storage-class" => {
             let annotated = object["metadata"]["annotations"].get("volume.beta.kubernetes.io/storage-class");
             text(annotated.unwrap_or(&spec["storageClassName"])).to_owned()
@@ -231,6 +233,22 @@ fn selector(value: &Value) -> String {
     }
     let selector = LabelSelector::from_value(value).map(|selector| selector.to_string());
     or(selector.unwrap_or_else(|_| "<error>".to_owned()), "<none>")
+}
+
+fn param_kind(kind: &Value) -> String {
+    match kind["kind"].as_str() {
+        Some(name) => format!("{}/{name}", text(&kind["apiVersion"])),
+        None => "<unset>".to_owned(),
+    }
+}
+
+fn param_ref(reference: &Value) -> String {
+    match (text(&reference["namespace"]), text(&reference["name"])) {
+        (_, "") if reference["selector"].is_null() => "<unset>".to_owned(),
+        (_, "") => selector(&reference["selector"]),
+        ("", name) => format!("*/{name}"),
+        (namespace, name) => format!("{namespace}/{name}"),
+    }
 }
 
 /// The first three of some words, and how many there are besides.

@@ -156,17 +156,13 @@ pub(super) const COLUMNS: &[Columns] = &[
         "admissionregistration.k8s.io/validatingadmissionpolicies",
         &[
             "Validations:integer=#.spec.validations",
-            "ParamKind=.spec.paramKind.kind|<unset>",
+            "ParamKind=!param-kind",
             AGE,
         ],
     ),
     (
         "admissionregistration.k8s.io/validatingadmissionpolicybindings",
-        &[
-            "PolicyName=.spec.policyName",
-            "ParamRef=.spec.paramRef.name|<unset>",
-            AGE,
-        ],
+        &["PolicyName=.spec.policyName", "ParamRef=!param-ref", AGE],
     ),
     ("apiextensions.k8s.io/customresourcedefinitions", &[CREATED]),
     (

@@ -358,6 +358,38 @@ mod tests {
     }
 
     #[test]
+    fn policies_and_bindings_name_their_parameters() {
+        let meta = json!({"name": "x", "creationTimestamp": "2026-01-01T00:00:00Z"});
+        let group = "admissionregistration.k8s.io";
+        for (kind, want) in [
+            (Value::Null, "<unset>"),
+            (json!({"apiVersion": "a/v1", "kind": "K"}), "a/v1/K"),
+        ] {
+            let object = json!({"metadata": meta, "spec": {"paramKind": kind}});
+            check(
+                group,
+                "validatingadmissionpolicies",
+                object,
+                &format!("x | 0 | {want} | 5m"),
+            );
+        }
+        for (reference, want) in [
+            (Value::Null, "<unset>"),
+            (json!({"name": "a"}), "*/a"),
+            (json!({"name": "a", "namespace": "n"}), "n/a"),
+            (json!({"selector": {"matchLabels": {"a": "b"}}}), "a=b"),
+        ] {
+            let object = json!({"metadata": meta, "spec": {"policyName": "p", "paramRef": reference}});
+            check(
+                group,
+                "validatingadmissionpolicybindings",
+                object,
+                &format!("x | p | {want} | 5m"),
+            );
+        }
+    }
+
+    #[test]
     fn prints_what_kubectl_users_know() {
         let meta = json!({"name": "x", "creationTimestamp": "2026-01-01T00:00:00Z"});
         check(

@@ -14,5 +14,6 @@ mod networks;
 mod objects;
 mod options;
 mod pods;
+mod reads;
 mod versions;
 mod watches;

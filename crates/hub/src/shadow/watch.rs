@@ -10,7 +10,6 @@ use apiserver::{Body, BoxError};
 use bytes::Bytes;
 use futures::stream;
 use http::Response;
-use http::header::{CONTENT_TYPE, HeaderValue};
 use kubeio::{WatchEvent, WatchOptions, WatchStream};
 use machinery::{ApiError, ApiResource};
 use runtime::CancellationToken;
@@ -98,7 +97,10 @@ impl Shadow {
             let frame = watching.next().await?;
             Some((Ok::<_, BoxError>(frame), watching))
         });
-        Ok(streamed(call.accepted, Body::from_stream(frames)))
+        Ok(apiserver::respond::watch(
+            call.accepted.encoding,
+            Body::from_stream(frames),
+        ))
     }
 
     /// A watch that sees nothing. A streaming list is told that this was all: its informer waits for that.
@@ -119,8 +121,8 @@ impl Shadow {
             }
             Ok::<_, BoxError>(Bytes::new())
         });
-        Ok(streamed(
-            call.accepted,
+        Ok(apiserver::respond::watch(
+            call.accepted.encoding,
             Body::from_stream(futures::StreamExt::chain(end, nothing)),
         ))
     }
@@ -132,13 +134,6 @@ fn timeout(asked: &ListOptions) -> Duration {
         None | Some(0) => DEFAULT_TIMEOUT,
         Some(seconds) => Duration::from_secs(u64::try_from(seconds).unwrap_or(0).clamp(1, LONGEST)),
     }
-}
-
-fn streamed(accepted: Accepted, body: Body) -> Response<Body> {
-    let mut response = Response::new(body);
-    let kind = HeaderValue::from_static(accepted.encoding.stream_content_type());
-    response.headers_mut().insert(CONTENT_TYPE, kind);
-    response
 }
 
 impl Watching {
