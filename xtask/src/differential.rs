@@ -5,6 +5,8 @@ use std::process::Command;
 
 use crate::{realkube, shell};
 
+/// What kube-apiserver gets besides the flags of `control-plane.sh`; the page prints it.
+///
 /// Admission that serves running pods is not ours; the last two set what only a controller manager takes off again.
 const API_FLAGS: &str = "--enable-aggregator-routing=false --disable-admission-plugins=ResourceQuota,LimitRanger,\
                          PodSecurity,TaintNodesByCondition,StorageObjectInUseProtection";
@@ -24,6 +26,7 @@ pub(crate) fn run(arguments: &[&str]) -> anyhow::Result<()> {
             arguments
         })
         .current_dir(shell::root())
+        .env("API_FLAGS", API_FLAGS)
         .env("KUBECONFIG", directory.join("cp/differential/admin.kubeconfig"));
     control_plane("down", &directory)?;
     let outcome = control_plane("up", &directory).and_then(|()| shell::run(&mut suite));

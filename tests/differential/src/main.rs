@@ -44,8 +44,11 @@ struct Run {
     #[arg(long)]
     record: bool,
     /// Write a page in Markdown.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", requires = "api_flags")]
     report: Option<PathBuf>,
+    /// The further flags with which `control-plane.sh` started the real server, for that page.
+    #[arg(long, env = "API_FLAGS", allow_hyphen_values = true)]
+    api_flags: Option<String>,
 }
 
 fn range(text: &str) -> Result<Range<u64>> {
@@ -98,8 +101,8 @@ async fn main() -> Result<ExitCode> {
 async fn run(suite: &Suite, options: Run) -> Result<bool> {
     let report = suite.run(options.seeds).await?;
     writeln!(stdout(), "{report}")?;
-    if let Some(file) = options.report {
-        std::fs::write(file, report.markdown())?;
+    if let Some((file, api_flags)) = options.report.zip(options.api_flags) {
+        std::fs::write(file, report.markdown(&api_flags))?;
     }
     let is_clean = report.is_clean();
     if options.record {

@@ -123,13 +123,20 @@ impl<'a> Report<'a> {
         )
     }
 
-    /// The page for `docs/`.
-    pub fn markdown(&self) -> String {
+    /// The page for `docs/`, which names the further flags that the real server was started with.
+    pub fn markdown(&self, api_flags: &str) -> String {
         let mut lines = vec![
             "# The embedded API server beside kube-apiserver\n".to_owned(),
             "Written by `differential run --report`: do not edit. What is sent and compared: \
              [tests/differential](../tests/differential/README.md).\n"
                 .to_owned(),
+            format!(
+                "The kube-apiserver is that of [control-plane.sh](../tests/realkube/control-plane.sh), without a \
+                 controller manager, and with these further flags:\n\n```\n{api_flags}\n```\n\n\
+                 What an admission plugin that is switched off there would do is not counted below, though the \
+                 embedded server [lacks it](differences.md#admission-plugins-that-are-not-here). Watches, paging, \
+                 tables and protobuf are not sent.\n"
+            ),
             self.summary(),
             "\n| kind | sequences | requests | writes accepted | deliberate | different |\n\
              |---|--:|--:|--:|--:|--:|"

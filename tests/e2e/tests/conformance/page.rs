@@ -13,7 +13,10 @@ kube-controller-manager, kube-scheduler and three nodes of kwok. No container ru
 [selection.txt](../tests/e2e/tests/conformance/selection.txt) chooses the tests. The results are of first attempts;
 CI runs those marked below, and allows a second.
 
-Not ours is what the original's admission does for running pods: quotas, limit ranges, node restriction, pod security.
+Not ours is what the original's admission does for running pods: ResourceQuota, LimitRanger, PodSecurity and most of
+NodeRestriction. Nor are TaintNodesByCondition and StorageObjectInUseProtection, which put on new nodes, volumes, claims and
+attributes classes what only a controller manager takes off again; the tests of PV Protection see the finalizer that the
+controller manager adds. [What follows from that](differences.md#admission-plugins-that-are-not-here).
 Most health checks that one test asks for by name only say here that the start is over ([differences](differences.md)).
 See also the [rules of each kind](kinds.md), the [differential suite](differential.md) and the [figures](figures.md).
 ";
