@@ -20,6 +20,9 @@ const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/conformance.
 /// So many tests share a cluster at a time: they mostly wait.
 const SIDE_BY_SIDE: usize = 12;
 
+/// This test watches for five minutes that nothing happens. Among the others it might be started last.
+const IDLE: &str = "CronJob should not schedule jobs when suspended";
+
 /// How a test ended.
 struct Ending {
     /// In ginkgo's words: `passed`, `failed`, `skipped`, `timedout`.
@@ -45,13 +48,19 @@ fn the_end_to_end_tests_of_kubernetes_pass() {
     let (serial, others): (Vec<&str>, Vec<&str>) = wanted
         .map(|(name, _)| name.as_str())
         .partition(|name| name.contains("[Serial]"));
+    let (idle, others): (Vec<&str>, Vec<&str>) = others.into_iter().partition(|name| name.contains(IDLE));
     // Some race with the clock or with controllers. The page tells of first attempts only.
     let attempts = if wish.is_some() { 1 } else { 2 };
     // Those that need a cluster to themselves get another one, so that they need not wait for the rest.
     let endings: BTreeMap<String, Ending> = std::thread::scope(|scope| {
         let serial = scope.spawn(|| run(&bench, &serial, 1, attempts));
+        let idle = scope.spawn(|| run(&bench, &idle, 1, attempts));
         let others = run(&bench, &others, SIDE_BY_SIDE, attempts);
-        others.into_iter().chain(serial.join().unwrap()).collect()
+        others
+            .into_iter()
+            .chain(serial.join().unwrap())
+            .chain(idle.join().unwrap())
+            .collect()
     });
     assert!(!endings.is_empty(), "no chosen test is called {wish:?}");
     if wish.as_deref() == Some("all") {
