@@ -1,6 +1,7 @@
 //! Serving over TLS: accepts connections, bounds what strangers can make it hold, and hands each request to a
 //! [`Handle`]. Knows nothing of what requests mean. The entry point is [`serve`].
 
+mod open;
 mod rest;
 mod websocket;
 
@@ -9,8 +10,8 @@ use std::convert::Infallible;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -57,7 +58,7 @@ pub struct Limits {
     pub handshakes: usize,
     /// How long a handshake may take (default 10 s).
     pub handshake_timeout: Duration,
-    /// Open connections (default 20,000). One more is closed at once.
+    /// Open connections (default 20,000), the last eighth for addresses that have few. One more is closed at once.
     pub connections: usize,
     /// Open files of the whole process from which on a new connection is closed too (default: its limit less an eighth,
     /// or less 256 at most). The rest is for the store and for calls to other servers.
@@ -130,7 +131,7 @@ async fn accept(
         shutdown: shutdown.clone(),
         end: CancellationToken::new(),
         handshakes: Handshakes::default(),
-        open: AtomicUsize::new(0),
+        open: Mutex::default(),
         complaint: Complaint::default(),
         nonsense: Complaint::default(),
         too_large: Arc::default(),
@@ -153,7 +154,7 @@ async fn accept(
         // A new descriptor has the lowest free number, so this counts tunnels and other listeners' connections too.
         let is_reserved =
             usize::try_from(stream.as_raw_fd()).is_ok_and(|number| number >= limits.descriptors);
-        if is_reserved || door.open.load(Ordering::Relaxed) >= limits.connections {
+        if is_reserved || !door.open().admit(address.ip(), limits.connections) {
             door.complaint
                 .about("too many connections are open: a new one is closed", &address);
             continue;
@@ -165,11 +166,10 @@ async fn accept(
                 &address,
             );
         }
-        door.open.fetch_add(1, Ordering::Relaxed);
         let door = door.clone();
         tasks.spawn(async move {
             door.attend(stream, address, ticket).await;
-            door.open.fetch_sub(1, Ordering::Relaxed);
+            door.open().close(address.ip());
         });
         // After a restart a whole fleet comes at once. It waits in the kernel's queue, where that costs nothing, and not
         // among the tasks, where each step of what is under way would wait for thousands of handshakes.
@@ -192,7 +192,7 @@ struct Door {
     /// Ends connections at once.
     end: CancellationToken,
     handshakes: Handshakes,
-    open: AtomicUsize,
+    open: Mutex<open::Open>,
     /// About what is held too often.
     complaint: Complaint,
     /// About what peers say.
@@ -202,6 +202,10 @@ struct Door {
 }
 
 impl Door {
+    fn open(&self) -> MutexGuard<'_, open::Open> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     async fn attend(&self, stream: TcpStream, address: SocketAddr, ticket: Ticket) {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "a connection's delay cannot be switched off");
