@@ -151,10 +151,8 @@ async fn accept(
                 continue;
             }
         };
-        // A new descriptor has the lowest free number, so this counts tunnels and other listeners' connections too.
-        let is_reserved =
-            usize::try_from(stream.as_raw_fd()).is_ok_and(|number| number >= limits.descriptors);
-        if is_reserved || !door.open().admit(address.ip(), limits.connections) {
+        let descriptor = stream.as_raw_fd().unsigned_abs() as usize;
+        if !door.open().admit(address.ip(), descriptor, &limits) {
             door.complaint
                 .about("too many connections are open: a new one is closed", &address);
             continue;
