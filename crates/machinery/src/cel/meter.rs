@@ -17,11 +17,11 @@ const EACH: Allowance = Allowance::of(1_000_000);
 const IN_ALL: Allowance = Allowance::of(10_000_000);
 /// The longest text that an expression may make, in bytes.
 const MAX_TEXT: usize = 4 << 20;
-/// What compiling a pattern costs at least, in steps. A large one costs a step for every 8 bytes that it takes.
+/// What compiling a pattern costs an evaluation, in steps. The object also pays a step for every 16 bytes that it takes.
 const COMPILING: usize = 5_000;
 /// How many patterns are kept for one object.
 const MAX_PATTERNS: usize = 32;
-/// How much memory a compiled pattern may take. Less than one of a schema: whoever writes an object may choose it.
+/// How much memory a pattern may take that comes from the data: whoever writes an object may choose it.
 const MAX_PATTERN_BYTES: usize = 1 << 20;
 /// How much more memory the expressions of this process may keep in patterns. Others are compiled for each object.
 static PATTERN_ROOM: AtomicUsize = AtomicUsize::new(256 << 20);
@@ -233,10 +233,14 @@ impl<'b> Meter<'b> {
     /// Pays for a pattern and keeps it: with the expression that states it, else for this object.
     fn compile(&mut self, text: &str) -> Result<Compiled, CelError> {
         self.step(COMPILING)?;
-        let compiled = Pattern::sized(text, MAX_PATTERN_BYTES).map(Arc::new);
-        let bytes = compiled.as_deref().map_or(MAX_PATTERN_BYTES, Pattern::bytes);
-        self.step((bytes / 8).saturating_sub(COMPILING))?;
-        if let (Some(place), Ok(pattern)) = (self.stated.get(text), &compiled)
+        let stated = self.stated.get(text);
+        let limit = stated.map_or(MAX_PATTERN_BYTES, |_| Pattern::SIZE_LIMIT);
+        let compiled = Pattern::sized(text, limit).map(Arc::new);
+        let work = (compiled.as_deref().map_or(limit, Pattern::bytes) / 16) as u64 * STEP;
+        // Not at this evaluation's expense: a single pattern can be more than all it has.
+        self.left.work += work;
+        self.take(0, work)?;
+        if let (Some(place), Ok(pattern)) = (stated, &compiled)
             && let Some(kept) = Kept::within(&PATTERN_ROOM, pattern.clone())
         {
             place.get_or_init(|| kept);

@@ -431,18 +431,19 @@ fn a_long_key_weighs_as_much_as_a_long_value() {
 
 #[test]
 fn pays_for_compiling_the_patterns_that_it_states() {
-    for (pattern, count, fits) in [
-        ("a", 190, true),
-        ("a", 201, false),
-        (r"\pL{9}", 8, false),
-        (r"\pL{99}", 8, false),
+    for (pattern, count, want) in [
+        ("a", 190, Ok(json!(false))),
+        ("a", 201, Err(CelError::TooExpensive)),
+        (r"^[\p{L}\p{Z}\p{N}_.:/=+@-]{0,256}", 1, Ok(json!(false))),
+        (r"\pL{110}", 10, Err(CelError::OutOfBudget)),
     ] {
         let searches: Vec<String> = (0..count)
             .map(|at| format!("''.matches(r'{pattern}{at}')"))
             .collect();
-        let want = fits.then_some(json!(false)).ok_or(CelError::TooExpensive);
         assert_eq!(run(&searches.join(" || ")), want, "{count} of {pattern}");
     }
+    let made = run(r"''.matches(r'\pL' + '{110}')");
+    assert!(made.is_err_and(|error| error.to_string().contains("size limit")));
 }
 
 #[test]

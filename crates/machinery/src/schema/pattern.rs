@@ -5,8 +5,6 @@ use std::sync::Arc;
 
 use regex::{Regex, RegexBuilder};
 
-/// The most memory that one compiled pattern may take, in bytes: enough for `\pL{1,256}`.
-const SIZE_LIMIT: usize = 16 << 20;
 /// How many bytes a pattern may have.
 const MAX_LENGTH: usize = 128 << 10;
 /// How many classes of Unicode it may name: each is kilobytes before any limit of the crate's holds.
@@ -21,12 +19,15 @@ pub struct Pattern {
 }
 
 impl Pattern {
+    /// The most memory that one compiled pattern may take, in bytes: enough for `\pL{1,256}`.
+    pub(crate) const SIZE_LIMIT: usize = 16 << 20;
+
     /// Compiles a pattern in Go's (RE2) syntax.
     ///
     /// # Errors
     /// What is wrong with it, in one line.
     pub fn new(text: &str) -> Result<Self, String> {
-        Self::sized(text, SIZE_LIMIT)
+        Self::sized(text, Self::SIZE_LIMIT)
     }
 
     /// The same with another limit of memory, in bytes.
