@@ -117,9 +117,14 @@ fn unread(room: &Room, message: String) -> ApiError {
 /// # Errors
 /// 400 for what cannot be read, 413 for what would take too much memory.
 pub fn json(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
+    json_within(body, &Room::default())
+}
+
+/// The same in another room than that of a request.
+pub(crate) fn json_within(body: &[u8], room: &Room) -> Result<(Value, Vec<String>), ApiError> {
     let repeated = Cell::new(false);
     let read = |names| {
-        let room = Room::default();
+        let room = room.clone();
         let seed = Tree {
             room: &room,
             repeated: &repeated,

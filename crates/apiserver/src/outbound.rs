@@ -10,6 +10,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use codec::Room;
 use http::{Method, Request, Response, StatusCode, Uri, header};
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
@@ -202,31 +203,35 @@ impl Remote {
         timeout: Duration,
         limit: usize,
     ) -> Result<Value, Error> {
+        let question = body.map(|body| Bytes::from(body.to_string()));
+        let room = question.as_deref().map(Room::for_answer).unwrap_or_default();
         let request = Request::builder()
             .method(body.map_or(Method::GET, |_| Method::POST))
             .uri(path)
             .header(header::HOST, self.address.to_string())
             .header(header::ACCEPT, "application/json")
             .header(header::CONTENT_TYPE, "application/json")
-            .body(body.map_or_else(Body::empty, |body| Bytes::from(body.to_string()).into()))
+            .body(question.map_or_else(Body::empty, Into::into))
             .map_err(|_| Error::Address(path.to_owned()))?;
-        self.ask(request, timeout, limit).await
+        self.ask(request, timeout, limit, room).await
     }
 
-    /// Sends a request; takes an answer of JSON of at most `limit` bytes, whose tree is bounded as that of a request is.
+    /// Sends a request; takes an answer of JSON of at most `limit` bytes, whose tree fits in `room`.
     pub(crate) async fn ask(
         &self,
         request: Request<Body>,
         timeout: Duration,
         limit: usize,
+        room: Room,
     ) -> Result<Value, Error> {
         let path = request.uri().clone();
-        let call = async {
+        let call = async move {
             let response = self.send(request).await?;
             if !response.status().is_success() {
                 return Err(Error::Status(response.status()));
             }
-            let read = crate::decode::json(&response.into_body().read(limit).await?);
+            let answer = response.into_body().read(limit).await?;
+            let read = crate::decode::json_within(&answer, &room);
             Ok(read
                 .map_err(|error| Error::Json(serde::de::Error::custom(error.message)))?
                 .0)

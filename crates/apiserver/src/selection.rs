@@ -4,6 +4,7 @@ use machinery::ApiError;
 use machinery::selector::{FieldSelector, LabelSelector};
 use source::Object;
 
+use crate::definitions::View;
 use crate::options::ListOptions;
 use crate::registry::Served;
 
@@ -85,6 +86,11 @@ impl Selection {
     /// Whether it selects every object.
     pub(crate) fn is_everything(&self) -> bool {
         self.labels.is_everything() && self.fields.is_everything()
+    }
+
+    /// The view of a custom resource for this selection.
+    pub(crate) fn view(&self, served: &Served) -> Option<View> {
+        Some(served.view()?.narrowed(self.fields.exact_name()))
     }
 
     /// The one namespace that is selected, if there is only one.

@@ -20,7 +20,7 @@ const EACH: usize = 64;
 pub struct TooLarge;
 
 /// How many bytes a tree may still take; by default, that of a request's body.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Room(Cell<usize>);
 
 impl Default for Room {
@@ -32,6 +32,13 @@ impl Default for Room {
 impl Room {
     pub(crate) fn of(bytes: usize) -> Self {
         Self(Cell::new(bytes))
+    }
+
+    /// For an answer that may repeat a question in JSON: that of a body, and what the question takes.
+    pub fn for_answer(question: &[u8]) -> Self {
+        let all = Self::of(usize::MAX);
+        let taken = all.take_json(question).map_or(0, |()| usize::MAX - all.0.get());
+        Self::of(BODY.saturating_add(taken))
     }
 
     /// Whether more was wanted than there was.

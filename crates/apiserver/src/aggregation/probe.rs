@@ -143,5 +143,5 @@ async fn get(remote: &Remote, path: &str, limit: usize) -> Result<Value, Error> 
     let request = request
         .body(Body::empty())
         .map_err(|_| Error::Address(path.to_owned()))?;
-    remote.ask(request, TIMEOUT, limit).await
+    remote.ask(request, TIMEOUT, limit, codec::Room::default()).await
 }

@@ -3,6 +3,7 @@
 
 mod conversion;
 mod memo;
+mod recent;
 mod removal;
 mod view;
 mod webhook;

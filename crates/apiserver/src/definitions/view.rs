@@ -18,6 +18,8 @@ use source::{
 use tokio_util::sync::CancellationToken;
 
 use super::conversion::Conversion;
+use super::recent::Recent;
+use super::webhook::Webhook;
 use crate::object;
 use crate::registry::Served;
 use crate::stored::tree;
@@ -28,6 +30,8 @@ const STAMP: &str = "";
 const OUTDATED: &str = "0";
 /// So many objects are trees at a time, and go to a webhook in one call.
 const BATCH: usize = 64;
+/// Several objects in a batch have at most so many bytes. As trees they may take 128 times as much.
+const BATCH_BYTES: usize = 256 << 10;
 
 /// The field for the head of an object that is written now.
 pub(crate) fn stamp(served: &Served) -> Option<(SmolStr, SmolStr)> {
@@ -74,6 +78,9 @@ pub(crate) struct View {
     shared: Arc<Shared>,
     /// Which of the conversion's versions it shows.
     index: usize,
+    recent: Arc<Recent>,
+    /// Lists and watches pass over objects of other names.
+    name: Option<SmolStr>,
 }
 
 #[derive(Debug)]
@@ -102,6 +109,8 @@ impl View {
             version.custom.as_mut().filter(|custom| custom.served)?.view = Some(Self {
                 shared: shared.clone(),
                 index,
+                recent: Arc::default(),
+                name: None,
             });
             Some(version)
         };
@@ -113,6 +122,23 @@ impl View {
             .enumerate()
             .filter_map(attach)
             .collect()
+    }
+
+    /// The same for lists and watches that may select one name: no other object is converted for them.
+    pub(crate) fn narrowed(&self, name: Option<&str>) -> Self {
+        Self {
+            name: name.map(SmolStr::new),
+            ..self.clone()
+        }
+    }
+
+    fn includes(&self, stored: &Object) -> bool {
+        self.name.as_ref().is_none_or(|name| *name == stored.key.name)
+    }
+
+    /// All versions of the resource, served or not.
+    pub(crate) fn versions(&self) -> &[Served] {
+        &self.shared.conversion.versions
     }
 
     /// Objects of the resource in another of its versions.
@@ -221,12 +247,24 @@ impl View {
     /// Replaces stored objects by what this version shows of them.
     async fn show(&self, mut objects: Vec<&mut Arc<Object>>) -> Result<(), Error> {
         objects.retain(|stored| !self.shows_as_stored(stored));
-        for batch in objects.chunks_mut(BATCH) {
+        let webhook = self.shared.conversion.webhook.as_ref();
+        let (mut done, mut most) = (0, BATCH);
+        while done < objects.len() {
+            let count = batch_length(&objects[done..]).min(most);
+            let batch = &mut objects[done..done + count];
             let values = batch
                 .iter()
                 .map(|stored| self.read(stored))
                 .collect::<Result<_, _>>()?;
-            let values = Box::pin(self.convert(values, &self.version().api_version)).await?;
+            let values = match Box::pin(self.convert(values, &self.version().api_version)).await {
+                Ok(values) => values,
+                // Together they may be too much for the webhook, or grow to too much for us.
+                Err(_) if count > 1 && !webhook.is_none_or(Webhook::is_stalled) => {
+                    most = count / 2;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
             for (stored, value) in batch.iter_mut().zip(values) {
                 let mut draft = object::draft(self.version(), &value);
                 if !self.is_current(stored) {
@@ -234,7 +272,8 @@ impl View {
                 }
                 **stored = Arc::new(Object::new(stored.key.clone(), stored.revision, &draft));
             }
-            if batch.len() == BATCH {
+            done += count;
+            if done < objects.len() || count == BATCH {
                 tokio::task::yield_now().await;
             }
         }
@@ -243,7 +282,9 @@ impl View {
 
     /// A filter sees objects as they are shown, so the store may have to be asked several times for one page.
     async fn page(&self, request: &ListRequest<'_>) -> Result<Page, Error> {
-        let filter = |stored: &Object| !self.shows_as_stored(stored) || (request.filter)(stored);
+        let filter = |stored: &Object| {
+            self.includes(stored) && (!self.shows_as_stored(stored) || (request.filter)(stored))
+        };
         let (mut selected, mut at, mut last) = (Vec::new(), request.at, None::<Key>);
         loop {
             let after = last
@@ -283,7 +324,8 @@ impl View {
         }
     }
 
-    async fn events(self, stored: Vec<Arc<Event>>) -> Result<Vec<Arc<Event>>, Error> {
+    /// Stored events as this version shows them.
+    pub(super) async fn events(self, stored: Vec<Arc<Event>>) -> Result<Vec<Arc<Event>>, Error> {
         let copy = |event: &Arc<Event>| Event {
             kind: event.kind,
             object: event.object.clone(),
@@ -299,6 +341,16 @@ impl View {
         self.show(objects).await?;
         Ok(events.into_iter().map(Arc::new).collect())
     }
+}
+
+/// How many of the first objects make a batch: at least one.
+fn batch_length(objects: &[&mut Arc<Object>]) -> usize {
+    let mut bytes = 0;
+    let fitting = objects.iter().take(BATCH).take_while(|object| {
+        bytes += object.json.len();
+        bytes <= BATCH_BYTES
+    });
+    fitting.count().max(1)
 }
 
 impl ObjectSource for View {
@@ -392,7 +444,11 @@ impl Watch for Shown {
                     self.converting = None;
                     return events;
                 }
-                let events = self.stored_events().await?;
+                let mut events = self.stored_events().await?;
+                events.retain(|event| self.view.includes(&event.object));
+                if events.is_empty() {
+                    continue;
+                }
                 let is_shown = |event: &Arc<Event>| {
                     event
                         .previous
@@ -404,7 +460,8 @@ impl Watch for Shown {
                     return Ok(events);
                 }
                 let before = Revision(events[0].revision().0 - 1);
-                self.converting = Some((before, Box::pin(self.view.clone().events(events))));
+                let shown = self.view.recent.clone().share(events, self.view.clone());
+                self.converting = Some((before, Box::pin(shown)));
             }
         })
     }

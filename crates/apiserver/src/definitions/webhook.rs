@@ -90,15 +90,17 @@ impl Webhook {
         Ok(())
     }
 
+    /// Whether the last call waited in vain.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.stalled.load(Ordering::Relaxed)
+    }
+
     async fn call(&self, review: &Value, limit: usize) -> Result<Value, String> {
         let remote = self
             .remote
             .get_or_init(|| Remote::of_webhook(self.source.clone(), &self.config["clientConfig"]));
         let (remote, path) = remote.as_ref().map_err(outbound::Error::told)?;
-        let probe = self
-            .stalled
-            .load(Ordering::Relaxed)
-            .then(|| self.probe.try_lock());
+        let probe = self.is_stalled().then(|| self.probe.try_lock());
         let _probe = probe.transpose().map_err(|_| "it has stopped answering")?;
         let began = tokio::time::Instant::now();
         let path = format!("{path}?timeout={}s", TIMEOUT.as_secs());

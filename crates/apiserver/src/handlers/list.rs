@@ -165,7 +165,8 @@ pub(super) async fn page(
             .map(|token| (token.namespace.as_str(), token.name.as_str())),
         limit: usize::try_from(options.limit).unwrap_or(0),
     };
-    let page = match call.source().list(&request).await {
+    let view = selection.view(&call.served);
+    let page = match call.source_through(view.as_ref()).list(&request).await {
         Ok(page) => page,
         Err(Error::Expired { .. }) if token.is_some() => {
             return Ok(Read::Expired(expired_token(call, token.as_ref())));

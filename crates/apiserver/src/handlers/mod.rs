@@ -114,7 +114,15 @@ impl Call<'_> {
 
     /// Where the resource's objects are.
     pub(crate) fn source(&self) -> &dyn source::ObjectSource {
-        match self.served.view() {
+        self.source_through(self.served.view())
+    }
+
+    /// The same with another view of them, if they have views.
+    fn source_through<'v>(
+        &'v self,
+        view: Option<&'v crate::definitions::View>,
+    ) -> &'v dyn source::ObjectSource {
+        match view {
             Some(view) => view,
             None => self.server.source().as_ref(),
         }

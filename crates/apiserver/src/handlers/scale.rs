@@ -14,7 +14,7 @@ use super::{Call, Part, managers, metadata, patch, present, unknowns, update};
 use crate::body::Body;
 use crate::decode::{self, BodyFormat};
 use crate::object;
-use crate::registry::ScalePaths;
+use crate::registry::{ScalePaths, Served};
 use crate::{canonical, error, identity};
 use strategy::Problems;
 
@@ -122,15 +122,29 @@ fn applied(call: &Call<'_>, live: &Value, config: &Value, writer: &Writer<'_>) -
     Ok(applied?)
 }
 
+/// Where a version of a resource has its replicas. The versions of a built-in one agree.
+fn replicas_path(served: &Served, api_version: &str) -> Option<Vec<String>> {
+    let version = match served.view() {
+        Some(view) => view
+            .versions()
+            .iter()
+            .find(|version| version.api_version == api_version)?,
+        None => served,
+    };
+    Some(version.scale.as_ref()?.replicas.clone())
+}
+
 async fn write(
     call: &mut Call<'_>,
     paths: &ScalePaths,
     kind: Option<patch::Kind>,
     body: &Value,
 ) -> Result<Response<Body>, ApiError> {
+    let served = call.served.clone();
     let outcome = update::change(call, Part::Main, true, Tracked::Already, |call, old| {
         let mut live = shown(paths, old);
-        managed::scale::lend(old, &paths.replicas, &mut live);
+        let path_in = |version: &str| replicas_path(&served, version);
+        managed::scale::lend(old, &path_in, &mut live);
         let scale = wanted(call, &live, kind, body)?;
         let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
         // A custom resource refuses it in its own name.
@@ -153,7 +167,7 @@ async fn write(
         if call.served.custom.is_some() {
             update::fill(&call.served, &mut new)?;
         }
-        managed::scale::take_back(&mut new, &paths.replicas, &scale);
+        managed::scale::take_back(&mut new, &path_in, &scale);
         for field in ["resourceVersion", "uid"] {
             if let Some(value) = scale["metadata"].get(field) {
                 new["metadata"][field] = value.clone();

@@ -46,7 +46,8 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
     } else {
         Selection::name(&call.info.name)
     };
-    let source = call.source();
+    let view = selection.view(&call.served);
+    let source = call.source_through(view.as_ref());
     let namespace = match (call.served.namespaced, call.info.namespace.as_str()) {
         (false, _) => None,
         (true, "") => selection.exact_namespace().map(str::to_owned),

@@ -1,5 +1,6 @@
 //! Custom resources in several versions, with a conversion webhook over TLS, and under definitions that change.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -23,12 +24,14 @@ const V2: &str = "/apis/example.com/v2/pots";
 #[derive(Clone, Copy, PartialEq)]
 enum Mood {
     Converts,
+    /// Fails for more than one object.
+    Chokes,
     Fails,
     Hangs,
 }
 
-/// What is `colour` in v1 is `color` in v2.
-struct Webhook(Mutex<Mood>);
+/// What is `colour` in v1 is `color` in v2, also in `spec`. Counts the objects that it is sent.
+struct Webhook(Mutex<Mood>, AtomicUsize);
 
 impl Handle for Webhook {
     fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
@@ -54,8 +57,14 @@ impl Handle for Webhook {
                 if let Some(value) = object.get(from).cloned() {
                     object[to] = value;
                 }
+                if let Some(value) = object["spec"].get(from).cloned() {
+                    object["spec"][to] = value;
+                }
             }
-            let status = if mood == Mood::Fails { "Failure" } else { "Success" };
+            let count = objects.as_array().unwrap().len();
+            self.1.fetch_add(count, Ordering::Relaxed);
+            let fails = mood == Mood::Fails || (mood == Mood::Chokes && count > 1);
+            let status = if fails { "Failure" } else { "Success" };
             review["response"] = json!({"uid": review["request"]["uid"], "result": {"status": status}, "convertedObjects": objects});
             Response::new(Body::from(review.to_string().into_bytes()))
         })
@@ -88,7 +97,7 @@ async fn start() -> (Harness, Arc<Webhook>) {
             "caBundle": BASE64_STANDARD.encode(pki.authority.certificate_pem()),
         },
     }});
-    let webhook = Arc::new(Webhook(Mutex::new(Mood::Converts)));
+    let webhook = Arc::new(Webhook(Mutex::new(Mood::Converts), AtomicUsize::new(0)));
     tokio::spawn(serve(
         listener,
         tls,
@@ -310,4 +319,120 @@ async fn a_definition_is_established_when_the_one_that_had_its_kind_is_gone() {
     it.get("/apis/example.com/v1/pans").await.expect(404);
     it.delete(DEFINITION).await.expect(200);
     it.get("/apis/example.com/v1/pans").await.expect(200);
+}
+
+#[tokio::test]
+async fn objects_that_could_each_be_written_are_listed_together() {
+    let (it, webhook) = start().await;
+    let any = json!({"x-kubernetes-preserve-unknown-fields": true});
+    redefine(&it, &[("0/schema/openAPIV3Schema/properties/spec", any)]).await;
+    // More than half of what a body may hold, so `b` outgrows any body.
+    let heavy = json!(vec![json!({"a": {"a": {"a": 1}}}); 18_000]);
+    for name in ["b", "c"] {
+        apply(&it, "first", "v1", name, json!({"spec": {"one": heavy}}))
+            .await
+            .expect(201);
+    }
+    it.patch(&format!("{V1}/b"), "merge", json!({"spec": {"two": heavy}}))
+        .await
+        .expect(200);
+    *webhook.0.lock().unwrap() = Mood::Chokes;
+    assert_eq!(names(&it.get(V2).await.expect(200)), "abc");
+    assert_eq!(webhook.1.load(Ordering::Relaxed), 3, "each went alone at once");
+}
+
+#[tokio::test]
+async fn a_batch_that_fails_is_tried_in_parts() {
+    let (it, webhook) = start().await;
+    for name in ["b", "c", "d", "e"] {
+        apply(&it, "first", "v1", name, json!({"size": 1}))
+            .await
+            .expect(201);
+    }
+    *webhook.0.lock().unwrap() = Mood::Chokes;
+    assert_eq!(names(&it.get(V2).await.expect(200)), "abcde");
+    *webhook.0.lock().unwrap() = Mood::Fails;
+    it.get(V2).await.expect(500);
+}
+
+/// The path of a watch in v2 that begins now.
+async fn from_now(it: &Harness) -> String {
+    let list = it.get(V1).await.expect(200);
+    let revision = list["metadata"]["resourceVersion"].as_str().unwrap();
+    format!("{V2}?watch=1&resourceVersion={revision}")
+}
+
+#[tokio::test]
+async fn watchers_share_a_conversion_unless_it_failed_is_old_or_of_another_definition() {
+    let (it, webhook) = start().await;
+    let path = from_now(&it).await;
+    let first = || async { it.watch(&path, "").await.line().await };
+    let sent = || webhook.1.swap(0, Ordering::Relaxed);
+    apply(&it, "first", "v1", "b", json!({"size": 1}))
+        .await
+        .expect(201);
+    *webhook.0.lock().unwrap() = Mood::Fails;
+    assert_eq!((&*first().await, sent()), ("ERROR -", 1));
+    *webhook.0.lock().unwrap() = Mood::Converts;
+    let (one, other) = futures::join!(first(), first());
+    assert_eq!([one, other, first().await], ["ADDED b"; 3]);
+    assert_eq!(sent(), 1);
+
+    redefine(&it, &[("1/deprecated", json!(true))]).await;
+    let mut events = it.watch(&path, "").await;
+    assert_eq!((&*events.line().await, sent()), ("ADDED b", 1));
+
+    apply(&it, "first", "v1", "c", json!({"colour": "x".repeat(1 << 20)}))
+        .await
+        .expect(201);
+    assert_eq!((&*events.line().await, sent()), ("ADDED c", 1));
+    assert_eq!(first().await, "ADDED b");
+    assert_ne!(sent(), 0);
+}
+
+#[tokio::test]
+async fn what_has_another_name_than_the_selected_one_is_not_converted() {
+    let (it, webhook) = start().await;
+    let (path, only) = (from_now(&it).await, "fieldSelector=metadata.name%3Dc");
+    for name in ["b", "c"] {
+        apply(&it, "first", "v1", name, json!({"size": 1}))
+            .await
+            .expect(201);
+    }
+    for path in [format!("{path}&{only}"), format!("{V2}?watch=1&{only}")] {
+        assert_eq!(it.watch(&path, "").await.line().await, "ADDED c");
+    }
+    assert_eq!(names(&it.get(&format!("{V2}?{only}")).await.expect(200)), "c");
+    assert_eq!(webhook.1.load(Ordering::Relaxed), 3);
+}
+
+#[tokio::test]
+async fn scaling_in_any_version_takes_the_replicas_from_a_manager_of_any_version() {
+    let (it, _) = start().await;
+    let versions = [("v1", "colour"), ("v2", "color")];
+    for (index, (_, field)) in versions.into_iter().enumerate() {
+        let spec = json!({"type": "object", "properties": {field: {"type": "integer"}}});
+        let scale = json!({"specReplicasPath": format!(".spec.{field}"), "statusReplicasPath": ".status.n"});
+        redefine(
+            &it,
+            &[
+                (&*format!("{index}/schema/openAPIV3Schema/properties/spec"), spec),
+                (&*format!("{index}/subresources"), json!({"scale": scale})),
+            ],
+        )
+        .await;
+    }
+    for (applied, field) in versions {
+        for (scaled, _) in versions {
+            let (name, pot) = (format!("{applied}{scaled}"), json!({"spec": {field: 1}}));
+            let path = format!("/apis/example.com/{scaled}/pots/{name}/scale");
+            apply(&it, "git", applied, &name, pot.clone()).await.expect(201);
+            for (replicas, code) in [(1, 200), (7, 409)] {
+                it.patch(&path, "merge", json!({"spec": {"replicas": replicas}}))
+                    .await
+                    .expect(200);
+                apply(&it, "git", applied, &name, pot.clone()).await.expect(code);
+            }
+        }
+    }
 }

@@ -11,21 +11,26 @@ fn in_scale() -> FieldSet {
     FieldSet::of(&["spec.replicas"])
 }
 
-fn in_object(replicas: &[String]) -> FieldSet {
+/// Where the replicas are in an `apiVersion`, as field names from the root; `None` if it has no scale.
+pub type Replicas<'a> = &'a dyn Fn(&str) -> Option<Vec<String>>;
+
+fn in_object(replicas: Replicas<'_>, api_version: &str) -> FieldSet {
     let mut set = FieldSet::default();
-    set.insert(
-        &replicas
-            .iter()
-            .map(|name| PathElement::field(name))
-            .collect::<Vec<_>>(),
-    );
+    if let Some(path) = replicas(api_version) {
+        set.insert(
+            &path
+                .iter()
+                .map(|name| PathElement::field(name))
+                .collect::<Vec<_>>(),
+        );
+    }
     set
 }
 
-/// The managers of a field of one object, as managers of a field of another.
-fn moved((from, field): (&Value, &FieldSet), (to, set): (&Value, &FieldSet)) -> Managers {
+/// The managers of a field of one object, each in its version, as managers of a field of another.
+fn moved(from: &Value, field: impl Fn(&str) -> FieldSet, to: &Value, set: &FieldSet) -> Managers {
     let mut managers = entries::read(from);
-    managers.retain(|_, managed| !managed.set.intersection(field).is_empty());
+    managers.retain(|_, managed| !managed.set.intersection(&field(&managed.api_version)).is_empty());
     for managed in managers.values_mut() {
         *managed = Managed {
             set: set.clone(),
@@ -37,20 +42,20 @@ fn moved((from, field): (&Value, &FieldSet), (to, set): (&Value, &FieldSet)) -> 
 }
 
 /// Makes those who manage the field `replicas` of an object the managers of its `Scale`.
-pub fn lend(object: &Value, replicas: &[String], scale: &mut Value) {
-    let managers = moved((object, &in_object(replicas)), (scale, &in_scale()));
+pub fn lend(object: &Value, replicas: Replicas<'_>, scale: &mut Value) {
+    let managers = moved(object, |version| in_object(replicas, version), scale, &in_scale());
     entries::encode(scale, &managers);
 }
 
 /// Leaves the field `replicas` of an object to those who manage it in its `Scale`. As in Kubernetes, new entries have
 /// no time, and an updater who keeps the field keeps it in an entry of its own.
-pub fn take_back(object: &mut Value, replicas: &[String], scale: &Value) {
-    let field = in_object(replicas);
-    let mut holders = moved((scale, &in_scale()), (object, &field));
+pub fn take_back(object: &mut Value, replicas: Replicas<'_>, scale: &Value) {
+    let field = in_object(replicas, meta::api_version(object));
+    let mut holders = moved(scale, |_| in_scale(), object, &field);
     let mut managers = entries::read(object);
     managers.retain(|manager, managed| {
         if holders.remove(manager).is_none() {
-            managed.set.subtract(&field);
+            managed.set.subtract(&in_object(replicas, &managed.api_version));
         }
         !managed.set.is_empty()
     });
