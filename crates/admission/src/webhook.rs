@@ -121,8 +121,9 @@ impl Webhook {
                 Verdict::Denied(Box::new(self.denial(&response["status"])))
             }
             (Value::Bool(true), patch @ (Value::String(_) | Value::Null)) => Verdict::Allowed(
+                // Some encoders wrap their lines, and Go passes over line ends.
                 STANDARD
-                    .decode(text(patch))
+                    .decode(text(patch).replace(['\r', '\n'], ""))
                     .map_err(|_| "response.patch is not in base64")?,
             ),
             _ => return Err("response.allowed must be a boolean, and response.patch a string".to_owned()),

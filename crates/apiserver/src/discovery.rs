@@ -282,7 +282,8 @@ fn new_resource(served: &Served) -> Value {
 
 /// An `APIResourceList` in the aggregated form.
 fn converted(group: &str, version: &str, list: &Value) -> Vec<Value> {
-    let mut resources: Vec<(String, Map<String, Value>)> = Vec::new();
+    let mut resources: Vec<Map<String, Value>> = Vec::new();
+    let mut places: BTreeMap<String, usize> = BTreeMap::new();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let own = |value: &Value, field: &str, default: &str| match value[field].as_str() {
         Some(word) if !word.is_empty() => word.to_owned(),
@@ -305,15 +306,16 @@ fn converted(group: &str, version: &str, list: &Value) -> Vec<Value> {
             let entry =
                 json!({"subresource": subresource, "responseKind": response, "verbs": resource["verbs"]});
             // As with Kubernetes, one that has only subresources is there, and can do nothing itself.
-            if !resources.iter().any(|(name, _)| name == parent) {
+            let place = *places.entry(parent.to_owned()).or_insert(resources.len());
+            if place == resources.len() {
                 let lone = json!({
                     "resource": parent, "responseKind": kind("", "", ""), "scope": scope(resource),
                     "singularResource": "", "verbs": [],
                 });
                 let map = lone.as_object().cloned().unwrap_or_default();
-                resources.push((parent.to_owned(), map));
+                resources.push(map);
             }
-            if let Some((_, map)) = resources.iter_mut().find(|(name, _)| name == parent) {
+            if let Some(map) = resources.get_mut(place) {
                 match map.get_mut("subresources").and_then(Value::as_array_mut) {
                     Some(list) => list.push(entry),
                     None => {
@@ -336,9 +338,10 @@ fn converted(group: &str, version: &str, list: &Value) -> Vec<Value> {
                 map.insert(field.to_owned(), resource[field].clone());
             }
         }
-        resources.push((name, map));
+        places.entry(name).or_insert(resources.len());
+        resources.push(map);
     }
-    resources.into_iter().map(|(_, map)| Value::Object(map)).collect()
+    resources.into_iter().map(Value::Object).collect()
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ pub enum Error {
     #[error("the answer cannot be read")]
     Body(#[from] ReadError),
     /// The answer is no JSON.
-    #[error("the answer is no JSON")]
+    #[error("the answer is no JSON that can be used")]
     Json(#[from] serde_json::Error),
     /// The whole answer from a URL was not there in time.
     #[error("no answer from {0} within {1:?}: context deadline exceeded")]

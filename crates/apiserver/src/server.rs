@@ -312,6 +312,7 @@ impl ApiServer {
         class: &mut Option<Arc<Class>>,
     ) -> Result<Response<Body>, ApiError> {
         let terms = Terms::of(&caller, info, query, request.body())?;
+        let from = caller.ip();
         let user = self.gate.admit(caller, request.headers_mut(), info).await?;
         *class = self.flow.classify(info, &user);
         let backend = self.aggregator.backend_for(info);
@@ -320,7 +321,7 @@ impl ApiServer {
         let name = user.name.clone();
         // Boxed, so that requests that wait in a queue are small.
         let answer = match backend {
-            Some(backend) => backend.forward(user, request).boxed(),
+            Some(backend) => backend.forward(user, from, request).boxed(),
             None => self.route(info, query, user, request).boxed(),
         };
         pass.run(info, self.flow.work(terms, &name, answer)).await
@@ -371,13 +372,15 @@ impl ApiServer {
         &self,
         served: &Served,
         user: &UserInfo,
+        name_in_path: &str,
         old: Option<&Value>,
         object: &mut Value,
     ) -> Result<(), ApiError> {
         check_node_write(user, served.storage.as_str(), old, object)?;
         match served.storage.as_str() {
             "rbac.authorization.k8s.io/roles" | "rbac.authorization.k8s.io/clusterroles" => {
-                check_role(self.gate.authorizer(), user, &served.plural, old, object).await?;
+                let authorizer = self.gate.authorizer();
+                check_role(authorizer, user, &served.plural, name_in_path, old, object).await?;
             }
             "rbac.authorization.k8s.io/rolebindings" | "rbac.authorization.k8s.io/clusterrolebindings" => {
                 check_binding(self.gate.authorizer(), user, &served.plural, old, object).await?;

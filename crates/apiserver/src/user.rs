@@ -1,7 +1,7 @@
 //! Who a request is from.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use rustls_pki_types::CertificateDer;
@@ -108,4 +108,14 @@ pub enum Caller {
     Peer(Peer),
     /// A part of this process that acts as a known user.
     User(UserInfo),
+}
+
+impl Caller {
+    /// The address at the other end of its connection, if it has one.
+    pub(crate) fn ip(&self) -> Option<IpAddr> {
+        match self {
+            Self::Peer(peer) => peer.address.map(|address| address.ip().to_canonical()),
+            Self::User(_) => None,
+        }
+    }
 }

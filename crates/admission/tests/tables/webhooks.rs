@@ -71,6 +71,25 @@ fn an_answer_that_breaks_the_protocol_is_a_failure() {
 }
 
 #[test]
+fn a_patch_may_be_wrapped_in_lines() {
+    let webhook = webhook("Mutating", &json!({"admissionReviewVersions": ["v1"]}));
+    let read = |patch: &str| verdict(&webhook, &json!({"patchType": "JSONPatch", "patch": patch}));
+    for patch in ["W10=\n", "W1\r\n0=", "\rW10\n="] {
+        assert_eq!(read(patch), Ok(Verdict::Allowed(b"[]".to_vec())), "{patch:?}");
+    }
+    check_refusal(read("W1 0=").err(), "not in base64");
+}
+
+#[test]
+fn null_in_an_answer_is_absence() {
+    let webhook = webhook("Mutating", &json!({"admissionReviewVersions": ["v1"]}));
+    let review = json!({"request": {"uid": "7"}, "response": {"uid": "7", "allowed": true,
+        "patch": null, "patchType": null, "status": null, "warnings": null, "auditAnnotations": null}});
+    let (found, _) = webhook.verdict(&review, &review).unwrap();
+    assert_eq!(found, Verdict::Allowed(Vec::new()));
+}
+
+#[test]
 fn a_denial_is_never_a_success() {
     for (status, code, words) in [
         (

@@ -84,8 +84,27 @@ impl Resource {
     }
 }
 
-/// No version has more resources than this; what a backend lists beyond is not discovered.
-const RESOURCES: usize = 1_024;
+/// About as many resources as fit into `LIST_LIMIT`. Bytes alone are no bound: in discovery `{}` grows fiftyfold.
+const RESOURCES: usize = 10_000;
+
+/// The resources of an `APIResourceList`. What is `null` is absent.
+fn resources_of(list: &Value) -> Result<Vec<Resource>, serde_json::Error> {
+    let listed = machinery::json::items(&list["resources"]);
+    if listed.len() > RESOURCES {
+        let why = format!("it lists {} resources, the limit is {RESOURCES}", listed.len());
+        return Err(serde::de::Error::custom(why));
+    }
+    let read = |mut resource: Value| {
+        if let Some(fields) = resource.as_object_mut() {
+            fields.retain(|_, value| !value.is_null());
+            for words in fields.values_mut().filter_map(Value::as_array_mut) {
+                words.retain(|word| !word.is_null());
+            }
+        }
+        Resource::deserialize(resource)
+    };
+    listed.filter(|one| !one.is_null()).cloned().map(read).collect()
+}
 
 /// What a backend serves in one version.
 #[derive(Debug)]
@@ -105,11 +124,7 @@ impl Backend {
         // Endpoints are called in turn, and one that answers is enough.
         let tries = [(); 3].map(|()| Box::pin(get(&remote, &path, LIST_LIMIT)));
         let (list, _) = futures::future::select_ok(tries).await?;
-        let listed = list["resources"].as_array().into_iter().flatten().take(RESOURCES);
-        let resources: Vec<Resource> = listed
-            .map(Resource::deserialize)
-            .collect::<Result<_, _>>()
-            .map_err(Error::Json)?;
+        let resources = resources_of(&list).map_err(Error::Json)?;
         // A server without OpenAPI documents is available all the same.
         let index = get(&remote, "/openapi/v3", LIST_LIMIT).await.unwrap_or_default();
         let openapi_hash = index["paths"][&path[1..]]["serverRelativeURL"]

@@ -1,10 +1,11 @@
 //! Passing a request on to a backend: the front proxy's certificate vouches for the user that the headers name.
 
 use std::fmt::Write as _;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use http::request::Builder;
-use http::{Request, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use machinery::{ApiError, Reason};
 
@@ -21,6 +22,7 @@ impl Backend {
     pub(crate) async fn forward(
         self,
         user: UserInfo,
+        from: Option<IpAddr>,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
         let (Ok(remote), true) = (self.remote, self.available) else {
@@ -35,7 +37,7 @@ impl Backend {
             error
         })?;
         let caller = relay::upgrade(request.headers()).map(|_| hyper::upgrade::on(&mut request));
-        let sent = tokio::time::timeout(HEAD_TIMEOUT, remote.send(outgoing(&user, request)?)).await;
+        let sent = tokio::time::timeout(HEAD_TIMEOUT, remote.send(outgoing(&user, from, request)?)).await;
         let mut response = sent
             .map_err(|_| ApiError::new(Reason::Timeout, "the API service did not answer in time"))?
             .map_err(|error| {
@@ -73,9 +75,26 @@ fn bad_gateway(message: &str) -> ApiError {
     error
 }
 
-fn outgoing(user: &UserInfo, request: Request<Body>) -> Result<Request<Body>, ApiError> {
+/// Appends an address to the way that a request claims to have come, in one line: backends read only the first.
+fn add_hop(headers: &mut HeaderMap, from: IpAddr) {
+    const NAME: &str = "x-forwarded-for";
+    let from = from.to_string();
+    let mut way: Vec<&[u8]> = headers.get_all(NAME).iter().map(HeaderValue::as_bytes).collect();
+    way.push(from.as_bytes());
+    let way = HeaderValue::from_bytes(&way.join(b", ".as_slice()));
+    headers.insert(NAME, way.expect("a list of header values is one"));
+}
+
+fn outgoing(
+    user: &UserInfo,
+    from: Option<IpAddr>,
+    request: Request<Body>,
+) -> Result<Request<Body>, ApiError> {
     let (mut parts, body) = request.into_parts();
     relay::for_backend(&mut parts.headers, &[]);
+    if let Some(from) = from {
+        add_hop(&mut parts.headers, from);
+    }
     let mut request = Request::builder().method(parts.method).uri(parts.uri);
     if let Some(headers) = request.headers_mut() {
         *headers = parts.headers;

@@ -353,10 +353,7 @@ fn source_ips(headers: &HeaderMap, caller: &Caller) -> Vec<IpAddr> {
             .ok()
             .filter(|real| !way.contains(real)),
     );
-    if let Caller::Peer(peer) = caller {
-        let seen = peer.address.map(|address| address.ip().to_canonical());
-        way.extend(seen.filter(|seen| way.last() != Some(seen)));
-    }
+    way.extend(caller.ip().filter(|seen| way.last() != Some(seen)));
     way
 }
 

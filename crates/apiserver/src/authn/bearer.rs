@@ -12,7 +12,7 @@ use source::{Key, Object, Resource};
 
 use super::{Authenticated, Authenticator, Refusal, bootstrap};
 use crate::audit;
-use crate::tokens::{Bound, Claims, MAX_TOKEN_BYTES, ObjectRef, TokenError, unverified_issuer};
+use crate::tokens::{Bound, Claims, MAX_BEARER_BYTES, ObjectRef, TokenError, unverified_issuer};
 use crate::user::UserInfo;
 
 /// The label of a Secret with the [`day`] on which its token was last used.
@@ -43,8 +43,8 @@ impl Authenticator {
         token: &str,
         audiences: &[String],
     ) -> Result<Authenticated, Refusal> {
-        if token.len() > MAX_TOKEN_BYTES {
-            return Err(TokenError::TooLong(token.len()).into());
+        if token.len() > MAX_BEARER_BYTES {
+            return Err(Refusal::UnknownToken);
         }
         if let Some(bootstrap) = bootstrap::BootstrapToken::parse(token) {
             let user = self.bootstrap_user(&bootstrap).await?;
@@ -55,7 +55,9 @@ impl Authenticator {
         }
         let claims = match self.tokens.verify(token, self.env.now().as_second()) {
             Ok(claims) => claims,
-            Err(TokenError::Issuer) => return Box::pin(self.id_token(token, audiences)).await,
+            Err(TokenError::Issuer | TokenError::TooLong(_)) => {
+                return Box::pin(self.id_token(token, audiences)).await;
+            }
             Err(TokenError::Malformed(_)) => return Err(Refusal::UnknownToken),
             Err(error) => return Err(error.into()),
         };

@@ -78,10 +78,7 @@ pub(crate) enum Refusal {
 impl Refusal {
     /// As a TokenReview tells it: nothing that helps to guess a bootstrap token.
     pub(crate) fn reviewed(&self) -> String {
-        if matches!(
-            self,
-            Self::UnknownToken | Self::Bootstrap(_) | Self::Token(TokenError::TooLong(_))
-        ) {
+        if matches!(self, Self::UnknownToken | Self::Bootstrap(_)) {
             return "invalid bearer token".to_owned();
         }
         format!("[invalid bearer token, {self}]")

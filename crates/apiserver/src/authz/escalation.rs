@@ -13,7 +13,7 @@ const WEIGHT_LIMIT: usize = 16 << 20;
 
 /// Whether a user may write a Role or ClusterRole: it must hold every right of the new version (in the role's
 /// namespace, or cluster-wide), or have the verb `escalate`. That holds for a change of labels too: by them
-/// rules are aggregated into other roles.
+/// rules are aggregated into other roles. `escalate` is asked about the name in the request's path: a POST has none.
 ///
 /// # Errors
 /// 403 in Kubernetes' words; the authorizer's own errors.
@@ -21,6 +21,7 @@ pub async fn check_role(
     authorizer: &dyn Authorizer,
     user: &UserInfo,
     plural: &str,
+    name_in_path: &str,
     old: Option<&Value>,
     new: &Value,
 ) -> Result<(), ApiError> {
@@ -28,7 +29,7 @@ pub async fn check_role(
         return Ok(());
     }
     let (namespace, name) = address(plural == "roles", new);
-    let escalate = Attributes::resource("escalate", GROUP, plural, namespace, name);
+    let escalate = Attributes::resource("escalate", GROUP, plural, namespace, name_in_path);
     if authorizer.authorize(user, &escalate).await?.is_allowed() {
         return Ok(());
     }

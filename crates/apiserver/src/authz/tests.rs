@@ -217,7 +217,7 @@ async fn nobody_hands_on_rights_that_they_do_not_have() {
     let check = async |kind: &str, rules: Value, want: &str| {
         let (_, object) = role(kind, "shop", "new", rules);
         let plural = format!("{}s", kind.to_lowercase());
-        let got = match check_role(&rbac, &ann(), &plural, None, &object).await {
+        let got = match check_role(&rbac, &ann(), &plural, "", None, &object).await {
             Ok(()) => "ok".to_owned(),
             Err(error) => error.message,
         };
@@ -235,7 +235,7 @@ async fn nobody_hands_on_rights_that_they_do_not_have() {
     let check = async |old: Option<Value>, rules: Value, want: &str| {
         let (_, object) = role("Role", "shop", "new", rules);
         let old = old.map(|rules| role("Role", "shop", "new", rules).1);
-        let got = match check_role(&rbac, &ann(), "roles", old.as_ref(), &object).await {
+        let got = match check_role(&rbac, &ann(), "roles", "", old.as_ref(), &object).await {
             Ok(()) => "ok".to_owned(),
             Err(error) => format!("{} {}", error.code, error.message),
         };
@@ -297,7 +297,7 @@ async fn aggregation_rules_are_for_administrators() {
     let (_, rbac) = world();
     let (_, mut object) = role("ClusterRole", "", "new", json!([]));
     object["aggregationRule"] = json!({"clusterRoleSelectors": []});
-    let error = check_role(&rbac, &ann(), "clusterroles", None, &object)
+    let error = check_role(&rbac, &ann(), "clusterroles", "", None, &object)
         .await
         .unwrap_err();
     assert!(
@@ -329,7 +329,7 @@ async fn rights_that_one_lacks_are_not_labelled_into_an_aggregated_role() {
     for (field, passes) in [("labels", false), ("finalizers", true)] {
         let mut new = old.clone();
         new["metadata"][field] = json!("changed");
-        let verdict = check_role(&world().1, &ann(), "clusterroles", Some(&old), &new).await;
+        let verdict = check_role(&world().1, &ann(), "clusterroles", "", Some(&old), &new).await;
         assert_eq!(verdict.is_ok(), passes, "{field}");
     }
 }
@@ -339,6 +339,6 @@ async fn a_small_role_of_a_billion_rights_is_not_spelt_out() {
     let many = vec!["a"; 1_000];
     let rules = json!([{"verbs": many, "apiGroups": many, "resources": many}]);
     let (_, new) = role("ClusterRole", "", "wide", rules);
-    let verdict = check_role(&world().1, &ann(), "clusterroles", None, &new).await;
+    let verdict = check_role(&world().1, &ann(), "clusterroles", "", None, &new).await;
     assert!(verdict.unwrap_err().message.contains("too many rights"));
 }

@@ -645,3 +645,50 @@ async fn an_escalation_is_refused_before_it_is_validated() {
     }
     world.end().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn escalate_on_a_name_counts_only_where_the_path_has_that_name() {
+    const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+    let world = world().await;
+    let held = json!({"metadata": {"name": "ann"}, "rules": [
+        {"apiGroups": ["*"], "resources": ["*"], "verbs": ["create", "update", "patch"]},
+        {"apiGroups": ["*"], "resources": ["*"], "verbs": ["escalate"], "resourceNames": ["a", "b"]},
+    ]});
+    let binding = json!({
+        "metadata": {"name": "ann"}, "subjects": [{"kind": "User", "name": "ann"}],
+        "roleRef": {"kind": "ClusterRole", "name": "ann"},
+    });
+    for (plural, object) in [("clusterroles", held), ("clusterrolebindings", binding)] {
+        let path = format!("{RBAC}/{plural}");
+        world.api.create(&path, &object).await.unwrap();
+    }
+    for (kind, collection) in [
+        ("ClusterRole", "clusterroles"),
+        ("Role", "namespaces/default/roles"),
+    ] {
+        for (method, path, name, verb, code) in [
+            ("POST", "", "a", "get", 403),
+            ("POST", "?fieldSelector=metadata.name=a", "a", "get", 403),
+            ("PUT", "/a", "a", "get", 201),
+            ("PUT", "/a", "a", "list", 200),
+            ("PATCH", "/b?fieldManager=ann", "b", "get", 201),
+            ("PUT", "/c", "c", "get", 403),
+        ] {
+            let role = json!({
+                "apiVersion": "rbac.authorization.k8s.io/v1", "kind": kind, "metadata": {"name": name},
+                "rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": [verb]}],
+            });
+            let mut request = http::Request::builder()
+                .method(method)
+                .uri(format!("{RBAC}/{collection}{path}"));
+            if method == "PATCH" {
+                request = request.header("content-type", "application/apply-patch+yaml");
+            }
+            let request = request.body(crate::Body::from(role.to_string())).unwrap();
+            let ann = crate::Caller::User(crate::UserInfo::new("ann", &[]));
+            let answer = world.server.handle(request, ann).await;
+            assert_eq!(answer.status().as_u16(), code, "{method} {collection}{path}");
+        }
+    }
+    world.end().await;
+}

@@ -220,7 +220,7 @@ impl Delegated {
                 Ok(UserInfo::anonymous())
             };
         };
-        if token.len() > crate::tokens::MAX_TOKEN_BYTES {
+        if token.len() > crate::tokens::MAX_BEARER_BYTES {
             return Err(unauthorized());
         }
         let key = cache::key(&[token.as_bytes()]);
@@ -230,7 +230,9 @@ impl Delegated {
         let Some(user) = self.tokens.review(&token).await? else {
             return Err(unauthorized());
         };
-        self.known_tokens.put(key, user.clone());
+        if token.len() <= crate::tokens::MAX_TOKEN_BYTES {
+            self.known_tokens.put(key, user.clone());
+        }
         Ok(user)
     }
 

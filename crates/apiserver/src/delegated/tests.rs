@@ -33,7 +33,7 @@ struct Parent {
 impl TokenReviewer for Parent {
     fn review<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Option<UserInfo>, ApiError>> {
         self.reviews.fetch_add(1, Ordering::SeqCst);
-        Box::pin(async move { Ok((token == "good").then(|| UserInfo::new("tom", &[]))) })
+        Box::pin(async move { Ok(token.starts_with("good").then(|| UserInfo::new("tom", &[]))) })
     }
 }
 
@@ -153,7 +153,7 @@ async fn asks_the_parent_about_tokens_and_rights_and_remembers_for_a_while() {
         .0,
         401
     );
-    let long = format!("Bearer {}", "x".repeat(20_000));
+    let long = format!("Bearer {}", "x".repeat(70_000));
     assert_eq!(
         get(&server, &Peer::default(), PODS, &[("authorization", &long)])
             .await
@@ -204,4 +204,14 @@ fn refuses_a_configuration_that_is_not_usable() {
         server.set_authentication(&json!({})).is_ok(),
         "it then trusts nobody"
     );
+}
+
+#[tokio::test]
+async fn a_long_token_is_accepted_and_not_kept() {
+    let (server, _, _) = world();
+    let token = "good".repeat(15_000);
+    let header = format!("Bearer {token}");
+    let (code, _) = get(&server, &Peer::default(), PODS, &[("authorization", &header)]).await;
+    assert_eq!(code, 200);
+    assert_eq!(server.known_tokens.get(&cache::key(&[token.as_bytes()])), None);
 }

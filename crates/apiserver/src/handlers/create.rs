@@ -85,7 +85,9 @@ pub(super) async fn create_object(
             }
         }
         prepare(&served, call.now(), call.server.env().uuid(), &mut object);
-        call.server.settle(&served, call.user, None, &mut object).await?;
+        call.server
+            .settle(&served, call.user, &call.info.name, None, &mut object)
+            .await?;
         let grant = addresses::allocate(call, &mut object, None).await?;
         if let Err(invalid) = validate(&served, &object) {
             return Err(admit::in_full(call, None, &object, invalid).await);

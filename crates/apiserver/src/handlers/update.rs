@@ -97,7 +97,7 @@ pub(super) async fn change(
         call.warnings.extend(metadata::drop_repeated_owners(&mut new));
         let problems = prepare(&served, part, &mut new, &old, call.server.env().now());
         call.server
-            .settle(&served, call.user, Some(&old), &mut new)
+            .settle(&served, call.user, &call.info.name, Some(&old), &mut new)
             .await?;
         let grant = addresses::allocate(call, &mut new, Some(&old)).await?;
         // An apply that changes nothing does not take the object through its version.

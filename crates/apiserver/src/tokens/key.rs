@@ -16,7 +16,7 @@ use sha2::{Digest as _, Sha256};
 use super::{Claims, LEGACY_ISSUER};
 use crate::pki::PkiError;
 
-/// A longer token is refused without a look. Real ones have about 1 KiB.
+/// A longer token is no service account's, and enters no cache. Real ones have about 1 KiB.
 pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
 
 /// How many verified tokens are remembered in each of two generations: every cluster of a fleet comes with its own.

@@ -242,6 +242,46 @@ async fn a_backend_hears_who_asks_and_nothing_that_the_client_claims() {
 }
 
 #[tokio::test]
+async fn a_backend_hears_the_address_of_the_client_last() {
+    const FOR: &str = "x-forwarded-for";
+    let api = available(json!({})).await;
+    for (headers, way) in [
+        (vec![], "192.0.2.1"),
+        (vec![(FOR, "a, b"), (FOR, "c")], "a, b, c, 192.0.2.1"),
+        (vec![(FOR, "a"), ("connection", FOR)], "192.0.2.1"),
+    ] {
+        let mut request = Request::get("/apis/example.com/v1/things/heard");
+        for (name, value) in headers {
+            request = request.header(name, value);
+        }
+        let caller = Caller::Peer(Peer {
+            address: "[::ffff:192.0.2.1]:9".parse().ok(),
+            ..Peer::default()
+        });
+        let request = request.body(Body::empty()).unwrap();
+        let body = api.server.handle(request, caller).await.into_body();
+        let heard: Value = serde_json::from_slice(&body.read(1_024).await.unwrap()).unwrap();
+        assert_eq!(heard["headers"][0], format!("{FOR}: {way}"));
+    }
+}
+
+#[tokio::test]
+async fn discovery_passes_over_nulls_and_is_whole_or_fails() {
+    let sparse = json!({"name": null, "namespaced": null, "singularName": null, "group": null, "version": null,
+        "kind": null, "verbs": [null], "shortNames": null, "categories": null});
+    let mut resources = vec![sparse; 1_500];
+    resources.push(Value::Null);
+    let api = available(json!({ "resources": resources })).await;
+    let all = api.get_as("/apis", AGGREGATED).await.expect(200);
+    let found = all["items"][1]["versions"][0]["resources"].as_array();
+    assert_eq!(found.map(Vec::len), Some(1_500));
+
+    let (identity, resources) = (self_signed(HOST, 3000), vec![json!({}); 10_001]);
+    let api = backed(json!({ "resources": resources }), &identity, &identity).await;
+    until(&api, SERVICES, NAME, "the limit is 10000").await;
+}
+
+#[tokio::test]
 async fn an_upgrade_passes_and_a_redirect_does_not() {
     let api = available(json!({})).await;
     api.get("/apis/example.com/v1/things/moved").await.expect(502);

@@ -111,17 +111,24 @@ fn strings(claim: &Value) -> Option<Vec<&str>> {
     }
 }
 
+/// A claim that is a time. Some providers put the number in quotes.
+fn seconds(claim: &Value) -> Option<f64> {
+    claim
+        .as_f64()
+        .or_else(|| serde_json::from_str(claim.as_str()?).ok())
+}
+
 impl OidcConfig {
     fn check(&self, claims: &Value, now: f64) -> Result<(), Flaw> {
         let is_for_us = strings(&claims["aud"]).is_some_and(|all| all.contains(&self.client_id.as_str()));
-        let has_begun = |begin: &Value| begin.as_f64().is_some_and(|begin| begin <= now + CLOCK_SKEW);
+        let has_begun = |begin: &Value| seconds(begin).is_some_and(|begin| begin <= now + CLOCK_SKEW);
         let is_verified = claims
             .get("email_verified")
             .is_none_or(|verified| verified == true);
         let standard = [
             ("iss", claims["iss"] == self.issuer),
             ("aud", is_for_us),
-            ("exp", claims["exp"].as_f64().is_some_and(|end| now < end)),
+            ("exp", seconds(&claims["exp"]).is_some_and(|end| now < end)),
             ("nbf", claims.get("nbf").is_none_or(has_begun)),
             ("email_verified", is_verified || self.username_claim != "email"),
         ];

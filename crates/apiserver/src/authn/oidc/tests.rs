@@ -134,7 +134,7 @@ async fn refuses_signed_tokens_with_a_wrong_claim() {
     let signer = Signer::new();
     let world = World::new(&signer);
     let wrong = json!({
-        "iss": ["https://id/", null], "aud": ["other", [], null], "exp": [0, "9", null], "nbf": [61],
+        "iss": ["https://id/", null], "aud": ["other", [], null], "exp": [0, "0", "inf", null], "nbf": [61, "61"],
         "sub": ["", null], "team": ["b", ["a"], null], "groups": [1, [1]],
     });
     for (claim, values) in wrong.as_object().unwrap() {
@@ -143,6 +143,13 @@ async fn refuses_signed_tokens_with_a_wrong_claim() {
             assert_eq!(found, Err(Flaw::Claim(claim.clone())), "{value}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn times_may_be_in_quotes() {
+    let signer = Signer::new();
+    let token = signer.token(&json!({"exp": "9", "nbf": "0"}));
+    assert!(World::new(&signer).user(&token).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
@@ -226,5 +233,27 @@ async fn known_keys_outlive_the_provider_and_wait_for_nothing() {
         let begin = Instant::now();
         assert!(world.accepts(&signer).await);
         assert_eq!(begin.elapsed(), Duration::ZERO);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_may_be_as_long_as_the_headers() {
+    use crate::authn::{Anonymous, Authenticator, Config};
+    let (signer, audiences) = (Signer::new(), ["api".to_owned()]);
+    let (env, _) = crate::pki::tests::env_at(0);
+    let mut authenticator = Authenticator::new(Config {
+        source: Arc::new(crate::authz::fake::FakeSource::default()),
+        tokens: Arc::new(TokenKeys::seeded(&env, "https://api", &audiences).unwrap()),
+        env,
+        client_authorities_pem: None,
+        front_proxy: None,
+        anonymous: Anonymous::Allowed,
+    })
+    .unwrap();
+    authenticator.accept(World::new(&signer).oidc);
+    for (bytes, accepted) in [(1, true), (48_000, true), (50_000, false)] {
+        let token = signer.token(&json!({"exp": 600, "groups": "g".repeat(bytes)}));
+        let found = authenticator.authenticate_token(&token, &audiences).await;
+        assert_eq!(found.is_ok(), accepted, "{bytes}");
     }
 }
