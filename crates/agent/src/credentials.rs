@@ -1,5 +1,6 @@
 //! Publishes, in the dedicated namespace, how the parent reaches into the child.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,14 +38,15 @@ struct Token {
     token: String,
     ca: Vec<u8>,
     account_uid: String,
-    /// When to get another one; `None`: it lasts as long as its Secret.
-    renew_at: Option<Timestamp>,
+    /// When no other is needed; `None`: it lasts as long as its Secret. If the clock is set back to before it was made,
+    /// it is not valid yet.
+    fresh: Option<Range<Timestamp>>,
 }
 
 impl Token {
     /// Whether it need not be asked for again.
     fn is_fresh(&self, account_uid: &str, now: Timestamp) -> bool {
-        self.account_uid == account_uid && self.renew_at.is_some_and(|renew_at| now < renew_at)
+        self.account_uid == account_uid && self.fresh.as_ref().is_some_and(|fresh| fresh.contains(&now))
     }
 }
 
@@ -107,7 +109,7 @@ impl Publisher {
                 token,
                 ca: secret::bytes(&found, "ca.crt").unwrap_or_default(),
                 account_uid: account_uid.to_owned(),
-                renew_at: None,
+                fresh: None,
             })
         }))
     }
@@ -133,7 +135,7 @@ impl Publisher {
             token: status["token"].as_str().unwrap_or_default().to_owned(),
             ca: self.ca().await?,
             account_uid,
-            renew_at: Some(renewal(asked, status["expirationTimestamp"].as_str())),
+            fresh: Some(asked..renewal(asked, status["expirationTimestamp"].as_str())),
         })
     }
 
@@ -210,7 +212,7 @@ fn published_secret(config: &Config, cluster_id: &str, namespace: &str, token: &
         token,
         ca,
         account_uid,
-        renew_at: _,
+        fresh: _,
     } = token;
     json!({
         "apiVersion": "v1", "kind": "Secret", "type": "Opaque",
@@ -266,7 +268,7 @@ mod tests {
             token: text.to_owned(),
             ca: b"pem".to_vec(),
             account_uid: "u".to_owned(),
-            renew_at: None,
+            fresh: None,
         }
     }
 
@@ -301,6 +303,7 @@ mod tests {
         for (renew_at, account, now, expected) in [
             (Some("2026-01-01T12:00:00Z"), "u", "2026-01-01T11:59:59Z", true),
             (Some("2026-01-01T12:00:00Z"), "u", "2026-01-01T12:00:00Z", false),
+            (Some("2026-01-01T12:00:00Z"), "u", "2025-12-31T23:00:00Z", false),
             (
                 Some("2026-01-01T12:00:00Z"),
                 "other",
@@ -310,7 +313,7 @@ mod tests {
             (None, "u", "2026-01-01T00:00:00Z", false),
         ] {
             let token = Token {
-                renew_at: renew_at.map(at),
+                fresh: renew_at.map(|end| at("2026-01-01T00:00:00Z")..at(end)),
                 ..token("a")
             };
             assert_eq!(
