@@ -36,6 +36,8 @@ pub struct Left {
     pub kept: Vec<String>,
     /// What was not, and why.
     pub remaining: Vec<String>,
+    /// Whether some of that is in the parent. The child then keeps its id, by which another try finds it.
+    pub remains_in_parent: bool,
 }
 
 impl Left {
@@ -80,13 +82,18 @@ pub async fn leave(child: &Client, parent: Option<&Client>, leaving: &Leaving) -
         delete(child, resource, namespace, name, &mut left).await;
     }
     if let (Some(parent), Some(cluster_id)) = (parent, &cluster_id) {
+        let before = left.remaining.len();
         leave_parent(parent, cluster_id, leaving, &mut left).await;
+        left.remains_in_parent = left.remaining.len() > before;
     }
     release_exports(child, &mut left).await;
     if leaving.remove_objects {
         remove_objects(child, &mut left).await;
     } else {
         release_objects(child, &mut left).await;
+    }
+    if left.remains_in_parent {
+        return Ok(left);
     }
     for (resource, name) in [
         (&kubernetes::SECRETS, names::PARENT_CLUSTER_SECRET),

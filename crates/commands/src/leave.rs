@@ -67,6 +67,12 @@ pub async fn leave(
         writeln!(out, "{kept} stays, as the cluster's own")?;
     }
     remaining.extend(left.remaining);
+    if left.remains_in_parent {
+        return Err(Error::Missing(format!(
+            "the hub still knows the cluster, which keeps its id until this is run again; left behind: {}",
+            remaining.join("; ")
+        )));
+    }
     // Last but for what never changes: until here a second try finds the token.
     remove(
         child,

@@ -99,6 +99,27 @@ async fn what_cannot_be_listed_is_told() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_second_try_removes_what_the_parent_did_not_answer_about() {
+    for unanswered in ["GET /", "DELETE /", "DELETE /apis/clusters.clusternet.io/"] {
+        let (world, _) = with_an_application().await;
+        let credential = Credential {
+            token: BOOTSTRAP.to_owned(),
+            ca: None,
+        };
+        let (parent, leaving) = (world.connector.connect(&credential).unwrap(), Leaving::default());
+        world.unanswered.lock().unwrap().extend([unanswered.to_owned()]);
+        let first = leave(&world.child, Some(&parent), &leaving).await.unwrap();
+        assert!(first.remains_in_parent, "{unanswered}");
+        let second = leave(&world.child, Some(&world.parent), &leaving).await.unwrap();
+        assert_eq!(second.remaining, Vec::<String>::new());
+        for kind in [clusters::MANAGED_CLUSTERS, clusters::REGISTRATION_REQUESTS] {
+            let found = world.parent.list(&kind, None, &Default::default()).await.unwrap();
+            assert!(found.items.is_empty(), "{unanswered}: {}", kind.kind);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn nothing_is_left_behind() {
     let (world, id) = with_an_application().await;
 
