@@ -47,7 +47,8 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    /// Parts of this process are not limited: they call from within other requests, whose seats they would wait for.
+    /// Parts of this process have a deadline and no other limit: they call from within other requests, whose seats they
+    /// would wait for.
     ///
     /// # Errors
     /// 400 for a timeout that is no duration.
@@ -62,7 +63,7 @@ impl Terms {
         let timeout = if is_long_running {
             None
         } else {
-            asked_timeout(query)?.or(is_limited.then_some(TIMEOUT))
+            Some(asked_timeout(query)?.map_or(TIMEOUT, |asked| asked.min(TIMEOUT)))
         };
         let is_small = body.size_hint().upper().is_some_and(|size| size < LARGE as u64);
         let weight = match info.verb.as_str() {
@@ -72,7 +73,7 @@ impl Terms {
             _ => Some(Weight::Heavy),
         };
         Ok(Self {
-            deadline: timeout.map(|timeout| Instant::now() + timeout.min(TIMEOUT)),
+            deadline: timeout.map(|timeout| Instant::now() + timeout),
             weight: weight.filter(|_| is_limited),
             is_stream: is_limited && is_long_running,
         })

@@ -11,8 +11,6 @@ use super::{Call, admit, metadata, unknowns};
 use crate::body::Body;
 use crate::{canonical, error, object, respond};
 
-const ATTEMPTS: u32 = 16;
-
 /// Answers a binding.
 pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let mut binding = call.decode(&body)?;
@@ -56,7 +54,7 @@ pub(super) async fn change_pod(
     let snapshot = call.server.registry.snapshot();
     let pods = snapshot.find("", "v1", "pods").ok_or_else(error::no_such_path)?;
     let key = Key::new(&pods.storage, call.namespace(), name);
-    for attempt in 1.. {
+    loop {
         let stored = call.server.source().get(&key).await.map_err(error::of_source)?;
         let stored = stored.ok_or_else(|| ApiError::not_found("", "pods", name))?;
         let mut pod = object::parse(pods, &stored.json)?;
@@ -72,7 +70,7 @@ pub(super) async fn change_pod(
         };
         match call.write(write).await {
             Ok(_) => break,
-            Err(Error::Conflict { .. }) if attempt < ATTEMPTS => {}
+            Err(Error::Conflict { .. }) => {}
             Err(error) => return Err(error::of_object(pods, name, error)),
         }
     }

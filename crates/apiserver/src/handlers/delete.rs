@@ -19,7 +19,6 @@ use crate::options::{DeleteOptions, ListOptions, Propagation};
 use crate::selection::Selection;
 use crate::{error, object};
 
-const ATTEMPTS: u32 = 16;
 /// Keeps an object until its dependents are gone.
 const FOREGROUND: &str = "foregroundDeletion";
 /// Keeps an object until its dependents have forgotten it.
@@ -92,7 +91,7 @@ pub(super) async fn remove(
         return Err(crate::authz::forbidden(&served.group, &served.plural, name, why));
     }
     let key = call.key_of(name);
-    for attempt in 1.. {
+    loop {
         let stored = call
             .source()
             .get(&key)
@@ -151,11 +150,10 @@ pub(super) async fn remove(
             Ok(object) if holds => return Ok(Deleted::Going(object)),
             Ok(object) if marks => return finish(call, object).await,
             Ok(object) => return Ok(Deleted::Gone(object)),
-            Err(Error::Conflict { .. }) if attempt < ATTEMPTS => {}
+            Err(Error::Conflict { .. }) => {}
             Err(error) => return Err(error::of_object(served, name, error)),
         }
     }
-    Err(ApiError::internal("the object changes too fast"))
 }
 
 /// Removes what was just marked and is held by nothing. Any other write to it since has removed it already.

@@ -18,7 +18,6 @@ use crate::options::DeleteOptions;
 use crate::registry::Served;
 use crate::{error, object, respond};
 
-const ATTEMPTS: u32 = 16;
 /// So many evictions may wait to be seen by who keeps the budget.
 const WAITING_LIMIT: usize = 2_000;
 /// When to ask a budget again that is not counted yet, in seconds. One that is spent names no time: clients would wait.
@@ -77,7 +76,7 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
 
 /// Takes one disruption from the budget of a pod, if it has one.
 async fn spend(call: &Call<'_>, served: &Served, pod: &Value, dry_run: bool) -> Result<(), ApiError> {
-    for attempt in 1.. {
+    loop {
         let stored = call
             .server
             .source()
@@ -112,11 +111,10 @@ async fn spend(call: &Call<'_>, served: &Served, pod: &Value, dry_run: bool) -> 
         };
         match call.write(write).await {
             Ok(_) => return Ok(()),
-            Err(Error::Conflict { .. } | Error::NotFound(_)) if attempt < ATTEMPTS => {}
+            Err(Error::Conflict { .. } | Error::NotFound(_)) => {}
             Err(error) => return Err(error::of_object(served, &budget.key.name, error)),
         }
     }
-    Err(ApiError::internal("the disruption budget changes too fast"))
 }
 
 /// The budget that an eviction of a pod takes from, and what it is after that; `None` if it takes from none.

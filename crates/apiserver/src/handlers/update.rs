@@ -18,9 +18,6 @@ use crate::{addresses, canonical, error, object};
 use strategy::{Generation, pod_parts};
 use strategy::{Kept, Problems};
 
-/// How often a change is made anew on the newest version.
-const ATTEMPTS: u32 = 16;
-
 /// Answers an update.
 pub(super) async fn replace(
     call: &mut Call<'_>,
@@ -60,7 +57,7 @@ pub(super) async fn replace(
 }
 
 /// Reads the object that the path names, makes a new version of it, and stores that. Where `retry` is set this
-/// starts again when somebody else was faster.
+/// starts again whenever somebody else was faster, until the request's deadline, as in Kubernetes.
 pub(super) async fn change(
     call: &mut Call<'_>,
     part: Part,
@@ -70,7 +67,7 @@ pub(super) async fn change(
 ) -> Result<Outcome, ApiError> {
     let served = call.served.clone();
     let name = call.info.name.clone();
-    for attempt in 1.. {
+    loop {
         let stored = call.existing().await?;
         let mut old = object::parse(&served, &stored.json)?;
         // What an earlier release stored is read as it would be stored now.
@@ -126,12 +123,11 @@ pub(super) async fn change(
             return Ok(Outcome::Stored(stored));
         }
         match store(call, &stored, new, whole, grant).await {
-            Err(Error::Conflict { .. }) if retry && attempt < ATTEMPTS => {}
+            Err(Error::Conflict { .. }) if retry => {}
             Err(error) => return Err(error::of_object(&served, &name, error)),
             Ok(outcome) => return Ok(outcome),
         }
     }
-    Err(ApiError::internal("the object changes too fast"))
 }
 
 /// How it becomes known who set which fields.

@@ -25,6 +25,9 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// How long the store takes for objects whose names begin with `slow`.
 const SLOW: Duration = Duration::from_secs(5);
 
+/// The same for those that begin with `busy`: long enough for all who write together to have read the same version.
+const BUSY: Duration = Duration::from_millis(10);
+
 /// A store whose slow writes, as those of one with a thread, happen even if nobody waits for them any more.
 #[derive(Debug)]
 struct Slow(Arc<Store>);
@@ -47,12 +50,14 @@ impl ObjectSource for Slow {
     }
 
     fn write(&self, write: Write) -> BoxFuture<'_, Result<Arc<Object>, Error>> {
-        if !write.key.name.starts_with("slow") {
-            return self.0.write(write);
-        }
+        let time = match write.key.name.get(..4) {
+            Some("slow") => SLOW,
+            Some("busy") => BUSY,
+            _ => return self.0.write(write),
+        };
         let store = self.0.clone();
         let written = tokio::spawn(async move {
-            pass(SLOW).await;
+            pass(time).await;
             store.write(write).await
         });
         Box::pin(async { written.await.unwrap() })
@@ -101,11 +106,17 @@ impl Plane {
         Self { server, disk }
     }
 
-    /// A request as from a connection.
+    /// A request as from a connection. A patch is a merge patch.
     async fn send(&self, user: &str, method: &str, uri: &str, body: Body) -> Response<Body> {
+        let format = if method == "PATCH" {
+            "merge-patch+json"
+        } else {
+            "json"
+        };
         let request = Request::builder()
             .method(method)
             .uri(uri)
+            .header("content-type", format!("application/{format}"))
             .header("impersonate-user", user);
         self.server
             .handle(request.body(body).unwrap(), Caller::Peer(Peer::default()))

@@ -1,8 +1,9 @@
-//! Writes that run out of time, or of room.
+//! Writes that meet each other, or run out of time or of room.
 
 use std::time::Duration;
 
 use apiserver::Body;
+use futures::future::join_all;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -21,6 +22,55 @@ async fn a_request_ends_when_its_client_says_and_after_a_minute_at_the_latest() 
         )
         .await;
         assert_eq!(start.elapsed(), Duration::from_secs(seconds), "{timeout}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_names_no_version_succeeds_however_many_others_are_faster() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    const RIVALS: usize = 40;
+    let plane = Plane::start().await;
+    for (name, method, part, body, code) in [
+        (
+            "busy-1",
+            "PATCH",
+            "",
+            json!({"metadata": {"labels": {"last": "yes"}}}),
+            200,
+        ),
+        (
+            "busy-2",
+            "POST",
+            "/binding",
+            json!({"metadata": {"name": "busy-2"}, "target": {"name": "n"}}),
+            201,
+        ),
+        (
+            "busy-3",
+            "POST",
+            "/eviction",
+            json!({"metadata": {"name": "busy-3"}}),
+            201,
+        ),
+        ("busy-4", "DELETE", "", json!({}), 200),
+    ] {
+        let pod = json!({
+            "metadata": {"name": name, "finalizers": ["example.com/hold"]},
+            "spec": {"containers": [{"name": "main", "image": "main"}]},
+        });
+        expect(201, plane.post(PODS, pod).await).await;
+        let uri = format!("{PODS}/{name}");
+        let rivals = (0..RIVALS).map(|rival| {
+            let patch = json!({"metadata": {"annotations": {rival.to_string(): "was here"}}});
+            plane.send("rival", "PATCH", &uri, patch.to_string().into())
+        });
+        let whole = format!("{uri}{part}");
+        let last = plane.send("writer", method, &whole, body.to_string().into());
+        let (rivals, last) = tokio::join!(biased; join_all(rivals), last);
+        expect(code, last).await;
+        assert!(rivals.iter().all(|answer| answer.status() == 200), "{name}");
+        let pod = expect(200, plane.get("quiet", &uri).await).await;
+        assert_eq!(pod["metadata"]["annotations"].as_object().unwrap().len(), RIVALS);
     }
 }
 

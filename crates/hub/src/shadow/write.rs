@@ -18,9 +18,6 @@ use super::{Call, Shadow, conflict};
 /// Other names tried for a dry run when one is taken on the parent.
 const NAMES_TRIED: usize = 5;
 
-/// Rounds of read, change, write when others change the same object.
-const ROUNDS: usize = 5;
-
 /// Whether an object is tried on the parent before it is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trial {
@@ -149,8 +146,8 @@ impl Shadow {
         tracked: Tracked,
         change: impl Fn(&Value) -> Result<Value, ApiError> + Sync,
     ) -> Result<Answer, ApiError> {
-        for _ in 0..ROUNDS {
-            let manifest = self.manifest(call).await?;
+        let mut manifest = self.manifest(call).await?;
+        loop {
             let current = to_object(&manifest);
             let mut object = change(&current)?;
             self.check(call, &mut object, call.name())?;
@@ -184,8 +181,13 @@ impl Shadow {
                 Err(error) if error.reason == Reason::Conflict => {}
                 Err(error) => return Err(call.translate(error, call.name())),
             }
+            let newer = self.manifest(call).await?;
+            // Nobody was faster: the parent's admission calls its refusal a conflict.
+            if meta::resource_version(&newer) == meta::resource_version(&manifest) {
+                return Err(conflict(call.resource(), call.name()));
+            }
+            manifest = newer;
         }
-        Err(conflict(call.resource(), call.name()))
     }
 
     /// Makes sure that an object is of the kind, namespace and name that the URL names.

@@ -9,14 +9,16 @@ use std::time::Duration;
 
 use api::{apps, kubernetes, labels};
 use apiserver::{ApiServer, Body, Caller, GroupHandler, UserInfo};
+use bytes::Bytes;
 use clock::Env;
 use http::Request;
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Full};
 use hub::{Config, Hub};
 use kubeio::{Client, ListOptions};
 use machinery::{ApiResource, meta};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
+use tower::ServiceExt as _;
 
 const SHADOW: &str = "/apis/shadow/v1alpha1";
 
@@ -49,7 +51,16 @@ impl Fixture {
         if let Some(group) = group {
             server.add_group(group);
         }
-        let client = Client::from_service(server.client_service(UserInfo::loopback()));
+        // Others go on while an answer is on its way.
+        let service = server.client_service(UserInfo::loopback());
+        let client = Client::from_service(tower::service_fn(move |request: Request<Full<Bytes>>| {
+            let answer = service.clone().oneshot(request);
+            async {
+                let answer = answer.await;
+                tokio::task::yield_now().await;
+                answer
+            }
+        }));
         for crd in api::crds() {
             client
                 .create(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, &crd)
@@ -295,6 +306,21 @@ async fn updates_lock_optimistically_and_drop_lost_labels() {
         .send("PUT", &format!("{DEPLOYMENTS}/none"), &[], &deployment("none"))
         .await;
     assert_eq!(status, 404);
+}
+
+#[tokio::test(start_paused = true)]
+async fn patches_that_come_together_all_count() {
+    let fixture = Fixture::start().await;
+    fixture.create(DEPLOYMENTS, &deployment("web")).await;
+    let path = format!("{DEPLOYMENTS}/web");
+    let label = async |key: usize| {
+        let patch = json!({"metadata": {"labels": {key.to_string(): "yes"}}});
+        let merge = [("content-type", "application/merge-patch+json")];
+        fixture.send("PATCH", &path, &merge, &patch).await.0
+    };
+    assert_eq!(futures::future::join_all((0..10).map(label)).await, [200; 10]);
+    let manifest = fixture.manifest("deployments.shop.web").await;
+    assert!((0..10).all(|key| meta::label(&manifest, &key.to_string()).is_some()));
 }
 
 #[tokio::test(start_paused = true)]
