@@ -27,8 +27,9 @@ pub struct Options {
     pub reserve_bytes: u64,
     /// How many writes wait for the writer before callers wait for room in the queue. Default 4,096, at least 1.
     pub queue: usize,
-    /// Begin a new incarnation, as after a backup was restored: the revision jumps by 2^32, everything before is
-    /// expired. There must be a store (or a whole backup of one). Default false.
+    /// Begin a new incarnation, as after a backup was restored: the revision jumps by 2^32 or more, at least to the
+    /// microseconds since 1970, and everything before is expired. There must be a store (or a whole backup of one).
+    /// Default false.
     pub new_incarnation: bool,
     /// What is encrypted in log, snapshots and backups. Default nothing.
     pub encryption: Encryption,

@@ -56,8 +56,8 @@ impl Writer {
         let behind = room.behind(need);
         // Trying for more each time would be slow while there is none.
         let wish = match need {
-            Need::Removals | Need::Small if self.shortage.is_short() => behind,
-            Need::Removals | Need::Small | Need::Ordinary => room.all(),
+            Need::Removals | Need::Ending | Need::Small if self.shortage.is_short() => behind,
+            Need::Removals | Need::Ending | Need::Small | Need::Ordinary => room.all(),
         };
         let mut result = self.append(wish, behind);
         if matches!(result, Err(Failure::Full)) && self.relieve()? {

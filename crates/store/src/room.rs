@@ -4,8 +4,10 @@
 //! room itself, so the log's segment always has some reserved that ordinary writes may not use:
 //!
 //! - as much as a snapshot of the present objects takes, up to [`SNAPSHOTS`] times [`crate::Options::reserve_bytes`],
-//! - and [`crate::Options::reserve_bytes`]: half of it for small updates (a finalizer that goes, a status), all of it
-//!   for removals.
+//! - and [`crate::Options::reserve_bytes`]: half of it for small updates (a heartbeat, a status), three quarters for
+//!   those on the way to a removal (its mark, a finalizer that goes), all of it for removals.
+
+use source::Object;
 
 /// The part for a snapshot is at most this many times the other part: 16 MiB by default.
 const SNAPSHOTS: u64 = 32;
@@ -24,19 +26,24 @@ const LONG: u64 = 4 << 20;
 pub(crate) enum Need {
     /// Removals only: as deep as there is anything.
     Removals,
-    /// Small updates too.
+    /// Small updates that bring a removal nearer too.
+    Ending,
+    /// Any small updates too.
     Small,
     /// Not at all.
     Ordinary,
 }
 
 impl Need {
-    /// What a stored version needs: whether it replaces one, and its bytes of JSON.
-    pub(crate) fn of_put(is_update: bool, json: usize) -> Self {
-        if is_update && json <= SMALL {
-            Self::Small
+    /// What a stored version needs, given the one that it replaces.
+    pub(crate) fn of_put(object: &Object, previous: Option<&Object>) -> Self {
+        let Some(previous) = previous.filter(|_| object.json.len() <= SMALL) else {
+            return Self::Ordinary;
+        };
+        if object.head.deleting && (!previous.head.deleting || object.json.len() < previous.json.len()) {
+            Self::Ending
         } else {
-            Self::Ordinary
+            Self::Small
         }
     }
 }
@@ -69,6 +76,7 @@ impl Room {
     pub(crate) fn behind(self, need: Need) -> u64 {
         match need {
             Need::Removals => self.snapshot,
+            Need::Ending => self.snapshot + self.writes / 4,
             Need::Small => self.snapshot + self.writes / 2,
             Need::Ordinary => self.all(),
         }
@@ -87,6 +95,8 @@ pub(crate) fn is_long(snapshot_bytes: u64, stored: u64, log_bytes: u64) -> bool 
 
 #[cfg(test)]
 mod tests {
+    use source::{Draft, Head, Key, Resource, Revision};
+
     use super::*;
 
     const MIB: u64 = 1 << 20;
@@ -96,7 +106,8 @@ mod tests {
         for stored in [0, 1, 1_000, 100_000, MIB, 15 * MIB] {
             let room = Room::new(MIB / 2, stored);
             assert!(room.behind(Need::Removals) >= stored + OVERHEAD, "{stored}");
-            assert!(room.behind(Need::Removals) < room.behind(Need::Small));
+            assert!(room.behind(Need::Removals) < room.behind(Need::Ending));
+            assert!(room.behind(Need::Ending) < room.behind(Need::Small));
             assert!(room.behind(Need::Small) < room.behind(Need::Ordinary));
             assert_eq!(room.behind(Need::Ordinary), room.all());
         }
@@ -106,9 +117,28 @@ mod tests {
 
     #[test]
     fn small_updates_are_small_and_updates() {
-        assert_eq!(Need::of_put(true, 300), Need::Small);
-        assert_eq!(Need::of_put(true, SMALL + 1), Need::Ordinary);
-        assert_eq!(Need::of_put(false, 300), Need::Ordinary);
+        let version = |(size, deleting): (usize, bool)| {
+            let draft = Draft {
+                json: vec![b' '; size - 1].into(),
+                splice: 0,
+                head: Head {
+                    deleting,
+                    ..Head::default()
+                },
+            };
+            Object::new(Key::new(&Resource::new("", "pods"), "", "a"), Revision(1), &draft)
+        };
+        for (previous, object, need) in [
+            (None, (300, false), Need::Ordinary),
+            (Some((300, false)), (300, false), Need::Small),
+            (Some((300, false)), (SMALL + 1, false), Need::Ordinary),
+            (Some((300, false)), (350, true), Need::Ending),
+            (Some((350, true)), (320, true), Need::Ending),
+            (Some((350, true)), (350, true), Need::Small),
+        ] {
+            let found = Need::of_put(&version(object), previous.map(version).as_ref());
+            assert_eq!(found, need, "{previous:?} becomes {object:?}");
+        }
         assert_eq!(Need::Small.max(Need::Removals), Need::Small);
         assert_eq!(Need::Ordinary.max(Need::Small), Need::Ordinary);
     }

@@ -8,7 +8,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use smol_str::SmolStr;
-use source::{Error, Event, EventKind, Key, Object, Resource, Revision};
+use source::{Error, Event, EventKind, Key, ListRequest, Object, Resource, Revision};
 
 use crate::codec;
 use crate::history::{History, cost, place_of};
@@ -20,6 +20,8 @@ pub(crate) struct State {
     /// The window: all resources' events, oldest first.
     window: VecDeque<Arc<Event>>,
     window_bytes: usize,
+    /// The last key that was written while its resource flooded the window.
+    flood: Option<Key>,
     limits: Limits,
     revision: Revision,
     /// Nothing is known of the history up to here.
@@ -158,33 +160,6 @@ impl Table {
     }
 }
 
-/// One part of a list: as much as is done under one lock.
-pub(crate) struct Scan<'a> {
-    /// Which resource.
-    pub(crate) resource: &'a Resource,
-    /// Only this namespace.
-    pub(crate) namespace: Option<&'a str>,
-    /// What counts.
-    pub(crate) filter: &'a (dyn Fn(&Object) -> bool + Send + Sync),
-    /// The state at this revision.
-    pub(crate) at: Revision,
-    /// Objects wanted in all; 0 for all.
-    pub(crate) limit: usize,
-    /// Entries visited at most.
-    pub(crate) visits: usize,
-}
-
-/// How far a list has come.
-#[derive(Debug, Default)]
-pub(crate) struct Progress {
-    /// The objects found.
-    pub(crate) objects: Vec<Arc<Object>>,
-    /// Objects that would have been found but for the limit.
-    pub(crate) remaining: usize,
-    /// The last entry visited.
-    pub(crate) position: Option<(SmolStr, SmolStr)>,
-}
-
 impl State {
     /// An empty state at a revision.
     pub(crate) fn new(revision: Revision, limits: Limits) -> Self {
@@ -192,6 +167,7 @@ impl State {
             tables: BTreeMap::new(),
             window: VecDeque::new(),
             window_bytes: 0,
+            flood: None,
             limits,
             revision,
             base: revision,
@@ -313,26 +289,28 @@ impl State {
         table.history.push(&event);
         self.revision = revision;
         self.window_bytes += cost(&event);
+        if self.window_bytes > self.limits.bytes / 2 && self.oldest_of_flood(key).is_some() {
+            self.flood = Some(key.clone());
+        }
         self.window.push_back(event);
         while self.window.len() > self.limits.events.max(1)
             || (self.window_bytes > self.limits.bytes && self.window.len() > 1)
         {
-            self.evict(self.oldest_of_flood().unwrap_or(0), dropped);
+            let first = self.flood.as_ref().and_then(|key| self.oldest_of_flood(key));
+            self.evict(first.map_or(0, |first| place_of(first, &self.window)), dropped);
         }
     }
 
-    /// The place of the oldest event of the resource last written, in its namespace or in all, if that fills most of the
-    /// window. It then makes room at its own expense: else a flood would expire the lists and watches of all others.
-    fn oldest_of_flood(&self) -> Option<usize> {
-        let key = &self.window.back()?.object.key;
+    /// The oldest event of a key's resource, in its namespace or in all, if that fills most of the window. Room is then
+    /// made at its expense, whoever writes: else a flood would expire the lists and watches of all others.
+    fn oldest_of_flood(&self, key: &Key) -> Option<Revision> {
         let history = self.history(&key.resource)?;
         let beyond = |namespace, eighths| {
             history
                 .lane(namespace)?
                 .first_beyond(self.limits.bytes / 8 * eighths)
         };
-        let first = beyond(Some(key.namespace.as_str()), 6).or_else(|| beyond(None, 7))?;
-        Some(place_of(first, &self.window))
+        beyond(Some(key.namespace.as_str()), 6).or_else(|| beyond(None, 7))
     }
 
     /// Takes an event out of the window, which must be the oldest of its resource in its namespace.
@@ -385,36 +363,28 @@ impl State {
         Ok(())
     }
 
-    /// Goes on with a list. True once it is done.
-    pub(crate) fn scan(&self, scan: &Scan<'_>, progress: &mut Progress) -> bool {
-        let Some(table) = self.tables.get(scan.resource) else {
-            return true;
-        };
-        let position = progress.position.take();
-        let after = position
-            .as_ref()
-            .map(|(namespace, name)| (namespace.as_str(), name.as_str()));
-        let mut visits = 0;
-        let mut done = true;
-        table.visit(scan.namespace, after, |namespace, name, entry| {
-            if let Some(object) = entry.visible(scan.at)
-                && (scan.filter)(object)
-            {
-                if scan.limit == 0 || progress.objects.len() < scan.limit {
-                    progress.objects.push(object.clone());
-                } else {
-                    progress.remaining += 1;
-                }
-            }
-            visits += 1;
-            if visits < scan.visits {
+    /// Adds to `found` what a list has at a revision among the next `visits` entries behind `after`, unfiltered. Tells
+    /// the last of these entries if there may be more.
+    pub(crate) fn scan(
+        &self,
+        request: &ListRequest<'_>,
+        at: Revision,
+        after: Option<(&str, &str)>,
+        mut visits: usize,
+        found: &mut Vec<Arc<Object>>,
+    ) -> Option<(SmolStr, SmolStr)> {
+        let mut last = None;
+        let table = self.tables.get(request.resource)?;
+        table.visit(request.namespace, after, |namespace, name, entry| {
+            found.extend(entry.visible(at).cloned());
+            visits -= 1;
+            if visits > 0 {
                 return ControlFlow::Continue(());
             }
-            progress.position = Some((namespace.clone(), name.clone()));
-            done = false;
+            last = Some((namespace.clone(), name.clone()));
             ControlFlow::Break(())
         });
-        done
+        last
     }
 
     /// The events of a resource, if it ever had any or was watched.

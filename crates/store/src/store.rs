@@ -20,7 +20,7 @@ use crate::options::{Mode, Options};
 use crate::recover::{self, Recovered, disk_error};
 use crate::segment::{Failure, Segment, fatal};
 use crate::snapshot;
-use crate::state::{Limits, Progress, Scan};
+use crate::state::Limits;
 use crate::stats::Stats;
 use crate::watch::Cursor;
 use crate::writer::{self, Answer, Committed, Parts, Shared, Writer, make_snapshot};
@@ -34,7 +34,7 @@ const BATCH_WRITES: usize = 512;
 /// A batch is closed once its objects have this many bytes.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// How far the revision jumps at a new incarnation.
+/// How far the revision jumps at a new incarnation, at least.
 const JUMP: u64 = 1 << 32;
 
 /// Versioned objects in memory, with a log on a disk.
@@ -303,36 +303,36 @@ impl Store {
         }
     }
 
-    /// One list; `visits` entries under one lock.
-    fn page(&self, request: &ListRequest<'_>, visits: usize) -> Result<Page, Error> {
-        let mut progress = Progress {
-            position: request
-                .after
-                .map(|(namespace, name)| (SmolStr::new(namespace), SmolStr::new(name))),
-            ..Progress::default()
-        };
-        let mut at = request.at;
+    /// One list; `visits` entries under one lock. Its filter is a client's and may be slow: that runs under none.
+    async fn page(&self, request: &ListRequest<'_>, visits: usize) -> Result<Page, Error> {
+        let (mut at, mut position) = (request.at, None::<(SmolStr, SmolStr)>);
+        let (mut objects, mut remaining, mut part) = (Vec::new(), 0, Vec::new());
         loop {
-            let state = self.shared.read();
-            state.check_open()?;
-            let revision = *at.get_or_insert(state.revision());
-            state.check(request.resource, request.namespace, revision)?;
-            let scan = Scan {
-                resource: request.resource,
-                namespace: request.namespace,
-                filter: request.filter,
-                at: revision,
-                limit: request.limit,
-                visits,
+            let revision = {
+                let state = self.shared.read();
+                state.check_open()?;
+                let revision = *at.get_or_insert(state.revision());
+                state.check(request.resource, request.namespace, revision)?;
+                let after = position.as_ref().map(|(namespace, name)| (&**namespace, &**name));
+                position = state.scan(request, revision, after.or(request.after), visits, &mut part);
+                revision
             };
-            if state.scan(&scan, &mut progress) {
+            for object in part.drain(..).filter(|object| (request.filter)(object)) {
+                if request.limit == 0 || objects.len() < request.limit {
+                    objects.push(object);
+                } else {
+                    remaining += 1;
+                }
+            }
+            if position.is_none() {
                 return Ok(Page {
-                    objects: progress.objects,
+                    objects,
                     revision,
-                    more: progress.remaining > 0,
-                    remaining: Some(progress.remaining),
+                    more: remaining > 0,
+                    remaining: Some(remaining),
                 });
             }
+            tokio::task::yield_now().await;
         }
     }
 }
@@ -401,7 +401,9 @@ fn begin_incarnation(
     recovered: &mut Recovered,
 ) -> Result<u128, OpenError> {
     let incarnation = random(options);
-    let revision = Revision(recovered.state.revision().0 + JUMP);
+    // The same backup, or an older one, may have been restored before: only the time tells the two apart.
+    let now = options.env.now().as_microsecond().unsigned_abs();
+    let revision = Revision(now.max(recovered.state.revision().0 + JUMP + now % JUMP));
     recovered.state.jump(revision);
     rewrite(disk, incarnation, options, recovered).map_err(open_failure("begin a new incarnation"))?;
     Ok(incarnation)
@@ -548,9 +550,9 @@ impl ObjectSource for Store {
 
     fn list<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {
         Box::pin(async move {
-            match self.page(request, VISITS) {
+            match self.page(request, VISITS).await {
                 // The newest state cannot expire: it did so only between two parts.
-                Err(Error::Expired { .. }) if request.at.is_none() => self.page(request, usize::MAX),
+                Err(Error::Expired { .. }) if request.at.is_none() => self.page(request, usize::MAX).await,
                 result => result,
             }
         })

@@ -248,8 +248,7 @@ impl Writer {
                     let newest = match event.kind {
                         EventKind::Added | EventKind::Modified => {
                             codec::put(&mut self.buffer, &object, &self.encryption);
-                            let is_update = event.kind == EventKind::Modified;
-                            need = need.max(Need::of_put(is_update, object.json.len()));
+                            need = need.max(Need::of_put(&object, event.previous.as_deref()));
                             Some(object.clone())
                         }
                         EventKind::Deleted => {

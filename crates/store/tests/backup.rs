@@ -35,7 +35,8 @@ async fn a_backup_is_consistent_and_opens_as_a_new_incarnation() {
     store.write(put("later", "1")).await.unwrap();
     let restored = open(&copy, restore(), Mode::Inline).unwrap();
     assert_eq!(content(&restored).await, before);
-    assert_eq!(restored.revision(), Revision(revision.0 + (1 << 32)));
+    let first = restored.revision();
+    assert!(first >= Revision(revision.0 + (1 << 32)));
     assert_ne!(restored.incarnation(), store.incarnation());
     let resource = Resource::new("", "pods");
     let request = WatchRequest {
@@ -50,7 +51,7 @@ async fn a_backup_is_consistent_and_opens_as_a_new_incarnation() {
         .expect("all before is expired");
     assert!(matches!(error, Error::Expired { .. }), "{error}");
     let object = restored.write(put("x1", "2")).await.unwrap();
-    assert_eq!(object.revision.0, revision.0 + (1 << 32) + 1);
+    assert_eq!(object.revision.0, first.0 + 1);
     let (after, incarnation) = (content(&restored).await, restored.incarnation());
     drop(restored);
     copy.restart();
@@ -74,16 +75,42 @@ async fn a_crash_while_a_new_incarnation_begins_leaves_the_old_or_the_new() {
         disk.restart();
         let store = open(&disk, small(), Mode::Inline).unwrap();
         assert_eq!(content(&store).await, before, "step {step}");
-        let new = Revision(old.0 + (1 << 32));
+        let is_new = store.revision() >= Revision(old.0 + (1 << 32));
         assert!(
-            [old, new].contains(&store.revision()),
+            is_new || store.revision() == old,
             "step {step}: {}",
             store.revision()
         );
         if done {
-            assert_eq!(store.revision(), new);
+            assert!(is_new);
             return;
         }
+    }
+}
+
+#[tokio::test]
+async fn a_backup_that_is_restored_twice_gives_no_revision_twice() {
+    let (mut store, _) = filled(&SimDisk::new(1)).await;
+    for _of_a_first_hub_then_of_a_restored_one in 0..2 {
+        let copies = [2, 3].map(SimDisk::new);
+        for copy in &copies {
+            store.backup(copy).unwrap();
+        }
+        let first = open(&copies[0], restore(), Mode::Inline).unwrap();
+        let seen = first.write(put("first", "1")).await.unwrap().revision;
+        store = open(&copies[1], restore(), Mode::Inline).unwrap();
+        for _ in 0..3 {
+            store.write(put("second", "1")).await.unwrap();
+        }
+        let request = WatchRequest {
+            resource: &Resource::new("", "pods"),
+            namespace: None,
+            after: seen,
+        };
+        assert!(
+            store.watch(&request).await.is_err(),
+            "it would miss that \"first\" is gone"
+        );
     }
 }
 

@@ -332,6 +332,10 @@ async fn a_flood_expires_only_its_own_history() {
         for index in 0..100 {
             write("pods", &format!("loud-{}", index % flooded)).await.unwrap();
         }
+        // Others go on writing, a little.
+        for _ in 0..2 {
+            write("leases", "quiet").await.unwrap();
+        }
         let resource = &Resource::new("", read);
         let watch = WatchRequest {
             resource,
