@@ -45,8 +45,13 @@ pub(crate) fn draft_as(api_version: &str, kind: &str, object: &Value, head: Head
     }
     json.push(b'}');
     for (key, value) in object {
-        if !matches!(key.as_str(), "apiVersion" | "kind" | "metadata") {
-            write_field(&mut json, key, value);
+        match key.as_str() {
+            "apiVersion" | "kind" | "metadata" => {}
+            "data" if kind == "ControllerRevision" => {
+                json.extend_from_slice(b",\"data\":");
+                json.extend_from_slice(codec::json::as_go(value).as_bytes());
+            }
+            _ => write_field(&mut json, key, value),
         }
     }
     json.push(b'}');
@@ -117,6 +122,7 @@ fn field_text(served: &Served, object: &Value, path: &str) -> SmolStr {
         _ if served.custom.is_some() => path,
         "source" if object["source"]["component"].is_null() => "reportingComponent",
         "source" => "source.component",
+        "status.successful" => "status.succeeded",
         other => other,
     };
     let mut value = object;
@@ -128,7 +134,7 @@ fn field_text(served: &Served, object: &Value, path: &str) -> SmolStr {
         None if value.is_null() => match path {
             _ if served.custom.is_some() => SmolStr::default(),
             "spec.hostNetwork" | "spec.unschedulable" => SmolStr::new_static("false"),
-            "status.replicas" | "status.successful" => SmolStr::new_static("0"),
+            "status.replicas" | "status.succeeded" => SmolStr::new_static("0"),
             _ => SmolStr::default(),
         },
         None => SmolStr::new(value.to_string()),

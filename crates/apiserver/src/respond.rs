@@ -135,9 +135,13 @@ pub fn encode(encoding: Encoding, value: &Value) -> Result<Bytes, ApiError> {
     match encoding {
         Encoding::Json => Ok(Bytes::from(value.to_string())),
         Encoding::Yaml => Ok(Bytes::from(codec::yaml::to_string(value))),
-        Encoding::Protobuf => codec::protobuf::encode(value)
-            .map_err(|error| ApiError::internal(format!("the object cannot be encoded: {error}"))),
+        Encoding::Protobuf => codec::protobuf::encode(value).map_err(unencodable),
     }
+}
+
+/// 500 for what has no protobuf form.
+pub(crate) fn unencodable(error: codec::protobuf::Error) -> ApiError {
+    ApiError::internal(format!("the object cannot be encoded: {error}"))
 }
 
 /// A tree as JSON.

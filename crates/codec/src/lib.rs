@@ -2,6 +2,7 @@
 //! OpenAPI documents as protobuf. No I/O and no knowledge of what the objects mean.
 
 pub mod fuzz;
+pub mod json;
 pub mod openapi;
 pub mod protobuf;
 pub mod yaml;

@@ -54,7 +54,7 @@ spec:
   template:
     metadata: {labels: {app: database}}
     spec:
-      containers: [{name: main, image: "database:1"}]
+      containers: [{name: main, image: "database:1", command: [sh, -c, "prepare && serve <in >out"]}]
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -64,7 +64,7 @@ spec:
   template:
     metadata: {labels: {app: logs}}
     spec:
-      containers: [{name: main, image: "logs:1"}]
+      containers: [{name: main, image: "logs:1", args: ["https://example.com/?a=1&b=2"]}]
 ---
 apiVersion: v1
 kind: Service

@@ -84,6 +84,8 @@ fn workloads_roll_out(kubectl: &Kubectl) {
         kubectl.run(&format!("-n shop rollout undo {kind}/{name}"));
         runs("1");
     }
+    let revisions = kubectl.run("-n shop get controllerrevisions -o name");
+    assert_eq!(revisions.lines().count(), 4, "two templates each: {revisions}");
     prints(
         kubectl,
         "-n shop get job import -o jsonpath={.status.completedIndexes}",

@@ -144,16 +144,29 @@ pub(super) async fn list(
         }
         (_, encoding) => {
             let size = objects.iter().map(|object| object.json.len()).sum();
-            let encoded = async {
-                respond::encode(
-                    encoding,
-                    &call.accepted.in_version(&list_tree(call, &objects, meta)?),
-                )
-            };
+            let encoded = async { encode_list(call, &objects, meta) };
             let body = call.server.bulk.run(&call.user.name, size, encoded).await?;
             Ok(respond::large_bytes(encoding.content_type(), body, call.headers))
         }
     }
+}
+
+fn encode_list(call: &Call<'_>, objects: &[Arc<Object>], meta: &ListMeta) -> Result<Bytes, ApiError> {
+    let encoding = call.accepted.encoding;
+    if encoding != Encoding::Protobuf {
+        return respond::encode(
+            encoding,
+            &call.accepted.in_version(&list_tree(call, objects, meta)?),
+        );
+    }
+    // What informers ask for, all objects at once.
+    let mut failure = None;
+    let items = objects.iter().map_while(|object| {
+        let item = object::shown(&call.served, &object.json).and_then(|item| in_form(call, item));
+        item.map_err(|error| failure = Some(error)).ok()
+    });
+    let encoded = codec::protobuf::encode_list(&list_tree(call, &[], meta)?, items);
+    failure.map_or_else(|| encoded.map_err(respond::unencodable), Err)
 }
 
 fn list_tree(call: &Call<'_>, objects: &[Arc<Object>], meta: &ListMeta) -> Result<Value, ApiError> {

@@ -53,6 +53,47 @@ async fn fields_are_selectable_as_in_kubernetes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn jobs_are_selected_by_how_many_pods_succeeded() {
+    const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
+    let it = Harness::new().await;
+    let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
+    for name in ["new", "done"] {
+        let job = json!({"metadata": {"name": name}, "spec": {"template": {"spec": pod}}});
+        it.post(JOBS, job).await.expect(201);
+    }
+    let status = json!({"status": {"succeeded": 1}});
+    it.patch(&format!("{JOBS}/done/status"), "merge", status)
+        .await
+        .expect(200);
+    for (count, name) in ["new", "done"].into_iter().enumerate() {
+        let uri = format!("{JOBS}?fieldSelector=status.successful={count}");
+        let items = it.get(&uri).await.expect(200)["items"].take();
+        assert!(
+            items[0]["metadata"]["name"] == name && items[1].is_null(),
+            "{items}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_data_of_a_revision_has_the_bytes_that_go_wrote() {
+    const REVISIONS: &str = "/apis/apps/v1/namespaces/default/controllerrevisions";
+    const DATA: &str = r#"{"a":"x \u0026\u0026 y \u003cin \u003eout","b":["\u2028\u2029é"]}"#;
+    let it = Harness::new().await;
+    let revision = format!(r#"{{"metadata":{{"name":"r"}},"revision":1,"data":{DATA}}}"#);
+    it.send("POST", REVISIONS, &[], revision.into_bytes())
+        .await
+        .expect(201);
+    for accept in ["application/json", "application/vnd.kubernetes.protobuf"] {
+        for rest in ["", "/r", "?watch=1&timeoutSeconds=1"] {
+            let answer = it.get_as(&format!("{REVISIONS}{rest}"), accept).await;
+            let text = String::from_utf8_lossy(&answer.bytes);
+            assert!(text.contains(DATA), "{accept} {rest}: {text}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn json_is_indented_for_people_and_for_who_asks() {
     let it = Harness::new().await;
     let large = json!({"metadata": {"name": "a"}, "data": {"a": "x".repeat(300_000)}});

@@ -209,6 +209,14 @@ pub fn decode_as(raw: &[u8], api_version: &str, kind: &str) -> Result<Value, Err
 /// # Errors
 /// [`Error::UnknownKind`] when the kind has no protobuf form, [`Error::Field`] when a field's value does not fit.
 pub fn encode(object: &Value) -> Result<Bytes, Error> {
+    encode_list(object, [])
+}
+
+/// The same for a list whose `items` come one at a time: as trees all of them would take many times its size.
+///
+/// # Errors
+/// As [`encode()`].
+pub fn encode_list(object: &Value, items: impl IntoIterator<Item = Value>) -> Result<Bytes, Error> {
     let text = |name: &str| object.get(name).and_then(Value::as_str).unwrap_or_default();
     let (api_version, kind) = (text("apiVersion"), text("kind"));
     let table = Table::get();
@@ -225,7 +233,12 @@ pub fn encode(object: &Value) -> Result<Bytes, Error> {
         wire::put_bytes(out, 2, kind.as_bytes());
     });
     wire::nested(&mut out, 2, |out| {
-        encode::message(table, message, fields, out, DEPTH)
+        encode::message(table, message, fields, out, DEPTH)?;
+        // What is appended to a message is merged into it, and repeated fields grow.
+        items.into_iter().try_for_each(|item| {
+            let more = Map::from_iter([("items".to_owned(), Value::Array(vec![item]))]);
+            encode::message(table, message, &more, out, DEPTH)
+        })
     })?;
     wire::put_bytes(&mut out, 3, b"");
     wire::put_bytes(&mut out, 4, b"");

@@ -195,7 +195,7 @@ pub(super) fn write(
     match (shape, value) {
         (Shape::Object, _) => Err(Error::field("must be an object")),
         (Shape::Json | Shape::RawExtension, value) => {
-            wire::put_bytes(out, 1, value.to_string().as_bytes());
+            wire::put_bytes(out, 1, crate::json::as_go(value).as_bytes());
             Ok(())
         }
         (_, Value::Null) => Ok(()),

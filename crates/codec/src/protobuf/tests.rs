@@ -204,6 +204,16 @@ fn a_list_without_items_says_so() {
 }
 
 #[test]
+fn a_list_has_the_same_bytes_if_its_items_come_one_at_a_time() {
+    let items =
+        ["a", "b"].map(|name| json!({"metadata": {"name": name}, "spec": {"nodeName": name.repeat(200)}}));
+    let mut list = json!({"apiVersion": "v1", "kind": "PodList", "metadata": {"continue": "c"}, "items": []});
+    let apart = encode_list(&list, items.clone()).unwrap();
+    list["items"] = json!(items);
+    assert_eq!(apart, encode(&list).unwrap());
+}
+
+#[test]
 fn faults_name_the_field() {
     let pod = |spec: Value| json!({"apiVersion": "v1", "kind": "Pod", "spec": spec});
     for (spec, want) in [
