@@ -35,7 +35,7 @@ impl Cluster {
             start(
                 "kube-controller-manager",
                 "--kubeconfig=kube-controller-manager.kubeconfig --secure-port=0 --use-service-account-credentials
-                 --service-account-private-key-file=pki/sa.key --root-ca-file=pki/ca.crt
+                 --service-account-private-key-file=pki/sa.key
                  --cluster-signing-cert-file=pki/ca.crt --cluster-signing-key-file=pki/ca.key
                  --controllers=*,bootstrapsigner,tokencleaner --kube-api-qps=200 --kube-api-burst=200
                  --leader-elect-lease-duration=150s --leader-elect-renew-deadline=120s",

@@ -10,6 +10,7 @@ use source::{Key, ObjectSource, Resource};
 
 use super::feed::Notice;
 use super::local::Local;
+use super::rival::Rival;
 use super::work::{Controller, Next};
 use crate::error;
 use crate::server::ApiServer;
@@ -22,6 +23,7 @@ pub(super) struct Accounts {
     source: Arc<dyn ObjectSource>,
     api: Local,
     authority_pem: Option<String>,
+    rival: Rival,
 }
 
 impl Accounts {
@@ -30,6 +32,7 @@ impl Accounts {
             source: server.source().clone(),
             api,
             authority_pem,
+            rival: Rival::new(server.env()),
         }
     }
 
@@ -71,6 +74,9 @@ impl Accounts {
             Some(found) => {
                 let value: Value = serde_json::from_slice(&found.json).unwrap_or(Value::Null);
                 if value["data"]["ca.crt"] != pem.as_str() {
+                    if let Some(later) = self.rival.truce(&value) {
+                        return Ok(later);
+                    }
                     let place = format!("/api/v1/namespaces/{namespace}/configmaps/{AUTHORITY}");
                     self.api.merge(&place, &json!({"data": {"ca.crt": pem}})).await?;
                 }

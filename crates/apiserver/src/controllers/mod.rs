@@ -16,6 +16,7 @@ mod local_services;
 mod namespaces;
 mod own_service;
 mod probes;
+mod rival;
 mod roles;
 mod token_secrets;
 mod token_use;

@@ -13,6 +13,7 @@ use source::{Key, ObjectSource, Resource};
 
 use super::feed::Notice;
 use super::local::{Local, only};
+use super::rival::Rival;
 use super::work::{Controller, Next};
 use crate::error;
 use crate::server::ApiServer;
@@ -31,6 +32,7 @@ pub(super) struct TokenSecrets {
     api: Local,
     tokens: Arc<TokenKeys>,
     authority_pem: Option<String>,
+    rival: Rival,
     /// The Secrets of each account.
     of_account: Mutex<BTreeMap<Name, BTreeSet<SmolStr>>>,
 }
@@ -99,6 +101,7 @@ impl TokenSecrets {
             api,
             tokens,
             authority_pem,
+            rival: Rival::new(server.env()),
             of_account: Mutex::default(),
         }
     }
@@ -128,7 +131,13 @@ impl TokenSecrets {
         let place = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
         let done = match plan(&secret, account.as_ref(), self.authority_pem.as_deref(), sign)? {
             Plan::Keep => return Ok(Next::Done),
-            Plan::Fill(patch) => self.api.merge(&place, &patch).await,
+            Plan::Fill(patch) => match patch["data"]
+                .get("ca.crt")
+                .and_then(|_| self.rival.truce(&secret))
+            {
+                Some(later) => return Ok(later),
+                None => self.api.merge(&place, &patch).await,
+            },
             Plan::Delete => self.api.delete(&place, &only(meta::uid(&secret), None)).await,
         };
         match done {
