@@ -145,12 +145,12 @@ impl Pace {
 pub(crate) type Place = [OwnedSemaphorePermit; 2];
 
 /// The same bytes, which keep a place as long as they are referred to.
-pub(crate) fn hold(bytes: Bytes, place: Place) -> Bytes {
-    struct Held {
+pub(crate) fn hold(bytes: Bytes, place: impl Send + 'static) -> Bytes {
+    struct Held<P> {
         bytes: Bytes,
-        _place: Place,
+        _place: P,
     }
-    impl AsRef<[u8]> for Held {
+    impl<P> AsRef<[u8]> for Held<P> {
         fn as_ref(&self) -> &[u8] {
             &self.bytes
         }

@@ -1,5 +1,7 @@
 //! Which objects a list, a watch or a collective delete means: its selectors, over heads and keys alone.
 
+use std::cell::LazyCell;
+
 use machinery::ApiError;
 use machinery::selector::{FieldSelector, LabelSelector};
 use source::Object;
@@ -25,6 +27,9 @@ const OF_EVENTS: &[(&str, &str)] = &[
 /// What pods are also selected by. The second is not stored: in Kubernetes too it is empty for every pod.
 const OF_PODS: &[(&str, &str)] = &[("spec.host", "spec.nodeName"), ("status.podIPs", "status.podIPs")];
 
+/// Both selectors together have at most so many terms: each is held against every object and every event.
+const TERMS: usize = 500;
+
 /// A label and a field selector.
 #[derive(Debug, Clone)]
 pub(crate) struct Selection {
@@ -38,8 +43,15 @@ impl Selection {
     /// What a list's options select.
     ///
     /// # Errors
-    /// 400 for a field that is not selectable.
+    /// 400 for a field that is not selectable, or too many terms.
     pub(crate) fn new(served: &Served, options: &ListOptions) -> Result<Self, ApiError> {
+        let terms = options.labels.requirements().len() + options.fields.requirements().len();
+        if terms > TERMS {
+            return Err(ApiError::bad_request(format!(
+                "labelSelector and fieldSelector have {terms} terms, and may have {TERMS}: \
+                 name many values of a label in one, as in `key notin (a,b)`"
+            )));
+        }
         let is_events = served.group == "events.k8s.io";
         let renamed = if is_events {
             OF_EVENTS
@@ -100,13 +112,18 @@ impl Selection {
 
     /// Whether it selects an object.
     pub(crate) fn matches(&self, object: &Object) -> bool {
-        self.labels.matches(|key| object.head.label(key))
+        // They lie behind the labels, which may be many.
+        let fields = LazyCell::new(|| object.head.fields());
+        self.labels.matches_sorted(object.head.labels())
             && self.fields.matches(|path| match path {
                 "metadata.name" => Some(object.key.name.as_str()),
                 "metadata.namespace" => Some(object.key.namespace.as_str()),
                 other => {
                     let renamed = self.renamed.iter().find(|(name, _)| *name == other);
-                    object.head.field(renamed.map_or(other, |(_, stored)| stored))
+                    let stored = renamed.map_or(other, |(_, stored)| stored);
+                    (*fields)
+                        .clone()
+                        .find_map(|(path, value)| (path == stored).then_some(value))
                 }
             })
     }

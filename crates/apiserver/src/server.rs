@@ -25,7 +25,7 @@ use crate::body::{Body, BoxError};
 use crate::bulk::Bulk;
 use crate::complaint::Complaint;
 use crate::definitions;
-use crate::flow::{Class, FlowControl, Terms};
+use crate::flow::{Class, FlowControl, Reader, Terms};
 use crate::group::{GroupHandler, PodBackend};
 use crate::handlers;
 use crate::health::Health;
@@ -116,6 +116,13 @@ pub struct ApiServer {
     refused: Complaint,
     groups: RwLock<Vec<Arc<dyn GroupHandler>>>,
     paths: RwLock<BTreeMap<&'static str, PathHandler>>,
+}
+
+/// What flow control has made of a request: it holds for its refusal too.
+#[derive(Default)]
+struct Sorted {
+    class: Option<Arc<Class>>,
+    reader: Option<Reader>,
 }
 
 /// Answers a `GET` of a path that is no resource.
@@ -247,8 +254,8 @@ impl ApiServer {
         let accept = request.headers().get(http::header::ACCEPT).cloned();
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let info = RequestInfo::parse(request.method(), request.uri().path(), &query);
-        let mut class = None;
-        let answer = AssertUnwindSafe(self.answer(&info, &query, request, caller, &mut class))
+        let mut sorted = Sorted::default();
+        let answer = AssertUnwindSafe(self.answer(&info, &query, request, caller, &mut sorted))
             .catch_unwind()
             .await;
         let mut response = match answer {
@@ -269,8 +276,11 @@ impl ApiServer {
                 )
             }
         };
-        if let Some(class) = class {
+        if let Some(class) = sorted.class {
             class.mark(response.headers_mut());
+        }
+        if let Some(reader) = sorted.reader {
+            response = response.map(|body| reader.count(body));
         }
         let status = response.status();
         if is_bad_input(status) {
@@ -309,12 +319,14 @@ impl ApiServer {
         query: &Query,
         mut request: Request<Body>,
         caller: Caller,
-        class: &mut Option<Arc<Class>>,
+        Sorted { class, reader }: &mut Sorted,
     ) -> Result<Response<Body>, ApiError> {
         let terms = Terms::of(&caller, info, query, request.body())?;
         let from = caller.ip();
-        let user = self.gate.admit(caller, request.headers_mut(), info).await?;
+        let admitted = self.gate.admit(caller, request.headers_mut(), info).await;
+        let user = admitted.map_err(curt)?;
         *class = self.flow.classify(info, &user);
+        *reader = self.flow.reader(terms, class.as_deref(), &user)?;
         let backend = self.aggregator.backend_for(info);
         let terms = backend.as_ref().map_or(terms, |_| terms.proxied());
         let mut pass = self.flow.admit(terms, class.as_deref(), info, &user).await?;
@@ -440,6 +452,19 @@ fn state_requester(user: &UserInfo, request: &mut Value) {
     if !user.extra.is_empty() {
         spec.insert("extra".to_owned(), json!(user.extra));
     }
+}
+
+/// A refusal for somebody who may be anybody, and may never read it: it repeats little of what was sent.
+fn curt(mut error: ApiError) -> ApiError {
+    for text in [
+        &mut error.message,
+        &mut error.name,
+        &mut error.group,
+        &mut error.kind,
+    ] {
+        text.truncate(text.floor_char_boundary(1_024));
+    }
+    error
 }
 
 /// Whether a request was refused for what it is made of, rather than for what it asks.

@@ -106,7 +106,7 @@ impl PackedHead {
     }
 
     /// The kind's selectable fields, sorted by path.
-    pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> + Clone {
         Pairs::of(Pairs::behind(self.behind_uid()))
     }
 
@@ -164,6 +164,7 @@ impl fmt::Debug for PackedHead {
 }
 
 /// Texts in pairs, with their count in front.
+#[derive(Clone)]
 struct Pairs<'a> {
     reader: Reader<'a>,
     left: usize,

@@ -5,6 +5,7 @@
 mod hogs;
 mod level;
 mod pass;
+mod unread;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -27,6 +28,8 @@ use crate::user::{Caller, UserInfo};
 use hogs::Hogs;
 use level::Level;
 use pass::{Pass, Streams};
+pub(crate) use unread::Reader;
+use unread::Unread;
 
 /// How long a request may take; `?timeout=` can only shorten it.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -129,6 +132,7 @@ pub(crate) struct FlowControl {
     /// The limited levels by name.
     levels: Mutex<BTreeMap<String, Arc<Level>>>,
     streams: Arc<Streams>,
+    unread: Arc<Unread>,
     hogs: Hogs,
 }
 
@@ -172,6 +176,24 @@ impl FlowControl {
             .iter()
             .find(|class| class.schema.matches(&request))
             .cloned()
+    }
+
+    /// Whom the answer to a request counts for until it is read; nobody if the request is not limited.
+    ///
+    /// # Errors
+    /// 429 if its user has left too much unread.
+    pub(crate) fn reader(
+        &self,
+        terms: Terms,
+        class: Option<&Class>,
+        user: &UserInfo,
+    ) -> Result<Option<Reader>, ApiError> {
+        let level = class.and_then(|class| class.level.as_ref());
+        let Some(level) = level.filter(|_| terms.is_stream || terms.weight.is_some()) else {
+            return Ok(None);
+        };
+        let reader = self.unread.reader(&user.name);
+        reader.map(Some).inspect_err(|_| level.reject("unread-limit"))
     }
 
     /// Waits until it is a request's turn.

@@ -171,6 +171,12 @@ impl Call<'_> {
             .ok_or_else(|| self.not_found(&self.info.name))
     }
 
+    /// Whether the object that the path names is not there. Nothing is converted to tell.
+    async fn is_missing(&self) -> Result<bool, ApiError> {
+        let found = self.server.source().get(&self.key()).await;
+        Ok(found.map_err(error::of_source)?.is_none())
+    }
+
     pub(crate) fn not_found(&self, name: &str) -> ApiError {
         ApiError::not_found(&self.served.group, &self.served.plural, name)
     }

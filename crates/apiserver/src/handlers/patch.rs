@@ -14,7 +14,7 @@ use crate::body::Body;
 use crate::decode::{self, BodyFormat};
 
 use crate::registry::SchemaRef;
-use crate::{canonical, error, identity};
+use crate::{canonical, identity};
 
 /// A JSON patch may have this many operations.
 const OPERATIONS_LIMIT: usize = 10_000;
@@ -212,31 +212,33 @@ async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response
         return Err(identity::undeterminable(&name));
     }
     metadata::check_depth(&config)?;
-    let found = call
-        .server
-        .config
-        .source
-        .get(&call.key())
-        .await
-        .map_err(error::of_source)?;
-    if found.is_none() && create::is_possible_by(&call.served, part) {
-        return create_applied(call, part, &config).await;
+    let may_create = create::is_possible_by(&call.served, part);
+    loop {
+        let (status, outcome) = if may_create && call.is_missing().await? {
+            (StatusCode::CREATED, create_applied(call, part, &config).await)
+        } else {
+            let outcome = update::change(call, part, true, Tracked::Already, |call, old| {
+                let mut new = managers::apply(call, part, Some(old), &config)?;
+                finish(call, Kind::Apply, &mut new)?;
+                Ok(new)
+            });
+            (StatusCode::OK, outcome.await)
+        };
+        if !(may_create && update::is_overtaken(call, &outcome)) {
+            return outcome?.respond(call, status);
+        }
     }
-    let outcome = update::change(call, part, true, Tracked::Already, |call, old| {
-        let mut new = managers::apply(call, part, Some(old), &config)?;
-        finish(call, Kind::Apply, &mut new)?;
-        Ok(new)
-    })
-    .await?;
-    outcome.respond(call, StatusCode::OK)
 }
 
 /// Creates the object that is applied and not there.
-async fn create_applied(call: &mut Call<'_>, part: Part, config: &Value) -> Result<Response<Body>, ApiError> {
+async fn create_applied(
+    call: &mut Call<'_>,
+    part: Part,
+    config: &Value,
+) -> Result<create::Outcome, ApiError> {
     let mut object = managers::apply(call, part, None, config)?;
     finish(call, Kind::Apply, &mut object)?;
     create::check_no_uid(call, &object)?;
     call.warnings.extend(metadata::drop_repeated_owners(&mut object));
-    let outcome = create::create_object(call, part, object, Tracked::Already).await?;
-    outcome.respond(call, StatusCode::CREATED)
+    create::create_object(call, part, object, Tracked::Already).await
 }

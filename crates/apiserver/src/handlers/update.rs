@@ -29,31 +29,37 @@ pub(super) async fn replace(
     let name = call.info.name.clone();
     metadata::admit(&call.served, call.namespace(), &mut wanted, Some(&name))?;
     check_whole(call, &mut wanted)?;
-    if call.served.strategy.create_on_update && create::is_possible_by(&call.served, part) {
-        let found = call
-            .server
-            .config
-            .source
-            .get(&call.key())
-            .await
-            .map_err(error::of_source)?;
-        if found.is_none() {
+    let may_create = call.served.strategy.create_on_update && create::is_possible_by(&call.served, part);
+    let named = revision(&wanted).is_some();
+    loop {
+        let (status, outcome) = if may_create && call.is_missing().await? {
             create::check_no_uid(call, &wanted)?;
-            let outcome = create::create_object(call, part, wanted, Tracked::ByDifference).await?;
-            return outcome.respond(call, StatusCode::CREATED);
+            let outcome = create::create_object(call, part, wanted.clone(), Tracked::ByDifference);
+            (StatusCode::CREATED, outcome.await)
+        } else {
+            let outcome = change(call, part, !named, Tracked::ByDifference, |call, _| {
+                // What names its version is tried once, unless conversions have to be fetched.
+                Ok(if named && !call.served.converts_by_webhook() {
+                    wanted.take()
+                } else {
+                    wanted.clone()
+                })
+            });
+            (StatusCode::OK, outcome.await)
+        };
+        if !(may_create && !wanted.is_null() && is_overtaken(call, &outcome)) {
+            return outcome?.respond(call, status);
         }
     }
-    let named = revision(&wanted).is_some();
-    let outcome = change(call, part, !named, Tracked::ByDifference, |call, _| {
-        // What names its version is tried once, unless conversions have to be fetched.
-        Ok(if named && !call.served.converts_by_webhook() {
-            wanted.take()
-        } else {
-            wanted.clone()
-        })
+}
+
+/// Whether the object has come or gone since a write that can both create and change it chose between the two.
+pub(super) fn is_overtaken(call: &Call<'_>, outcome: &Result<Outcome, ApiError>) -> bool {
+    let (served, name) = (&call.served, &call.info.name);
+    outcome.as_ref().is_err_and(|error| {
+        *error == call.not_found(name)
+            || *error == ApiError::already_exists(&served.group, &served.plural, name)
     })
-    .await?;
-    outcome.respond(call, StatusCode::OK)
 }
 
 /// Reads the object that the path names, makes a new version of it, and stores that. Where `retry` is set this

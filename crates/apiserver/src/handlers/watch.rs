@@ -182,6 +182,10 @@ impl Feed {
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             let watch = self.watch.as_mut()?;
+            if !self.selection.is_everything() {
+                // Only what is sent makes it wait for its client: going through a long history would hold a worker.
+                tokio::task::yield_now().await;
+            }
             let bookmark = async {
                 match &mut self.bookmark {
                     Some(sleep) => sleep.await,
@@ -357,8 +361,7 @@ impl Framer {
             Encoding::Protobuf => match codec::protobuf::encode_watch_event(word, value) {
                 Ok(frame) => frame,
                 Err(error) => {
-                    let status =
-                        ApiError::internal(format!("the object cannot be encoded: {error}")).to_value();
+                    let status = respond::unencodable(error).to_value();
                     codec::protobuf::encode_watch_event("ERROR", &status).unwrap_or_default()
                 }
             },

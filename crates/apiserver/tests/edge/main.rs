@@ -251,6 +251,12 @@ async fn strangers_learn_what_everybody_may_know() {
             "{path}"
         );
     }
+    let long = format!("/api/v1/nodes/{}", "%C3%A9".repeat(5_000));
+    let (code, status) = plane.send(None, "GET", &long, &[], &Value::Null).await;
+    assert!(
+        code == 403 && status.to_string().len() < 3_000,
+        "it repeats little"
+    );
     let wrong = [("authorization", "Bearer wrong")];
     let (code, status) = plane.send(None, "GET", "/version", &wrong, &Value::Null).await;
     assert_eq!(

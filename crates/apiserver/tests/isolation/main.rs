@@ -106,12 +106,12 @@ impl Plane {
         Self { server, disk }
     }
 
-    /// A request as from a connection. A patch is a merge patch.
+    /// A request as from a connection. A patch is a merge patch, or an apply if it names its manager.
     async fn send(&self, user: &str, method: &str, uri: &str, body: Body) -> Response<Body> {
-        let format = if method == "PATCH" {
-            "merge-patch+json"
-        } else {
-            "json"
+        let format = match method {
+            "PATCH" if uri.contains("fieldManager") => "apply-patch+yaml",
+            "PATCH" => "merge-patch+json",
+            _ => "json",
         };
         let request = Request::builder()
             .method(method)

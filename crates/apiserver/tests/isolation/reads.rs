@@ -93,6 +93,63 @@ async fn a_watch_with_much_to_tell_tells_it_in_small_pieces() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn who_leaves_much_unread_gets_nothing_new_until_that_is_sent() {
+    let plane = Plane::start().await;
+    let made = expect(201, plane.post(MAPS, map(1_000_000)).await).await;
+    let large = format!("{MAPS}/{}", made["metadata"]["name"].as_str().unwrap());
+    let watched = format!("{MAPS}?watch=1");
+    for uri in [&large, &watched] {
+        let mut watch = plane.get("deaf", &watched).await.into_body();
+        // As a connection holds them whose client does not read.
+        let mut unsent = Vec::new();
+        let refusal = loop {
+            let answer = plane.get("deaf", uri).await;
+            if answer.status() != 200 || unsent.len() > 70 {
+                break expect(429, answer).await;
+            }
+            unsent.push(answer.into_body().frame().await);
+        };
+        assert!(
+            refusal["message"].to_string().contains("has not read 64 MiB"),
+            "{refusal}"
+        );
+        assert!(unsent.len() > 60, "{uri}: {}", unsent.len());
+        assert_eq!(plane.get("quiet", uri).await.status(), 200);
+        let next = tokio::spawn(async move { watch.frame().await.is_some() });
+        pass(Duration::from_secs(1)).await;
+        assert!(!next.is_finished(), "{uri}: the watch waits");
+        drop(unsent);
+        assert!(next.await.unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_selector_is_bounded_and_lets_others_run_while_it_passes_over_much() {
+    let plane = Plane::start().await;
+    let terms = |count: usize| {
+        (0..count)
+            .map(|term| format!("k{term}"))
+            .collect::<Vec<_>>()
+            .join(",")
+    };
+    for (count, code) in [(500, 200), (501, 400)] {
+        let uri = format!("{MAPS}?labelSelector={}", terms(count));
+        expect(code, plane.get("quiet", &uri).await).await;
+    }
+    let behind = plane.server.source().revision();
+    plane.fill(20).await;
+    let last = serde_json::json!({"metadata": {"name": "last", "labels": {"k0": ""}}});
+    expect(201, plane.post(MAPS, last).await).await;
+    let uri = format!("{MAPS}?watch=1&resourceVersion={behind}&labelSelector=k0");
+    let mut watch = plane.get("quiet", &uri).await.into_body();
+    let mut pauses = 0;
+    while futures::poll!(watch.frame()).is_pending() {
+        pauses += 1;
+    }
+    assert!(pauses >= 10, "{pauses}");
+}
+
 /// One HTTP/2 connection to a new listener of the plane.
 async fn connect(plane: &Plane) -> http2::SendRequest<Body> {
     let pki = Pki::ephemeral(&[], &clock::Env::system()).unwrap();

@@ -75,6 +75,35 @@ async fn a_write_that_names_no_version_succeeds_however_many_others_are_faster()
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_write_that_creates_or_changes_does_the_other_if_it_is_overtaken() {
+    let plane = Plane::start().await;
+    for (kind, plural, method, query) in [
+        ("ConfigMap", "configmaps", "PATCH", "?fieldManager=m"),
+        ("Endpoints", "endpoints", "PUT", ""),
+    ] {
+        let uri = format!("/api/v1/namespaces/default/{plural}/busy");
+        let write = async |by: &str| {
+            let object =
+                json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "busy", "labels": {"by": by}}});
+            let uri = format!("{uri}{query}");
+            plane
+                .send(by, method, &uri, object.to_string().into())
+                .await
+                .status()
+                .as_u16()
+        };
+        assert_eq!(
+            tokio::join!(biased; write("ann"), write("bob")),
+            (201, 200),
+            "{kind}"
+        );
+        let delete = plane.send("ann", "DELETE", &uri, Body::empty());
+        let (deleted, written) = tokio::join!(biased; delete, write("cy"));
+        assert_eq!((deleted.status().as_u16(), written), (200, 201), "{kind}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_address_follows_its_service_though_the_request_has_timed_out() {
     const SERVICES: &str = "/api/v1/namespaces/default/services";
     let plane = Plane::start().await;

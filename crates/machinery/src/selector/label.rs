@@ -284,6 +284,17 @@ impl LabelSelector {
                 .all(|requirement| requirement.matches(label(&requirement.key)))
     }
 
+    /// Whether labels that are sorted by key are selected. They are gone through once, however many terms there are.
+    pub fn matches_sorted<'a>(&self, labels: impl Iterator<Item = (&'a str, &'a str)>) -> bool {
+        let mut labels = labels.peekable();
+        !self.nothing
+            && self.requirements.iter().all(|requirement| {
+                while labels.next_if(|(key, _)| *key < requirement.key()).is_some() {}
+                let found = labels.peek().filter(|(key, _)| *key == requirement.key());
+                requirement.matches(found.map(|(_, value)| *value))
+            })
+    }
+
     /// Whether labels, given as a JSON object of texts (or null), are selected.
     pub fn matches_labels(&self, labels: &Value) -> bool {
         self.matches(|key| labels.get(key).and_then(Value::as_str))

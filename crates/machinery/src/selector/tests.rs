@@ -31,6 +31,8 @@ fn selects_as_kubernetes_does() {
         ("n>6", true),
         ("n>7", false),
         ("n<8,app", true),
+        ("tier,n>6,!b,n<8,!z,app", true),
+        ("app,n>6,n<7", false),
         ("app>1", false),
         ("none<1", false),
         ("in=a", false),
@@ -39,7 +41,11 @@ fn selects_as_kubernetes_does() {
     ];
     for (text, want) in table {
         match LabelSelector::parse(text) {
-            Ok(selector) => assert_eq!(selector.matches_labels(&labels), want, "{text:?}"),
+            Ok(selector) => {
+                let sorted = [("app", "web"), ("n", "7"), ("tier", "")].into_iter();
+                let found = [selector.matches_labels(&labels), selector.matches_sorted(sorted)];
+                assert_eq!(found, [want; 2], "{text:?}");
+            }
             Err(error) => assert!(text == "app in ()", "{text:?}: {error}"),
         }
     }
