@@ -326,7 +326,7 @@ impl ApiServer {
         let admitted = self.gate.admit(caller, request.headers_mut(), info).await;
         let user = admitted.map_err(curt)?;
         *class = self.flow.classify(info, &user);
-        *reader = self.flow.reader(terms, class.as_deref(), &user)?;
+        *reader = self.flow.reader(terms, class.as_deref(), &user, from)?;
         let backend = self.aggregator.backend_for(info);
         let terms = backend.as_ref().map_or(terms, |_| terms.proxied());
         let mut pass = self.flow.admit(terms, class.as_deref(), info, &user).await?;

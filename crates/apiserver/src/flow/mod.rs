@@ -8,6 +8,7 @@ mod pass;
 mod unread;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ use crate::bulk::LARGE;
 use crate::health;
 use crate::query::Query;
 use crate::request_info::RequestInfo;
-use crate::user::{Caller, UserInfo};
+use crate::user::{Caller, UNAUTHENTICATED, UserInfo};
 use hogs::Hogs;
 use level::Level;
 use pass::{Pass, Streams};
@@ -178,7 +179,8 @@ impl FlowControl {
             .cloned()
     }
 
-    /// Whom the answer to a request counts for until it is read; nobody if the request is not limited.
+    /// Whom the answer to a request counts for until it is read; nobody if the request is not limited. Strangers all
+    /// have one name, and are told apart by where they come `from`.
     ///
     /// # Errors
     /// 429 if its user has left too much unread.
@@ -187,12 +189,16 @@ impl FlowControl {
         terms: Terms,
         class: Option<&Class>,
         user: &UserInfo,
+        from: Option<IpAddr>,
     ) -> Result<Option<Reader>, ApiError> {
         let level = class.and_then(|class| class.level.as_ref());
         let Some(level) = level.filter(|_| terms.is_stream || terms.weight.is_some()) else {
             return Ok(None);
         };
-        let reader = self.unread.reader(&user.name);
+        let reader = match from.filter(|_| user.is_in(UNAUTHENTICATED)) {
+            Some(address) => self.unread.reader(&format!("{} at {address}", user.name)),
+            None => self.unread.reader(&user.name),
+        };
         reader.map(Some).inspect_err(|_| level.reject("unread-limit"))
     }
 

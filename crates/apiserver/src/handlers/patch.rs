@@ -224,7 +224,7 @@ async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response
             });
             (StatusCode::OK, outcome.await)
         };
-        if !(may_create && update::is_overtaken(call, &outcome)) {
+        if !(may_create && update::is_overtaken(call, status, &outcome).await?) {
             return outcome?.respond(call, status);
         }
     }

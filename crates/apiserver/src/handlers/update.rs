@@ -47,19 +47,25 @@ pub(super) async fn replace(
             });
             (StatusCode::OK, outcome.await)
         };
-        if !(may_create && !wanted.is_null() && is_overtaken(call, &outcome)) {
+        if !(may_create && !wanted.is_null() && is_overtaken(call, status, &outcome).await?) {
             return outcome?.respond(call, status);
         }
     }
 }
 
-/// Whether the object has come or gone since a write that can both create and change it chose between the two.
-pub(super) fn is_overtaken(call: &Call<'_>, outcome: &Result<Outcome, ApiError>) -> bool {
-    let (served, name) = (&call.served, &call.info.name);
-    outcome.as_ref().is_err_and(|error| {
-        *error == call.not_found(name)
-            || *error == ApiError::already_exists(&served.group, &served.plural, name)
-    })
+/// Whether a write that was to end with `status` failed because its object has come or gone meanwhile. The error alone
+/// does not tell: a binding of a role that is missing is refused in the same words.
+pub(super) async fn is_overtaken(
+    call: &Call<'_>,
+    status: StatusCode,
+    outcome: &Result<Outcome, ApiError>,
+) -> Result<bool, ApiError> {
+    let creates = status == StatusCode::CREATED;
+    match outcome.as_ref().err().map(|error| error.code) {
+        Some(409) if creates => Ok(!call.is_missing().await?),
+        Some(404) if !creates => call.is_missing().await,
+        Some(_) | None => Ok(false),
+    }
 }
 
 /// Reads the object that the path names, makes a new version of it, and stores that. Where `retry` is set this

@@ -451,6 +451,38 @@ async fn who_may_only_change_objects_makes_none_by_changing_them() {
 }
 
 #[tokio::test]
+async fn a_binding_of_a_missing_role_of_its_own_name_is_refused_and_not_tried_again() {
+    let plane = Plane::start().await;
+    let authorization = format!("Bearer {}", robot(&plane).await);
+    let rule = json!({"apiGroups": ["rbac.authorization.k8s.io"], "resources": ["rolebindings"],
+        "verbs": ["create", "update", "patch"]});
+    grant(&plane, json!([rule])).await;
+    let bindings = format!("{RBAC}/namespaces/default/rolebindings");
+    let mut binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding",
+        "metadata": {"name": "x"}, "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "x"}});
+    let stored = binding.clone();
+    binding["subjects"] = json!([{"kind": "ServiceAccount", "name": "robot"}]);
+    for exists in [false, true] {
+        if exists {
+            plane.admin("POST", &bindings, stored.clone()).await;
+        }
+        for (method, format) in [
+            ("PUT", "application/json"),
+            ("PATCH", "application/apply-patch+yaml"),
+        ] {
+            let headers = [
+                ("authorization", authorization.as_str()),
+                ("content-type", format),
+            ];
+            let path = format!("{bindings}/x?fieldManager=robot");
+            let (code, status) = plane.send(None, method, &path, &headers, &binding).await;
+            assert_eq!(code, 404, "{method}, exists: {exists}: {status}");
+        }
+    }
+    plane.end().await;
+}
+
+#[tokio::test]
 async fn who_may_see_one_object_may_list_and_watch_it_alone() {
     let plane = Plane::start().await;
     let token = robot(&plane).await;

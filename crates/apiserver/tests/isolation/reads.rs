@@ -125,6 +125,25 @@ async fn who_leaves_much_unread_gets_nothing_new_until_that_is_sent() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stranger_who_does_not_read_shuts_no_other_out() {
+    let plane = Plane::start().await;
+    plane.post(MAPS, map(1_000_000)).await;
+    let watch = |host: u8| {
+        let peer = Peer {
+            address: Some(([192, 0, 2, host], 1).into()),
+            ..Peer::default()
+        };
+        let request = Request::get(format!("{MAPS}?watch=1")).body(Body::empty());
+        plane.server.handle(request.unwrap(), Caller::Peer(peer))
+    };
+    let mut unsent = Vec::new();
+    for _ in 0..70 {
+        unsent.push(watch(1).await.into_body().frame().await);
+    }
+    assert_eq!([watch(1).await.status(), watch(2).await.status()], [429, 200]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_selector_is_bounded_and_lets_others_run_while_it_passes_over_much() {
     let plane = Plane::start().await;
     let terms = |count: usize| {
