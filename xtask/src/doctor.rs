@@ -5,7 +5,7 @@ use anyhow::bail;
 use crate::shell;
 
 /// What is looked for: program, argument that makes it print its version, whether it must be there, what for.
-const WANTED: [(&str, &str, bool, &str); 7] = [
+const WANTED: [(&str, &str, bool, &str); 9] = [
     ("rustc", "--version", true, "builds everything"),
     ("cc", "--version", true, "compiles aws-lc"),
     ("git", "--version", true, "lists the files that tidy reads"),
@@ -28,6 +28,13 @@ const WANTED: [(&str, &str, bool, &str); 7] = [
         "asks the real Kubernetes whether it is ready",
     ),
     ("bash", "--version", false, "runs the real Kubernetes' scripts"),
+    (
+        "unshare",
+        "--version",
+        false,
+        "gives `conformance` a network of its own",
+    ),
+    ("ip", "-V", false, "sets that network up"),
 ];
 
 pub(crate) fn run() -> anyhow::Result<()> {

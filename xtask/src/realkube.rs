@@ -15,18 +15,11 @@ pub(crate) const CLUSTER: [&str; 6] = [
     "kwok",
 ];
 
-/// Kubernetes' own tests.
-pub(crate) const SUITE: [&str; 2] = ["e2e.test", "ginkgo"];
+/// Kubernetes' own tests, and the servers that they deploy.
+pub(crate) const SUITE: [&str; 4] = ["e2e.test", "ginkgo", "agnhost", "sample-apiserver"];
 
 /// What else is run against the embedded control plane.
-pub(crate) const PROGRAMS: [&str; 6] = [
-    "agnhost",
-    "converter",
-    "sample-apiserver",
-    "informer",
-    "helm3",
-    "helm4",
-];
+pub(crate) const PROGRAMS: [&str; 4] = ["converter", "informer", "helm3", "helm4"];
 
 /// Builds binaries into the folder that also holds the state of the tests, and names that.
 pub(crate) fn build(binaries: &[&str]) -> anyhow::Result<PathBuf> {

@@ -33,8 +33,10 @@ pub(crate) fn run() -> anyhow::Result<()> {
 pub(crate) fn conformance(part: &str) -> anyhow::Result<()> {
     build()?;
     let directory = realkube::build(&[&realkube::CLUSTER[..], &realkube::SUITE].concat())?;
+    let runner = r#"target."cfg(all())".runner = "tests/realkube/own-network.sh""#;
+    let targets = ["--test", "conformance", "--config", runner];
     shell::step("Kubernetes' own end-to-end tests", || {
-        shell::run(end_to_end(&directory, &["--test", "conformance"]).env("TOMBOLO_CONFORMANCE", part))
+        shell::run(end_to_end(&directory, &targets).env("TOMBOLO_CONFORMANCE", part))
     })
 }
 

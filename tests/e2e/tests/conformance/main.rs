@@ -5,6 +5,7 @@
 
 mod page;
 mod selection;
+mod servers;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,6 +23,29 @@ const SIDE_BY_SIDE: usize = 12;
 
 /// This test watches for five minutes that nothing happens. Among the others it might be started last.
 const IDLE: &str = "CronJob should not schedule jobs when suspended";
+
+/// Each has a cluster of its own, so that its tests need not wait for the rest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Lane {
+    Shared,
+    Serial,
+    Idle,
+    Served,
+}
+
+impl Lane {
+    fn of(name: &str, choice: Choice) -> Self {
+        if choice == Choice::Served {
+            Self::Served
+        } else if name.contains("[Serial]") {
+            Self::Serial
+        } else if name.contains(IDLE) {
+            Self::Idle
+        } else {
+            Self::Shared
+        }
+    }
+}
 
 /// How a test ended.
 struct Ending {
@@ -41,26 +65,22 @@ fn the_end_to_end_tests_of_kubernetes_pass() {
     let wanted = chosen
         .iter()
         .filter(|(name, choice)| match (choice, wish.as_deref()) {
-            (Choice::Always, None) | (Choice::Always | Choice::Long, Some("all")) => true,
-            (Choice::Always | Choice::Long, Some(part)) => name.contains(part),
-            (Choice::Long, None) | (Choice::Named(_) | Choice::Counted(_), _) => false,
+            (Choice::Named(_) | Choice::Counted(_), _) | (Choice::Long | Choice::Served, None) => false,
+            (_, None | Some("all")) => true,
+            (_, Some(part)) => name.contains(part),
         });
-    let (serial, others): (Vec<&str>, Vec<&str>) = wanted
-        .map(|(name, _)| name.as_str())
-        .partition(|name| name.contains("[Serial]"));
-    let (idle, others): (Vec<&str>, Vec<&str>) = others.into_iter().partition(|name| name.contains(IDLE));
+    let mut lanes: BTreeMap<Lane, Vec<&str>> = BTreeMap::new();
+    for (name, choice) in wanted {
+        lanes.entry(Lane::of(name, *choice)).or_default().push(name);
+    }
     // Some race with the clock or with controllers. The page tells of first attempts only.
     let attempts = if wish.is_some() { 1 } else { 2 };
-    // Those that need a cluster to themselves get another one, so that they need not wait for the rest.
     let endings: BTreeMap<String, Ending> = std::thread::scope(|scope| {
-        let serial = scope.spawn(|| run(&bench, &serial, 1, attempts));
-        let idle = scope.spawn(|| run(&bench, &idle, 1, attempts));
-        let others = run(&bench, &others, SIDE_BY_SIDE, attempts);
-        others
-            .into_iter()
-            .chain(serial.join().unwrap())
-            .chain(idle.join().unwrap())
-            .collect()
+        let runs: Vec<_> = lanes
+            .iter()
+            .map(|(lane, names)| scope.spawn(|| run(&bench, *lane, names, attempts)))
+            .collect();
+        runs.into_iter().flat_map(|run| run.join().unwrap()).collect()
     });
     assert!(!endings.is_empty(), "no chosen test is called {wish:?}");
     if wish.as_deref() == Some("all") {
@@ -85,10 +105,8 @@ fn the_end_to_end_tests_of_kubernetes_pass() {
 }
 
 /// Runs tests on a new cluster.
-fn run(bench: &Bench, names: &[&str], side_by_side: usize, attempts: u8) -> BTreeMap<String, Ending> {
-    if names.is_empty() {
-        return BTreeMap::new();
-    }
+fn run(bench: &Bench, lane: Lane, names: &[&str], attempts: u8) -> BTreeMap<String, Ending> {
+    let side_by_side = if lane == Lane::Shared { SIDE_BY_SIDE } else { 1 };
     let cluster = Cluster::start(bench, 3);
     // kubeadm makes this, and the tests of bootstrap tokens count on it.
     cluster
@@ -102,7 +120,12 @@ fn run(bench: &Bench, names: &[&str], side_by_side: usize, attempts: u8) -> BTre
         format!("--flake-attempts={attempts}"),
         "--timeout=20m".to_owned(),
     ];
-    let mut endings = ginkgo(bench, &cluster.up.data(), &flags);
+    let tests = || ginkgo(bench, &cluster.up.data(), &flags);
+    let mut endings = if lane == Lane::Served {
+        servers::serve(&cluster.up, tests)
+    } else {
+        tests()
+    };
     let ending = |name: &&str| {
         endings
             .remove_entry(*name)

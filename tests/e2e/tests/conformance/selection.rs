@@ -9,6 +9,8 @@ pub(crate) enum Choice {
     Always,
     /// It runs when all do.
     Long,
+    /// The same, and the server that it deploys is run as a process.
+    Served,
     /// It does not run, for a reason, and the page names it.
     Named(&'static str),
     /// It does not run, for a reason, and the page counts it.
@@ -41,6 +43,7 @@ fn rules(text: &'static str) -> Vec<(&'static str, Choice)> {
         let choice = match heading.split_once(": ").unwrap_or((heading, "")) {
             ("always", "") => Choice::Always,
             ("long", "") => Choice::Long,
+            ("served", "") => Choice::Served,
             ("named", why) => Choice::Named(why),
             ("counted", why) => Choice::Counted(why),
             _ => panic!("selection.txt has an unknown heading: {heading}"),
