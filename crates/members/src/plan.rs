@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 use crate::action::Action;
 use crate::world::World;
@@ -52,11 +52,11 @@ pub(crate) struct Clockwork {
 }
 
 impl Clockwork {
-    /// Whether a span is over; if not, its end is remembered as a time to wake. One that has not even begun counts as
-    /// over: the clock was set back, by who knows how much.
+    /// Whether a span is over; if not, its end is remembered as a time to wake. One that begins more than a second from
+    /// now, which rounding to whole seconds does not explain, counts as over: the clock was set back, by who knows how much.
     pub(crate) fn is_over(&mut self, since: Timestamp, span: Duration) -> bool {
         let due = since.checked_add(span).unwrap_or(Timestamp::MAX);
-        if !(since..due).contains(&self.now) {
+        if due <= self.now || since.duration_since(self.now) > SignedDuration::from_secs(1) {
             return true;
         }
         self.wake_at = Some(self.wake_at.map_or(due, |wake| wake.min(due)));
@@ -85,5 +85,28 @@ pub fn plan(specs: &[NodeSpec], world: &World, now: Timestamp, random: u64) -> P
     Plan {
         actions,
         wake_at: clockwork.wake_at,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kubelet::seconds;
+
+    #[test]
+    fn a_span_is_not_over_at_once_wherever_in_a_second_it_begins() {
+        for millis in (0..1_000).step_by(100) {
+            let now = Timestamp::from_millisecond(1_800_000_000_000 + millis).unwrap();
+            let since: Timestamp = seconds(now).parse().unwrap();
+            for (passed, is_over) in [(0, false), (2, true), (-2, true)] {
+                let now = now + SignedDuration::from_secs(passed);
+                let mut clockwork = Clockwork { now, wake_at: None };
+                assert_eq!(
+                    clockwork.is_over(since, Duration::from_secs(1)),
+                    is_over,
+                    "{since} at {now}"
+                );
+            }
+        }
     }
 }
