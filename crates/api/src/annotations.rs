@@ -53,10 +53,21 @@ pub const FENCED: &str = "clusters.tombolo.io/fenced";
 /// On a template, Tombolo's own: `true` says that its replicas may not run in two clusters at a time. A StatefulSet's never
 /// may. On a FeedInventory: the keys of such feeds, separated by commas.
 pub const STATEFUL: &str = "apps.tombolo.io/stateful";
-/// On a template, Tombolo's own: `true` lets the servers of the clusters apply the object (server-side apply), with the
-/// field manager [`FIELD_MANAGER`](crate::names::FIELD_MANAGER): what others manage and the template does not state stays as
-/// it is there.
+/// On a template, Tombolo's own: `false` applies the object with a client-side three-way patch instead of server-side
+/// apply with the field manager [`FIELD_MANAGER`](crate::names::FIELD_MANAGER).
 pub const SERVER_SIDE: &str = "apps.tombolo.io/server-side-apply";
+/// On a template, Tombolo's own: fields that are set when the object is created and then left to the member, as JSON
+/// pointers separated by commas or white space. `*` matches every list item or map key.
+pub const IGNORE_FIELDS: &str = "apps.tombolo.io/ignore-fields";
+/// On a template or on an object in a member, Tombolo's own: `true` releases the object instead of deleting it.
+pub const KEEP: &str = "apps.tombolo.io/keep";
+/// On a template, Tombolo's own: `true` deletes and recreates the object when an edit changes an immutable field.
+pub const RECREATE: &str = "apps.tombolo.io/recreate";
+/// In a member, Tombolo's own: `created` if the deployer created the object, `adopted` if it existed before, `unknown`
+/// if an agent that did not record this applied it first.
+pub const ORIGIN: &str = "apps.tombolo.io/origin";
+/// In a member, Tombolo's own: a digest of the desired object that was last applied.
+pub const APPLIED_HASH: &str = "apps.tombolo.io/applied-hash";
 /// On a ManagedCluster, Tombolo's own, with the reason as its value: what its child has of Descriptions that the parent
 /// does not know stays in the child, for the parent may be older than that. On a registration request: the
 /// ManagedCluster that is made for it gets it.
