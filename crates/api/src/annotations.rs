@@ -78,6 +78,8 @@ pub const VERSION: &str = "apps.tombolo.io/version";
 /// On a Description, Tombolo's own: the Globalizations and Localizations that made it what it is, in the order in which
 /// they were applied, with those of their overrides that changed nothing.
 pub const OVERRIDES: &str = "apps.tombolo.io/overrides";
+/// On a Description, Tombolo's own: the JSON patches that were dropped for a missing path, one per line.
+pub const DROPPED_OVERRIDES: &str = "apps.tombolo.io/dropped-overrides";
 /// On a Base, Tombolo's own: since when its cluster is not available with that version; none if it is, or not reachable.
 pub const WAITING_SINCE: &str = "apps.tombolo.io/waiting-since";
 /// On a Base, Tombolo's own: why its Descriptions are not what is wanted now; none if they are.

@@ -11,6 +11,14 @@ pub const APPLIED: &str = "Applied";
 pub const AVAILABLE: &str = "Available";
 /// Condition type of a Subscription: not every detail of its status is said. One of ours; not there otherwise.
 pub const SHORTENED: &str = "Shortened";
+/// Condition type of a Description and of its Subscription: the member accepted the objects with warnings. One of ours.
+pub const WARNINGS: &str = "Warnings";
+/// Condition type and event (warning) of a Subscription: a JSON patch was dropped for a missing path. One of ours.
+pub const OVERRIDES_DROPPED: &str = "OverridesDropped";
+/// Reason of [`APPLIED`] and [`AVAILABLE`] at `False`: the Subscription is being deleted.
+pub const DELETING: &str = "Deleting";
+/// Event (warning) of a Subscription: a Description went before its objects were removed from the member. One of ours.
+pub const OBJECTS_LEFT_BEHIND: &str = "ObjectsLeftBehind";
 
 /// Reason of Ready: the child's API server is well.
 pub const MANAGED_CLUSTER_READY: &str = "ManagedClusterReady";

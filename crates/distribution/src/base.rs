@@ -22,7 +22,11 @@ use crate::version::Version;
 /// The longest reason that is kept with a Base, in bytes, and the longest list of overrides with a Description.
 const TEXT_LIMIT: usize = 500;
 /// What we note on a Description.
-const NOTES: [&str; 2] = [annotations::VERSION, annotations::OVERRIDES];
+const NOTES: [&str; 3] = [
+    annotations::VERSION,
+    annotations::OVERRIDES,
+    annotations::DROPPED_OVERRIDES,
+];
 
 /// What a Base's Descriptions are made of.
 #[derive(Clone)]
@@ -458,6 +462,10 @@ fn description(view: &View<'_>, deployer: Deployer, mut spec: Value, applied: &A
     });
     if let Content::Version(version) = view.content {
         meta::set_annotation(&mut object, annotations::VERSION, version.name());
+    }
+    if !applied.dropped().is_empty() {
+        let dropped = short(applied.dropped().join("\n"));
+        meta::set_annotation(&mut object, annotations::DROPPED_OVERRIDES, &dropped);
     }
     let applied = applied.to_string();
     if !applied.is_empty() {

@@ -72,7 +72,10 @@ pub enum Problem {
 
 /// What was applied, in order, for people: each Globalization and Localization, with its overrides that changed nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Applied(Vec<String>);
+pub struct Applied {
+    policies: Vec<String>,
+    dropped: Vec<String>,
+}
 
 impl Applied {
     fn note(&mut self, policy: &Value, idle: &[&str]) {
@@ -80,13 +83,32 @@ impl Applied {
         if !idle.is_empty() {
             text.push_str(&format!(" (no effect: {})", idle.join(", ")));
         }
-        self.0.push(text);
+        self.policies.push(text);
+    }
+
+    /// Applies one override, and records it if it is dropped.
+    fn apply(
+        &mut self,
+        document: &mut Value,
+        policy: &Value,
+        item: &Value,
+        value: &Value,
+    ) -> Result<(), OverrideError> {
+        let dropped = change(document, item, value).map_err(|problem| error(policy, item, problem))?;
+        let dropped = dropped.map(|why| error(policy, item, Problem::Patch(why)).to_string());
+        self.dropped.extend(dropped);
+        Ok(())
+    }
+
+    /// The JSON patches that were dropped, each with its policy, its name and the missing path.
+    pub fn dropped(&self) -> &[String] {
+        &self.dropped
     }
 }
 
 impl fmt::Display for Applied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.join("; "))
+        f.write_str(&self.policies.join("; "))
     }
 }
 
@@ -106,7 +128,7 @@ pub fn manifest(
         for item in items(policy) {
             if let Some(value) = value_of(policy, item)? {
                 let before = document.clone();
-                change(&mut document, item, &value).map_err(|problem| error(policy, item, problem))?;
+                applied.apply(&mut document, policy, item, &value)?;
                 if document == before {
                     idle.push(item["name"].as_str().unwrap_or_default());
                 }
@@ -146,7 +168,7 @@ pub fn chart(
                     patch::merge_patch(&mut changes, &value);
                 }
             } else {
-                change(&mut values, item, &value).map_err(|problem| error(policy, item, problem))?;
+                applied.apply(&mut values, policy, item, &value)?;
             }
         }
         applied.note(policy, &[]);
@@ -285,35 +307,31 @@ fn value_of(policy: &Value, item: &Value) -> Result<Option<Value>, OverrideError
     }
 }
 
-/// Applies one override to a document, which is null while there is none yet.
-pub(crate) fn change(document: &mut Value, item: &Value, value: &Value) -> Result<(), Problem> {
+/// Applies one override to a document, which is null while there is none yet. Returns why it was dropped, if it was.
+pub(crate) fn change(document: &mut Value, item: &Value, value: &Value) -> Result<Option<String>, Problem> {
+    let mut dropped = None;
     match item["type"].as_str().unwrap_or_default() {
-        "Helm" => {
-            merge_tables(document, value);
+        "Helm" => merge_tables(document, value),
+        "MergePatch" if document.is_null() => *document = value.clone(),
+        "MergePatch" => patch::merge_patch(document, value),
+        "JSONPatch" | "FieldJSONPatch" | "FieldMergePatch" if document.is_null() => {}
+        "JSONPatch" => dropped = json_patch(document, value)?,
+        "FieldJSONPatch" => field::change(document, item, |inner| {
+            dropped = json_patch(inner, value)?;
             Ok(())
-        }
-        "MergePatch" if document.is_null() => {
-            *document = value.clone();
-            Ok(())
-        }
-        "MergePatch" => {
-            patch::merge_patch(document, value);
-            Ok(())
-        }
-        "JSONPatch" if document.is_null() => Ok(()),
-        "JSONPatch" => json_patch(document, value),
-        "FieldJSONPatch" | "FieldMergePatch" if document.is_null() => Ok(()),
-        "FieldJSONPatch" => field::change(document, item, |inner| json_patch(inner, value)),
+        })?,
         "FieldMergePatch" => field::change(document, item, |inner| {
             patch::merge_patch(inner, value);
             Ok(())
-        }),
-        other => Err(Problem::Type(other.to_owned())),
+        })?,
+        other => return Err(Problem::Type(other.to_owned())),
     }
+    Ok(dropped)
 }
 
-/// A JSON patch as a unit: if any operation's path is missing nothing changes, which is no error.
-fn json_patch(document: &mut Value, operations: &Value) -> Result<(), Problem> {
+/// A JSON patch as a unit: if any operation's path is missing nothing changes, which is no error. Returns why it was
+/// dropped, unless nothing is lost by that.
+fn json_patch(document: &mut Value, operations: &Value) -> Result<Option<String>, Problem> {
     let count = operations.as_array().map_or(0, Vec::len);
     if count > OPERATIONS_LIMIT {
         return Err(Problem::TooMany(count));
@@ -322,11 +340,21 @@ fn json_patch(document: &mut Value, operations: &Value) -> Result<(), Problem> {
     match patch::json_patch(document, operations) {
         Ok(changed) => {
             *document = changed;
-            Ok(())
+            Ok(None)
         }
-        Err(problem) if is_missing(&problem) => Ok(()),
+        Err(problem) if is_missing(&problem) => {
+            Ok((!removes_only_absent(document, operations)).then(|| problem.to_string()))
+        }
         Err(problem) => Err(Problem::Patch(problem.to_string())),
     }
+}
+
+/// Whether a JSON patch only removes paths that are absent already.
+fn removes_only_absent(document: &Value, operations: &Value) -> bool {
+    operations.as_array().into_iter().flatten().all(|operation| {
+        let path = operation["path"].as_str().unwrap_or_default();
+        operation["op"] == "remove" && document.pointer(path).is_none()
+    })
 }
 
 /// What can be wrong with a patch whatever the document is: that must not pass for a missing path.

@@ -7,7 +7,7 @@ fn item(kind: &str) -> Value {
 }
 
 fn apply(document: &mut Value, kind: &str, value: &str) -> Result<(), Problem> {
-    change(document, &item(kind), &codec::yaml::parse_one(value).unwrap())
+    change(document, &item(kind), &codec::yaml::parse_one(value).unwrap()).map(drop)
 }
 
 fn feed() -> Feed {
@@ -302,6 +302,40 @@ fn tells_which_overrides_change_nothing() {
     let mut applied = Applied::default();
     manifest(&local(&policies), &feed(), &json!({"template": {}}), &mut applied).unwrap();
     assert_eq!(applied.to_string(), "Localization ns/p (no effect: x)");
+}
+
+#[test]
+fn records_dropped_patches_but_not_those_that_ask_for_what_is_so() {
+    let template = json!({"template": {"spec": {"a": 1}}});
+    for (patch, missing) in [
+        (
+            "[{op: replace, path: /spec/a, value: 2}, {op: add, path: /spec/b/c, value: 1}]",
+            Some("/spec/b/c"),
+        ),
+        (
+            "[{op: remove, path: /spec/a}, {op: remove, path: /spec/b}]",
+            Some("/spec/b"),
+        ),
+        ("[{op: copy, from: /x/y, path: /spec/b}]", Some("/x/y")),
+        ("[{op: replace, path: /spec/a, value: 1}]", None),
+        ("[{op: remove, path: /spec/b}]", None),
+    ] {
+        let policies = [policy("p", 1, &feed(), &[over("JSONPatch", patch)])];
+        let mut applied = Applied::default();
+        let object = manifest(&local(&policies), &feed(), &template, &mut applied).unwrap();
+        assert_eq!(object, template["template"], "{patch}");
+        match (applied.dropped(), missing) {
+            ([], None) => {}
+            ([dropped], Some(path)) => {
+                assert!(
+                    dropped.starts_with("Localization ns/p: override \"x\": "),
+                    "{dropped}"
+                );
+                assert!(dropped.contains(path), "{dropped}");
+            }
+            (dropped, _) => panic!("{patch}: {dropped:?}"),
+        }
+    }
 }
 
 #[test]
