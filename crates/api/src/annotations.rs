@@ -64,8 +64,11 @@ pub const KEEP: &str = "apps.tombolo.io/keep";
 /// On a template, Tombolo's own: `true` deletes and recreates the object when an edit changes an immutable field.
 pub const RECREATE: &str = "apps.tombolo.io/recreate";
 /// In a member, Tombolo's own: `created` if the deployer created the object, `adopted` if it existed before, `unknown`
-/// if an agent that did not record this applied it first.
+/// if an agent that did not record this applied it first, `pinned` for a namespace that holds an object that was kept.
 pub const ORIGIN: &str = "apps.tombolo.io/origin";
+/// On an adopted object in a member, Tombolo's own: the labels and annotations that the deployer added, as
+/// `labels/KEY` and `annotations/KEY` separated by commas. They are removed when the object is released.
+pub const ADDED_METADATA: &str = "apps.tombolo.io/added-metadata";
 /// In a member, Tombolo's own: a digest of the desired object that was last applied.
 pub const APPLIED_HASH: &str = "apps.tombolo.io/applied-hash";
 /// On a ManagedCluster, Tombolo's own, with the reason as its value: what its child has of Descriptions that the parent

@@ -182,6 +182,8 @@ pub const PORTS_NOT_OFFERED: &str = "PortsNotOffered";
 pub const FAILED_IMPORTING_SERVICE: &str = "FailedImportingService";
 /// Event (warning), Tombolo's own: objects stay in a child that the parent does not know.
 pub const ORPHANS_HELD: &str = "OrphansHeld";
+/// An object that is no longer wanted was left in the member instead of being deleted.
+pub const OBJECT_KEPT: &str = "ObjectKept";
 
 /// Condition of a Rollout: whether it is on its way.
 pub const PROGRESSING: &str = "Progressing";

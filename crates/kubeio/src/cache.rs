@@ -129,6 +129,8 @@ impl<T> Clone for Entry<T> {
 struct Store<T> {
     objects: RwLock<Objects<T>>,
     readers: Mutex<Vec<Weak<Pending<T>>>>,
+    /// How often everything was replaced.
+    lists: AtomicUsize,
 }
 
 impl<T> Default for Store<T> {
@@ -136,6 +138,7 @@ impl<T> Default for Store<T> {
         Self {
             objects: RwLock::default(),
             readers: Mutex::default(),
+            lists: AtomicUsize::new(0),
         }
     }
 }
@@ -222,6 +225,7 @@ impl<T: PartialEq> Store<T> {
 
     /// Swaps everything at once.
     fn replace_all(&self, new: Objects<T>) {
+        self.lists.fetch_add(1, Ordering::SeqCst);
         let readers = self.readers.lock().expect("no holder panics");
         let old = std::mem::replace(&mut *self.objects.write().expect("no holder panics"), new.clone());
         for change in difference(&old, &new) {
@@ -435,6 +439,11 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
     /// cache is emptied, and not ready until there is less.
     pub fn is_ready(&self) -> bool {
         *self.synced.borrow()
+    }
+
+    /// How often it has listed. As long as this stays the same, it has seen every state of every object.
+    pub fn lists(&self) -> usize {
+        self.store.lists.load(Ordering::SeqCst)
     }
 
     /// Changes from now on; it begins with every object that is there.
