@@ -22,6 +22,16 @@ pub enum Error {
          cluster, and restart the agent"
     )]
     TokenRefused(#[source] kubeio::Error),
+    /// The cluster's id is registered under another name.
+    #[error(
+        "the cluster id is taken by cluster {name:?}; {remedy}; if it is that cluster, set --cluster-reg-name={name}"
+    )]
+    IdTaken {
+        /// The name of the cluster that has the id.
+        name: String,
+        /// What a cloned cluster does about it.
+        remedy: String,
+    },
     /// The tunnel cannot be set up.
     #[error("the tunnel cannot be set up")]
     Tunnel(#[source] kubeio::BoxError),

@@ -5,6 +5,16 @@ use clock::Env;
 use machinery::meta;
 use serde_json::Value;
 
+use crate::config::Config;
+
+/// What a cloned cluster does to get an id of its own.
+pub fn clone_remedy(config: &Config) -> String {
+    format!(
+        "if this cluster is a clone, give it its own id: run `kubectl -n {} delete lease {}` in it and restart the agent",
+        config.namespace, config.lease_name
+    )
+}
+
 /// The cluster's id: the UID of the agent's Lease, unless the Lease names an older one.
 pub fn cluster_id(lease: &Value) -> &str {
     meta::annotation(lease, annotations::LEGACY_CLUSTER_ID)

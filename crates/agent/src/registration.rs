@@ -12,6 +12,8 @@ use crate::parent::Credential;
 pub enum Answer {
     /// Nobody has answered, or the answer lacks something still.
     Waiting,
+    /// Approved, and the parent has withdrawn the credential from the answer: an agent with this id is reporting.
+    InUse,
     /// Taken in.
     Approved(Membership),
     /// Not taken in, for this reason; the parent may change its mind.
@@ -67,6 +69,7 @@ pub fn answer(request: &Value) -> Answer {
             "" => Answer::Waiting,
             message => Answer::Refused(message.to_owned()),
         },
+        "Approved" if status["token"].is_null() && !text("dedicatedNamespace").is_empty() => Answer::InUse,
         "Approved" => {
             let (Some(token), Some(ca)) = (
                 secret::decode(&status["token"]),
@@ -94,6 +97,17 @@ pub fn answer(request: &Value) -> Answer {
             message => format!("{other}: {message}"),
         }),
     }
+}
+
+/// The name under which a request was approved, if the agent is configured with another one.
+pub fn approved_under_other_name<'a>(config: &Config, request: &'a Value) -> Option<&'a str> {
+    let (given, approved) = (
+        config.cluster_name.as_deref()?,
+        request["spec"]["clusterName"].as_str()?,
+    );
+    // The label keeps the name that was asked for when somebody renames a pending request.
+    let is_own = given == approved || meta::label(request, labels::CLUSTER_NAME) == Some(given);
+    (request["status"]["result"] == "Approved" && !is_own).then_some(approved)
 }
 
 /// The Secret in the child that keeps a membership.
@@ -182,7 +196,10 @@ mod tests {
             panic!("approved")
         };
         assert_eq!(membership.credential.token, "t");
-        for field in ["token", "caCertificate", "dedicatedNamespace"] {
+        let mut withdrawn = approved();
+        withdrawn["status"]["token"] = Value::Null;
+        assert_eq!(answer(&withdrawn), Answer::InUse);
+        for field in ["caCertificate", "dedicatedNamespace"] {
             let mut early = approved();
             early["status"].as_object_mut().unwrap().remove(field);
             assert_eq!(answer(&early), Answer::Waiting, "without {field}");

@@ -236,13 +236,30 @@ impl Agent {
             )
             .await;
         match request {
-            Ok(Some(_)) => Ok(Some(membership)),
+            Ok(Some(request)) => {
+                // A changed flag looks the same as a clone that has the credential too, so it goes on.
+                if let Err(error) = self.check_name(&request) {
+                    tracing::warn!(cluster = %cluster_id, %error, "resuming under the registered name");
+                }
+                Ok(Some(membership))
+            }
             Ok(None) => Ok(None),
             Err(error) if error.is_unauthorized() || error.is_forbidden() => {
                 tracing::info!(cluster = %cluster_id, "the kept credential is not good any more");
                 Ok(None)
             }
             Err(source) => Err(Error::doing("reach the parent")(source)),
+        }
+    }
+
+    /// Fails if a request with this cluster's id was approved for a cluster of another name.
+    fn check_name(&self, request: &Value) -> Result<(), Error> {
+        match registration::approved_under_other_name(&self.config, request) {
+            Some(name) => Err(Error::IdTaken {
+                name: name.to_owned(),
+                remedy: identity::clone_remedy(&self.config),
+            }),
+            None => Ok(()),
         }
     }
 
@@ -296,6 +313,7 @@ impl Agent {
             &config.cluster_name_prefix,
             &self.env,
         );
+        let mut existed = false;
         let mut request = match earlier {
             Some(request) => request,
             None => {
@@ -304,13 +322,19 @@ impl Agent {
                     meta::set_annotation(&mut request, annotations::HOLD_ORPHANS, WAS_MEMBER);
                 }
                 match client.create(requests, None, &request).await {
-                    Err(error) if error.is_already_exists() => request,
+                    Err(error) if error.is_already_exists() => {
+                        existed = true;
+                        request
+                    }
                     other => other.map_err(Error::doing("ask to be registered"))?,
                 }
             }
         };
         let mut polls = POLLS.into_iter();
         loop {
+            if kept.is_none() {
+                self.check_name(&request)?;
+            }
             match registration::answer(&request) {
                 Answer::Approved(membership) => {
                     let name = match membership.cluster.as_str() {
@@ -324,12 +348,23 @@ impl Agent {
                 Answer::Refused(why) => {
                     tracing::warn!(cluster = %cluster_id, why, "registration refused; waiting")
                 }
+                Answer::InUse => tracing::warn!(
+                    cluster = %cluster_id, name = %request["spec"]["clusterName"].as_str().unwrap_or_default(),
+                    remedy = %identity::clone_remedy(config),
+                    "the cluster id is taken by a cluster that is reporting to the parent; if that is this cluster, it gets \
+                     a new credential once it counts as not ready; waiting"
+                ),
                 Answer::Waiting => tracing::debug!(cluster = %cluster_id, "registration not answered yet"),
             }
             let pause = polls.next().unwrap_or_else(|| self.jittered(POLL_PERIOD));
             tokio::time::sleep(pause).await;
             match client.get(requests, None, &name).await {
                 Ok(answered) => request = answered,
+                Err(error) if error.is_forbidden() && existed => tracing::warn!(
+                    cluster = %cluster_id, name = %cluster_name, remedy = %identity::clone_remedy(config),
+                    "the cluster id is taken by a registration request that this token may not read: another cluster's, \
+                     unless this cluster made it earlier and it is not approved yet; waiting"
+                ),
                 Err(error) if error.is_forbidden() => {
                     if polls.len() == 0 {
                         tracing::warn!(
