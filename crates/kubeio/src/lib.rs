@@ -19,6 +19,7 @@ mod recorder;
 mod reload;
 mod retry;
 mod transport;
+mod validation;
 mod watch;
 
 #[cfg(test)]
@@ -38,4 +39,5 @@ pub use recorder::{EventType, Recorder};
 pub use retry::until_answered;
 pub use tokio_util::sync::CancellationToken;
 pub use transport::{Body, Connection, Trust};
+pub use validation::FieldValidation;
 pub use watch::{WatchEvent, WatchStream};

@@ -199,6 +199,25 @@ impl Transport {
         })
     }
 
+    /// The same, with every request passing through `middleware`, which is given the function that sends it on.
+    pub(crate) fn wrapped(
+        &self,
+        middleware: impl Fn(Request<Full<Bytes>>, &SendFn) -> BoxFuture<'static, Result<Response<Body>, BoxError>>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Self {
+        let middleware = Arc::new(middleware);
+        let wrap = |inner: &Arc<SendFn>| -> Arc<SendFn> {
+            let (inner, middleware) = (Arc::clone(inner), Arc::clone(&middleware));
+            Arc::new(move |request| middleware(request, &*inner))
+        };
+        Self {
+            send: wrap(&self.send),
+            send_far: wrap(&self.send_far),
+        }
+    }
+
     /// The same, with a bound on requests.
     pub(crate) fn limited(&self, rate: Rate) -> Self {
         let limiter = Arc::new(Limiter::new(rate));

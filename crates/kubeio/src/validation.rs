@@ -1,0 +1,125 @@
+//! Server-side field validation, and the warnings that a server sends with its responses.
+
+use std::sync::Arc;
+
+use http::header::WARNING;
+use http::{Method, Uri};
+
+use crate::client::Client;
+
+/// What a server does with unknown and duplicate fields (the `fieldValidation` parameter).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FieldValidation {
+    /// It refuses the request.
+    Strict,
+    /// It drops them and sends a warning; the server's default.
+    Warn,
+    /// It drops them silently.
+    Ignore,
+}
+
+impl Client {
+    /// The same client, which asks for this validation in every create, update and patch.
+    #[must_use]
+    pub fn with_field_validation(self, validation: FieldValidation) -> Self {
+        let value = match validation {
+            FieldValidation::Strict => "Strict",
+            FieldValidation::Warn => "Warn",
+            FieldValidation::Ignore => "Ignore",
+        };
+        let transport = self.transport().wrapped(move |mut request, send| {
+            if [Method::POST, Method::PUT, Method::PATCH].contains(request.method()) {
+                let separator = if request.uri().query().is_some() { '&' } else { '?' };
+                match Uri::try_from(format!("{}{separator}fieldValidation={value}", request.uri())) {
+                    Ok(uri) => *request.uri_mut() = uri,
+                    Err(error) => return Box::pin(std::future::ready(Err(error.into()))),
+                }
+            }
+            send(request)
+        });
+        self.over(transport)
+    }
+
+    /// The same client, which passes the text of every `Warning` header to `handler`, also of failed requests.
+    #[must_use]
+    pub fn with_warning_handler(self, handler: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        let handler = Arc::new(handler);
+        let transport = self.transport().wrapped(move |request, send| {
+            let (response, handler) = (send(request), Arc::clone(&handler));
+            Box::pin(async move {
+                let response = response.await?;
+                for header in response.headers().get_all(WARNING) {
+                    for text in warning_texts(&String::from_utf8_lossy(header.as_bytes())) {
+                        handler(&text);
+                    }
+                }
+                Ok(response)
+            })
+        });
+        self.over(transport)
+    }
+}
+
+/// The texts in a `Warning` header: `299 AGENT "TEXT" ["DATE"]`, separated by commas (RFC 7234, section 5.5).
+fn warning_texts(header: &str) -> Vec<String> {
+    let (mut texts, mut before, mut chars) = (Vec::new(), String::new(), header.chars());
+    while let Some(c) = chars.next() {
+        if c != '"' {
+            before.push(c);
+            continue;
+        }
+        let mut text = String::new();
+        while let Some(c) = chars.next().filter(|c| *c != '"') {
+            text.extend(if c == '\\' { chars.next() } else { Some(c) });
+        }
+        if before.trim_start_matches([',', ' ']).starts_with("299 ") {
+            texts.push(text);
+        }
+        before.clear();
+    }
+    texts
+}
+
+#[cfg(test)]
+mod tests {
+    use machinery::ApiResource;
+    use serde_json::json;
+
+    use super::*;
+    use crate::Patch;
+    use crate::fake::{Fake, json_answer};
+
+    #[test]
+    fn reads_the_texts_of_warning_headers() {
+        for (header, expected) in [
+            (r#"299 - "unknown field \"a\"""#, &["unknown field \"a\""][..]),
+            (r#"299 - "a, b" "a date", 299 x "c""#, &["a, b", "c"]),
+            (r#"110 - "stale""#, &[]),
+            ("", &[]),
+        ] {
+            assert_eq!(warning_texts(header), expected, "{header}");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_writes_ask_for_validation() {
+        let (fake, object) = (Fake::default(), json!({}));
+        let client = fake.client().with_field_validation(FieldValidation::Strict);
+        let nodes = ApiResource::cluster("", "v1", "nodes", "Node");
+        for _ in 0..3 {
+            fake.answer(json_answer(&object));
+        }
+        client.get(&nodes, None, "a").await.unwrap();
+        client.create(&nodes, None, &object).await.unwrap();
+        let patched = client.try_patch(&nodes, None, "a", Patch::Merge, &object);
+        patched.await.unwrap();
+        assert_eq!(
+            fake.requests(),
+            [
+                "GET /api/v1/nodes/a",
+                "POST /api/v1/nodes?fieldValidation=Strict",
+                "PATCH /api/v1/nodes/a?dryRun=All&fieldValidation=Strict",
+            ]
+        );
+    }
+}
