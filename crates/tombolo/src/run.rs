@@ -490,8 +490,11 @@ async fn join(args: JoinArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
             resources: vec![resource.to_owned()],
         });
     }
-    let rights = ChildOptions { allow };
-    let (Some(name), Some(parent_url)) = (args.name, args.parent_url) else {
+    let rights = ChildOptions {
+        allow,
+        allow_all: args.allow_all,
+    };
+    let (false, Some(name), Some(parent_url)) = (args.print_rights, args.name, args.parent_url) else {
         return Ok(commands::print_rights(&rights, out)?);
     };
     let hub = hub(&args.hub).await?;

@@ -73,12 +73,16 @@ impl Kinds {
 pub struct ChildOptions {
     /// What the parent may send there.
     pub allow: Vec<Kinds>,
+    /// Gives the deployer every verb (`escalate` and `bind` too) on every resource and non-resource URL. RBAC lets it
+    /// grant only what it holds, so installing an operator's roles takes all of that.
+    pub allow_all: bool,
 }
 
 impl Default for ChildOptions {
     fn default() -> Self {
         Self {
             allow: Kinds::usual(),
+            allow_all: false,
         }
     }
 }
@@ -93,7 +97,7 @@ pub fn child(options: &ChildOptions) -> Vec<Value> {
         namespace(SYSTEM_NAMESPACE),
         service_account(AGENT),
         service_account(APP_DEPLOYER),
-        deployer(&options.allow),
+        deployer(options),
         observer(),
         visitor(&options.allow),
     ];
@@ -120,8 +124,13 @@ pub fn child(options: &ChildOptions) -> Vec<Value> {
 }
 
 /// What the parent may send.
-fn deployer(allow: &[Kinds]) -> Value {
-    let rules = allow
+fn deployer(options: &ChildOptions) -> Value {
+    if options.allow_all {
+        let urls = serde_json::json!({"nonResourceURLs": ["*"], "verbs": ["*"]});
+        return cluster_role(DEPLOYER, vec![rule(&["*"], &["*"], &["*"]), urls]);
+    }
+    let rules = options
+        .allow
         .iter()
         .map(|kinds| {
             let resources: Vec<&str> = kinds.resources.iter().map(String::as_str).collect();
@@ -250,7 +259,10 @@ mod tests {
         ];
         for (resources, group, expected) in table {
             let allow = vec![Kinds::of(group, resources)];
-            let manifests = child(&ChildOptions { allow });
+            let manifests = child(&ChildOptions {
+                allow,
+                allow_all: false,
+            });
             let visitor = manifests
                 .iter()
                 .find(|it| it["kind"] == "ClusterRole" && it["metadata"]["name"] == VISITOR)

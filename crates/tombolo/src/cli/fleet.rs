@@ -444,6 +444,10 @@ pub(crate) struct JoinArgs {
     /// What the parent may send there, as GROUP/RESOURCE (core: just RESOURCE), besides the usual kinds.
     #[arg(long, value_name = "GROUP/RESOURCE")]
     pub(crate) allow: Vec<String>,
+    /// Give the deployer full RBAC permissions in the cluster, as cluster-admin has them. Operators need this: their CRDs,
+    /// roles and webhooks are refused otherwise. Whoever controls the hub then controls the cluster.
+    #[arg(long)]
+    pub(crate) allow_all: bool,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
 }
