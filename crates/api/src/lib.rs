@@ -11,6 +11,7 @@ pub mod clusters;
 mod crd;
 pub mod descriptions;
 pub mod entry;
+pub mod exported;
 pub mod facts;
 pub mod feed;
 pub mod finalizers;
