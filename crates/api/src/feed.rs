@@ -64,7 +64,9 @@ impl Feed {
             return Some(Self::of_object(object));
         }
         let label = |key: &str| meta::label(object, key).unwrap_or_default();
-        let (kind, name) = (label(labels::CONFIG_KIND), label(labels::CONFIG_NAME));
+        // A name that is no valid label value is in the annotation of the same key; the label then holds a digest.
+        let full = |key: &str| meta::annotation(object, key).unwrap_or_else(|| label(key));
+        let (kind, name) = (label(labels::CONFIG_KIND), full(labels::CONFIG_NAME));
         if kind.is_empty() || name.is_empty() {
             return None;
         }
@@ -74,7 +76,7 @@ impl Feed {
                 label(labels::CONFIG_GROUP),
                 label(labels::CONFIG_VERSION),
             ),
-            namespace: label(labels::CONFIG_NAMESPACE).to_owned(),
+            namespace: full(labels::CONFIG_NAMESPACE).to_owned(),
             name: name.to_owned(),
         })
     }
@@ -100,18 +102,30 @@ impl Feed {
         }
     }
 
-    /// Whether it is a chart.
+    /// Whether it is a Clusternet HelmChart. Flux and k3s have kinds of that name too, which are ordinary templates.
     pub fn is_chart(&self) -> bool {
-        self.kind == HELM_CHART
+        self.kind == HELM_CHART && self.distinct_group().is_empty()
     }
 
-    /// Whether both mean the same object: the version of its API makes no difference.
+    /// The API group, where it tells kinds of one name apart. Groups without a domain (`apps`, `extensions`) cannot be
+    /// those of CRDs and count as one, and so does Clusternet's own.
+    fn distinct_group(&self) -> &str {
+        let (group, _) = resource::split_api_version(&self.api_version);
+        if group.contains('.') && group != crate::apps::GROUP {
+            group
+        } else {
+            ""
+        }
+    }
+
+    /// Whether both mean the same object: the version of its API makes no difference, the group does.
     pub fn is_same(&self, other: &Self) -> bool {
         self.identity() == other.identity()
     }
 
     fn identity(&self) -> Identity<'_> {
         Identity {
+            group: self.distinct_group(),
             kind: &self.kind,
             namespace: &self.namespace,
             name: &self.name,
@@ -121,6 +135,7 @@ impl Feed {
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Identity<'a> {
+    group: &'a str,
     kind: &'a str,
     namespace: &'a str,
     name: &'a str,
@@ -169,6 +184,17 @@ mod tests {
             "apps/v1/Deployment/shop/web"
         );
         assert_eq!(feed("v1 Namespace shop").key(), "v1/Namespace/shop");
+    }
+
+    #[test]
+    fn kinds_of_one_name_differ_by_group() {
+        let istio = feed("networking.istio.io/v1 Gateway a/x");
+        assert!(istio.is_same(&feed("networking.istio.io/v1beta1 Gateway a/x")));
+        assert!(!istio.is_same(&feed("gateway.networking.k8s.io/v1 Gateway a/x")));
+        assert!(!feed("v1 Service a/x").is_same(&feed("serving.knative.dev/v1 Service a/x")));
+        assert!(feed("apps/v1 Deployment a/x").is_same(&feed("extensions/v1beta1 Deployment a/x")));
+        assert!(feed("apps.clusternet.io/v1alpha1 HelmChart a/x").is_chart());
+        assert!(!feed("helm.cattle.io/v1 HelmChart a/x").is_chart());
     }
 
     #[test]
