@@ -105,6 +105,13 @@ async fn flood(mut io: tokio::io::DuplexStream, sent: Arc<AtomicUsize>) -> std::
 
 /// Tells what arrived, and whether with a certificate; an upgrade echoes bytes.
 async fn serve(certified: bool, mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+    if let Some(status) = request.uri().path().strip_prefix("/status/") {
+        let mut response = Response::builder().status(status);
+        if status != "304" {
+            response = response.header("location", "https://elsewhere.invalid/");
+        }
+        return Ok(response.body(Full::default()).expect("good parts"));
+    }
     if let Some(protocol) = request.headers().get("upgrade").cloned() {
         let upgrade = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {
@@ -370,6 +377,33 @@ async fn an_upgrade_passes_as_bytes() {
     echoes(&fixture.hub).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_redirect_is_never_passed_on() {
+    let fixture = fixture().await.with_agent().await;
+    refuses_redirects(&fixture.hub).await;
+}
+
+async fn refuses_redirects(hub: &Hub) {
+    let upgrade = [("connection", "Upgrade"), ("upgrade", "SPDY/3.1")];
+    for form in ["direct", "http/web:80", "https/10.0.0.1:6443"] {
+        for headers in [&[][..], &upgrade] {
+            for (status, expected) in [
+                (301, 502),
+                (302, 502),
+                (303, 502),
+                (307, 502),
+                (308, 502),
+                (304, 304),
+                (201, 201),
+            ] {
+                let path = format!("{ROOT}/proxy/{form}/status/{status}");
+                let (seen, answer) = call(hub, "GET", &path, headers, "").await;
+                assert_eq!(seen.as_u16(), expected, "{path} {headers:?}: {answer}");
+            }
+        }
+    }
+}
+
 /// Bytes go both ways through an upgraded connection.
 async fn echoes(hub: &Hub) {
     let io = connect(hub);
@@ -435,6 +469,7 @@ async fn a_hub_without_the_tunnel_asks_the_one_that_has_it() {
         "{seen}"
     );
     echoes(&other).await;
+    refuses_redirects(&other).await;
     let sockets = ROOT.trim_end_matches(ID).trim_end_matches('/');
     let (_, list) = call(&other, "GET", sockets, &[], "").await;
     assert_eq!(list["items"][0]["metadata"]["name"], ID, "{list}");

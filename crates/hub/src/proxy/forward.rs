@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use apiserver::{Body, BoxError, relay};
 use bytes::Bytes;
-use http::header::HOST;
+use http::header::{HOST, LOCATION};
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
 use http_body::{Frame, SizeHint};
@@ -92,6 +92,14 @@ pub(crate) async fn forward(
         identity: call.credentials.identity.clone(),
     };
     let (response, sender) = send(ways, call, &key, request).await?;
+    // A client that follows would send its credentials for the hub and the cluster wherever the cluster says.
+    if response.status().is_redirection() && response.headers().contains_key(LOCATION) {
+        return Err(respond::bad_gateway(format!(
+            "cluster {:?}: {} attempted to redirect this request, which is not permitted",
+            call.cluster_id,
+            call.destination.address()
+        )));
+    }
     Ok(answer(response, sender, caller, Arc::clone(ways.pool), key))
 }
 
