@@ -203,10 +203,7 @@ fn keep_undivided(
         .unwrap_or(has);
     let wanted = match version.iter().find(|(it, _)| it.is_same(feed)) {
         _ if listed.is_some() || !is_dividing => sum,
-        Some((_, it)) => it["template"]
-            .pointer(path)
-            .and_then(Value::as_u64)
-            .unwrap_or(sum),
+        Some((_, it)) => crate::replicas::count(&it["template"], path).unwrap_or(sum),
         // While the version cannot be read, nothing says that the others have taken over.
         None => sum.saturating_add(has),
     };

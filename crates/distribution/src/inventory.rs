@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use crate::action::{Action, Next, Plan};
 use crate::feed::Feed;
 use crate::labels as names;
-use crate::replicas::OwnKinds;
+use crate::replicas::{self, OwnKinds};
 
 /// What one plan may look at.
 #[derive(Clone, Copy)]
@@ -136,7 +136,7 @@ fn entry(feed: &Feed, object: &Value, own_kinds: &OwnKinds) -> Result<Value, Str
     let Some(places) = own_kinds.places(feed, object) else {
         return Ok(entry);
     };
-    let replicas = object.pointer(&places.replicas).and_then(Value::as_u64);
+    let replicas = replicas::count(object, &places.replicas);
     if let Some(replicas) = replicas {
         entry["desiredReplicas"] = json!(replicas);
         entry["replicaJsonPath"] = json!(places.replicas);

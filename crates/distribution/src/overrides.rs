@@ -11,11 +11,11 @@ use api::clusters;
 use machinery::meta;
 use machinery::patch::{self, PatchError};
 use machinery::selector::LabelSelector;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::division::{self, Division};
 use crate::feed::Feed;
-use crate::field;
+use crate::{defaults, field, replicas};
 
 /// The priority of an object that states none.
 const DEFAULT_PRIORITY: i64 = 500;
@@ -136,10 +136,8 @@ pub fn manifest(
         }
         applied.note(policy, &idle);
     }
-    if let Some(share) = overrides.division.and_then(|division| division.share(feed))
-        && let Some(replicas) = document.pointer_mut(&share.path)
-    {
-        *replicas = json!(share.replicas);
+    if let Some(share) = overrides.division.and_then(|division| division.share(feed)) {
+        replicas::set(&mut document, &share.path, share.replicas);
     }
     strip(&mut document);
     Ok(document)
@@ -330,14 +328,14 @@ pub(crate) fn change(document: &mut Value, item: &Value, value: &Value) -> Resul
 }
 
 /// A JSON patch as a unit: if any operation's path is missing nothing changes, which is no error. Returns why it was
-/// dropped, unless nothing is lost by that.
+/// dropped, unless nothing is lost by that. A path that defaulting would create is not missing.
 fn json_patch(document: &mut Value, operations: &Value) -> Result<Option<String>, Problem> {
     let count = operations.as_array().map_or(0, Vec::len);
     if count > OPERATIONS_LIMIT {
         return Err(Problem::TooMany(count));
     }
     check_operations(operations)?;
-    match patch::json_patch(document, operations) {
+    match strategy::json_patch_with_defaults(document, operations, || defaults::defaulted(document)) {
         Ok(changed) => {
             *document = changed;
             Ok(None)

@@ -1,5 +1,7 @@
 //! The rows O1 to O8 of the facts table, and what they leave open.
 
+use serde_json::json;
+
 use super::*;
 
 fn item(kind: &str) -> Value {
@@ -366,4 +368,93 @@ fn names_the_policy_that_fails() {
         error,
         "Localization ns/p: override \"x\": unsupported type \"Magic\""
     );
+}
+
+#[test]
+fn a_json_patch_reaches_into_defaulted_fields_and_brings_no_defaults() {
+    let yaml = |text: &str| codec::yaml::parse_one(text).unwrap();
+    let web = |spec: &str, container: &str| {
+        yaml(&format!(
+            "{{apiVersion: apps/v1, kind: Deployment, metadata: {{name: w, annotations: {{}}}},
+              spec: {{{spec} template: {{spec: {{containers: [{{{container} name: c, image: i}}]}}}}}}}}"
+        ))
+    };
+    for (patch, spec, container) in [
+        (
+            "{op: add, path: C/resources/limits, value: {cpu: 1}}",
+            "",
+            "resources: {limits: {cpu: 1}},",
+        ),
+        (
+            "{op: replace, path: C/imagePullPolicy, value: Always}",
+            "",
+            "imagePullPolicy: Always,",
+        ),
+        (
+            "{op: test, path: /spec/replicas, value: 1}, {op: add, path: C/tty, value: true}",
+            "",
+            "tty: true,",
+        ),
+        (
+            "{op: remove, path: /spec/strategy/rollingUpdate}, {op: replace, path: /spec/strategy/type, value: Recreate}",
+            "strategy: {type: Recreate},",
+            "",
+        ),
+        (
+            "{op: replace, path: /spec/strategy/rollingUpdate/maxSurge, value: 0}",
+            "strategy: {rollingUpdate: {maxSurge: 0}},",
+            "",
+        ),
+        (
+            "{op: copy, from: /spec/replicas, path: /spec/minReadySeconds}",
+            "minReadySeconds: 1,",
+            "",
+        ),
+        (
+            "{op: add, path: /metadata/annotations/a, value: b}, {op: remove, path: /metadata/annotations/a}, {op: replace, path: /spec/replicas, value: 2}",
+            "replicas: 2,",
+            "",
+        ),
+        // No default creates `limits`, so the patch is dropped as a whole.
+        (
+            "{op: replace, path: /spec/replicas, value: 2}, {op: add, path: C/resources/limits/cpu, value: 1}",
+            "",
+            "",
+        ),
+    ] {
+        let mut document = web("", "");
+        let patch = format!("[{}]", patch.replace("C/", "/spec/template/spec/containers/0/"));
+        apply(&mut document, "JSONPatch", &patch).unwrap();
+        assert_eq!(document, web(spec, container), "{patch}");
+    }
+}
+
+#[test]
+fn absent_replicas_are_divided_as_one() {
+    let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "w"}, "spec": {}});
+    let (feed, template) = (Feed::of_object(&web), Arc::new(json!({"template": web})));
+    let subscription = json!({"spec": {"schedulingStrategy": "Dividing", "feeds": [feed.to_value()]},
+        "status": {"bindingClusters": ["a/a", "b/b"], "replicas": {feed.key(): [1, 0]}}});
+    let plan = crate::inventory::plan(&crate::inventory::View {
+        subscription: &subscription,
+        inventory: None,
+        template: &|_| Some(Arc::clone(&template)),
+        own_kinds: &Default::default(),
+    });
+    let crate::Action::Create {
+        object: inventory, ..
+    } = &plan.actions[0]
+    else {
+        panic!("no FeedInventory: {plan:?}");
+    };
+    assert_eq!(inventory["spec"]["feeds"][0]["desiredReplicas"], 1);
+    for (namespace, replicas) in [("a", 1), ("b", 0)] {
+        let division = division::of(Some(&subscription), Some(inventory), namespace);
+        let overrides = Overrides {
+            division: Some(&division),
+            ..Overrides::default()
+        };
+        let object = manifest(&overrides, &feed, &template, &mut Applied::default()).unwrap();
+        assert_eq!(object["spec"]["replicas"], replicas);
+    }
 }

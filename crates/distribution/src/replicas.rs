@@ -87,6 +87,29 @@ impl OwnKinds {
     }
 }
 
+/// The number of replicas at a JSON pointer. A built-in workload without `spec.replicas` has 1.
+pub fn count(object: &Value, path: &str) -> Option<u64> {
+    match object.pointer(path) {
+        None | Some(Value::Null) => has_default(object, path).then_some(1),
+        Some(replicas) => replicas.as_u64(),
+    }
+}
+
+/// Sets the number of replicas at a JSON pointer, if the object has one there, written or by default.
+pub(crate) fn set(object: &mut Value, path: &str, count: u64) {
+    if let Some(replicas) = object.pointer_mut(path) {
+        *replicas = count.into();
+    } else if has_default(object, path) {
+        object["spec"]["replicas"] = count.into();
+    }
+}
+
+fn has_default(object: &Value, path: &str) -> bool {
+    path == "/spec/replicas"
+        && object["spec"].is_object()
+        && kubernetes(&Feed::of_object(object), object).is_some_and(|it| it.replicas == path)
+}
+
 /// The kinds of Kubernetes. A DaemonSet is as large as its cluster, so it is never divided.
 fn kubernetes(feed: &Feed, object: &Value) -> Option<Places> {
     let plain = || Some(Places::new("/spec/replicas", "/spec/template"));

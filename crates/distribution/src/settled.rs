@@ -67,7 +67,7 @@ fn missing(view: &View<'_>) -> Option<Unsettled> {
         };
         if let Some(template) = view.template.and_then(|template| template(&feed)) {
             let path = entry["replicaJsonPath"].as_str().unwrap_or_default();
-            let asked = template["template"].pointer(path).and_then(Value::as_u64);
+            let asked = crate::replicas::count(&template["template"], path);
             if asked.is_some_and(|asked| asked != desired) {
                 let why = format!("the FeedInventory still says {desired} replica(s) of {feed}");
                 return Some(Unsettled::Unanswered(why));

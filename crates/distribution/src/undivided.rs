@@ -42,7 +42,7 @@ pub fn complete(
             Some(_) => None,
             None => own_kinds.places(feed, object).map(|it| it.replicas),
         };
-        let wanted = path.and_then(|path| Some((object.pointer(&path)?.as_u64()?, path)));
+        let wanted = path.and_then(|path| Some((crate::replicas::count(object, &path)?, path)));
         if let Some((wanted, path)) = wanted {
             shares.push(Share {
                 feed: (*feed).clone(),

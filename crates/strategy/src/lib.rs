@@ -10,6 +10,7 @@ pub mod certificates;
 mod claim;
 mod configuration;
 mod custom;
+mod defaulted_patch;
 mod defaults;
 pub mod definition;
 mod devices;
@@ -47,6 +48,7 @@ pub use pod::subresources as pod_parts;
 pub use problems::Problems;
 
 pub use custom::CUSTOM;
+pub use defaulted_patch::json_patch_with_defaults;
 pub use defaults::{at_mut, default_field, default_object, field_mut, items_mut, list_mut, set_field};
 
 /// Which changes count as a new generation.

@@ -1,0 +1,54 @@
+//! What an object looks like once an API server has defaulted it. Templates are stored without defaults, but overrides
+//! may address defaulted fields such as `resources`.
+
+use codec::protobuf::{self, Quantities, Stage};
+use machinery::{builtin, meta};
+use serde_json::{Value, json};
+
+/// An object of a built-in kind with its defaults; any other object as it is.
+pub(crate) fn defaulted(object: &Value) -> Value {
+    let Some(resource) = builtin::resource_of_kind(&meta::gvk(object)) else {
+        return object.clone();
+    };
+    let as_written = |value: &Value| Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+    let quantities = Quantities {
+        single: as_written,
+        of_resource: as_written,
+    };
+    let mut view = object.clone();
+    if protobuf::normalize(&mut view, quantities, Stage::Read).is_err() {
+        return object.clone();
+    }
+    let rules = strategy::of(&resource.group, &resource.plural);
+    for fill in [rules.default, rules.create].into_iter().flatten() {
+        fill(&mut view);
+    }
+    // These come from address allocation and default admission plugins.
+    let more = match (meta::api_version(object), meta::kind(object)) {
+        ("v1", "Service") => json!({"ipFamilyPolicy": "SingleStack", "ipFamilies": ["IPv4"]}),
+        ("v1", "Pod") => json!({"serviceAccountName": "default", "tolerations": []}),
+        _ => Value::Null,
+    };
+    if let Some(spec) = view.get_mut("spec") {
+        strategy::default_object(spec, more);
+    }
+    restore_dropped(&mut view, object);
+    view
+}
+
+/// Puts back what normalization drops, such as `annotations: {}`.
+fn restore_dropped(view: &mut Value, object: &Value) {
+    match (view, object) {
+        (Value::Object(view), Value::Object(fields)) => {
+            for (key, field) in fields {
+                restore_dropped(view.entry(key).or_insert_with(|| field.clone()), field);
+            }
+        }
+        (Value::Array(view), Value::Array(items)) => {
+            for (view, item) in view.iter_mut().zip(items) {
+                restore_dropped(view, item);
+            }
+        }
+        _ => {}
+    }
+}

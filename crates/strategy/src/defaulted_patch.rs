@@ -1,0 +1,74 @@
+//! JSON patches that reach into defaulted fields of an object that is kept without its defaults.
+
+use machinery::json::list;
+use machinery::patch::{PatchError, json_patch};
+use serde_json::{Value, json};
+
+/// Applies a JSON patch as if the object had its defaults; the result holds only those that the patch itself sets.
+///
+/// `defaulted` returns the object with its defaults. It is called only if the patch does not apply without them.
+///
+/// # Errors
+/// Those of the patch on the defaulted object.
+pub fn json_patch_with_defaults(
+    object: &Value,
+    operations: &Value,
+    defaulted: impl FnOnce() -> Value,
+) -> Result<Value, PatchError> {
+    match json_patch(object, operations) {
+        Err(PatchError::DoesNotApply(_) | PatchError::TestFailed { .. }) => {}
+        Ok(_) if list(operations).iter().any(|it| lacks_source(object, it)) => {}
+        outcome => return outcome,
+    }
+    let (mut object, mut view) = (object.clone(), defaulted());
+    // As a whole first: the limits of a patch are on all of its operations together.
+    json_patch(&view, operations)?;
+    for operation in list(operations) {
+        let single = json!([operation]);
+        view = json_patch(&view, &single)?;
+        if !lacks_source(&object, operation)
+            && let Ok(patched) = json_patch(&object, &single)
+        {
+            object = patched;
+            continue;
+        }
+        if operation["op"] == "move" {
+            let removal = json!([{"op": "remove", "path": operation["from"]}]);
+            object = json_patch(&object, &removal).unwrap_or(object);
+        }
+        if operation["op"] != "test" && operation["op"] != "remove" {
+            copy_path(&mut object, &view, operation["path"].as_str().unwrap_or_default());
+        }
+    }
+    Ok(object)
+}
+
+/// Copying a missing field does not fail in Kubernetes: it writes null.
+fn lacks_source(object: &Value, operation: &Value) -> bool {
+    operation["from"]
+        .as_str()
+        .is_some_and(|from| object.pointer(from).is_none())
+}
+
+/// Copies the value at a JSON pointer from `view`. Missing maps on the way are created empty; a missing list is copied
+/// whole, because its items are addressed by position.
+fn copy_path(object: &mut Value, view: &Value, path: &str) {
+    let mut tokens = path.split('/').skip(1).peekable();
+    let (mut object, mut view) = (object, view);
+    while let Some(token) = tokens.next() {
+        if view.is_object() && object.is_null() {
+            *object = json!({});
+        }
+        if view.is_object() && object.is_object() {
+            let key = token.replace("~1", "/").replace("~0", "~");
+            (object, view) = (&mut object[&key], &view[&key]);
+            continue;
+        }
+        let is_in_both = |at: &usize| object.get(*at).is_some() && view.get(*at).is_some();
+        match token.parse().ok().filter(is_in_both) {
+            Some(at) if tokens.peek().is_some() => (object, view) = (&mut object[at], &view[at]),
+            Some(_) | None => break,
+        }
+    }
+    *object = view.clone();
+}
