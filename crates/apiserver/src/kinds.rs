@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 use jiff::Timestamp;
 use machinery::openapi::{CustomKind, v3_shown};
 use machinery::schema::Schema;
-use machinery::{ApiResource, builtin};
+use machinery::{ApiError, ApiResource, builtin};
 use serde_json::{Value, json};
 
 use crate::registry::{self, Registry, SchemaRef, Served, Snapshot};
@@ -69,6 +69,23 @@ impl Kind {
     /// The type of its objects.
     pub fn schema(&self) -> Option<&Schema> {
         self.0.schema.as_ref().map(SchemaRef::get)
+    }
+
+    /// An object with its defaults; as it is if it cannot be decoded.
+    pub fn defaulted(&self, object: &Value) -> Value {
+        let mut defaulted = object.clone();
+        match handlers::standalone::default(&self.0, &mut defaulted) {
+            Ok(()) => defaulted,
+            Err(_) => object.clone(),
+        }
+    }
+
+    /// Validates an object as a new one, without admission and apart from any other object; returns the warnings.
+    ///
+    /// # Errors
+    /// 400 if it cannot be decoded, 422 if it is invalid.
+    pub fn validate(&self, object: &Value) -> Result<Vec<String>, ApiError> {
+        handlers::standalone::validate(&self.0, object.clone())
     }
 
     /// Templates of the kind as a `meta.k8s.io/v1 Table`: they have no status, and their cells claim none.

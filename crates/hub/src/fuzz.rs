@@ -52,7 +52,7 @@ pub fn fuzz_template(bytes: &[u8]) {
     let Some(Ok(object)) = values.next() else {
         return;
     };
-    // The parent's dry run lets nothing else through.
+    // The shadow API lets nothing else through.
     if !object["metadata"].is_object() {
         return;
     }

@@ -14,6 +14,7 @@ mod metadata;
 mod patch;
 mod present;
 mod scale;
+pub(crate) mod standalone;
 mod subresources;
 mod unstored;
 mod update;

@@ -1,88 +1,104 @@
-//! Which kinds of the parent the shadow API shows.
+//! Keeps the [`Catalog`] current with the parent's discovery and the CRD templates, and loads the kinds' schemas.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use api::apps::MANIFESTS;
 use api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
-use api::labels::{CONFIG_GROUP, CONFIG_KIND};
+use api::labels::CONFIG_GROUP;
 use apiserver::kinds::Kind;
-use kubeio::{Cache, CacheOptions, Client, Discovered, ListOptions};
-use machinery::resource::ALL_VERBS;
-use machinery::{ApiResource, meta};
+use kubeio::{Cache, CacheOptions, Client};
+use machinery::{ApiError, ApiResource, meta};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
-/// Between two looks at the parent when nothing happens.
+use super::catalog::{self, Catalog, Mirror, Source};
+use crate::respond;
+
+/// Between two reads of the parent's discovery when nothing happens.
 const REFRESH: Duration = Duration::from_secs(60);
 
-/// After the first look failed.
+/// After a read failed.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// After a definition changed: the parent serves it a moment later.
+/// After a CRD changed: the parent serves it a moment later.
 const SETTLE: Duration = Duration::from_millis(500);
 
-/// One kind that is shown.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Mirror {
-    pub(crate) resource: ApiResource,
-    pub(crate) has_scale: bool,
-}
+/// How long a request waits for a cache to catch up.
+const CACHE_DEADLINE: Duration = Duration::from_secs(5);
 
-type Table = BTreeMap<String, Mirror>;
-
-/// Custom kinds whose definitions are kept; they are read again when they are asked for.
+/// Custom kinds whose schemas are kept; others are read again when they are asked for.
 const MAX_KINDS: usize = 256;
 
-/// Custom kinds by their definition's name and their version, with the definition's resource version.
-type Kinds = BTreeMap<(String, String), (String, Kind)>;
+/// Custom kinds by CRD name and version, with the UID and generation of the CRD or of its Manifest.
+type Kinds = BTreeMap<(String, String), ((String, i64), Kind)>;
 
-/// The kinds that are shown, by plural.
+/// The kinds that are served.
 pub(crate) struct Mirrors {
     client: Client,
     /// The namespace of the Manifests.
     reserved: String,
-    table: RwLock<Arc<Table>>,
-    /// Which definitions there are, in which version.
+    catalog: watch::Sender<Arc<Catalog>>,
+    /// The parent's kinds. Locked while the catalog is rebuilt, so that an older one never replaces a newer.
+    parent: Mutex<Vec<Mirror>>,
+    /// The metadata of the parent's CRDs.
     definitions: Cache,
+    /// Summaries of the Manifests that may be of custom kinds, or define one.
+    manifests: Cache,
     kinds: Mutex<Kinds>,
     /// What was logged as left out.
-    told: Mutex<BTreeSet<String>>,
+    logged: Mutex<BTreeSet<String>>,
 }
 
 impl Mirrors {
-    /// Looks at the parent now and then, and when a custom resource definition changes.
+    /// Follows the parent until `shutdown`.
     pub(crate) fn start(client: Client, reserved: String, shutdown: CancellationToken) -> Arc<Self> {
-        let options = CacheOptions {
+        let definitions = CacheOptions {
             project: |object: Value| {
-                json!({"metadata": {
-                    "name": object["metadata"]["name"], "resourceVersion": object["metadata"]["resourceVersion"],
-                    "creationTimestamp": object["metadata"]["creationTimestamp"],
-                }})
+                let fields = [
+                    "name",
+                    "uid",
+                    "generation",
+                    "resourceVersion",
+                    "creationTimestamp",
+                ];
+                let metadata = fields.map(|field| (field, object["metadata"][field].clone()));
+                json!({"metadata": Value::from_iter(metadata)})
             },
             ..CacheOptions::default()
+        };
+        let manifests = CacheOptions {
+            label_selector: format!(
+                "{CONFIG_GROUP} notin (apps,batch,rbac.authorization.k8s.io),{CONFIG_GROUP}!="
+            ),
+            project: catalog::summary,
+            ..CacheOptions::namespace(&reserved)
         };
         let mirrors = Arc::new(Self {
             client: client.clone(),
             reserved,
-            table: RwLock::default(),
-            definitions: Cache::start(client, CUSTOM_RESOURCE_DEFINITIONS, options),
+            catalog: watch::Sender::default(),
+            parent: Mutex::default(),
+            definitions: Cache::start(client.clone(), CUSTOM_RESOURCE_DEFINITIONS, definitions),
+            manifests: Cache::start(client, MANIFESTS, manifests),
             kinds: Mutex::default(),
-            told: Mutex::default(),
+            logged: Mutex::default(),
         });
         let running = Arc::clone(&mirrors);
         tokio::spawn(async move {
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => {}
-                () = running.follow() => {}
+                () = running.follow_parent() => {}
+                () = running.follow_templates() => {}
             }
         });
         mirrors
     }
 
-    async fn follow(&self) {
+    async fn follow_parent(&self) {
         let mut changes = self.definitions.subscribe();
         loop {
             let wait = if self.refresh().await { REFRESH } else { RETRY };
@@ -91,6 +107,24 @@ impl Mirrors {
                 while changes.try_next().is_some() {}
             }
         }
+    }
+
+    async fn follow_templates(&self) {
+        let mut changes = self.manifests.subscribe();
+        loop {
+            let change = changes.next().await;
+            if change.old.is_none() || change.new.is_none() || change.object()["definition"].is_object() {
+                while changes.try_next().is_some() {}
+                self.rebuild(&lock(&self.parent));
+            }
+        }
+    }
+
+    fn rebuild(&self, parent: &[Mirror]) {
+        let created =
+            |name: &str| Some(meta::creation_timestamp(&*self.definitions.get(None, name)?).to_owned());
+        let catalog = Catalog::build(parent, &self.manifests.list(), created);
+        self.catalog.send_replace(Arc::new(catalog));
     }
 
     /// Reads the parent's discovery; says whether it could.
@@ -102,343 +136,149 @@ impl Mirrors {
                 return false;
             }
         };
-        let Selected {
-            mut table,
-            rivals,
-            lone,
-        } = select(&discovery.resources);
-        if let Err(error) = self.settle(&mut table, rivals).await {
-            tracing::warn!(error = %runtime::Chain(&error), "which group has a plural cannot be read");
-            return false;
-        }
-        if !discovery.failed.is_empty() {
-            // A group whose server is away keeps what was known of it.
-            for (plural, mirror) in self.table().iter() {
-                let is_shown = table
-                    .get(plural)
-                    .is_some_and(|it| it.resource.group == mirror.resource.group);
-                if !is_shown && discovery.failed.contains(&mirror.resource.api_version()) {
-                    table.insert(plural.clone(), mirror.clone());
-                }
-            }
-        }
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        for group_version in lone {
-            if told.insert(group_version.clone()) {
+        let caches = futures::future::join(self.definitions.ready(), self.manifests.ready());
+        let is_synced = tokio::time::timeout(CACHE_DEADLINE, caches).await.is_ok();
+        let (mut mirrors, left_out) = catalog::select(&discovery.resources);
+        for group_version in left_out {
+            if lock(&self.logged).insert(group_version.clone()) {
                 tracing::info!(
                     group_version,
                     "resources without their own reads are not shadowed"
                 );
             }
         }
-        drop(told);
-        *self.table.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(table);
-        true
+        let mut parent = lock(&self.parent);
+        // A group whose server is away keeps what was known of it.
+        mirrors.extend(
+            parent
+                .drain(..)
+                .filter(|it| discovery.failed.contains(&it.resource.api_version())),
+        );
+        *parent = mirrors;
+        self.rebuild(&parent);
+        is_synced
     }
 
-    /// Gives each plural that several groups have to the one with templates, else to the oldest. Both are read from the
-    /// parent, so that all hubs agree, whenever they started.
-    async fn settle(&self, table: &mut Table, rivals: Vec<Mirror>) -> Result<(), kubeio::Error> {
-        if rivals.is_empty() {
-            return Ok(());
-        }
-        let all = rivals.iter().flat_map(|it| [it, &table[&*it.resource.plural]]);
-        let kinds: Vec<&str> = all.map(|it| &*it.resource.kind).collect();
-        let options = ListOptions::labels(format!("{CONFIG_KIND} in ({})", kinds.join(",")));
-        let stored = self
-            .client
-            .list_all(&MANIFESTS, Some(&self.reserved), &options)
-            .await?;
-        for rival in rivals {
-            let plural = rival.resource.plural.to_string();
-            let held = self.rank(&table[&plural].resource, &stored.items).await?;
-            if self.rank(&rival.resource, &stored.items).await? < held {
-                table.insert(plural, rival);
-            }
-        }
-        Ok(())
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
+        Arc::clone(&self.catalog.borrow())
     }
 
-    /// Whether a kind is without templates, and when it was defined, if it is a custom one. The least goes first.
-    async fn rank(
-        &self,
-        resource: &ApiResource,
-        manifests: &[Value],
-    ) -> Result<(bool, Option<String>), kubeio::Error> {
-        let is_used = manifests.iter().any(|it| {
-            meta::label(it, CONFIG_GROUP) == Some(&*resource.group)
-                && meta::label(it, CONFIG_KIND) == Some(&*resource.kind)
+    /// Waits until the catalog has a CRD template that was just written, so that its kind is usable at once.
+    pub(crate) async fn observe(&self, manifest: &Value) {
+        if !catalog::is_definition(&manifest["template"]) {
+            return;
+        }
+        let mut catalogs = self.catalog.subscribe();
+        let seen = catalogs.wait_for(|catalog| {
+            let known = catalog.definitions.get(meta::name(manifest));
+            known.is_some_and(|(uid, generation)| {
+                uid == meta::uid(manifest) && *generation >= meta::generation(manifest)
+            })
         });
-        let name = format!("{}.{}", resource.plural, resource.group);
-        let definition = match self.definitions.get(None, &name) {
-            // Discovery may be ahead of the cache.
-            None => self
-                .client
-                .get_opt(&CUSTOM_RESOURCE_DEFINITIONS, None, &name)
-                .await?
-                .map(Arc::new),
-            known => known,
-        };
-        Ok((
-            !is_used,
-            definition.map(|it| it["metadata"]["creationTimestamp"].to_string()),
-        ))
-    }
-
-    pub(crate) fn table(&self) -> Arc<Table> {
-        Arc::clone(&self.table.read().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// What more is known of a kind: columns, schema, scale. A custom kind's definition is read when it is first needed
-    /// and when it has changed.
-    pub(crate) async fn kind(&self, mirror: &Mirror) -> Kind {
-        let resource = &mirror.resource;
-        if let Some(kind) = Kind::built_in(resource) {
-            return kind;
+        if tokio::time::timeout(CACHE_DEADLINE, seen).await.is_err() {
+            tracing::warn!(
+                name = meta::name(manifest),
+                "a CRD template is stored but not served yet"
+            );
         }
-        let name = format!("{}.{}", resource.plural, resource.group);
-        let newest = self.definitions.get(None, &name);
-        let key = (name.clone(), resource.version.to_string());
-        if let Some((version, kind)) = self.kinds().get(&key)
-            && newest
-                .as_ref()
-                .is_some_and(|newest| meta::resource_version(newest) == version)
+    }
+
+    /// A kind by its resource name; asks the parent once more if it is not known.
+    pub(crate) async fn find(&self, name: &str) -> Option<Mirror> {
+        if let Some(mirror) = self.catalog().find(name) {
+            return Some(mirror.clone());
+        }
+        self.refresh().await;
+        self.catalog().find(name).cloned()
+    }
+
+    /// The schema and rules of a kind in one version; `None` if they are not known here.
+    ///
+    /// # Errors
+    /// If its CRD cannot be read.
+    pub(crate) async fn kind(&self, mirror: &Mirror, version: &str) -> Result<Option<Kind>, ApiError> {
+        let resource = ApiResource {
+            version: version.to_owned().into(),
+            ..mirror.resource.clone()
+        };
+        if let Some(kind) = Kind::built_in(&resource) {
+            return Ok(Some(kind));
+        }
+        let name = mirror.qualified_name();
+        let revision = |object: &Value| (meta::uid(object).to_owned(), meta::generation(object));
+        let newest = match &mirror.source {
+            Source::Parent => self.definitions.get(None, &name).map(|it| revision(&it)),
+            Source::Template(manifest) => self.catalog().definitions.get(manifest).cloned(),
+            Source::Orphaned => return Ok(None),
+        };
+        let key = (name, version.to_owned());
+        if let Some((known, kind)) = lock(&self.kinds).get(&key)
+            && newest.as_ref() == Some(known)
         {
-            return kind.clone();
+            return Ok(Some(kind.clone()));
         }
-        let read = self
-            .client
-            .get_opt(&CUSTOM_RESOURCE_DEFINITIONS, None, &name)
-            .await;
-        let definition = read.unwrap_or_else(|error| {
-            tracing::debug!(name, error = %runtime::Chain(&error), "a definition cannot be read");
-            None
-        });
-        let found = definition
-            .as_ref()
-            .and_then(|definition| Some((definition, Kind::custom(definition, &resource.version)?)));
-        let Some((definition, kind)) = found else {
-            return Kind::plain(resource);
+        let read = match &mirror.source {
+            Source::Template(manifest) => {
+                self.client
+                    .get_opt(&MANIFESTS, Some(&self.reserved), manifest)
+                    .await
+            }
+            Source::Parent | Source::Orphaned => {
+                self.client
+                    .get_opt(&CUSTOM_RESOURCE_DEFINITIONS, None, &key.0)
+                    .await
+            }
         };
-        let mut kinds = self.kinds();
+        let Some(object) = read.map_err(respond::from_parent)? else {
+            return Ok(None);
+        };
+        let kind = match object.get("template") {
+            Some(template) => Kind::custom(&established(template), version),
+            None => Kind::custom(&object, version),
+        };
+        let mut kinds = lock(&self.kinds);
         if kinds.len() >= MAX_KINDS {
             kinds.clear();
         }
-        kinds.insert(key, (meta::resource_version(definition).to_owned(), kind.clone()));
-        kind
+        kinds.extend(kind.clone().map(|kind| (key, (revision(&object), kind))));
+        Ok(kind)
     }
 
-    /// What all that is known of the kinds changes with: which there are, and the versions of their definitions.
+    /// The columns and scale of a kind, for reads: they do not fail for want of its CRD.
+    pub(crate) async fn preferred_kind(&self, mirror: &Mirror) -> Kind {
+        let kind = self
+            .kind(mirror, &mirror.resource.version)
+            .await
+            .unwrap_or_else(|error| {
+                tracing::debug!(name = mirror.qualified_name(), %error, "a CRD cannot be read");
+                None
+            });
+        kind.unwrap_or_else(|| Kind::plain(&mirror.resource))
+    }
+
+    /// A text that changes with the kinds and their schemas.
     pub(crate) fn state(&self) -> String {
-        let mut state = discovery(&self.table()).to_string();
+        let catalog = self.catalog();
+        let mut state = format!("{} {:?}", catalog.discovery(), catalog.definitions);
         for definition in self.definitions.list() {
             state.push(' ');
             state.push_str(meta::resource_version(&definition));
         }
         state
     }
-
-    fn kinds(&self) -> MutexGuard<'_, Kinds> {
-        self.kinds.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// A kind by its plural; asks the parent once more if it is not known.
-    pub(crate) async fn find(&self, plural: &str) -> Option<Mirror> {
-        if let Some(mirror) = self.table().get(plural) {
-            return Some(mirror.clone());
-        }
-        self.refresh().await;
-        self.table().get(plural).cloned()
-    }
 }
 
-#[derive(Debug, Default)]
-struct Selected {
-    table: Table,
-    /// Kinds whose plural another group has in the table, which is not built in.
-    rivals: Vec<Mirror>,
-    /// Group versions with something that cannot be shown.
-    lone: BTreeSet<String>,
+/// A CRD template as an API server would serve it.
+fn established(template: &Value) -> Value {
+    let mut definition = template.clone();
+    if let Some(kind) = Kind::built_in(&CUSTOM_RESOURCE_DEFINITIONS) {
+        definition = kind.defaulted(&definition);
+    }
+    let status = json!({"conditions": [{"type": "Established", "status": "True"}]});
+    strategy::set_field(&mut definition, "status", status);
+    definition
 }
 
-/// Picks, for each plural, the first that can be shown: discovery has preferred groups and versions first.
-fn select(resources: &[Discovered]) -> Selected {
-    let mut selected = Selected::default();
-    for found in resources {
-        let resource = &found.resource;
-        if is_skipped(&resource.group) {
-            continue;
-        }
-        let has = |verb: &str| found.verbs.iter().any(|candidate| candidate == verb);
-        if resource.plural.contains('/') || resource.kind.is_empty() || !has("get") || !has("create") {
-            if !has("create") || resource.kind.is_empty() {
-                selected.lone.insert(resource.api_version());
-            }
-            continue;
-        }
-        let mirror = || Mirror {
-            resource: resource.clone(),
-            has_scale: found
-                .subresources
-                .iter()
-                .any(|subresource| subresource == "scale"),
-        };
-        let first = selected
-            .table
-            .entry(resource.plural.to_string())
-            .or_insert_with(mirror);
-        if first.resource.group != resource.group && Kind::built_in(&first.resource).is_none() {
-            selected.rivals.push(mirror());
-        }
-    }
-    selected
-}
-
-/// Groups that are not shown: ours, measurements, and the parent's own API registrations.
-fn is_skipped(group: &str) -> bool {
-    api::is_own_group(group)
-        || matches!(
-            group,
-            "shadow" | "metrics.k8s.io" | "custom.metrics.k8s.io" | "apiregistration.k8s.io"
-        )
-}
-
-/// The `APIResourceList`. Short names are left out: kubectl warns of every one that two groups share.
-pub(crate) fn discovery(table: &Table) -> Value {
-    let mut resources = Vec::new();
-    for mirror in table.values() {
-        let resource = &mirror.resource;
-        resources.push(json!({
-            "name": resource.plural, "singularName": resource.kind.to_lowercase(), "namespaced": resource.namespaced,
-            "group": resource.group, "version": resource.version, "kind": resource.kind, "verbs": ALL_VERBS,
-            "categories": ["clusternet.shadow"],
-        }));
-        if mirror.has_scale {
-            resources.push(json!({
-                "name": format!("{}/scale", resource.plural), "singularName": "", "namespaced": resource.namespaced,
-                "group": "autoscaling", "version": "v1", "kind": "Scale", "verbs": ["get", "patch", "update"],
-            }));
-        }
-    }
-    json!({
-        "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": "shadow/v1alpha1", "resources": resources,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn found(
-        group: &'static str,
-        version: &'static str,
-        plural: &'static str,
-        kind: &'static str,
-    ) -> Discovered {
-        let verbs = if kind.ends_with("Review") {
-            vec!["create"]
-        } else {
-            vec!["create", "get", "list"]
-        };
-        Discovered {
-            resource: ApiResource::namespaced(group, version, plural, kind),
-            verbs: verbs.into_iter().map(str::to_owned).collect(),
-            short_names: Vec::new(),
-            categories: Vec::new(),
-            subresources: vec!["scale".to_owned()],
-        }
-    }
-
-    /// U17.
-    #[test]
-    fn shows_the_preferred_of_equal_plurals_and_skips_groups() {
-        let selected = select(&[
-            found("networking.k8s.io", "v1", "ingresses", "Ingress"),
-            found("extensions", "v1beta1", "ingresses", "Ingress"),
-            found("apps", "v1", "deployments", "Deployment"),
-            found("apps", "v1beta1", "deployments", "Deployment"),
-            found("apps", "v1beta1", "elders", "Elder"),
-            found("apps.clusternet.io", "v1alpha1", "subscriptions", "Subscription"),
-            found("apps.tombolo.io", "v1alpha1", "rollouts", "Rollout"),
-            found("argoproj.io", "v1alpha1", "rollouts", "Rollout"),
-            found("metrics.k8s.io", "v1beta1", "pods", "PodMetrics"),
-            found("shadow", "v1alpha1", "pods", "Pod"),
-            found(
-                "authorization.k8s.io",
-                "v1",
-                "subjectaccessreviews",
-                "SubjectAccessReview",
-            ),
-        ]);
-        let shown: Vec<String> = selected
-            .table
-            .values()
-            .map(|mirror| format!("{} {}", mirror.resource.plural, mirror.resource.api_version()))
-            .collect();
-        assert_eq!(
-            shown,
-            [
-                "deployments apps/v1",
-                "elders apps/v1beta1",
-                "ingresses networking.k8s.io/v1",
-                "rollouts argoproj.io/v1alpha1"
-            ]
-        );
-        let list = discovery(&selected.table);
-        assert_eq!(list["resources"][1]["name"], "deployments/scale");
-        assert!(list["resources"][0].get("shortNames").is_none());
-    }
-
-    #[tokio::test]
-    async fn each_version_of_a_custom_kind_has_its_own_columns() {
-        let versions = ["v1", "v2"].map(|version| {
-            let column = json!({"name": format!("Of {version}"), "type": "string", "jsonPath": ".x"});
-            json!({"name": version, "served": true, "storage": version == "v1", "additionalPrinterColumns": [column]})
-        });
-        let definition = json!({
-            "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-            "metadata": {"name": "widgets.example.io", "resourceVersion": "1"},
-            "spec": {
-                "group": "example.io", "scope": "Namespaced",
-                "names": {"plural": "widgets", "kind": "Widget"},
-                "versions": versions,
-            },
-            "status": {"conditions": [{"type": "Established", "status": "True"}]},
-        });
-        type Request = http::Request<http_body_util::Full<bytes::Bytes>>;
-        let client = Client::from_service(tower::service_fn(move |request: Request| {
-            let path = request.uri().path().to_owned();
-            let answer = if path.ends_with("/widgets.example.io") {
-                definition.clone()
-            } else if path.ends_with("/customresourcedefinitions") {
-                json!({"metadata": {"resourceVersion": "1"}, "items": [definition.clone()]})
-            } else {
-                json!({})
-            };
-            let body = http_body_util::Full::new(bytes::Bytes::from(answer.to_string()));
-            std::future::ready(Ok::<_, std::convert::Infallible>(http::Response::new(body)))
-        }));
-        let mirrors = Mirrors::start(client, String::new(), CancellationToken::new());
-        mirrors.definitions.ready().await;
-        for version in ["v1", "v2", "v1"] {
-            let mirror = Mirror {
-                resource: ApiResource::namespaced("example.io", version, "widgets", "Widget"),
-                has_scale: false,
-            };
-            let kind = format!("{:?}", mirrors.kind(&mirror).await);
-            assert!(kind.contains(&format!("Of {version}")), "{version}: {kind}");
-        }
-    }
-
-    #[test]
-    fn d3_a_group_with_only_subresources_does_no_harm() {
-        let mut lone = found("subresources.example.io", "v1", "machines", "");
-        lone.verbs.clear();
-        let selected = select(&[lone, found("example.io", "v1", "machines", "Machine")]);
-        assert_eq!(selected.table["machines"].resource.api_version(), "example.io/v1");
-        assert_eq!(
-            selected.lone.into_iter().collect::<Vec<_>>(),
-            ["subresources.example.io/v1"]
-        );
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,12 +1,13 @@
 //! `shadow/v1alpha1`: the parent's kinds once more, where what is written becomes a template.
 //!
 //! `/apis/shadow/v1alpha1[/namespaces/{ns}]/{plural}[/{name}[/scale]]` takes and gives objects in their own
-//! `apiVersion` and `kind`; each is stored as a Manifest in the reserved namespace. Before, it is tried on the parent
-//! as a dry run with the *caller's* identity, which fills in defaults and finds faults. [`template`] says how objects
-//! and Manifests correspond, [`mirrors`] which kinds there are. Who manages which fields is kept in a template once
-//! somebody applied it on the server's side, and not before.
+//! `apiVersion` and `kind`; each is stored as a Manifest in the reserved namespace. It is stored as written, without
+//! defaults. [`template`] says how objects and Manifests correspond, [`catalog`] which kinds there are, [`validate`] what
+//! is refused. `managedFields` are kept in a template from its first server-side apply on.
 
 mod body;
+mod catalog;
+mod client_apply;
 mod delete;
 mod mirrors;
 mod output;
@@ -14,7 +15,7 @@ mod parent;
 mod read;
 mod scale;
 pub(crate) mod template;
-mod trim;
+mod validate;
 mod watch;
 mod write;
 
@@ -37,8 +38,9 @@ use runtime::CancellationToken;
 use serde_json::{Value, json};
 
 use self::body::Read;
+use self::catalog::Mirror;
 use self::delete::Deletion;
-use self::mirrors::{Mirror, Mirrors};
+use self::mirrors::Mirrors;
 pub(crate) use self::parent::Parameters;
 use self::parent::Parent;
 pub use self::template::to_manifest;
@@ -191,7 +193,8 @@ impl Shadow {
         let Some(mirror) = self.mirrors.find(&info.resource).await else {
             return Err(ApiError::not_found(GROUP, &info.resource, &info.name));
         };
-        if !mirror.resource.namespaced && !info.namespace.is_empty() && info.resource != "namespaces" {
+        if !mirror.resource.namespaced && !info.namespace.is_empty() && mirror.resource.plural != "namespaces"
+        {
             return Err(ApiError::not_found(GROUP, &info.resource, &info.name));
         }
         if mirror.resource.namespaced && info.namespace.is_empty() {
@@ -202,7 +205,7 @@ impl Shadow {
                 _ => return Err(ApiError::not_found(GROUP, &info.resource, &info.name)),
             }
         }
-        let kind = self.mirrors.kind(&mirror).await;
+        let kind = self.mirrors.preferred_kind(&mirror).await;
         let (parts, body) = request.into_parts();
         let query = Query::parse(parts.uri.query().unwrap_or_default());
         let options = match Writes::of(&info.verb, body::media_type(&parts.headers)) {
@@ -302,19 +305,28 @@ impl Shadow {
 
     /// The Manifest that stands for the object asked for.
     async fn manifest(&self, call: &Call<'_>) -> Result<Value, ApiError> {
-        let (resource, namespace, name) = (call.resource(), call.namespace(), call.name());
-        for candidate in [
-            template::manifest_name(&resource.plural, namespace, name),
-            template::legacy_name(&resource.plural, namespace, name),
-        ] {
-            match self.parent.get_manifest(&candidate).await? {
-                Some(manifest) if template::stands_for(&manifest, resource, namespace, name) => {
-                    return Ok(manifest);
-                }
-                Some(_) | None => {}
+        let found = self
+            .find_manifest(call.resource(), call.namespace(), call.name())
+            .await?;
+        found.ok_or_else(|| call.not_found())
+    }
+
+    async fn find_manifest(
+        &self,
+        resource: &ApiResource,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Value>, ApiError> {
+        for candidate in template::candidate_names(resource, namespace, name) {
+            let manifest = self.parent.get_manifest(&candidate).await?;
+            if manifest
+                .as_ref()
+                .is_some_and(|it| template::stands_for(it, resource, namespace, name))
+            {
+                return Ok(manifest);
             }
         }
-        Err(call.not_found())
+        Ok(None)
     }
 }
 
@@ -333,7 +345,7 @@ impl GroupHandler for Shadow {
     }
 
     fn discovery(&self) -> Value {
-        mirrors::discovery(&self.mirrors.table())
+        self.mirrors.catalog().discovery()
     }
 
     fn openapi_state(&self) -> String {
@@ -343,8 +355,9 @@ impl GroupHandler for Shadow {
     fn openapi(&self) -> BoxFuture<'_, Value> {
         Box::pin(async move {
             let mut kinds = Vec::new();
-            for mirror in self.mirrors.table().values() {
-                kinds.push(self.mirrors.kind(mirror).await);
+            let catalog = self.mirrors.catalog();
+            for mirror in catalog.all().filter(|it| it.holds_plural) {
+                kinds.push(self.mirrors.preferred_kind(mirror).await);
             }
             let mut document = kinds::openapi(GROUP, VERSION, &kinds);
             if let Some(Value::Object(schemas)) = document.pointer_mut("/components/schemas") {

@@ -7,6 +7,7 @@ use apiserver::respond;
 use bytes::Bytes;
 use http::header::ACCEPT;
 use http::{HeaderMap, Response, StatusCode};
+use jiff::Timestamp;
 use machinery::ApiError;
 use serde_json::{Value, json};
 
@@ -36,6 +37,26 @@ pub(super) fn partial(object: &Value) -> Value {
     })
 }
 
+/// Templates as a table. The cells show defaults, as a cluster's would; the objects in the rows are as written.
+pub(super) fn table(
+    kind: &Kind,
+    items: Vec<Value>,
+    metadata: Value,
+    include: IncludeObject,
+    now: Timestamp,
+) -> Value {
+    let mut table = kind.table(items.iter().map(|it| kind.defaulted(it)), metadata, include, now);
+    let rows = table["rows"].as_array_mut().into_iter().flatten();
+    for (row, item) in rows.zip(items) {
+        match include {
+            IncludeObject::None => {}
+            IncludeObject::Metadata => row["object"] = partial(&item),
+            IncludeObject::Object => row["object"] = item,
+        }
+    }
+    table
+}
+
 impl Call<'_> {
     /// One object.
     pub(super) fn object(&self, status: StatusCode, object: Value) -> Result<Response<Body>, ApiError> {
@@ -44,7 +65,7 @@ impl Call<'_> {
             Form::Metadata => partial(&object),
             Form::Table => {
                 let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
-                self.kind.table([object], metadata, self.include()?, self.now)
+                table(&self.kind, vec![object], metadata, self.include()?, self.now)
             }
         };
         Ok(self.value(status, &shown))
@@ -74,7 +95,7 @@ impl Call<'_> {
                 "apiVersion": self.resource().api_version(), "kind": self.kind.list_kind(),
                 "metadata": metadata, "items": items,
             }),
-            Form::Table => self.kind.table(items, metadata, self.include()?, self.now),
+            Form::Table => table(&self.kind, items, metadata, self.include()?, self.now),
             Form::Metadata => json!({
                 "apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadataList",
                 "metadata": metadata, "items": items.iter().map(partial).collect::<Vec<_>>(),

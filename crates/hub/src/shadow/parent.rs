@@ -4,6 +4,8 @@ use std::fmt;
 
 use api::apps::MANIFESTS;
 use apiserver::UserInfo;
+use apiserver::authz::{Attributes, Verdict};
+use apiserver::delegated::AccessReviewer as _;
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE, WARNING};
 use http::{HeaderValue, Method, Request, Response};
@@ -11,7 +13,7 @@ use kubeio::{Client, WatchOptions, WatchStream};
 use machinery::ApiError;
 use serde_json::Value;
 
-use crate::respond;
+use crate::{Reviews, respond};
 
 /// The parent.
 pub(crate) struct Parent {
@@ -123,6 +125,12 @@ impl Parent {
             .send(Method::DELETE, &path, parameters, options, None)
             .await?
             .value)
+    }
+
+    /// Asks whether somebody may do something.
+    pub(crate) async fn allows(&self, user: &UserInfo, attributes: &Attributes) -> Result<bool, ApiError> {
+        let reviews = Reviews::of(self.client.clone());
+        Ok(reviews.review(user, attributes).await?.verdict == Verdict::Allowed)
     }
 
     /// Posts an object as somebody else, without effect.

@@ -38,16 +38,21 @@ impl Shadow {
         change: impl Fn(&Value) -> Result<Value, ApiError> + Sync,
     ) -> Result<Response<Body>, ApiError> {
         let stored = self
-            .change(call, write::Trial::Skip, write::Tracked::ByDifference, |object| {
-                let mut scale = change(&scale_of(call, object)?)?;
-                identity::check_type(&mut scale, "autoscaling/v1", "Scale")?;
-                identity::check_namespace(meta::namespace(&scale), call.namespace())?;
-                identity::check_name(meta::name(&scale), call.name())?;
-                let mut changed = object.clone();
-                call.kind.set_replicas(&mut changed, replicas(&scale)?);
-                changed["metadata"]["resourceVersion"] = scale["metadata"]["resourceVersion"].clone();
-                Ok(changed)
-            })
+            .change(
+                call,
+                write::Validation::Skip,
+                write::Tracked::ByDifference,
+                |object| {
+                    let mut scale = change(&scale_of(call, object)?)?;
+                    identity::check_type(&mut scale, "autoscaling/v1", "Scale")?;
+                    identity::check_namespace(meta::namespace(&scale), call.namespace())?;
+                    identity::check_name(meta::name(&scale), call.name())?;
+                    let mut changed = object.clone();
+                    call.kind.set_replicas(&mut changed, replicas(&scale)?);
+                    changed["metadata"]["resourceVersion"] = scale["metadata"]["resourceVersion"].clone();
+                    Ok(changed)
+                },
+            )
             .await?;
         call.scale(scale_of(call, &to_object(&stored.value))?)
     }
@@ -55,7 +60,10 @@ impl Shadow {
 
 /// An object's scale, if its kind has one on the parent.
 fn scale_of(call: &Call<'_>, object: &Value) -> Result<Value, ApiError> {
-    let scale = call.kind.scale(object).filter(|_| call.mirror.has_scale);
+    let scale = call
+        .kind
+        .scale(&call.kind.defaulted(object))
+        .filter(|_| call.mirror.has_scale);
     scale.ok_or_else(|| {
         ApiError::not_found(
             &call.resource().group,

@@ -8,14 +8,6 @@ use machinery::names::{is_dns1123_subdomain, validate_label_value};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
-use super::trim::trim;
-
-/// Holds the true value of a `config.*` label that no label can hold.
-const LONG_VALUES: [(&str, &str); 2] = [
-    (CONFIG_NAME, "apps.clusternet.io/config.name"),
-    (CONFIG_NAMESPACE, "apps.clusternet.io/config.namespace"),
-];
-
 /// A Manifest's name: `<plural>.<namespace>.<name>`, or `<plural>.<name>`. What is no object's name (too long, or with
 /// characters such as the colon of RBAC names) gets a digest.
 pub(crate) fn manifest_name(plural: &str, namespace: &str, name: &str) -> String {
@@ -35,23 +27,37 @@ pub(crate) fn manifest_name(plural: &str, namespace: &str, name: &str) -> String
         }
     };
     let start: String = joined.chars().take(200).map(plain).collect();
-    format!(
-        "{}.x{}",
-        start
-            .trim_matches(['-', '.'])
-            .replace(".-", "-")
-            .replace("-.", "-"),
-        digest(&joined)
-    )
+    let start = start
+        .trim_matches(['-', '.'])
+        .replace(".-", "-")
+        .replace("-.", "-");
+    let readable = format!("{start}.x{}", digest(&joined));
+    match is_dns1123_subdomain(&readable) {
+        Ok(()) => readable,
+        Err(_) => format!("{plural}.x{}", digest(&joined)),
+    }
 }
 
-/// The name that older hubs gave.
-pub(crate) fn legacy_name(plural: &str, namespace: &str, name: &str) -> String {
-    if namespace.is_empty() {
+/// The name of a Manifest whose kind shares its plural with another group's and does not hold it.
+pub(crate) fn qualified_name(group: &str, plural: &str, namespace: &str, name: &str) -> String {
+    let suffix = digest(&format!("{group}/{namespace}/{name}"));
+    manifest_name(plural, namespace, &format!("{name}.{suffix}"))
+}
+
+/// The names that an object's Manifest may have. The last, with hyphens, is the one that older Clusternet hubs gave.
+pub(crate) fn candidate_names(resource: &ApiResource, namespace: &str, name: &str) -> Vec<String> {
+    let ApiResource { group, plural, .. } = resource;
+    let mut names = vec![
+        manifest_name(plural, namespace, name),
+        qualified_name(group, plural, namespace, name),
+    ];
+    let legacy = if namespace.is_empty() {
         format!("{plural}-{name}")
     } else {
         format!("{plural}-{namespace}-{name}")
-    }
+    };
+    names.extend(is_dns1123_subdomain(&legacy).is_ok().then_some(legacy));
+    names
 }
 
 /// A name as a label's value; what no label can hold becomes a digest.
@@ -87,10 +93,21 @@ fn identity(
     ]
 }
 
-/// Makes the Manifest of an object; trims the object. `old` is the Manifest as it is now: labels that others put on it
+/// Metadata that a template shows from its Manifest and does not store itself. So it is with the UID, but Clusternet's
+/// templates also have one of their own.
+const MANIFEST_METADATA: [&str; 5] = [
+    "resourceVersion",
+    "generation",
+    "creationTimestamp",
+    "deletionTimestamp",
+    "deletionGracePeriodSeconds",
+];
+
+/// Makes the Manifest of an object. `old` is the Manifest as it is now: labels that others put on it
 /// stay, labels that the object has lost go.
 pub fn to_manifest(resource: &ApiResource, reserved: &str, mut object: Value, old: Option<&Value>) -> Value {
-    trim(&mut object);
+    strategy::set_field(&mut object, "status", Value::Null);
+    meta::ensure_metadata(&mut object).retain(|field, _| !MANIFEST_METADATA.contains(&field.as_str()));
     if let Some(annotations) = object
         .pointer_mut("/metadata/annotations")
         .and_then(Value::as_object_mut)
@@ -120,9 +137,10 @@ pub fn to_manifest(resource: &ApiResource, reserved: &str, mut object: Value, ol
         labels.insert(key.to_owned(), Value::String(value));
     }
     manifest["metadata"]["labels"] = Value::Object(labels);
-    for ((label, annotation), value) in LONG_VALUES.into_iter().zip([&name, &namespace]) {
-        if manifest["metadata"]["labels"][label] != value.as_str() {
-            meta::set_annotation(&mut manifest, annotation, value);
+    // What no label can hold is in an annotation of the same key.
+    for (key, value) in [(CONFIG_NAME, &name), (CONFIG_NAMESPACE, &namespace)] {
+        if manifest["metadata"]["labels"][key] != value.as_str() {
+            meta::set_annotation(&mut manifest, key, value);
         }
     }
     match old.map(|old| meta::uid(&old["template"])) {
@@ -137,14 +155,7 @@ pub fn to_manifest(resource: &ApiResource, reserved: &str, mut object: Value, ol
 pub(crate) fn to_object(manifest: &Value) -> Value {
     let mut object = manifest["template"].clone();
     let metadata = meta::ensure_metadata(&mut object);
-    for field in [
-        "uid",
-        "resourceVersion",
-        "generation",
-        "creationTimestamp",
-        "deletionTimestamp",
-        "deletionGracePeriodSeconds",
-    ] {
+    for field in MANIFEST_METADATA.into_iter().chain(["uid"]) {
         match manifest["metadata"].get(field) {
             Some(value) => {
                 metadata.insert(field.to_owned(), value.clone());
@@ -192,6 +203,10 @@ mod tests {
         let colon = manifest_name("clusterroles", "", "system:node");
         assert!(is_dns1123_subdomain(&colon).is_ok(), "{colon}");
         assert_ne!(colon, manifest_name("clusterroles", "", "system-node"));
+        for odd in ["a..b", "a:.:.:b", "A ?#b", "é"] {
+            let name = manifest_name("clusterroles", "", odd);
+            assert!(is_dns1123_subdomain(&name).is_ok(), "{name}");
+        }
         let long = manifest_name("foos", &"n".repeat(63), &"a".repeat(253));
         assert!(is_dns1123_subdomain(&long).is_ok(), "{long}");
     }

@@ -15,7 +15,7 @@ use machinery::{ApiError, ApiResource};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 
-use super::output::partial;
+use super::output::{partial, table};
 use super::template::to_object;
 use super::{Call, Shadow, read};
 use crate::respond;
@@ -174,7 +174,7 @@ impl Writer {
             Form::Metadata => partial(&object),
             Form::Table => {
                 let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
-                self.kind.table([object], metadata, self.include, self.env.now())
+                table(&self.kind, vec![object], metadata, self.include, self.env.now())
             }
         };
         self.frame(word, &shown)

@@ -1,6 +1,6 @@
 //! Creating and changing templates.
 
-use api::annotations::SKIP_VALIDATING;
+use apiserver::kinds::Kind;
 use apiserver::{Body, identity};
 use http::header::WARNING;
 use http::{Response, StatusCode};
@@ -11,17 +11,15 @@ use machinery::{ApiError, ApiResource, Cause, Reason, builtin, meta};
 use serde_json::{Value, json};
 
 use super::body::Patch;
+use super::catalog::Source;
 use super::parent::{Answer, Parameters};
-use super::template::{to_manifest, to_object};
-use super::{Call, Shadow, conflict};
+use super::template::{qualified_name, stands_for, to_manifest, to_object};
+use super::{Call, Shadow, client_apply, conflict};
 
-/// Other names tried for a dry run when one is taken on the parent.
-const NAMES_TRIED: usize = 5;
-
-/// Whether an object is tried on the parent before it is stored.
+/// Whether a changed object is validated before it is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Trial {
-    DryRun,
+pub(super) enum Validation {
+    Full,
     Skip,
 }
 
@@ -44,7 +42,7 @@ impl Shadow {
             metadata.remove("managedFields");
         }
         let stored = self.store(call, object).await?;
-        self.written(call, StatusCode::CREATED, stored)
+        self.written(call, StatusCode::CREATED, stored).await
     }
 
     /// Stores an object that is not there yet.
@@ -61,29 +59,47 @@ impl Shadow {
             let name = format!("{prefix}{}", self.env.suffix(api::names::SUFFIX_LENGTH));
             meta::set_text(&mut object, "name", &name);
         }
-        if !meta::resource_version(&object).is_empty() {
-            return Err(ApiError::bad_request(
-                "resourceVersion should not be set on objects to be created",
-            ));
+        let (resource, namespace, name) = (call.resource(), call.namespace(), meta::name(&object).to_owned());
+        let ApiResource {
+            group, plural, kind, ..
+        } = resource;
+        if call.mirror.source == Source::Orphaned {
+            return Err(ApiError::bad_request(format!(
+                "{kind} {name:?}: CRD {:?} no longer exists, neither as a template nor on the hub; store it first",
+                call.mirror.qualified_name()
+            )));
         }
-        let name = meta::name(&object).to_owned();
-        let tried = self.validate(call, object, Trial::DryRun).await?;
-        let mut manifest = to_manifest(call.resource(), self.parent.reserved(), tried.value, None);
-        if meta::uid(&manifest["template"]).is_empty() {
-            manifest["template"]["metadata"]["uid"] = json!(self.env.uuid());
+        let validated = self.validate(call, as_template(object)).await?;
+        if self.find_manifest(resource, namespace, &name).await?.is_some() {
+            return Err(ApiError::already_exists(group, plural, &name));
+        }
+        let mut manifest = to_manifest(resource, self.parent.reserved(), validated.value, None);
+        manifest["template"]["metadata"]["uid"] = json!(self.env.uuid());
+        // The plain name may be taken by a kind that held the plural before.
+        let is_free = call.mirror.holds_plural
+            && (self.parent.get_manifest(meta::name(&manifest)).await?)
+                .is_none_or(|it| stands_for(&it, resource, namespace, &name));
+        if !is_free {
+            meta::set_text(
+                &mut manifest,
+                "name",
+                &qualified_name(group, plural, namespace, &name),
+            );
         }
         let stored = self.parent.create_manifest(&manifest, &options(call)).await;
         Ok(Answer {
             value: stored.map_err(|error| call.translate(error, &name))?,
-            warnings: tried.warnings,
+            warnings: validated.warnings,
         })
     }
 
     pub(super) async fn update(&self, call: &Call<'_>, object: Value) -> Result<Response<Body>, ApiError> {
         let stored = self
-            .change(call, Trial::DryRun, Tracked::ByDifference, |_| Ok(object.clone()))
+            .change(call, Validation::Full, Tracked::ByDifference, |_| {
+                Ok(object.clone())
+            })
             .await?;
-        self.written(call, StatusCode::OK, stored)
+        self.written(call, StatusCode::OK, stored).await
     }
 
     pub(super) async fn patch(&self, call: &Call<'_>, patch: Patch) -> Result<Response<Body>, ApiError> {
@@ -91,11 +107,11 @@ impl Shadow {
             return self.apply(call, config).await;
         }
         let stored = self
-            .change(call, Trial::DryRun, Tracked::ByDifference, |object| {
-                patched(call.resource(), &patch, object)
+            .change(call, Validation::Full, Tracked::ByDifference, |object| {
+                patched(call, &patch, object)
             })
             .await?;
-        self.written(call, StatusCode::OK, stored)
+        self.written(call, StatusCode::OK, stored).await
     }
 
     /// Server-side apply.
@@ -104,32 +120,44 @@ impl Shadow {
         identity::check_applied(config, |found| {
             found.group == **group && found.kind == **kind && !found.version.is_empty()
         })?;
+        let mut config = config.clone();
+        // Managers then own the keys of `data`, so a key that is no longer applied is removed.
+        client_apply::fold_string_data(&mut config);
+        let config = &config;
+        let kind = self
+            .mirrors
+            .kind(&call.mirror, &meta::gvk(config).version)
+            .await?;
+        let kind = kind.as_ref();
         match self.manifest(call).await {
             Ok(_) => {}
             Err(error) if error.reason == Reason::NotFound => {
-                let stored = self.store(call, applied_anew(call, config)?).await;
+                let stored = self.store(call, applied_anew(call, kind, config)?).await;
                 match stored {
                     // Somebody was quicker: it is applied to theirs.
                     Err(error) if error.reason == Reason::AlreadyExists => {}
-                    stored => return self.written(call, StatusCode::CREATED, stored?),
+                    stored => return self.written(call, StatusCode::CREATED, stored?).await,
                 }
             }
             Err(error) => return Err(error),
         }
         let stored = self
-            .change(call, Trial::DryRun, Tracked::Already, |object| {
-                applied(call, object, config)
+            .change(call, Validation::Full, Tracked::Already, |object| {
+                applied(call, kind, object, config)
             })
             .await?;
-        self.written(call, StatusCode::OK, stored)
+        self.written(call, StatusCode::OK, stored).await
     }
 
-    fn written(
+    async fn written(
         &self,
         call: &Call<'_>,
         status: StatusCode,
         stored: Answer,
     ) -> Result<Response<Body>, ApiError> {
+        if !call.options.dry_run {
+            self.mirrors.observe(&stored.value).await;
+        }
         let mut response = call.object(status, to_object(&stored.value))?;
         for warning in stored.warnings {
             response.headers_mut().append(WARNING, warning);
@@ -142,7 +170,7 @@ impl Shadow {
     pub(super) async fn change(
         &self,
         call: &Call<'_>,
-        trial: Trial,
+        validation: Validation,
         tracked: Tracked,
         change: impl Fn(&Value) -> Result<Value, ApiError> + Sync,
     ) -> Result<Answer, ApiError> {
@@ -164,17 +192,30 @@ impl Shadow {
                 let ApiResource { group, plural, .. } = call.resource();
                 return Err(ApiError::conflict(group, plural, call.name(), &why));
             }
-            let tried = self.validate(call, object, trial).await?;
-            let next = match tracked {
-                Tracked::ByDifference => tracked_by_difference(call, &current, tried.value),
-                Tracked::Already => tried.value,
+            // These are the template's own, and no sign of an export.
+            meta::ensure_metadata(&mut object).retain(|field, value| {
+                !matches!(field.as_str(), "resourceVersion" | "creationTimestamp")
+                    || current["metadata"][field] != *value
+            });
+            let value = as_template(object);
+            let validated = match validation {
+                Validation::Full => self.validate(call, value).await?,
+                Validation::Skip => Answer {
+                    value,
+                    warnings: Vec::new(),
+                },
             };
+            let mut next = validated.value;
+            if tracked == Tracked::ByDifference {
+                let kind = self.mirrors.kind(&call.mirror, &meta::gvk(&next).version).await?;
+                next = tracked_by_difference(call, kind.as_ref(), &current, next);
+            }
             let next = to_manifest(call.resource(), self.parent.reserved(), next, Some(&manifest));
             match self.parent.replace_manifest(&next, &options(call)).await {
                 Ok(value) => {
                     return Ok(Answer {
                         value,
-                        warnings: tried.warnings,
+                        warnings: validated.warnings,
                     });
                 }
                 // Read again: a version that the caller named is then found to be old.
@@ -221,10 +262,8 @@ impl Shadow {
                 )));
             }
             meta::set_text(object, "namespace", asked);
-        } else if !found.is_empty() {
-            return Err(ApiError::bad_request(
-                "namespace may not be set on an object without namespace",
-            ));
+        } else {
+            meta::ensure_metadata(object).remove("namespace");
         }
         if !name.is_empty() {
             identity::check_name(meta::name(object), name)?;
@@ -232,112 +271,17 @@ impl Shadow {
         meta::set_label(object, api::labels::CREATED_BY, api::labels::CREATED_BY_HUB);
         Ok(())
     }
-
-    /// Tries an object on the parent, in the reserved namespace, as the caller; gives it back with its defaults.
-    async fn validate(&self, call: &Call<'_>, object: Value, trial: Trial) -> Result<Answer, ApiError> {
-        let skip = meta::annotation(&object, SKIP_VALIDATING) == Some("true");
-        if skip || trial == Trial::Skip {
-            return Ok(Answer {
-                value: object,
-                warnings: Vec::new(),
-            });
-        }
-        let mut resource = call.resource().clone();
-        resource.version = meta::gvk(&object).version.into();
-        let path = resource.path(Some(self.parent.reserved()), None);
-        let parameters = Parameters::default().add("dryRun", "All").add(
-            "fieldValidation",
-            call.query.get("fieldValidation").unwrap_or_default(),
-        );
-        let name = meta::name(&object).to_owned();
-        let mut trial = object.clone();
-        super::trim::trim(&mut trial);
-        if let Some(metadata) = trial["metadata"].as_object_mut() {
-            // Owners and managers are the template's matter, not the trial's.
-            metadata.remove("uid");
-            metadata.remove("ownerReferences");
-            metadata.remove("managedFields");
-        }
-        if resource.namespaced {
-            meta::set_text(&mut trial, "namespace", self.parent.reserved());
-        }
-        for _ in 0..NAMES_TRIED {
-            match self.parent.dry_run(&path, &parameters, &trial, call.user).await {
-                Ok(answer) => {
-                    let value = restore(answer.value, &object, &resource);
-                    return Ok(Answer {
-                        value,
-                        warnings: answer.warnings,
-                    });
-                }
-                Err(error) if error.reason == Reason::AlreadyExists => {
-                    if has_fixed_name(&resource) {
-                        return Ok(Answer {
-                            value: object,
-                            warnings: Vec::new(),
-                        });
-                    }
-                    // Names of 63 characters leave no room for a suffix.
-                    let start: String = name.chars().take(60).collect();
-                    let other = format!("{}{}", start.trim_end_matches(['-', '.']), self.env.suffix(3));
-                    meta::set_text(&mut trial, "name", &other);
-                }
-                Err(error) => return Err(own_words(error, &resource, &name)),
-            }
-        }
-        Err(ApiError::already_exists(&resource.group, &resource.plural, &name))
-    }
 }
 
-/// Kinds whose names follow from their content: they cannot be tried under another.
-fn has_fixed_name(resource: &ApiResource) -> bool {
-    resource.group == "apiextensions.k8s.io" && resource.plural == "customresourcedefinitions"
-}
-
-/// Gives a tried object the identity that it has as a template.
-fn restore(mut tried: Value, object: &Value, resource: &ApiResource) -> Value {
-    meta::set_text(&mut tried, "name", meta::name(object));
-    if resource.namespaced {
-        meta::set_text(&mut tried, "namespace", meta::namespace(object));
+/// An object without the state of a cluster that it was exported from. Its `managedFields` are the template's own.
+fn as_template(mut object: Value) -> Value {
+    let managers = meta::ensure_metadata(&mut object).remove("managedFields");
+    client_apply::fold_string_data(&mut object);
+    api::exported::strip(&mut object);
+    if let Some(managers) = managers {
+        object["metadata"]["managedFields"] = managers;
     }
-    if resource.group.is_empty() && resource.kind == "Namespace" {
-        meta::set_label(&mut tried, "kubernetes.io/metadata.name", meta::name(object));
-    }
-    for field in [
-        "resourceVersion",
-        "uid",
-        "ownerReferences",
-        "generateName",
-        "managedFields",
-    ] {
-        let value = object["metadata"].get(field).cloned();
-        if let Some(metadata) = tried["metadata"].as_object_mut() {
-            match value {
-                Some(value) => {
-                    metadata.insert(field.to_owned(), value);
-                }
-                // The trial's UID is kept: nobody else has it.
-                None if field == "uid" => {}
-                None => {
-                    metadata.remove(field);
-                }
-            }
-        }
-    }
-    tried
-}
-
-/// An error about the trial, as one about the template.
-fn own_words(mut error: ApiError, resource: &ApiResource, name: &str) -> ApiError {
-    if error.reason != Reason::Forbidden {
-        return error;
-    }
-    error.message = format!(
-        "{} (a template is tried on the parent with your rights before it is stored; annotation \
-         {SKIP_VALIDATING}=\"true\" on it skips that)",
-        error.message
-    );
-    error.about(&resource.group, &resource.plural, name)
+    object
 }
 
 /// The caller's options that apply to the Manifest too.
@@ -356,15 +300,12 @@ fn cause(reason: &str, field: &str, message: &str) -> Cause {
     }
 }
 
-/// The type of an object, unless it has fields that are not known here: the parent may be newer, and its dry run tells
-/// of those that it does not know either.
-fn schema<'a>(call: &'a Call<'_>, object: &Value) -> Option<&'a Schema> {
-    let schema = if meta::api_version(object) == call.resource().api_version() {
-        call.kind.schema()
-    } else {
-        builtin::schema(&meta::gvk(object))
-    };
-    schema.filter(|schema| schema.unknown_fields(object).is_empty())
+/// The schema of an object, unless it has fields that are not known here: the parent may be newer, and validation
+/// reports those that it does not know either.
+fn schema<'a>(kind: Option<&'a Kind>, object: &Value) -> Option<&'a Schema> {
+    kind?
+        .schema()
+        .filter(|schema| schema.unknown_fields(object).is_empty())
 }
 
 /// A template has no status, so nobody manages it.
@@ -373,10 +314,10 @@ fn never_managed() -> FieldSet {
 }
 
 /// The object with who manages its fields brought up to date, if that is kept at all.
-fn tracked_by_difference(call: &Call<'_>, current: &Value, object: Value) -> Value {
+fn tracked_by_difference(call: &Call<'_>, kind: Option<&Kind>, current: &Value, object: Value) -> Value {
     let api_version = meta::api_version(&object).to_owned();
     let writer = Writer {
-        schema: schema(call, &object),
+        schema: schema(kind, &object),
         manager: call.manager(),
         api_version: &api_version,
         subresource: &call.info.subresource,
@@ -389,13 +330,13 @@ fn tracked_by_difference(call: &Call<'_>, current: &Value, object: Value) -> Val
 }
 
 /// A template with a configuration applied.
-fn applied(call: &Call<'_>, current: &Value, config: &Value) -> Result<Value, ApiError> {
+fn applied(call: &Call<'_>, kind: Option<&Kind>, current: &Value, config: &Value) -> Result<Value, ApiError> {
     let mut config = config.clone();
     if meta::namespace(&config).is_empty() && !call.namespace().is_empty() {
         meta::set_text(&mut config, "namespace", call.namespace());
     }
     let writer = Writer {
-        schema: schema(call, &config),
+        schema: schema(kind, &config),
         manager: call.manager(),
         api_version: meta::api_version(&config),
         subresource: "",
@@ -408,11 +349,17 @@ fn applied(call: &Call<'_>, current: &Value, config: &Value) -> Result<Value, Ap
     let mut object = managed::apply(current, &config, call.options.force, &writer)
         .map_err(|error| ApiError::from(error).about(group, plural, call.name()))?;
     managed::drop_new_nulls(&mut object, current);
+    // A configuration without fields, such as a bare Namespace, starts no tracking: applying it again changes nothing.
+    let managers = machinery::json::list(&object["metadata"]["managedFields"]);
+    if current["metadata"]["managedFields"].is_null() && managers.iter().all(|it| it["operation"] != "Apply")
+    {
+        meta::ensure_metadata(&mut object).remove("managedFields");
+    }
     Ok(object)
 }
 
 /// The template that a configuration makes where there is none.
-fn applied_anew(call: &Call<'_>, config: &Value) -> Result<Value, ApiError> {
+fn applied_anew(call: &Call<'_>, kind: Option<&Kind>, config: &Value) -> Result<Value, ApiError> {
     let uid = meta::uid(config);
     if !uid.is_empty() {
         let why = format!(
@@ -424,11 +371,15 @@ fn applied_anew(call: &Call<'_>, config: &Value) -> Result<Value, ApiError> {
     let nothing = json!({
         "apiVersion": meta::api_version(config), "kind": meta::kind(config), "metadata": {},
     });
-    applied(call, &nothing, config)
+    applied(call, kind, &nothing, config)
 }
 
 /// Applies a patch to an object.
-fn patched(resource: &ApiResource, patch: &Patch, object: &Value) -> Result<Value, ApiError> {
+fn patched(call: &Call<'_>, patch: &Patch, object: &Value) -> Result<Value, ApiError> {
+    if let Patch::Json(operations) = patch {
+        let defaulted = || call.kind.defaulted(object);
+        return strategy::json_patch_with_defaults(object, operations, defaulted).map_err(ApiError::from);
+    }
     let Patch::Strategic(patch) = patch else {
         return patched_plain(patch, object);
     };
@@ -436,11 +387,13 @@ fn patched(resource: &ApiResource, patch: &Patch, object: &Value) -> Result<Valu
         let text = format!(
             "the body of the request was in an unknown format: {} has no strategic merge patch; accepted media types \
              include: application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml",
-            resource.kind
+            call.resource().kind
         );
         return Err(ApiError::new(Reason::UnsupportedMediaType, text));
     };
-    patch::strategic_merge(object, patch, schema).map_err(ApiError::from)
+    let (mut object, mut patch) = (object.clone(), patch.clone());
+    client_apply::prepare(&mut object, &mut patch, schema);
+    patch::strategic_merge(&object, &patch, schema).map_err(ApiError::from)
 }
 
 /// Applies a patch that needs no type; all but a JSON patch are taken as merge patches.

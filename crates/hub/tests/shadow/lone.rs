@@ -98,8 +98,7 @@ async fn d3_a_group_with_only_subresources_does_no_harm() {
 
     let machine =
         json!({"apiVersion": "example.io/v1", "kind": "Machine", "metadata": {"name": "m"}, "spec": {}});
-    let created = fixture.create("/namespaces/a/machines", &machine).await;
-    assert_eq!(created["spec"]["size"], 3);
+    fixture.create("/namespaces/a/machines", &machine).await;
     assert_eq!(
         fixture.manifest("machines.a.m").await["template"]["apiVersion"],
         "example.io/v1"

@@ -1,5 +1,7 @@
 //! The shadow API plugged into an embedded API server: what users write and read there, and what becomes of it.
 
+mod as_written;
+mod definitions;
 mod identities;
 mod lone;
 mod plurals;
@@ -25,7 +27,7 @@ const SHADOW: &str = "/apis/shadow/v1alpha1";
 struct Fixture {
     server: Arc<ApiServer>,
     client: Client,
-    _hub: Hub,
+    hub: Hub,
 }
 
 impl Fixture {
@@ -83,11 +85,7 @@ impl Fixture {
             server.add_group(group);
         }
         assert!(hub.shadow().refresh().await);
-        Self {
-            server,
-            client,
-            _hub: hub,
-        }
+        Self { server, client, hub }
     }
 
     async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &Value) -> (u16, Value) {
@@ -179,7 +177,6 @@ async fn what_is_created_becomes_a_manifest_and_nothing_runs() {
     let fixture = Fixture::start().await;
     let created = fixture.create(DEPLOYMENTS, &deployment("web")).await;
     assert_eq!((meta::name(&created), meta::namespace(&created)), ("web", "shop"));
-    assert_eq!(created["spec"]["replicas"], 1, "the dry run fills in defaults");
     let manifest = fixture.manifest("deployments.shop.web").await;
     assert_eq!(meta::uid(&created), meta::uid(&manifest));
     assert_eq!(
@@ -264,10 +261,6 @@ async fn names_that_exist_on_the_parent_do_not_stand_in_the_way() {
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default"}});
     let created = fixture.create("/namespaces", &namespace).await;
     assert_eq!(meta::name(&created), "default");
-    assert_eq!(
-        meta::label(&created, "kubernetes.io/metadata.name"),
-        Some("default")
-    );
     let (_, got) = fixture
         .send("GET", "/namespaces/default", &[], &Value::Null)
         .await;
@@ -924,7 +917,7 @@ async fn a_new_custom_kind_is_shown_and_foreign_equals_do_not_mix() {
     let widget =
         json!({"apiVersion": "example.io/v1", "kind": "Widget", "metadata": {"name": "w"}, "spec": {}});
     let created = fixture.create("/namespaces/a/widgets", &widget).await;
-    assert_eq!(created["spec"]["size"], 3);
+    assert_eq!(created["spec"], json!({}), "the schema's defaults stay out");
     let strategic = [("content-type", "application/strategic-merge-patch+json")];
     assert_eq!(
         fixture

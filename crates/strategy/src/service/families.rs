@@ -53,7 +53,7 @@ fn family_of(address: Field) -> Option<&'static str> {
     parse_ip(address.text()).map(ip::family)
 }
 
-fn well_formed(spec: Field) {
+pub(super) fn well_formed(spec: Field) {
     let (addresses, families) = (spec.at("clusterIPs"), spec.at("ipFamilies"));
     match spec.get("clusterIP") {
         Some(first) => addresses.must(

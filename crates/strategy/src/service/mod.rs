@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 pub use allocation::{Claim, Pool, Refusal, claims};
 
 use crate::formats::dns1035_label;
-use crate::{Hidden, Strategy, default_field, field_mut, ip, items_mut, set_field};
+use crate::{Hidden, Problems, Strategy, default_field, field_mut, ip, items_mut, set_field};
 
 /// The rules of Services.
 pub(crate) static SERVICE: Strategy = Strategy {
@@ -39,6 +39,28 @@ pub(crate) static SERVICE: Strategy = Strategy {
     }),
     ..Strategy::PLAIN
 };
+
+/// Stands in for allocation where a defaulted Service is validated apart from any cluster: addresses and node ports
+/// must be well formed, but are in no range and never taken.
+pub fn assume_allocated(service: &mut Value, problems: &mut Problems) {
+    let Some(spec) = service.get_mut("spec") else {
+        return;
+    };
+    if let Some(address) = spec.get("clusterIP").cloned() {
+        default_field(spec, "clusterIPs", json!([address]));
+    }
+    if has_health_check(spec) {
+        default_field(spec, "healthCheckNodePort", 1);
+    }
+    problems.check(service, None, |service| {
+        families::well_formed(service.at("spec"));
+        for port in service.at("spec.ports").items() {
+            if let Some(node_port) = port.get("nodePort") {
+                node_port.port();
+            }
+        }
+    });
+}
 
 /// Whether a spec has some property.
 type Property = fn(&Value) -> bool;

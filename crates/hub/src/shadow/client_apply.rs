@@ -1,0 +1,100 @@
+//! Makes client-side apply exact where its patch is not, using the configuration in its last-applied annotation.
+//!
+//! A strategic merge patch cannot tell apart list items that share a merge key (53/UDP and 53/TCP), and it cannot remove
+//! a Secret key that was written as `stringData`.
+
+use api::annotations::KUBECTL_LAST_APPLIED;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use machinery::json::list;
+use machinery::meta;
+use machinery::schema::Schema;
+use serde_json::Value;
+
+/// Carries out on `object` the parts of a client-side apply that its patch would get wrong, and takes them out of the
+/// patch. Any other patch is left alone.
+pub(super) fn prepare(object: &mut Value, patch: &mut Value, schema: &Schema) {
+    let Some(applied) = last_applied(patch) else {
+        return;
+    };
+    if is_secret(object)
+        && let Some(Value::Object(before)) = last_applied(object).map(|it| it["stringData"].clone())
+        && let Some(data) = object.get_mut("data").and_then(Value::as_object_mut)
+    {
+        data.retain(|key, _| {
+            !before.contains_key(key)
+                || !applied["stringData"][key].is_null()
+                || !applied["data"][key].is_null()
+        });
+    }
+    replace_ambiguous_lists(object, patch, &applied, schema);
+}
+
+fn last_applied(object: &Value) -> Option<Value> {
+    serde_json::from_str(meta::annotation(object, KUBECTL_LAST_APPLIED)?).ok()
+}
+
+fn replace_ambiguous_lists(object: &mut Value, patch: &mut Value, applied: &Value, schema: &Schema) {
+    let (Some(fields), Some(patch)) = (object.as_object_mut(), patch.as_object_mut()) else {
+        return;
+    };
+    for (name, field) in fields {
+        let Some(node) = schema.property(name) else {
+            continue;
+        };
+        let wanted = &applied[name];
+        let Some(key) = node.patch_merge_key.as_deref() else {
+            if let Some(patch) = patch.get_mut(name) {
+                replace_ambiguous_lists(field, patch, wanted, node);
+            }
+            continue;
+        };
+        if wanted.is_array() && (repeats_key(field, key) || repeats_key(wanted, key)) {
+            let removed = [
+                patch.remove(name),
+                patch.remove(&format!("$setElementOrder/{name}")),
+            ];
+            if removed.iter().any(Option::is_some) {
+                *field = wanted.clone();
+            }
+            continue;
+        }
+        let patches = patch.get_mut(name).and_then(Value::as_array_mut);
+        for patch in patches.into_iter().flatten() {
+            let item = field
+                .as_array_mut()
+                .into_iter()
+                .flatten()
+                .find(|it| it[key] == patch[key]);
+            let wanted = list(wanted).iter().find(|it| it[key] == patch[key]);
+            if let (Some(item), Some(wanted), Some(node)) = (item, wanted, node.item()) {
+                replace_ambiguous_lists(item, patch, wanted, node);
+            }
+        }
+    }
+}
+
+fn repeats_key(items: &Value, key: &str) -> bool {
+    let mut seen = std::collections::BTreeSet::new();
+    !list(items).iter().all(|item| seen.insert(item[key].to_string()))
+}
+
+fn is_secret(object: &Value) -> bool {
+    meta::api_version(object) == "v1" && meta::kind(object) == "Secret"
+}
+
+/// Moves a Secret's write-only `stringData` into `data`, as Kubernetes does. Malformed input is left for validation.
+pub(super) fn fold_string_data(object: &mut Value) {
+    let is_text = |value: &Value| value.is_string() || value.is_null();
+    let texts = object["stringData"]
+        .as_object()
+        .filter(|it| it.values().all(is_text));
+    let is_foldable = is_secret(object) && (object["data"].is_object() || object["data"].is_null());
+    let Some(texts) = texts.filter(|_| is_foldable).cloned() else {
+        return;
+    };
+    strategy::set_field(object, "stringData", Value::Null);
+    for (key, text) in texts {
+        object["data"][key] = STANDARD.encode(text.as_str().unwrap_or_default()).into();
+    }
+}

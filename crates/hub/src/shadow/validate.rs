@@ -1,0 +1,227 @@
+//! Decides whether an object may be a template, without changing it and without regard to the parent's own objects.
+//!
+//! The caller must be allowed to create the real resource in the reserved namespace. The object is then validated in
+//! this process, so the parent's admission, quotas and allocators play no part. A dry run on the parent is used only
+//! where the parent knows more: kinds without a schema here, fields of a newer Kubernetes, and RBAC escalation.
+
+use api::annotations::SKIP_VALIDATING;
+use apiserver::Body;
+use apiserver::authz::Attributes;
+use apiserver::kinds::Kind;
+use apiserver::options::FieldValidation;
+use apiserver::respond::add_warnings;
+use http::header::WARNING;
+use http::{HeaderValue, Response};
+use machinery::schema::Schema;
+use machinery::{ApiError, ApiResource, Reason, meta};
+use serde_json::{Value, json};
+
+use super::catalog::Source;
+use super::parent::{Answer, Parameters};
+use super::{Call, Shadow};
+
+const RBAC: &str = "rbac.authorization.k8s.io";
+const ROLES: ApiResource = ApiResource::namespaced(RBAC, "v1", "roles", "Role");
+const CLUSTER_ROLES: ApiResource = ApiResource::cluster(RBAC, "v1", "clusterroles", "ClusterRole");
+
+/// So many unknown fields are named: some clients accept no more than 100 headers.
+const MAX_UNKNOWN: usize = 50;
+
+impl Shadow {
+    /// Returns the object without unknown fields and nulls, and the warnings for the caller.
+    pub(super) async fn validate(&self, call: &Call<'_>, object: Value) -> Result<Answer, ApiError> {
+        let as_written = |value, warnings| Ok(Answer { value, warnings });
+        if meta::annotation(&object, SKIP_VALIDATING) == Some("true") {
+            return as_written(object, Vec::new());
+        }
+        self.authorize(call, &object)
+            .await
+            .map_err(|error| explain(error, call.resource(), meta::name(&object)))?;
+        let version = meta::gvk(&object).version;
+        let kind = self.mirrors.kind(&call.mirror, &version).await?;
+        match (&call.mirror.source, kind) {
+            (Source::Orphaned, _) => as_written(object, Vec::new()),
+            (Source::Template(_), Some(kind)) => check(call, &kind, &object).map(|(answer, _)| answer),
+            (Source::Template(_), None) => Err(ApiError::bad_request(format!(
+                "{} {:?}: apiVersion {:?} is not served by the CRD template {:?}",
+                call.resource().kind,
+                meta::name(&object),
+                meta::api_version(&object),
+                call.mirror.qualified_name()
+            ))),
+            (Source::Parent, Some(kind)) => {
+                let local = check(call, &kind, &object);
+                let is_clean = matches!(local, Ok((_, Pruned::Nothing)));
+                // A newer parent accepts fields and values that are unknown here.
+                if !is_clean
+                    && self
+                        .dry_run(call, call.resource(), &object, "Strict")
+                        .await
+                        .is_ok()
+                {
+                    return as_written(object, Vec::new());
+                }
+                local.map(|(answer, _)| answer)
+            }
+            (Source::Parent, None) => {
+                let validation = call.query.get("fieldValidation").unwrap_or_default();
+                match self.dry_run(call, call.resource(), &object, validation).await {
+                    Ok(warnings) => as_written(object, warnings),
+                    // The caller is authorized, so this is the parent's admission.
+                    Err(error) if error.reason == Reason::Forbidden => as_written(object, Vec::new()),
+                    Err(error) => Err(error),
+                }
+            }
+        }
+    }
+
+    async fn authorize(&self, call: &Call<'_>, object: &Value) -> Result<(), ApiError> {
+        let resource = call.resource();
+        let namespace = if resource.namespaced {
+            self.parent.reserved()
+        } else {
+            ""
+        };
+        let create = Attributes::resource("create", &resource.group, &resource.plural, namespace, "");
+        if !self.parent.allows(call.user, &create).await? {
+            return Err(create.forbidden(call.user, ""));
+        }
+        if resource.group != RBAC {
+            return Ok(());
+        }
+        // As in Kubernetes, a caller grants only permissions that it holds, unless it may escalate or bind.
+        let reference = &object["roleRef"];
+        let bound = if reference["kind"] == "Role" {
+            ROLES
+        } else {
+            CLUSTER_ROLES
+        };
+        let bound_name = reference["name"].as_str().unwrap_or_default();
+        let is_binding = resource.kind.ends_with("Binding");
+        let exemption = if is_binding {
+            Attributes::resource("bind", RBAC, &bound.plural, namespace, bound_name)
+        } else {
+            Attributes::resource("escalate", RBAC, &resource.plural, namespace, "")
+        };
+        if self.parent.allows(call.user, &exemption).await? {
+            return Ok(());
+        }
+        let outcome = self.dry_run(call, resource, object, "Ignore").await.map(drop);
+        if outcome.is_ok() || !is_binding {
+            return outcome;
+        }
+        // The role may exist only as a template: whoever could create it holds its permissions.
+        let role_namespace = if bound.namespaced { call.namespace() } else { "" };
+        let Some(manifest) = self.find_manifest(&bound, role_namespace, bound_name).await? else {
+            return outcome;
+        };
+        let template = &manifest["template"];
+        let is_namespaced = resource.namespaced && template["aggregationRule"].is_null();
+        let scope = if is_namespaced { ROLES } else { CLUSTER_ROLES };
+        let role = json!({
+            "apiVersion": scope.api_version(), "kind": scope.kind, "metadata": {"name": bound_name},
+            "rules": template["rules"], "aggregationRule": template["aggregationRule"],
+        });
+        self.dry_run(call, &scope, &role, "Ignore").await.map(drop)
+    }
+
+    /// Creates an object on the parent as the caller, in the reserved namespace, without effect; returns the warnings.
+    async fn dry_run(
+        &self,
+        call: &Call<'_>,
+        resource: &ApiResource,
+        object: &Value,
+        validation: &str,
+    ) -> Result<Vec<HeaderValue>, ApiError> {
+        let resource = ApiResource {
+            version: meta::gvk(object).version.into(),
+            ..resource.clone()
+        };
+        let mut object = object.clone();
+        meta::ensure_metadata(&mut object).remove("managedFields");
+        if resource.namespaced {
+            meta::set_text(&mut object, "namespace", self.parent.reserved());
+        }
+        let path = resource.path(Some(self.parent.reserved()), None);
+        let parameters = Parameters::default()
+            .add("dryRun", "All")
+            .add("fieldValidation", validation);
+        match self.parent.dry_run(&path, &parameters, &object, call.user).await {
+            Ok(answer) => Ok(answer.warnings),
+            // Storage is reached only after authorization and validation.
+            Err(error) if error.reason == Reason::AlreadyExists => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Whether validation removed anything that the caller wrote.
+enum Pruned {
+    Nothing,
+    UnknownFields,
+}
+
+/// Validates an object by the rules of its kind.
+fn check(call: &Call<'_>, kind: &Kind, object: &Value) -> Result<(Answer, Pruned), ApiError> {
+    let mut value = object.clone();
+    let mut unknown = Vec::new();
+    if let Some(schema) = kind.schema() {
+        let paths = schema.prune(&mut value).into_iter().take(MAX_UNKNOWN);
+        unknown.extend(paths.map(|path| format!("unknown field \"{path}\"")));
+        if kind.has_protobuf() {
+            schema.drop_nulls(&mut value);
+        } else {
+            drop_forbidden_nulls(schema, &mut value);
+        }
+    }
+    let pruned = if unknown.is_empty() {
+        Pruned::Nothing
+    } else {
+        Pruned::UnknownFields
+    };
+    let mut warnings = match call.options.validation {
+        FieldValidation::Strict if !unknown.is_empty() => {
+            return Err(ApiError::bad_request(format!(
+                "{} {:?}: strict decoding error: {}",
+                meta::kind(object),
+                meta::name(object),
+                unknown.join(", ")
+            )));
+        }
+        FieldValidation::Warn => unknown,
+        FieldValidation::Strict | FieldValidation::Ignore => Vec::new(),
+    };
+    warnings.extend(kind.validate(&value)?);
+    let mut response = Response::new(Body::empty());
+    add_warnings(&mut response, &warnings);
+    let warnings = response.headers().get_all(WARNING).iter().cloned().collect();
+    Ok((Answer { value, warnings }, pruned))
+}
+
+/// In a custom object, a null in a field that is not nullable means that the field is absent.
+fn drop_forbidden_nulls(schema: &Schema, value: &mut Value) {
+    if let Some(fields) = value.as_object_mut() {
+        fields.retain(|key, field| {
+            let Some(node) = schema.property(key) else {
+                return true;
+            };
+            drop_forbidden_nulls(node, field);
+            node.nullable || !field.is_null()
+        });
+    } else if let (Some(items), Some(node)) = (value.as_array_mut(), schema.item()) {
+        items.iter_mut().for_each(|item| drop_forbidden_nulls(node, item));
+    }
+}
+
+/// Says why a permission on the parent matters for a template.
+fn explain(mut error: ApiError, resource: &ApiResource, name: &str) -> ApiError {
+    if error.reason != Reason::Forbidden {
+        return error;
+    }
+    error.message = format!(
+        "{} (a template needs the permission to create the object on the parent; annotation \
+         {SKIP_VALIDATING}=\"true\" on it skips that)",
+        error.message
+    );
+    error.about(&resource.group, &resource.plural, name)
+}
