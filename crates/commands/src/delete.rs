@@ -1,14 +1,26 @@
-//! `delete`.
+//! `delete`, and waiting until what was deleted is gone.
 
 use std::io::Write;
+use std::time::Duration;
 
 use api::annotations::FEED_PROTECTION;
-use kubeio::{DeleteOptions, DryRun};
+use api::apps::SUBSCRIPTIONS;
+use api::feed::Feed;
+use kubeio::{DeleteOptions, DryRun, ListOptions};
 use machinery::meta;
+use serde_json::Value;
+use tokio::time::Instant;
 
 use crate::error::Failures;
-use crate::resolve::{Named, by_kind};
-use crate::{Error, Hub, Selection, Source, read};
+use crate::output::plain;
+use crate::resolve::{Named, SHADOW};
+use crate::wanted::{Wanted, resolve};
+use crate::{Error, Hub, Selection, Source, SubscriptionName, read};
+
+/// The pause between two checks of what is left starts at the first and doubles up to the second.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
+/// A wait that ends sooner needs no explanation.
+const QUIET: Duration = Duration::from_secs(1);
 
 /// Whether something is done.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -22,95 +34,238 @@ pub enum Trial {
     Server,
 }
 
+impl Trial {
+    /// What follows each line of output, as with kubectl.
+    pub(crate) fn suffix(self) -> &'static str {
+        match self {
+            Self::No => "",
+            Self::Client => " (dry run)",
+            Self::Server => " (server dry run)",
+        }
+    }
+}
+
 /// How objects are deleted.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Deletion {
     /// What is not there is no error.
     pub ignore_not_found: bool,
     /// Whether they are deleted, or it is only tried.
     pub trial: Trial,
+    /// How long to wait until they are gone; `None` does not wait.
+    pub wait: Option<Duration>,
+    /// Is deleted first. Templates that another Subscription feeds are then kept.
+    pub subscription: Option<SubscriptionName>,
 }
 
-/// Removes templates named in files or selected.
+/// Deletes the objects that are named in files or selected, and waits until they are gone.
 ///
 /// # Errors
-/// [`Error`] of the objects that cannot be deleted; the others are.
+/// [`Error`] of the objects that cannot be deleted or outlast the wait; the others are deleted. If it is the Subscription
+/// that fails, nothing else is deleted.
 pub async fn delete(
     hub: &Hub,
     sources: &[Source],
     selection: &Selection,
-    deletion: Deletion,
+    deletion: &Deletion,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let objects = read(sources)?;
     let discovery = hub.discover().await?;
     let mut failures = Failures::default();
-    let mut doomed = Vec::new();
-    for object in objects {
-        let named = || {
-            let resource = by_kind(&discovery, &meta::gvk(&object))?;
-            let namespace = hub.scope.of(&resource, meta::namespace(&object))?;
-            Ok(Named {
-                namespace: namespace.map(ToOwned::to_owned),
-                resource,
-                name: meta::name(&object).to_owned(),
-            })
-        };
-        failures.take(named().map(|named| doomed.push(named)))?;
+    let mut in_files = Vec::new();
+    for wanted in resolve(&discovery, &hub.scope, objects) {
+        failures.take(wanted.map(|wanted| in_files.push(wanted)))?;
     }
+    let started = Instant::now();
+    if let Some(subscription) = &deletion.subscription {
+        let named = Named {
+            resource: SUBSCRIPTIONS,
+            namespace: Some(subscription.namespace.clone()),
+            name: subscription.name.clone(),
+        };
+        let untouched = || {
+            Error::Failed(
+                "no template is deleted; if the Subscription is gone, add --ignore-not-found".into(),
+            )
+        };
+        delete_all(hub, vec![named], deletion, started, out)
+            .await
+            .map_err(|error| Error::Several(vec![error, untouched()]))?;
+        in_files = unshared(hub, subscription, in_files, out).await?;
+    }
+    let named = |wanted: Wanted| Named {
+        name: wanted.name().to_owned(),
+        resource: wanted.resource,
+        namespace: wanted.namespace,
+    };
+    let mut doomed: Vec<Named> = in_files.into_iter().map(named).collect();
     doomed.extend(Named::find(hub, &discovery, selection, out).await?);
-    // What was made last goes first.
-    for object in doomed.iter().rev() {
-        failures.take(delete_one(hub, object, deletion, out).await)?;
+    failures.take(delete_all(hub, doomed, deletion, started, out).await)?;
+    failures.end()
+}
+
+/// The objects that no Subscription but `deleted` feeds. Deleting the others would not end.
+async fn unshared(
+    hub: &Hub,
+    deleted: &SubscriptionName,
+    objects: Vec<Wanted>,
+    out: &mut (dyn Write + Send),
+) -> Result<Vec<Wanted>, Error> {
+    let subscriptions = match hub
+        .client
+        .list_all(&SUBSCRIPTIONS, None, &ListOptions::default())
+        .await
+    {
+        // The wait names the users, then.
+        Err(error) if error.is_forbidden() => return Ok(objects),
+        listed => {
+            listed
+                .map_err(Error::hub("the subscriptions cannot be listed"))?
+                .items
+        }
+    };
+    let mut leaving: Vec<String> = vec![deleted.to_string()];
+    let in_files = objects.iter().filter(|wanted| wanted.resource == SUBSCRIPTIONS);
+    leaving.extend(in_files.map(|wanted| qualified(&wanted.object)));
+    let users: Vec<(String, Vec<Feed>)> = subscriptions
+        .iter()
+        .filter(|subscription| {
+            !meta::is_deleting(subscription) && !leaving.contains(&qualified(subscription))
+        })
+        .map(|subscription| (qualified(subscription), Feed::all_of(subscription)))
+        .collect();
+    let mut unshared = Vec::new();
+    for wanted in objects {
+        let feed = Feed::of_object(&wanted.object);
+        match users
+            .iter()
+            .find(|(_, feeds)| feeds.iter().any(|other| other.is_same(&feed)))
+        {
+            Some((user, _)) => writeln!(out, "{} kept: subscription {user:?} uses it", wanted.title())?,
+            None => unshared.push(wanted),
+        }
+    }
+    Ok(unshared)
+}
+
+fn qualified(object: &Value) -> String {
+    format!("{}/{}", meta::namespace(object), meta::name(object))
+}
+
+/// An object whose deletion was accepted.
+struct Pending {
+    object: Named,
+    /// What it was last reported to wait for.
+    reported: String,
+}
+
+fn title(object: &Named) -> String {
+    format!("{} {:?}", object.resource.kind.to_lowercase(), object.name)
+}
+
+async fn delete_all(
+    hub: &Hub,
+    objects: Vec<Named>,
+    deletion: &Deletion,
+    started: Instant,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let (mut failures, mut pending) = (Failures::default(), Vec::new());
+    // What was created last goes first.
+    for object in objects.into_iter().rev() {
+        match request(hub, &object, deletion.trial).await {
+            Err(error) if error.is_not_found() && deletion.ignore_not_found => {}
+            Err(error) => failures.take(Err(Error::hub(format!("{} cannot be deleted", title(&object)))(
+                error,
+            )))?,
+            Ok(()) if deletion.trial == Trial::No => pending.push(Pending {
+                object,
+                reported: String::new(),
+            }),
+            Ok(()) => writeln!(out, "{} deleted{}", title(&object), deletion.trial.suffix())?,
+        }
+    }
+    let (waiting_since, mut pause) = (Instant::now(), PAUSES.0);
+    while !pending.is_empty() {
+        let is_last = deletion.wait.is_none_or(|limit| started.elapsed() >= limit);
+        for Pending { object, mut reported } in std::mem::take(&mut pending) {
+            let title = title(&object);
+            let live = hub
+                .client
+                .get_opt(&object.resource, object.namespace.as_deref(), &object.name)
+                .await;
+            let live = match live {
+                Ok(live) => live.filter(meta::is_deleting),
+                Err(error) => {
+                    failures.take(Err(Error::hub(format!(
+                        "{title} cannot be read after its deletion"
+                    ))(error)))?;
+                    continue;
+                }
+            };
+            // One of that name that is not terminating was created since.
+            let Some(live) = live else {
+                writeln!(out, "{title} deleted")?;
+                continue;
+            };
+            let reason = waits_for(&object, &live);
+            if let Some(limit) = deletion.wait.filter(|_| is_last) {
+                failures.take(Err(Error::Failed(format!(
+                    "{title} is still terminating after {limit:?} (--timeout), and waits for {reason}"
+                ))))?;
+                continue;
+            }
+            if reason != reported && (is_last || waiting_since.elapsed() >= QUIET) {
+                writeln!(out, "{title} is terminating, and waits for {reason}")?;
+                reported = reason;
+            }
+            if !is_last {
+                pending.push(Pending { object, reported });
+            }
+        }
+        if !pending.is_empty() {
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(PAUSES.1);
+        }
     }
     failures.end()
 }
 
-async fn delete_one(
-    hub: &Hub,
-    object: &Named,
-    deletion: Deletion,
-    out: &mut (dyn Write + Send),
-) -> Result<(), Error> {
-    let Named {
-        resource,
-        namespace,
-        name,
-    } = object;
-    let namespace = namespace.as_deref();
-    let title = format!("{} {name:?}", resource.kind.to_lowercase());
-    let dry_run = match deletion.trial {
-        Trial::No | Trial::Client => DryRun::No,
+async fn request(hub: &Hub, object: &Named, trial: Trial) -> Result<(), kubeio::Error> {
+    let (resource, namespace, name) = (&object.resource, object.namespace.as_deref(), &object.name);
+    let dry_run = match trial {
+        Trial::Client => return hub.client.get(resource, namespace, name).await.map(drop),
+        Trial::No => DryRun::No,
         Trial::Server => DryRun::All,
     };
     let options = DeleteOptions {
         dry_run,
         ..DeleteOptions::background()
     };
-    let deleted = match deletion.trial {
-        Trial::Client => hub.client.get(resource, namespace, name).await.map(drop),
-        Trial::No | Trial::Server => hub.client.delete(resource, namespace, name, &options).await,
-    };
-    match deleted {
-        Err(error) if error.is_not_found() && deletion.ignore_not_found => return Ok(()),
-        deleted => deleted.map_err(Error::hub(format!("{title} cannot be deleted")))?,
+    hub.client.delete(resource, namespace, name, &options).await
+}
+
+/// What keeps a terminating object.
+fn waits_for(object: &Named, live: &Value) -> String {
+    if let Some(why) = meta::annotation(live, FEED_PROTECTION) {
+        return format!("the Subscriptions that use it: {}", plain(why));
     }
-    match deletion.trial {
-        Trial::No => {}
-        Trial::Client => return Ok(writeln!(out, "{title} deleted (dry run)")?),
-        Trial::Server => return Ok(writeln!(out, "{title} deleted (server dry run)")?),
+    // A template's own finalizers are for the members; those that keep it are its Manifest's.
+    if object.resource.group == SHADOW {
+        return "the finalizers of its Manifest".to_owned();
     }
-    let left = hub
-        .client
-        .get_opt(resource, namespace, name)
-        .await
-        .map_err(Error::hub(format!("{title} cannot be read")))?;
-    match left.as_ref().filter(|object| meta::is_deleting(object)) {
-        None => writeln!(out, "{title} deleted")?,
-        Some(object) => match meta::annotation(object, FEED_PROTECTION) {
-            Some(why) => writeln!(out, "{title} is to be deleted, but waits: {why}")?,
-            None => writeln!(out, "{title} is to be deleted, and waits for its finalizers")?,
-        },
+    let finalizers: Vec<&str> = meta::finalizers(live).collect();
+    let mut reason = format!("its finalizers ({})", plain(&finalizers.join(", ")));
+    let conditions = live["status"]["conditions"].as_array().into_iter().flatten();
+    let unmet = conditions.filter(|condition| condition["status"] != "True");
+    for message in unmet
+        .filter_map(|condition| condition["message"].as_str())
+        .map(plain)
+    {
+        if !reason.contains(&*message) {
+            reason = format!("{reason}; {message}");
+        }
     }
-    Ok(())
+    reason
 }

@@ -1,11 +1,14 @@
 //! Where the hub is.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use kubeio::{Choice, Client, Kubeconfig};
+use kubeio::{Choice, Client, FieldValidation, Kubeconfig};
 
 use crate::Error;
-use crate::resolve::{SHADOW, Served};
+use crate::output::plain;
+use crate::resolve::Served;
 use crate::scope::{Namespaces, Scope};
 
 /// What the command line and the environment say about the hub.
@@ -13,7 +16,7 @@ use crate::scope::{Namespaces, Scope};
 pub struct Place {
     /// `--kubeconfig`, one file.
     pub kubeconfig: Option<PathBuf>,
-    /// `--data-dir`, whose kubeconfig is meant.
+    /// `--data-dir` or `$TOMBOLO_DATA_DIR`, whose kubeconfig is meant.
     pub data_dir: Option<PathBuf>,
     /// `$KUBECONFIG`, a list of files that are read as one.
     pub environment: Option<String>,
@@ -57,6 +60,24 @@ pub struct Hub {
     pub client: Client,
     pub(crate) scope: Scope,
     pub(crate) door: Door,
+    pub(crate) validation: FieldValidation,
+    warn: Option<Warnings>,
+}
+
+/// Prints each distinct warning once, as kubectl does.
+#[derive(Debug, Clone)]
+struct Warnings {
+    print: fn(&str),
+    seen: Arc<Mutex<BTreeSet<String>>>,
+}
+
+impl Warnings {
+    fn warn(&self, text: &str) {
+        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        if seen.insert(text.to_owned()) {
+            (self.print)(&plain(text));
+        }
+    }
 }
 
 /// Where a hub is, as a kubeconfig says.
@@ -86,23 +107,47 @@ impl Hub {
                 server: target.server.trim_end_matches('/').to_owned(),
                 authority: target.authority,
             },
+            validation: FieldValidation::Warn,
+            warn: None,
         })
+    }
+
+    /// The same hub, with the server's warnings and the commands' own going to `print`.
+    #[must_use]
+    pub fn with_warnings(self, print: fn(&str)) -> Self {
+        let warnings = Warnings {
+            print,
+            seen: Arc::default(),
+        };
+        Self {
+            warn: Some(warnings.clone()),
+            client: self.client.with_warning_handler(move |text| warnings.warn(text)),
+            ..self
+        }
+    }
+
+    /// The same hub, which treats unknown fields in every write like this (`--validate`).
+    #[must_use]
+    pub fn with_validation(self, validation: FieldValidation) -> Self {
+        Self {
+            client: self.client.with_field_validation(validation),
+            validation,
+            ..self
+        }
+    }
+
+    pub(crate) fn warn(&self, text: &str) {
+        if let Some(warnings) = &self.warn {
+            warnings.warn(text);
+        }
     }
 
     pub(crate) async fn discover(&self) -> Result<Served, Error> {
         let discovery = self.client.discover().await;
-        let mut resources = discovery
-            .map_err(Error::hub("the hub does not say what it serves"))?
-            .resources;
+        let discovery = discovery.map_err(Error::hub("the hub does not say what it serves"))?;
+        // Without it, as with any group whose server is away, the fleet's own kinds are still there.
         let shadow = self.client.get_path("/apis/shadow/v1alpha1").await;
-        if shadow.is_err() {
-            // As with any group whose server is away: the fleet's own kinds are still there.
-            resources.retain(|found| found.resource.group != SHADOW);
-        }
-        Ok(Served {
-            resources,
-            shadow: shadow.unwrap_or_default(),
-        })
+        Ok(Served::new(discovery.resources, shadow.unwrap_or_default()))
     }
 }
 

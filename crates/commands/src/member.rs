@@ -39,10 +39,20 @@ pub async fn in_member(
 /// [`Error`] if there is no kubectl, or it does not understand.
 pub(crate) fn generate(kubectl: &str, words: &KubectlWords) -> Result<Vec<u8>, Error> {
     let mut command = Command::new(kubectl);
+    // What follows `--` is a container's command: there, our flags would become part of it and kubectl would create the
+    // object in its own cluster.
+    let (flags, container) = words.0.split_at(
+        words
+            .0
+            .iter()
+            .position(|word| word == "--")
+            .unwrap_or(words.0.len()),
+    );
     command
-        .arg("create")
-        .args(&words.0)
-        .args(["--dry-run=client", "--output=json"]);
+        .args(["create", "--dry-run=client"])
+        .args(flags)
+        .arg("--output=json")
+        .args(container);
     let output = command.output().map_err(|source| missing(kubectl, &source))?;
     if output.status.success() {
         return Ok(output.stdout);

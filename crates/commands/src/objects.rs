@@ -100,18 +100,7 @@ pub(crate) fn parse(path: &str, text: &str) -> Result<Vec<Value>, Error> {
     let documents = codec::yaml::parse(text).map_err(|error| failed(error.to_string()))?;
     let mut objects = Vec::new();
     for (index, document) in documents.into_iter().enumerate() {
-        if document.is_null() {
-            continue;
-        }
-        let is_list = document["kind"]
-            .as_str()
-            .is_some_and(|kind| kind.ends_with("List"));
-        let items = if is_list {
-            document["items"].as_array().cloned()
-        } else {
-            None
-        };
-        for object in items.unwrap_or_else(|| vec![document]) {
+        for object in items(document) {
             for field in ["apiVersion", "kind"] {
                 if object[field].as_str().is_none_or(str::is_empty) {
                     return Err(failed(format!("document {} has no {field}", index + 1)));
@@ -123,19 +112,42 @@ pub(crate) fn parse(path: &str, text: &str) -> Result<Vec<Value>, Error> {
     Ok(objects)
 }
 
+/// The items of a list, or the document itself. The items of a typed list such as `RoleList` may leave out their type.
+fn items(mut document: Value) -> Vec<Value> {
+    let item_kind = document["kind"]
+        .as_str()
+        .and_then(|kind| kind.strip_suffix("List"));
+    let (kind, list) = match (item_kind.map(ToOwned::to_owned), document.get_mut("items")) {
+        (Some(kind), Some(Value::Array(list))) => (kind, std::mem::take(list)),
+        (Some(_), Some(Value::Null)) => return Vec::new(),
+        _ => return Vec::from_iter(Some(document).filter(|document| !document.is_null())),
+    };
+    let typed = |mut item: Value| {
+        if let Some(item) = item.as_object_mut().filter(|_| !kind.is_empty()) {
+            item.entry("kind").or_insert_with(|| kind.as_str().into());
+            item.entry("apiVersion")
+                .or_insert_with(|| document["apiVersion"].clone());
+        }
+        item
+    };
+    list.into_iter().map(typed).flat_map(items).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn takes_documents_and_lists_apart() {
-        let text = "apiVersion: v1\nkind: A\n---\n---\napiVersion: v1\nkind: List\nitems:\n- {apiVersion: v1, kind: B}\n";
+        let text = "apiVersion: v1\nkind: A\n---\n---\napiVersion: v1\nkind: List\nitems:\n- {apiVersion: v1, kind: B}\n\
+            - {apiVersion: v1, kind: CList, items: [{}]}\n---\n{apiVersion: v1, kind: DList, items: null}\n\
+            ---\n{apiVersion: v1, kind: AccessList}\n";
         let kinds: Vec<String> = parse("x", text)
             .expect("it parses")
             .iter()
             .map(|object| object["kind"].as_str().unwrap_or_default().to_owned())
             .collect();
-        assert_eq!(kinds, ["A", "B"]);
+        assert_eq!(kinds, ["A", "B", "C", "AccessList"]);
     }
 
     #[test]

@@ -171,7 +171,7 @@ impl View {
         (places, header)
     }
 
-    /// The cells of a table's rows at the places that are shown.
+    /// The cells of a table's rows at the places that are shown; one more marks an object that is being deleted.
     pub(crate) fn rows(&self, table: &Value, places: &[usize]) -> Vec<Vec<String>> {
         let row = |row: &Value| {
             let mut cells: Vec<String> = places.iter().map(|place| cell(&row["cells"][*place])).collect();
@@ -180,6 +180,9 @@ impl View {
             }
             if self.namespaces {
                 cells.insert(0, meta::namespace(&row["object"]).to_owned());
+            }
+            if meta::is_deleting(&row["object"]) && !cells.iter().any(|cell| cell == "Terminating") {
+                cells.push("(Terminating)".into());
             }
             cells
         };

@@ -128,6 +128,38 @@ pub(crate) struct Served {
 }
 
 impl Served {
+    /// Takes the shadow group from its own list: an aggregator's copy in `resources` may be a minute old.
+    pub(crate) fn new(mut resources: Vec<Discovered>, shadow: Value) -> Self {
+        resources.retain(|found| found.resource.group != SHADOW);
+        for entry in shadow["resources"].as_array().into_iter().flatten() {
+            let text = |field: &str| entry[field].as_str().unwrap_or_default().to_owned();
+            let texts = |field: &str| serde_json::from_value(entry[field].clone()).unwrap_or_default();
+            if text("name").contains('/') {
+                continue;
+            }
+            resources.push(Discovered {
+                resource: ApiResource {
+                    group: SHADOW.into(),
+                    version: hub::shadow::VERSION.into(),
+                    plural: text("name").into(),
+                    kind: text("kind").into(),
+                    namespaced: entry["namespaced"] == true,
+                },
+                verbs: texts("verbs"),
+                short_names: texts("shortNames"),
+                categories: texts("categories"),
+                subresources: Vec::new(),
+            });
+        }
+        Self { resources, shadow }
+    }
+
+    /// What the shadow group says of one of its resources.
+    fn shadow_entry(&self, resource: &ApiResource) -> Option<&Value> {
+        let mut listed = self.shadow["resources"].as_array()?.iter();
+        listed.find(|it| resource.group == SHADOW && it["name"] == *resource.plural)
+    }
+
     fn all(&self) -> impl Iterator<Item = &ApiResource> {
         self.resources.iter().map(|found| &found.resource)
     }
@@ -142,9 +174,7 @@ impl Served {
         if resource.group != SHADOW {
             return &resource.group;
         }
-        let mut listed = self.shadow["resources"].as_array().into_iter().flatten();
-        let listed = listed.find(|it| it["name"] == *resource.plural);
-        let named = listed.and_then(|it| it["group"].as_str());
+        let named = self.shadow_entry(resource).and_then(|it| it["group"].as_str());
         named
             .filter(|group| !["", SHADOW].contains(group))
             .unwrap_or_else(|| {
@@ -154,6 +184,11 @@ impl Served {
                 &original.unwrap_or(resource).group
             })
     }
+}
+
+/// The plural of a resource. The shadow group adds `.GROUP` to it where kinds of several groups share it.
+fn bare_plural(resource: &ApiResource) -> &str {
+    resource.plural.split('.').next().unwrap_or_default()
 }
 
 fn is_candidate(resource: &ApiResource) -> bool {
@@ -171,7 +206,8 @@ pub(crate) struct Type {
 
 /// The types that a word means: one by its name, or those of a category. It is looked up among everything that the hub
 /// serves, because the shadow group names no short names (kubectl would warn of them) and no categories; what is found
-/// there is then addressed as a template. A word without a group means the fleet's own kind before any other.
+/// there is then addressed as a template. A word without a group means the fleet's own kind before any other,
+/// and then the kind that has the bare plural.
 pub(crate) fn types(discovery: &Served, word: &str) -> Result<Vec<Type>, Error> {
     let (name, group) = word
         .split_once('.')
@@ -179,12 +215,21 @@ pub(crate) fn types(discovery: &Served, word: &str) -> Result<Vec<Type>, Error> 
     let name = name.to_lowercase();
     let fits = |candidate: &&Discovered| {
         let resource = &candidate.resource;
-        let by_name = resource.plural == name
+        let by_name = bare_plural(resource) == name
             || resource.kind.to_lowercase() == name
             || candidate.short_names.contains(&name);
         // As kubectl takes it: `deployments.apps` or `deployments.v1.apps`.
-        let versioned = Some((&*resource.version, &*resource.group));
-        by_name && group.is_none_or(|group| resource.group == group || group.split_once('.') == versioned)
+        let is_in = |version: &str, its_group: &str| {
+            group
+                .is_none_or(|group| group == its_group || group.split_once('.') == Some((version, its_group)))
+        };
+        let as_template = || {
+            let version = discovery.shadow_entry(resource)?["version"]
+                .as_str()
+                .unwrap_or_default();
+            Some(is_in(version, discovery.group_of(resource)))
+        };
+        by_name && (is_in(&resource.version, &resource.group) || as_template() == Some(true))
     };
     let found = || {
         discovery
@@ -194,7 +239,8 @@ pub(crate) fn types(discovery: &Served, word: &str) -> Result<Vec<Type>, Error> 
             .map(|found| &found.resource)
     };
     let meant = found().filter_map(|found| addressed(discovery, found));
-    if let Some(one) = meant.min_by_key(|it| it.resource.group == SHADOW) {
+    if let Some(one) = meant.min_by_key(|it| (it.resource.group == SHADOW, it.resource.plural.contains('.')))
+    {
         return Ok(vec![one]);
     }
     let mut members: Vec<Type> = Vec::new();
@@ -214,7 +260,7 @@ fn addressed(discovery: &Served, kind: &ApiResource) -> Option<Type> {
     let group = discovery.group_of(kind);
     let resource = discovery
         .candidates()
-        .find(|it| it.plural == kind.plural && discovery.group_of(it) == group)?;
+        .find(|it| bare_plural(it) == bare_plural(kind) && discovery.group_of(it) == group)?;
     // A template is called after what it is a template of.
     let dot = if group.is_empty() { "" } else { "." };
     Some(Type {
@@ -445,6 +491,51 @@ mod tests {
         ] {
             let parsed = Selection::parse(&words(line), which.clone(), "delete");
             assert_eq!(parsed.is_ok(), fine, "{line:?} {which:?}: {parsed:?}");
+        }
+    }
+
+    #[test]
+    fn kinds_that_share_a_plural_or_have_only_a_crd_template_are_told_apart() {
+        let entry = |name: &str, group: &str, kind: &str| serde_json::json!({"name": name, "group": group, "version": "v1", "kind": kind, "namespaced": true});
+        let shadow = serde_json::json!({"resources": [
+            entry("gateways.a.io", "a.io", "Gateway"), entry("gateways", "b.io", "Gateway"),
+            entry("gateways.c.io", "c.io", "Gateway"), entry("services", "", "Service"),
+            entry("services.a.io", "a.io", "Service"), entry("subscriptions.a.io", "a.io", "Subscription"),
+        ]});
+        let mut parent = discovery().resources;
+        parent.push(discovered(
+            ApiResource::namespaced("a.io", "v1", "gateways", "Gateway"),
+            "gw",
+        ));
+        let served = Served::new(parent, shadow);
+        for (word, api_version, kind, expected) in [
+            ("gateways", "b.io/v1", "Gateway", "gateways"),
+            ("gateways.b.io", "b.io/v2", "Gateway", "gateways"),
+            ("gateways.a.io", "a.io/v1", "Gateway", "gateways.a.io"),
+            ("gw", "a.io/v1", "Gateway", "gateways.a.io"),
+            ("gateway.v1.c.io", "c.io/v1", "Gateway", "gateways.c.io"),
+            ("service", "v1", "Service", "services"),
+            ("services.a.io", "a.io/v1", "Service", "services.a.io"),
+            (
+                "subscription",
+                "apps.clusternet.io/v1alpha1",
+                "Subscription",
+                "subscriptions",
+            ),
+            (
+                "subscription.a.io",
+                "a.io/v1",
+                "Subscription",
+                "subscriptions.a.io",
+            ),
+        ] {
+            assert_eq!(
+                types(&served, word).expect(word)[0].resource.plural,
+                expected,
+                "{word}"
+            );
+            let found = by_kind(&served, &Gvk::new(api_version, kind)).expect(api_version);
+            assert_eq!(found.plural, expected, "{api_version}");
         }
     }
 

@@ -15,11 +15,7 @@ const PROGRESS_PERIOD: Duration = Duration::from_millis(200);
 
 pub(crate) async fn backup(args: BackupArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     let encryption = args.encryption.encryption_provider_config.as_deref();
-    let at_rest = args
-        .hub
-        .data_dir
-        .as_deref()
-        .map(|root| Origin::at_rest(root, encryption));
+    let at_rest = args.hub.data_dir().map(|root| Origin::at_rest(root, encryption));
     let origin = match at_rest.transpose()?.flatten() {
         Some(origin) => origin,
         None => Origin::Running(hub(&args.hub).await?.client),

@@ -16,8 +16,8 @@ use jiff::SignedDuration;
 use runtime::CancellationToken;
 
 use crate::cli::{
-    Command, DeleteArgs, ExplainArgs, FileArgs, HubArgs, JoinArgs, LeaveArgs, MemberArgs, PersonCommand,
-    PlanArgs, RoleCommand, RolloutAction, RolloutArgs, SimArgs, UpArgs, WordsArgs,
+    Command, CreateArgs, DeleteArgs, ExplainArgs, FileArgs, HubArgs, JoinArgs, LeaveArgs, MemberArgs,
+    PersonCommand, PlanArgs, RoleCommand, RolloutAction, RolloutArgs, SimArgs, UpArgs, WordsArgs,
 };
 use crate::out::{OnLoss, Out};
 use crate::{recovery, roles};
@@ -180,29 +180,36 @@ pub(crate) async fn hub(args: &HubArgs) -> Result<Hub, Failure> {
 }
 
 async fn hub_in(args: &HubArgs, namespaces: impl Into<Namespaces>) -> Result<Hub, Failure> {
-    Ok(Hub::connect(&Place::from(args), namespaces.into()).await?)
+    Ok(Hub::connect(&Place::from(args), namespaces.into())
+        .await?
+        .with_warnings(warn))
+}
+
+fn warn(text: &str) {
+    // Where standard error is gone there is nobody to tell.
+    let _unheard = writeln!(std::io::stderr(), "Warning: {text}");
 }
 
 async fn person(command: PersonCommand, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     match command {
         PersonCommand::Apply(args) => {
             let (hub, sources) = files(&args.files).await?;
-            commands::apply(&hub, &sources, &args.tracking(), out).await?;
+            let (subscribe, options) = (args.subscribe(), (&args.write).into());
+            commands::apply(
+                &hub,
+                &sources,
+                &args.tracking(),
+                subscribe.as_ref(),
+                &options,
+                out,
+            )
+            .await?;
         }
-        PersonCommand::Create(args) => {
-            let mut sources = sources(&args.filename);
-            if !args.words.is_empty() {
-                sources.push(Source::Generated {
-                    kubectl: args.kubectl.kubectl,
-                    words: KubectlWords::parse("create", args.words)?,
-                });
-            }
-            let hub = hub_in(&args.hub, &args.namespace).await?;
-            commands::create(&hub, &sources, out).await?;
-        }
+        PersonCommand::Create(args) => create(args, out).await?,
         PersonCommand::Edit(args) => {
             let selection = Selection::parse(&args.targets, Which::Named, "edit")?;
             let hub = hub_in(&args.hub, &args.namespace).await?;
+            let hub = hub.with_validation((&args.validate).into());
             commands::edit(&hub, &selection, args.editor(), out).await?;
         }
         PersonCommand::Diff(args) => {
@@ -270,6 +277,31 @@ async fn person(command: PersonCommand, out: &mut (dyn Write + Send)) -> Result<
     Ok(())
 }
 
+async fn create(mut args: CreateArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+    let ignored = args.take_trailing_flags().map_err(|error| {
+        let text = error.to_string();
+        Failure::usage(anyhow::anyhow!(
+            "{}",
+            text.trim_start_matches("error: ").trim_end()
+        ))
+    })?;
+    for flag in ignored {
+        warn(&format!(
+            "{flag} has no effect: kubectl only generates the object"
+        ));
+    }
+    let mut sources = sources(&args.filename);
+    if !args.words.is_empty() {
+        sources.push(Source::Generated {
+            kubectl: args.kubectl.kubectl,
+            words: KubectlWords::parse("create", args.words)?,
+        });
+    }
+    let hub = hub_in(&args.hub, &args.namespace).await?;
+    let hub = hub.with_validation((&args.validate).into());
+    Ok(commands::create(&hub, &sources, &(&args.write).into(), out).await?)
+}
+
 async fn delete(args: DeleteArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     let sources = sources(&args.filename);
     let selection = if args.targets.is_empty() {
@@ -281,8 +313,10 @@ async fn delete(args: DeleteArgs, out: &mut (dyn Write + Send)) -> Result<(), Fa
     let deletion = Deletion {
         ignore_not_found: args.ignore_not_found,
         trial: args.dry_run.into(),
+        wait: args.wait.then_some(args.timeout),
+        subscription: args.subscription,
     };
-    Ok(commands::delete(&hub, &sources, &selection, deletion, out).await?)
+    Ok(commands::delete(&hub, &sources, &selection, &deletion, out).await?)
 }
 
 async fn explain(args: ExplainArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
@@ -297,6 +331,9 @@ async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), 
         return Err(Failure::usage(anyhow::anyhow!(
             "--watch: only `rollout status` watches; leave it out"
         )));
+    }
+    if args.output.output != commands::Format::Table && args.action != RolloutAction::Status {
+        warn("--output has no effect: only `rollout status` takes it");
     }
     let hub = hub_in(&args.hub, &args.namespace).await?;
     let order = match args.action {
@@ -317,7 +354,10 @@ async fn leave(args: LeaveArgs, out: &mut (dyn Write + Send)) -> Result<(), Fail
         kubeconfig: Some(args.child_kubeconfig),
         ..Place::default()
     };
-    let child = Hub::connect(&child, Namespaces::Usual).await?.client;
+    let child = Hub::connect(&child, Namespaces::Usual)
+        .await?
+        .with_warnings(warn)
+        .client;
     let brought = if args.keep_objects {
         Brought::Keep
     } else {
@@ -351,7 +391,8 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
     };
     let hub = hub_in(&args.hub, &args.namespace)
         .await
-        .map_err(Failure::untold)?;
+        .map_err(Failure::untold)?
+        .with_validation((&args.validate).into());
     let sources = sources(&args.filename);
     diff(commands::plan(&hub, &sources, intent, &options, &args.output.output, out).await)
 }
@@ -452,7 +493,11 @@ fn sources(names: &[String]) -> Vec<Source> {
 }
 
 async fn files(args: &FileArgs) -> Result<(Hub, Vec<Source>), Failure> {
-    Ok((hub_in(&args.hub, &args.namespace).await?, sources(&args.filename)))
+    let hub = hub_in(&args.hub, &args.namespace).await?;
+    Ok((
+        hub.with_validation((&args.validate).into()),
+        sources(&args.filename),
+    ))
 }
 
 /// What `label` and `annotate` take.

@@ -371,7 +371,7 @@ fn templates_members_and_a_second_start() {
     withdraws(&mut up);
 }
 
-/// A template that does not fit into the annotation in which apply keeps it goes over to the hub's own tracking. The
+/// A template that does not fit into the annotation in which apply keeps it is applied in both ways. The
 /// fields of templates are explained.
 fn applies_what_is_large(up: &Up) {
     let path = up.folder.path().join("rules.yaml");
@@ -384,8 +384,7 @@ fn applies_what_is_large(up: &Up) {
     };
     for rule in ["first", "second"] {
         std::fs::write(&path, text(rule)).expect("a file can be written");
-        let complaint = up.try_ours(&["apply", "-f", &file]).expect_err("it is too large");
-        contains(&complaint, &["configmap/rules", "--server-side"]);
+        contains(&up.ours(&["apply", "-f", &file]), &["configmap/rules c"]);
         contains(
             &up.ours(&["apply", "--server-side", "-f", &file]),
             &["configmap/rules serverside-applied"],

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use api::annotations::KUBECTL_LAST_APPLIED as LAST_APPLIED;
 use machinery::meta;
 use serde_json::{Map, Value, json};
-
-use crate::apply::LAST_APPLIED;
 
 /// One field that differs.
 #[derive(Debug, Clone, PartialEq)]

@@ -23,15 +23,16 @@ use distribution::{Feed, FeedIndex, Next};
 use kubeio::{DeleteOptions, DryRun, ListOptions};
 use machinery::{ApiResource, meta};
 use placement::Config;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use self::foresee::{Live, Rules, World, foresee};
 use self::report::{Names, Report};
-use crate::apply::{Wanted, wanted};
+use crate::apply::apply_client_side;
 use crate::error::Failures;
 use crate::output::print_objects;
 use crate::resolve::SHADOW;
-use crate::{Error, Format, Hub, Source};
+use crate::wanted::{Wanted, wanted};
+use crate::{Error, Format, Hub, Source, Trial};
 
 /// What is to become of the objects that files name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -155,25 +156,8 @@ impl Edit {
 
     /// What `apply` would make of an object; `None` if nothing else than it is.
     async fn applied(hub: &Hub, wanted: &Wanted, live: Option<&Value>) -> Result<Option<Value>, Error> {
-        let failed = Error::hub(format!("{} cannot be applied", wanted.title()));
-        let (resource, namespace) = (&wanted.resource, wanted.namespace.as_deref());
-        let Some(live) = live else {
-            let tried = hub
-                .client
-                .try_create(resource, namespace, &wanted.annotated())
-                .await;
-            return tried.map(Some).map_err(failed);
-        };
-        let (kind, patch) = wanted.patch(live)?;
-        if patch.as_object().is_none_or(Map::is_empty) {
-            return Ok(None);
-        }
-        let name = meta::name(&wanted.object);
-        let tried = hub
-            .client
-            .try_patch(resource, namespace, name, kind, &patch)
-            .await;
-        tried.map(Some).map_err(failed)
+        let written = apply_client_side(hub, wanted, live, Trial::Server).await?;
+        Ok(Some(written.object).filter(|after| Some(after) != live))
     }
 
     /// What a deletion leaves: an object that somebody holds is one that is being deleted.
@@ -485,6 +469,7 @@ mod tests {
                 resource: LOCALIZATIONS,
                 namespace: Some("ns".into()),
                 object: json!({"metadata": {"name": name}, "value": value}),
+                crd_version: None,
             })
         };
         let bad = || Err(Error::Missing("bad".into()));

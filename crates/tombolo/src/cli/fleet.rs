@@ -1,12 +1,14 @@
 //! Commands against a hub.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
-use commands::{Format, Namespaces, ParentUrl, Place, Trial, Which};
+use commands::{Format, Namespaces, ParentUrl, Place, Which};
 use kubeio::Choice;
 
 use super::SummaryArgs;
+use super::write::ValidateArgs;
 
 /// Where the hub is.
 #[derive(Debug, Args)]
@@ -16,8 +18,8 @@ pub(crate) struct HubArgs {
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
     /// The data folder of a `tombolo up`.
-    #[arg(long, value_name = "DIR")]
-    pub(crate) data_dir: Option<PathBuf>,
+    #[arg(long, value_name = "DIR", env = "TOMBOLO_DATA_DIR", value_parser = OsStringValueParser::new().map(PathBuf::from))]
+    data_dir: Option<PathBuf>,
     /// The kubeconfig's context [default: its current one].
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
@@ -30,11 +32,19 @@ pub(crate) struct HubArgs {
     home: Option<PathBuf>,
 }
 
+impl HubArgs {
+    /// The data folder of the hub that is meant. `--kubeconfig` wins over it, and an empty variable is unset.
+    pub(crate) fn data_dir(&self) -> Option<&Path> {
+        let folder = self.data_dir.as_deref();
+        folder.filter(|folder| self.kubeconfig.is_none() && !folder.as_os_str().is_empty())
+    }
+}
+
 impl From<&HubArgs> for Place {
     fn from(args: &HubArgs) -> Self {
         Self {
             kubeconfig: args.kubeconfig.clone(),
-            data_dir: args.data_dir.clone(),
+            data_dir: args.data_dir().map(Path::to_owned),
             environment: args.environment.clone(),
             home: args.home.clone(),
             choice: Choice {
@@ -111,27 +121,6 @@ pub(crate) struct OutputArgs {
     pub(crate) output: Format,
 }
 
-/// `--dry-run`.
-#[derive(Debug, Clone, Copy, ValueEnum)]
-pub(crate) enum TrialArg {
-    /// It is done.
-    None,
-    /// It is only said what would be done.
-    Client,
-    /// The hub tries it, and changes nothing.
-    Server,
-}
-
-impl From<TrialArg> for Trial {
-    fn from(trial: TrialArg) -> Self {
-        match trial {
-            TrialArg::None => Self::No,
-            TrialArg::Client => Self::Client,
-            TrialArg::Server => Self::Server,
-        }
-    }
-}
-
 #[derive(Debug, Args)]
 pub(crate) struct FileArgs {
     /// A file, a folder, or - for standard input; may be given several times.
@@ -140,41 +129,9 @@ pub(crate) struct FileArgs {
     #[command(flatten)]
     pub(crate) namespace: NamespaceArgs,
     #[command(flatten)]
-    pub(crate) hub: HubArgs,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ApplyArgs {
+    pub(crate) validate: ValidateArgs,
     #[command(flatten)]
-    pub(crate) files: FileArgs,
-    /// Lets the hub keep track of who owns which fields, instead of an annotation with all that was applied: needed for
-    /// objects over 256 KiB.
-    #[arg(long)]
-    server_side: bool,
-    /// Takes over fields that another manager owns.
-    #[arg(long, requires = "server_side")]
-    force_conflicts: bool,
-    /// The name under which the fields are owned.
-    #[arg(
-        long,
-        default_value = "kubectl",
-        value_name = "NAME",
-        requires = "server_side"
-    )]
-    field_manager: String,
-}
-
-impl ApplyArgs {
-    /// Who keeps track of what was applied.
-    pub(crate) fn tracking(&self) -> commands::Tracking {
-        if !self.server_side {
-            return commands::Tracking::Annotation;
-        }
-        commands::Tracking::FieldManager {
-            manager: self.field_manager.clone(),
-            force: self.force_conflicts,
-        }
-    }
+    pub(crate) hub: HubArgs,
 }
 
 /// Where kubectl is.
@@ -191,28 +148,6 @@ pub(crate) struct KubectlArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct CreateArgs {
-    /// A file, a folder, or - for standard input; may be given several times.
-    #[arg(short, long, value_name = "FILE", conflicts_with = "words")]
-    pub(crate) filename: Vec<String>,
-    #[command(flatten)]
-    pub(crate) namespace: NamespaceArgs,
-    #[command(flatten)]
-    pub(crate) kubectl: KubectlArgs,
-    #[command(flatten)]
-    pub(crate) hub: HubArgs,
-    /// What kubectl create takes, such as `deployment web --image nginx`; needs kubectl. Everything from here on is for
-    /// kubectl.
-    #[arg(
-        required_unless_present = "filename",
-        trailing_var_arg = true,
-        allow_hyphen_values = true,
-        value_name = "TYPE"
-    )]
-    pub(crate) words: Vec<String>,
-}
-
-#[derive(Debug, Args)]
 pub(crate) struct EditArgs {
     /// TYPE NAME… or TYPE/NAME….
     #[arg(required = true, value_name = "TYPE/NAME")]
@@ -224,6 +159,8 @@ pub(crate) struct EditArgs {
     editor: Option<String>,
     #[arg(long, env = "EDITOR", hide = true)]
     usual_editor: Option<String>,
+    #[command(flatten)]
+    pub(crate) validate: ValidateArgs,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
 }
@@ -271,26 +208,6 @@ pub(crate) struct GetArgs {
     pub(crate) watch: bool,
     #[command(flatten)]
     pub(crate) output: OutputArgs,
-    #[command(flatten)]
-    pub(crate) hub: HubArgs,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct DeleteArgs {
-    /// TYPE NAME… or TYPE/NAME…; with --selector or --all just TYPE, or TYPE,TYPE.
-    #[arg(value_name = "TYPE/NAME", required_unless_present = "filename")]
-    pub(crate) targets: Vec<String>,
-    /// A file, a folder, or - for standard input; may be given several times.
-    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["targets", "selector", "all", "all_namespaces"])]
-    pub(crate) filename: Vec<String>,
-    #[command(flatten)]
-    pub(crate) which: WhichArgs,
-    /// What is not there is no error.
-    #[arg(long)]
-    pub(crate) ignore_not_found: bool,
-    /// Deletes nothing: client says what would be deleted, server lets the hub try it.
-    #[arg(long, value_enum, default_value = "none", value_name = "HOW")]
-    pub(crate) dry_run: TrialArg,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
 }
@@ -395,6 +312,8 @@ pub(crate) struct PlanArgs {
     /// that the Subscription divides already are known. May be given several times.
     #[arg(long, value_name = "KIND")]
     pub(crate) replica_path: Vec<controllers::OwnKind>,
+    #[command(flatten)]
+    pub(crate) validate: ValidateArgs,
     #[command(flatten)]
     pub(crate) namespace: NamespaceArgs,
     #[command(flatten)]

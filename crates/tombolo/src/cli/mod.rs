@@ -8,21 +8,22 @@ mod page;
 mod plane;
 mod roles;
 mod security;
+mod write;
 
 use clap::{Parser, Subcommand};
 use runtime::LogFormat;
 
 pub(crate) use daemon::{Passed, read};
 pub(crate) use fleet::{
-    ApplyArgs, BackupArgs, ClustersArgs, CreateArgs, DeleteArgs, EditArgs, ExplainArgs, FileArgs, GetArgs,
-    HubArgs, JoinArgs, KubeconfigArgs, LeaveArgs, MemberArgs, PlanArgs, RolloutAction, RolloutArgs,
-    ScaleArgs, WordsArgs,
+    BackupArgs, ClustersArgs, EditArgs, ExplainArgs, FileArgs, GetArgs, HubArgs, JoinArgs, KubeconfigArgs,
+    LeaveArgs, MemberArgs, PlanArgs, RolloutAction, RolloutArgs, ScaleArgs, WordsArgs,
 };
 pub(crate) use local::{InstallArgs, RestoreArgs, SimArgs, SummaryArgs, SummaryFormat, UpArgs};
 pub(crate) use roles::{
     AgentArgs, ClusterArgs, ControllersArgs, HubRoleArgs, LeaseArgs, LogArgs, LoggingFormat, RoleArgs,
     SchedulerArgs, StatusArgs,
 };
+pub(crate) use write::{ApplyArgs, CreateArgs, DeleteArgs};
 
 /// Joins Kubernetes clusters to one control plane, and distributes to them.
 ///
@@ -94,7 +95,7 @@ pub(crate) enum Command {
 /// What a person does with a hub.
 #[derive(Debug, Subcommand)]
 pub(crate) enum PersonCommand {
-    /// Makes the hub's templates as files say.
+    /// Creates or updates templates on the hub from files, and with --subscription delivers them.
     Apply(ApplyArgs),
     /// Makes templates that must not be there yet.
     Create(CreateArgs),
@@ -104,7 +105,7 @@ pub(crate) enum PersonCommand {
     Get(GetArgs),
     /// Opens templates in an editor.
     Edit(EditArgs),
-    /// Removes templates.
+    /// Deletes templates or the fleet's own objects, and waits until they are gone.
     Delete(DeleteArgs),
     /// Sets a template's number of replicas.
     Scale(ScaleArgs),
@@ -116,7 +117,7 @@ pub(crate) enum PersonCommand {
     ApiResources(HubArgs),
     /// Prints the version of this program and of the hub.
     Version(HubArgs),
-    /// Prints the clusters.
+    /// Prints the clusters, and whether their tunnels are connected.
     Clusters(ClustersArgs),
     /// Says of each cluster whether a Subscription goes there, why, and what would have to change.
     Explain(ExplainArgs),

@@ -1,0 +1,297 @@
+//! `apply --subscription`: the Subscription that feeds all templates of the files to the clusters of a selector.
+
+use std::fmt;
+use std::str::FromStr;
+
+use api::apps::{HELM_CHARTS, SUBSCRIPTIONS};
+use api::feed::Feed;
+use kubeio::Patch;
+use machinery::patch::{merge_diff, merge_patch};
+use machinery::selector::{LabelOp, LabelSelector};
+use machinery::{meta, names};
+use serde_json::{Value, json};
+
+use crate::apply::{Written, patch, post};
+use crate::resolve::SHADOW;
+use crate::wanted::Wanted;
+use crate::{Error, Hub, Trial};
+
+/// `NAME` or `NAMESPACE/NAME` of a Subscription. The namespace defaults to `default`, whatever the templates' is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SubscriptionName {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+}
+
+impl FromStr for SubscriptionName {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let (namespace, name) = text.split_once('/').unwrap_or(("default", text));
+        names::is_dns1123_label(namespace)
+            .map_err(|problem| Error::Usage(format!("namespace {namespace:?}: {problem}")))?;
+        names::is_dns1123_subdomain(name)
+            .map_err(|problem| Error::Usage(format!("name {name:?}: {problem}")))?;
+        Ok(Self {
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        })
+    }
+}
+
+impl fmt::Display for SubscriptionName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.namespace, self.name)
+    }
+}
+
+/// The `clusterAffinity` of a subscriber, parsed from a label selector that is not empty.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterSelector(Value);
+
+impl ClusterSelector {
+    /// Every cluster.
+    pub fn all() -> Self {
+        Self(json!({}))
+    }
+}
+
+impl FromStr for ClusterSelector {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let selector = LabelSelector::parse(text).map_err(|error| Error::Usage(error.to_string()))?;
+        if selector.is_everything() {
+            return Err(Error::Usage(
+                "an empty selector matches every cluster: use --to-all if that is meant".into(),
+            ));
+        }
+        let (mut affinity, mut expressions) = (json!({}), Vec::new());
+        for requirement in selector.requirements() {
+            let (key, values): (&str, Vec<&str>) = (requirement.key(), requirement.values().collect());
+            let operator = match requirement.op() {
+                LabelOp::Equals | LabelOp::DoubleEquals if affinity["matchLabels"][key].is_null() => {
+                    affinity["matchLabels"][key] = json!(values.first());
+                    continue;
+                }
+                LabelOp::Equals | LabelOp::DoubleEquals | LabelOp::In => "In",
+                LabelOp::NotEquals | LabelOp::NotIn => "NotIn",
+                LabelOp::Exists => "Exists",
+                LabelOp::DoesNotExist => "DoesNotExist",
+                LabelOp::GreaterThan | LabelOp::LessThan => {
+                    return Err(Error::Usage(format!(
+                        "label {key:?}: a Subscription's clusterAffinity has no operators < and >; list the values with `in`"
+                    )));
+                }
+            };
+            let mut expression = json!({"key": key, "operator": operator});
+            if !values.is_empty() {
+                expression["values"] = json!(values);
+            }
+            expressions.push(expression);
+        }
+        if !expressions.is_empty() {
+            affinity["matchExpressions"] = json!(expressions);
+        }
+        Ok(Self(affinity))
+    }
+}
+
+/// A Subscription that `apply` creates or updates.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Subscribe {
+    /// Which one.
+    pub name: SubscriptionName,
+    /// Where it goes; `None` keeps the subscribers of an existing one.
+    pub to: Option<ClusterSelector>,
+}
+
+impl Subscribe {
+    pub(crate) fn title(&self) -> String {
+        format!("subscription.{}/{}", SUBSCRIPTIONS.group, self.name.name)
+    }
+
+    /// The feeds of the templates and HelmCharts among the objects, each once.
+    pub(crate) fn feeds<'a>(&self, objects: impl Iterator<Item = &'a Wanted>) -> Result<Vec<Value>, Error> {
+        let mut feeds = Vec::new();
+        for wanted in objects {
+            let feed = Feed::of_object(&wanted.object);
+            if wanted.resource == SUBSCRIPTIONS
+                && feed.namespace == self.name.namespace
+                && feed.name == self.name.name
+            {
+                return Err(Error::Usage(format!(
+                    "subscription {:?} is in the files too: remove it there, or leave out --subscription",
+                    self.name.to_string()
+                )));
+            }
+            let feed = feed.to_value();
+            if (wanted.resource.group == SHADOW || wanted.resource == HELM_CHARTS) && !feeds.contains(&feed) {
+                feeds.push(feed);
+            }
+        }
+        Ok(feeds)
+    }
+
+    /// The `spec` that has these feeds and the selector, and everything else as in the live one.
+    fn spec(&self, live: Option<&Value>, feeds: &[Value]) -> Result<Value, Error> {
+        let refused = |problem: &str| {
+            Err(Error::Usage(format!(
+                "subscription {:?} {problem}",
+                self.name.to_string()
+            )))
+        };
+        if feeds.is_empty() {
+            return refused("would have no feeds: the files hold no templates");
+        }
+        let mut spec = live.map_or_else(|| json!({}), |live| live["spec"].clone());
+        spec["feeds"] = json!(feeds);
+        match (&self.to, spec["subscribers"].as_array().map_or(0, Vec::len)) {
+            (None, _) if live.is_none() => {
+                return refused("does not exist yet: say where it goes with --to SELECTOR or --to-all");
+            }
+            (None, _) => {}
+            (Some(to), 0) => spec["subscribers"] = json!([{"clusterAffinity": to.0}]),
+            (Some(to), 1) => spec["subscribers"][0]["clusterAffinity"] = to.0.clone(),
+            (Some(_), count) => {
+                return refused(&format!(
+                    "has {count} entries in spec.subscribers, which one selector cannot replace: leave out --to and \
+                     --to-all to keep them, or change them with `tombolo edit subscription`"
+                ));
+            }
+        }
+        Ok(spec)
+    }
+
+    pub(crate) async fn write(&self, hub: &Hub, feeds: &[Value], trial: Trial) -> Result<Written, Error> {
+        let SubscriptionName { namespace, name } = &self.name;
+        let mut wanted = Wanted {
+            resource: SUBSCRIPTIONS,
+            namespace: Some(namespace.clone()),
+            object: json!({
+                "apiVersion": SUBSCRIPTIONS.api_version(), "kind": SUBSCRIPTIONS.kind,
+                "metadata": {"namespace": namespace, "name": name},
+            }),
+            crd_version: None,
+        };
+        let live = wanted.live(hub).await?;
+        wanted.object["spec"] = self.spec(live.as_ref(), feeds)?;
+        let failed = Error::hub(format!(
+            "subscription {:?} cannot be applied",
+            self.name.to_string()
+        ));
+        let Some(mut object) = live else {
+            let created = post(&hub.client, &wanted, &wanted.object, trial).await;
+            return Ok(Written {
+                object: created.map_err(failed)?,
+                verdict: "created",
+            });
+        };
+        if object["spec"] == wanted.object["spec"] {
+            return Ok(Written {
+                object,
+                verdict: "unchanged",
+            });
+        }
+        let change = json!({"spec": merge_diff(&object["spec"], &wanted.object["spec"])});
+        if trial == Trial::Client {
+            merge_patch(&mut object, &change);
+            meta::ensure_metadata(&mut object).remove("managedFields");
+        } else {
+            object = patch(&hub.client, &wanted, Patch::Merge, &change, trial)
+                .await
+                .map_err(failed)?;
+        }
+        Ok(Written {
+            object,
+            verdict: "configured",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_affinity_matches_the_clusters_that_its_selector_matches() {
+        let clusters = [
+            json!({}),
+            json!({"a": "1"}),
+            json!({"a": "2", "b": ""}),
+            json!({"a": "1", "b": "3"}),
+        ];
+        for text in [
+            "a=1",
+            "a==1,b=3",
+            "a=1,a=2",
+            "a!=1",
+            "a in (1,2),!b",
+            "a notin (2)",
+            "b",
+            "b=",
+        ] {
+            let affinity: ClusterSelector = text.parse().expect(text);
+            let (typed, stored) = (
+                LabelSelector::parse(text).unwrap(),
+                LabelSelector::from_value(&affinity.0).unwrap(),
+            );
+            for labels in &clusters {
+                assert_eq!(
+                    stored.matches_labels(labels),
+                    typed.matches_labels(labels),
+                    "{text} {labels}"
+                );
+            }
+        }
+        for (text, problem) in [
+            ("", "--to-all"),
+            (" ", "--to-all"),
+            ("a>1", "no operators"),
+            ("a in", ""),
+        ] {
+            let error = text.parse::<ClusterSelector>().expect_err(text).to_string();
+            assert!(error.contains(problem), "{text:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_name_may_have_a_namespace() {
+        for (text, expected) in [
+            ("web", Some("default/web")),
+            ("shop/web", Some("shop/web")),
+            ("", None),
+            ("/a", None),
+            ("a/b/c", None),
+        ] {
+            let name = text.parse::<SubscriptionName>().ok().map(|name| name.to_string());
+            assert_eq!(name.as_deref(), expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_feeds_and_a_given_selector_change() {
+        let spec = |to: Option<&str>, subscribers: Option<Value>| {
+            let subscribe = Subscribe {
+                name: "web".parse().unwrap(),
+                to: to.map(|to| to.parse().unwrap()),
+            };
+            let live =
+                subscribers.map(|all| json!({"spec": {"priority": 7, "feeds": ["old"], "subscribers": all}}));
+            subscribe
+                .spec(live.as_ref(), &[json!("new")])
+                .map_err(|error| error.to_string())
+        };
+        let subscriber = |value: &str| json!({"clusterAffinity": {"matchLabels": {"a": value}}, "weight": 2});
+        let (one, two) = (
+            json!([subscriber("1")]),
+            json!([subscriber("1"), subscriber("2")]),
+        );
+        let with =
+            |subscribers: Value| Ok(json!({"priority": 7, "feeds": ["new"], "subscribers": subscribers}));
+        assert_eq!(spec(Some("a=3"), Some(one)), with(json!([subscriber("3")])));
+        assert_eq!(spec(None, Some(two.clone())), with(two.clone()));
+        assert!(spec(Some("a=3"), Some(two)).unwrap_err().contains("2 entries"));
+        assert!(spec(None, None).unwrap_err().contains("--to-all"));
+    }
+}

@@ -1,0 +1,319 @@
+//! `apply`, `create` and `delete`, and the flags of commands that write objects.
+
+use std::time::Duration;
+
+use clap::{ArgAction, Args, Parser, ValueEnum};
+use commands::{ClusterSelector, Format, Subscribe, SubscriptionName, Trial, WriteOptions};
+use jiff::SignedDuration;
+use kubeio::FieldValidation;
+
+use super::fleet::{FileArgs, HubArgs, KubectlArgs, NamespaceArgs, WhichArgs};
+
+/// `--dry-run`.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum TrialArg {
+    /// It is done.
+    None,
+    /// It is only said what would be done.
+    Client,
+    /// The hub tries it, and changes nothing.
+    Server,
+}
+
+impl From<TrialArg> for Trial {
+    fn from(trial: TrialArg) -> Self {
+        match trial {
+            TrialArg::None => Self::No,
+            TrialArg::Client => Self::Client,
+            TrialArg::Server => Self::Server,
+        }
+    }
+}
+
+/// `--validate`.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum ValidateArg {
+    /// Refuse the object (also `true`).
+    #[value(alias = "true")]
+    Strict,
+    /// Print a warning.
+    Warn,
+    /// Say nothing (also `false`).
+    #[value(alias = "false")]
+    Ignore,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ValidateArgs {
+    /// What to do about unknown fields [default: strict].
+    #[arg(long, value_enum, value_name = "HOW", num_args = 0..=1, require_equals = true, default_missing_value = "strict")]
+    validate: Option<ValidateArg>,
+}
+
+impl From<&ValidateArgs> for FieldValidation {
+    fn from(args: &ValidateArgs) -> Self {
+        match args.validate {
+            Some(ValidateArg::Strict) | None => Self::Strict,
+            Some(ValidateArg::Warn) => Self::Warn,
+            Some(ValidateArg::Ignore) => Self::Ignore,
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct WriteArgs {
+    /// Store nothing: client only says what would be written, server also validates it [default: none].
+    #[arg(long, value_enum, value_name = "HOW", num_args = 0..=1, default_missing_value = "client")]
+    dry_run: Option<TrialArg>,
+    /// Print the resulting objects: json, yaml, name, jsonpath=TEMPLATE, custom-columns=HEADER:PATH,….
+    #[arg(short, long, value_name = "FORMAT")]
+    output: Option<Format>,
+}
+
+impl From<&WriteArgs> for WriteOptions {
+    fn from(args: &WriteArgs) -> Self {
+        Self {
+            trial: args.dry_run.map_or(Trial::No, Trial::from),
+            output: args.output.clone(),
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ApplyArgs {
+    #[command(flatten)]
+    pub(crate) files: FileArgs,
+    /// Also create or update this Subscription, with a feed for every template in the files. Its other fields stay as
+    /// they are. Its namespace defaults to `default`.
+    #[arg(long, value_name = "[NAMESPACE/]NAME")]
+    subscription: Option<SubscriptionName>,
+    /// The clusters that the Subscription goes to, as a label selector such as `env=prod,region in (eu,us)` [default: those
+    /// that it goes to now].
+    #[arg(long, value_name = "SELECTOR", requires = "subscription")]
+    to: Option<ClusterSelector>,
+    /// The Subscription goes to every cluster.
+    #[arg(long, requires = "subscription", conflicts_with = "to")]
+    to_all: bool,
+    #[command(flatten)]
+    pub(crate) write: WriteArgs,
+    /// Use server-side apply instead of the last-applied annotation.
+    #[arg(long)]
+    server_side: bool,
+    /// Takes over fields that another manager owns.
+    #[arg(long, requires = "server_side")]
+    force_conflicts: bool,
+    /// The name under which the fields are owned.
+    #[arg(
+        long,
+        default_value = "kubectl",
+        value_name = "NAME",
+        requires = "server_side"
+    )]
+    field_manager: String,
+}
+
+impl ApplyArgs {
+    pub(crate) fn subscribe(&self) -> Option<Subscribe> {
+        Some(Subscribe {
+            name: self.subscription.clone()?,
+            to: self.to.clone().or(self.to_all.then(ClusterSelector::all)),
+        })
+    }
+
+    /// Who keeps track of what was applied.
+    pub(crate) fn tracking(&self) -> commands::Tracking {
+        if !self.server_side {
+            return commands::Tracking::Annotation;
+        }
+        commands::Tracking::FieldManager {
+            manager: self.field_manager.clone(),
+            force: self.force_conflicts,
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateArgs {
+    /// A file, a folder, or - for standard input; may be given several times.
+    #[arg(short, long, value_name = "FILE", conflicts_with = "words")]
+    pub(crate) filename: Vec<String>,
+    #[command(flatten)]
+    pub(crate) namespace: NamespaceArgs,
+    #[command(flatten)]
+    pub(crate) validate: ValidateArgs,
+    #[command(flatten)]
+    pub(crate) write: WriteArgs,
+    #[command(flatten)]
+    pub(crate) kubectl: KubectlArgs,
+    #[command(flatten)]
+    pub(crate) hub: HubArgs,
+    /// What kubectl create takes, such as `deployment web --image nginx`; needs kubectl. Everything from here on is for
+    /// kubectl, except --dry-run, --output and --validate.
+    #[arg(
+        required_unless_present = "filename",
+        trailing_var_arg = true,
+        allow_hyphen_values = true,
+        value_name = "TYPE"
+    )]
+    pub(crate) words: Vec<String>,
+}
+
+/// Our own flags, where they stand among kubectl's words.
+#[derive(Debug, Parser)]
+#[command(name = "tombolo create", no_binary_name = true, args_override_self = true)]
+struct TrailingFlags {
+    #[command(flatten)]
+    validate: ValidateArgs,
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+/// Flags of kubectl that concern its request, which it never sends: it only generates the object.
+const WITHOUT_EFFECT: [&str; 6] = [
+    "--as",
+    "--as-group",
+    "--as-uid",
+    "--field-manager",
+    "--template",
+    "--token",
+];
+
+impl CreateArgs {
+    /// Takes `--dry-run`, `--output` and `--validate` out of kubectl's words, where people write them; returns the flags
+    /// among the rest that have no effect.
+    pub(crate) fn take_trailing_flags(&mut self) -> Result<Vec<&'static str>, clap::Error> {
+        let (mut own, mut ignored) = (Vec::new(), Vec::new());
+        let mut words = std::mem::take(&mut self.words).into_iter().peekable();
+        while let Some(word) = words.next_if(|word| word != "--") {
+            let value = match word.as_str() {
+                "-o" | "--output" => words.next(),
+                "--dry-run" => words.next_if(|next| TrialArg::from_str(next, false).is_ok()),
+                _ => None,
+            };
+            // kubectl reads `_` in a flag's name as `-`.
+            let (name, rest) = word.split_at(word.find('=').unwrap_or(word.len()));
+            let name = if name.starts_with("--") {
+                name.replace('_', "-")
+            } else {
+                name.to_owned()
+            };
+            if name.starts_with("-o") || ["--dry-run", "--output", "--validate"].contains(&name.as_str()) {
+                own.push(name + rest);
+                own.extend(value);
+            } else {
+                ignored.extend(WITHOUT_EFFECT.into_iter().find(|flag| *flag == name));
+                self.words.push(word);
+            }
+        }
+        self.words.extend(words);
+        let TrailingFlags { validate, write } = TrailingFlags::try_parse_from(own)?;
+        self.validate.validate = validate.validate.or(self.validate.validate);
+        self.write.dry_run = write.dry_run.or(self.write.dry_run);
+        self.write.output = write.output.or(self.write.output.take());
+        Ok(ignored)
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeleteArgs {
+    /// TYPE NAME… or TYPE/NAME…; with --selector or --all just TYPE, or TYPE,TYPE.
+    #[arg(value_name = "TYPE/NAME", required_unless_present = "filename")]
+    pub(crate) targets: Vec<String>,
+    /// A file, a folder, or - for standard input; may be given several times.
+    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["targets", "selector", "all", "all_namespaces"])]
+    pub(crate) filename: Vec<String>,
+    #[command(flatten)]
+    pub(crate) which: WhichArgs,
+    /// Delete this Subscription first and wait until it is gone; undoes `apply --subscription`. Templates that another
+    /// Subscription uses are kept.
+    #[arg(
+        long,
+        value_name = "[NAMESPACE/]NAME",
+        requires = "filename",
+        conflicts_with = "targets"
+    )]
+    pub(crate) subscription: Option<SubscriptionName>,
+    /// Wait until the objects are gone, and say what each waits for.
+    #[arg(long, action = ArgAction::Set, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true")]
+    pub(crate) wait: bool,
+    /// Fail if they are not gone after this long; their deletion goes on. 0 waits without limit.
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = timeout)]
+    pub(crate) timeout: Duration,
+    /// What is not there is no error.
+    #[arg(long)]
+    pub(crate) ignore_not_found: bool,
+    /// Deletes nothing: client says what would be deleted, server lets the hub try it.
+    #[arg(long, value_enum, default_value = "none", value_name = "HOW")]
+    pub(crate) dry_run: TrialArg,
+    #[command(flatten)]
+    pub(crate) hub: HubArgs,
+}
+
+/// Zero means no limit, as with kubectl.
+fn timeout(text: &str) -> Result<Duration, jiff::Error> {
+    let limit: SignedDuration = if text == "0" {
+        SignedDuration::ZERO
+    } else {
+        text.parse()?
+    };
+    if limit.is_zero() {
+        Ok(Duration::MAX)
+    } else {
+        limit.try_into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::{Cli, Command, PersonCommand};
+
+    #[test]
+    fn create_finds_its_flags_among_kubectls_words() {
+        for (line, trial, output, rest) in [
+            (
+                "cm x --dry-run=client -o yaml",
+                Trial::Client,
+                Some(Format::Yaml),
+                "cm x",
+            ),
+            ("cm --dry-run x -ojson", Trial::Client, Some(Format::Json), "cm x"),
+            (
+                "cm x --dry-run server --output=name -n a",
+                Trial::Server,
+                Some(Format::Name),
+                "cm x -n a",
+            ),
+            (
+                "cm x --dry_run=server --validate=false",
+                Trial::Server,
+                None,
+                "cm x",
+            ),
+            (
+                "--dry-run=server -o=yaml cm x",
+                Trial::Server,
+                Some(Format::Yaml),
+                "cm x",
+            ),
+            (
+                "job x -- tool --dry-run -o yaml",
+                Trial::No,
+                None,
+                "job x -- tool --dry-run -o yaml",
+            ),
+        ] {
+            let cli = Cli::parse_from(["tombolo", "create"].into_iter().chain(line.split(' ')));
+            let Command::Person(PersonCommand::Create(mut args)) = cli.command else {
+                panic!("{line}");
+            };
+            args.take_trailing_flags().expect(line);
+            assert_eq!(
+                WriteOptions::from(&args.write),
+                WriteOptions { trial, output },
+                "{line}"
+            );
+            assert_eq!(args.words.join(" "), rest);
+        }
+    }
+}
