@@ -64,10 +64,19 @@ fn one_subscription_reaches_two_real_clusters_and_comes_back() {
     reach_through_another_hub(&fleet);
     share_a_service(&admin, &fleet.children);
     withdraw(&admin, &fleet.children);
+    show_tunnels(&fleet, "Connected");
     for child in 0..2 {
         fleet.stop(Part::Agent(child));
     }
+    show_tunnels(&fleet, "Lost");
     leave(&fleet, &fleet.children[0]);
+}
+
+fn show_tunnels(fleet: &Fleet, state: &str) {
+    wait_for(state, Duration::from_secs(10), || {
+        let table = fleet.try_ours(&["clusters"])?;
+        (table.matches(state).count() == 2).then_some(()).ok_or(table)
+    });
 }
 
 /// Agents have credentials that end, and none that does not; of its own ManagedCluster a child changes nothing that it is
