@@ -268,6 +268,9 @@ fn counts(of: &BTreeMap<impl AsRef<str>, impl Display>) -> String {
 
 /// What comes of it.
 fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
+    if meta::is_deleting(object) {
+        return "It is being deleted.".to_owned();
+    }
     if api::change_set::is_frozen(object) {
         return "It stays where it is, without fail-over, while a change set is incomplete.".to_owned();
     }
@@ -309,15 +312,30 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
     }
 }
 
-/// What keeps the content of a Subscription back, whatever is decided about its place.
+/// What is wrong with the content of a Subscription, whatever is decided about its place.
 fn troubles(object: &Value) -> Vec<String> {
     let frozen = meta::annotation(object, annotations::FROZEN_BY).filter(|sets| !sets.is_empty());
     let frozen =
         frozen.map(|sets| format!("Its edits wait until all objects of a change set are there: {sets}."));
-    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
-    let applied = conditions.find(|it| it["type"] == reasons::APPLIED && it["status"] == "False");
-    let unapplied = applied.map(|it| format!("Not applied: {}", it["message"].as_str().unwrap_or_default()));
-    frozen.into_iter().chain(unapplied).collect()
+    let message = |kind: &str, status: &str| {
+        let mut conditions = object["status"]["conditions"].as_array()?.iter();
+        conditions.find(|it| it["type"] == kind && it["status"] == status)?["message"].as_str()
+    };
+    let unapplied = message(reasons::APPLIED, "False");
+    let unavailable = message(reasons::AVAILABLE, "False").filter(|it| Some(*it) != unapplied);
+    let lines = [
+        ("Not applied", unapplied),
+        ("Not available", unavailable),
+        (
+            "Overrides dropped whole, since a path is missing",
+            message(reasons::OVERRIDES_DROPPED, "True"),
+        ),
+        ("Warnings", message(reasons::WARNINGS, "True")),
+    ];
+    let lines = lines
+        .into_iter()
+        .filter_map(|(title, message)| Some(format!("{title}: {}", plain(message?))));
+    frozen.into_iter().chain(lines).collect()
 }
 
 fn document(
@@ -393,6 +411,24 @@ mod tests {
         };
         assert!(frozen.contains("r9/2"), "{frozen}");
         assert_eq!(unapplied, "Not applied: 1 of 2 cluster(s): no (a)");
+    }
+
+    #[test]
+    fn dropped_overrides_warnings_and_unavailable_objects_are_told() {
+        let mut object = subscription();
+        object["status"]["conditions"] = json!([
+            {"type": "Available", "status": "False", "message": "a"},
+            {"type": "OverridesDropped", "status": "True", "message": "b"},
+            {"type": "Warnings", "status": "True", "message": "c"},
+        ]);
+        assert_eq!(
+            troubles(&object),
+            [
+                "Not available: a",
+                "Overrides dropped whole, since a path is missing: b",
+                "Warnings: c"
+            ]
+        );
     }
 
     #[test]

@@ -57,6 +57,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
         registration::plan::plan(&fresh),
         registration::plan::keep_up(&view),
         lifecycle::leave::plan(&lifecycle::leave::View {
+            subscriptions: Vec::new(),
             cluster: cluster.clone(),
             alone: true,
             namespace: part(2),

@@ -7,18 +7,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::annotations::FENCED;
-use api::{apps, clusters, finalizers, reasons};
+use api::{apps, clusters, entry, finalizers, labels, reasons};
 use machinery::meta;
 use serde_json::Value;
 
 use crate::action::{Action, Next, Plan, remove_finalizers};
-use crate::feed::Feed;
+use crate::feed::{self, Feed};
 
 /// What one plan may look at.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     /// The Description.
     pub description: &'a Value,
+    /// Its Subscription, if that is still there.
+    pub subscription: Option<&'a Value>,
+    /// For how long its namespace has been terminating, if it is.
+    pub namespace_terminating_for: Option<Duration>,
     /// The ManagedClusters in its namespace; one normally.
     pub clusters: &'a [Arc<Value>],
     /// The HelmReleases that carry the Description's uid.
@@ -32,6 +36,9 @@ pub struct View<'a> {
 /// For how long a child may say that it is not ready before its objects are given up.
 pub const PATIENCE: Duration = Duration::from_secs(600);
 
+/// For how long a child may go on removing objects once its namespace, and so its credential, is being deleted.
+const NAMESPACE_GRACE: Duration = Duration::from_secs(30);
+
 /// What to do about a Description.
 pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
@@ -42,6 +49,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     let loss = loss(view);
     if let (Loss::Yes(_), Some(feed), Some(cluster)) = (&loss, view.left, view.clusters.first())
         && !clusters::is_fenced(cluster)
+        && !meta::is_deleting(cluster)
     {
         plan.next = Next::Blocked(format!(
             "{feed} may not run twice, and ManagedCluster \"{}\", which is not ready, may still run it; where it does not, \
@@ -89,9 +97,34 @@ pub fn plan(view: &View<'_>) -> Plan {
             reasons::FAILED_DELETING_DESCRIPTION,
             format!("the objects in the child are left alone: {lost}"),
         ));
+        plan.actions
+            .extend(view.subscription.map(|it| left_behind(it, description, &lost)));
         plan.push(Action::patch(&apps::DESCRIPTIONS, description, patch));
     }
     plan
+}
+
+/// The event that lists what stays in a member because its Description goes without the agent. It is about the
+/// Subscription, since events in the cluster's namespace are deleted with that.
+pub fn left_behind(subscription: &Value, description: &Value, why: &str) -> Action {
+    let status = &description["status"];
+    let list =
+        |list: &Value, read: fn(&Value) -> Feed| list.as_array().into_iter().flatten().map(read).collect();
+    let left: Vec<Feed> = if description["spec"]["deployer"] == "Helm" {
+        list(&description["spec"]["charts"], feed::of_chart)
+    } else if status["phase"] == "Uninstalling" && status["manifestStatuses"][0].is_object() {
+        list(&status["manifestStatuses"], Feed::from_value)
+    } else {
+        entry::entries(description).map(|it| it.feed()).collect()
+    };
+    let left: Vec<String> = left.iter().map(ToString::to_string).collect();
+    let cluster = meta::label(description, labels::CLUSTER_NAME).unwrap_or(meta::namespace(description));
+    let note = format!(
+        "cluster \"{cluster}\" did not confirm the removal ({why}); {} object(s) may be left there: {}",
+        left.len(),
+        left.join(", ")
+    );
+    Action::warning(subscription, reasons::OBJECTS_LEFT_BEHIND, note)
 }
 
 /// Whether the child cannot take its objects away.
@@ -104,13 +137,25 @@ enum Loss {
     Yes(String),
 }
 
-/// Whether there is hope for a child.
+/// Whether there is hope for a child. One whose namespace is being deleted cannot report for long.
+fn loss(view: &View<'_>) -> Loss {
+    match (loss_by_readiness(view), view.namespace_terminating_for) {
+        (loss @ Loss::Yes(_), _) | (loss, None) => loss,
+        (_, Some(age)) if age < NAMESPACE_GRACE => Loss::Later(NAMESPACE_GRACE - age),
+        (_, Some(_)) => Loss::Yes(format!(
+            "its namespace \"{}\" is deleted",
+            meta::namespace(view.description)
+        )),
+    }
+}
+
+/// Whether there is hope for a child, as its ManagedCluster says.
 ///
 /// One that has not said anything yet is not lost: its first heartbeat may be on its way, and the life cycle declares
 /// it `Unknown` after its grace period. One that is taken out of the fleet is not lost while it answers: it takes its
 /// objects away before its credential goes. One that says itself that it is not ready has an agent that goes on
 /// trying, so it gets [`PATIENCE`].
-fn loss(view: &View<'_>) -> Loss {
+fn loss_by_readiness(view: &View<'_>) -> Loss {
     let Some(cluster) = view.clusters.first() else {
         return Loss::Yes("there is no ManagedCluster in the namespace".to_owned());
     };
@@ -154,6 +199,8 @@ mod tests {
         for (releases, patches) in [(&[][..], 1), (&[release][..], 0)] {
             let plan = plan(&View {
                 description: &description,
+                subscription: None,
+                namespace_terminating_for: None,
                 clusters: &[cluster(Some("True"))],
                 releases,
                 unready_for: Duration::ZERO,
@@ -175,6 +222,8 @@ mod tests {
         }
         let plan = plan(&View {
             description: &description,
+            subscription: None,
+            namespace_terminating_for: None,
             clusters,
             releases,
             unready_for: Duration::from_secs(seconds),
@@ -238,15 +287,20 @@ mod tests {
             "finalizers": ["apps.clusternet.io/finalizer"], "deletionTimestamp": "x"}});
         let feed = Feed::from_value(&json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db"}));
         let mut fenced = Value::clone(&cluster(Some("Unknown")));
+        let mut deleted = fenced.clone();
+        deleted["metadata"]["deletionTimestamp"] = json!("x");
         meta::set_label(&mut fenced, FENCED, "true");
         for (what, clusters, left, released) in [
             ("silent", vec![cluster(Some("Unknown"))], Some(&feed), false),
             ("silent without it", vec![cluster(Some("Unknown"))], None, true),
             ("fenced", vec![Arc::new(fenced)], Some(&feed), true),
+            ("deleted", vec![Arc::new(deleted)], Some(&feed), true),
             ("gone", vec![], Some(&feed), true),
         ] {
             let plan = plan(&View {
                 description: &description,
+                subscription: None,
+                namespace_terminating_for: None,
                 clusters: &clusters,
                 releases: &[],
                 unready_for: Duration::ZERO,

@@ -77,6 +77,8 @@ pub fn fuzz_plans(bytes: &[u8]) {
         }),
         description::plan(&description::View {
             description: &a_description,
+            subscription: Some(&sub),
+            namespace_terminating_for: None,
             clusters: &clusters,
             releases: &bases,
             unready_for: std::time::Duration::ZERO,
@@ -105,8 +107,9 @@ pub fn fuzz_plans(bytes: &[u8]) {
         }),
         status::plan(&status::View {
             subscription: &sub,
-            descriptions: &descriptions,
+            descriptions: &(situation.all)(),
             bases: &bases,
+            is_outdated: &|_| false,
             cluster: &|_, _| clusters.first().cloned(),
             template: &|feed| feeds.get(feed).cloned(),
             generation: status::observed_generation(&sub, None, &[]),

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use api::clusters;
 use api::entry::{self, Entry};
+use api::{annotations, clusters};
 use machinery::meta;
 use serde_json::Value;
 
@@ -66,6 +66,8 @@ impl<'a> Situation<'a> {
 pub struct Tally {
     description: Arc<Value>,
     reports: OnceLock<Vec<Report>>,
+    /// The objects whose `spec.replicas` the deployer keeps as it is written, with that number.
+    required: OnceLock<Vec<(Feed, i64)>>,
     /// By feed and path.
     delivered: Mutex<Vec<(Feed, String, Option<u64>)>>,
 }
@@ -84,6 +86,7 @@ impl Tally {
         Self {
             description: Arc::clone(description),
             reports: OnceLock::new(),
+            required: OnceLock::new(),
             delivered: Mutex::default(),
         }
     }
@@ -113,6 +116,21 @@ impl Tally {
         };
         let mut reports = self.reports.get_or_init(entries).iter();
         reports.find(|report| report.feed.is_same(feed))
+    }
+
+    /// How many replicas a feed is to have; `None` if the cluster may decide that, as with an autoscaler.
+    pub(crate) fn required_replicas(&self, feed: &Feed) -> Option<i64> {
+        let read = |object: Value| {
+            let replicas = object["spec"]["replicas"].as_i64()?;
+            let is_ours = meta::annotation(&object, annotations::IGNORE_FIELDS).is_none();
+            (is_ours && !meta::is_deleting(&self.description)).then(|| (Feed::of_object(&object), replicas))
+        };
+        let all = self
+            .required
+            .get_or_init(|| objects(&self.description).filter_map(read).collect());
+        all.iter()
+            .find(|(it, _)| it.is_same(feed))
+            .map(|(_, replicas)| *replicas)
     }
 
     /// How many replicas of a feed its cluster says are ready.
@@ -185,7 +203,7 @@ pub(crate) fn delivered(descriptions: &[Arc<Value>], feed: &Feed, path: &str) ->
 }
 
 fn asked_for(description: &Value, feed: &Feed, path: &str) -> Option<u64> {
-    object(description, feed)?.pointer(path)?.as_u64()
+    crate::replicas::count(&object(description, feed)?, path)
 }
 
 /// A feed as a Description has it.

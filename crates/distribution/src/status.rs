@@ -2,9 +2,12 @@
 //! and `Available`.
 //!
 //! Objects are matched by uid labels, never by name labels, which long names do not have. A cluster or an object
-//! that nobody knows is left out; one that has not reported counts as not available, and one that was not delivered as not applied. What is written is bounded,
-//! however many clusters and feeds there are: see [`shorten`].
+//! that nobody knows is left out of the details. A cluster that is not ready, has not reported on the latest edit, or
+//! lacks part of it, is neither applied nor available. What is written is bounded, however many clusters and feeds there
+//! are: see [`shorten`].
 
+mod deletion;
+mod health;
 mod observed;
 mod report;
 mod shorten;
@@ -13,7 +16,7 @@ mod tell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::{annotations, apps, reasons};
+use api::{annotations, apps, change_set, reasons};
 use jiff::Timestamp;
 use machinery::{conditions, meta};
 use serde_json::{Map, Value, json};
@@ -22,12 +25,16 @@ pub use self::observed::observed_generation;
 use self::report::{Numbers, Report, Row};
 use self::shorten::{Detail, Entry};
 use self::tell::Causes;
-use crate::action::{Action, Next, Plan};
+use crate::action::{Action, Next, Plan, Target};
 use crate::feed::{self, Feed};
+use crate::moves::{self, Tally};
 
 /// The largest Subscription that is written: etcd takes 1.5 MiB by default, and the server adds who manages which
 /// fields.
 const STORABLE: usize = 1_400_000;
+
+/// The conditions that are only there while they are `True`.
+const NOTICES: [&str; 3] = [reasons::SHORTENED, reasons::OVERRIDES_DROPPED, reasons::WARNINGS];
 
 /// What one plan may look at.
 #[derive(Clone, Copy)]
@@ -35,9 +42,11 @@ pub struct View<'a> {
     /// The Subscription.
     pub subscription: &'a Value,
     /// Every Description that carries its uid.
-    pub descriptions: &'a [Arc<Value>],
+    pub descriptions: &'a [Arc<Tally>],
     /// Every Base that carries its uid.
     pub bases: &'a [Arc<Value>],
+    /// Whether a Base has edits that its Descriptions do not show yet.
+    pub is_outdated: &'a dyn Fn(&Value) -> bool,
     /// The ManagedCluster of a binding: namespace and name.
     pub cluster: &'a dyn Fn(&str, &str) -> Option<Arc<Value>>,
     /// The template of a feed.
@@ -52,7 +61,10 @@ pub struct View<'a> {
 pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     let (subscription, status) = (view.subscription, &view.subscription["status"]);
-    if meta::is_deleting(subscription) || !status["bindingClusters"].is_array() {
+    if meta::is_deleting(subscription) {
+        return plan_deletion(view);
+    }
+    if !status["bindingClusters"].is_array() {
         return plan;
     }
     // Agents tell it of their Descriptions, but who looks at those?
@@ -84,24 +96,15 @@ pub fn plan(view: &View<'_>) -> Plan {
         return plan;
     }
     let progressed = patch.contains_key("completedReleases");
-    let shares_list = patch.contains_key("conditions");
-    let mut patch = json!({"status": patch});
-    if shares_list && !meta::resource_version(subscription).is_empty() {
-        patch["metadata"] = json!({"resourceVersion": meta::resource_version(subscription)});
-    }
-    if let Action::Patch {
-        resource,
-        target,
-        patch,
-        ..
-    } = Action::patch(&apps::SUBSCRIPTIONS, subscription, patch)
-    {
-        plan.push(Action::Patch {
-            resource,
-            target,
-            subresource: Some("status"),
-            patch,
-        });
+    let dropped = |status: &Value| {
+        let condition = health::condition(status, reasons::OVERRIDES_DROPPED)?;
+        condition["message"].as_str().map(str::to_owned)
+    };
+    let patch = Value::Object(patch);
+    let newly_dropped = dropped(&patch).filter(|note| Some(note) != dropped(status).as_ref());
+    plan.push(status_patch(subscription, &patch));
+    if let Some(note) = newly_dropped {
+        plan.push(Action::warning(subscription, reasons::OVERRIDES_DROPPED, note));
     }
     if progressed {
         let note = format!(
@@ -111,6 +114,39 @@ pub fn plan(view: &View<'_>) -> Plan {
         plan.push(Action::normal(subscription, reasons::AGGREGATE_STATUS, note));
     }
     plan
+}
+
+/// Says in `Applied` and `Available` what the deletion waits for.
+fn plan_deletion(view: &View<'_>) -> Plan {
+    let (subscription, mut plan) = (view.subscription, Plan::default());
+    let Some(message) = deletion::waits_for(view) else {
+        return plan;
+    };
+    let have = &subscription["status"]["conditions"];
+    let mut all = have.as_array().cloned().unwrap_or_default();
+    for kind in [reasons::APPLIED, reasons::AVAILABLE] {
+        let mut condition = tell::condition(kind, "False", reasons::DELETING, &message, view.now);
+        condition["observedGeneration"] = json!(meta::generation(subscription));
+        all = conditions::merge(&all, condition);
+    }
+    if have.as_array() != Some(&all) {
+        plan.push(status_patch(subscription, &json!({"conditions": all})));
+    }
+    plan
+}
+
+/// Writes fields of the status. The scheduler writes conditions too, so those go only onto the state that was read.
+fn status_patch(subscription: &Value, fields: &Value) -> Action {
+    let mut patch = json!({"status": fields});
+    if fields.get("conditions").is_some() && !meta::resource_version(subscription).is_empty() {
+        patch["metadata"] = json!({"resourceVersion": meta::resource_version(subscription)});
+    }
+    Action::Patch {
+        resource: apps::SUBSCRIPTIONS,
+        target: Target::of(subscription),
+        subresource: Some("status"),
+        patch,
+    }
 }
 
 /// Whether a Subscription with these fields in its status can be stored. If not, what is there stays.
@@ -129,7 +165,57 @@ fn storable(subscription: &Value, fields: &Map<String, Value>) -> Result<(), Str
     ))
 }
 
+/// One bound cluster.
+struct Member<'a> {
+    cluster: Arc<Value>,
+    tallies: Vec<&'a Tally>,
+    report: Report,
+    /// Why its report does not count: it is not ready, or does not have the latest edit.
+    stale: Option<String>,
+    /// Why not everything is applied there.
+    unapplied: Option<String>,
+}
+
+impl<'a> Member<'a> {
+    fn of(view: &View<'_>, cluster: Arc<Value>, bases: &[&Arc<Value>], tallies: Vec<&'a Tally>) -> Self {
+        let descriptions: Vec<&Arc<Value>> = tallies.iter().map(|it| it.description()).collect();
+        let report = Report::of(&descriptions);
+        // One that has sent no heartbeat yet becomes `Unknown` after its grace period.
+        let ready =
+            health::condition(&cluster["status"], reasons::READY).and_then(|it| it["status"].as_str());
+        let stale = if let Some(ready) = ready.filter(|ready| *ready != "True") {
+            Some(format!("the cluster is not ready (Ready is {ready})"))
+        } else if change_set::is_frozen(view.subscription) {
+            Some("edits wait for an incomplete change set".to_owned())
+        } else {
+            let is_outdated = report.is_outdated || bases.iter().any(|base| (view.is_outdated)(base));
+            is_outdated.then(|| report::OUTDATED.to_owned())
+        };
+        let blocked = bases
+            .iter()
+            .find_map(|base| meta::annotation(base, annotations::BLOCKED));
+        let unapplied = blocked.or(stale.as_deref()).or(report.unapplied.as_deref());
+        Self {
+            unapplied: unapplied.map(str::to_owned),
+            cluster,
+            tallies,
+            report,
+            stale,
+        }
+    }
+
+    fn row(&self, feed: &Feed, objects: usize) -> Row {
+        let mut row = self.report.row(feed, objects);
+        if self.stale.is_some() {
+            row.why.clone_from(&self.stale);
+        }
+        row.require_replicas(feed, &self.tallies);
+        row
+    }
+}
+
 /// All clusters together.
+#[derive(Default)]
 struct Sum {
     /// `aggregatedStatuses`.
     aggregated: Value,
@@ -141,102 +227,108 @@ struct Sum {
     bound: usize,
     unapplied: Causes,
     unavailable: Causes,
+    dropped: Causes,
+    warnings: Causes,
 }
 
 impl Sum {
     fn of(view: &View<'_>) -> Self {
-        let mut of_home: BTreeMap<&str, Vec<&Arc<Value>>> = BTreeMap::new();
-        for description in view.descriptions {
-            of_home
-                .entry(meta::namespace(description))
-                .or_default()
-                .push(description);
-        }
-        let blocked = |base: &'_ Arc<Value>| {
-            let why = meta::annotation(base, annotations::BLOCKED)?.to_owned();
-            Some((meta::namespace(base).to_owned(), why))
-        };
-        let blocked: BTreeMap<String, String> = view.bases.iter().filter_map(blocked).collect();
-        let (mut unapplied, mut unavailable) = (Causes::default(), Causes::default());
-        let keys = view.subscription["status"]["bindingClusters"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(|key| key.as_str()?.split_once('/'));
-        let mut bound = 0;
-        let mut known: Vec<(Arc<Value>, Report)> = Vec::new();
-        for (namespace, name) in keys {
-            bound += 1;
-            let Some(cluster) = (view.cluster)(namespace, name) else {
-                unapplied.add("the cluster is not known", name);
-                unavailable.add("the cluster is not known", name);
-                continue;
-            };
-            let report = Report::of(of_home.get(namespace).map_or(&[][..], |own| own));
-            if let Some(why) = blocked.get(namespace).or(report.unapplied.as_ref()) {
-                unapplied.add(why, name);
-            }
-            known.push((cluster, report));
-        }
-        let mut completed = vec![true; known.len()];
+        let mut sum = Self::default();
+        let members = sum.add_clusters(view);
+        let mut completed: Vec<bool> = members.iter().map(|it| it.unapplied.is_none()).collect();
         let mut entries = Vec::new();
         let feeds = Feed::all_of(view.subscription);
         let objects = objects(&feeds);
         for feed in feeds {
-            let rows: Vec<Row> = known
-                .iter()
-                .map(|(_, report)| report.row(&feed, objects))
-                .collect();
+            let rows: Vec<Row> = members.iter().map(|it| it.row(&feed, objects)).collect();
             let trouble = if rows.iter().any(|row| row.undelivered) {
                 feed::trouble(&feed, (view.template)(&feed).as_deref())
             } else {
                 None
             };
-            for ((completed, row), (cluster, _)) in completed.iter_mut().zip(&rows).zip(&known) {
+            for ((completed, row), member) in completed.iter_mut().zip(&rows).zip(&members) {
                 *completed &= row.is_available();
-                let Some(why) = &row.why else { continue };
+                let Some(why) = row.why.as_ref().filter(|_| member.stale.is_none()) else {
+                    continue;
+                };
                 let why = match &trouble {
                     Some(trouble) if row.undelivered => trouble.note.clone(),
                     Some(_) | None => format!("{feed} {why}"),
                 };
-                if row.undelivered {
-                    unapplied.add(&why, meta::name(cluster));
+                // The cluster's own cause says it already, and one line for each object would crowd that out.
+                if member
+                    .unapplied
+                    .as_ref()
+                    .is_some_and(|cause| row.is_unseen() || *cause == why)
+                {
+                    continue;
                 }
-                unavailable.add(&why, meta::name(cluster));
+                if row.undelivered {
+                    sum.unapplied.add(&why, meta::name(&member.cluster));
+                }
+                sum.unavailable.add(&why, meta::name(&member.cluster));
             }
             let mut head = feed.to_value();
             head["feedStatusSummary"] = summary(&rows);
+            let details = members.iter().zip(rows).map(|(member, row)| Detail {
+                cluster: &member.cluster,
+                row,
+            });
             entries.push(Entry {
                 head,
-                details: known
-                    .iter()
-                    .zip(rows)
-                    .map(|((cluster, _), row)| Detail { cluster, row })
-                    .collect(),
+                details: details.collect(),
             });
         }
-        let (aggregated, shortened) = shorten::fit(entries);
-        Self {
-            aggregated,
-            shortened,
-            completed: completed.into_iter().filter(|completed| *completed).count(),
-            bound,
-            unapplied,
-            unavailable,
+        (sum.aggregated, sum.shortened) = shorten::fit(entries);
+        sum.completed = completed.into_iter().filter(|completed| *completed).count();
+        sum
+    }
+
+    /// Counts the bound clusters and what is wrong with each as a whole. Returns those that are known.
+    fn add_clusters<'a>(&mut self, view: &View<'a>) -> Vec<Member<'a>> {
+        let tallies = moves::by_home(view.descriptions);
+        let mut bases: BTreeMap<&str, Vec<&Arc<Value>>> = BTreeMap::new();
+        for base in view.bases {
+            bases.entry(meta::namespace(base)).or_default().push(base);
         }
+        let keys = view.subscription["status"]["bindingClusters"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        let mut members = Vec::new();
+        for (namespace, name) in keys.filter_map(|key| key.as_str()?.split_once('/')) {
+            self.bound += 1;
+            let Some(cluster) = (view.cluster)(namespace, name) else {
+                self.unapplied.add("the cluster is not known", name);
+                self.unavailable.add("the cluster is not known", name);
+                continue;
+            };
+            let (bases, tallies) = (bases.get(namespace), tallies.get(namespace).cloned());
+            let member = Member::of(
+                view,
+                cluster,
+                bases.map_or(&[], |own| own),
+                tallies.unwrap_or_default(),
+            );
+            if let Some(why) = &member.unapplied {
+                self.unapplied.add(why, name);
+                self.unavailable.add(why, name);
+            }
+            // The rest is delivered and runs, so availability and Rollouts do not wait for a dropped override.
+            for why in &member.report.dropped {
+                self.unapplied.add(&format!("dropped {why}"), name);
+                self.dropped.add(why, name);
+            }
+            for warning in &member.report.warnings {
+                self.warnings.add(warning, name);
+            }
+            members.push(member);
+        }
+        members
     }
 
     /// The conditions of a Subscription: those that are ours as they are now, and those of others as they are.
     fn merged(&self, status: &Value, generation: Option<i64>, now: Timestamp) -> Vec<Value> {
-        let have = status["conditions"]
-            .as_array()
-            .map(Vec::as_slice)
-            .unwrap_or_default();
-        let have: Vec<Value> = have
-            .iter()
-            .filter(|it| it["type"] != reasons::SHORTENED || self.shortened.is_some())
-            .cloned()
-            .collect();
         let (applied, available) = (
             ("NotApplied", "have everything applied"),
             ("NotAvailable", "have everything available"),
@@ -252,12 +344,21 @@ impl Sum {
                 condition["observedGeneration"] = json!(generation);
             }
         }
-        if let Some(what) = &self.shortened {
-            ours.push(json!({
-                "type": reasons::SHORTENED, "status": "True", "reason": "TooLarge", "message": what,
-                "lastTransitionTime": conditions::time(now),
-            }));
-        }
+        let shortened = self.shortened.as_ref();
+        ours.extend(shortened.map(|what| tell::condition(reasons::SHORTENED, "True", "TooLarge", what, now)));
+        ours.extend(
+            self.dropped
+                .notice(reasons::OVERRIDES_DROPPED, "MissingPath", self.bound, now),
+        );
+        ours.extend(
+            self.warnings
+                .notice(reasons::WARNINGS, "ServerWarnings", self.bound, now),
+        );
+        let is_over = |kind: &Value| {
+            NOTICES.iter().any(|notice| kind == notice) && ours.iter().all(|it| it["type"] != *kind)
+        };
+        let have = status["conditions"].as_array().into_iter().flatten();
+        let have: Vec<Value> = have.filter(|it| !is_over(&it["type"])).cloned().collect();
         ours.into_iter()
             .fold(have, |all, condition| conditions::merge(&all, condition))
     }
@@ -278,7 +379,7 @@ fn objects(feeds: &[Feed]) -> usize {
 }
 
 /// What agents that execute no charts say about them, each saying once.
-fn declined(descriptions: &[Arc<Value>]) -> BTreeSet<&str> {
+fn declined(descriptions: &[Arc<Tally>]) -> BTreeSet<&str> {
     let says = |description: &Value| {
         let mut conditions = description["status"]["conditions"]
             .as_array()
@@ -286,7 +387,10 @@ fn declined(descriptions: &[Arc<Value>]) -> BTreeSet<&str> {
             .flatten();
         conditions.any(|it| it["reason"] == reasons::CHARTS_NOT_EXECUTED)
     };
-    let declined = descriptions.iter().filter(|it| says(it));
+    let declined = descriptions
+        .iter()
+        .map(|it| it.description())
+        .filter(|it| says(it));
     declined
         .filter_map(|it| it["status"]["reason"].as_str())
         .collect()

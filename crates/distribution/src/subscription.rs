@@ -21,7 +21,7 @@ const NAME_LABEL_LIMIT: usize = names::LABEL_VALUE_LIMIT - 6;
 pub struct View<'a> {
     /// The Subscription.
     pub subscription: &'a Value,
-    /// A namespace of this name, at least if a bound cluster's.
+    /// A namespace of this name, at least if a bound cluster's. No Base is made where there is none.
     pub namespace: &'a dyn Fn(&str) -> Option<Arc<Value>>,
     /// Every Base that carries the Subscription's uid.
     pub bases: &'a [Arc<Value>],

@@ -4,6 +4,7 @@
 //! them ([`work`]). Plans are level-triggered: it does not matter which change, or how many, woke them.
 
 mod indexes;
+mod rendering;
 mod rollout;
 mod route;
 mod settle;
@@ -26,6 +27,7 @@ use runtime::CancellationToken;
 
 use crate::config::Config;
 use crate::deployer::indexes::Indexes;
+use crate::deployer::rendering::Rendering;
 use crate::deployer::settle::Settle;
 use crate::deployer::waits::Waits;
 use crate::seal::Sealer;
@@ -67,6 +69,7 @@ pub(crate) struct Deployer {
     in_use: InUse,
     settle: Settle,
     waits: Waits,
+    rendering: Rendering,
     reserved_namespace: String,
     /// The size of the smallest Description that the parent did not store.
     refused: AtomicUsize,
@@ -101,6 +104,7 @@ pub(crate) async fn run(
         in_use: config.in_use,
         settle: Settle::new(config.settle),
         waits: Waits::default(),
+        rendering: Rendering::default(),
         reserved_namespace: config.reserved_namespace.clone(),
         refused: AtomicUsize::new(usize::MAX),
         versions: Mutex::default(),

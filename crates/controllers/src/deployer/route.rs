@@ -30,6 +30,9 @@ const TOLD: [&str; 3] = [
 /// Where an object says that it is deleted.
 const DELETION: &str = "/metadata/deletionTimestamp";
 
+/// Where it says what its deletion waits for.
+const FINALIZERS: &str = "/metadata/finalizers";
+
 impl Deployer {
     /// Reads changes for ever.
     pub(super) async fn route(&self, mut sources: Sources) {
@@ -66,14 +69,19 @@ impl Deployer {
             (Some(_) | None, Some(_)) | (None, None) => {}
         }
         self.change_sets(change);
-        let seen = ["/spec", DELETION, "/metadata/finalizers"];
+        if change.old.is_some() && changed(change, &["/spec/feeds"]) {
+            let uid = Tie::Uid(meta::uid(change.object()).to_owned());
+            let bases = self.indexes().bases.keys(&[uid]);
+            self.outdate(bases);
+        }
+        let seen = ["/spec", DELETION, FINALIZERS];
         let is_said = |it: &Value| meta::annotation(it, annotations::SETTLE).map(str::to_owned);
         if changed(change, &seen) || changed(change, &BINDING) || differs(change, is_said) {
             self.queue.add(Job::Subscription(change.key.clone()));
             self.queue.add(Job::Status(change.key.clone()));
             self.queue.add(Job::Inventory(change.key.clone()));
             self.wake_rollouts([change.key.clone()]);
-        } else if changed(change, &TOLD) {
+        } else if changed(change, &TOLD) || differs(change, api::change_set::is_frozen) {
             // What was written and never answered may be older than what was last planned on top of it.
             self.gather(change.object(), Job::Status);
         }
@@ -115,7 +123,8 @@ impl Deployer {
         }
         if differs(change, |it| {
             meta::annotation(it, annotations::BLOCKED).map(str::to_owned)
-        }) {
+        }) || changed(change, &[FINALIZERS])
+        {
             self.wake_subscription(change.object(), Job::Status);
         }
         if differs(change, |it| it["spec"]["feeds"].clone()) {
@@ -154,7 +163,7 @@ impl Deployer {
             DELETION,
             "/metadata/labels",
             "/metadata/ownerReferences",
-            "/metadata/finalizers",
+            FINALIZERS,
         ];
         let version = |it: &Value| meta::annotation(it, annotations::VERSION).map(str::to_owned);
         let is_touched = changed(change, &kept) || differs(change, version);
@@ -169,7 +178,12 @@ impl Deployer {
                     .add(Job::Base(ObjectKey::new(&*change.key.namespace, base)));
             }
         }
-        if changed(change, &["/spec", "/status", DELETION, "/metadata/labels"]) {
+        let dropped = |it: &Value| meta::annotation(it, annotations::DROPPED_OVERRIDES).map(str::to_owned);
+        if changed(
+            change,
+            &["/spec", "/status", DELETION, "/metadata/labels", FINALIZERS],
+        ) || differs(change, dropped)
+        {
             self.wake_subscription(change.object(), Job::Status);
         }
         // What a cluster has or says may be what another waits for.
@@ -202,7 +216,11 @@ impl Deployer {
                 .collect();
             self.edited(&feeds);
             let mut indexes = self.indexes();
+            let is_edit = changed(change, &["/template", "/spec"]);
             for key in indexes.bases.keys(&feeds) {
+                if is_edit {
+                    self.rendering.edited(&key);
+                }
                 self.queue.add(Job::Base(key));
             }
             // A Subscription tells which of its templates are not there.
@@ -210,6 +228,8 @@ impl Deployer {
             for key in indexes.subscriptions.keys(&feeds) {
                 if comes_or_goes {
                     self.queue.add(Job::Subscription(key.clone()));
+                }
+                if comes_or_goes || is_edit {
                     self.queue.add(Job::Status(key.clone()));
                 }
                 if indexes.rollouts.has(&subscription_tie(&key.namespace, &key.name)) {
@@ -279,10 +299,21 @@ impl Deployer {
             .map(|it| feed_tie(&Feed::from_value(&it["spec"]["feed"])))
             .collect();
         self.edited(&feeds);
-        for key in self.indexes().bases.keys(&feeds) {
-            if change.key.namespace.is_empty() || change.key.namespace == key.namespace {
-                self.queue.add(Job::Base(key));
+        let mut bases = self.indexes().bases.keys(&feeds);
+        bases.retain(|key| change.key.namespace.is_empty() || change.key.namespace == key.namespace);
+        self.outdate(bases);
+        for feed in &feeds {
+            for subscription in self.indexes().subscriptions.find(feed) {
+                self.gather(&subscription, Job::Status);
             }
+        }
+    }
+
+    /// Queues Bases whose Descriptions do not show an edit yet.
+    fn outdate(&self, bases: BTreeSet<ObjectKey>) {
+        for key in bases {
+            self.rendering.edited(&key);
+            self.queue.add(Job::Base(key));
         }
     }
 
@@ -337,15 +368,7 @@ impl Deployer {
                 self.wake_subscription(&base, Job::Subscription);
             }
         }
-        for description in self
-            .shared
-            .cache(&apps::DESCRIPTIONS)
-            .list_namespace(&change.key.namespace)
-        {
-            if meta::is_deleting(&description) {
-                self.queue.add(Job::Description(ObjectKey::of(&description)));
-            }
-        }
+        self.wake_deleted_descriptions(&change.key.namespace);
         let home = Tie::Namespace(change.key.namespace.clone());
         for subscription in self.indexes().subscriptions.find(&home) {
             self.gather(&subscription, Job::Status);
@@ -367,7 +390,18 @@ impl Deployer {
         self.queue.add(Job::Payload(digest));
     }
 
+    fn wake_deleted_descriptions(&self, namespace: &str) {
+        for description in self.shared.cache(&apps::DESCRIPTIONS).list_namespace(namespace) {
+            if meta::is_deleting(&description) {
+                self.queue.add(Job::Description(ObjectKey::of(&description)));
+            }
+        }
+    }
+
     fn namespace(&self, change: &Change) {
+        if differs(change, is_deleting) {
+            self.wake_deleted_descriptions(&change.key.name);
+        }
         if differs(change, |it| (is_deleting(it), it["metadata"]["labels"].clone())) {
             for key in self
                 .indexes()
@@ -465,7 +499,7 @@ impl Deployer {
     }
 
     /// Looks at a Subscription when some of what its clusters report has come together.
-    fn gather(&self, subscription: &Value, job: fn(ObjectKey) -> Job) {
+    pub(super) fn gather(&self, subscription: &Value, job: fn(ObjectKey) -> Job) {
         self.queue
             .add_after(job(ObjectKey::of(subscription)), gathering(subscription));
     }

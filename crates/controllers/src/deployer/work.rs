@@ -70,7 +70,7 @@ impl Deployer {
         let plan = subscription::plan(&subscription::View {
             subscription: &object,
             standing: &standing,
-            namespace: &|name| namespaces.get(None, name),
+            namespace: &|name| namespaces.get(None, name).filter(|_| !self.is_leaving(name)),
             bases: &bases,
             template: &|feed| lookup(&templates, feed),
             stays: &|base| {
@@ -113,6 +113,12 @@ impl Deployer {
             .list_namespace(home)
     }
 
+    /// Whether the cluster of a namespace is being deleted. It may still be bound while no scheduler decides.
+    fn is_leaving(&self, home: &str) -> bool {
+        let clusters = self.clusters_of(home);
+        !clusters.is_empty() && clusters.iter().all(|it| meta::is_deleting(it))
+    }
+
     /// The FeedInventory of a Subscription.
     pub(super) fn inventory_of(&self, subscription: &Value) -> Option<Arc<Value>> {
         let key = ObjectKey::of(subscription);
@@ -147,7 +153,9 @@ impl Deployer {
     }
 
     async fn sync_base(&self, key: &ObjectKey) -> Outcome {
+        self.rendering.begin(key);
         let Some(object) = self.shared.cache(&apps::BASES).get_key(key) else {
+            self.rendering.forget(key);
             return Outcome::Done;
         };
         let owner = meta::label(&object, labels::SUBSCRIPTION_UID);
@@ -219,8 +227,16 @@ impl Deployer {
             },
             &withheld,
         );
-        self.finish(&object, reasons::FAILED_SYNCING_DESCRIPTION, plan)
-            .await
+        let outcome = self
+            .finish(&object, reasons::FAILED_SYNCING_DESCRIPTION, plan)
+            .await;
+        if let Some(subscription) = subscription.filter(|_| !matches!(outcome, Outcome::Retry))
+            && Feed::all_of(&subscription) == Feed::all_of(&object)
+            && self.rendering.finish(key)
+        {
+            self.gather(&subscription, Job::Status);
+        }
+        outcome
     }
 
     /// What a cluster gets now of its division, and which whole feeds it does not, while others do not run yet, or still
@@ -274,8 +290,18 @@ impl Deployer {
         releases.retain(|it| meta::namespace(it) == key.namespace);
         let clusters = self.clusters_of(&key.namespace);
         let left = self.left_of(&object);
+        let subscription = meta::label(&object, labels::SUBSCRIPTION_UID)
+            .and_then(|uid| self.indexes().subscriptions.find(&Tie::Uid(uid.to_owned())).pop());
+        let namespace = self
+            .shared
+            .cache(&kubernetes::NAMESPACES)
+            .get(None, &key.namespace);
         let view = description::View {
             description: &object,
+            subscription: subscription.as_deref(),
+            namespace_terminating_for: namespace
+                .filter(|it| meta::is_deleting(it))
+                .map(|it| age(&it["metadata"]["deletionTimestamp"], self.shared.env.now())),
             clusters: &clusters,
             releases: &releases,
             unready_for: clusters
@@ -326,15 +352,15 @@ impl Deployer {
             let templates = indexes.templates_of(&Feed::all_of(&object));
             (indexes.tallies(&object), templates)
         };
-        let descriptions: Vec<_> = tallies.iter().map(|it| Arc::clone(it.description())).collect();
         let bases = self
             .indexes()
             .bases
             .find(&Tie::Uid(meta::uid(&object).to_owned()));
         let plan = status::plan(&status::View {
             subscription: &object,
-            descriptions: &descriptions,
+            descriptions: &tallies,
             bases: &bases,
+            is_outdated: &|base| self.rendering.is_outdated(&ObjectKey::of(base)),
             cluster: &|namespace, name| {
                 self.shared
                     .cache(&clusters::MANAGED_CLUSTERS)
@@ -446,7 +472,12 @@ fn unready_for(cluster: &Value, now: Timestamp) -> Duration {
     let ready = conditions
         .into_iter()
         .find(|it| it["type"] == reasons::READY && it["status"] == "False");
-    let since = ready.and_then(|it| it["lastTransitionTime"].as_str()?.parse::<Timestamp>().ok());
+    ready.map_or(Duration::ZERO, |it| age(&it["lastTransitionTime"], now))
+}
+
+/// How long ago a time was; zero if it is none, or in the future.
+fn age(time: &Value, now: Timestamp) -> Duration {
+    let since = time.as_str().and_then(|it| it.parse::<Timestamp>().ok());
     let age = since.and_then(|since| Duration::try_from(now.duration_since(since)).ok());
     age.unwrap_or(Duration::ZERO)
 }

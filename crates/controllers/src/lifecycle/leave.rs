@@ -9,8 +9,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{annotations, clusters, finalizers, kubernetes, labels};
-use distribution::{Action, Next, Plan};
+use api::{annotations, apps, clusters, finalizers, kubernetes, labels};
+use distribution::{Action, Next, Plan, description};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -33,6 +33,8 @@ pub struct View {
     pub bases: Vec<Arc<Value>>,
     /// The Descriptions in it.
     pub descriptions: Vec<Arc<Value>>,
+    /// Of one that is expelled: every Subscription.
+    pub subscriptions: Vec<Arc<Value>>,
     /// Its ClusterRegistrationRequest.
     pub request: Option<Value>,
     /// Its ClusterRole.
@@ -61,7 +63,19 @@ pub fn plan(view: &View) -> Plan {
             plan.next = Next::Again(LOOK_PERIOD);
             return plan;
         }
+    } else if !view.alone {
+        // Everything else in the namespace is the other cluster's.
+        plan.push(release(&clusters::MANAGED_CLUSTERS, &view.cluster, FINALIZER));
+        return plan;
     } else if !view.bases.is_empty() || !view.descriptions.is_empty() {
+        // No scheduler unbinds a Base that is hand-made, orphaned, or of a frozen Subscription.
+        let (resource, objects) = if view.bases.is_empty() {
+            (&apps::DESCRIPTIONS, &view.descriptions)
+        } else {
+            (&apps::BASES, &view.bases)
+        };
+        let living = objects.iter().filter(|it| !meta::is_deleting(it));
+        plan.actions.extend(living.map(|it| Action::delete(resource, it)));
         let count = view.bases.len() + view.descriptions.len();
         plan.next = Next::Blocked(format!(
             "waiting for {count} Base(s) and Description(s) in its namespace to go"
@@ -112,7 +126,22 @@ fn expel(view: &View, plan: &mut Plan) {
         return;
     }
     delete(&view.left, plan);
+    let has_descriptions = view
+        .left
+        .iter()
+        .any(|(resource, _)| *resource == apps::DESCRIPTIONS);
     for (resource, object) in view.left.iter().filter(|(_, object)| meta::is_deleting(object)) {
+        // A Base keeps its Subscription there for the event.
+        if *resource == apps::BASES && has_descriptions {
+            continue;
+        }
+        let owner = meta::label(object, labels::SUBSCRIPTION_UID);
+        if *resource == apps::DESCRIPTIONS
+            && meta::has_finalizer(object, finalizers::APP)
+            && let Some(subscription) = view.subscriptions.iter().find(|it| Some(meta::uid(it)) == owner)
+        {
+            plan.push(description::left_behind(subscription, object, "it is expelled"));
+        }
         if meta::finalizers(object).next().is_some() {
             plan.push(Action::patch(
                 resource,
@@ -123,7 +152,8 @@ fn expel(view: &View, plan: &mut Plan) {
     }
 }
 
-fn release(resource: &ApiResource, object: &Value, finalizer: &str) -> Action {
+/// The patch that removes one finalizer.
+pub(super) fn release(resource: &ApiResource, object: &Value, finalizer: &str) -> Action {
     let left: Vec<&str> = meta::finalizers(object).filter(|it| *it != finalizer).collect();
     let mut patch = json!({"metadata": {"finalizers": left}});
     if !meta::resource_version(object).is_empty() {
@@ -150,6 +180,7 @@ mod tests {
             namespace: Some(namespace),
             bases: Vec::new(),
             descriptions: Vec::new(),
+            subscriptions: Vec::new(),
             request: Some(object("request")),
             role: Some(object("role")),
             binding: Some(object("binding")),
@@ -171,7 +202,7 @@ mod tests {
                 (kubernetes::ROLE_BINDINGS, object("home", &[])),
             ],
             left: vec![
-                (api::apps::DESCRIPTIONS, description),
+                (apps::DESCRIPTIONS, description),
                 (kubernetes::SECRETS, object("secret", &[])),
             ],
             ..view()
@@ -179,7 +210,10 @@ mod tests {
         meta::set_annotation(&mut expelled.cluster, annotations::EXPEL, "false");
         assert_eq!(
             steps(&expelled),
-            ["waiting for 1 Base(s) and Description(s) in its namespace to go"]
+            [
+                "delete description",
+                "waiting for 1 Base(s) and Description(s) in its namespace to go"
+            ]
         );
         meta::set_annotation(&mut expelled.cluster, annotations::EXPEL, "true");
         assert_eq!(
@@ -244,12 +278,15 @@ mod tests {
     #[test]
     fn waits_for_the_objects_in_the_child() {
         let waiting = View {
-            bases: vec![Arc::new(json!({}))],
+            bases: vec![Arc::new(json!({"metadata": {"name": "base"}}))],
             ..view()
         };
         assert_eq!(
             steps(&waiting),
-            ["waiting for 1 Base(s) and Description(s) in its namespace to go"]
+            [
+                "delete base",
+                "waiting for 1 Base(s) and Description(s) in its namespace to go"
+            ]
         );
     }
 

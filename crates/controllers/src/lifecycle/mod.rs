@@ -1,5 +1,6 @@
 //! The life of a ManagedCluster: heartbeats become a condition and a taint; a deleted one leaves the fleet.
 
+mod cleanup;
 mod heard;
 pub mod init;
 pub mod leave;
@@ -22,6 +23,13 @@ use crate::shared::Shared;
 
 /// Runs the controller until the token is cancelled.
 pub(crate) async fn run(shared: &Arc<Shared>, workers: usize, stop: &CancellationToken) {
+    tokio::join!(
+        reconcile_clusters(shared, workers, stop),
+        cleanup::run(shared, workers, stop)
+    );
+}
+
+async fn reconcile_clusters(shared: &Shared, workers: usize, stop: &CancellationToken) {
     let options = QueueOptions {
         base: Duration::from_millis(50),
         max: Duration::from_secs(30),
@@ -51,7 +59,8 @@ pub(crate) async fn run(shared: &Arc<Shared>, workers: usize, stop: &Cancellatio
                 .cache(&clusters::MANAGED_CLUSTERS)
                 .list_namespace(&change.key.namespace)
             {
-                if shared.cluster_init || (change.new.is_none() && meta::is_deleting(&member)) {
+                let comes_or_goes = change.old.is_none() || change.new.is_none();
+                if shared.cluster_init || (comes_or_goes && meta::is_deleting(&member)) {
                     queue.add(ObjectKey::of(&member));
                 }
             }
@@ -138,7 +147,7 @@ async fn snapshot(shared: &Shared, key: &ObjectKey, cluster: &Value) -> Result<l
     let cache = |resource: &ApiResource| shared.cache(resource).list_namespace(&key.namespace);
     let others = cache(&clusters::MANAGED_CLUSTERS);
     let alone = others.len() <= 1;
-    let (mut granted, mut left) = (Vec::new(), Vec::new());
+    let (mut granted, mut left, mut subscriptions) = (Vec::new(), Vec::new(), Vec::new());
     if leave::is_expelled(cluster) && alone {
         let home = Some(key.namespace.as_str());
         let list = async |resource: ApiResource| -> Result<Vec<(ApiResource, Value)>, Error> {
@@ -184,10 +193,12 @@ async fn snapshot(shared: &Shared, key: &ObjectKey, cluster: &Value) -> Result<l
         for resource in [apps::BASES, apps::DESCRIPTIONS] {
             left.extend(list(resource).await?);
         }
+        subscriptions = shared.cache(&apps::SUBSCRIPTIONS).list();
     }
     Ok(leave::View {
         granted,
         left,
+        subscriptions,
         cluster: cluster.clone(),
         alone,
         namespace,

@@ -38,6 +38,7 @@ pub(crate) struct Fleet {
     /// Whether somebody fills token Secrets.
     pub(crate) fills_tokens: Arc<AtomicBool>,
     pub(crate) config: controllers::Config,
+    server: Arc<ApiServer>,
     stop: CancellationToken,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -84,6 +85,7 @@ impl Fleet {
             env: wall,
             fills_tokens: Arc::new(AtomicBool::new(true)),
             config: controlling,
+            server,
             stop: CancellationToken::new(),
             tasks: Vec::new(),
         };
@@ -103,6 +105,17 @@ impl Fleet {
         let tokens = fill_tokens(self.client.clone(), self.fills_tokens.clone(), self.stop.clone());
         let controllers = async move { run.await.unwrap() };
         self.tasks = vec![tokio::spawn(controllers), tokio::spawn(tokens)];
+    }
+
+    /// Runs garbage collection and the deletion of namespaces until [`stop`](Self::stop).
+    pub(crate) async fn govern(&self) {
+        let (server, client) = (self.server.clone(), self.client.clone());
+        testplane::Plane { server, client }.govern(&self.stop).await;
+    }
+
+    /// Advances the paused clock by a second, which it does only while no task has anything to do.
+    pub(crate) async fn idle(&self) {
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 
     /// Stops them.
@@ -219,6 +232,17 @@ impl Fleet {
                 .then_some(())
         })
         .await;
+    }
+
+    /// A condition of the Subscription `app`, once it has this status and its message contains these words.
+    pub(crate) async fn await_condition(&self, kind: &str, status: &str, words: &str) -> Value {
+        self.wait(&format!("{kind}={status} with {words:?}"), async || {
+            let subscription = self.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
+            let mut conditions = subscription["status"]["conditions"].as_array()?.iter();
+            let found = conditions.find(|it| it["type"] == kind && it["status"] == status)?;
+            found["message"].as_str()?.contains(words).then(|| found.clone())
+        })
+        .await
     }
 
     /// The only object of a kind in a namespace.

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
+mod conditions;
+mod deletion;
 mod harness;
 mod moves;
 mod packing;

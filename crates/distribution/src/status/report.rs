@@ -3,12 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::apps;
+use api::{annotations, apps, reasons};
 use machinery::{meta, resource};
 use serde_json::Value;
 
+use super::health;
 use crate::feed::{Feed, HELM_CHART};
-use crate::moves;
+use crate::moves::{self, Tally};
+
+/// Why a cluster does not have the latest edit.
+pub(super) const OUTDATED: &str = "the newest is not applied yet";
+const NOT_APPLIED: &str = "is not applied";
+const NOT_REPORTED: &str = "is not reported";
 
 /// Numbers of replicas, as a map of the fields of `replicaStatus`.
 pub(super) type Numbers = BTreeMap<&'static str, i64>;
@@ -29,6 +35,24 @@ impl Row {
         self.why.is_none()
     }
 
+    /// Whether it is unavailable only because the cluster has no status of it.
+    pub(super) fn is_unseen(&self) -> bool {
+        matches!(self.why.as_deref(), Some(NOT_APPLIED | NOT_REPORTED))
+    }
+
+    /// Makes an available workload unavailable if it has fewer replicas than its cluster was sent. Its status alone does
+    /// not show pods that are not created yet, or cannot be.
+    pub(super) fn require_replicas(&mut self, feed: &Feed, tallies: &[&Tally]) {
+        if self.why.is_some() || !self.numbers.contains_key("observedGeneration") {
+            return;
+        }
+        let ready = self.numbers.get("readyReplicas").copied().unwrap_or(0);
+        let wanted = tallies.iter().find_map(|it| it.required_replicas(feed));
+        if let Some(wanted) = wanted.filter(|wanted| ready < *wanted) {
+            self.why = Some(format!("has {ready} of {wanted} replicas"));
+        }
+    }
+
     fn silent(why: Option<&str>) -> Self {
         Self {
             why: why.map(str::to_owned),
@@ -45,6 +69,12 @@ pub(super) struct Report {
     unlisted: Option<usize>,
     /// Why not everything is applied as it is wanted now; `None` if it is.
     pub(super) unapplied: Option<String>,
+    /// Whether what it says is about an earlier generation of a Description.
+    pub(super) is_outdated: bool,
+    /// The overrides that were dropped.
+    pub(super) dropped: Vec<String>,
+    /// What its API server warned of.
+    pub(super) warnings: Vec<String>,
 }
 
 impl Report {
@@ -83,10 +113,23 @@ impl Report {
         } else {
             own.iter().find_map(|it| unapplied(it))
         };
+        let dropped = own.iter().flat_map(|it| {
+            let lines = meta::annotation(it, annotations::DROPPED_OVERRIDES)
+                .unwrap_or_default()
+                .lines();
+            lines.map(|line| without_namespace(it, line))
+        });
+        let warnings = own.iter().filter_map(|it| {
+            let warnings = health::with_status(&it["status"], reasons::WARNINGS, "True")?;
+            Some(warnings["message"].as_str()?.to_owned())
+        });
         Self {
             rows,
             unlisted,
             unapplied,
+            is_outdated: own.iter().any(|it| is_outdated(it)),
+            dropped: dropped.collect(),
+            warnings: warnings.collect(),
         }
     }
 
@@ -110,7 +153,7 @@ impl Report {
             };
         }
         let available = self.unapplied.is_none() && !has_replicas(feed);
-        Row::silent((!available).then_some("is not reported"))
+        Row::silent((!available).then_some(NOT_REPORTED))
     }
 }
 
@@ -121,22 +164,32 @@ fn is_success(description: &Value) -> bool {
 /// Why a Description is not carried out as it is now.
 fn unapplied(description: &Value) -> Option<String> {
     let status = &description["status"];
+    if is_outdated(description) {
+        return Some(OUTDATED.to_owned());
+    }
     if !is_success(description) {
         let text = |field: &str| status[field].as_str().filter(|text| !text.is_empty());
         let phase = || text("phase").map(|phase| format!("what is delivered is at phase {phase}"));
         let silent = || "what is delivered is not applied yet".to_owned();
-        // A cluster's own namespace tells nothing, and would make its cause another than everybody's.
-        let home = format!("{}/", meta::namespace(description));
         return Some(
             text("reason")
-                .map(|reason| reason.replace(&home, ""))
+                .map(|reason| without_namespace(description, reason))
                 .or_else(phase)
                 .unwrap_or_else(silent),
         );
     }
-    let seen = status["observedGeneration"].as_i64();
+    None
+}
+
+/// Clusternet's agent does not say which generation it reports on.
+fn is_outdated(description: &Value) -> bool {
+    let seen = description["status"]["observedGeneration"].as_i64();
     seen.is_some_and(|seen| seen < meta::generation(description))
-        .then(|| "the newest is not applied yet".to_owned())
+}
+
+/// A text without the cluster's own namespace, which would keep equal causes in different clusters apart.
+pub(super) fn without_namespace(description: &Value, text: &str) -> String {
+    text.replace(&format!("{}/", meta::namespace(description)), "")
 }
 
 fn identity(feed: &Feed) -> (String, String, String, String) {
@@ -167,10 +220,8 @@ pub(super) fn row(entry: &Value, description: &Value) -> Row {
     let number = |field: &str| status[field].as_i64().unwrap_or(0);
     // What an object's controller has not seen yet, its status is not about.
     let seen = number("observedGeneration") >= entry["generation"].as_i64().unwrap_or(1);
-    let is_true = |kind: &str| {
-        let mut conditions = status["conditions"].as_array().into_iter().flatten();
-        conditions.any(|condition| condition["type"] == kind && condition["status"] == "True")
-    };
+    let is_late = number("observedGeneration") > 0 && !seen;
+    let late = || is_late.then(|| "has not begun with its newest state".to_owned());
     let mut numbers = Numbers::new();
     let mut copy = |fields: &[(&'static str, &str)]| {
         for (to, from) in fields {
@@ -181,7 +232,7 @@ pub(super) fn row(entry: &Value, description: &Value) -> Row {
     };
     let (group, _) = resource::split_api_version(&feed.api_version);
     let available = match (group, feed.kind.as_str()) {
-        ("apps", "Deployment" | "ReplicaSet") => {
+        ("apps", "Deployment" | "ReplicaSet") | ("", "ReplicationController") => {
             copy(&[
                 ("observedGeneration", "observedGeneration"),
                 ("replicas", "replicas"),
@@ -192,8 +243,8 @@ pub(super) fn row(entry: &Value, description: &Value) -> Row {
             ]);
             let whole =
                 number("availableReplicas") >= number("replicas") && number("unavailableReplicas") == 0;
-            let updated = feed.kind == "ReplicaSet" || number("updatedReplicas") >= number("replicas");
-            seen && whole && updated
+            let updated = feed.kind != "Deployment" || number("updatedReplicas") >= number("replicas");
+            seen && whole && updated && health::with_status(status, "ReplicaFailure", "True").is_none()
         }
         ("apps", "StatefulSet") => {
             copy(&[
@@ -218,25 +269,29 @@ pub(super) fn row(entry: &Value, description: &Value) -> Row {
             ]);
             seen && number("numberAvailable") >= number("desiredNumberScheduled")
         }
-        ("batch", "Job") => {
-            copy(&[
-                ("active", "active"),
-                ("succeeded", "succeeded"),
-                ("failed", "failed"),
-            ]);
-            !is_true("Failed") && (is_true("Complete") || number("active") + number("succeeded") > 0)
+        other => {
+            if other == ("batch", "Job") {
+                copy(&[
+                    ("active", "active"),
+                    ("succeeded", "succeeded"),
+                    ("failed", "failed"),
+                ]);
+            }
+            let why = if status.is_object() {
+                late().or_else(|| health::problem(&feed, status))
+            } else {
+                (!is_success(description) || has_replicas(&feed)).then(|| NOT_APPLIED.to_owned())
+            };
+            return Row {
+                why,
+                numbers,
+                ..Row::default()
+            };
         }
-        _ => is_success(description) || status.is_object(),
     };
     let is_set = group == "apps" && ["StatefulSet", "DaemonSet"].contains(&feed.kind.as_str());
-    let is_late = number("observedGeneration") > 0 && !seen;
-    let why = (!available).then(|| {
-        if is_late {
-            "has not begun with its newest state".to_owned()
-        } else {
-            why(&feed, status, &numbers)
-        }
-    });
+    let why = (!available)
+        .then(|| late().unwrap_or_else(|| why(&feed, status, &numbers) + &health::workload_cause(status)));
     Row {
         why: why.or_else(|| is_set.then(|| outdated(&feed, description, &numbers))?),
         numbers,
@@ -264,18 +319,12 @@ fn outdated(feed: &Feed, description: &Value, numbers: &Numbers) -> Option<Strin
         .then(|| format!("has {updated} of {due} replicas updated"))
 }
 
-/// Why an object that is not available is not.
+/// Why a workload is not available.
 fn why(feed: &Feed, status: &Value, numbers: &Numbers) -> String {
     let number = |field: &str| numbers.get(field).copied().unwrap_or(0);
     let (replicas, updated) = (number("replicas"), number("updatedReplicas"));
     if !status.is_object() {
-        "is not applied".to_owned()
-    } else if feed.kind == "Job" {
-        if number("failed") > 0 {
-            "failed".to_owned()
-        } else {
-            "has not begun".to_owned()
-        }
+        NOT_APPLIED.to_owned()
     } else if number("observedGeneration") == 0 {
         "has not begun".to_owned()
     } else if feed.kind == "Deployment" && (1..replicas).contains(&updated) {
@@ -289,9 +338,11 @@ fn why(feed: &Feed, status: &Value, numbers: &Numbers) -> String {
             "has {} of {replicas} replicas available",
             number("availableReplicas")
         )
-    } else if updated < replicas {
+    } else if updated < replicas && ["Deployment", "DaemonSet"].contains(&feed.kind.as_str()) {
         format!("has {updated} of {replicas} replicas updated")
-    } else {
+    } else if number("unavailableReplicas") > 0 {
         format!("has {} replica(s) missing", number("unavailableReplicas"))
+    } else {
+        "cannot create or delete pods".to_owned()
     }
 }

@@ -12,7 +12,7 @@ const CAUSES: usize = 5;
 /// How many clusters are named for each.
 const EXAMPLES: usize = 3;
 /// The longest text of a cause, in characters.
-const LONGEST: usize = 200;
+const LONGEST: usize = 500;
 
 /// Clusters by what is amiss there, in the order of the binding.
 #[derive(Debug, Default)]
@@ -58,13 +58,16 @@ impl Causes {
         } else {
             ("False", otherwise, self.to_text(total))
         };
-        json!({
-            "type": kind, "status": status, "reason": reason, "message": message,
-            "lastTransitionTime": conditions::time(now),
-        })
+        condition(kind, status, reason, &message, now)
     }
 
-    fn to_text(&self, total: usize) -> String {
+    /// A condition that is only there while it has a cause, and then `True`.
+    pub(super) fn notice(&self, kind: &str, reason: &str, total: usize, now: Timestamp) -> Option<Value> {
+        (!self.0.is_empty()).then(|| condition(kind, "True", reason, &self.to_text(total), now))
+    }
+
+    /// The most frequent causes, each with its count and its first clusters.
+    pub(super) fn to_text(&self, total: usize) -> String {
         let mut causes: Vec<(&String, &Cause)> = self.0.iter().collect();
         causes.sort_by_key(|(why, cause)| (Reverse(cause.count), *why));
         let told = causes.iter().take(CAUSES).map(|(why, cause)| {
@@ -82,4 +85,12 @@ impl Causes {
         }
         text
     }
+}
+
+/// A condition that changes now.
+pub(super) fn condition(kind: &str, status: &str, reason: &str, message: &str, now: Timestamp) -> Value {
+    json!({
+        "type": kind, "status": status, "reason": reason, "message": message,
+        "lastTransitionTime": conditions::time(now),
+    })
 }

@@ -33,13 +33,21 @@ fn run_with(subscription: &Value, descriptions: &[Arc<Value>], bases: &[Arc<Valu
     let cluster = |namespace: &str, name: &str| {
         let known = namespace == format!("ns-{name}");
         known.then(|| {
-            Arc::new(json!({"metadata": {"namespace": namespace, "name": name}, "spec": {"clusterId": name}}))
+            let ready = json!({"type": "Ready", "status": if name == "lost" { "Unknown" } else { "True" }});
+            Arc::new(
+                json!({"metadata": {"namespace": namespace, "name": name}, "spec": {"clusterId": name},
+                "status": {"conditions": [ready]}}),
+            )
         })
     };
     plan(&View {
         subscription,
-        descriptions,
+        descriptions: &descriptions
+            .iter()
+            .map(|it| Arc::new(Tally::of(it)))
+            .collect::<Vec<_>>(),
         bases,
+        is_outdated: &|base| meta::name(base) == "outdated",
         cluster: &cluster,
         template: &|feed| (feed.name != "nonesuch").then(|| Arc::new(json!({}))),
         generation: None,
@@ -212,7 +220,10 @@ fn what_was_refused_is_not_available() {
         let status = &patch["status"];
         let available = &status["aggregatedStatuses"][0]["feedStatusSummary"]["available"];
         assert_eq!(available, expected, "{phase} {entries} {of}");
-        assert_eq!(status["completedReleases"], i32::from(expected));
+        assert_eq!(
+            status["completedReleases"],
+            i32::from(expected && phase == "Success")
+        );
     }
     let charts = json!([{"namespace": "foo", "name": "sql"}]);
     for (phase, expected) in [("Success", true), ("Installing", false)] {
@@ -262,8 +273,8 @@ fn conditions_count_clusters_by_cause_and_keep_what_others_say() {
     );
     assert_eq!(
         condition(status, "Available")["message"],
-        "2 of 3 cluster(s): Deployment foo/web has 1 of 2 replicas (a, b); 1 of 3 cluster(s): Namespace foo is not \
-         reported (b); 1 of 3 cluster(s): the cluster is not known (c)"
+        "2 of 3 cluster(s): Deployment foo/web has 1 of 2 replicas (a, b); 1 of 3 cluster(s): Service foo/web: \
+         Description other wants it, too (b); 1 of 3 cluster(s): the cluster is not known (c)"
     );
 
     subscription["status"]["bindingClusters"] = json!(["ns-a/a", "ns-b/b"]);
@@ -618,4 +629,143 @@ fn old_pods_that_are_ready_do_not_make_a_workload_available() {
         let why = report::row(&entry, &description).why;
         assert_eq!(why.unwrap_or_default(), expected, "{object} {entry}");
     }
+}
+
+/// The status of a Subscription of one cluster whose Description is available but for a merge patch.
+fn status_with(cluster: &str, description_patch: &Value, base: &Value, subscription_patch: &Value) -> Value {
+    let mut subscription = subscription();
+    subscription["status"]["bindingClusters"] = json!([format!("ns-{cluster}/{cluster}")]);
+    machinery::patch::merge_patch(&mut subscription, subscription_patch);
+    let mut report = Value::clone(&description(cluster, "Success", &ready(2)));
+    machinery::patch::merge_patch(&mut report, description_patch);
+    let mut base = json!({"metadata": base});
+    base["metadata"]["namespace"] = json!(format!("ns-{cluster}"));
+    let plan = run_with(&subscription, &[Arc::new(report)], &[Arc::new(base)]);
+    let Action::Patch { patch, .. } = &plan.actions[0] else {
+        panic!()
+    };
+    patch["status"].clone()
+}
+
+#[test]
+fn healthy_objects_are_not_available_while_something_is_missing_or_unreported() {
+    let none = json!({});
+    let behind = json!({"metadata": {"generation": 2}, "status": {"observedGeneration": 1}});
+    let failed = json!({"status": {"phase": "Failure", "reason": "unknown field spec.x"}});
+    let blocked = json!({"annotations": {annotations::BLOCKED: "a feed does not exist"}});
+    let frozen = json!({"metadata": {"annotations": {annotations::FROZEN_BY: "r1/2"}}});
+    for (cluster, description, base, subscription, why) in [
+        ("a", &behind, &none, &none, "the newest is not applied yet"),
+        (
+            "a",
+            &none,
+            &json!({"name": "outdated"}),
+            &none,
+            "the newest is not applied yet",
+        ),
+        ("a", &failed, &none, &none, "unknown field spec.x"),
+        ("a", &none, &blocked, &none, "a feed does not exist"),
+        (
+            "a",
+            &none,
+            &none,
+            &frozen,
+            "edits wait for an incomplete change set",
+        ),
+        (
+            "lost",
+            &none,
+            &none,
+            &none,
+            "the cluster is not ready (Ready is Unknown)",
+        ),
+    ] {
+        let status = status_with(cluster, description, base, subscription);
+        assert_eq!(status["completedReleases"], 0, "{why}");
+        for kind in ["Applied", "Available"] {
+            let condition = condition(&status, kind);
+            assert_eq!(condition["status"], "False", "{why}");
+            assert!(
+                condition["message"].as_str().unwrap().contains(why),
+                "{condition}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_workload_needs_the_replicas_it_was_sent_unless_its_cluster_decides_them() {
+    let ignored = json!({annotations::IGNORE_FIELDS: "/spec/replicas"});
+    for (spec, annotations, expected) in [
+        (json!({"replicas": 5}), json!({}), "False"),
+        (json!({"replicas": 2}), json!({}), "True"),
+        (json!({}), json!({}), "True"),
+        (json!({"replicas": 5}), ignored, "True"),
+    ] {
+        let object = json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": spec,
+            "metadata": {"namespace": "foo", "name": "web", "annotations": annotations}});
+        let sent = json!({"spec": {"raw": [api::secret::encode(object.to_string()), ""]}});
+        let status = status_with("a", &sent, &json!({}), &json!({}));
+        assert_eq!(condition(&status, "Available")["status"], expected, "{object}");
+    }
+}
+
+#[test]
+fn the_failing_object_and_its_cause_are_in_the_message() {
+    let claim =
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": "foo", "name": "data"});
+    let quota = json!({"observedGeneration": 1, "unavailableReplicas": 2, "conditions": [
+        {"type": "ReplicaFailure", "status": "True", "reason": "FailedCreate", "message": "exceeded quota"}]});
+    let set = json!({"apiVersion": "example.com/v1", "kind": "Queue", "name": "q", "generation": 3});
+    for (mut entry, observed, why) in [
+        (
+            claim,
+            json!({"phase": "Lost"}),
+            "PersistentVolumeClaim foo/data is Lost",
+        ),
+        (
+            feed(DEPLOYMENT),
+            quota,
+            "Deployment foo/web has 2 replica(s) missing: FailedCreate: exceeded quota",
+        ),
+        (
+            set,
+            json!({"observedGeneration": 2}),
+            "Queue q has not begun with its newest state",
+        ),
+    ] {
+        let feeds = json!({"spec": {"feeds": [entry]}});
+        entry["observedStatus"] = observed;
+        let status = status_with(
+            "a",
+            &json!({"status": {"manifestStatuses": [entry]}}),
+            &json!({}),
+            &feeds,
+        );
+        assert_eq!(condition(&status, "Applied")["status"], "True");
+        assert_eq!(
+            condition(&status, "Available")["message"],
+            format!("1 of 1 cluster(s): {why} (a)")
+        );
+    }
+}
+
+#[test]
+fn warnings_are_passed_on_while_they_last_and_are_no_failure() {
+    let warned =
+        json!({"status": {"conditions": [{"type": "Warnings", "status": "True", "message": "deprecated"}]}});
+    let only_web = json!({"spec": {"feeds": [feed(DEPLOYMENT)]}});
+    let status = status_with("a", &warned, &json!({}), &only_web);
+    assert_eq!(
+        condition(&status, "Warnings")["message"],
+        "1 of 1 cluster(s): deprecated (a)"
+    );
+    assert_eq!(condition(&status, "Available")["status"], "True");
+    let later = status_with(
+        "a",
+        &json!({}),
+        &json!({}),
+        &json!({"status": {"conditions": status["conditions"]}}),
+    );
+    assert_eq!(later["conditions"].as_array().unwrap().len(), 2);
 }

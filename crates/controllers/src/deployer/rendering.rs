@@ -1,0 +1,83 @@
+//! Which Bases have edits that their Descriptions do not show yet. Until they do, what clusters report is about
+//! earlier content.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+
+use kubeio::ObjectKey;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// Its Descriptions show every edit.
+    Current,
+    /// Something was edited since its last reconcile began.
+    Edited,
+    /// A reconcile has begun after the last edit.
+    Rendering,
+}
+
+/// The state of each Base that was rendered since the controller started. The caches replay every object at the
+/// start, which is no edit, so the others count as current.
+#[derive(Debug, Default)]
+pub(super) struct Rendering(Mutex<BTreeMap<ObjectKey, State>>);
+
+impl Rendering {
+    fn states(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, State>> {
+        self.0.lock().expect("no holder panics")
+    }
+
+    /// Something that a Base is rendered from was edited.
+    pub(super) fn edited(&self, base: &ObjectKey) {
+        if let Some(state) = self.states().get_mut(base) {
+            *state = State::Edited;
+        }
+    }
+
+    /// A reconcile of a Base is about to read the caches.
+    pub(super) fn begin(&self, base: &ObjectKey) {
+        if let Some(state @ State::Edited) = self.states().get_mut(base) {
+            *state = State::Rendering;
+        }
+    }
+
+    /// That reconcile has written the Descriptions. Returns whether this made the Base current.
+    pub(super) fn finish(&self, base: &ObjectKey) -> bool {
+        let mut states = self.states();
+        let state = states.entry(base.clone()).or_insert(State::Current);
+        let caught_up = *state == State::Rendering;
+        if caught_up {
+            *state = State::Current;
+        }
+        caught_up
+    }
+
+    /// A Base is gone.
+    pub(super) fn forget(&self, base: &ObjectKey) {
+        self.states().remove(base);
+    }
+
+    /// Whether a Base has edits that its Descriptions do not show.
+    pub(super) fn is_outdated(&self, base: &ObjectKey) -> bool {
+        self.states()
+            .get(base)
+            .is_some_and(|state| *state != State::Current)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edit_during_a_reconcile_needs_another() {
+        let (rendering, base) = (Rendering::default(), ObjectKey::new("ns", "app"));
+        rendering.edited(&base);
+        assert!(!rendering.is_outdated(&base) && !rendering.finish(&base));
+        rendering.edited(&base);
+        rendering.begin(&base);
+        rendering.edited(&base);
+        assert!(!rendering.finish(&base) && rendering.is_outdated(&base));
+        rendering.begin(&base);
+        assert!(rendering.finish(&base) && !rendering.is_outdated(&base));
+    }
+}

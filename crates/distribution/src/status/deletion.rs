@@ -1,0 +1,60 @@
+//! What a Subscription that is being deleted waits for.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::{finalizers, labels, reasons};
+use machinery::meta;
+use serde_json::Value;
+
+use super::tell::Causes;
+use super::{View, health, report};
+use crate::moves::{self, Tally};
+
+/// The message of its conditions; `None` if nothing holds it.
+pub(super) fn waits_for(view: &View<'_>) -> Option<String> {
+    let tallies = moves::by_home(view.descriptions);
+    let bases: BTreeMap<&str, &Arc<Value>> = view.bases.iter().map(|it| (meta::namespace(it), it)).collect();
+    if bases.is_empty() {
+        return foreign_finalizers(view.subscription).map(|why| format!("waiting for deletion: {why}"));
+    }
+    let mut causes = Causes::default();
+    for (namespace, base) in &bases {
+        let own = tallies.get(namespace).into_iter().flatten();
+        let why = own
+            .copied()
+            .map(Tally::description)
+            .map(|it| of_description(it))
+            .next();
+        let why = why.or_else(|| foreign_finalizers(base));
+        let cluster = meta::label(base, labels::CLUSTER_NAME).unwrap_or(namespace);
+        causes.add(why.as_deref().unwrap_or("its Base is not deleted yet"), cluster);
+    }
+    Some(format!("waiting for deletion in {}", causes.to_text(bases.len())))
+}
+
+fn of_description(description: &Value) -> String {
+    if !meta::has_finalizer(description, finalizers::APP)
+        && let Some(why) = foreign_finalizers(description)
+    {
+        return why;
+    }
+    let status = &description["status"];
+    // In any other phase the message is about applying.
+    let applied = health::condition(status, reasons::APPLIED).filter(|_| status["phase"] == "Uninstalling");
+    let message = applied
+        .and_then(|it| it["message"].as_str())
+        .filter(|text| !text.is_empty());
+    message.map_or_else(
+        || "the cluster has not confirmed that its objects are removed".to_owned(),
+        |message| report::without_namespace(description, message),
+    )
+}
+
+fn foreign_finalizers(object: &Value) -> Option<String> {
+    let foreign: Vec<&str> = meta::finalizers(object)
+        .filter(|it| *it != finalizers::APP)
+        .collect();
+    let (kind, name) = (meta::kind(object), meta::name(object));
+    (!foreign.is_empty()).then(|| format!("{kind} {name} has finalizer {}", foreign.join(", ")))
+}
