@@ -1,13 +1,22 @@
 //! Takes a cluster out of the fleet, leaving nothing behind, or what the fleet brought as the cluster's own.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use api::{annotations, clusters, finalizers, kubernetes, labels, mcs, names};
-use deployer::plan;
+use deployer::outcome::Problem;
+use deployer::{Fate, Needs, Removal, plan};
 use kubeio::{Client, DeleteOptions, ListOptions, Mapper, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::identity;
+
+/// How long the deletion of applied objects is waited for, and how often it is checked.
+const REMOVAL_TIMEOUT: Duration = Duration::from_mins(2);
+const REMOVAL_PERIOD: Duration = Duration::from_millis(500);
 
 /// What leaving needs to know.
 #[derive(Debug, Clone)]
@@ -293,17 +302,45 @@ async fn resource_of(mapper: &Mapper, id: &plan::ObjectId, left: &mut Left) -> O
     })
 }
 
-/// Removes everything in the child that says that it comes from a Description: objects first, then namespaces, then
-/// definitions.
+/// Removes everything in the child that comes from a Description, by the deployer's rules and in its order.
 async fn remove_objects(child: &Client, left: &mut Left) {
-    let Some(mut found) = find(child, left).await else {
+    let Some(mut ids) = find(child, left).await else {
         return;
     };
-    let mapper = Mapper::new(child.clone());
-    found.sort_by_key(|id| std::cmp::Reverse(plan::Wave::of(&id.kind)));
-    for id in found {
-        if let Some(resource) = resource_of(&mapper, &id, left).await {
-            delete(child, &resource, id.key.namespace(), &id.key.name, left).await;
+    let deadline = Instant::now() + REMOVAL_TIMEOUT;
+    let mut requested = BTreeSet::new();
+    while !ids.is_empty() {
+        let removal = Removal {
+            child,
+            ids: &ids,
+            owner: None,
+            needs: &Needs::default(),
+            was_applied: &|_| true,
+        };
+        let fates = removal.run().await;
+        let gives_up =
+            Instant::now() >= deadline || fates.iter().any(|(_, fate)| matches!(fate, Fate::Failed(_)));
+        ids.clear();
+        for (id, fate) in fates {
+            match fate {
+                Fate::Absent if !requested.contains(&id) => {}
+                Fate::Absent | Fate::Deleted => left.removed.push(id.to_string()),
+                Fate::Released(why) => left.kept.push(format!("{id}: {why}")),
+                Fate::Failed(problem) => left.remaining.push(problem.to_string()),
+                Fate::Pending(live) if gives_up => left.remaining.push(Problem::not_gone(&live).to_string()),
+                Fate::Queued if gives_up => left
+                    .remaining
+                    .push(format!("{id}: other objects have to go first")),
+                Fate::Pending(_) | Fate::Queued => {
+                    requested.insert(id.clone());
+                    ids.push(id);
+                }
+                // Nothing is needed any more.
+                Fate::HandedOver(_) | Fate::Deferred => {}
+            }
+        }
+        if !ids.is_empty() {
+            tokio::time::sleep(REMOVAL_PERIOD).await;
         }
     }
 }

@@ -1,57 +1,66 @@
-//! One object in the child: read it, do what the plan says, remove it.
+//! Reconciles one object in the member: reads it, asks [`step`] what to do, does it.
 
 use std::time::Duration;
 
-use api::{annotations, names, stateful};
-use kubeio::{Client, DeleteOptions, Mapper, ObjectKey, Patch, Propagation};
+use clock::Env;
+use jiff::Timestamp;
+use kubeio::{Client, Mapper, ObjectKey};
+use machinery::json::items;
 use machinery::{ApiResource, meta};
 use runtime::Chain;
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use crate::desired::{self, Desired};
+use crate::disposal;
+use crate::drift::{self, Record};
+use crate::finished::{self, History};
 use crate::metrics::{Done, Metrics};
-use crate::outcome::{Observed, Problem, Sight};
-use crate::plan::{self, Desired, ObjectId, Step};
+use crate::outcome::{self, Problem, Sight};
+use crate::plan::ObjectId;
+use crate::step::{Step, step};
 use crate::watches::Watches;
+use crate::write::{NotWritten, write};
 
-/// How long a definition may take until its kind is served, and how often that is looked at.
+/// How long a CRD may take to be established, and how often that is checked.
 const ESTABLISH_TRIES: u32 = 50;
 const ESTABLISH_PERIOD: Duration = Duration::from_millis(100);
+/// How often an object is read and written in one pass while others keep changing it.
+const WRITE_TRIES: u32 = 5;
 
 /// Whether a Description exists.
-pub(crate) type IsThere<'a> = &'a (dyn Fn(&ObjectKey) -> bool + Sync);
+pub(crate) type Exists<'a> = &'a (dyn Fn(&ObjectKey) -> bool + Sync);
 
-/// Why objects are written.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Cause {
-    /// Their Description wants something new.
-    Wanted,
-    /// They were as their Description wants them, and are no longer.
-    Drift,
+/// What became of one object in a pass.
+pub(crate) struct Reconciled {
+    pub(crate) sight: Sight,
+    pub(crate) problem: Option<Problem>,
+    /// For the next pass.
+    pub(crate) record: Option<Record>,
+    /// When a repair that is held back is due.
+    pub(crate) due: Option<Timestamp>,
+    /// Whether the watch has not shown the object yet, and so might not show its deletion.
+    pub(crate) unwatched: bool,
 }
 
-impl Cause {
-    /// Why the objects of a Description would be written now.
-    pub(crate) fn of(description: &Value) -> Self {
-        let status = &description["status"];
-        let applied =
-            status["phase"] == "Success" && status["observedGeneration"] == meta::generation(description);
-        if applied { Self::Drift } else { Self::Wanted }
-    }
-
-    fn done(self, wanted: Done) -> Done {
-        match self {
-            Self::Wanted => wanted,
-            Self::Drift => Done::Repaired,
+impl Reconciled {
+    pub(crate) fn new(record: Option<Record>) -> Self {
+        Self {
+            sight: Sight::Unknown,
+            problem: None,
+            record,
+            due: None,
+            unwatched: false,
         }
     }
 }
 
-/// What applying and removing need.
+/// What applying needs.
 pub(crate) struct Applier {
     pub(crate) child: Client,
     pub(crate) mapper: Mapper,
     pub(crate) watches: Watches,
     pub(crate) metrics: Metrics,
+    pub(crate) env: Env,
 }
 
 impl Applier {
@@ -67,252 +76,179 @@ impl Applier {
         }
     }
 
-    /// Brings one object to what it is to be; answers it as it is now.
-    pub(crate) async fn apply(
-        &self,
-        desired: &Desired,
-        cause: Cause,
-        is_there: IsThere<'_>,
-    ) -> (Observed, Option<Problem>) {
-        let id = desired.id.clone();
-        let resource = match self.resource(&id).await {
-            Ok(resource) => resource,
-            Err(problem) => {
-                let sight = if matches!(problem, Problem::NoSuchKind(_)) {
-                    Sight::NotOurs
-                } else {
-                    Sight::Unknown
-                };
-                return (Observed { id, sight }, Some(problem));
-            }
-        };
-        // A watch may lag, so what it does not show may be there all the same: creating finds out.
-        let known = self.watches.get(&desired.id);
-        let seen = known.flatten();
-        let (sight, problem) = self
-            .bring(desired, &resource, cause, seen.as_deref().cloned(), is_there)
-            .await;
-        (Observed { id, sight }, problem)
-    }
-
-    async fn bring(
+    /// Brings one object to what its Description wants. `record` is what the last pass left.
+    pub(crate) async fn reconcile(
         &self,
         desired: &Desired,
         resource: &ApiResource,
-        cause: Cause,
-        mut live: Option<Value>,
-        is_there: IsThere<'_>,
-    ) -> (Sight, Option<Problem>) {
-        let Desired { id, object } = desired;
-        let (namespace, name) = (id.key.namespace(), id.key.name.as_str());
-        let sight_of = |live: Value| Sight::of(live, plan::owner(object).as_ref());
-        let problem = |verb, error: &kubeio::Error| Some(Problem::from_error(id, verb, resource, error));
-        let by_server = plan::is_for_server(object);
-        if live.is_none() && by_server {
-            live = match self.child.get_opt(resource, namespace, name).await {
-                Ok(found) => found,
-                Err(error) => return (Sight::Unknown, problem("get", &error)),
-            };
-        }
-        if live.is_none() && !by_server {
-            match self.child.create(resource, namespace, object).await {
-                Ok(made) => {
-                    self.metrics.done(cause.done(Done::Created));
-                    return (Sight::Ours(made), None);
-                }
-                Err(error) if error.is_already_exists() => {
-                    match self.child.get(resource, namespace, name).await {
-                        Ok(found) => live = Some(found),
-                        Err(error) => return (Sight::Unknown, problem("get", &error)),
-                    }
-                }
-                Err(error) => {
-                    if error.is_not_found() {
-                        // Its namespace is missing, or its kind went: then discovery says so next time.
-                        self.mapper.forget(&id.kind);
-                    }
-                    // What may not be made may be there all the same.
-                    let sight = if error.api().is_none() {
-                        Sight::Unknown
-                    } else {
-                        match self.child.get_opt(resource, namespace, name).await {
-                            Ok(found) => found.map_or(Sight::NotOurs, sight_of),
-                            Err(_) => Sight::Unknown,
-                        }
-                    };
-                    return (sight, problem("create", &error));
-                }
-            }
-        }
-        let step = plan::step(desired, live.as_ref(), is_there);
-        let writes = matches!(step, Step::Create | Step::Strategic(_) | Step::Merge(_));
-        if by_server && writes {
-            return match self.apply_by_server(desired, resource, live.as_ref()).await {
-                Ok(applied) => {
-                    let done = if live.is_none() {
-                        Done::Created
-                    } else {
-                        Done::Changed
-                    };
-                    self.metrics.done(cause.done(done));
-                    (Sight::Ours(applied), None)
-                }
-                Err(error) => (live.map_or(Sight::Unknown, sight_of), problem("patch", &error)),
-            };
-        }
-        let sight = match live {
-            Some(live) if step == Step::Share => Sight::Shared(live),
-            live => live.map_or(Sight::NotOurs, sight_of),
-        };
-        let (patch, body) = match step {
-            Step::Create | Step::Nothing | Step::Share => return (sight, None),
-            Step::Wait => return (sight, Some(Problem::Terminating(id.clone()))),
-            Step::Refuse(other) => {
-                let id = id.clone();
-                return (sight, Some(Problem::OwnedByAnother { id, other }));
-            }
-            Step::Strategic(body) => (Patch::Strategic, body),
-            Step::Merge(body) => (Patch::Merge, body),
-        };
-        tracing::info!(kind = %id.kind.kind, namespace = id.key.namespace, name, "object changed to what it is to be");
-        match self
-            .child
-            .patch(resource, namespace, name, None, patch, &body)
-            .await
-        {
-            Ok(changed) => {
-                self.metrics.done(cause.done(Done::Changed));
-                (Sight::Ours(changed), None)
-            }
-            // It went meanwhile: its deletion is an event, and the next pass makes it again.
-            Err(error) if error.is_not_found() => (Sight::NotOurs, Some(Problem::Terminating(id.clone()))),
-            Err(error) => (sight, problem("patch", &error)),
-        }
-    }
-
-    /// Lets the child's server apply an object; answers it as it is then. Fields that others manage and the object does not
-    /// state stay theirs. What was applied in another way before, and is wanted no longer, goes by a patch of its own:
-    /// the server takes it for somebody else's.
-    async fn apply_by_server(
-        &self,
-        desired: &Desired,
-        resource: &ApiResource,
-        before: Option<&Value>,
-    ) -> Result<Value, kubeio::Error> {
-        let (namespace, name) = (desired.id.key.namespace(), desired.id.key.name.as_str());
-        let patch = |patch: Patch, body: Value| async move {
-            self.child
-                .patch(resource, namespace, name, None, patch, &body)
+        description: &Value,
+        record: Option<Record>,
+        exists: Exists<'_>,
+    ) -> Reconciled {
+        let id = &desired.id;
+        let mut state = Reconciled::new(record.filter(|record| record.hash == desired.hash));
+        let lists = self.watches.lists(id);
+        let cached = self.watches.get(id).flatten();
+        // The watch may lag, so nothing is written on its word.
+        if !cached.is_some_and(|view| self.concludes(desired, &view, exists, &mut state)) {
+            let mut tries = 1;
+            while !self
+                .attempt(desired, resource, description, exists, &mut state)
                 .await
-        };
-        let apply = Patch::Apply {
-            manager: names::FIELD_MANAGER.to_owned(),
-            force: true,
-        };
-        let applied = patch(apply, desired.object.clone()).await?;
-        match before.map(|before| plan::difference(desired, before, &applied)) {
-            Some(Step::Strategic(body)) => patch(Patch::Strategic, body).await,
-            Some(Step::Merge(body)) => patch(Patch::Merge, body).await,
-            Some(Step::Create | Step::Nothing | Step::Wait | Step::Share | Step::Refuse(_)) | None => {
-                Ok(applied)
-            }
-        }
-    }
-
-    /// Waits until a definition's kind is served. When it takes too long, applying its objects says what is missing.
-    pub(crate) async fn established(&self, resource: &ApiResource, definition: &Observed) {
-        for _ in 0..ESTABLISH_TRIES {
-            let Ok(live) = self.child.get(resource, None, &definition.id.key.name).await else {
-                return;
-            };
-            let conditions = live["status"]["conditions"].as_array();
-            if conditions
-                .into_iter()
-                .flatten()
-                .any(|condition| condition["type"] == "Established" && condition["status"] == "True")
             {
-                return;
+                if tries == WRITE_TRIES {
+                    state.problem = Some(Problem::Changing(id.clone()));
+                    break;
+                }
+                tries += 1;
             }
-            tokio::time::sleep(ESTABLISH_PERIOD).await;
+            state.unwatched |=
+                matches!(state.sight, Sight::Ours(_)) && self.watches.get(id).flatten().is_none();
         }
-    }
-
-    /// An object as it is in the child now, if it is there and comes from the Description.
-    pub(crate) async fn owned(
-        &self,
-        id: &ObjectId,
-        description: &ObjectKey,
-    ) -> Result<Option<Value>, Problem> {
-        let resource = match self.resource(id).await {
-            Ok(resource) => resource,
-            // With its kind the object went too.
-            Err(Problem::NoSuchKind(_)) => return Ok(None),
-            Err(problem) => return Err(problem),
-        };
-        match self
-            .child
-            .get_opt(&resource, id.key.namespace(), &id.key.name)
-            .await
-        {
-            Ok(live) => Ok(live.filter(|live| plan::owner(live).as_ref() == Some(description))),
-            Err(error) => Err(Problem::from_error(id, "get", &resource, &error)),
-        }
-    }
-
-    /// Leaves an object as it was seen to another Description.
-    pub(crate) async fn hand_over(
-        &self,
-        id: &ObjectId,
-        live: &Value,
-        heir: &ObjectKey,
-    ) -> Result<(), Problem> {
-        let resource = self.resource(id).await?;
-        let patch = json!({"metadata": {
-            "annotations": {annotations::OWNED_BY_DESCRIPTION: plan::owner_text(heir)},
-            "resourceVersion": meta::resource_version(live),
-        }});
-        let (namespace, name) = (id.key.namespace(), id.key.name.as_str());
-        match self
-            .child
-            .patch(&resource, namespace, name, None, Patch::Merge, &patch)
-            .await
-        {
-            Ok(_) => Ok(()),
-            // It went or changed meanwhile: the next look sees it as it is then.
-            Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
-            Err(error) => Err(Problem::from_error(id, "patch", &resource, &error)),
-        }
-    }
-
-    /// Asks for the removal of an object as it was seen; it may take its time.
-    pub(crate) async fn remove(&self, id: &ObjectId, live: &Value) -> Result<(), Problem> {
-        if meta::is_deleting(live) {
-            return Ok(());
-        }
-        let resource = self.resource(id).await?;
-        // What may not run twice is there until its last pod is gone: only then does another cluster get it.
-        let propagation = if stateful::is_object(live) {
-            Propagation::Foreground
-        } else {
-            Propagation::Background
-        };
-        let options = DeleteOptions {
-            propagation: Some(propagation),
-            uid: Some(meta::uid(live).to_owned()).filter(|uid| !uid.is_empty()),
-            ..DeleteOptions::default()
-        };
-        match self
-            .child
-            .delete(&resource, id.key.namespace(), &id.key.name, &options)
-            .await
-        {
-            Ok(()) => {
-                self.metrics.done(Done::Removed);
-                Ok(())
+        if let Some(record) = &mut state.record {
+            if matches!(state.sight, Sight::Ours(_)) {
+                record.lists = lists;
             }
-            // Gone, or another object of the same name by now.
-            Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
-            Err(error) => Err(Problem::from_error(id, "delete", &resource, &error)),
+            let problem = record.problem(id, self.env.now());
+            state.problem = state.problem.or(problem);
         }
+        state
+    }
+
+    /// Takes note of a live object; answers whether there is nothing to write.
+    fn concludes(&self, desired: &Desired, view: &Value, exists: Exists<'_>, state: &mut Reconciled) -> bool {
+        let (id, now) = (desired.id.clone(), self.env.now());
+        state.sight = Sight::of(view.clone(), Some(&desired.owner));
+        match step(desired, view, state.record.as_ref(), exists, now) {
+            Step::Write => return false,
+            Step::Nothing => {
+                let record = state
+                    .record
+                    .get_or_insert_with(|| Record::new(desired, view, Vec::new(), now));
+                record.release_brake();
+            }
+            Step::Share => (state.sight, state.record) = (Sight::Shared(view.clone()), None),
+            Step::Wait => {
+                let waits_for = disposal::waits_for(view);
+                state.problem = Some(Problem::Terminating { id, waits_for });
+            }
+            Step::Refuse(other) => {
+                (state.problem, state.record) = (Some(Problem::OwnedByAnother { id, other }), None);
+            }
+        }
+        true
+    }
+
+    /// Reads the object and writes it if need be; answers `false` if it changed in between.
+    async fn attempt(
+        &self,
+        desired: &Desired,
+        resource: &ApiResource,
+        description: &Value,
+        exists: Exists<'_>,
+        state: &mut Reconciled,
+    ) -> bool {
+        let id = &desired.id;
+        let live = match self
+            .child
+            .get_opt(resource, id.key.namespace(), &id.key.name)
+            .await
+        {
+            Ok(live) => live.map(desired::unmark_copy),
+            Err(error) => {
+                (state.sight, state.problem) = (
+                    Sight::Unknown,
+                    Some(Problem::from_error(id, "get", resource, &error)),
+                );
+                return true;
+            }
+        };
+        let is_settled = match &live {
+            Some(live) => self.concludes(desired, &drift::view(live.clone()), exists, state),
+            None => self.was_cleaned_up(desired, description, state),
+        };
+        if is_settled {
+            return true;
+        }
+        state.due = state
+            .record
+            .as_mut()
+            .and_then(|record| record.brake(self.env.now()));
+        if state.due.is_some() {
+            return true;
+        }
+        match write(&self.child, resource, desired, live.as_ref()).await {
+            Ok(written) => {
+                let culprit = drift::culprit(desired, live.as_ref(), &written.object);
+                if culprit.is_some() {
+                    tracing::info!(kind = %id.kind.kind, namespace = id.key.namespace, name = id.key.name, "object applied");
+                    self.metrics.done(done(desired, live.as_ref(), description));
+                }
+                let view = drift::view(written.object);
+                let record = Record::new(desired, &view, written.warnings, self.env.now());
+                state.record = Some(record.after(state.record.as_ref(), culprit));
+                state.sight = Sight::Ours(view);
+            }
+            Err(NotWritten::Stale) => return false,
+            Err(NotWritten::Missing(problem)) => {
+                // If it is the kind that went, discovery says so next time.
+                self.mapper.forget(&id.kind);
+                state.problem = Some(problem);
+            }
+            Err(NotWritten::Failed(problem)) => state.problem = Some(problem),
+        }
+        true
+    }
+
+    /// Takes note of an absent object; answers whether it has run and is not to be created again.
+    fn was_cleaned_up(&self, desired: &Desired, description: &Value, state: &mut Reconciled) -> bool {
+        let id = &desired.id;
+        let (watched, lists) = (self.watches.last_status(id), self.watches.lists(id));
+        let history = History {
+            reported: outcome::last_seen(description, id),
+            applied: state.record.is_some(),
+            watched: watched.as_ref(),
+            gapless: lists.is_some()
+                && state.record.as_ref().is_some_and(|record| record.lists == lists)
+                && self.watches.get(id).flatten().is_none(),
+        };
+        let Some(status) = finished::cleaned_up(desired, &history) else {
+            state.sight = Sight::NotOurs;
+            return false;
+        };
+        // Its last events may still be on their way.
+        state.unwatched = !finished::is_final(&status) && state.record.is_some();
+        state.sight = Sight::CleanedUp(status);
+        true
+    }
+
+    /// Waits until a CRD is established. If that takes too long, applying its objects says what is missing.
+    pub(crate) async fn established(&self, resource: &ApiResource, definition: &Value) {
+        let is_established = |live: &Value| {
+            let mut conditions = items(&live["status"]["conditions"]);
+            conditions.any(|condition| condition["type"] == "Established" && condition["status"] == "True")
+        };
+        if is_established(definition) {
+            return;
+        }
+        for _ in 0..ESTABLISH_TRIES {
+            match self.child.get(resource, None, meta::name(definition)).await {
+                Ok(live) if !is_established(&live) => tokio::time::sleep(ESTABLISH_PERIOD).await,
+                Ok(_) | Err(_) => return,
+            }
+        }
+    }
+}
+
+/// How a write is counted.
+fn done(desired: &Desired, before: Option<&Value>, description: &Value) -> Done {
+    let status = &description["status"];
+    let was_applied =
+        status["phase"] == "Success" && status["observedGeneration"] == meta::generation(description);
+    match before {
+        Some(before) if desired.was_applied_to(before) => Done::Repaired,
+        Some(_) => Done::Changed,
+        None if was_applied => Done::Repaired,
+        None => Done::Created,
     }
 }

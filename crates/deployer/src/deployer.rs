@@ -1,40 +1,36 @@
 //! The loop over Descriptions: applies, prunes, removes, reports.
 
 mod decline;
+mod deploy;
 mod observe;
 mod orphans;
 mod remove;
 mod report;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use api::{apps, finalizers, reasons};
+use api::{apps, finalizers};
 use clock::Env;
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use kubeio::{
-    Cache, CancellationToken, Client, EventType, Mapper, ObjectKey, Outcome, Patch, Queue, QueueOptions,
-    Recorder,
+    Cache, CancellationToken, Client, Mapper, ObjectKey, Outcome, Patch, Queue, QueueOptions, Recorder,
 };
-use machinery::{ApiResource, Gvk, meta};
+use machinery::meta;
 use runtime::Chain;
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tokio::time::Instant;
 
-use self::orphans::{Left, Orphans};
+use self::orphans::Orphans;
 use self::report::Reported;
-use crate::apply::{Applier, Cause};
+use crate::apply::Applier;
 use crate::contents::Contents;
+use crate::drift::Record;
 use crate::metrics::Metrics;
-use crate::outcome::{self, Observed, Problem, Sight, Verdict};
-use crate::plan::{self, Asked, Desired, ObjectId, Wave};
+use crate::plan::{self, ObjectId};
 use crate::watches::Watches;
 
-/// Requests in flight for one Description.
-const PARALLEL: usize = 8;
 /// Between two looks at objects that are to go.
 const REMOVAL_PERIOD: Duration = Duration::from_secs(2);
 /// Between two looks at objects whose kind cannot be watched, or that change for another Description.
@@ -80,6 +76,9 @@ pub struct Parts {
     pub env: Env,
 }
 
+/// What is remembered of the objects of each Description.
+type Records = BTreeMap<ObjectKey, BTreeMap<ObjectId, Record>>;
+
 /// Applies the Descriptions of one child.
 pub struct Deployer {
     parts: Parts,
@@ -91,6 +90,7 @@ pub struct Deployer {
     told: Mutex<BTreeMap<ObjectKey, String>>,
     /// What was last written into each Description about its objects.
     reported: Mutex<BTreeMap<ObjectKey, Reported>>,
+    records: Mutex<Records>,
     orphans: Orphans,
 }
 
@@ -120,11 +120,13 @@ impl Deployer {
                 mapper: Mapper::new(parts.child.clone()),
                 watches: Watches::new(parts.child.clone(), queue.clone()),
                 metrics: parts.metrics.clone(),
+                env: parts.env.clone(),
             },
             recorder: Recorder::start(parts.parent.clone(), parts.env.clone(), parts.component),
             queue,
             told: Mutex::default(),
             reported: Mutex::default(),
+            records: Mutex::default(),
             orphans: Orphans::default(),
             parts,
         }
@@ -144,6 +146,14 @@ impl Deployer {
                 self.orphans.see(&change);
                 if self.duty() == Some(Duty::Prune) {
                     self.orphans.see_dropped(&change);
+                }
+                let recorded = |it: &Option<Arc<Value>>| it.as_deref().map(plan::recorded);
+                let waiting = self.orphans.keys();
+                if !waiting.is_empty() && recorded(&change.old) != recorded(&change.new) {
+                    // A namespace or CRD may have waited for the objects that went.
+                    for key in waiting {
+                        self.queue.add(key);
+                    }
                 }
                 if plan::asks_anew(change.old.as_deref(), change.new.as_deref()) {
                     self.queue.add(change.key);
@@ -215,187 +225,8 @@ impl Deployer {
         })
     }
 
-    /// Applies what is wanted, removes what is wanted no longer, reports.
-    async fn deploy(&self, key: &ObjectKey, description: &Value) -> Result<Outcome, kubeio::Error> {
-        if !meta::has_finalizer(description, finalizers::APP) {
-            // Its answer comes back as a change.
-            self.set_finalizer(key, description, true).await?;
-            return Ok(Outcome::Done);
-        }
-        let (asked, mut problems) = plan::asked(description);
-        let asked_for = plan::ids(&asked);
-        let (wanted, missing) = self.obtain(key, asked, &mut problems).await;
-        for problem in &problems {
-            self.warn(description, reasons::FAILED_MARSHALING_RESOURCE, problem);
-        }
-        let (started, cause) = (Instant::now(), Cause::of(description));
-        let Left { ids, held } = self.left(key, description).await?;
-        let leftovers = plan::leftovers(description, ids.iter().cloned(), &asked_for);
-        self.record_first(key, description, &asked_for, &leftovers)
-            .await?;
-        let Applied {
-            mut observed,
-            resources,
-        } = self.apply_all(&wanted, cause, &mut problems).await;
-        let mut stuck = Vec::new();
-        let left = self.remove_all(key, description, &leftovers, &mut stuck).await;
-        for problem in &stuck {
-            self.warn(description, reasons::UNSUCCESSFULLY_PRUNING_FEED, problem);
-        }
-        problems.append(&mut stuck);
-        for gone in leftovers
-            .iter()
-            .filter(|id| !left.iter().any(|left| left.id == **id))
-        {
-            let note = format!("{gone} is wanted no longer and gone");
-            self.recorder.record(
-                description,
-                EventType::Normal,
-                reasons::SUCCESSFULLY_PRUNING_FEED,
-                &note,
-            );
-        }
-        let removing = !left.is_empty();
-        let shares = observed.iter().any(|it| matches!(it.sight, Sight::Shared(_)));
-        if !removing && problems.is_empty() && !held {
-            self.orphans.forget(key, &ids);
-        }
-        // What is not had now stays as it is in the child.
-        observed.extend(missing.into_iter().map(|id| Observed {
-            id,
-            sight: Sight::Unknown,
-        }));
-        observed.extend(left);
-        if self.parts.recovery {
-            self.applier.watches.set(key, &resources);
-        }
-        let verdict = Verdict::Done(&problems);
-        let manifests = outcome::manifest_statuses(&observed, description);
-        self.report(key, description, verdict, manifests).await?;
-        self.tell(key, description, &problems);
-        for problem in &problems {
-            self.parts.metrics.problem(problem.word());
-        }
-        self.parts.metrics.passed(started.elapsed());
-        Ok(if !problems.is_empty() {
-            Outcome::Retry
-        } else if removing {
-            Outcome::After(REMOVAL_PERIOD)
-        } else if !held && !shares && self.applier.watches.sees_all(key) {
-            Outcome::After(RESYNC_PERIOD)
-        } else {
-            Outcome::After(BLIND_PERIOD)
-        })
-    }
-
-    /// The objects that are asked for, as they are to be in the child, and those that cannot be had now.
-    async fn obtain(
-        &self,
-        key: &ObjectKey,
-        asked: Vec<Asked>,
-        problems: &mut Vec<Problem>,
-    ) -> (Vec<Desired>, Vec<ObjectId>) {
-        let (mut wanted, mut missing) = (Vec::new(), Vec::new());
-        for Asked { id, entry } in asked {
-            match self.parts.contents.object(key, entry).await {
-                Ok(object) => wanted.push(plan::prepare(object, key)),
-                Err(why) => {
-                    problems.push(Problem::Unavailable { id: id.clone(), why });
-                    missing.push(id);
-                }
-            }
-        }
-        (wanted, missing)
-    }
-
-    /// Before an object is applied for the first time its name is in the status: whatever happens, it is found again.
-    async fn record_first(
-        &self,
-        key: &ObjectKey,
-        description: &Value,
-        wanted: &[ObjectId],
-        leftovers: &[ObjectId],
-    ) -> Result<(), kubeio::Error> {
-        let recorded = plan::recorded(description);
-        let all_known = wanted
-            .iter()
-            .all(|wanted| recorded.iter().any(|id| id.is_same_object(wanted)));
-        if all_known {
-            return Ok(());
-        }
-        let old = description["status"]["manifestStatuses"].as_array();
-        let entries = wanted.iter().chain(leftovers).map(|id| {
-            old.into_iter()
-                .flatten()
-                .find(|entry| ObjectId::from_feed(entry).is_some_and(|other| other.is_same_object(id)))
-                .cloned()
-                .unwrap_or_else(|| id.to_feed())
-        });
-        self.report(key, description, Verdict::Begun, entries.collect())
-            .await
-    }
-
-    async fn apply_all(&self, wanted: &[Desired], cause: Cause, problems: &mut Vec<Problem>) -> Applied {
-        let mut results: BTreeMap<&ObjectId, Observed> = BTreeMap::new();
-        let mut broken_namespaces: BTreeSet<&str> = BTreeSet::new();
-        for wave in Wave::ALL {
-            let (doomed, ready): (Vec<_>, Vec<_>) = wanted
-                .iter()
-                .filter(|desired| Wave::of(&desired.id.kind) == wave)
-                .partition(|desired| broken_namespaces.contains(desired.id.key.namespace.as_str()));
-            for desired in doomed {
-                problems.push(Problem::NoNamespace(desired.id.clone()));
-            }
-            let applying: Vec<_> = ready
-                .into_iter()
-                .map(|desired| self.apply_one(desired, cause))
-                .collect();
-            let done: Vec<_> = futures::stream::iter(applying).buffered(PARALLEL).collect().await;
-            for (desired, observed, problem) in done {
-                if let Some(problem) = problem {
-                    // One that another Description has is there all the same.
-                    let is_there = matches!(problem, Problem::OwnedByAnother { .. });
-                    if wave == Wave::Namespaces && !is_there {
-                        broken_namespaces.insert(&desired.id.key.name);
-                    }
-                    problems.push(problem);
-                } else if wave == Wave::Definitions
-                    && let Ok(resource) = self.applier.resource(&desired.id).await
-                {
-                    self.applier.established(&resource, &observed).await;
-                }
-                results.insert(&desired.id, observed);
-            }
-        }
-        let mut resources = BTreeMap::new();
-        for desired in wanted {
-            if let Ok(resource) = self.applier.resource(&desired.id).await {
-                resources.insert(desired.id.kind.clone(), resource);
-            }
-        }
-        let observed = wanted
-            .iter()
-            .map(|desired| {
-                results.remove(&desired.id).unwrap_or_else(|| Observed {
-                    id: desired.id.clone(),
-                    sight: Sight::Unknown,
-                })
-            })
-            .collect();
-        Applied { observed, resources }
-    }
-
-    /// Boxed for the same reason as [`Self::reconcile`].
-    fn apply_one<'a>(
-        &'a self,
-        desired: &'a Desired,
-        cause: Cause,
-    ) -> BoxFuture<'a, (&'a Desired, Observed, Option<Problem>)> {
-        Box::pin(async move {
-            let is_there = |key: &ObjectKey| self.is_there(key);
-            let (observed, problem) = self.applier.apply(desired, cause, &is_there).await;
-            (desired, observed, problem)
-        })
+    fn records(&self) -> MutexGuard<'_, Records> {
+        self.records.lock().expect("no holder panics")
     }
 
     /// Whether the child has a Description of this key.
@@ -437,9 +268,4 @@ impl Deployer {
             Err(error) => Err(error),
         }
     }
-}
-
-struct Applied {
-    observed: Vec<Observed>,
-    resources: BTreeMap<Gvk, ApiResource>,
 }

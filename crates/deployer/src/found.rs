@@ -6,6 +6,7 @@ use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
 
+use crate::desired;
 use crate::plan::{self, ObjectId};
 
 /// Applied objects that a child may have; with more, the rest is missed.
@@ -47,7 +48,7 @@ pub async fn find(child: &Client) -> Result<Found, kubeio::Error> {
             break;
         }
         match child.list_all(resource, None, &selector).await {
-            Ok(listed) => found.objects.extend(listed.items.iter().filter_map(applied)),
+            Ok(listed) => found.objects.extend(listed.items.into_iter().filter_map(applied)),
             // What may not be listed was not applied by an agent with these rights either.
             Err(error) if is_final(&error) => {}
             Err(error) => {
@@ -74,7 +75,8 @@ fn is_final(error: &kubeio::Error) -> bool {
 
 /// An object that was applied. What a controller makes from one may have copied its annotations; the garbage collector
 /// looks after that.
-fn applied(object: &Value) -> Option<(ObjectKey, ObjectId)> {
+fn applied(object: Value) -> Option<(ObjectKey, ObjectId)> {
+    let object = &desired::unmark_copy(object);
     let owner = plan::owner(object)?;
     meta::controller(object)
         .is_none()
@@ -109,7 +111,7 @@ mod tests {
             (Some("junk"), false, None),
             (None, false, None),
         ] {
-            let found = applied(&object(owner, controller)).map(|(owner, _)| owner);
+            let found = applied(object(owner, controller)).map(|(owner, _)| owner);
             assert_eq!(found, expected, "{owner:?} {controller}");
         }
     }

@@ -1,10 +1,12 @@
 //! Bodies of fuzz tests: each takes any bytes and must not panic.
 
 use api::entry::Entry;
+use jiff::Timestamp;
 use kubeio::ObjectKey;
 use serde_json::Value;
 
-use crate::plan;
+use crate::desired::Desired;
+use crate::{drift, fields, plan, step};
 
 /// A Description from a parent that lies: whatever it asks for, planning and reporting hold.
 pub fn fuzz_description(bytes: &[u8]) {
@@ -16,14 +18,24 @@ pub fn fuzz_description(bytes: &[u8]) {
         let Entry::Object(object) = &asked.entry else {
             continue;
         };
-        let desired = &plan::prepare(object.clone(), &ObjectKey::of(&description));
+        let desired = &Desired::new(object.clone(), &ObjectKey::of(&description));
         let mut live = desired.object.clone();
         if let Some(map) = live.as_object_mut() {
             map.insert("spec".to_owned(), description["spec"].clone());
         }
-        plan::step(desired, Some(&live), |_| false);
-        assert!(
-            !plan::drifted(&desired.object, &desired.object),
+        step::step(
+            desired,
+            &drift::view(live.clone()),
+            None,
+            |_| false,
+            Timestamp::UNIX_EPOCH,
+        );
+        let configuration = desired.configuration(Some(&live));
+        fields::take_over(&configuration, &live);
+        step::client_side_patch(&configuration, &live);
+        assert_eq!(
+            drift::differences(desired, &desired.object),
+            [],
             "an object does not differ from itself"
         );
     }

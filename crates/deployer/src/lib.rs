@@ -1,8 +1,10 @@
 //! Brings the objects of Descriptions into a child and keeps them there: the same for the agent, which does it from
 //! inside (`Pull`), and for the controllers, which do it from the parent (`Push`).
 //!
-//! [`plan`], [`charts`] and [`outcome`] decide; `apply` talks to the child about one object; `watches` follows what was applied;
-//! [`contents`] gets what a Description only refers to; [`Deployer`] is the loop over Descriptions; [`find`] looks through a child for everything that was applied.
+//! Pure: [`plan`] (which objects), `desired` (their content), `step` (what to do about one), `fields` (which fields are
+//! ours), `drift`, `finished`, `order`, `disposal` (what may be deleted), [`charts`] and [`outcome`]. With a client: `apply`
+//! and `write` for one object, [`Removal`], `watches`, [`contents`] for what a Description only refers to, [`find`] for
+//! everything that was applied, and [`Deployer`], the loop over Descriptions.
 //! Deliberately absent: whose turn it is (`distribution::sync`; here it comes in as a [`Duty`]), where the clients come
 //! from, and Helm: of charts it is said that nobody executes them.
 
@@ -10,14 +12,26 @@ mod apply;
 pub mod charts;
 pub mod contents;
 mod deployer;
+mod desired;
+mod disposal;
+mod drift;
+mod fields;
+mod finished;
 mod found;
 pub mod fuzz;
 mod metrics;
+mod order;
 pub mod outcome;
 pub mod plan;
+mod problem;
+mod removal;
+mod step;
 mod watches;
+mod write;
 
 pub use crate::contents::Contents;
 pub use crate::deployer::{Deployer, Duty, Parts};
+pub use crate::disposal::{Kept, Needs};
 pub use crate::found::{Found, find};
 pub use crate::metrics::Metrics;
+pub use crate::removal::{Fate, Removal};

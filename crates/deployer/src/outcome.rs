@@ -1,182 +1,20 @@
 //! What became of a Description's objects, as its status says it. Pure.
 
-use std::fmt;
-
 use api::apps::DescriptionPhase;
-use api::reasons;
 use jiff::Timestamp;
 use kubeio::ObjectKey;
-use machinery::{ApiResource, Reason, conditions, meta};
-use runtime::Chain;
+use machinery::json::{items, list};
+use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
-use crate::contents::Obstacle;
+use crate::finished;
 use crate::plan::{self, ObjectId};
+pub use crate::problem::Problem;
 
 /// The longest reason that is written; a status is no log.
 const REASON_LIMIT: usize = 8 << 10;
-
-/// Why an object is not as it is to be.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Problem {
-    /// An entry of `spec.raw` is no object.
-    Undecodable {
-        /// Which entry.
-        index: usize,
-        /// Why not.
-        why: String,
-    },
-    /// What stands for the object cannot be had as the object itself.
-    Unavailable {
-        /// The object.
-        id: ObjectId,
-        /// What is in the way.
-        why: Obstacle,
-    },
-    /// The child serves no such kind.
-    NoSuchKind(ObjectId),
-    /// The deployer lacks a right in the child.
-    Forbidden {
-        /// The object.
-        id: ObjectId,
-        /// `create`, `patch`…
-        verb: &'static str,
-        /// The resource.
-        resource: ApiResource,
-    },
-    /// Another Description has the object.
-    OwnedByAnother {
-        /// The object.
-        id: ObjectId,
-        /// The other Description.
-        other: ObjectKey,
-    },
-    /// The object is being deleted.
-    Terminating(ObjectId),
-    /// Its namespace could not be made.
-    NoNamespace(ObjectId),
-    /// The child refuses it.
-    Refused {
-        /// The object.
-        id: ObjectId,
-        /// In the child's words.
-        message: String,
-    },
-    /// The child does not answer.
-    Unreachable {
-        /// The object.
-        id: ObjectId,
-        /// What happened.
-        message: String,
-    },
-    /// An object that is wanted no longer is still there.
-    NotGone(ObjectId),
-    /// A chart, which nobody here executes.
-    NotExecuted(String),
-    /// Nobody can bring anything into the child, or take it out, and why.
-    NoWay(String),
-}
-
-impl Problem {
-    /// From a failed request about an object.
-    pub fn from_error(
-        id: &ObjectId,
-        verb: &'static str,
-        resource: &ApiResource,
-        error: &kubeio::Error,
-    ) -> Self {
-        let id = id.clone();
-        match error.api() {
-            Some(api) if api.reason == Reason::Forbidden && is_missing_right(&api.message) => {
-                Self::Forbidden {
-                    id,
-                    verb,
-                    resource: resource.clone(),
-                }
-            }
-            Some(api) => Self::Refused {
-                id,
-                message: api.message.clone(),
-            },
-            None => Self::Unreachable {
-                id,
-                message: Chain(error).to_string(),
-            },
-        }
-    }
-
-    /// One CamelCase word for the condition.
-    pub fn word(&self) -> &'static str {
-        match self {
-            Self::Undecodable { .. } => "Undecodable",
-            Self::Unavailable { why, .. } => why.word(),
-            Self::NoSuchKind(_) => "NoSuchKind",
-            Self::Forbidden { .. } => "Forbidden",
-            Self::OwnedByAnother { .. } => "OwnedByAnother",
-            Self::Terminating(_) => "Terminating",
-            Self::NoNamespace(_) => "NoNamespace",
-            Self::Refused { .. } => "Refused",
-            Self::Unreachable { .. } => "Unreachable",
-            Self::NotGone(_) => "Removing",
-            Self::NotExecuted(_) => reasons::CHARTS_NOT_EXECUTED,
-            Self::NoWay(_) => "NoWay",
-        }
-    }
-}
-
-/// Admission also answers 403 (quotas, a namespace that is going): that is no missing right.
-fn is_missing_right(message: &str) -> bool {
-    message.contains(" cannot ") && message.contains(" resource ")
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Undecodable { index, why } => write!(f, "spec.raw[{index}] is no object: {why}"),
-            Self::Unavailable { id, why } => write!(f, "{id}: {why}"),
-            Self::NoSuchKind(id) => write!(
-                f,
-                "{id}: the cluster serves no kind {} in {}",
-                id.kind.kind,
-                id.kind.api_version()
-            ),
-            Self::Forbidden { id, verb, resource } => {
-                let group = if resource.group.is_empty() {
-                    "core"
-                } else {
-                    &*resource.group
-                };
-                write!(
-                    f,
-                    "{id}: missing right: the deployer may not {verb} {} of group {group}",
-                    resource.plural
-                )?;
-                match id.key.namespace() {
-                    Some(namespace) => write!(f, " in namespace {namespace:?}"),
-                    None => Ok(()),
-                }
-            }
-            Self::OwnedByAnother { id, other } => {
-                write!(
-                    f,
-                    "{id}: belongs to Description {other}, which wants it otherwise"
-                )
-            }
-            Self::Terminating(id) => write!(f, "{id}: is being deleted; it is made again when it is gone"),
-            Self::NoNamespace(id) => write!(f, "{id}: its namespace could not be made"),
-            Self::Refused { id, message } => write!(f, "{id}: {message}"),
-            Self::Unreachable { id, message } => write!(f, "{id}: the cluster does not answer: {message}"),
-            Self::NotGone(id) => write!(f, "{id}: is wanted no longer, and not gone yet"),
-            Self::NotExecuted(chart) => {
-                write!(
-                    f,
-                    "{chart} is not deployed: charts are not executed by this agent"
-                )
-            }
-            Self::NoWay(why) => f.write_str(why),
-        }
-    }
-}
+/// The type of the condition that holds warnings.
+const WARNINGS: &str = "Warnings";
 
 /// What is known of an object in the child.
 #[derive(Debug, Clone, PartialEq)]
@@ -185,6 +23,8 @@ pub enum Sight {
     Ours(Value),
     /// It is there as another Description's, and as this one wants it.
     Shared(Value),
+    /// It has run and was cleaned up; this was its last `observedStatus`.
+    CleanedUp(Value),
     /// It is not there, or it is somebody else's.
     NotOurs,
     /// Nobody could look.
@@ -228,10 +68,8 @@ pub fn manifest_statuses(observed: &[Observed], description: &Value) -> Vec<Valu
         .map(|Observed { id, sight }| {
             let mut entry = id.to_feed();
             let status = match sight {
-                Sight::Ours(live) | Sight::Shared(live) => {
-                    Some(live.get("status").filter(|status| status.is_object()))
-                        .map(|status| status.cloned().unwrap_or_else(|| json!({})))
-                }
+                Sight::Ours(live) | Sight::Shared(live) => Some(finished::observed_status(live)),
+                Sight::CleanedUp(status) => Some(status.clone()),
                 Sight::NotOurs => None,
                 Sight::Unknown => last_seen(description, id).cloned(),
             };
@@ -243,7 +81,7 @@ pub fn manifest_statuses(observed: &[Observed], description: &Value) -> Vec<Valu
                 Sight::Ours(live) | Sight::Shared(live) if live["status"]["observedGeneration"].is_i64() => {
                     json!(meta::generation(live))
                 }
-                Sight::Ours(_) | Sight::Shared(_) | Sight::NotOurs => Value::Null,
+                Sight::Ours(_) | Sight::Shared(_) | Sight::CleanedUp(_) | Sight::NotOurs => Value::Null,
                 Sight::Unknown => {
                     last_entry(description, id).map_or(Value::Null, |it| it["generation"].clone())
                 }
@@ -264,7 +102,8 @@ pub fn last_seen<'a>(description: &'a Value, id: &ObjectId) -> Option<&'a Value>
         .filter(|status| status.is_object())
 }
 
-fn last_entry<'a>(description: &'a Value, id: &ObjectId) -> Option<&'a Value> {
+/// The entry of `manifestStatuses` that was last reported for an object.
+pub(crate) fn last_entry<'a>(description: &'a Value, id: &ObjectId) -> Option<&'a Value> {
     let entries = description["status"]["manifestStatuses"].as_array();
     let mut entries = entries.into_iter().flatten();
     entries.find(|entry| ObjectId::from_feed(entry).is_some_and(|other| other.is_same_object(id)))
@@ -325,7 +164,21 @@ pub fn status(description: &Value, verdict: Verdict<'_>, manifests: Vec<Value>, 
     status
 }
 
-fn reason(problems: &[Problem]) -> String {
+/// Puts what does not keep anything from being applied into a status, as the condition `Warnings`.
+pub(crate) fn set_warnings(status: &mut Value, warnings: &[String], now: Timestamp) {
+    let all = &status["conditions"];
+    status["conditions"] = if warnings.is_empty() {
+        items(all).filter(|it| it["type"] != WARNINGS).cloned().collect()
+    } else {
+        let new = json!({
+            "type": WARNINGS, "status": "True", "reason": "MemberWarnings", "message": reason(warnings),
+            "observedGeneration": status["observedGeneration"], "lastTransitionTime": conditions::time(now),
+        });
+        conditions::merge(list(all), new).into()
+    };
+}
+
+fn reason(problems: &[impl ToString]) -> String {
     let mut text = String::new();
     for (index, problem) in problems.iter().enumerate() {
         let next = problem.to_string();
@@ -377,37 +230,13 @@ fn empty_as_null(value: &Value) -> &Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use machinery::{ApiError, Gvk};
+    use machinery::Gvk;
 
     fn id() -> ObjectId {
         ObjectId {
             kind: Gvk::new("apps/v1", "Deployment"),
             key: ObjectKey::new("shop", "web"),
         }
-    }
-
-    fn problem(reason: Reason, message: &str) -> Problem {
-        let deployments = ApiResource::namespaced("apps", "v1", "deployments", "Deployment");
-        let error = kubeio::Error::Api(ApiError::new(reason, message));
-        Problem::from_error(&id(), "create", &deployments, &error)
-    }
-
-    #[test]
-    fn a_missing_right_is_named() {
-        let problem = problem(
-            Reason::Forbidden,
-            r#"deployments.apps is forbidden: User "a" cannot create resource "deployments" in API group "apps" in the namespace "shop""#,
-        );
-        assert_eq!(
-            problem.to_string(),
-            r#"Deployment shop/web: missing right: the deployer may not create deployments of group apps in namespace "shop""#
-        );
-    }
-
-    #[test]
-    fn a_quota_is_no_missing_right() {
-        let problem = problem(Reason::Forbidden, "exceeded quota: q");
-        assert_eq!(problem.to_string(), "Deployment shop/web: exceeded quota: q");
     }
 
     #[test]
@@ -419,7 +248,7 @@ mod tests {
             sight: Sight::Ours(json!({"status": {"replicas": 3}})),
         }];
         let mut description = json!({"metadata": {"generation": 2}});
-        for problems in [&[][..], &[Problem::NotGone(id())][..]] {
+        for problems in [&[][..], &[Problem::Changing(id())][..]] {
             let verdict = Verdict::Done(problems);
             let manifests = manifest_statuses(&observed, &description);
             let first = status(&description, verdict, manifests.clone(), now);

@@ -9,11 +9,14 @@ use machinery::{ApiResource, Gvk};
 use serde_json::Value;
 use tokio_util::sync::DropGuard;
 
-use crate::found;
 use crate::plan::{self, ObjectId};
+use crate::{drift, finished, found};
 
 /// Changes in the child that come together make one pass.
 const SETTLE: Duration = Duration::from_millis(100);
+
+/// How long a first list is waited for.
+const START: Duration = Duration::from_secs(5);
 
 /// The watches of the kinds in use.
 pub(crate) struct Watches {
@@ -22,8 +25,12 @@ pub(crate) struct Watches {
     watched: Mutex<BTreeMap<Gvk, Watched>>,
 }
 
+/// The last status of each Job or Pod, also after it is gone.
+type Statuses = Mutex<BTreeMap<ObjectKey, Value>>;
+
 struct Watched {
     cache: Cache,
+    statuses: Arc<Statuses>,
     users: BTreeSet<ObjectKey>,
     /// Ends the task that tells the queue.
     _stop: DropGuard,
@@ -41,6 +48,25 @@ impl Watches {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Gvk, Watched>> {
         self.watched.lock().expect("no holder panics")
+    }
+
+    /// Watches an object's kind for a Description. A Job may finish and be cleaned up within a second, so a new watch of
+    /// such a kind is given time to start.
+    pub(crate) async fn add(&self, user: &ObjectKey, id: &ObjectId, resource: &ApiResource) {
+        let starting = {
+            let mut all = self.lock();
+            let is_new = !all.contains_key(&id.kind);
+            let watched = all
+                .entry(id.kind.clone())
+                .or_insert_with(|| self.watch(resource.clone()));
+            watched.users.insert(user.clone());
+            (is_new && finished::runs_once(id)).then(|| watched.cache.clone())
+        };
+        if let Some(cache) = starting
+            && tokio::time::timeout(START, cache.ready()).await.is_err()
+        {
+            tracing::debug!(kind = id.kind.kind, "applying before the watch has started");
+        }
     }
 
     /// Says which kinds a Description uses now: new ones are watched, those that nobody uses any more are not.
@@ -63,10 +89,21 @@ impl Watches {
 
     fn watch(&self, resource: ApiResource) -> Watched {
         let options = CacheOptions {
-            project: without_managed_fields,
+            project: drift::view,
             ..CacheOptions::labels(found::selector())
         };
-        let cache = Cache::start(self.child.clone(), resource, options);
+        let statuses = Arc::new(Statuses::default());
+        let noted = Arc::clone(&statuses);
+        // Subscribers skip states, but this sees each one.
+        let read = move |view: Value| {
+            let id = ObjectId::of(&view);
+            if finished::runs_once(&id) && plan::owner(&view).is_some() {
+                let status = finished::observed_status(&view);
+                noted.lock().expect("no holder panics").insert(id.key, status);
+            }
+            view
+        };
+        let cache = Cache::start_reading(self.child.clone(), resource, options, read);
         let mut changes = cache.subscribe();
         let queue = self.queue.clone();
         let stop = CancellationToken::new();
@@ -90,6 +127,7 @@ impl Watches {
         });
         Watched {
             cache,
+            statuses,
             users: BTreeSet::new(),
             _stop: stop.drop_guard(),
         }
@@ -100,6 +138,26 @@ impl Watches {
         let watched = self.lock();
         let cache = &watched.get(&id.kind)?.cache;
         cache.is_ready().then(|| cache.get_key(&id.key))
+    }
+
+    /// How often the watch of an object's kind has listed; `None` if it is not running.
+    pub(crate) fn lists(&self, id: &ObjectId) -> Option<usize> {
+        let watched = self.lock();
+        let cache = &watched.get(&id.kind)?.cache;
+        cache.is_ready().then(|| cache.lists())
+    }
+
+    /// The last `observedStatus` that the watch saw of a Job or Pod.
+    pub(crate) fn last_status(&self, id: &ObjectId) -> Option<Value> {
+        let statuses = Arc::clone(&self.lock().get(&id.kind)?.statuses);
+        statuses.lock().expect("no holder panics").get(&id.key).cloned()
+    }
+
+    /// Forgets that, when the object is no longer wanted.
+    pub(crate) fn forget_status(&self, id: &ObjectId) {
+        if let Some(watched) = self.lock().get(&id.kind) {
+            watched.statuses.lock().expect("no holder panics").remove(&id.key);
+        }
     }
 
     /// The objects in sight that say that they come from a Description.
@@ -118,11 +176,4 @@ impl Watches {
             .values()
             .all(|watched| !watched.users.contains(user) || watched.cache.is_ready())
     }
-}
-
-fn without_managed_fields(mut object: Value) -> Value {
-    if let Some(metadata) = object["metadata"].as_object_mut() {
-        metadata.remove("managedFields");
-    }
-    object
 }

@@ -146,13 +146,13 @@ async fn drift_is_undone_and_status_flows_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_wants_it_is_applied_by_the_childs_server() {
+async fn an_object_moves_from_client_side_to_server_side_apply() {
     let (world, agent) = World::joined().await;
     let map = |server_side: bool, data: Value| {
         let mut object = config_map("c", "1");
         object["data"] = data;
-        if server_side {
-            meta::set_annotation(&mut object, annotations::SERVER_SIDE, "true");
+        if !server_side {
+            meta::set_annotation(&mut object, annotations::SERVER_SIDE, "false");
         }
         object
     };
@@ -165,7 +165,7 @@ async fn who_wants_it_is_applied_by_the_childs_server() {
             world.wait(&world.child, maps, Some("shop"), "c", is_it).await;
         }
     };
-    // Applied in the usual way at first: what was its own then is its own afterwards, too.
+    // Applied client-side at first: what was its own then is its own afterwards, too.
     arrives(map(false, json!({"key": "1", "first": "x"}))).await;
     let others = json!({"data": {"others": "x"}});
     world.change(&world.child, maps, Some("shop"), "c", &others).await;
@@ -282,7 +282,7 @@ async fn a_deletion_is_followed_to_its_end() {
 #[tokio::test(start_paused = true)]
 async fn a_missing_right_is_named_and_cured_when_it_is_given() {
     let (world, agent) = World::joined().await;
-    let creating = "POST /apis/apps/v1/namespaces/shop/deployments".to_owned();
+    let creating = "PATCH /apis/apps/v1/namespaces/shop/deployments".to_owned();
     world.forbidden.lock().unwrap().push(creating);
     world
         .describe("app", &[namespace("shop"), deployment(1), config_map("c", "1")])

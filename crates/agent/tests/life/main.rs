@@ -2,9 +2,15 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
+mod cloning;
 mod deploying;
+mod edits;
 mod exporting;
+mod fields;
 mod harness;
+mod jobs;
 mod leaving;
+mod member;
 mod orphans;
+mod ownership;
 mod registering;

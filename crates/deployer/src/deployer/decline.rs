@@ -62,7 +62,7 @@ impl Deployer {
         if duty == Duty::Deploy && !meta::is_deleting(description) {
             let names = charts::names(description).into_iter();
             let problems: Vec<Problem> = names.map(Problem::NotExecuted).collect();
-            self.report(key, description, Verdict::Done(&problems), Vec::new())
+            self.report(key, description, Verdict::Done(&problems), &[], Vec::new())
                 .await?;
             self.tell(key, description, &problems);
         }

@@ -7,8 +7,11 @@ use kubeio::{ObjectKey, Outcome};
 use serde_json::{Value, json};
 
 use super::{BLIND_PERIOD, Deployer};
+use crate::desired::Desired;
 use crate::outcome::{self, Observed, Sight};
 use crate::plan::{self, Asked};
+use crate::step::{Step, step};
+use crate::{drift, finished};
 
 impl Deployer {
     /// Another applies: only the objects' status is reported.
@@ -40,12 +43,15 @@ impl Deployer {
                 // Not in sight, or without the label that the watch goes by.
                 None => {
                     let (namespace, name) = (id.key.namespace(), id.key.name.as_str());
-                    self.parts.child.get_opt(&resource, namespace, name).await
+                    let live = self.parts.child.get_opt(&resource, namespace, name).await;
+                    live.map(|live| live.map(drift::view))
                 }
             };
             resources.insert(id.kind.clone(), resource);
             let sight = match live {
                 Ok(Some(live)) if self.shares(key, entry, &live).await => Sight::Shared(live),
+                // Whoever applies knows whether it has finished.
+                Ok(None) if finished::runs_once(&id) => Sight::Unknown,
                 live => Sight::of_answer(live, key),
             };
             blind |= matches!(sight, Sight::Unknown | Sight::Shared(_));
@@ -76,8 +82,15 @@ impl Deployer {
             return false;
         };
         let wanted = self.parts.contents.object(key, entry).await;
-        let wanted = wanted.map(|object| plan::prepare(object, key));
-        self.is_there(&owner)
-            && wanted.is_ok_and(|it| plan::step(&it, Some(live), |_| true) == plan::Step::Share)
+        let step = |object| {
+            step(
+                &Desired::new(object, key),
+                live,
+                None,
+                |_| true,
+                self.parts.env.now(),
+            )
+        };
+        self.is_there(&owner) && wanted.map(step) == Ok(Step::Share)
     }
 }

@@ -80,12 +80,7 @@ impl Orphans {
         };
         let dropped = plan::dropped(old, new);
         if meta::uid(old) == meta::uid(new) && old["spec"]["deployer"] == "Generic" && !dropped.is_empty() {
-            let mut known = self.lock();
-            known
-                .objects
-                .entry(change.key.clone())
-                .or_default()
-                .extend(dropped);
+            self.remember(&change.key, &dropped);
         }
     }
 
@@ -93,6 +88,22 @@ impl Orphans {
     pub(super) fn release(&self, key: &ObjectKey, description: &Value, ids: &[ObjectId]) {
         self.forget(key, ids);
         self.lock().released.insert(meta::uid(description).to_owned());
+    }
+
+    /// Keeps objects in mind that are to be looked at again.
+    pub(super) fn remember(&self, key: &ObjectKey, ids: &[ObjectId]) {
+        if !ids.is_empty() {
+            self.lock()
+                .objects
+                .entry(key.clone())
+                .or_default()
+                .extend(ids.iter().cloned());
+        }
+    }
+
+    /// The Descriptions of which something may be left.
+    pub(super) fn keys(&self) -> Vec<ObjectKey> {
+        self.lock().objects.keys().cloned().collect()
     }
 
     /// The objects that may be left of earlier Descriptions of this name.
@@ -115,12 +126,8 @@ impl Orphans {
 
     /// Keeps in mind what stays; answers whether that is news.
     fn hold(&self, key: &ObjectKey, ids: &[ObjectId]) -> bool {
+        self.remember(key, ids);
         let mut known = self.lock();
-        known
-            .objects
-            .entry(key.clone())
-            .or_default()
-            .extend(ids.iter().cloned());
         known.held.insert(key.clone(), ids.to_vec()).as_deref() != Some(ids)
     }
 
@@ -167,9 +174,7 @@ impl Deployer {
                 ids.retain(|id| !known.iter().any(|known| known.is_same_object(id)));
             }
             if !ids.is_empty() {
-                let mut known = self.orphans.lock();
-                known.objects.entry(owner.clone()).or_default().extend(ids);
-                drop(known);
+                self.orphans.remember(&owner, &ids);
                 self.queue.add(owner);
             }
         }
@@ -180,6 +185,7 @@ impl Deployer {
     pub(super) async fn prune(&self, key: &ObjectKey, duty: Duty) -> Result<Outcome, kubeio::Error> {
         self.told.lock().expect("no holder panics").remove(key);
         self.reported.lock().expect("no holder panics").remove(key);
+        self.records().remove(key);
         let mut ids = self.orphans.of(key);
         ids.extend(self.applier.watches.owned(key));
         ids.sort();
@@ -197,21 +203,17 @@ impl Deployer {
         if self.hold(key, &ids).await? {
             return Ok(Outcome::After(BLIND_PERIOD));
         }
-        let mut problems = Vec::new();
-        let mut left = self.remove_all(key, &Value::Null, &ids, &mut problems).await;
-        if !left.is_empty() && problems.is_empty() {
-            // Many objects are gone as soon as they are asked to go.
-            let ids: Vec<ObjectId> = left.into_iter().map(|left| left.id).collect();
-            left = self.remove_all(key, &Value::Null, &ids, &mut problems).await;
-        }
-        for problem in &problems {
+        let removed = self.remove_all(key, &Value::Null, &ids, &[]).await;
+        for problem in &removed.problems {
             tracing::warn!(description = %key, error = %problem, "an object without a description is not removed");
         }
-        if !problems.is_empty() {
-            return Ok(Outcome::Retry);
+        if !removed.left.is_empty() {
+            return Ok(removed.outcome());
         }
-        if !left.is_empty() {
-            return Ok(Outcome::After(REMOVAL_PERIOD));
+        if !removed.deferred.is_empty() {
+            self.pruned(key, &ids);
+            self.orphans.remember(key, &removed.deferred);
+            return Ok(Outcome::After(RESYNC_PERIOD));
         }
         tracing::info!(description = %key, objects = ids.len(), "what a description left behind is gone");
         Ok(self.pruned(key, &ids))

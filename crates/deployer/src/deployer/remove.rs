@@ -1,4 +1,4 @@
-//! What is wanted no longer goes, in order.
+//! Removes what a Description no longer wants, or all of it.
 
 use std::collections::BTreeMap;
 
@@ -9,76 +9,109 @@ use serde_json::Value;
 
 use super::orphans::Left;
 use super::{Deployer, REMOVAL_PERIOD};
+use crate::disposal::Needs;
+use crate::metrics::Done;
 use crate::outcome::{self, Observed, Problem, Sight, Verdict};
 use crate::plan::{self, ObjectId};
+use crate::removal::{Fate, Removal};
+
+/// The state after one pass over objects that are to go.
+#[derive(Default)]
+pub(super) struct Removed {
+    /// What needs another pass.
+    pub(super) left: Vec<Observed>,
+    /// What failed.
+    pub(super) problems: Vec<Problem>,
+    /// Which deletions are under way, and what they wait for.
+    pub(super) waits: Vec<Problem>,
+    /// What is gone from the member.
+    pub(super) gone: Vec<ObjectId>,
+    /// What stays until no Description's objects depend on it.
+    pub(super) deferred: Vec<ObjectId>,
+}
 
 impl Deployer {
-    /// What other Descriptions of the child ask for, which are there to stay.
-    pub(super) fn asked_by_others(&self, key: &ObjectKey) -> Vec<(ObjectId, ObjectKey)> {
-        let all = self.descriptions.list().into_iter();
-        let others = all.filter(|it| !meta::is_deleting(it) && it["spec"]["deployer"] == "Generic");
-        others
-            .map(|it| (ObjectKey::of(&it), it))
-            .filter(|(other, _)| other != key)
-            .flat_map(|(other, it)| {
-                let asked = plan::ids(&plan::asked(&it).0).into_iter();
-                asked.map(move |id| (id, other.clone()))
-            })
-            .collect()
+    /// What the member's Descriptions need when `key` has only the objects `own`.
+    fn needs(&self, key: &ObjectKey, own: &[ObjectId]) -> Needs {
+        let mut needs = Needs {
+            asked: Vec::new(),
+            present: own.to_vec(),
+        };
+        for description in self.descriptions.list() {
+            let other = ObjectKey::of(&description);
+            if other == *key || description["spec"]["deployer"] != "Generic" {
+                continue;
+            }
+            needs.present.extend(plan::recorded(&description));
+            if !meta::is_deleting(&description) {
+                let asked = plan::ids(&plan::asked(&description).0);
+                needs
+                    .asked
+                    .extend(asked.iter().map(|id| (id.clone(), other.clone())));
+                needs.present.extend(asked);
+            }
+        }
+        needs
     }
 
-    /// Removes objects of the Description in order; answers those that are still there. What another Description asks
-    /// for too is left to that. One that may not be looked at is still there only if it was seen before: what was never
-    /// applied keeps nobody waiting.
+    /// One pass over objects of a Description, which is null if it is gone and otherwise still wants `wanted`.
     pub(super) async fn remove_all(
         &self,
         key: &ObjectKey,
         description: &Value,
         ids: &[ObjectId],
-        problems: &mut Vec<Problem>,
-    ) -> Vec<Observed> {
+        wanted: &[ObjectId],
+    ) -> Removed {
+        let mut removed = Removed::default();
+        if ids.is_empty() {
+            return removed;
+        }
         let in_sight = self.applier.watches.owned(key);
         let was_applied = |id: &ObjectId| {
             outcome::last_seen(description, id).is_some()
                 || in_sight.iter().any(|other| other.is_same_object(id))
         };
-        let mut left = BTreeMap::new();
-        for id in ids {
-            match self.applier.owned(id, key).await {
-                Ok(None) => {}
-                Ok(Some(live)) => {
-                    left.insert(id.clone(), Sight::Ours(live));
+        let removal = Removal {
+            child: &self.parts.child,
+            ids,
+            owner: Some(key),
+            needs: &self.needs(key, wanted),
+            was_applied: &was_applied,
+        };
+        for (id, fate) in removal.run().await {
+            if !fate.is_open() {
+                self.applier.watches.forget_status(&id);
+            }
+            let sight = Sight::Unknown;
+            match fate {
+                Fate::Absent => removed.gone.push(id),
+                Fate::Deleted => {
+                    self.parts.metrics.done(Done::Removed);
+                    removed.gone.push(id);
                 }
-                Err(Problem::Forbidden { .. }) if !was_applied(id) => {}
-                Err(problem) => {
-                    left.insert(id.clone(), Sight::Unknown);
-                    problems.push(problem);
+                Fate::Released(why) => {
+                    tracing::info!(description = %key, object = %id, %why, "object kept");
+                    if !description.is_null() {
+                        let note = format!("{id} is not deleted: {why}");
+                        self.recorder
+                            .record(description, EventType::Normal, reasons::OBJECT_KEPT, &note);
+                    }
+                }
+                Fate::HandedOver(heir) => self.queue.add(heir),
+                Fate::Deferred => removed.deferred.push(id),
+                Fate::Pending(live) => {
+                    removed.waits.push(Problem::not_gone(&live));
+                    let sight = Sight::Ours(live);
+                    removed.left.push(Observed { id, sight });
+                }
+                Fate::Queued => removed.left.push(Observed { id, sight }),
+                Fate::Failed(problem) => {
+                    removed.problems.push(problem);
+                    removed.left.push(Observed { id, sight });
                 }
             }
         }
-        let heirs = if left.is_empty() {
-            Vec::new()
-        } else {
-            self.asked_by_others(key)
-        };
-        for id in plan::removable(&left) {
-            let Some(Sight::Ours(live)) = left.get(id) else {
-                continue;
-            };
-            let heir = heirs.iter().find(|(asked, _)| asked.is_same_object(id));
-            let done = match heir {
-                Some((_, heir)) => {
-                    let handed_over = self.applier.hand_over(id, live, heir).await;
-                    self.queue.add(heir.clone());
-                    handed_over
-                }
-                None => self.applier.remove(id, live).await,
-            };
-            problems.extend(done.err());
-        }
-        left.into_iter()
-            .map(|(id, sight)| Observed { id, sight })
-            .collect()
+        removed
     }
 
     /// Follows the deletion of a Description to its end, then lets it go.
@@ -92,71 +125,88 @@ impl Deployer {
         }
         let Left { ids, held } = self.left(key, description).await?;
         let ids = plan::brought(description, ids);
-        let mut problems = Vec::new();
-        let mut left = self.remove_all(key, description, &ids, &mut problems).await;
-        if !left.is_empty() && problems.is_empty() {
-            // Many objects are gone as soon as they are asked to go.
-            let ids: Vec<ObjectId> = left.into_iter().map(|left| left.id).collect();
-            left = self.remove_all(key, description, &ids, &mut problems).await;
-        }
-        if left.is_empty() && problems.is_empty() {
+        let mut removed = self.remove_all(key, description, &ids, &[]).await;
+        if removed.left.is_empty() {
             self.applier.watches.set(key, &BTreeMap::new());
+            self.records().remove(key);
             if !held {
                 self.orphans.release(key, description, &ids);
             }
+            self.orphans.remember(key, &removed.deferred);
             self.set_finalizer(key, description, false).await?;
             return Ok(Outcome::Done);
         }
-        for problem in &problems {
+        for problem in &removed.problems {
             self.warn(description, reasons::FAILED_DELETING_DESCRIPTION, problem);
         }
-        let failed = !problems.is_empty();
-        problems.extend(left.iter().map(|left| Problem::NotGone(left.id.clone())));
-        let verdict = Verdict::Removing(&problems);
-        let manifests = outcome::manifest_statuses(&left, description);
-        match self.report(key, description, verdict, manifests).await {
-            Err(error) if !error.is_not_found() => return Err(error),
-            Ok(()) | Err(_) => {}
+        let outcome = removed.outcome();
+        removed.problems.append(&mut removed.waits);
+        let manifests = outcome::manifest_statuses(&removed.left, description);
+        match self
+            .report(
+                key,
+                description,
+                Verdict::Removing(&removed.problems),
+                &[],
+                manifests,
+            )
+            .await
+        {
+            Err(error) if !error.is_not_found() => Err(error),
+            Ok(()) | Err(_) => Ok(outcome),
         }
-        Ok(if failed {
-            Outcome::Retry
-        } else {
-            Outcome::After(REMOVAL_PERIOD)
-        })
     }
 
-    /// Removes what is wanted no longer, for whoever applies and does not.
+    /// Removes what is no longer wanted, for an agent that applies and does not prune.
     pub(super) async fn prune_for_another(
         &self,
         key: &ObjectKey,
         description: &Value,
     ) -> Result<Outcome, kubeio::Error> {
         let asked_for = plan::ids(&plan::asked(description).0);
-        let Left { ids, held: _ } = self.left(key, description).await?;
-        let leftovers = plan::leftovers(description, ids.iter().cloned(), &asked_for);
-        let mut problems = Vec::new();
-        let left = self.remove_all(key, description, &leftovers, &mut problems).await;
-        for Observed { id, sight } in &left {
-            if matches!(sight, Sight::Ours(live) if !meta::is_deleting(live)) {
-                let note = format!("{id} is wanted no longer and removed for the cluster's agent");
-                self.recorder.record(
-                    description,
-                    EventType::Normal,
-                    reasons::SUCCESSFULLY_PRUNING_FEED,
-                    &note,
-                );
-            }
-        }
-        for problem in &problems {
+        let removed = self.prune_leftovers(key, description, &asked_for, self.left(key, description).await?);
+        Ok(removed.await.outcome())
+    }
+
+    /// Removes what a Description brought and no longer asks for.
+    pub(super) async fn prune_leftovers(
+        &self,
+        key: &ObjectKey,
+        description: &Value,
+        asked_for: &[ObjectId],
+        Left { ids, held }: Left,
+    ) -> Removed {
+        let leftovers = plan::leftovers(description, ids.iter().cloned(), asked_for);
+        let removed = self.remove_all(key, description, &leftovers, asked_for).await;
+        for problem in &removed.problems {
             self.warn(description, reasons::UNSUCCESSFULLY_PRUNING_FEED, problem);
         }
-        if !problems.is_empty() {
-            return Ok(Outcome::Retry);
+        for id in &removed.gone {
+            let note = format!("{id} is no longer wanted and was deleted");
+            self.recorder.record(
+                description,
+                EventType::Normal,
+                reasons::SUCCESSFULLY_PRUNING_FEED,
+                &note,
+            );
         }
-        if !left.is_empty() {
-            return Ok(Outcome::After(REMOVAL_PERIOD));
+        if removed.left.is_empty() && !held {
+            self.orphans.forget(key, &ids);
         }
-        self.orphans.forget(key, &ids);
-        Ok(Outcome::Done)
+        self.orphans.remember(key, &removed.deferred);
+        removed
+    }
+}
+
+impl Removed {
+    /// When to come back for these objects.
+    pub(super) fn outcome(&self) -> Outcome {
+        if !self.problems.is_empty() {
+            Outcome::Retry
+        } else if !self.left.is_empty() {
+            Outcome::After(REMOVAL_PERIOD)
+        } else {
+            Outcome::Done
+        }
     }
 }

@@ -1,6 +1,5 @@
 //! What a deployer says of its Descriptions, in their status and in events.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use api::{apps, reasons};
@@ -9,6 +8,7 @@ use machinery::meta;
 use serde_json::Value;
 
 use super::{Deployer, RESYNC_PERIOD};
+use crate::drift::hash_of;
 use crate::outcome::{self, Problem, Verdict};
 
 /// Before a report is repeated that another has overwritten: two who report may see the child at different times. It
@@ -29,6 +29,7 @@ impl Deployer {
         key: &ObjectKey,
         description: &Value,
         verdict: Verdict<'_>,
+        warnings: &[String],
         manifests: Vec<Value>,
     ) -> Result<(), kubeio::Error> {
         // An earlier report of this very pass is in the cache, not in the snapshot that the pass began with.
@@ -36,7 +37,9 @@ impl Deployer {
         if let Some(latest) = self.descriptions.get_key(key) {
             basis["status"] = latest["status"].clone();
         }
-        let status = outcome::status(&basis, verdict, manifests, self.parts.env.now());
+        let now = self.parts.env.now();
+        let mut status = outcome::status(&basis, verdict, manifests, now);
+        outcome::set_warnings(&mut status, warnings, now);
         match outcome::status_patch(&basis, status) {
             Some(patch) => self.patch_status(key, &patch).await,
             None => {
@@ -129,10 +132,4 @@ impl Deployer {
             );
         }
     }
-}
-
-fn hash_of(value: &Value) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    value.to_string().hash(&mut hasher);
-    hasher.finish()
 }

@@ -1,0 +1,244 @@
+//! After any sequence of edits a member has what it would have if the last version had been created directly.
+
+use clock::SplitMix;
+use machinery::meta;
+use serde_json::{Value, json};
+
+use crate::harness::{World, namespace};
+use crate::member::{object, queues, with};
+
+const SEEDS: u64 = 8;
+const EDITS: usize = 5;
+
+struct Generator(SplitMix);
+
+impl Generator {
+    /// One of the items of a JSON list; `null` leaves a field out.
+    fn one(&mut self, choices: Value) -> Value {
+        choices[self.0.below(choices.as_array().unwrap().len())].clone()
+    }
+
+    /// Some of them, in any order; `null` if none.
+    fn some(&mut self, choices: Value) -> Value {
+        let mut chosen: Vec<Value> = Vec::new();
+        for choice in choices.as_array().unwrap() {
+            if self.0.coin() {
+                chosen.insert(self.0.below(chosen.len() + 1), choice.clone());
+            }
+        }
+        Some(chosen).filter(|it| !it.is_empty()).into()
+    }
+
+    fn texts(&mut self) -> Value {
+        json!({"a": self.one(json!([null, "1", "2"])), "b.x.io": self.one(json!([null, "", "3"]))})
+    }
+
+    fn pod(&mut self, restart: &str) -> Value {
+        let container = |it: &mut Self, name: &str| {
+            without_nulls(json!({
+                "name": name,
+                "image": it.one(json!(["web:1", "web:2", "web", "host:5000/web:latest"])),
+                "args": it.some(json!(["-a", "-b"])),
+                "env": it.some(json!([{"name": "A", "value": "1"}, {"name": "B", "value": ""}, {"name": "A", "value": "2"},
+                    {"name": "C", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}])),
+                "ports": it.some(json!([{"containerPort": 53}, {"containerPort": 53, "protocol": "UDP"}, {"containerPort": 80}])),
+                "resources": it.one(json!([null, {"limits": {"cpu": 0.5}}, {"requests": {"memory": "1024Mi"}}])),
+                "livenessProbe": it.one(json!([null, {"httpGet": {"port": 80}}, {"exec": {"command": ["true"]}}])),
+            }))
+        };
+        let mut containers = vec![container(self, "main")];
+        containers.extend(self.0.coin().then(|| container(self, "side")));
+        json!({"metadata": {"labels": {"app": "web"}, "annotations": self.texts()}, "spec": {
+            "restartPolicy": restart,
+            "containers": containers,
+            "serviceAccountName": self.one(json!([null, "a", "b"])),
+            "nodeSelector": self.one(json!([null, {"disk": "ssd"}, {"zone": "a"}])),
+            "volumes": self.one(json!([null, [{"name": "v", "emptyDir": {}}], [{"name": "v", "configMap": {"name": "c"}}]])),
+        }})
+    }
+
+    fn workloads(&mut self) -> Vec<Value> {
+        let selector = json!({"matchLabels": {"app": "web"}});
+        let rolling = json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 2}});
+        let specs = [
+            (
+                "apps/v1",
+                "Deployment",
+                json!({"selector": selector, "template": self.pod("Always"),
+                "replicas": self.one(json!([null, 0, 3])), "strategy": self.one(json!([null, {"type": "Recreate"}, rolling]))}),
+            ),
+            (
+                "apps/v1",
+                "StatefulSet",
+                json!({"selector": selector, "template": self.pod("Always"),
+                "updateStrategy": self.one(json!([null, {"type": "OnDelete"}, {"rollingUpdate": {"partition": 1}}]))}),
+            ),
+            (
+                "apps/v1",
+                "DaemonSet",
+                json!({"selector": selector, "template": self.pod("Always"),
+                "updateStrategy": self.one(json!([null, {"type": "OnDelete"}, rolling]))}),
+            ),
+            (
+                "batch/v1",
+                "Job",
+                json!({"template": self.pod("Never"), "backoffLimit": self.one(json!([null, 1]))}),
+            ),
+            (
+                "batch/v1",
+                "CronJob",
+                json!({"schedule": self.one(json!(["@daily", "@hourly"])),
+                "suspend": self.one(json!([null, true])), "jobTemplate": {"spec": {"template": self.pod("Never")}}}),
+            ),
+        ];
+        specs
+            .map(|(api, kind, spec)| object(api, kind, "web", json!({"spec": spec})))
+            .into()
+    }
+
+    fn others(&mut self) -> Vec<Value> {
+        let rbac = "rbac.authorization.k8s.io";
+        let mut ports = vec![json!({"name": "web", "port": self.one(json!([80, 8080]))})];
+        let dns = self.some(json!([{"name": "udp", "port": 53, "protocol": "UDP"}, {"name": "tcp", "port": 53, "protocol": "TCP"}]));
+        ports.extend(machinery::json::items(&dns).cloned());
+        let rules = json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]}, {"apiGroups": ["apps"], "resources": ["*"], "verbs": ["list"]}]);
+        let bodies = [
+            (
+                "v1",
+                "Service",
+                json!({"spec": {"ports": ports, "selector": self.texts(),
+                "type": self.one(json!([null, "NodePort", "LoadBalancer"])), "sessionAffinity": self.one(json!([null, "ClientIP"]))}}),
+            ),
+            (
+                "v1",
+                "ConfigMap",
+                json!({"data": self.texts(), "immutable": self.one(json!([null, null, true]))}),
+            ),
+            (
+                "v1",
+                "Secret",
+                json!({"stringData": self.texts(), "type": self.one(json!([null, "x.io/own"]))}),
+            ),
+            (
+                "v1",
+                "ServiceAccount",
+                json!({"imagePullSecrets": self.some(json!([{"name": "a"}, {"name": "b"}]))}),
+            ),
+            (
+                "rbac.authorization.k8s.io/v1",
+                "Role",
+                json!({"rules": self.some(rules)}),
+            ),
+            (
+                "rbac.authorization.k8s.io/v1",
+                "RoleBinding",
+                json!({"subjects": self.some(json!([{"kind": "User", "name": "a"}])),
+                "roleRef": {"apiGroup": rbac, "kind": "ClusterRole", "name": self.one(json!(["view", "edit"]))}}),
+            ),
+            (
+                "autoscaling/v2",
+                "HorizontalPodAutoscaler",
+                json!({"spec": {"maxReplicas": 5, "minReplicas": self.one(json!([null, 2])),
+                "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"},
+                "behavior": self.one(json!([null, {"scaleDown": {"stabilizationWindowSeconds": 60}}]))}}),
+            ),
+            (
+                "x.io/v1",
+                "Queue",
+                json!({"spec": {"size": self.one(json!([1, 2])), "tags": self.some(json!(["a", "b"]))}}),
+            ),
+        ];
+        bodies
+            .map(|(api, kind, body)| object(api, kind, "web", body))
+            .into()
+    }
+
+    fn application(&mut self) -> Vec<Value> {
+        let mut all = self.workloads();
+        all.extend(self.others());
+        let mut dress = |object| {
+            // A Job without any label would get those of its pods, but an applied object always has ours.
+            let labels = with(self.texts(), json!({"app": "web"}));
+            with(
+                object,
+                json!({"metadata": {"labels": labels, "annotations": self.texts()}}),
+            )
+        };
+        all.into_iter()
+            .map(|object| without_nulls(dress(object)))
+            .collect()
+    }
+}
+
+fn without_nulls(value: Value) -> Value {
+    with(json!({}), value)
+}
+
+/// An object without our marks and without what a cluster allocates.
+fn comparable(value: &Value) -> Value {
+    let is_noise = |key: &str| {
+        [
+            "status",
+            "uid",
+            "namespace",
+            "resourceVersion",
+            "generation",
+            "creationTimestamp",
+            "managedFields",
+            "clusterIP",
+            "clusterIPs",
+            "nodePort",
+        ]
+        .contains(&key)
+            || [
+                "clusternet.io/",
+                "tombolo.io/",
+                "controller-uid",
+                "template.generation",
+            ]
+            .iter()
+            .any(|part| key.contains(part))
+    };
+    match value {
+        Value::Object(map) => {
+            let fields = map
+                .iter()
+                .filter(|(key, _)| !is_noise(key))
+                .map(|(key, it)| (key.clone(), comparable(it)));
+            Value::Object(fields.filter(|(_, it)| *it != json!({})).collect())
+        }
+        Value::Array(list) => list.iter().map(comparable).collect(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value.clone(),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn edits_end_where_the_last_version_alone_would() {
+    let (world, agent) = World::joined().await;
+    let base = [namespace("shop"), namespace("direct"), queues(&[("v1", true)])];
+    world.deliver("base", &base).await;
+    let mut differing = Vec::new();
+    for seed in 0..SEEDS {
+        let mut generator = Generator(SplitMix::new(seed));
+        for edit in 0..EDITS {
+            let objects = generator.application();
+            world.deliver("app", &objects).await;
+            for object in &objects {
+                let twin = with(object.clone(), json!({"metadata": {"namespace": "direct"}}));
+                let direct = comparable(&world.create_as("kubectl", &twin).await);
+                world.remove(&twin).await;
+                let delivered = comparable(&world.live(object).await.unwrap());
+                for path in machinery::patch::changed_paths(&direct, &delivered, &[]) {
+                    let (direct, delivered) = (direct.pointer(&path), delivered.pointer(&path));
+                    differing.push(format!(
+                        "seed {seed}, edit {edit}, {} {path}: {direct:?} != {delivered:?}",
+                        meta::kind(object)
+                    ));
+                }
+            }
+        }
+        world.withdraw("app").await;
+    }
+    assert!(differing.is_empty(), "{}", differing.join("\n"));
+    agent.stop().await;
+}

@@ -1,0 +1,248 @@
+//! An object as a Description wants it in a member, and the marks that the deployer puts on it. Pure.
+
+use api::entry::Digest;
+use api::{annotations, labels, secret};
+use kubeio::ObjectKey;
+use machinery::meta;
+use serde_json::{Map, Value, json};
+
+use crate::disposal::Origin;
+use crate::fields;
+use crate::plan::{self, ObjectId};
+
+/// With more than this, the last applied configuration would not fit into the annotations (256 KiB in all).
+const LAST_APPLIED_LIMIT: usize = 200 << 10;
+
+/// The annotations that the deployer writes.
+pub(crate) const MARKS: [&str; 5] = [
+    annotations::OWNED_BY_DESCRIPTION,
+    annotations::LAST_APPLIED,
+    annotations::APPLIED_HASH,
+    annotations::ORIGIN,
+    annotations::ADDED_METADATA,
+];
+
+/// Metadata that the API server owns.
+const SERVER_OWNED: [&str; 8] = [
+    "creationTimestamp",
+    "deletionGracePeriodSeconds",
+    "deletionTimestamp",
+    "generation",
+    "managedFields",
+    "resourceVersion",
+    "selfLink",
+    "uid",
+];
+
+/// An object as it is to be in the member.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Desired {
+    pub(crate) id: ObjectId,
+    /// What the user wrote, with the label that the watches select by and without the [`MARKS`].
+    pub(crate) object: Value,
+    /// The Description that wants it.
+    pub(crate) owner: ObjectKey,
+    /// A digest of `object`.
+    pub(crate) hash: String,
+}
+
+impl Desired {
+    /// From an entry of a Description.
+    pub(crate) fn new(mut object: Value, owner: &ObjectKey) -> Self {
+        let id = ObjectId::of(&object);
+        // Templates that an earlier release or Clusternet's hub stored still hold such state.
+        api::exported::strip(&mut object);
+        if id.is_built_in() {
+            drop_nulls(&mut object);
+        }
+        if id.is("", "Secret") {
+            encode_string_data(&mut object);
+        }
+        if let Some(map) = object.as_object_mut() {
+            map.remove("status");
+        }
+        meta::ensure_metadata(&mut object).retain(|field, _| !SERVER_OWNED.contains(&field.as_str()));
+        if meta::label(&object, labels::CREATED_BY).is_none() {
+            meta::set_label(&mut object, labels::CREATED_BY, labels::CREATED_BY_CONTROLLERS);
+        }
+        meta::ensure_annotations(&mut object)
+            .retain(|key, _| key != annotations::KUBECTL_LAST_APPLIED && !MARKS.contains(&key.as_str()));
+        let hash = Digest::of(object.to_string().as_bytes()).hex()[..32].to_owned();
+        Self {
+            id,
+            object,
+            owner: owner.clone(),
+            hash,
+        }
+    }
+
+    /// Whether the user asks for something by setting an annotation to `value`.
+    pub(crate) fn has(&self, annotation: &str, value: &str) -> bool {
+        meta::annotation(&self.object, annotation) == Some(value)
+    }
+
+    /// Whether a live object was last applied from this very content, for whichever Description.
+    pub(crate) fn was_applied_to(&self, live: &Value) -> bool {
+        meta::annotation(live, annotations::APPLIED_HASH) == Some(&self.hash)
+    }
+
+    /// The configuration to apply to a live object, or to create it with.
+    pub(crate) fn configuration(&self, live: Option<&Value>) -> Value {
+        let mut object = self.object.clone();
+        if let Some(live) = live {
+            fields::carry_over(&mut object, live);
+        }
+        self.mark(&mut object, live);
+        // Clusternet's agent computes its patches from this, and so does the client-side fallback.
+        let applied = object.to_string();
+        if applied.len() <= LAST_APPLIED_LIMIT {
+            meta::set_annotation(&mut object, annotations::LAST_APPLIED, &applied);
+        }
+        object
+    }
+
+    /// Writes into an object who applies it, from what content, and where it came from.
+    pub(crate) fn mark(&self, object: &mut Value, live: Option<&Value>) {
+        let origin = live.map_or(Origin::Created, Origin::of);
+        if let Some(live) = live.filter(|_| origin == Origin::Adopted) {
+            meta::set_annotation(
+                object,
+                annotations::ADDED_METADATA,
+                &self.added_to(live).join(","),
+            );
+        }
+        let owner = plan::owner_text(&self.owner);
+        meta::set_annotation(object, annotations::OWNED_BY_DESCRIPTION, &owner);
+        meta::set_annotation(object, annotations::APPLIED_HASH, &self.hash);
+        meta::set_annotation(object, annotations::ORIGIN, origin.as_str());
+    }
+
+    /// The labels and annotations that a live object has, or will have, only because of the deployer.
+    fn added_to(&self, live: &Value) -> Vec<String> {
+        let before: Vec<(&str, &str)> = added_metadata(live).collect();
+        let mut added = Vec::new();
+        for map in ["labels", "annotations"] {
+            let keys = self.object["metadata"][map]
+                .as_object()
+                .into_iter()
+                .flat_map(Map::keys);
+            let is_added = |key: &&String| {
+                live["metadata"][map].get(key).is_none() || before.contains(&(map, key.as_str()))
+            };
+            added.extend(keys.filter(is_added).map(|key| format!("{map}/{key}")));
+        }
+        added
+    }
+}
+
+/// What the deployer added to an adopted object: `labels` or `annotations`, and the key.
+pub(crate) fn added_metadata(live: &Value) -> impl Iterator<Item = (&str, &str)> {
+    let listed = meta::annotation(live, annotations::ADDED_METADATA).unwrap_or_default();
+    let entries = listed.split(',').filter_map(|entry| entry.split_once('/'));
+    entries.filter(|(map, _)| matches!(*map, "labels" | "annotations"))
+}
+
+/// The configuration that was last applied to an object; null if it is not recorded.
+pub(crate) fn last_applied(live: &Value) -> Value {
+    let text = meta::annotation(live, annotations::LAST_APPLIED);
+    text.and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or_default()
+}
+
+/// Takes the marks off an object that has them only because it was copied from an applied one, as replicators of
+/// Secrets, `kubectl get -o yaml | kubectl create` and the Deployment controller do. Such a copy is not ours.
+pub(crate) fn unmark_copy(mut live: Value) -> Value {
+    let source = last_applied(&live);
+    let differs = |read: fn(&Value) -> &str| {
+        !read(&source).is_empty() && !read(&live).is_empty() && read(&source) != read(&live)
+    };
+    if differs(meta::kind) || differs(meta::name) || differs(meta::namespace) {
+        meta::ensure_annotations(&mut live).retain(|key, _| !MARKS.contains(&key.as_str()));
+    }
+    live
+}
+
+/// In a built-in kind `null` means "not set", but server-side apply would own the field and clear it.
+fn drop_nulls(value: &mut Value) {
+    if let Some(map) = value.as_object_mut() {
+        map.retain(|_, value| !value.is_null());
+        map.values_mut().for_each(drop_nulls);
+    } else if let Some(list) = value.as_array_mut() {
+        list.iter_mut().for_each(drop_nulls);
+    }
+}
+
+/// `stringData` is write-only, so server-side apply could neither track nor remove its keys.
+fn encode_string_data(object: &mut Value) {
+    let Some(Value::Object(texts)) = object.as_object_mut().and_then(|map| map.remove("stringData")) else {
+        return;
+    };
+    for (key, value) in texts {
+        // The member refuses what is no string.
+        let value = value
+            .as_str()
+            .map_or(value.clone(), |text| json!(secret::encode(text)));
+        meta::ensure_map(object, "data").insert(key, value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn desired(object: Value) -> Desired {
+        Desired::new(object, &ObjectKey::new("edge", "app.v1-generic"))
+    }
+
+    fn config_map(metadata: Value) -> Value {
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"a": "b"}})
+    }
+
+    #[test]
+    fn a_configuration_has_the_annotations_that_clusternet_reads() {
+        let mut object = config_map(json!({"name": "c", "uid": "u", "resourceVersion": "7",
+            "annotations": {annotations::KUBECTL_LAST_APPLIED: "{}"}}));
+        object["status"] = json!({});
+        let object = desired(object).configuration(None);
+        assert_eq!(
+            plan::owner(&object),
+            Some(ObjectKey::new("edge", "app.v1-generic"))
+        );
+        let applied = last_applied(&object);
+        assert_eq!(applied["data"], object["data"]);
+        assert_eq!(meta::annotation(&applied, annotations::LAST_APPLIED), None);
+        assert_eq!(meta::annotation(&object, annotations::KUBECTL_LAST_APPLIED), None);
+        assert_eq!((meta::uid(&object), meta::resource_version(&object)), ("", ""));
+        assert!(object.get("status").is_none());
+    }
+
+    #[test]
+    fn an_object_exported_from_a_member_is_the_same_template() {
+        let first = desired(config_map(json!({"name": "c"})));
+        assert_eq!(desired(first.configuration(None)), first);
+    }
+
+    #[test]
+    fn string_data_becomes_data_and_nulls_stay_only_in_custom_objects() {
+        let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, "type": null,
+            "data": {"a": "eA==", "b": "eA=="}, "stringData": {"b": "y"}});
+        let object = desired(secret).object;
+        assert_eq!(object["data"], json!({"a": "eA==", "b": "eQ=="}));
+        assert!(object.get("stringData").is_none() && object.get("type").is_none());
+        let custom =
+            json!({"apiVersion": "x.io/v1", "kind": "X", "metadata": {"name": "x"}, "spec": {"a": null}});
+        assert_eq!(desired(custom).object["spec"], json!({"a": null}));
+    }
+
+    #[test]
+    fn a_copy_is_nobodys() {
+        let applied = desired(config_map(json!({"name": "c", "namespace": "a"}))).configuration(None);
+        assert_eq!(unmark_copy(applied.clone()), applied);
+        for pointer in ["/metadata/name", "/metadata/namespace", "/kind"] {
+            let mut copy = applied.clone();
+            *copy.pointer_mut(pointer).unwrap() = json!("other");
+            let copy = unmark_copy(copy);
+            assert_eq!((plan::owner(&copy), Origin::of(&copy)), (None, Origin::Adopted));
+        }
+    }
+}

@@ -1,0 +1,323 @@
+//! Which fields of an object the deployer owns, and which it leaves alone. Pure.
+
+use api::{annotations, labels, names};
+use machinery::json::items;
+use machinery::managed::{FieldSet, PathElement};
+use machinery::meta;
+use serde_json::{Value, json};
+
+use crate::plan::ObjectId;
+
+/// The field managers of client-side writes: our agent's and controllers', which are also Clusternet's.
+const CLIENT_SIDE_MANAGERS: [&str; 3] = [names::AGENT, names::CONTROLLERS, labels::CREATED_BY_HUB];
+
+/// Immutable fields that the member fills in. Older templates carried them, and they cannot be removed again.
+const FILLED_IN_ONCE: [(&str, &[&str]); 4] = [
+    ("PersistentVolumeClaim", &["spec", "volumeName"]),
+    ("PersistentVolumeClaim", &["spec", "storageClassName"]),
+    ("Job", &["spec", "selector"]),
+    ("Job", &["spec", "template", "metadata", "labels", "job-name"]),
+];
+
+/// The JSON pointers of the fields that an object asks to ignore.
+pub(crate) fn ignored(object: &Value) -> impl Iterator<Item = &str> {
+    let listed = meta::annotation(object, annotations::IGNORE_FIELDS).unwrap_or_default();
+    listed
+        .split(|c: char| c == ',' || c.is_whitespace())
+        .filter(|pointer| !pointer.is_empty())
+}
+
+/// The first of them that is no JSON pointer.
+pub(crate) fn malformed_ignore(object: &Value) -> Option<String> {
+    ignored(object)
+        .find(|pointer| !pointer.starts_with('/'))
+        .map(str::to_owned)
+}
+
+/// Gives a configuration the live values of the fields that it must not change.
+pub(crate) fn carry_over(object: &mut Value, live: &Value) {
+    let pointers: Vec<String> = ignored(object).map(str::to_owned).collect();
+    for pointer in pointers.iter().filter_map(|pointer| pointer.strip_prefix('/')) {
+        let steps = pointer
+            .split('/')
+            .map(|it| it.replace("~1", "/").replace("~0", "~"));
+        copy(object, live, &steps.collect::<Vec<_>>());
+    }
+    if !ObjectId::of(object).is_built_in() {
+        return;
+    }
+    for (_, path) in FILLED_IN_ONCE
+        .iter()
+        .filter(|(kind, _)| *kind == meta::kind(live))
+    {
+        let steps: Vec<PathElement> = path.iter().map(|field| PathElement::field(field)).collect();
+        let is_owned = entries(live).any(|entry| is_ours(entry) && set_of(entry).contains(&steps));
+        let pointer = format!("/{}", path.join("/"));
+        if let Some(value) = live.pointer(&pointer)
+            && let Some((last, parents)) = path.split_last()
+            && is_owned
+            && object.pointer(&pointer).is_none()
+        {
+            set(object, parents, last, value.clone());
+        }
+    }
+}
+
+/// Replaces what `wanted` has at a path with what `live` has there. List items are paired by name where they have one.
+fn copy(wanted: &mut Value, live: &Value, path: &[String]) {
+    let Some((step, rest)) = path.split_first() else {
+        return wanted.clone_from(live);
+    };
+    if let Some(map) = wanted.as_object_mut() {
+        map.retain(|key, value| match live.get(key) {
+            _ if step != "*" && step != key => true,
+            Some(live) => {
+                copy(value, live, rest);
+                true
+            }
+            None => !rest.is_empty(),
+        });
+    } else if let Some(list) = wanted.as_array_mut() {
+        for (index, item) in list.iter_mut().enumerate() {
+            let other = match item.get("name") {
+                Some(name) => items(live).find(|other| other["name"] == *name),
+                None => live.get(index),
+            };
+            if let Some(other) = other.filter(|_| step == "*" || *step == index.to_string()) {
+                copy(item, other, rest);
+            }
+        }
+    }
+}
+
+fn entries(live: &Value) -> impl Iterator<Item = &Value> {
+    items(&live["metadata"]["managedFields"])
+}
+
+fn set_of(entry: &Value) -> FieldSet {
+    FieldSet::from_value(&entry["fieldsV1"]).unwrap_or_default()
+}
+
+fn is_main_resource(entry: &Value) -> bool {
+    entry["subresource"].as_str().is_none_or(str::is_empty)
+}
+
+/// Whether an entry of `managedFields` is that of our server-side apply.
+pub(crate) fn is_our_apply(entry: &Value) -> bool {
+    entry["manager"] == names::FIELD_MANAGER && entry["operation"] == "Apply" && is_main_resource(entry)
+}
+
+/// Whether an entry is that of a client-side write of a Description's object. Clusternet's manager is the name of its
+/// executable, so an entry that owns the last applied configuration counts under any name.
+fn is_client_side(entry: &Value) -> bool {
+    let owned = &entry["fieldsV1"]["f:metadata"]["f:annotations"];
+    let is_known = CLIENT_SIDE_MANAGERS.iter().any(|name| entry["manager"] == *name)
+        || owned.get(format!("f:{}", annotations::LAST_APPLIED)).is_some();
+    entry["operation"] == "Update" && is_main_resource(entry) && is_known
+}
+
+fn is_ours(entry: &Value) -> bool {
+    is_our_apply(entry) || is_client_side(entry)
+}
+
+/// The manager that wrote to an object last, other than the deployer.
+pub(crate) fn last_other_manager(live: &Value) -> Option<&str> {
+    let others = entries(live).filter(|entry| !is_ours(entry) && entry["subresource"] != "status");
+    others.max_by_key(|entry| entry["time"].as_str())?["manager"].as_str()
+}
+
+/// The first other manager that a write took fields from, and those fields.
+pub(crate) fn taken_from_others<'a>(before: &'a Value, after: &Value) -> Option<(&'a str, Vec<String>)> {
+    entries(before).filter(|entry| !is_ours(entry)).find_map(|entry| {
+        let same = entries(after).filter(|other| other["manager"] == entry["manager"]);
+        let lost = same.fold(set_of(entry), |lost, other| lost.difference(&set_of(other)));
+        let paths = lost
+            .paths()
+            .into_iter()
+            .map(|path| path.iter().map(ToString::to_string).collect());
+        Some((entry["manager"].as_str()?, paths.collect())).filter(|_| !lost.is_empty())
+    })
+}
+
+/// The `managedFields` that an object needs before a configuration is applied, if they are not the ones that it has.
+/// Server-side apply removes only what our entry owns, so that entry takes over what was written client-side, and the
+/// defaults that the configuration makes stale.
+pub(crate) fn take_over(configuration: &Value, live: &Value) -> Option<Value> {
+    let stale = entries(live).fold(stale_defaults(configuration, live), |stale, entry| {
+        stale.difference(&set_of(entry))
+    });
+    let (ours, mut all): (Vec<&Value>, Vec<&Value>) = entries(live).partition(|entry| is_ours(entry));
+    let first = ours.iter().find(|entry| is_our_apply(entry)).or(ours.first())?;
+    if stale.is_empty() && ours.iter().all(|entry| is_our_apply(entry)) {
+        return None;
+    }
+    let mut merged = (*first).clone();
+    merged["manager"] = json!(names::FIELD_MANAGER);
+    merged["apiVersion"] = configuration["apiVersion"].clone();
+    merged["operation"] = json!("Apply");
+    merged["fieldsV1"] = ours
+        .iter()
+        .fold(stale, |set, entry| set.union(&set_of(entry)))
+        .to_value();
+    all.push(&merged);
+    Some(json!(all))
+}
+
+/// Makes a client-side patch remove the defaults that a configuration makes stale.
+pub(crate) fn remove_stale_defaults(patch: &mut Value, configuration: &Value, live: &Value) {
+    for path in stale_defaults(configuration, live).paths() {
+        let names = path.iter().map(|step| match step {
+            PathElement::Field(name) => Some(name.as_str()),
+            PathElement::Key(_) | PathElement::Value(_) | PathElement::Index(_) => None,
+        });
+        if let Some(names) = names.collect::<Option<Vec<&str>>>()
+            && let Some((last, parents)) = names.split_last()
+            && configuration.pointer(&format!("/{}", names.join("/"))).is_none()
+        {
+            set(patch, parents, last, Value::Null);
+        }
+    }
+}
+
+/// Sets a field, and makes the maps that lead to it. Nothing is set below a `null`.
+fn set(object: &mut Value, parents: &[&str], field: &str, value: Value) {
+    let parent = parents.iter().try_fold(object, |at, name| {
+        Some(at.as_object_mut()?.entry(*name).or_insert_with(|| json!({})))
+    });
+    if let Some(map) = parent.and_then(Value::as_object_mut) {
+        map.insert(field.to_owned(), value);
+    }
+}
+
+/// Defaults that the API server derived from fields that a configuration changes. It does not derive them again while
+/// they are there: `rollingUpdate` makes `type: Recreate` invalid, and `serviceAccount` brings a removed
+/// `serviceAccountName` back.
+fn stale_defaults(wanted: &Value, live: &Value) -> FieldSet {
+    let id = ObjectId::of(wanted);
+    let pod = match (id.kind.group.as_str(), id.kind.kind.as_str()) {
+        ("apps", "Deployment" | "StatefulSet" | "DaemonSet" | "ReplicaSet")
+        | ("", "ReplicationController") => "/spec/template/spec",
+        ("batch", "CronJob") => "/spec/jobTemplate/spec/template/spec",
+        _ => return FieldSet::default(),
+    };
+    let fields = |pointer: &str| {
+        pointer
+            .split('/')
+            .skip(1)
+            .map(PathElement::field)
+            .collect::<Vec<_>>()
+    };
+    let mut stale = FieldSet::default();
+    for strategy in ["strategy", "updateStrategy"] {
+        let kind = wanted["spec"][strategy]["type"].as_str();
+        if kind.is_some_and(|kind| kind != "RollingUpdate")
+            && let Some(rolling) = live["spec"][strategy]["rollingUpdate"].as_object()
+        {
+            let pointer = format!("/spec/{strategy}/rollingUpdate");
+            stale.insert(&fields(&pointer));
+            for field in rolling.keys() {
+                stale.insert(&fields(&format!("{pointer}/{field}")));
+            }
+        }
+    }
+    let (Some(wanted), Some(live)) = (wanted.pointer(pod), live.pointer(pod)) else {
+        return stale;
+    };
+    if wanted["serviceAccountName"].is_null() && !live["serviceAccountName"].is_null() {
+        stale.insert(&fields(&format!("{pod}/serviceAccount")));
+        stale.insert(&fields(&format!("{pod}/serviceAccountName")));
+    }
+    for list in ["containers", "initContainers"] {
+        for container in items(&wanted[list]) {
+            let old = items(&live[list]).find(|old| old["name"] == container["name"]);
+            if old.is_some_and(|old| is_latest(&old["image"]) != is_latest(&container["image"]))
+                && let Ok(Some(key)) =
+                    PathElement::parse(&format!("k:{}", json!({"name": container["name"]})))
+            {
+                let mut path = fields(&format!("{pod}/{list}"));
+                path.extend([key, PathElement::field("imagePullPolicy")]);
+                stale.insert(&path);
+            }
+        }
+    }
+    stale
+}
+
+/// Whether an image's default pull policy is `Always`.
+fn is_latest(image: &Value) -> bool {
+    let last = image.as_str().and_then(|image| image.rsplit('/').next());
+    let last = last.unwrap_or_default();
+    let name = last.split('@').next().unwrap_or_default();
+    name.ends_with(":latest") || !last.contains(':')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ignored_fields_keep_their_live_values() {
+        let live = json!({"hooks": [{"name": "b", "ca": "live-b"}, {"name": "a", "ca": "live-a"}], "a/b": 2, "n": [5]});
+        let wanted = json!({"hooks": [{"name": "a", "ca": "x"}, {"name": "b", "ca": "x"}, {"name": "new", "ca": "x"}],
+            "a/b": 1, "gone": 1, "n": [1, 2]});
+        for (pointers, at, expected) in [
+            ("/hooks/*/ca", "/hooks/0/ca", Some(json!("live-a"))),
+            ("/hooks/*/ca", "/hooks/2/ca", Some(json!("x"))),
+            ("/hooks/1/ca", "/hooks/1/ca", Some(json!("live-b"))),
+            ("/hooks/1/ca", "/hooks/0/ca", Some(json!("x"))),
+            ("/n/0, /a~1b", "/a~1b", Some(json!(2))),
+            ("/n/0\n/a~1b", "/n", Some(json!([5, 2]))),
+            ("/gone", "/gone", None),
+            ("/nothing/here", "/gone", Some(json!(1))),
+        ] {
+            let mut object = wanted.clone();
+            meta::set_annotation(&mut object, annotations::IGNORE_FIELDS, pointers);
+            carry_over(&mut object, &live);
+            assert_eq!(object.pointer(at), expected.as_ref(), "{pointers} at {at}");
+        }
+    }
+
+    fn entry(manager: &str, operation: &str, field: &str) -> Value {
+        json!({"manager": manager, "operation": operation, "fieldsV1": {"f:spec": {format!("f:{field}"): {}}}})
+    }
+
+    #[test]
+    fn client_side_entries_become_our_apply_and_others_stay() {
+        let mut scale = entry(names::AGENT, "Update", "replicas");
+        scale["subresource"] = json!("scale");
+        let mut renamed = entry("renamed-agent", "Update", "c");
+        renamed["fieldsV1"]["f:metadata"] =
+            json!({"f:annotations": {format!("f:{}", annotations::LAST_APPLIED): {}}});
+        let others = [entry("kubectl-edit", "Update", "x"), scale];
+        let ours = [
+            entry(names::AGENT, "Update", "a"),
+            entry(names::CONTROLLERS, "Update", "b"),
+            renamed,
+        ];
+        let mut live = json!({"metadata": {"managedFields": others.iter().chain(&ours).collect::<Vec<_>>()}});
+        let all = take_over(&json!({}), &live).unwrap();
+        assert_eq!(all.as_array().unwrap()[..2], others);
+        assert!(is_our_apply(&all[2]) && all[3].is_null());
+        assert_eq!(
+            all[2]["fieldsV1"]["f:spec"],
+            json!({"f:a": {}, "f:b": {}, "f:c": {}})
+        );
+        live["metadata"]["managedFields"] = all;
+        assert_eq!(take_over(&json!({}), &live), None);
+    }
+
+    #[test]
+    fn an_immutable_field_that_we_own_is_not_removed() {
+        for (manager, expected) in [
+            (names::AGENT, json!("pv-1")),
+            ("kube-controller-manager", Value::Null),
+        ] {
+            let mut claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": {}});
+            let mut live = claim.clone();
+            live["spec"]["volumeName"] = json!("pv-1");
+            live["metadata"] = json!({"managedFields": [entry(manager, "Update", "volumeName")]});
+            carry_over(&mut claim, &live);
+            assert_eq!(claim["spec"]["volumeName"], expected, "{manager}");
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! The order in which kinds are applied; they are deleted in the reverse order. Pure.
+
+use crate::plan::ObjectId;
+
+/// Objects of one stage depend on those of earlier stages only.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stage {
+    Namespaces,
+    Definitions,
+    /// What workloads refer to: accounts, roles, configuration, claims, Services, classes, quotas.
+    Dependencies,
+    /// After their roles, which the API server checks for escalation.
+    Bindings,
+    Workloads,
+    /// They are served by workloads, and block requests when those are gone.
+    Extensions,
+    /// Their webhooks and finalizers need the operators.
+    Operands,
+}
+
+impl Stage {
+    /// First to last.
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Namespaces,
+        Self::Definitions,
+        Self::Dependencies,
+        Self::Bindings,
+        Self::Workloads,
+        Self::Extensions,
+        Self::Operands,
+    ];
+
+    pub(crate) fn of(id: &ObjectId) -> Self {
+        match (id.kind.group.as_str(), id.kind.kind.as_str()) {
+            ("", "Namespace") => Self::Namespaces,
+            ("apiextensions.k8s.io", _) => Self::Definitions,
+            ("rbac.authorization.k8s.io", "RoleBinding" | "ClusterRoleBinding") => Self::Bindings,
+            ("apps" | "batch" | "autoscaling", _) | ("", "Pod" | "ReplicationController") => Self::Workloads,
+            ("admissionregistration.k8s.io" | "apiregistration.k8s.io", _) => Self::Extensions,
+            ("networking.k8s.io", "Ingress") => Self::Operands,
+            _ if id.is_built_in() => Self::Dependencies,
+            _ => Self::Operands,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_operator_outlives_its_objects_and_its_permissions_outlive_it() {
+        let deletion = [
+            ("gateway.networking.k8s.io/v1", "Gateway"),
+            (
+                "admissionregistration.k8s.io/v1",
+                "ValidatingWebhookConfiguration",
+            ),
+            ("apps/v1", "Deployment"),
+            ("rbac.authorization.k8s.io/v1", "RoleBinding"),
+            ("v1", "ServiceAccount"),
+            ("apiextensions.k8s.io/v1", "CustomResourceDefinition"),
+            ("v1", "Namespace"),
+        ];
+        let stages =
+            deletion.map(|(api, kind)| Stage::of(&ObjectId::of(&json!({"apiVersion": api, "kind": kind}))));
+        assert!(stages.iter().eq(Stage::ALL.iter().rev()), "{stages:?}");
+    }
+}

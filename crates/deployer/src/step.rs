@@ -1,0 +1,217 @@
+//! What has to be done about one desired object. Pure.
+
+use api::annotations;
+use jiff::Timestamp;
+use kubeio::{ObjectKey, Patch};
+use machinery::{ApiError, builtin, meta, patch};
+use serde_json::Value;
+
+use crate::desired::{self, Desired};
+use crate::drift::{self, Record};
+use crate::{fields, finished, plan};
+
+/// Kinds that hold no state of their own, so that an edit of an immutable field can replace them.
+const REPLACEABLE: [&str; 11] = [
+    "ClusterRoleBinding",
+    "ConfigMap",
+    "CSIDriver",
+    "IngressClass",
+    "Job",
+    "Pod",
+    "PriorityClass",
+    "RoleBinding",
+    "RuntimeClass",
+    "Secret",
+    "StorageClass",
+];
+
+/// What has to be done about an object that is in the member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// It is as it is to be.
+    Nothing,
+    /// Apply it.
+    Write,
+    /// It is being deleted: wait until it is gone.
+    Wait,
+    /// Another Description has it, and as this one wants it.
+    Share,
+    /// Another Description has it, and wants it otherwise.
+    Refuse(ObjectKey),
+}
+
+/// Decides by the [`drift::view`] of the live object. `exists` tells whether a Description does.
+pub(crate) fn step(
+    desired: &Desired,
+    view: &Value,
+    record: Option<&Record>,
+    exists: impl Fn(&ObjectKey) -> bool,
+    now: Timestamp,
+) -> Step {
+    let is_current = desired.was_applied_to(view);
+    let has_finished = finished::runs_once(&desired.id) && finished::is_final(&view["status"]);
+    if meta::is_deleting(view) && !(is_current && has_finished) {
+        return Step::Wait;
+    }
+    let is_as_written = || drift::differences(desired, view).is_empty();
+    match plan::owner(view) {
+        Some(owner) if owner == desired.owner => {
+            let holds = || record.map_or_else(is_as_written, |record| record.holds(desired, view, now));
+            if is_current && (meta::is_deleting(view) || holds()) {
+                Step::Nothing
+            } else {
+                Step::Write
+            }
+        }
+        Some(other) if exists(&other) && (is_current || is_as_written()) => Step::Share,
+        Some(other) if exists(&other) => Step::Refuse(other),
+        Some(_) | None => Step::Write,
+    }
+}
+
+/// Whether a template differs from the one that a live object was last applied from, by whichever agent.
+pub(crate) fn is_edited(desired: &Desired, live: &Value) -> bool {
+    !desired.was_applied_to(live)
+        && Desired::new(desired::last_applied(live), &desired.owner).hash != desired.hash
+}
+
+/// Whether an object may be deleted and created again because the member refuses to update it.
+pub(crate) fn is_replaceable(desired: &Desired, refusal: &ApiError) -> bool {
+    // The share of a divided Job changes with the fleet, which is no reason to run it again.
+    let is_share = |cause: &machinery::Cause| cause.field == "spec.completions";
+    let is_redivided = !refusal.causes.is_empty() && refusal.causes.iter().all(is_share);
+    let by_kind = desired.id.is_built_in() && REPLACEABLE.contains(&desired.id.kind.kind.as_str());
+    desired.has(annotations::RECREATE, "true")
+        || (by_kind && !is_redivided && !desired.has(annotations::RECREATE, "false"))
+}
+
+/// Whether server-side apply refuses an object that `kubectl apply` gets in: one with a field that the member does not
+/// know or with a list key twice, or one of an aggregated API without server-side apply.
+pub(crate) fn needs_client_side(refusal: &ApiError) -> bool {
+    refusal.code == 415 || refusal.message.contains("failed to create typed")
+}
+
+/// The three-way patch from a live object to a configuration, as `kubectl apply` computes it.
+pub(crate) fn client_side_patch(configuration: &Value, live: &Value) -> (Patch, Value) {
+    let original = desired::last_applied(live);
+    let strategic = builtin::schema(&meta::gvk(configuration))
+        .filter(|_| !repeats_a_key(configuration) && !repeats_a_key(&original))
+        .and_then(|schema| patch::strategic_diff(&original, configuration, live, schema).ok());
+    let (kind, mut body) = match strategic {
+        Some(body) => (Patch::Strategic, body),
+        None => (
+            Patch::Merge,
+            patch::json_merge_diff(&original, configuration, live),
+        ),
+    };
+    fields::remove_stale_defaults(&mut body, configuration, live);
+    (kind, body)
+}
+
+/// Whether a list has two items that a strategic merge patch could not tell apart.
+fn repeats_a_key(value: &Value) -> bool {
+    let Some(list) = value.as_array() else {
+        return value
+            .as_object()
+            .is_some_and(|map| map.values().any(repeats_a_key));
+    };
+    let key = |item: &Value| {
+        let mut keys = ["mountPath", "containerPort", "port", "name"].into_iter();
+        keys.find_map(|key| item.get(key).map(Value::to_string))
+    };
+    let mut seen = std::collections::BTreeSet::new();
+    list.iter().filter_map(key).any(|key| !seen.insert(key)) || list.iter().any(repeats_a_key)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::{btree_map, vec};
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    use super::*;
+
+    fn widget(spec: &Value, owner: &str) -> Desired {
+        let widget =
+            json!({"apiVersion": "x.io/v1", "kind": "Widget", "metadata": {"name": "w"}, "spec": spec});
+        Desired::new(widget, &ObjectKey::new("edge", owner))
+    }
+
+    fn decide(desired: &Desired, live: &Value, others_exist: bool) -> Step {
+        step(
+            desired,
+            &drift::view(live.clone()),
+            None,
+            |_| others_exist,
+            Timestamp::UNIX_EPOCH,
+        )
+    }
+
+    #[test]
+    fn steps_of_one_object() {
+        let desired = widget(&json!({"a": 1}), "app");
+        let applied = |spec: Value, owner| widget(&spec, owner).configuration(None);
+        let good = applied(json!({"a": 1}), "app");
+        let changed = |pointer: &str, field: &str, value: Value| {
+            let mut live = good.clone();
+            live.pointer_mut(pointer).unwrap()[field] = value;
+            live
+        };
+        let other = ObjectKey::new("edge", "other");
+        for (live, others_exist, expected) in [
+            (good.clone(), true, Step::Nothing),
+            (changed("/spec", "a", json!(2)), true, Step::Write),
+            (applied(json!({"a": 1, "removed": 1}), "app"), true, Step::Write),
+            (changed("/metadata", "annotations", json!({})), true, Step::Write),
+            (
+                changed("/metadata", "deletionTimestamp", json!("x")),
+                true,
+                Step::Wait,
+            ),
+            (applied(json!({"a": 1}), "other"), true, Step::Share),
+            (applied(json!({"a": 2}), "other"), true, Step::Refuse(other)),
+            (applied(json!({"a": 2}), "other"), false, Step::Write),
+        ] {
+            assert_eq!(decide(&desired, &live, others_exist), expected, "{live}");
+        }
+    }
+
+    /// Values without `null`: an object that asks for null asks for nothing.
+    fn object() -> impl Strategy<Value = Value> {
+        let leaf = prop_oneof![
+            any::<bool>().prop_map(Value::from),
+            (0_i64..4).prop_map(Value::from),
+            "[a-c]{0,2}".prop_map(Value::from),
+        ];
+        let value = leaf.prop_recursive(3, 24, 3, |inner| {
+            prop_oneof![
+                vec(inner.clone(), 0..3).prop_map(Value::from),
+                btree_map("[a-d]", inner, 0..4).prop_map(|map| json!(map)),
+            ]
+        });
+        btree_map("[a-d]", value, 0..4).prop_map(|map| json!(map))
+    }
+
+    proptest! {
+        #[test]
+        fn a_client_side_patch_leaves_nothing_to_do(before in object(), wanted in object(), others in object()) {
+            let mut live = widget(&before, "app").configuration(None);
+            live["spec"] = others;
+            let desired = widget(&wanted, "app");
+            let (kind, body) = client_side_patch(&desired.configuration(Some(&live)), &live);
+            prop_assert_eq!(kind, Patch::Merge);
+            patch::merge_patch(&mut live, &body);
+            prop_assert_eq!(decide(&desired, &live, false), Step::Nothing);
+        }
+
+        #[test]
+        fn additions_are_no_drift(wanted in object(), added in object()) {
+            let desired = widget(&wanted, "app");
+            let mut live = desired.configuration(None);
+            live["more"] = added.clone();
+            live["status"] = added;
+            live["metadata"]["generation"] = json!(7);
+            prop_assert_eq!(decide(&desired, &live, false), Step::Nothing);
+        }
+    }
+}

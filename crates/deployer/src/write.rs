@@ -1,0 +1,151 @@
+//! Writes one object into the member: by server-side apply, by a client-side patch where that cannot work, or by
+//! replacing it where an immutable field was edited.
+
+use std::sync::{Arc, Mutex};
+
+use api::{annotations, names};
+use kubeio::{Client, Error, Patch};
+use machinery::{ApiResource, meta};
+use serde_json::{Value, json};
+
+use crate::desired::Desired;
+use crate::outcome::Problem;
+use crate::{disposal, fields, removal, step};
+
+/// An object after a write, and what the member warned of.
+pub(crate) struct Written {
+    pub(crate) object: Value,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Why an object was not written.
+pub(crate) enum NotWritten {
+    /// It changed since it was read.
+    Stale,
+    /// Its namespace or its kind is missing.
+    Missing(Problem),
+    Failed(Problem),
+}
+
+/// Creates an object, or updates it from the state in which it was just read.
+pub(crate) async fn write(
+    child: &Client,
+    resource: &ApiResource,
+    desired: &Desired,
+    live: Option<&Value>,
+) -> Result<Written, NotWritten> {
+    let warnings = Arc::new(Mutex::new(Vec::new()));
+    let collected = Arc::clone(&warnings);
+    let child = child.clone().with_warning_handler(move |text| {
+        collected.lock().expect("no holder panics").push(text.to_owned());
+    });
+    let writer = Writer {
+        child,
+        resource,
+        desired,
+    };
+    let object = match (writer.apply(live).await, live) {
+        (Err(refusal), Some(live)) if refusal.is_invalid() => writer.overcome(live, refusal).await?,
+        (Err(error), Some(_)) if error.is_not_found() => return Err(NotWritten::Stale),
+        (answer, None) => answer.map_err(|error| writer.failed("create", &error))?,
+        (answer, Some(_)) => answer.map_err(|error| writer.failed("patch", &error))?,
+    };
+    let mut warnings = std::mem::take(&mut *warnings.lock().expect("no holder panics"));
+    warnings.sort();
+    warnings.dedup();
+    Ok(Written { object, warnings })
+}
+
+struct Writer<'a> {
+    child: Client,
+    resource: &'a ApiResource,
+    desired: &'a Desired,
+}
+
+impl Writer<'_> {
+    async fn patch(&self, patch: Patch, body: &Value) -> Result<Value, Error> {
+        let key = &self.desired.id.key;
+        self.child
+            .patch(self.resource, key.namespace(), &key.name, None, patch, body)
+            .await
+    }
+
+    async fn apply(&self, live: Option<&Value>) -> Result<Value, Error> {
+        let configuration = self.desired.configuration(live);
+        if !self.desired.has(annotations::SERVER_SIDE, "false") {
+            match self.server_side(configuration.clone(), live).await {
+                Err(error) if error.api().is_some_and(step::needs_client_side) => {}
+                answer => return answer,
+            }
+        }
+        let Some(live) = live else {
+            let namespace = self.desired.id.key.namespace();
+            return self.child.create(self.resource, namespace, &configuration).await;
+        };
+        let (patch, body) = step::client_side_patch(&configuration, live);
+        self.patch(patch, &body).await
+    }
+
+    async fn server_side(&self, mut configuration: Value, live: Option<&Value>) -> Result<Value, Error> {
+        if let Some(live) = live {
+            let mut version = meta::resource_version(live).to_owned();
+            if let Some(managed) = fields::take_over(&configuration, live) {
+                let body = json!({"metadata": {"resourceVersion": version, "managedFields": managed}});
+                meta::resource_version(&self.patch(Patch::Merge, &body).await?).clone_into(&mut version);
+            }
+            // The configuration holds values that were read from this very state, such as the object's origin.
+            meta::set_text(&mut configuration, "uid", meta::uid(live));
+            meta::set_text(&mut configuration, "resourceVersion", &version);
+        }
+        let apply = Patch::Apply {
+            manager: names::FIELD_MANAGER.to_owned(),
+            force: true,
+        };
+        self.patch(apply, &configuration).await
+    }
+
+    /// The member calls an update invalid.
+    async fn overcome(&self, live: &Value, refusal: Error) -> Result<Value, NotWritten> {
+        let (desired, id) = (self.desired, &self.desired.id);
+        let refused = || self.failed("patch", &refusal);
+        if desired.was_applied_to(live) {
+            return Err(refused());
+        }
+        if !step::is_edited(desired, live) {
+            // An earlier agent applied this template with state that is left out now and cannot be removed.
+            let mut marks = json!({});
+            desired.mark(&mut marks, Some(live));
+            return self.patch(Patch::Merge, &marks).await.map_err(|_| refused());
+        }
+        // Validation comes before the check of the name: a valid object fails on that alone.
+        let fresh = desired.configuration(None);
+        let trial = self
+            .child
+            .try_create(self.resource, id.key.namespace(), &fresh)
+            .await;
+        let is_valid = trial.is_err_and(|error| error.is_already_exists());
+        let Some(api) = refusal.api().filter(|_| is_valid) else {
+            return Err(refused());
+        };
+        let kept = disposal::protection(live);
+        if kept.is_some() || !step::is_replaceable(desired, api) {
+            let (id, message) = (id.clone(), api.message.clone());
+            return Err(NotWritten::Failed(Problem::Immutable { id, message, kept }));
+        }
+        tracing::info!(kind = %id.kind.kind, namespace = id.key.namespace, name = id.key.name, "replacing an immutable object");
+        let deleted = removal::delete(&self.child, self.resource, live).await;
+        deleted.map_err(|error| self.failed("delete", &error))?;
+        Err(NotWritten::Stale)
+    }
+
+    fn failed(&self, verb: &'static str, error: &Error) -> NotWritten {
+        let problem = Problem::from_error(&self.desired.id, verb, self.resource, error);
+        if error.is_conflict() || error.is_already_exists() {
+            NotWritten::Stale
+        } else if error.is_not_found() {
+            NotWritten::Missing(problem)
+        } else {
+            NotWritten::Failed(problem)
+        }
+    }
+}
