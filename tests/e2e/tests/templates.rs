@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use api::entry::{self, Entry};
 use e2e::{Bench, Kubectl, Process, Templates, Up, contains, vault, wait_for};
 
 fn example(name: &str) -> PathBuf {
@@ -127,6 +128,7 @@ fn an_unmodified_kubectl_works_on_templates() {
         &["tier=front", "nginx:2"],
     );
     applies(kubectl);
+    applies_two_protocols(kubectl);
     edits(&up, &bench);
     kubectl.run("-n shop delete deployment web");
     kubectl.run("-n shop delete cm --all");
@@ -185,6 +187,28 @@ fn applies(kubectl: &Kubectl) {
         &kubectl.run("-n shop get cm settings -o jsonpath={.data.colour}"),
         &["green"],
     );
+}
+
+/// kubectl's strategic merge patch identifies ports by their number alone.
+fn applies_two_protocols(kubectl: &Kubectl) {
+    for protocols in ["UDP", "UDP TCP", "TCP UDP", "TCP", "UDP SCTP TCP"] {
+        let port = |protocol: &str| {
+            format!(
+                "{{name: {}, port: 514, protocol: {protocol}}}",
+                protocol.to_lowercase()
+            )
+        };
+        let ports = protocols.split(' ').map(port).collect::<Vec<_>>().join(", ");
+        let service = format!(
+            "apiVersion: v1\nkind: Service\nmetadata: {{name: syslog}}\nspec: {{ports: [{ports}]}}\n"
+        );
+        kubectl.with_input("apply -f -", &service);
+        kubectl.with_input("diff -f -", &service);
+        assert_eq!(
+            kubectl.run("get service syslog -o jsonpath={.spec.ports[*].protocol}"),
+            protocols
+        );
+    }
 }
 
 /// Our own command line, as a plug-in of kubectl.
@@ -377,4 +401,152 @@ fn large_objects_and_secrets_arrive_and_secrets_are_sealed_on_their_way() {
         let gone = up.member(name).try_run("-n vault get configmap a");
         contains(&gone.expect_err("it is gone"), &["not found"]);
     }
+}
+
+/// The hub's admission does not judge a template, but its RBAC still judges the author.
+#[test]
+fn a_template_needs_the_permissions_of_its_object_and_no_admission() {
+    let Some(bench) = Bench::find("a_template_needs_the_permissions_of_its_object_and_no_admission") else {
+        return;
+    };
+    let up = Up::start(&bench, &[]);
+    let admin = up.kubectl();
+    let rules = r#"[{apiGroups: [shadow], resources: ["*"], verbs: ["*"]},
+        {apiGroups: ["", rbac.authorization.k8s.io], resources: [pods, roles, rolebindings], verbs: [create]}]"#;
+    let rbac = "apiVersion: rbac.authorization.k8s.io/v1";
+    admin.with_input(
+        "create -f -",
+        &format!("{rbac}\nkind: ClusterRole\nmetadata: {{name: author}}\nrules: {rules}"),
+    );
+    admin.run("create clusterrolebinding author --clusterrole=author --user=ann");
+    admin.run("label namespace clusternet-reserved pod-security.kubernetes.io/enforce=restricted");
+    let templates = Templates::start(&bench, &up.data().join("kubeconfig"), up.folder.path());
+    let as_ann = |line: &str| templates.kubectl().try_run(&format!("--as=ann -n shop {line}"));
+    wait_for("ann may write templates", Duration::from_secs(20), || {
+        as_ann("run root --image=i --privileged")
+    });
+    as_ann("create role starter --verb=create --resource=pods").expect("ann holds that permission");
+    as_ann("create rolebinding starter --role=starter --user=bob").expect("the role is a template");
+    templates
+        .kubectl()
+        .run("-n shop create role reader --verb=get --resource=secrets");
+    for (line, refusal) in [
+        ("create configmap a", "cannot create resource \"configmaps\""),
+        (
+            "create role spy --verb=get --resource=secrets",
+            "not currently held",
+        ),
+        (
+            "create rolebinding spy --role=reader --user=ann",
+            "not currently held",
+        ),
+        (
+            "create rolebinding root --clusterrole=cluster-admin --user=ann",
+            "not currently held",
+        ),
+    ] {
+        contains(&as_ann(line).expect_err(line), &[refusal]);
+    }
+}
+
+/// Feeds, overrides and feed protection tell apart kinds that share a name, and find names that no label can hold.
+#[test]
+fn templates_of_any_name_and_kind_are_rendered_overridden_and_protected() {
+    let Some(bench) = Bench::find("templates_of_any_name_and_kind_are_rendered_overridden_and_protected")
+    else {
+        return;
+    };
+    let up = Up::start(&bench, &["--members", "1"]);
+    let hub = up.kubectl();
+    let (mut documents, mut feeds) = (Vec::new(), Vec::new());
+    let mut add = |api_version: &str, kind: &str, identity: &str, rest: &str| {
+        documents.push(format!(
+            "apiVersion: {api_version}\nkind: {kind}\nmetadata: {{{identity}}}\n{rest}"
+        ));
+        feeds.push(format!("{{apiVersion: {api_version}, kind: {kind}, {identity}}}"));
+    };
+    let groups = ["mesh.example", "routes.example"];
+    for group in groups {
+        let spec = format!(
+            "spec: {{group: {group}, scope: Namespaced, names: {{kind: Gateway, plural: gateways}}, versions: [{{name: v1,
+              served: true, storage: true, schema: {{openAPIV3Schema: {{type: object, properties: {{class: {{type: string}}}}}}}}}}]}}"
+        );
+        add(
+            "apiextensions.k8s.io/v1",
+            "CustomResourceDefinition",
+            &format!("name: gateways.{group}"),
+            &spec,
+        );
+        add(
+            &format!("{group}/v1"),
+            "Gateway",
+            "name: edge, namespace: default",
+            "class: plain",
+        );
+    }
+    let long = "c".repeat(80);
+    add(
+        "v1",
+        "ConfigMap",
+        &format!("name: {long}, namespace: default"),
+        "",
+    );
+    add(
+        "rbac.authorization.k8s.io/v1",
+        "Role",
+        "name: 'team:viewer', namespace: default",
+        "",
+    );
+    let file = up.folder.path().join("app.yaml");
+    std::fs::write(&file, documents.join("\n---\n")).expect("a file can be written");
+    up.ours(&["apply", "-f", &file.display().to_string()]);
+    let fleet = |kind: &str, name: &str, spec: &str| {
+        let object = format!(
+            "apiVersion: apps.clusternet.io/v1alpha1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec: {spec}"
+        );
+        hub.with_input("apply -f -", &object);
+    };
+    for (name, feed) in [("gateway", &feeds[3]), ("role", &feeds[5])] {
+        let patch = "{name: tier, type: MergePatch, value: 'metadata: {labels: {tier: gold}}'}";
+        fleet(
+            "Globalization",
+            name,
+            &format!("{{feed: {feed}, overrides: [{patch}]}}"),
+        );
+    }
+    fleet(
+        "Subscription",
+        "app",
+        &format!(
+            "{{subscribers: [{{clusterAffinity: {{}}}}], feeds: [{}]}}",
+            feeds.join(", ")
+        ),
+    );
+    // A simulated member's agent may not create CRDs, so the Description is what is checked.
+    wait_for(
+        "the overrides reach their feeds only",
+        Duration::from_secs(60),
+        || {
+            let descriptions = hub.json("descriptions -A")?;
+            let tier = |entry| match entry {
+                Entry::Object(object) => object["metadata"]["labels"]["tier"]
+                    .as_str()
+                    .unwrap_or("-")
+                    .to_owned(),
+                Entry::Reference(_) | Entry::Sealed(_) => "?".to_owned(),
+            };
+            let tiers: Vec<String> = entry::entries(&descriptions["items"][0]).map(tier).collect();
+            (tiers.join(" ") == "- - - gold - gold")
+                .then_some(())
+                .ok_or(tiers.join(" "))
+        },
+    );
+    hub.run("-n clusternet-reserved delete manifests --all --wait=false");
+    wait_for("every template is protected", Duration::from_secs(30), || {
+        let manifests =
+            hub.run("-n clusternet-reserved get manifests -o jsonpath={.items[*].metadata.annotations}");
+        (manifests.matches("feed-protection").count() == feeds.len())
+            .then_some(())
+            .ok_or(manifests)
+    });
 }

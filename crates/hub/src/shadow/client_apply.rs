@@ -4,6 +4,7 @@
 //! a Secret key that was written as `stringData`.
 
 use api::annotations::KUBECTL_LAST_APPLIED;
+use apiserver::kinds::Kind;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use machinery::json::list;
@@ -28,6 +29,25 @@ pub(super) fn prepare(object: &mut Value, patch: &mut Value, schema: &Schema) {
         });
     }
     replace_ambiguous_lists(object, patch, &applied, schema);
+}
+
+/// Whether a patch changes nothing but the spelling of a template that was stored normalized and with defaults, as earlier
+/// releases did. Applying the same file again sends such a patch (`cpu: 0.5` for `500m`), which must start no rollout.
+pub(super) fn only_respells(kind: &Kind, object: &Value, patch: &Value, patched: &Value) -> bool {
+    if patched == object || has_null(patch) {
+        return false;
+    }
+    let mut normalized = kind.defaulted(patched);
+    strategy::set_field(&mut normalized, "status", Value::Null);
+    normalized == *object
+        && kind
+            .schema()
+            .is_some_and(|it| it.unknown_fields(patched).is_empty())
+}
+
+fn has_null(value: &Value) -> bool {
+    let mut fields = value.as_object().into_iter().flat_map(|it| it.values());
+    value.is_null() || fields.any(has_null) || list(value).iter().any(has_null)
 }
 
 fn last_applied(object: &Value) -> Option<Value> {

@@ -391,9 +391,11 @@ fn patched(call: &Call<'_>, patch: &Patch, object: &Value) -> Result<Value, ApiE
         );
         return Err(ApiError::new(Reason::UnsupportedMediaType, text));
     };
-    let (mut object, mut patch) = (object.clone(), patch.clone());
-    client_apply::prepare(&mut object, &mut patch, schema);
-    patch::strategic_merge(&object, &patch, schema).map_err(ApiError::from)
+    let (mut base, mut patch) = (object.clone(), patch.clone());
+    client_apply::prepare(&mut base, &mut patch, schema);
+    let patched = patch::strategic_merge(&base, &patch, schema)?;
+    let is_noop = client_apply::only_respells(&call.kind, object, &patch, &patched);
+    Ok(if is_noop { object.clone() } else { patched })
 }
 
 /// Applies a patch that needs no type; all but a JSON patch are taken as merge patches.

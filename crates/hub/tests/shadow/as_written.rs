@@ -289,7 +289,10 @@ async fn exported_state_is_left_out_and_an_edit_is_no_export() {
 #[tokio::test(start_paused = true)]
 async fn a_template_stored_with_defaults_is_unchanged_by_the_same_file() {
     let fixture = Fixture::start().await;
-    fixture.apply(&deployment("web")).await;
+    let mut web = deployment("web");
+    web["spec"]["minReadySeconds"] = json!(0);
+    web["spec"]["template"]["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": 0.5}});
+    fixture.apply(&web).await;
     let mut manifest = fixture.manifest("deployments.shop.web").await;
     let kind = apiserver::kinds::Kind::built_in(&api::kubernetes::DEPLOYMENTS).expect("built in");
     manifest["template"]["spec"] = kind.defaulted(&manifest["template"])["spec"].clone();
@@ -298,10 +301,14 @@ async fn a_template_stored_with_defaults_is_unchanged_by_the_same_file() {
         .client
         .replace(&resource, reserved, "deployments.shop.web", &manifest);
     let before = replaced.await.expect("a valid Manifest");
-    fixture.apply(&deployment("web")).await;
+    fixture.apply(&web).await;
     assert_eq!(fixture.manifest("deployments.shop.web").await, before);
-    let applied = fixture.apply_server_side(&deployment("web")).await;
-    assert_eq!(applied["spec"], before["template"]["spec"]);
+    let strategic = [("content-type", "application/strategic-merge-patch+json")];
+    let removal = json!({"spec": {"replicas": null}});
+    let (_, patched) = fixture
+        .send("PATCH", &format!("{DEPLOYMENTS}/web"), &strategic, &removal)
+        .await;
+    assert_eq!(patched["spec"].get("replicas"), None, "a default can be removed");
 }
 
 #[tokio::test(start_paused = true)]
