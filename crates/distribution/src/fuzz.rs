@@ -45,18 +45,15 @@ pub fn fuzz_plans(bytes: &[u8]) {
         clusters: &clusters,
         division: Some(&division),
     };
-    let plans = [
+    drop([
         subscription::plan(&subscription::View {
             subscription: &sub,
             namespace: &|name| (*name == namespace).then(|| Arc::clone(&a_base)),
             bases: &bases,
             template: &|feed| feeds.get(feed).cloned(),
             stays: &|base| {
-                let namespace = machinery::meta::namespace(base);
-                let situation = Situation {
-                    namespace,
-                    ..situation
-                };
+                let mut situation = situation;
+                situation.namespace = machinery::meta::namespace(base);
                 let held = floor::stays(&situation, &going, &OwnKinds::default());
                 held.first().map(ToString::to_string)
             },
@@ -115,8 +112,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
             generation: status::observed_generation(&sub, None, &[]),
             now: jiff::Timestamp::UNIX_EPOCH,
         }),
-    ];
-    drop(plans);
+    ]);
     feeds.remove(&template);
 }
 

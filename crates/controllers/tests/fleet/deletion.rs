@@ -89,6 +89,10 @@ fn orders(steps: &[Step]) -> Vec<Vec<Step>> {
 }
 
 /// Takes the steps in every order, each after the controllers have reacted to the one before.
+#[expect(
+    clippy::print_stderr,
+    reason = "a failure shows the order that it happened in"
+)]
 async fn ends_in_every_order(steps: &[Step]) {
     let mut fleet = hub().await;
     for order in orders(steps) {
