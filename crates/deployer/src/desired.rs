@@ -50,8 +50,11 @@ impl Desired {
     /// From an entry of a Description.
     pub(crate) fn new(mut object: Value, owner: &ObjectKey) -> Self {
         let id = ObjectId::of(&object);
-        // Templates that an earlier release or Clusternet's hub stored still hold such state.
+        // Templates that an earlier release or Clusternet's hub stored still hold such state. Owners stay: an override
+        // may name one in this very member.
+        let owners = object["metadata"].get("ownerReferences").cloned();
         api::exported::strip(&mut object);
+        meta::ensure_metadata(&mut object).extend(owners.map(|it| ("ownerReferences".to_owned(), it)));
         if id.is_built_in() {
             drop_nulls(&mut object);
         }

@@ -1,6 +1,7 @@
 //! What became of a Description's objects, as its status says it. Pure.
 
 use api::apps::DescriptionPhase;
+use api::reasons::WARNINGS;
 use jiff::Timestamp;
 use kubeio::ObjectKey;
 use machinery::json::{items, list};
@@ -13,8 +14,6 @@ pub use crate::problem::Problem;
 
 /// The longest reason that is written; a status is no log.
 const REASON_LIMIT: usize = 8 << 10;
-/// The type of the condition that holds warnings.
-const WARNINGS: &str = "Warnings";
 
 /// What is known of an object in the child.
 #[derive(Debug, Clone, PartialEq)]
