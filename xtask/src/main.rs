@@ -1,4 +1,4 @@
-//! The one entry for developers: `cargo xtask doctor|check|test|conformance|differential|bench|codegen|tidy`.
+//! The one entry for developers: `cargo xtask doctor|check|test|applications|conformance|differential|bench|codegen|tidy`.
 
 mod bench;
 mod check;
@@ -19,6 +19,7 @@ const USAGE: &str = "cargo xtask COMMAND
   doctor              what is missing on this machine
   check               formatting, lints, fast tests, house rules, docs: the inner loop
   test                everything: check, the demo, real Kubernetes, the small simulation with fresh seeds
+  applications FILE…  delivers each file to a real member, checks that it stays quiet, edits it and removes it
   conformance [PART]  Kubernetes' own end-to-end tests: all chosen ones, and their page; or those with PART in their names
   differential [...]  10,000 random request sequences against kube-apiserver, and their page; `--help` for parts of it
   bench [NAME]        measures against etcd + kube-apiserver and a null server in one run
@@ -35,6 +36,7 @@ fn main() -> ExitCode {
         ["doctor"] => doctor::run(),
         ["check"] => check::run(),
         ["test"] => test::run(),
+        ["applications", files @ ..] if !files.is_empty() => test::applications(files),
         ["conformance"] => test::conformance("all"),
         ["conformance", part] => test::conformance(part),
         ["differential", rest @ ..] => differential::run(rest),

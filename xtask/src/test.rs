@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Instant, SystemTime};
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 
 use crate::{check, differential, realkube, shell};
 
@@ -14,6 +14,9 @@ const SIMULATION_SECONDS: u64 = 60;
 
 /// The part of the committed seeds of the differential suite that is run.
 const DIFFERENTIAL_SEEDS: &str = "0..700";
+
+/// Makes cargo run tests in a network namespace.
+const OWN_NETWORK: &str = r#"target."cfg(all())".runner = "tests/realkube/own-network.sh""#;
 
 pub(crate) fn run() -> anyhow::Result<()> {
     let start = Instant::now();
@@ -33,11 +36,28 @@ pub(crate) fn run() -> anyhow::Result<()> {
 pub(crate) fn conformance(part: &str) -> anyhow::Result<()> {
     build()?;
     let directory = realkube::build(&[&realkube::CLUSTER[..], &realkube::SUITE].concat())?;
-    let runner = r#"target."cfg(all())".runner = "tests/realkube/own-network.sh""#;
-    let targets = ["--test", "conformance", "--config", runner];
+    let targets = ["--test", "conformance", "--config", OWN_NETWORK];
     shell::step("Kubernetes' own end-to-end tests", || {
         shell::run(end_to_end(&directory, &targets).env("TOMBOLO_CONFORMANCE", part))
     })
+}
+
+/// Delivers each file to a real member, checks that it stays quiet, edits it and removes it.
+pub(crate) fn applications(files: &[&str]) -> anyhow::Result<()> {
+    let files = files
+        .iter()
+        .map(|file| std::fs::canonicalize(file).with_context(|| format!("cannot read {file}")));
+    let files = std::env::join_paths(files.collect::<anyhow::Result<Vec<_>>>()?)?;
+    build()?;
+    let directory = realkube::build(&realkube::CLUSTER)?;
+    let targets = [
+        "--test",
+        "delivery",
+        "--config",
+        OWN_NETWORK,
+        "other_peoples_applications",
+    ];
+    shell::run(end_to_end(&directory, &targets).env("TOMBOLO_APPLICATIONS", files))
 }
 
 /// The README's first command, as a newcomer's machine builds it.

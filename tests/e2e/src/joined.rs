@@ -1,8 +1,8 @@
 //! An agent that joined as `join` prints it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use crate::{Process, Up, tombolo};
+use crate::{Bench, Process, Up, tombolo};
 
 /// The agent of the Deployment that `join` prints and that was applied in a control plane, as a process: its arguments,
 /// its token, its files, its account.
@@ -10,7 +10,15 @@ use crate::{Process, Up, tombolo};
 /// # Panics
 /// When nothing was applied, or it does not start.
 pub fn joined_agent(up: &Up) -> Process {
-    let (bench, kubectl, folder) = (&up.bench, up.kubectl(), up.folder.path());
+    agent_in(&up.bench, &up.data().join("kubeconfig"), up.folder.path(), &[])
+}
+
+/// The same for the cluster of any administrator's kubeconfig, with further flags; its files go into `folder`.
+///
+/// # Panics
+/// When nothing was applied, or it does not start.
+pub fn agent_in(bench: &Bench, kubeconfig: &Path, folder: &Path, flags: &[&str]) -> Process {
+    let kubectl = bench.kubectl(kubeconfig);
     let get = |what: &str| {
         let object = kubectl.json(&format!("{what} -n clusternet-system"));
         object.unwrap_or_else(|complaint| panic!("{complaint}"))
@@ -32,20 +40,19 @@ pub fn joined_agent(up: &Up) -> Process {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let mut command = tombolo(bench, &words);
     command
+        .args(flags)
         .arg("--kubeconfig")
-        .arg(account(up))
+        .arg(account(bench, kubeconfig, folder))
         .env("TOMBOLO_CLUSTER_REG_TOKEN", text("token"));
     Process::start("agent", &mut command, folder)
 }
 
 /// A kubeconfig of the account that the agent's pod has.
-fn account(up: &Up) -> PathBuf {
-    let path = up.folder.path().join("account.kubeconfig");
-    std::fs::copy(up.data().join("kubeconfig"), &path).expect("a file can be copied");
-    let token = up
-        .kubectl()
-        .run("create token clusternet-agent -n clusternet-system");
-    let account = up.bench.kubectl(&path);
+fn account(bench: &Bench, kubeconfig: &Path, folder: &Path) -> PathBuf {
+    let path = folder.join("account.kubeconfig");
+    std::fs::copy(kubeconfig, &path).expect("a file can be copied");
+    let account = bench.kubectl(&path);
+    let token = account.run("create token clusternet-agent -n clusternet-system");
     account.run(&format!("config set-credentials agent --token={}", token.trim()));
     account.run("config set-context --current --user=agent");
     path

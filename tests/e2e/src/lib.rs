@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 pub use cluster::Cluster;
 pub use fleet::{Fleet, Make, Part, Settings};
-pub use joined::joined_agent;
+pub use joined::{agent_in, joined_agent};
 pub use kubectl::{Kubectl, Running};
 pub use process::{Process, tombolo};
 pub use realkube::ControlPlane;
