@@ -158,7 +158,7 @@ impl Generator {
         all.extend(self.others());
         let mut dress = |object| {
             // A Job without any label would get those of its pods, but an applied object always has ours.
-            let labels = with(self.texts(), json!({"app": "web"}));
+            let labels = with(self.texts(), json!({"tier": "front"}));
             with(
                 object,
                 json!({"metadata": {"labels": labels, "annotations": self.texts()}}),
