@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api::{annotations, clusters, finalizers, kubernetes, labels, mcs, names};
 use deployer::outcome::Problem;
-use deployer::{Fate, Needs, Removal, plan};
+use deployer::{Fate, Found, Needs, Removal, plan};
 use kubeio::{Client, DeleteOptions, ListOptions, Mapper, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
@@ -90,6 +90,11 @@ pub async fn leave(child: &Client, parent: Option<&Client>, leaving: &Leaving) -
     ] {
         delete(child, resource, namespace, name, &mut left).await;
     }
+    // An agent that has not ended yet deletes what still has its marks as soon as the Descriptions go.
+    if !leaving.remove_objects && !release_objects(child, &mut left).await {
+        left.remains_in_parent = true;
+        return Ok(left);
+    }
     if let (Some(parent), Some(cluster_id)) = (parent, &cluster_id) {
         let before = left.remaining.len();
         leave_parent(parent, cluster_id, leaving, &mut left).await;
@@ -99,8 +104,11 @@ pub async fn leave(child: &Client, parent: Option<&Client>, leaving: &Leaving) -
     if leaving.remove_objects {
         remove_objects(child, &mut left).await;
     } else {
+        // Such an agent may have adopted them again.
         release_objects(child, &mut left).await;
     }
+    left.remaining.sort();
+    left.remaining.dedup();
     if left.remains_in_parent {
         return Ok(left);
     }
@@ -253,31 +261,39 @@ async fn release_exports(child: &Client, left: &mut Left) {
     }
 }
 
-/// Lets everything in the child that says that it comes from a Description be the child's own. What was applied last
-/// stays noted: who takes an object over knows by it which fields were the fleet's.
-async fn release_objects(child: &Client, left: &mut Left) {
+/// Makes everything in the child that comes from a Description the child's own; answers whether none of it can be deleted
+/// by an agent any more.
+async fn release_objects(child: &Client, left: &mut Left) -> bool {
     let Some(found) = find(child, left).await else {
-        return;
+        return false;
     };
-    let mapper = Mapper::new(child.clone());
-    let patch = json!({"metadata": {"annotations": {annotations::OWNED_BY_DESCRIPTION: null}}});
-    for id in found {
-        let Some(resource) = resource_of(&mapper, &id, left).await else {
+    let (mapper, before) = (Mapper::new(child.clone()), left.remaining.len());
+    for (_, id) in &found.objects {
+        let Some(resource) = resource_of(&mapper, id, left).await else {
             continue;
         };
         let (namespace, name) = (id.key.namespace(), id.key.name.as_str());
         match child
-            .patch(&resource, namespace, name, None, Patch::Merge, &patch)
+            .patch(
+                &resource,
+                namespace,
+                name,
+                None,
+                Patch::Merge,
+                &deployer::unmark(),
+            )
             .await
         {
+            Ok(_) if left.kept.contains(&id.to_string()) => {}
             Ok(_) => left.kept.push(id.to_string()),
             Err(error) => left.note(id.to_string(), Err(error)),
         }
     }
+    found.missed.is_empty() && left.remaining.len() == before
 }
 
 /// Everything in the child that says that it comes from a Description.
-async fn find(child: &Client, left: &mut Left) -> Option<Vec<plan::ObjectId>> {
+async fn find(child: &Client, left: &mut Left) -> Option<Found> {
     let found = match deployer::find(child).await {
         Ok(found) => found,
         Err(error) => {
@@ -285,13 +301,10 @@ async fn find(child: &Client, left: &mut Left) -> Option<Vec<plan::ObjectId>> {
             return None;
         }
     };
-    left.remaining.extend(
-        found
-            .missed
-            .iter()
-            .map(|kind| format!("applied objects of {kind}: they cannot be listed")),
-    );
-    Some(found.objects.into_iter().map(|(_, id)| id).collect())
+    let unlisted = found.missed.iter().chain(&found.unavailable);
+    left.remaining
+        .extend(unlisted.map(|kind| format!("applied objects of {kind}: they cannot be listed")));
+    Some(found)
 }
 
 /// The resource of an object that was found; `None` if it is not served any more, or cannot be told, which is noted.
@@ -304,9 +317,10 @@ async fn resource_of(mapper: &Mapper, id: &plan::ObjectId, left: &mut Left) -> O
 
 /// Removes everything in the child that comes from a Description, by the deployer's rules and in its order.
 async fn remove_objects(child: &Client, left: &mut Left) {
-    let Some(mut ids) = find(child, left).await else {
+    let Some(found) = find(child, left).await else {
         return;
     };
+    let mut ids: Vec<plan::ObjectId> = found.objects.into_iter().map(|(_, id)| id).collect();
     let deadline = Instant::now() + REMOVAL_TIMEOUT;
     let mut requested = BTreeSet::new();
     while !ids.is_empty() {

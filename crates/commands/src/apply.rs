@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::error::Failures;
 use crate::output::print_objects;
-use crate::resolve::by_kind;
+use crate::resolve::{SHADOW, by_kind};
 use crate::subscription::Subscribe;
 use crate::three_way::{Merge, annotated};
 use crate::wanted::{Wanted, wanted};
@@ -131,6 +131,13 @@ impl<'a> Report<'a> {
                     continue;
                 }
             };
+            if let Some(owner) = meta::controller(&wanted.object).filter(|_| wanted.resource.group == SHADOW)
+            {
+                let (title, kind, name) = (wanted.title(), owner.kind, owner.name);
+                hub.warn(&format!(
+                    "{title} was created by the controller of {kind} {name:?}: deliver only that one"
+                ));
+            }
             if wanted.crd_version.is_some() && trial == Trial::No {
                 // The CRDs came first. Use the name that the hub gave the kind, which is the one that RBAC rules have.
                 let discovery = match &with_crds {

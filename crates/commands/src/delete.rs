@@ -15,7 +15,7 @@ use crate::error::Failures;
 use crate::output::plain;
 use crate::resolve::{Named, SHADOW};
 use crate::wanted::{Wanted, resolve};
-use crate::{Error, Hub, Selection, Source, SubscriptionName, read};
+use crate::{Error, Hub, Selection, Source, SubscriptionName, kept, read};
 
 /// The pause between two checks of what is left starts at the first and doubles up to the second.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
@@ -172,6 +172,13 @@ async fn delete_all(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let (mut failures, mut pending) = (Failures::default(), Vec::new());
+    let mut descriptions = Vec::new();
+    for object in objects
+        .iter()
+        .filter(|it| it.resource == SUBSCRIPTIONS && deletion.trial == Trial::No)
+    {
+        descriptions.extend(kept::descriptions(hub, object).await);
+    }
     // What was created last goes first.
     for object in objects.into_iter().rev() {
         match request(hub, &object, deletion.trial).await {
@@ -229,6 +236,7 @@ async fn delete_all(
             pause = (pause * 2).min(PAUSES.1);
         }
     }
+    kept::warn(hub, &descriptions).await;
     failures.end()
 }
 

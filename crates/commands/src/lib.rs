@@ -12,6 +12,7 @@ mod explain;
 mod get;
 mod hub;
 mod join;
+mod kept;
 mod kubeconfig;
 mod leave;
 mod manifests;

@@ -4,8 +4,9 @@ use std::fmt;
 use std::str::FromStr;
 
 use api::apps::{HELM_CHARTS, SUBSCRIPTIONS};
+use api::clusters::MANAGED_CLUSTERS;
 use api::feed::Feed;
-use kubeio::Patch;
+use kubeio::{ListOptions, Patch};
 use machinery::patch::{merge_diff, merge_patch};
 use machinery::selector::{LabelOp, LabelSelector};
 use machinery::{meta, names};
@@ -163,6 +164,38 @@ impl Subscribe {
         Ok(spec)
     }
 
+    /// Warns of what the wrong file or a mistyped selector would do.
+    async fn warn_of_surprises(&self, hub: &Hub, live: Option<&Value>, wanted: &Value) {
+        let (name, feeds) = (self.name.to_string(), Feed::all_of(wanted));
+        for feed in live.map(Feed::all_of).unwrap_or_default() {
+            if !feeds.iter().any(|other| other.is_same(&feed)) {
+                hub.warn(&format!(
+                    "{feed} is not in the files: subscription {name:?} removes it from its clusters"
+                ));
+            }
+        }
+        let Some(Ok(selector)) = self.to.as_ref().map(|to| LabelSelector::from_value(&to.0)) else {
+            return;
+        };
+        // Whoever may not list clusters may still subscribe.
+        let matching = ListOptions {
+            limit: 1,
+            ..ListOptions::labels(selector.to_string())
+        };
+        let listed = hub.client.list(&MANAGED_CLUSTERS, None, &matching).await;
+        if listed.is_ok_and(|listed| listed.items.is_empty() && listed.continue_token.is_empty()) {
+            let rest = if live.is_some() {
+                "; it stays in the clusters that it is in"
+            } else {
+                ""
+            };
+            hub.warn(&format!(
+                "no cluster matches the selector {:?} of subscription {name:?}{rest}",
+                selector.to_string()
+            ));
+        }
+    }
+
     pub(crate) async fn write(&self, hub: &Hub, feeds: &[Value], trial: Trial) -> Result<Written, Error> {
         let SubscriptionName { namespace, name } = &self.name;
         let mut wanted = Wanted {
@@ -176,6 +209,7 @@ impl Subscribe {
         };
         let live = wanted.live(hub).await?;
         wanted.object["spec"] = self.spec(live.as_ref(), feeds)?;
+        self.warn_of_surprises(hub, live.as_ref(), &wanted.object).await;
         let failed = Error::hub(format!(
             "subscription {:?} cannot be applied",
             self.name.to_string()

@@ -61,7 +61,7 @@ pub enum Kept {
     UnknownOrigin,
     /// A namespace with an object that was kept.
     Pinned,
-    /// A CRD with an object that would be deleted with it.
+    /// A CRD or namespace with an object that must not be deleted with it.
     Instance(String),
     /// A CRD whose objects cannot be listed, and why.
     Unlisted(String),
@@ -125,7 +125,7 @@ pub(crate) fn decide(live: &Value, needs: &Needs) -> Disposal {
 
 /// Why an object may never be deleted by the deployer, if that is so.
 pub(crate) fn protection(live: &Value) -> Option<Kept> {
-    if meta::annotation(live, annotations::KEEP) == Some("true") {
+    if is_annotated(live) {
         return Some(Kept::Annotated);
     }
     match Origin::of(live) {
@@ -150,18 +150,29 @@ pub(crate) fn pins_namespace(id: &ObjectId, why: &Kept) -> bool {
     id.key.namespace().is_some() && !(is_automatic && *why == Kept::Adopted)
 }
 
-/// The merge patch that releases an object. Its content stays, apart from what was added to an adopted one's metadata.
-pub(crate) fn release(live: &Value) -> Value {
+/// The merge patch that takes the deployer's marks off an object, which is the member's own from then on.
+pub fn unmark() -> Value {
     let mut metadata = json!({"labels": {labels::CREATED_BY: null}});
     for mark in MARKS {
         metadata["annotations"][mark] = Value::Null;
     }
-    if meta::annotation(live, annotations::KEEP) != Some("true") {
+    json!({"metadata": metadata})
+}
+
+/// The merge patch that releases an object. Its content stays, apart from what was added to an adopted one's metadata.
+pub(crate) fn release(live: &Value) -> Value {
+    let mut patch = unmark();
+    if !is_annotated(live) {
         for (map, key) in desired::added_metadata(live) {
-            metadata[map][key] = Value::Null;
+            patch["metadata"][map][key] = Value::Null;
         }
     }
-    json!({"metadata": metadata})
+    patch
+}
+
+/// Whether an object asks to be kept.
+pub(crate) fn is_annotated(live: &Value) -> bool {
+    meta::annotation(live, annotations::KEEP) == Some("true")
 }
 
 /// The merge patch that leaves an object to another Description.

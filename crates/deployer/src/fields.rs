@@ -6,6 +6,7 @@ use machinery::managed::{FieldSet, PathElement};
 use machinery::meta;
 use serde_json::{Value, json};
 
+use crate::desired;
 use crate::plan::ObjectId;
 
 /// The field managers of client-side writes: our agent's and controllers', which are also Clusternet's.
@@ -220,10 +221,13 @@ fn stale_defaults(wanted: &Value, live: &Value) -> FieldSet {
             }
         }
     }
+    let had_account = desired::last_applied(live)
+        .pointer(&format!("{pod}/serviceAccountName"))
+        .is_some();
     let (Some(wanted), Some(live)) = (wanted.pointer(pod), live.pointer(pod)) else {
         return stale;
     };
-    if wanted["serviceAccountName"].is_null() && !live["serviceAccountName"].is_null() {
+    if had_account && wanted["serviceAccountName"].is_null() {
         stale.insert(&fields(&format!("{pod}/serviceAccount")));
         stale.insert(&fields(&format!("{pod}/serviceAccountName")));
     }

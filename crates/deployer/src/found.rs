@@ -1,7 +1,9 @@
 //! What is in the child and says that it comes from a Description: the record that outlives agent and parent.
 
+use std::time::Duration;
+
 use api::labels;
-use kubeio::{Client, Discovery, ListOptions, ObjectKey};
+use kubeio::{Client, Discovery, ListOptions, Listed, ObjectKey};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
@@ -11,6 +13,10 @@ use crate::plan::{self, ObjectId};
 
 /// Applied objects that a child may have; with more, the rest is missed.
 const MAX_FOUND: usize = 200_000;
+
+/// How often a throttled list is repeated, and after what pause.
+const LIST_RETRIES: u32 = 5;
+const LIST_PAUSE: Duration = Duration::from_secs(1);
 
 /// Selects applied objects.
 pub(crate) fn selector() -> String {
@@ -27,8 +33,10 @@ pub(crate) fn selector() -> String {
 pub struct Found {
     /// The objects, each with the Description that it names.
     pub objects: Vec<(ObjectKey, ObjectId)>,
-    /// What could not be looked at, though it may be possible later.
+    /// The kinds that could not be listed, with the cause, though it may be possible later.
     pub missed: Vec<String>,
+    /// The aggregated APIs whose servers are unavailable.
+    pub unavailable: Vec<String>,
 }
 
 /// Looks at every kind that can be listed and deleted.
@@ -38,7 +46,7 @@ pub struct Found {
 pub async fn find(child: &Client) -> Result<Found, kubeio::Error> {
     let discovery = child.discover().await?;
     let mut found = Found {
-        missed: discovery.failed.clone(),
+        unavailable: discovery.failed.clone(),
         ..Found::default()
     };
     let selector = ListOptions::labels(selector());
@@ -47,21 +55,38 @@ pub async fn find(child: &Client) -> Result<Found, kubeio::Error> {
             found.missed.push(resource.kind.to_string());
             break;
         }
-        match child.list_all(resource, None, &selector).await {
+        match list_patiently(child, resource, None, &selector).await {
             Ok(listed) => found.objects.extend(listed.items.into_iter().filter_map(applied)),
             // What may not be listed was not applied by an agent with these rights either.
             Err(error) if is_final(&error) => {}
-            Err(error) => {
-                tracing::debug!(kind = %resource.kind, error = %Chain(&error), "not looked at");
-                found.missed.push(resource.kind.to_string());
-            }
+            Err(error) => found
+                .missed
+                .push(format!("{} ({})", resource.kind, Chain(&error))),
         }
     }
     Ok(found)
 }
 
+/// Lists a resource. The API server answers 429 for a moment after a CRD was created or changed.
+pub(crate) async fn list_patiently(
+    child: &Client,
+    resource: &ApiResource,
+    namespace: Option<&str>,
+    options: &ListOptions,
+) -> Result<Listed, kubeio::Error> {
+    for _ in 0..LIST_RETRIES {
+        match child.list_all(resource, namespace, options).await {
+            Err(error) if error.api().is_some_and(|error| error.code == 429) => {
+                tokio::time::sleep(LIST_PAUSE).await
+            }
+            answer => return answer,
+        }
+    }
+    child.list_all(resource, namespace, options).await
+}
+
 /// The resources whose objects may have been applied.
-fn listable(discovery: &Discovery) -> impl Iterator<Item = &ApiResource> {
+pub(crate) fn listable(discovery: &Discovery) -> impl Iterator<Item = &ApiResource> {
     discovery.resources.iter().filter_map(|discovered| {
         let can = |verb: &str| discovered.verbs.iter().any(|other| other == verb);
         (can("list") && can("delete")).then_some(&discovered.resource)
@@ -69,7 +94,7 @@ fn listable(discovery: &Discovery) -> impl Iterator<Item = &ApiResource> {
 }
 
 /// Whether asking again is of no use: no right, no such kind, no such verb.
-fn is_final(error: &kubeio::Error) -> bool {
+pub(crate) fn is_final(error: &kubeio::Error) -> bool {
     error.is_forbidden() || error.is_not_found() || error.api().is_some_and(|error| error.code == 405)
 }
 

@@ -31,7 +31,7 @@ mod write;
 
 pub use crate::contents::Contents;
 pub use crate::deployer::{Deployer, Duty, Parts};
-pub use crate::disposal::{Kept, Needs};
+pub use crate::disposal::{Kept, Needs, unmark};
 pub use crate::found::{Found, find};
 pub use crate::metrics::Metrics;
 pub use crate::removal::{Fate, Removal};

@@ -1,5 +1,7 @@
 //! Takes objects out of a member in reverse order of dependency, each as [`disposal`] decides.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use api::annotations::ORIGIN;
 use api::{kubernetes, stateful};
 use futures::StreamExt;
@@ -9,11 +11,11 @@ use machinery::{ApiResource, Gvk, meta};
 use runtime::Chain;
 use serde_json::{Value, json};
 
-use crate::desired;
 use crate::disposal::{self, Disposal, Kept, Needs, Origin};
 use crate::order::Stage;
 use crate::outcome::Problem;
 use crate::plan::{self, ObjectId};
+use crate::{desired, found};
 
 /// Objects in flight.
 const PARALLEL: usize = 8;
@@ -134,10 +136,7 @@ impl Removal<'_> {
         };
         let mut disposal = disposal::decide(&live, self.needs);
         if disposal == Disposal::Delete && !meta::is_deleting(&live) {
-            let kept = self
-                .foreign_instance(&live, discovery)
-                .await
-                .map_err(failed("list"))?;
+            let kept = self.collateral(&live, discovery).await.map_err(failed("list"))?;
             disposal = kept.map_or(Disposal::Delete, Disposal::Release);
         }
         let (mut patch, fate) = match disposal {
@@ -195,6 +194,56 @@ impl Removal<'_> {
         Ok(())
     }
 
+    /// Why an object has to stay for the sake of others that would be deleted with it.
+    async fn collateral(&self, live: &Value, discovery: &Discovery) -> Result<Option<Kept>, Error> {
+        if ObjectId::of(live).is("", "Namespace") {
+            self.annotated_in(meta::name(live), discovery).await
+        } else {
+            self.foreign_instance(live, discovery).await
+        }
+    }
+
+    /// An object in a namespace that asks to be kept, whoever created it, among the kinds that the deployer may list.
+    async fn annotated_in(&self, namespace: &str, discovery: &Discovery) -> Result<Option<Kept>, Error> {
+        let mut seen = BTreeSet::new();
+        for resource in found::listable(discovery).filter(|it| it.namespaced && it.kind != "Event") {
+            if !seen.insert((&resource.group, &resource.plural)) {
+                continue;
+            }
+            let listed =
+                match found::list_patiently(self.child, resource, Some(namespace), &ListOptions::default())
+                    .await
+                {
+                    Err(error) if found::is_final(&error) => continue,
+                    answer => answer?,
+                };
+            if let Some(kept) = listed
+                .items
+                .iter()
+                .find(|it| disposal::is_annotated(it) && !meta::is_deleting(it))
+            {
+                return Ok(Some(Kept::Instance(ObjectId::of(kept).to_string())));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether a namespace is about to be deleted.
+    async fn is_doomed(&self, namespace: &str, discovery: &Discovery) -> Result<bool, Error> {
+        let Some(id) = self
+            .ids
+            .iter()
+            .find(|id| id.is("", "Namespace") && id.key.name == namespace)
+        else {
+            return Ok(false);
+        };
+        let live = self.get_ours(&kubernetes::NAMESPACES, &id.key).await?;
+        Ok(
+            live.is_some_and(|live| disposal::decide(&live, self.needs) == Disposal::Delete)
+                && self.annotated_in(namespace, discovery).await?.is_none(),
+        )
+    }
+
     /// Why a CRD has to stay, if deleting it would delete an object that does not go anyway.
     async fn foreign_instance(&self, live: &Value, discovery: &Discovery) -> Result<Option<Kept>, Error> {
         let Some((group, kind)) = disposal::defined_kind(live) else {
@@ -205,34 +254,31 @@ impl Removal<'_> {
         let Some(resource) = served(discovery, &Gvk::new(&format!("{group}/{version}"), kind)) else {
             return Ok(None);
         };
-        let instances = match self.child.list_all(resource, None, &ListOptions::default()).await {
+        let instances = match found::list_patiently(self.child, resource, None, &ListOptions::default()).await
+        {
             Ok(listed) => listed.items,
             Err(Error::Api(error)) if matches!(error.code, 403 | 500) => {
                 return Ok(Some(Kept::Unlisted(error.message)));
             }
             Err(error) => return Err(error),
         };
+        let mut doomed = BTreeMap::new();
         for instance in instances {
             let id = ObjectId::of(&instance);
-            if !self.goes_anyway(instance, discovery).await? {
+            let namespace = &id.key.namespace;
+            if !doomed.contains_key(namespace) {
+                doomed.insert(namespace.clone(), self.is_doomed(namespace, discovery).await?);
+            }
+            if !doomed[namespace] && !self.is_garbage(instance, discovery).await? {
                 return Ok(Some(Kept::Instance(id.to_string())));
             }
         }
         Ok(None)
     }
 
-    /// Whether an object goes with a namespace that is about to be deleted, or with an owner that is gone.
-    async fn goes_anyway(&self, mut object: Value, discovery: &Discovery) -> Result<bool, Error> {
+    /// Whether an object, or one of its owners, is being deleted or gone.
+    async fn is_garbage(&self, mut object: Value, discovery: &Discovery) -> Result<bool, Error> {
         let namespace = meta::namespace(&object).to_owned();
-        if let Some(id) = self
-            .ids
-            .iter()
-            .find(|id| id.is("", "Namespace") && id.key.name == namespace)
-            && let Some(live) = self.get_ours(&kubernetes::NAMESPACES, &id.key).await?
-            && disposal::decide(&live, self.needs) == Disposal::Delete
-        {
-            return Ok(true);
-        }
         for _ in 0..OWNER_DEPTH {
             let owner = meta::owner_references(&object).into_iter().next();
             let Some(owner) = owner.filter(|_| !meta::is_deleting(&object)) else {

@@ -7,6 +7,7 @@ use machinery::{ApiError, builtin, meta, patch};
 use serde_json::Value;
 
 use crate::desired::{self, Desired};
+use crate::disposal::Origin;
 use crate::drift::{self, Record};
 use crate::{fields, finished, plan};
 
@@ -89,6 +90,13 @@ pub(crate) fn is_replaceable(desired: &Desired, refusal: &ApiError) -> bool {
 /// know or with a list key twice, or one of an aggregated API without server-side apply.
 pub(crate) fn needs_client_side(refusal: &ApiError) -> bool {
     refusal.code == 415 || refusal.message.contains("failed to create typed")
+}
+
+/// Whether an edit has to be patched in client-side first. Server-side apply does not remove a field that another manager
+/// owns too, and whoever installed an adopted object owns all that the template repeats.
+pub(crate) fn has_shared_fields(desired: &Desired, live: &Value) -> bool {
+    let applied = meta::annotation(live, annotations::APPLIED_HASH);
+    Origin::of(live) == Origin::Adopted && applied.is_some_and(|hash| hash != desired.hash)
 }
 
 /// The three-way patch from a live object to a configuration, as `kubectl apply` computes it.

@@ -72,17 +72,31 @@ impl Writer<'_> {
 
     async fn apply(&self, live: Option<&Value>) -> Result<Value, Error> {
         let configuration = self.desired.configuration(live);
-        if !self.desired.has(annotations::SERVER_SIDE, "false") {
-            match self.server_side(configuration.clone(), live).await {
-                Err(error) if error.api().is_some_and(step::needs_client_side) => {}
-                answer => return answer,
-            }
+        if self.desired.has(annotations::SERVER_SIDE, "false") {
+            return self.client_side(&configuration, live).await;
         }
+        let patched = match live.filter(|live| step::has_shared_fields(self.desired, live)) {
+            Some(live) => Some(self.client_side(&configuration, Some(live)).await?),
+            None => None,
+        };
+        match self
+            .server_side(configuration.clone(), patched.as_ref().or(live))
+            .await
+        {
+            Err(error) if error.api().is_some_and(step::needs_client_side) => match patched {
+                Some(patched) => Ok(patched),
+                None => self.client_side(&configuration, live).await,
+            },
+            answer => answer,
+        }
+    }
+
+    async fn client_side(&self, configuration: &Value, live: Option<&Value>) -> Result<Value, Error> {
         let Some(live) = live else {
             let namespace = self.desired.id.key.namespace();
-            return self.child.create(self.resource, namespace, &configuration).await;
+            return self.child.create(self.resource, namespace, configuration).await;
         };
-        let (patch, body) = step::client_side_patch(&configuration, live);
+        let (patch, body) = step::client_side_patch(configuration, live);
         self.patch(patch, &body).await
     }
 

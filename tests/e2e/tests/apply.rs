@@ -40,19 +40,21 @@ fn get(up: &Up, what: &str) -> Value {
 
 /// Every Manifest, Subscription and Globalization, with its generation.
 fn stored(up: &Up) -> String {
-    up.kubectl()
-        .run("get manifests,subs,glob -A -o jsonpath={.items[*].metadata.name}/{.items[*].metadata.generation}")
+    up.kubectl().run(
+        "get manifests,subs,glob -A -o jsonpath={.items[*].metadata.name}/{.items[*].metadata.generation}",
+    )
 }
 
 fn config_map(name: &str) -> String {
-    format!("---\n{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}, namespace: shop}}, data: {{a: b}}}}\n")
+    format!(
+        "---\n{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}, namespace: shop}}, data: {{a: b}}}}\n"
+    )
 }
 
 /// With a namespace that a cluster-scoped object does not have.
 const NAMESPACE: &str = "---\n{apiVersion: v1, kind: Namespace, metadata: {name: shop, namespace: shop}}\n";
 
-const MISSPELT_TEMPLATE: &str =
-    "---\n{apiVersion: v1, kind: Secret, metadata: {name: typo}, stringData: {key: private}, imutable: true}\n";
+const MISSPELT_TEMPLATE: &str = "---\n{apiVersion: v1, kind: Secret, metadata: {name: typo}, stringData: {key: private}, imutable: true}\n";
 
 const SUBSCRIPTION: &str = "
 apiVersion: apps.clusternet.io/v1alpha1
@@ -74,32 +76,69 @@ fn one_command_delivers_an_application_and_one_removes_it() {
         wait_for(expected, LIMIT, || {
             let names = members[member].try_run("get cm -n shop -o jsonpath={.items[*].metadata.name}")?;
             let names = names.replace("kube-root-ca.crt", "");
-            if names.trim() == expected { Ok(()) } else { Err(names) }
+            if names.trim() == expected {
+                Ok(())
+            } else {
+                Err(names)
+            }
         });
     };
-    let (one, two) = (NAMESPACE.to_owned() + &config_map("a"), NAMESPACE.to_owned() + &config_map("a") + &config_map("b"));
+    let (one, two) = (
+        NAMESPACE.to_owned() + &config_map("a"),
+        NAMESPACE.to_owned() + &config_map("a") + &config_map("b"),
+    );
     let (apply, before) = ("apply -f - --subscription shop", stored(&up));
     contains(&run(&up, 2, &format!("{apply} --to="), &two), &["--to-all"]);
     contains(&run(&up, 2, apply, &two), &["does not exist yet"]);
-    contains(&run(&up, 1, "apply -f - --subscription none/shop --to-all", &two), &["\"none\" not found"]);
+    contains(
+        &run(&up, 1, "apply -f - --subscription none/shop --to-all", &two),
+        &["\"none\" not found"],
+    );
     for how in ["client", "server"] {
-        contains(&run(&up, 0, &format!("{apply} --to-all --dry-run={how}"), &two), &["/shop created ("]);
+        contains(
+            &run(&up, 0, &format!("{apply} --to-all --dry-run={how}"), &two),
+            &["/shop created ("],
+        );
     }
     assert_eq!(stored(&up), before);
 
     let first = format!("{apply} --to clusters.clusternet.io/cluster-name!=member-2");
-    contains(&run(&up, 0, &first, &two), &["subscription.apps.clusternet.io/shop created"]);
+    contains(
+        &run(&up, 0, &first, &two),
+        &["subscription.apps.clusternet.io/shop created"],
+    );
     has(0, "a b");
     has(1, "");
     assert_eq!(run(&up, 0, &first, &two).matches("unchanged").count(), 4);
-    up.kubectl().run("patch subs shop --type merge -p '{\"spec\":{\"priority\":7}}'");
+    up.kubectl()
+        .run("patch subs shop --type merge -p '{\"spec\":{\"priority\":7}}'");
     let spec = get(&up, "subscription shop")["spec"].take();
-    assert_eq!(spec["feeds"][0], json!({"apiVersion": "v1", "kind": "Namespace", "name": "shop"}));
-    contains(&run(&up, 1, apply, &(one.clone() + MISSPELT_TEMPLATE)), &["is not created or changed"]);
+    assert_eq!(
+        spec["feeds"][0],
+        json!({"apiVersion": "v1", "kind": "Namespace", "name": "shop"})
+    );
+    contains(
+        &run(&up, 1, apply, &(one.clone() + MISSPELT_TEMPLATE)),
+        &["is not created or changed"],
+    );
     assert_eq!(get(&up, "subscription shop")["spec"], spec);
-    run(&up, 0, apply, &one);
+    let mistyped = run(&up, 0, &format!("{apply} --to env=nope --dry-run=server"), &one);
+    contains(
+        &mistyped,
+        &[
+            "no cluster matches the selector \"env=nope\"",
+            "shop/b is not in the files",
+        ],
+    );
+    contains(
+        &run(&up, 0, apply, &one),
+        &["Warning: ConfigMap shop/b is not in the files"],
+    );
     has(0, "a");
-    assert_eq!(get(&up, "subscription shop")["spec"]["subscribers"], spec["subscribers"]);
+    assert_eq!(
+        get(&up, "subscription shop")["spec"]["subscribers"],
+        spec["subscribers"]
+    );
     run(&up, 0, &format!("{apply} --to-all"), &one);
     has(1, "a");
     assert_eq!(get(&up, "subscription shop")["spec"]["priority"], 7);
@@ -107,9 +146,15 @@ fn one_command_delivers_an_application_and_one_removes_it() {
     let other = NAMESPACE.to_owned() + &config_map("c");
     run(&up, 0, "apply -f - --subscription other --to-all", &other);
     has(0, "a c");
-    contains(&run(&up, 1, "delete -f - --subscription shpo", &two), &["no template is deleted"]);
+    contains(
+        &run(&up, 1, "delete -f - --subscription shpo", &two),
+        &["no template is deleted"],
+    );
     let deleted = run(&up, 0, "delete -f - --subscription default/shop", &two);
-    contains(&deleted, &["namespace/shop kept: subscription \"default/other\" uses it"]);
+    contains(
+        &deleted,
+        &["namespace/shop kept: subscription \"default/other\" uses it"],
+    );
     has(0, "c");
     a_template_in_use_is_shown_as_terminating(&up);
     run(&up, 0, "delete subscription other", "");
@@ -121,11 +166,20 @@ fn one_command_delivers_an_application_and_one_removes_it() {
 
 fn a_template_in_use_is_shown_as_terminating(up: &Up) {
     let file = config_map("c");
-    contains(&run(up, 0, "delete -f - --wait=false", &file), &["is terminating"]);
-    contains(&run(up, 1, "delete -f - --timeout 3s", &file), &["is terminating, and waits", "still terminating", "default/other"]);
+    contains(
+        &run(up, 0, "delete -f - --wait=false", &file),
+        &["is terminating"],
+    );
+    contains(
+        &run(up, 1, "delete -f - --timeout 3s", &file),
+        &["is terminating, and waits", "still terminating", "default/other"],
+    );
     contains(&run(up, 0, "get configmaps -n shop", ""), &["(Terminating)"]);
     for line in ["apply -f -", "apply -f - --server-side"] {
-        contains(&run(up, 0, line, &file), &["Warning: configmap/c is being deleted"]);
+        contains(
+            &run(up, 0, line, &file),
+            &["Warning: configmap/c is being deleted"],
+        );
     }
 }
 
@@ -140,12 +194,18 @@ fn commands_do_no_harm() {
     diff_is_empty_after_apply_and_masks_secrets(&up);
     let held = SUBSCRIPTION.replace("{name: typo}", "{name: held, finalizers: [example.com/hold]}");
     run(&up, 0, "apply -f -", &held);
-    contains(&run(&up, 1, "delete -f - --timeout 1s", &held), &["example.com/hold"]);
+    contains(
+        &run(&up, 1, "delete -f - --timeout 1s", &held),
+        &["example.com/hold"],
+    );
 }
 
 fn dry_runs_store_nothing(up: &Up) {
     run(up, 0, "apply -f -", &config_map("old"));
-    let (before, edited) = (stored(up), config_map("old").replace("a: b", "a: c") + &config_map("new"));
+    let (before, edited) = (
+        stored(up),
+        config_map("old").replace("a: b", "a: c") + &config_map("new"),
+    );
     for how in ["--dry-run=client", "--dry-run=server", "--dry-run"] {
         for line in [
             format!("create configmap x --from-literal a=b {how} -o yaml"),
@@ -154,9 +214,20 @@ fn dry_runs_store_nothing(up: &Up) {
         ] {
             contains(&run(up, 0, &line, ""), &["  name: x\n"]);
         }
-        contains(&run(up, 0, &format!("create -f - {how}"), &config_map("new")), &["dry run)"]);
-        contains(&run(up, 0, &format!("apply -f - {how}"), &edited), &["old configured (", "new created ("]);
-        run(up, 0, &format!("apply -f - --server-side --force-conflicts {how}"), &edited);
+        contains(
+            &run(up, 0, &format!("create -f - {how}"), &config_map("new")),
+            &["dry run)"],
+        );
+        contains(
+            &run(up, 0, &format!("apply -f - {how}"), &edited),
+            &["old configured (", "new created ("],
+        );
+        run(
+            up,
+            0,
+            &format!("apply -f - --server-side --force-conflicts {how}"),
+            &edited,
+        );
     }
     assert_eq!(stored(up), before);
 }
@@ -166,7 +237,11 @@ fn unknown_fields_are_refused(up: &Up) {
         {feed: {apiVersion: v1, kind: Namespace, name: none}, clusterAffinity: {matchLabels: {env: test}}}}";
     let template = "{apiVersion: policy/v1, kind: PodDisruptionBudget, metadata: {name: typo}, spec: \
         {selector: {matchLabels: {env: test}}}}";
-    for (kind, right) in [("subscription", SUBSCRIPTION), ("globalization", globalization), ("pdb", template)] {
+    for (kind, right) in [
+        ("subscription", SUBSCRIPTION),
+        ("globalization", globalization),
+        ("pdb", template),
+    ] {
         let wrong = right.replace("matchLabels", "matchLabel");
         let refuses = |lines: &[(i32, &str)]| {
             let before = stored(up);
@@ -175,10 +250,18 @@ fn unknown_fields_are_refused(up: &Up) {
             }
             assert_eq!(stored(up), before, "{kind}");
         };
-        let always = [(1, "apply -f -"), (1, "apply -f - --server-side"), (2, "diff -f -"), (2, "plan -f -")];
+        let always = [
+            (1, "apply -f -"),
+            (1, "apply -f - --server-side"),
+            (2, "diff -f -"),
+            (2, "plan -f -"),
+        ];
         refuses(&always);
         refuses(&[(1, "create -f -"), (1, "create -f - --validate --dry-run=server")]);
-        contains(&run(up, 0, "create -f - --validate=warn --dry-run=server", &wrong), &["Warning: unknown field"]);
+        contains(
+            &run(up, 0, "create -f - --validate=warn --dry-run=server", &wrong),
+            &["Warning: unknown field"],
+        );
         let silent = run(up, 0, "create -f - --validate=false --dry-run=server", &wrong);
         assert!(!silent.contains("Warning"), "{silent}");
         run(up, 0, "apply -f -", right);
@@ -189,7 +272,8 @@ fn unknown_fields_are_refused(up: &Up) {
 
 fn diff_is_empty_after_apply_and_masks_secrets(up: &Up) {
     let secret = "{apiVersion: v1, kind: Secret, metadata: {name: key}, stringData: {key: private}}";
-    let quantities = "{apiVersion: v1, kind: ResourceQuota, metadata: {name: q}, spec: {hard: {cpu: 0.25, memory: 2e9}}}";
+    let quantities =
+        "{apiVersion: v1, kind: ResourceQuota, metadata: {name: q}, spec: {hard: {cpu: 0.25, memory: 2e9}}}";
     for (apply, name) in [("apply -f -", "client"), ("apply -f - --server-side", "server")] {
         for file in [secret, quantities] {
             let file = file.replace("{name: ", &format!("{{name: {name}"));
@@ -204,7 +288,10 @@ fn diff_is_empty_after_apply_and_masks_secrets(up: &Up) {
     shown += &run(up, 0, "plan -f - -o json", &edited);
     shown += &run(up, 2, "diff -f -", &MISSPELT_TEMPLATE.replace("typo", "key"));
     contains(&shown, &["*** (after)"]);
-    assert!(!shown.contains("private") && !shown.contains("cHJpdmF0"), "{shown}");
+    assert!(
+        !shown.contains("private") && !shown.contains("cHJpdmF0"),
+        "{shown}"
+    );
 }
 
 #[test]
@@ -216,7 +303,8 @@ fn whatever_a_cluster_takes_can_be_applied() {
     exported_objects(&up);
     one_port_with_two_protocols(&up);
     custom_objects_with_their_crds(&up);
-    let roles = "{apiVersion: rbac.authorization.k8s.io/v1, kind: RoleList, items: [{metadata: {name: 'a:b'}}]}";
+    let roles =
+        "{apiVersion: rbac.authorization.k8s.io/v1, kind: RoleList, items: [{metadata: {name: 'a:b'}}]}";
     let file = format!("{roles}\n{}", config_map("beside").replace("shop", "default"));
     run(&up, 0, "apply -f - --subscription roles --to-all", &file);
     let edited = roles.replace("name: 'a:b'", "name: 'a:b', labels: {new: label}");
@@ -227,7 +315,9 @@ fn whatever_a_cluster_takes_can_be_applied() {
 }
 
 fn exported_objects(up: &Up) {
-    let exported = up.kubectl().run("get service kubernetes -o yaml --show-managed-fields");
+    let exported = up
+        .kubectl()
+        .run("get service kubernetes -o yaml --show-managed-fields");
     contains(&exported, &["resourceVersion", "uid"]);
     for line in ["create -f -", "apply -f -", "apply -f - --server-side"] {
         run(up, 0, line, &exported);
@@ -240,12 +330,25 @@ fn exported_objects(up: &Up) {
 }
 
 fn one_port_with_two_protocols(up: &Up) {
-    let (udp, tcp) = (json!({"name": "udp", "port": 514, "protocol": "UDP"}), json!({"name": "tcp", "port": 514}));
+    let (udp, tcp) = (
+        json!({"name": "udp", "port": 514, "protocol": "UDP"}),
+        json!({"name": "tcp", "port": 514}),
+    );
     for (name, line) in [("client", "apply -f -"), ("server", "apply -f - --server-side")] {
-        for ports in [json!([udp]), json!([udp, tcp]), json!([tcp]), json!([udp, tcp]), json!([udp])] {
+        for ports in [
+            json!([udp]),
+            json!([udp, tcp]),
+            json!([tcp]),
+            json!([udp, tcp]),
+            json!([udp]),
+        ] {
             let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": {"ports": ports}});
             run(up, 0, line, &service.to_string());
-            assert_eq!(get(up, &format!("service {name}"))["spec"]["ports"], ports, "{line}");
+            assert_eq!(
+                get(up, &format!("service {name}"))["spec"]["ports"],
+                ports,
+                "{line}"
+            );
         }
     }
 }
@@ -274,15 +377,24 @@ fn custom_objects_with_their_crds(up: &Up) {
         contains(&run(up, 1, "diff -f -", &file), &["route.b.example.com/main"]);
         contains(&run(up, 0, "plan -f -", &file), &["route.b.example.com/main"]);
         for how in ["client", "server"] {
-            contains(&run(up, 0, &format!("apply -f - --dry-run={how}"), &file), &[verdict]);
+            contains(
+                &run(up, 0, &format!("apply -f - --dry-run={how}"), &file),
+                &[verdict],
+            );
         }
         let misspelt = file.replace(&format!("{{\"{field}\":\"a."), "{\"typo\":\"a.");
-        contains(&run(up, 2, "diff -f -", &misspelt), &["unknown field \"spec.typo\""]);
+        contains(
+            &run(up, 2, "diff -f -", &misspelt),
+            &["unknown field \"spec.typo\""],
+        );
         assert_eq!(stored(up), before);
         assert_eq!(run(up, 0, "apply -f -", &file).matches(verdict).count(), 2);
         assert_eq!(run(up, 0, "diff -f -", &file), "");
         for group in ["a.example.com", "b.example.com"] {
-            assert_eq!(get(up, &format!("routes.{group} main"))["spec"], json!({field: group}));
+            assert_eq!(
+                get(up, &format!("routes.{group} main"))["spec"],
+                json!({field: group})
+            );
         }
     }
     run(up, 0, "delete -f -", &file("target"));
@@ -296,13 +408,16 @@ fn a_cluster_joins_with_full_rights_shows_its_lost_tunnel_and_leaves() {
         return;
     };
     let (hub, child) = (Up::start(&bench, &[]), Up::start(&bench, &[]));
-    let url = hub.kubectl().run("config view -o jsonpath={.clusters[0].cluster.server}");
+    let url = hub
+        .kubectl()
+        .run("config view -o jsonpath={.clusters[0].cluster.server}");
     let kubectl = child.kubectl();
     for (flag, allowed) in [("", false), (" --allow-all", true)] {
         let manifests = run(&hub, 0, &format!("join --name edge --parent-url {url}{flag}"), "");
         kubectl.with_input("apply --server-side --force-conflicts -f -", &manifests);
         for request in ["escalate clusterroles", "bind clusterroles", "get /metrics"] {
-            let line = format!("auth can-i {request} --as system:serviceaccount:clusternet-system:clusternet-agent");
+            let line =
+                format!("auth can-i {request} --as system:serviceaccount:clusternet-system:clusternet-agent");
             wait_for(&line, LIMIT, || match kubectl.try_run(&line) {
                 answer if answer.is_ok() == allowed => Ok(()),
                 answer => Err(format!("{answer:?}")),
@@ -312,7 +427,11 @@ fn a_cluster_joins_with_full_rights_shows_its_lost_tunnel_and_leaves() {
     let shows = |ready: &str, tunnel: &str, limit: Duration| {
         wait_for(tunnel, limit, || {
             let table = run(&hub, 0, "clusters", "");
-            if table.contains(ready) && table.contains(tunnel) { Ok(()) } else { Err(table) }
+            if table.contains(ready) && table.contains(tunnel) {
+                Ok(())
+            } else {
+                Err(table)
+            }
         });
     };
     let mut agent = joined_agent(&child);
@@ -321,7 +440,18 @@ fn a_cluster_joins_with_full_rights_shows_its_lost_tunnel_and_leaves() {
     shows("True", "Connected", LIMIT);
     agent.kill();
     shows("Unknown", "Lost", Duration::from_secs(5));
-    run(&hub, 0, &format!("leave --child-kubeconfig {}", child.data().join("kubeconfig").display()), "");
+    run(
+        &hub,
+        0,
+        &format!(
+            "leave --child-kubeconfig {}",
+            child.data().join("kubeconfig").display()
+        ),
+        "",
+    );
     let left = kubectl.run("get clusterroles,clusterrolebindings -o name");
-    assert!(!left.contains("clusternet:app-deployer") && !left.contains("-deploys"), "{left}");
+    assert!(
+        !left.contains("clusternet:app-deployer") && !left.contains("-deploys"),
+        "{left}"
+    );
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use e2e::{Bench, ControlPlane, Kubectl, Process, Up, agent_in, contains, wait_for};
+use e2e::{Bench, ControlPlane, Kubectl, Process, Up, agent_in, contains, tombolo, wait_for};
 use serde_json::{Value, json};
 
 const OPERATOR: &str = include_str!("../data/operator.yaml");
@@ -80,11 +80,18 @@ impl Fleet {
         self.hub.folder.path().join(name)
     }
 
-    /// Runs a command on the application's file.
-    fn run(&self, verb: &str, flags: &[&str]) {
+    /// Runs a command on the application's file; answers its warnings.
+    fn run(&self, verb: &str, flags: &[&str]) -> String {
         let file = self.file("app.yaml").display().to_string();
-        self.hub
-            .ours(&[&[verb, "-f", &file, "--subscription", "app"], flags].concat());
+        let mut command = tombolo(&self.hub.bench, &[verb, "-f", &file, "--subscription", "app"]);
+        let output = command
+            .args(flags)
+            .env("TOMBOLO_DATA_DIR", self.hub.data())
+            .output()
+            .expect("it starts");
+        let warnings = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(output.status.success(), "{verb}: {warnings}");
+        warnings
     }
 
     /// The one command; then waits until the member has applied something new.
@@ -268,7 +275,12 @@ fn operator_lives_and_leaves(fleet: &Fleet) {
     fleet.has_migrated(2);
 
     std::thread::scope(|scope| {
-        scope.spawn(|| fleet.run("delete", &[]));
+        scope.spawn(|| {
+            contains(
+                &fleet.run("delete", &[]),
+                &["Namespace legacy is not deleted: it existed before"],
+            )
+        });
         wait_for("the deletion names the finalizer", LIMIT, || {
             let subscription = fleet.hub.kubectl().try_run("get subscription app -o yaml")?;
             subscription

@@ -112,7 +112,7 @@ fn a_fleet_goes_over_part_by_part_and_back() {
 }
 
 /// Upstream's agent reads its token out of the answer to its request at each start, and there is none while ours renews its
-/// own. The step that `docs/differences.md` names.
+/// own. The step that `docs/migration.md` names.
 fn hand_out_a_lasting_token(admin: &Kubectl, cluster: &str) {
     let selector = format!("-l {}={cluster}", api::labels::CLUSTER_NAME);
     admin.run(&format!(

@@ -1,4 +1,5 @@
-//! After any sequence of edits a member has what it would have if the last version had been created directly.
+//! After any sequence of edits a member has what it would have if the last version had been created directly, also
+//! if the first version was installed by another tool.
 
 use clock::SplitMix;
 use machinery::meta;
@@ -222,13 +223,28 @@ async fn edits_end_where_the_last_version_alone_would() {
         let mut generator = Generator(SplitMix::new(seed));
         for edit in 0..EDITS {
             let objects = generator.application();
+            let is_adopted = seed % 2 == 1;
+            // What existed before is never recreated, which these kinds need for some edits.
+            let can_stay =
+                |it: &Value| !["Job", "ConfigMap", "Secret", "RoleBinding"].contains(&meta::kind(it));
+            for object in objects
+                .iter()
+                .filter(|it| is_adopted && edit == 0 && can_stay(it))
+            {
+                world.create_as("kubectl-client-side-apply", object).await;
+            }
             world.deliver("app", &objects).await;
             for object in &objects {
                 let twin = with(object.clone(), json!({"metadata": {"namespace": "direct"}}));
                 let direct = comparable(&world.create_as("kubectl", &twin).await);
                 world.remove(&twin).await;
                 let delivered = comparable(&world.live(object).await.unwrap());
-                for path in machinery::patch::changed_paths(&direct, &delivered, &[]) {
+                // The installer owns the defaults of the first version, as it would after `kubectl apply`.
+                let is_installers = |path: &String| {
+                    is_adopted && (path.ends_with("/imagePullPolicy") || path.ends_with("/rollingUpdate"))
+                };
+                let paths = machinery::patch::changed_paths(&direct, &delivered, &[]);
+                for path in paths.into_iter().filter(|path| !is_installers(path)) {
                     let (direct, delivered) = (direct.pointer(&path), delivered.pointer(&path));
                     differing.push(format!(
                         "seed {seed}, edit {edit}, {} {path}: {direct:?} != {delivered:?}",
@@ -238,6 +254,11 @@ async fn edits_end_where_the_last_version_alone_would() {
             }
         }
         world.withdraw("app").await;
+        for object in generator.application() {
+            if world.live(&object).await.is_some() {
+                world.remove(&object).await;
+            }
+        }
     }
     assert!(differing.is_empty(), "{}", differing.join("\n"));
     agent.stop().await;

@@ -264,3 +264,54 @@ async fn leaving_the_fleet_deletes_by_the_same_rules() {
     assert_eq!(world.live(&deployment()).await, None);
     assert!(!meta::is_deleting(&world.live(&namespace("shop")).await.unwrap()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_annotated_object_of_somebody_else_keeps_our_namespace() {
+    for foreign in [claim(), queue("q")] {
+        let (world, agent) = World::joined().await;
+        world
+            .deliver("app", &[namespace("shop"), queues(&[("v1", true)])])
+            .await;
+        let kept = world
+            .create_as("kubectl", &annotated(foreign, annotations::KEEP, "true"))
+            .await;
+        world.withdraw("app").await;
+        is_kept(
+            &world,
+            &namespace("shop"),
+            &format!("would delete {}", meta::kind(&kept)),
+        )
+        .await;
+        assert_eq!(world.live(&kept).await, Some(kept));
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaving_with_the_objects_keeps_them_from_an_agent_that_still_runs() {
+    let (world, agent) = World::joined().await;
+    let objects = [
+        namespace("shop"),
+        deployment(),
+        queues(&[("v1", true)]),
+        queue("q"),
+    ];
+    world.deliver("app", &objects).await;
+    let keeping = Leaving {
+        remove_objects: false,
+        ..Leaving::default()
+    };
+    assert_eq!(
+        leave(&world.child, None, &keeping).await.unwrap().kept.len(),
+        objects.len()
+    );
+    world.withdraw("app").await;
+    for object in &objects {
+        let live = world.live(object).await.unwrap();
+        assert!(
+            !meta::is_deleting(&live) && !live.to_string().contains("clusternet.io/created-by"),
+            "{live}"
+        );
+    }
+    agent.stop().await;
+}

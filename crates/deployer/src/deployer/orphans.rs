@@ -178,7 +178,7 @@ impl Deployer {
                 self.queue.add(owner);
             }
         }
-        found.missed.is_empty()
+        found.missed.is_empty() && found.unavailable.is_empty()
     }
 
     /// A Description is not there: removes what it has left, once the parent confirms.

@@ -27,10 +27,12 @@ struct Cause {
 impl Causes {
     /// Something is amiss in a cluster.
     pub(super) fn add(&mut self, why: &str, cluster: &str) {
+        let cut = why.chars().nth(LONGEST).map(|_| '…');
         let why: String = why
             .chars()
             .map(|it| if it.is_control() { ' ' } else { it })
             .take(LONGEST)
+            .chain(cut)
             .collect();
         let cause = self.0.entry(why).or_default();
         cause.count += 1;

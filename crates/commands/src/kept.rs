@@ -1,0 +1,61 @@
+//! What stayed in the members when a Subscription was deleted, as the deployers' events say. A user who may not read
+//! Descriptions or events gets no such report.
+
+use std::collections::BTreeMap;
+
+use api::apps::DESCRIPTIONS;
+use api::{kubernetes, labels, reasons};
+use kubeio::ListOptions;
+use machinery::meta;
+
+use crate::Hub;
+use crate::resolve::Named;
+
+/// The UIDs of a Subscription's Descriptions.
+pub(crate) async fn descriptions(hub: &Hub, subscription: &Named) -> Vec<String> {
+    let namespace = subscription.namespace.as_deref();
+    let Ok(live) = hub
+        .client
+        .get(&subscription.resource, namespace, &subscription.name)
+        .await
+    else {
+        return Vec::new();
+    };
+    let own = ListOptions::labels(format!("{}={}", labels::SUBSCRIPTION_UID, meta::uid(&live)));
+    let listed = hub
+        .client
+        .list_all(&DESCRIPTIONS, None, &own)
+        .await
+        .unwrap_or_default();
+    listed.items.iter().map(|it| meta::uid(it).to_owned()).collect()
+}
+
+/// Warns of each object that these Descriptions have released.
+pub(crate) async fn warn(hub: &Hub, descriptions: &[String]) {
+    if descriptions.is_empty() {
+        return;
+    }
+    let options = ListOptions {
+        field_selector: format!("reason={}", reasons::OBJECT_KEPT),
+        ..ListOptions::default()
+    };
+    let events = hub
+        .client
+        .list_all(&kubernetes::EVENTS, None, &options)
+        .await
+        .unwrap_or_default();
+    let mut clusters: BTreeMap<&str, usize> = BTreeMap::new();
+    for event in &events.items {
+        if descriptions
+            .iter()
+            .any(|uid| event["involvedObject"]["uid"] == **uid)
+        {
+            *clusters
+                .entry(event["message"].as_str().unwrap_or_default())
+                .or_default() += 1;
+        }
+    }
+    for (message, count) in clusters {
+        hub.warn(&format!("in {count} cluster(s), {message}"));
+    }
+}
