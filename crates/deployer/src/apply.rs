@@ -17,9 +17,9 @@ use crate::finished::{self, History};
 use crate::metrics::{Done, Metrics};
 use crate::outcome::{self, Problem, Sight};
 use crate::plan::ObjectId;
-use crate::step::{Step, step};
+use crate::step::{Step, is_plain_edit, step};
 use crate::watches::Watches;
-use crate::write::{NotWritten, write};
+use crate::write::{NotWritten, Written, edit, write};
 
 /// How long a CRD may take to be established, and how often that is checked.
 const ESTABLISH_TRIES: u32 = 50;
@@ -89,8 +89,17 @@ impl Applier {
         let mut state = Reconciled::new(record.filter(|record| record.hash == desired.hash));
         let lists = self.watches.lists(id);
         let cached = self.watches.get(id).flatten();
-        // The watch may lag, so nothing is written on its word.
-        if !cached.is_some_and(|view| self.concludes(desired, &view, exists, &mut state)) {
+        let is_done = match cached {
+            Some(view) if self.concludes(desired, &view, exists, &mut state) => true,
+            Some(view) if is_plain_edit(desired, &view) => {
+                let written = edit(&self.child, resource, desired, &view).await;
+                written
+                    .map(|written| self.note(desired, Some(&view), written, description, &mut state))
+                    .is_some()
+            }
+            Some(_) | None => false,
+        };
+        if !is_done {
             let mut tries = 1;
             while !self
                 .attempt(desired, resource, description, exists, &mut state)
@@ -178,17 +187,7 @@ impl Applier {
             return true;
         }
         match write(&self.child, resource, desired, live.as_ref()).await {
-            Ok(written) => {
-                let culprit = drift::culprit(desired, live.as_ref(), &written.object);
-                if culprit.is_some() {
-                    tracing::info!(kind = %id.kind.kind, namespace = id.key.namespace, name = id.key.name, "object applied");
-                    self.metrics.done(done(desired, live.as_ref(), description));
-                }
-                let view = drift::view(written.object);
-                let record = Record::new(desired, &view, written.warnings, self.env.now());
-                state.record = Some(record.after(state.record.as_ref(), culprit));
-                state.sight = Sight::Ours(view);
-            }
+            Ok(written) => self.note(desired, live.as_ref(), written, description, state),
             Err(NotWritten::Stale) => return false,
             Err(NotWritten::Missing(problem)) => {
                 // If it is the kind that went, discovery says so next time.
@@ -198,6 +197,27 @@ impl Applier {
             Err(NotWritten::Failed(problem)) => state.problem = Some(problem),
         }
         true
+    }
+
+    /// Takes note of a write.
+    fn note(
+        &self,
+        desired: &Desired,
+        before: Option<&Value>,
+        written: Written,
+        description: &Value,
+        state: &mut Reconciled,
+    ) {
+        let culprit = drift::culprit(desired, before, &written.object);
+        if culprit.is_some() {
+            let id = &desired.id;
+            tracing::info!(kind = %id.kind.kind, namespace = id.key.namespace, name = id.key.name, "object applied");
+            self.metrics.done(done(desired, before, description));
+        }
+        let view = drift::view(written.object);
+        let record = Record::new(desired, &view, written.warnings, self.env.now());
+        state.record = Some(record.after(state.record.as_ref(), culprit));
+        state.sight = Sight::Ours(view);
     }
 
     /// Takes note of an absent object; answers whether it has run and is not to be created again.

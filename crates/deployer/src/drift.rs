@@ -29,6 +29,8 @@ const DROPPED_RETRY: Duration = Duration::from_mins(1);
 
 /// Holds a digest of our entry of `managedFields` in a [`view`].
 const OWNED_FIELDS: &str = "ownedFields";
+/// Is `true` in a [`view`] of an object that the deployer has written by server-side apply only.
+pub(crate) const SERVER_SIDE_ONLY: &str = "serverSideOnly";
 
 /// What the watches keep of an object: neither the last applied configuration nor `managedFields`, which together are
 /// larger than the rest.
@@ -38,6 +40,7 @@ pub(crate) fn view(live: Value) -> Value {
     let managed = managed.unwrap_or_default();
     if let Some(ours) = items(&managed).find(|entry| fields::is_our_apply(entry)) {
         live["metadata"][OWNED_FIELDS] = json!(hash_of(&ours["fieldsV1"]));
+        live["metadata"][SERVER_SIDE_ONLY] = json!(!items(&managed).any(fields::is_client_side));
     }
     if let Some(all) = live["metadata"]
         .get_mut("annotations")

@@ -110,7 +110,7 @@ pub(crate) fn is_our_apply(entry: &Value) -> bool {
 
 /// Whether an entry is that of a client-side write of a Description's object. Clusternet's manager is the name of its
 /// executable, so an entry that owns the last applied configuration counts under any name.
-fn is_client_side(entry: &Value) -> bool {
+pub(crate) fn is_client_side(entry: &Value) -> bool {
     let owned = &entry["fieldsV1"]["f:metadata"]["f:annotations"];
     let is_known = CLIENT_SIDE_MANAGERS.iter().any(|name| entry["manager"] == *name)
         || owned.get(format!("f:{}", annotations::LAST_APPLIED)).is_some();
@@ -144,9 +144,10 @@ pub(crate) fn taken_from_others<'a>(before: &'a Value, after: &Value) -> Option<
 /// Server-side apply removes only what our entry owns, so that entry takes over what was written client-side, and the
 /// defaults that the configuration makes stale.
 pub(crate) fn take_over(configuration: &Value, live: &Value) -> Option<Value> {
-    let stale = entries(live).fold(stale_defaults(configuration, live), |stale, entry| {
-        stale.difference(&set_of(entry))
-    });
+    let stale = entries(live).fold(
+        stale_defaults(configuration, live, &desired::last_applied(live)),
+        |stale, entry| stale.difference(&set_of(entry)),
+    );
     let (ours, mut all): (Vec<&Value>, Vec<&Value>) = entries(live).partition(|entry| is_ours(entry));
     let first = ours.iter().find(|entry| is_our_apply(entry)).or(ours.first())?;
     if stale.is_empty() && ours.iter().all(|entry| is_our_apply(entry)) {
@@ -164,9 +165,16 @@ pub(crate) fn take_over(configuration: &Value, live: &Value) -> Option<Value> {
     Some(json!(all))
 }
 
+/// Whether applying a configuration may depend on an object's `managedFields` or its last applied configuration, judged
+/// without either.
+pub(crate) fn needs_history(configuration: &Value, view: &Value) -> bool {
+    FILLED_IN_ONCE.iter().any(|(kind, _)| *kind == meta::kind(view))
+        || !stale_defaults(configuration, view, view).is_empty()
+}
+
 /// Makes a client-side patch remove the defaults that a configuration makes stale.
 pub(crate) fn remove_stale_defaults(patch: &mut Value, configuration: &Value, live: &Value) {
-    for path in stale_defaults(configuration, live).paths() {
+    for path in stale_defaults(configuration, live, &desired::last_applied(live)).paths() {
         let names = path.iter().map(|step| match step {
             PathElement::Field(name) => Some(name.as_str()),
             PathElement::Key(_) | PathElement::Value(_) | PathElement::Index(_) => None,
@@ -193,7 +201,7 @@ fn set(object: &mut Value, parents: &[&str], field: &str, value: Value) {
 /// Defaults that the API server derived from fields that a configuration changes. It does not derive them again while
 /// they are there: `rollingUpdate` makes `type: Recreate` invalid, and `serviceAccount` brings a removed
 /// `serviceAccountName` back.
-fn stale_defaults(wanted: &Value, live: &Value) -> FieldSet {
+fn stale_defaults(wanted: &Value, live: &Value, applied: &Value) -> FieldSet {
     let id = ObjectId::of(wanted);
     let pod = match (id.kind.group.as_str(), id.kind.kind.as_str()) {
         ("apps", "Deployment" | "StatefulSet" | "DaemonSet" | "ReplicaSet")
@@ -221,9 +229,7 @@ fn stale_defaults(wanted: &Value, live: &Value) -> FieldSet {
             }
         }
     }
-    let had_account = desired::last_applied(live)
-        .pointer(&format!("{pod}/serviceAccountName"))
-        .is_some();
+    let had_account = applied.pointer(&format!("{pod}/serviceAccountName")).is_some();
     let (Some(wanted), Some(live)) = (wanted.pointer(pod), live.pointer(pod)) else {
         return stale;
     };

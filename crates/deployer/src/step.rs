@@ -92,6 +92,15 @@ pub(crate) fn needs_client_side(refusal: &ApiError) -> bool {
     refusal.code == 415 || refusal.message.contains("failed to create typed")
 }
 
+/// Whether an edit can be applied from the watch's view of the object, which saves reading it.
+pub(crate) fn is_plain_edit(desired: &Desired, view: &Value) -> bool {
+    view["metadata"][drift::SERVER_SIDE_ONLY] == true
+        && Origin::of(view) == Origin::Created
+        && !desired.was_applied_to(view)
+        && !desired.has(annotations::SERVER_SIDE, "false")
+        && !fields::needs_history(&desired.object, view)
+}
+
 /// Whether an edit has to be patched in client-side first. Server-side apply does not remove a field that another manager
 /// owns too, and whoever installed an adopted object owns all that the template repeats.
 pub(crate) fn has_shared_fields(desired: &Desired, live: &Value) -> bool {

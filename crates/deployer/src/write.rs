@@ -1,6 +1,7 @@
 //! Writes one object into the member: by server-side apply, by a client-side patch where that cannot work, or by
 //! replacing it where an immutable field was edited.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use api::{annotations, names};
@@ -34,35 +35,66 @@ pub(crate) async fn write(
     desired: &Desired,
     live: Option<&Value>,
 ) -> Result<Written, NotWritten> {
-    let warnings = Arc::new(Mutex::new(Vec::new()));
-    let collected = Arc::clone(&warnings);
-    let child = child.clone().with_warning_handler(move |text| {
-        collected.lock().expect("no holder panics").push(text.to_owned());
-    });
-    let writer = Writer {
-        child,
-        resource,
-        desired,
-    };
+    let writer = Writer::new(child, resource, desired);
     let object = match (writer.apply(live).await, live) {
         (Err(refusal), Some(live)) if refusal.is_invalid() => writer.overcome(live, refusal).await?,
         (Err(error), Some(_)) if error.is_not_found() => return Err(NotWritten::Stale),
         (answer, None) => answer.map_err(|error| writer.failed("create", &error))?,
         (answer, Some(_)) => answer.map_err(|error| writer.failed("patch", &error))?,
     };
-    let mut warnings = std::mem::take(&mut *warnings.lock().expect("no holder panics"));
-    warnings.sort();
-    warnings.dedup();
-    Ok(Written { object, warnings })
+    Ok(writer.finish(object))
+}
+
+/// Applies an edit server-side over the watch's view of an object; `None` if that is stale, or anything else fails.
+pub(crate) async fn edit(
+    child: &Client,
+    resource: &ApiResource,
+    desired: &Desired,
+    view: &Value,
+) -> Option<Written> {
+    let writer = Writer::new(child, resource, desired);
+    let object = writer
+        .server_side(desired.configuration(Some(view)), Some(view))
+        .await;
+    Some(writer.finish(object.ok()?))
 }
 
 struct Writer<'a> {
     child: Client,
     resource: &'a ApiResource,
     desired: &'a Desired,
+    warnings: Arc<Mutex<BTreeSet<String>>>,
 }
 
-impl Writer<'_> {
+impl<'a> Writer<'a> {
+    fn new(child: &Client, resource: &'a ApiResource, desired: &'a Desired) -> Self {
+        let warnings = Arc::new(Mutex::new(BTreeSet::new()));
+        let collected = Arc::clone(&warnings);
+        let child = child.clone().with_warning_handler(move |text| {
+            collected
+                .lock()
+                .expect("no holder panics")
+                .insert(text.to_owned());
+        });
+        Self {
+            child,
+            resource,
+            desired,
+            warnings,
+        }
+    }
+
+    fn finish(self, object: Value) -> Written {
+        let warnings = self
+            .warnings
+            .lock()
+            .expect("no holder panics")
+            .iter()
+            .cloned()
+            .collect();
+        Written { object, warnings }
+    }
+
     async fn patch(&self, patch: Patch, body: &Value) -> Result<Value, Error> {
         let key = &self.desired.id.key;
         self.child
