@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Asks a real kube-apiserver about every rule in cel.jsonl, and writes its answers there.
 
-usage: record-cel.py PORT PKI_FOLDER crates/machinery/tests/data   (of a server that control-plane.sh started)
+usage: record-cel.py PORT PKI_FOLDER crates/kube/machinery/tests/data   (of a server that control-plane.sh started)
 
-A new rule is a new line {"rule": "..."}. What the answers mean is told in crates/machinery/tests/cel_recorded.rs.
+A new rule is a new line {"rule": "..."}. What the answers mean is told in crates/kube/machinery/tests/cel_recorded.rs.
 """
 import http.client, json, re, ssl, sys, time
 

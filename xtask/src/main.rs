@@ -7,7 +7,6 @@ mod differential;
 mod doctor;
 mod lints;
 mod realkube;
-mod rows;
 mod shell;
 mod test;
 mod tidy;

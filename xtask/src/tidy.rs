@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 
-use crate::{lints, rows, shell};
+use crate::{lints, shell};
 
 /// Crates of these layers decide: they cannot do I/O because nothing in their graph can.
 const PURE_LAYERS: u64 = 2;
@@ -59,18 +59,29 @@ const DUPLICATES: [(&str, &str); 3] = [
         "aws-lc-rs and rustls-webpki differ; ends when they agree",
     ),
 ];
+/// The folders of `crates/` that import none of each other: products meet in API objects and in `app`.
+const PRODUCTS: [&str; 4] = ["edge", "fleet", "plane", "search"];
+/// Imports between them that are tolerated, and what ends each.
+const PRODUCT_IMPORTS: [(&str, &str, &str); 2] = [
+    (
+        "hub",
+        "apiserver",
+        "the wire protocol; ends when that is a crate of `kube`",
+    ),
+    ("testplane", "api", "it installs the fleet's CRDs, for tests only"),
+];
 const MOST_LINES: usize = 1_000;
 
 pub(crate) fn run() -> anyhow::Result<()> {
     let graph = Graph::read()?;
     let mut problems = Vec::new();
     problems.extend(graph.layer_problems());
+    problems.extend(graph.product_problems());
     problems.extend(graph.purity_problems());
     problems.extend(graph.lint_problems()?);
     problems.extend(graph.third_party_problems(&built()?));
     problems.extend(file_problems()?);
     problems.extend(map_problems(&graph)?);
-    problems.extend(rows::problems()?);
     for problem in &problems {
         shell::complain(&format!("tidy: {problem}"));
     }
@@ -120,6 +131,13 @@ struct Package {
 }
 
 impl Package {
+    /// The name of the folder that holds its own, such as `fleet`.
+    fn group(&self) -> String {
+        let folder = self.folder();
+        let name = folder.parent().and_then(|group| group.file_name());
+        name.unwrap_or_default().to_string_lossy().into_owned()
+    }
+
     fn folder(&self) -> PathBuf {
         Path::new(&self.manifest)
             .parent()
@@ -131,6 +149,12 @@ impl Package {
 struct Graph {
     packages: BTreeMap<String, Package>,
     ours: BTreeSet<String>,
+}
+
+/// Whether a crate in one folder may import a crate in another. The libraries know no product.
+fn may_import(from: &str, to: &str) -> bool {
+    let is_bound = PRODUCTS.contains(&from) || ["base", "kube"].contains(&from);
+    !is_bound || from == to || !PRODUCTS.contains(&to)
 }
 
 fn text(value: &Value) -> String {
@@ -211,6 +235,30 @@ impl Graph {
             let manifest = std::fs::read_to_string(&package.manifest).unwrap_or_default();
             if !manifest.contains("[lints]\nworkspace = true") {
                 problems.push(format!("{} does not take the workspace's lints", package.name));
+            }
+        }
+        problems
+    }
+
+    fn product_problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        for package in self.ours.iter().map(|id| &self.packages[id]) {
+            for needed in package
+                .needs
+                .iter()
+                .filter(|id| self.ours.contains(*id))
+                .map(|id| &self.packages[id])
+            {
+                let is_tolerated = PRODUCT_IMPORTS
+                    .iter()
+                    .any(|(from, to, _)| *from == package.name && *to == needed.name);
+                if !is_tolerated && !may_import(&package.group(), &needed.group()) {
+                    let (from, to) = (package.group(), needed.group());
+                    problems.push(format!(
+                        "{from}/{} depends on {to}/{}: move what they share to kube",
+                        package.name, needed.name
+                    ));
+                }
             }
         }
         problems
@@ -322,7 +370,7 @@ fn licence_fits(expression: &str) -> bool {
 }
 
 /// Files that git tracks.
-pub(crate) fn tracked() -> anyhow::Result<Vec<String>> {
+fn tracked() -> anyhow::Result<Vec<String>> {
     let list = shell::output(Command::new("git").args(["ls-files"]).current_dir(shell::root()))?;
     Ok(list.lines().map(ToOwned::to_owned).collect())
 }
@@ -383,6 +431,20 @@ fn map_problems(graph: &Graph) -> anyhow::Result<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn products_import_neither_each_other_nor_the_control_plane() {
+        for (from, to, expected) in [
+            ("fleet", "fleet", true),
+            ("fleet", "kube", true),
+            ("app", "plane", true),
+            ("fleet", "plane", false),
+            ("search", "fleet", false),
+            ("kube", "fleet", false),
+        ] {
+            assert_eq!(may_import(from, to), expected, "{from} -> {to}");
+        }
+    }
 
     #[test]
     fn reads_licence_expressions() {

@@ -20,17 +20,17 @@ struct Table {
 const TABLES: [Table; 3] = [
     Table {
         name: "protobuf",
-        file: "crates/codec/src/protobuf/table.txt",
+        file: "crates/kube/codec/src/protobuf/table.txt",
         make: protobuf::table,
     },
     Table {
         name: "types",
-        file: "crates/machinery/src/builtin/types.txt",
+        file: "crates/kube/machinery/src/builtin/types.txt",
         make: builtin::types,
     },
     Table {
         name: "resources",
-        file: "crates/machinery/src/builtin/resources.txt",
+        file: "crates/kube/machinery/src/builtin/resources.txt",
         make: builtin::resources,
     },
 ];

@@ -87,6 +87,8 @@ fn has_the_default_roles(bench: &Bench, server: &Server) {
         .arg(format!("{ROOT}/tests/realkube/default-roles.sh"))
         .arg(&server.kubeconfig);
     let found = output(script.arg(bench.realkube.join("bin/kubectl")));
-    let table = std::fs::read_to_string(format!("{ROOT}/crates/apiserver/src/bootstrap_policy/roles.txt"));
+    let table = std::fs::read_to_string(format!(
+        "{ROOT}/crates/plane/apiserver/src/bootstrap_policy/roles.txt"
+    ));
     assert_eq!(String::from_utf8(found).unwrap(), table.unwrap());
 }

@@ -16,7 +16,7 @@ use serde_json::{Map, Value};
 #[expect(clippy::print_stdout, reason = "a test that skips itself says so")]
 fn recorded(name: &str) -> Option<Value> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../../shared/compat/openapi")
+        .join("../../../../shared/compat/openapi")
         .join(name);
     if !path.exists() {
         println!("skipped: {name} is not on this machine");

@@ -121,7 +121,7 @@ const COLUMNS: [Column; 8] = [
 const HEAD: &str = "\
 # The rules of each built-in kind
 
-Generated from the records in `crates/strategy` by `UPDATE_EXPECT=1 cargo test -p strategy`; do not edit.
+Generated from the records in `crates/kube/strategy` by `UPDATE_EXPECT=1 cargo test -p strategy`; do not edit.
 
 `done`: the embedded API server has such rules for the kind. `-`: Kubernetes 1.34, with its default feature gates, has
 none. `not done`: it has, and they are missing here. Whether they give the same answers is for `tests/differential` to
@@ -170,7 +170,7 @@ fn the_page_of_kinds_is_current() {
             subresources.join(", ")
         ));
     }
-    expect_test::expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/kinds.md")]
+    expect_test::expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/kinds.md")]
         .assert_eq(&(lines.join("\n") + "\n"));
 }
 

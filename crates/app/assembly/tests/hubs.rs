@@ -20,8 +20,8 @@ use runtime::{CancellationToken, Supervisor};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-const TEMPLATES: &str = include_str!("../../../examples/nginx/nginx.yaml");
-const SUBSCRIPTION: &str = include_str!("../../../examples/nginx/subscription.yaml");
+const TEMPLATES: &str = include_str!("../../../../examples/nginx/nginx.yaml");
+const SUBSCRIPTION: &str = include_str!("../../../../examples/nginx/subscription.yaml");
 static SHADOW: [ApiResource; 3] = [
     ApiResource::cluster("shadow", "v1alpha1", "namespaces", "Namespace"),
     ApiResource::namespaced("shadow", "v1alpha1", "services", "Service"),

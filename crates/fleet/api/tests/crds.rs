@@ -76,7 +76,7 @@ fn stored_definitions_are_current() {
 #[allow(clippy::print_stderr, reason = "a test that is skipped says so")]
 fn tables_are_current() {
     let shared = std::env::var_os("TOMBOLO_SHARED").map_or_else(
-        || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared"),
+        || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../../shared"),
         PathBuf::from,
     );
     let folder = shared.join("compat/crds/clusternet");

@@ -23,8 +23,8 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// The label that the sample Subscription selects.
 pub(crate) const LABEL: (&str, &str) = ("demo", "nginx");
 
-const TEMPLATES: &str = include_str!("../../../examples/nginx/nginx.yaml");
-const SUBSCRIPTION: &str = include_str!("../../../examples/nginx/subscription.yaml");
+const TEMPLATES: &str = include_str!("../../../../examples/nginx/nginx.yaml");
+const SUBSCRIPTION: &str = include_str!("../../../../examples/nginx/subscription.yaml");
 
 fn documents(text: &str) -> Vec<Value> {
     codec::yaml::parse(text).expect("the sample application is valid YAML")
