@@ -16,10 +16,11 @@ use std::process::ExitCode;
 const USAGE: &str = "cargo xtask COMMAND
 
   doctor              what is missing on this machine
-  check               formatting, lints, fast tests, house rules, docs: the inner loop
+  check [CRATE…]      formatting, lints, fast tests, house rules, docs: the inner loop
   test                everything: check, the demo, real Kubernetes, the small simulation with fresh seeds
   applications FILE…  delivers each file to a real member, checks that it stays quiet, edits it and removes it
-  conformance [PART]  Kubernetes' own end-to-end tests: all chosen ones, and their page; or those with PART in their names
+  conformance [PART]  Kubernetes' own end-to-end tests: all chosen ones, and their page; the `short` ones; or those with
+                      PART in their names
   differential [...]  10,000 random request sequences against kube-apiserver, and their page; `--help` for parts of it
   bench [NAME]        measures against etcd + kube-apiserver and a null server in one run
   codegen [NAME]      derives tables from ../shared and from Go modules, the CRDs, the command line's page and the
@@ -33,7 +34,7 @@ fn main() -> ExitCode {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let outcome = match words.as_slice() {
         ["doctor"] => doctor::run(),
-        ["check"] => check::run(),
+        ["check", crates @ ..] => check::run(crates),
         ["test"] => test::run(),
         ["applications", files @ ..] if !files.is_empty() => test::applications(files),
         ["conformance"] => test::conformance("all"),

@@ -1,5 +1,6 @@
 //! Running programs and talking to the terminal.
 
+use std::cell::RefCell;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -29,9 +30,26 @@ pub(crate) fn complain(text: &str) {
 pub(crate) fn step(name: &str, work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
     say(&format!("==> {name}"));
     let start = Instant::now();
-    work().with_context(|| format!("{name} failed"))?;
-    say(&format!("<== {name}: {:.1} s", start.elapsed().as_secs_f64()));
-    Ok(())
+    let outcome = work().with_context(|| format!("{name} failed"));
+    let seconds = start.elapsed().as_secs_f64();
+    say(&format!("<== {name}: {seconds:.1} s"));
+    let verdict = if outcome.is_ok() { "" } else { " (FAILED)" };
+    STEPS.with_borrow_mut(|steps| steps.push(format!("{seconds:8.1} s  {name}{verdict}")));
+    outcome
+}
+
+thread_local! {
+    /// A line for each step that has run.
+    static STEPS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Prints how long each step took, and all of them since `start`.
+pub(crate) fn print_times(start: Instant) {
+    let steps = STEPS.take().join("\n");
+    say(&format!(
+        "\n{steps}\n{:8.1} s  in all",
+        start.elapsed().as_secs_f64()
+    ));
 }
 
 /// `cargo` with arguments, in the workspace's root.

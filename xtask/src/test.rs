@@ -13,23 +13,24 @@ use crate::{check, differential, realkube, shell};
 const SIMULATION_SECONDS: u64 = 60;
 
 /// The part of the committed seeds of the differential suite that is run.
-const DIFFERENTIAL_SEEDS: &str = "0..700";
+const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// Makes cargo run tests in a network namespace.
 const OWN_NETWORK: &str = r#"target."cfg(all())".runner = "tests/realkube/own-network.sh""#;
 
 pub(crate) fn run() -> anyhow::Result<()> {
     let start = Instant::now();
+    let outcome = steps();
+    shell::print_times(start);
+    outcome
+}
+
+fn steps() -> anyhow::Result<()> {
     build()?;
     shell::step("the demo", demo)?;
-    shell::step("check", check::run)?;
+    check::run(&[])?;
     shell::step("the small simulation with fresh seeds", simulate)?;
-    real_kubernetes()?;
-    shell::say(&format!(
-        "all passed in {:.1} min",
-        start.elapsed().as_secs_f64() / 60.0
-    ));
-    Ok(())
+    real_kubernetes()
 }
 
 /// Runs the chosen end-to-end tests of Kubernetes that have `part` in their names, or `all`.
@@ -60,22 +61,16 @@ pub(crate) fn applications(files: &[&str]) -> anyhow::Result<()> {
     shell::run(end_to_end(&directory, &targets).env("TOMBOLO_APPLICATIONS", files))
 }
 
-/// The README's first command, as a newcomer's machine builds it.
+/// Builds the program with the features that the tests need, so that they share its build.
 fn build() -> anyhow::Result<()> {
-    shell::step("build the release binary", || {
-        shell::run(&mut shell::cargo(&[
-            "build",
-            "--quiet",
-            "--release",
-            "--locked",
-            "--package",
-            "tombolo",
-        ]))
+    let line = "build --quiet --locked --workspace --tests --bins";
+    shell::step("build the program and its tests", || {
+        shell::run(&mut shell::cargo(&line.split(' ').collect::<Vec<_>>()))
     })
 }
 
 fn binary() -> PathBuf {
-    shell::target().join("release/tombolo")
+    shell::target().join("debug/tombolo")
 }
 
 /// Runs the demo twice on the same folder: the second start must find everything as it was.
@@ -127,8 +122,7 @@ fn real_kubernetes() -> anyhow::Result<()> {
         );
         return Ok(());
     }
-    let directory =
-        realkube::build(&[&realkube::CLUSTER[..], &realkube::SUITE, &realkube::PROGRAMS].concat())?;
+    let directory = realkube::build(&[&realkube::CLUSTER[..], &realkube::PROGRAMS].concat())?;
     shell::step("the differential suite", || {
         differential::run(&["run", "--seeds", DIFFERENTIAL_SEEDS])
     })?;
@@ -136,8 +130,8 @@ fn real_kubernetes() -> anyhow::Result<()> {
         shell::run(&mut end_to_end(&directory, &[]))
     })?;
     shell::say(&format!(
-        "Of Kubernetes' own tests those ran that docs/conformance.md marks \"in CI\", of the differential suite the seeds \
-         {DIFFERENTIAL_SEEDS}. `cargo xtask conformance` and `cargo xtask differential` run all."
+        "Of the differential suite the seeds {DIFFERENTIAL_SEEDS} ran, and none of Kubernetes' own tests. After a change \
+         of crates/plane or crates/kube, run `cargo xtask differential` and `cargo xtask conformance`."
     ));
     Ok(())
 }

@@ -445,6 +445,9 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
             .map(|lasts| Duration::try_from(lasts).unwrap_or_default()),
         seed,
     };
+    if let Some(limitation) = assembly::sim::LIMITATION {
+        writeln!(std::io::stderr(), "warning: {limitation}").map_err(anyhow::Error::from)?;
+    }
     let Some(span) = args.fresh_seeds_for else {
         let config = config(args.seed.unwrap_or(1));
         let outcome = if large || args.lasts.is_some() {

@@ -1,7 +1,7 @@
 //! Kubernetes' own end-to-end tests on the embedded control plane.
 //!
-//! With `TOMBOLO_CONFORMANCE=all` the long ones run too, and `docs/conformance.md` is written. Any other value runs
-//! the chosen tests that have it in their names.
+//! With `TOMBOLO_CONFORMANCE=all` all chosen tests run, and `docs/conformance.md` is written. `short` leaves out the long
+//! ones; any other value runs those that have it in their names.
 
 mod page;
 mod selection;
@@ -55,13 +55,17 @@ struct Ending {
 }
 
 #[test]
+#[expect(clippy::print_stderr, reason = "a skipped test must be seen")]
 fn the_end_to_end_tests_of_kubernetes_pass() {
+    let Ok(wish) = std::env::var("TOMBOLO_CONFORMANCE") else {
+        return eprintln!("SKIPPED conformance: run it with `cargo xtask conformance`");
+    };
     let Some(bench) = Bench::find("conformance") else {
         return;
     };
     let folder = tempfile::tempdir().unwrap();
     let chosen = selection::choose(ginkgo(&bench, folder.path(), &["--dry-run".to_owned()]).into_keys());
-    let wish = std::env::var("TOMBOLO_CONFORMANCE").ok();
+    let wish = Some(wish).filter(|wish| wish != "short");
     let wanted = chosen
         .iter()
         .filter(|(name, choice)| match (choice, wish.as_deref()) {

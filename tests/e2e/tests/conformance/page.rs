@@ -12,9 +12,9 @@ Kubernetes' own end-to-end tests (`k8s.io/kubernetes/test/e2e` 1.34.0, unmodifie
 kube-controller-manager, kube-scheduler and three nodes of kwok. No container runs there, so this is no certification:
 the webhooks and the API server that some tests deploy are started as processes, with their pod's arguments and token.
 [selection.txt](../tests/e2e/tests/conformance/selection.txt) chooses the tests. The results are of first attempts;
-CI runs those marked below, and allows a second.
+`cargo xtask conformance short` runs those marked below, and allows a second.
 
-Not ours is what the original's admission does for running pods: ResourceQuota, LimitRanger, PodSecurity and most of
+Not ours is what kube-apiserver's admission does for running pods: ResourceQuota, LimitRanger, PodSecurity and most of
 NodeRestriction. Nor are TaintNodesByCondition and StorageObjectInUseProtection, which put on new nodes, volumes, claims and
 attributes classes what only a controller manager takes off again; the tests of PV Protection see the finalizer that the
 controller manager adds. [What follows from that](differences.md#admission-plugins-that-are-not-here).
@@ -41,16 +41,16 @@ pub(crate) fn page<'a>(chosen: &BTreeMap<String, Choice>, state: impl Fn(&str) -
     }
     let mut lines = vec![
         HEAD.to_owned(),
-        "| area | run | passed | in CI |\n|---|--:|--:|--:|".to_owned(),
+        "| area | run | passed | short |\n|---|--:|--:|--:|".to_owned(),
     ];
     let all: Vec<_> = ran.values().flatten().copied().collect();
     for (area, tests) in ran.iter().chain([(&"**all**", &all)]) {
         let passed = tests.iter().filter(|(_, state, _)| *state == "passed").count();
-        let in_ci = tests.iter().filter(|(_, _, ci)| !ci.is_empty()).count();
-        lines.push(format!("| {area} | {} | {passed} | {in_ci} |", tests.len()));
+        let short = tests.iter().filter(|(_, _, short)| !short.is_empty()).count();
+        lines.push(format!("| {area} | {} | {passed} | {short} |", tests.len()));
     }
     for (area, tests) in &ran {
-        lines.push(format!("\n## {area}\n\n| test | result | in CI |\n|---|---|---|"));
+        lines.push(format!("\n## {area}\n\n| test | result | short |\n|---|---|---|"));
         lines.extend(
             tests
                 .iter()

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// What becomes of a test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Choice {
-    /// It runs in CI.
+    /// It is among the short ones.
     Always,
     /// It runs when all do.
     Long,

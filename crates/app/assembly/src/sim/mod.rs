@@ -27,11 +27,21 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::runtime::{Builder, RngSeed, UnhandledPanic};
+use tokio::runtime::Builder;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt as _;
 
 use self::trace::{Listener, Teller, Trace};
+
+/// What this build's simulation lacks, if anything.
+pub const LIMITATION: Option<&str> = if cfg!(tokio_unstable) {
+    None
+} else {
+    Some(
+        "this program was built without `--cfg tokio_unstable`, so a seed may not reproduce its run and a panic in a task \
+         does not end it; build it in a checkout for both",
+    )
+};
 
 /// How many clusters a run has that says nothing else.
 const CLUSTERS: usize = 3;
@@ -246,12 +256,16 @@ fn record(config: &SimConfig, trace: Trace, story: Story) -> Result<SimReport, B
 }
 
 fn live(config: &SimConfig, trace: &Trace, story: Story) -> Result<f64, String> {
-    let mut seed = clock::SplitMix::named(config.seed, "tokio");
-    let runtime = Builder::new_current_thread()
+    let mut builder = Builder::new_current_thread();
+    #[cfg(tokio_unstable)]
+    {
+        let seed = clock::SplitMix::named(config.seed, "tokio").next();
+        builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
+        builder.unhandled_panic(tokio::runtime::UnhandledPanic::ShutdownRuntime);
+    }
+    let runtime = builder
         .enable_time()
         .start_paused(true)
-        .rng_seed(RngSeed::from_bytes(&seed.next().to_le_bytes()))
-        .unhandled_panic(UnhandledPanic::ShutdownRuntime)
         .build()
         .map_err(|error| format!("no runtime: {error}"))?;
     runtime.block_on(async {
