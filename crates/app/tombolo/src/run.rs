@@ -89,13 +89,12 @@ pub(crate) fn run(command: Command) -> Result<(), Failure> {
         return sim(&args);
     }
     let workers = std::thread::available_parallelism().map_or(2, |count| count.get().max(2));
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(workers)
-        .enable_all()
-        // A worker that begins with a long answer hands over the watch on sockets and timers first.
-        .enable_eager_driver_handoff()
-        .build()
-        .map_err(anyhow::Error::from)?;
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.worker_threads(workers).enable_all();
+    // A worker that begins with a long answer hands over the watch on sockets and timers first.
+    #[cfg(tokio_unstable)]
+    builder.enable_eager_driver_handoff();
+    let runtime = builder.build().map_err(anyhow::Error::from)?;
     runtime.block_on(dispatch(command))
 }
 
