@@ -19,7 +19,14 @@ pub(crate) const CLUSTER: [&str; 6] = [
 pub(crate) const SUITE: [&str; 4] = ["e2e.test", "ginkgo", "agnhost", "sample-apiserver"];
 
 /// What else is run against the embedded control plane.
-pub(crate) const PROGRAMS: [&str; 4] = ["converter", "informer", "helm3", "helm4"];
+pub(crate) const PROGRAMS: [&str; 6] = [
+    "agnhost",
+    "sample-apiserver",
+    "converter",
+    "informer",
+    "helm3",
+    "helm4",
+];
 
 /// Builds binaries into the folder that also holds the state of the tests, and names that.
 pub(crate) fn build(binaries: &[&str]) -> anyhow::Result<PathBuf> {
