@@ -155,6 +155,11 @@ impl Fleet {
         let all = self.member.json(&format!("{} -A", kinds.join(",")))?;
         let objects = all["items"].as_array().into_iter().flatten();
         let objects = objects.filter(|it| it["metadata"]["namespace"] != "clusternet-system");
+        // The controller manager creates these in its own time after its start. What we apply has a label.
+        let objects = objects.filter(|it| {
+            let is_automatic = it["kind"] == "ServiceAccount" || it["metadata"]["name"] == "kube-root-ca.crt";
+            !is_automatic || !it["metadata"]["labels"].is_null()
+        });
         let line = |it: &Value| {
             let fields =
                 ["namespace", "name", "uid", "labels", "annotations"].map(|field| &it["metadata"][field]);
