@@ -3,7 +3,7 @@
 
 usage: record-cel.py PORT PKI_FOLDER crates/kube/machinery/tests/data   (of a server that control-plane.sh started)
 
-A new rule is a new line {"rule": "..."}. What the answers mean is told in crates/kube/machinery/tests/cel_recorded.rs.
+A new rule is a new line {"rule": "..."}. What the answers mean is told in crates/kube/machinery/tests/it/cel_recorded.rs.
 """
 import http.client, json, re, ssl, sys, time
 

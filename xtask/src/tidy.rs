@@ -375,6 +375,15 @@ fn tracked() -> anyhow::Result<Vec<String>> {
     Ok(list.lines().map(ToOwned::to_owned).collect())
 }
 
+/// Whether cargo would build this Rust file as an integration test beside the crate's `tests/it/main.rs`.
+fn is_extra_test_binary(path: &str) -> bool {
+    match path.split('/').collect::<Vec<_>>()[..] {
+        ["crates", _, _, "tests", _] => true,
+        ["crates", _, _, "tests", folder, "main.rs"] => folder != "it",
+        _ => false,
+    }
+}
+
 fn file_problems() -> anyhow::Result<Vec<String>> {
     let mut problems = Vec::new();
     for path in tracked()? {
@@ -389,6 +398,11 @@ fn file_problems() -> anyhow::Result<Vec<String>> {
         }
         if !path.ends_with(".rs") {
             continue;
+        }
+        if is_extra_test_binary(&path) {
+            problems.push(format!(
+                "{path} is a test binary of its own, and each takes a link: make it a module of tests/it/main.rs"
+            ));
         }
         let lines = content.lines().count();
         if lines > MOST_LINES {
@@ -443,6 +457,19 @@ mod tests {
             ("kube", "fleet", false),
         ] {
             assert_eq!(may_import(from, to), expected, "{from} -> {to}");
+        }
+    }
+
+    #[test]
+    fn a_crate_has_one_integration_test_binary() {
+        for (path, expected) in [
+            ("crates/kube/store/tests/it/main.rs", false),
+            ("crates/kube/store/tests/it/crash.rs", false),
+            ("crates/kube/store/src/log/tests.rs", false),
+            ("crates/kube/store/tests/crash.rs", true),
+            ("crates/kube/store/tests/crash/main.rs", true),
+        ] {
+            assert_eq!(is_extra_test_binary(path), expected, "{path}");
         }
     }
 

@@ -8,7 +8,7 @@
 //! Deliberately absent: HTTP through the tunnel, authentication, and which clusters exist (crate `hub`).
 //!
 //! # Seen with the original
-//! `tests/interop.rs` runs this crate against `github.com/rancher/remotedialer` v0.3.0 both ways: its client keeps a
+//! `tests/it/interop.rs` runs this crate against `github.com/rancher/remotedialer` v0.3.0 both ways: its client keeps a
 //! session with this registry (and answers its pings), this client keeps one with its server, streams of 16 MiB pass
 //! under back-pressure, and texts of failed dials arrive. One fault of the original shows: it has one flag for "the
 //! peer paused me" and "I paused the peer", so a stream with more than 2 MiB of pressure in *both* directions at once

@@ -1,5 +1,5 @@
 //! Fuzz bodies: each takes any bytes and must return. They are run over the committed corpus and mutations of it by
-//! `tests/fuzz_replay.rs`, and by a fuzzer elsewhere.
+//! `tests/it/fuzz_replay.rs`, and by a fuzzer elsewhere.
 
 use jiff::Timestamp;
 use serde_json::Value;

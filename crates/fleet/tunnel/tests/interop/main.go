@@ -1,4 +1,4 @@
-// The other end of the tunnel for tests/interop.rs: the original library, as a server or as a client.
+// The other end of the tunnel for tests/it/interop.rs: the original library, as a server or as a client.
 //
 //	interop server          prints its address, and dials through the tunnel of client "c1":
 //	                        GET /echo?address=HOST:PORT&bytes=N sends N bytes and compares what comes back,

@@ -1,0 +1,124 @@
+//! `Applied` and `Available` are not `True` for what no cluster has reported.
+
+use api::{annotations, apps};
+use machinery::meta;
+use serde_json::{Value, json};
+
+use super::harness::{self, Fleet};
+
+const MANIFEST: &str = "deployments.shop.web";
+
+/// What an agent reports of the present generation of its Description, with so many replicas ready.
+async fn report(fleet: &Fleet, home: &str, replicas: i64) {
+    let description = fleet.await_one(&apps::DESCRIPTIONS, home).await;
+    let ready = json!({"observedGeneration": 1, "replicas": replicas, "updatedReplicas": replicas,
+        "readyReplicas": replicas, "availableReplicas": replicas});
+    let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "shop", "name": "web", "observedStatus": ready});
+    let status = json!({"phase": "Success", "observedGeneration": meta::generation(&description), "manifestStatuses": [web]});
+    fleet.report(home, meta::name(&description), &status).await;
+}
+
+async fn edit(fleet: &Fleet, template: Value) {
+    let patch = json!({"template": template});
+    fleet
+        .change(&apps::MANIFESTS, "clusternet-reserved", MANIFEST, None, &patch)
+        .await;
+}
+
+/// A Deployment of two replicas that is available in one cluster, and that cluster's namespace.
+async fn available() -> (Fleet, String) {
+    let fleet = Fleet::start().await;
+    let home = fleet.join("edge-7").await;
+    fleet.heartbeat(&home, "edge-7").await;
+    fleet.manifest("apps/v1", "Deployment", "shop", "web").await;
+    edit(&fleet, json!({"spec": {"replicas": 2}})).await;
+    fleet.subscribe(&[&home]).await;
+    report(&fleet, &home, 2).await;
+    fleet.await_condition("Available", "True", "").await;
+    (fleet, home)
+}
+
+async fn await_neither(fleet: &Fleet, why: &str) {
+    for kind in ["Applied", "Available"] {
+        fleet.await_condition(kind, "False", why).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_edit_counts_from_the_moment_it_is_stored_until_a_cluster_reports_on_it() {
+    let (mut fleet, home) = available().await;
+    let slow = json!({"metadata": {"annotations": {annotations::SETTLE: "10s"}}});
+    fleet
+        .change(&apps::SUBSCRIPTIONS, "default", "app", None, &slow)
+        .await;
+    edit(&fleet, json!({"spec": {"replicas": 5}})).await;
+    await_neither(&fleet, "the newest is not applied yet").await;
+    let description = fleet.await_one(&apps::DESCRIPTIONS, &home).await;
+    assert_eq!(harness::replicas(&description), 2, "the edit has not settled");
+    let conditions = async || {
+        let subscription = fleet.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
+        meta::resource_version(&subscription).to_owned()
+    };
+    let before = conditions().await;
+    let name = meta::name(&description);
+    fleet
+        .await_object(&apps::DESCRIPTIONS, Some(&home), name, |it| {
+            harness::replicas(it) == 5
+        })
+        .await;
+    fleet.idle().await;
+    assert_eq!(conditions().await, before, "they were never True in between");
+
+    report(&fleet, &home, 2).await;
+    fleet.await_condition("Applied", "True", "").await;
+    fleet
+        .await_condition("Available", "False", "Deployment shop/web has 2 of 5 replicas")
+        .await;
+    report(&fleet, &home, 5).await;
+    fleet.await_condition("Available", "True", "").await;
+    await_neither(&fleet, "the cluster is not ready (Ready is Unknown) (edge-7)").await;
+    fleet.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_edit_that_changes_no_description_ends_as_applied() {
+    let (mut fleet, _) = available().await;
+    edit(&fleet, json!({"status": {"replicas": 9}})).await;
+    fleet.idle().await;
+    fleet.await_condition("Available", "True", "").await;
+    fleet.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_override_is_told_until_it_is_gone() {
+    let (mut fleet, home) = available().await;
+    let patch = "[{op: replace, path: /spec/replicas, value: 3}, {op: add, path: /spec/no/such, value: 1}]";
+    let policy = json!({"metadata": {"name": "site"}, "spec": {"overridePolicy": "ApplyNow",
+        "feed": {"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "shop", "name": "web"},
+        "overrides": [{"name": "grow", "type": "JSONPatch", "value": patch}]}});
+    fleet.create(&apps::LOCALIZATIONS, Some(&home), &policy).await;
+    let dropped = fleet
+        .await_condition("OverridesDropped", "True", "Localization site: override \"grow\"")
+        .await;
+    let message = dropped["message"].as_str().unwrap();
+    assert!(
+        message.contains("/spec/no/such") && message.ends_with("(edge-7)"),
+        "{message}"
+    );
+    assert_eq!(
+        fleet
+            .await_events("Subscription", "app", "OverridesDropped")
+            .await,
+        [message]
+    );
+    fleet
+        .await_condition("Applied", "False", "dropped Localization site")
+        .await;
+    fleet.await_condition("Available", "True", "").await;
+
+    fleet.delete(&apps::LOCALIZATIONS, Some(&home), "site").await;
+    fleet.await_condition("Applied", "True", "").await;
+    let subscription = fleet.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
+    assert_eq!(subscription["status"]["conditions"].as_array().unwrap().len(), 2);
+    fleet.stop().await;
+}

@@ -1,0 +1,257 @@
+//! Deletions on the hub end in every order, and say what they wait for and what they leave.
+
+use api::{annotations, apps, clusters, finalizers, kubernetes, labels, names};
+use kubeio::{DeleteOptions, ListOptions, Patch};
+use machinery::{ApiResource, meta};
+use serde_json::{Value, json};
+
+use super::harness::Fleet;
+
+/// A hub that deletes namespaces, with the templates of an application.
+async fn hub() -> Fleet {
+    let fleet = Fleet::start().await;
+    fleet.govern().await;
+    fleet.manifest("v1", "Namespace", "", "shop").await;
+    fleet.manifest("v1", "ConfigMap", "shop", "prices").await;
+    fleet
+}
+
+/// Adds a cluster that got the application and whose agent has stopped since. Returns the cluster's namespace and the name
+/// of its Description.
+async fn deliver(fleet: &Fleet) -> (String, String) {
+    let home = fleet.join("edge-7").await;
+    fleet.heartbeat(&home, "edge-7").await;
+    let credential =
+        json!({"metadata": {"name": names::CHILD_DEPLOYER_SECRET, "finalizers": [finalizers::APP]}});
+    fleet.create(&kubernetes::SECRETS, Some(&home), &credential).await;
+    fleet.subscribe(&[&home]).await;
+    let description = fleet.await_one(&apps::DESCRIPTIONS, &home).await;
+    (home, meta::name(&description).to_owned())
+}
+
+async fn all(fleet: &Fleet, resource: &ApiResource) -> Vec<Value> {
+    let own = ListOptions::labels(labels::CLUSTER_ID);
+    fleet.client.list(resource, None, &own).await.unwrap().items
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    Cluster,
+    ForceCluster,
+    Namespace,
+    Subscription,
+    Request,
+}
+
+impl Step {
+    async fn take(self, fleet: &Fleet, home: &str, request: &str) {
+        let (client, managed) = (&fleet.client, &clusters::MANAGED_CLUSTERS);
+        let options = DeleteOptions::background();
+        let result = match self {
+            Self::Cluster => client.delete(managed, Some(home), "edge-7", &options).await,
+            Self::ForceCluster => {
+                let patch = json!({"metadata": {"finalizers": null}});
+                client
+                    .patch(managed, Some(home), "edge-7", None, Patch::Merge, &patch)
+                    .await
+                    .map(drop)
+            }
+            Self::Namespace => client.delete(&kubernetes::NAMESPACES, None, home, &options).await,
+            Self::Subscription => {
+                client
+                    .delete(&apps::SUBSCRIPTIONS, Some("default"), "app", &options)
+                    .await
+            }
+            Self::Request => {
+                client
+                    .delete(&clusters::REGISTRATION_REQUESTS, None, request, &options)
+                    .await
+            }
+        };
+        if let Err(error) = result {
+            assert!(error.is_not_found() || error.is_conflict(), "{self:?}: {error}");
+        }
+    }
+}
+
+fn orders(steps: &[Step]) -> Vec<Vec<Step>> {
+    if steps.is_empty() {
+        return vec![Vec::new()];
+    }
+    let beginning_with = |first: usize| {
+        let mut rest = steps.to_vec();
+        let first = rest.remove(first);
+        orders(&rest)
+            .into_iter()
+            .map(move |order| [vec![first], order].concat())
+    };
+    (0..steps.len()).flat_map(beginning_with).collect()
+}
+
+/// Takes the steps in every order, each after the controllers have reacted to the one before.
+#[expect(
+    clippy::print_stderr,
+    reason = "a failure shows the order that it happened in"
+)]
+async fn ends_in_every_order(steps: &[Step]) {
+    let mut fleet = hub().await;
+    for order in orders(steps) {
+        eprintln!("{order:?}");
+        let (home, _) = deliver(&fleet).await;
+        let request = all(&fleet, &clusters::REGISTRATION_REQUESTS).await.remove(0);
+        for step in &order {
+            step.take(&fleet, &home, meta::name(&request)).await;
+            fleet.idle().await;
+        }
+        fleet.env.advance(30);
+        fleet
+            .await_gone(&apps::SUBSCRIPTIONS, Some("default"), "app")
+            .await;
+        fleet.await_gone(&kubernetes::NAMESPACES, None, &home).await;
+        for resource in [
+            &clusters::REGISTRATION_REQUESTS,
+            &kubernetes::CLUSTER_ROLES,
+            &kubernetes::CLUSTER_ROLE_BINDINGS,
+        ] {
+            fleet.await_gone(resource, None, meta::name(&request)).await;
+        }
+        let told = fleet
+            .await_events("Subscription", "app", "ObjectsLeftBehind")
+            .await;
+        assert!(told[0].starts_with("cluster \"edge-7\" "), "{told:?}");
+        assert!(
+            told[0].ends_with("Namespace shop, ConfigMap shop/prices"),
+            "{told:?}"
+        );
+        let events = fleet
+            .client
+            .list(&kubernetes::EVENTS, None, &ListOptions::default())
+            .await;
+        for event in events.unwrap().items {
+            fleet
+                .delete(
+                    &kubernetes::EVENTS,
+                    Some(meta::namespace(&event)),
+                    meta::name(&event),
+                )
+                .await;
+        }
+    }
+    fleet.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_order_of_deletion_ends_and_says_what_is_left() {
+    use Step::{Cluster, ForceCluster, Namespace, Request, Subscription};
+    ends_in_every_order(&[Cluster, ForceCluster, Namespace, Subscription, Request]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_namespace_that_is_deleted_takes_its_cluster_along() {
+    ends_in_every_order(&[Step::Namespace, Step::Subscription]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_without_a_description_does_not_hold_a_namespace() {
+    let mut fleet = hub().await;
+    let (home, _) = deliver(&fleet).await;
+    let release = json!({"metadata": {"name": "sql", "finalizers": [finalizers::APP]},
+        "spec": {"repo": "https://charts.example.com", "chart": "sql", "targetNamespace": "db"}});
+    fleet.create(&apps::HELM_RELEASES, Some(&home), &release).await;
+    fleet.delete(&kubernetes::NAMESPACES, None, &home).await;
+    fleet.env.advance(30);
+    fleet.await_gone(&kubernetes::NAMESPACES, None, &home).await;
+    fleet.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_cluster_leaves_though_no_scheduler_unbinds_it() {
+    let mut fleet = hub().await;
+    let (home, description) = deliver(&fleet).await;
+    fleet
+        .delete(&clusters::MANAGED_CLUSTERS, Some(&home), "edge-7")
+        .await;
+    fleet.take_away(&home, &description).await;
+    fleet.await_gone(&kubernetes::NAMESPACES, None, &home).await;
+    fleet.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_namespace_that_only_loses_its_label_keeps_its_cluster() {
+    let mut fleet = hub().await;
+    let (home, _) = deliver(&fleet).await;
+    let patch = json!({"metadata": {"labels": {labels::CREATED_BY: null}}});
+    let namespaces = &kubernetes::NAMESPACES;
+    fleet
+        .client
+        .patch(namespaces, None, &home, None, Patch::Merge, &patch)
+        .await
+        .unwrap();
+    fleet.idle().await;
+    assert_eq!(all(&fleet, &clusters::REGISTRATION_REQUESTS).await.len(), 1);
+    assert_eq!(all(&fleet, &kubernetes::CLUSTER_ROLES).await.len(), 1);
+    fleet.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_stays_in_an_expelled_cluster_is_told() {
+    let mut fleet = hub().await;
+    let (home, _) = deliver(&fleet).await;
+    let managed = &clusters::MANAGED_CLUSTERS;
+    let expel = json!({"metadata": {"annotations": {annotations::EXPEL: "true"}}});
+    fleet.change(managed, &home, "edge-7", None, &expel).await;
+    fleet.delete(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
+    fleet.delete(managed, Some(&home), "edge-7").await;
+    assert_eq!(
+        fleet
+            .await_events("Subscription", "app", "ObjectsLeftBehind")
+            .await,
+        [
+            "cluster \"edge-7\" did not confirm the removal (it is expelled); 2 object(s) may be left there: \
+          Namespace shop, ConfigMap shop/prices"
+        ]
+    );
+    fleet.await_gone(&kubernetes::NAMESPACES, None, &home).await;
+    fleet.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_subscription_says_what_it_waits_for_and_what_a_lost_cluster_keeps() {
+    let mut fleet = hub().await;
+    let (home, description) = deliver(&fleet).await;
+    let held = json!({"metadata": {"finalizers": [finalizers::APP, "example.com/audit"]}});
+    fleet
+        .change(&apps::SUBSCRIPTIONS, "default", "app", None, &held)
+        .await;
+    fleet.delete(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
+    let applied = fleet
+        .await_condition("Applied", "False", "has not confirmed")
+        .await;
+    assert_eq!(applied["reason"], "Deleting");
+
+    let why = "ConfigMap shop/prices: waits for finalizer example.com/backup";
+    let removing = json!({"phase": "Uninstalling",
+        "manifestStatuses": [{"apiVersion": "v1", "kind": "ConfigMap", "namespace": "shop", "name": "prices"}],
+        "conditions": [{"type": "Applied", "status": "False", "reason": "Removing", "message": why,
+                        "lastTransitionTime": "2026-01-01T00:00:00Z"}]});
+    fleet.report(&home, &description, &removing).await;
+    let expected = format!("waiting for deletion in 1 of 1 cluster(s): {why} (edge-7)");
+    fleet.await_condition("Applied", "False", &expected).await;
+    fleet.await_condition("Available", "False", &expected).await;
+
+    let told = fleet
+        .await_events("Subscription", "app", "ObjectsLeftBehind")
+        .await;
+    assert!(
+        told[0].ends_with("(Ready is Unknown)); 1 object(s) may be left there: ConfigMap shop/prices"),
+        "{told:?}"
+    );
+    fleet
+        .await_condition(
+            "Applied",
+            "False",
+            "Subscription app has finalizer example.com/audit",
+        )
+        .await;
+    fleet.stop().await;
+}

@@ -1,0 +1,3 @@
+//! The integration tests of `deployer`.
+
+mod fuzz_replay;

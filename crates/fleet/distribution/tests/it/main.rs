@@ -1,0 +1,3 @@
+//! The integration tests of `distribution`.
+
+mod fuzz_replay;

@@ -1,0 +1,49 @@
+//! Several groups have one plural.
+
+use std::time::Duration;
+
+use api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
+use apiserver::GroupHandler as _;
+use hub::{Config, Hub};
+use runtime::CancellationToken;
+use serde_json::{Value, json};
+
+use super::{Fixture, widget_crd};
+
+#[tokio::test(start_paused = true)]
+async fn a_newcomer_displaces_no_group_in_any_hub() {
+    // Within one second only templates tell who was there.
+    for (seconds_later, has_templates) in [(0, true), (5, true), (5, false)] {
+        let env = testplane::paused_env();
+        let fixture = Fixture::start_in(env.clone(), None).await;
+        if has_templates {
+            let widget = json!({"apiVersion": "example.io/v1", "kind": "Widget", "metadata": {"name": "w"}});
+            fixture.create("/namespaces/a/widgets", &widget).await;
+        }
+        tokio::time::sleep(Duration::from_secs(seconds_later)).await;
+        for group in ["a.example.io", "z.example.io"] {
+            let mut newcomer = widget_crd();
+            newcomer["metadata"]["name"] = json!(format!("widgets.{group}"));
+            newcomer["spec"]["group"] = json!(group);
+            fixture
+                .client
+                .create(&CUSTOM_RESOURCE_DEFINITIONS, None, &newcomer)
+                .await
+                .expect("a good definition");
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let next = Hub::new(
+            fixture.client.clone(),
+            env,
+            Config::default(),
+            CancellationToken::new(),
+        );
+        assert!(next.shadow().refresh().await);
+        let (_, running) = fixture.send("GET", "", &[], &Value::Null).await;
+        for list in [running, next.shadow().discovery()] {
+            let mut shown = list["resources"].as_array().expect("a list").iter();
+            let widgets = shown.find(|it| it["name"] == "widgets").expect("shown");
+            assert_eq!(widgets["group"], "example.io", "{seconds_later} {has_templates}");
+        }
+    }
+}

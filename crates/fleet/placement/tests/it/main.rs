@@ -1,0 +1,3 @@
+//! The integration tests of `placement`.
+
+mod fuzz_replay;

@@ -1,0 +1,4 @@
+//! The integration tests of `tunnel`.
+
+mod interop;
+mod pair;

@@ -1,0 +1,3 @@
+//! The integration tests of `codec`.
+
+mod fuzz_replay;

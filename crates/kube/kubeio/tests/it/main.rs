@@ -1,0 +1,3 @@
+//! The integration tests of `kubeio`.
+
+mod fuzz_replay;

@@ -1,0 +1,157 @@
+//! One client cannot hurt another: floods, slow senders and readers, deadlines, a full disk.
+
+mod queues;
+mod reads;
+mod writes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use apiserver::authz::AllowAll;
+use apiserver::bootstrap_policy::Facts;
+use apiserver::{ApiServer, Body, Caller, Config, Peer};
+use clock::disk::SimDisk;
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use serde_json::{Value, json};
+use source::{Error, Key, ListRequest, Object, ObjectSource, Page, Revision, Watch, WatchRequest, Write};
+use store::{Mode, Options, Store};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+/// How long the store takes for objects whose names begin with `slow`.
+const SLOW: Duration = Duration::from_secs(5);
+
+/// The same for those that begin with `busy`: long enough for all who write together to have read the same version.
+const BUSY: Duration = Duration::from_millis(10);
+
+/// A store whose slow writes, as those of one with a thread, happen even if nobody waits for them any more.
+#[derive(Debug)]
+struct Slow(Arc<Store>);
+
+impl ObjectSource for Slow {
+    fn revision(&self) -> Revision {
+        self.0.revision()
+    }
+
+    fn get<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Arc<Object>>, Error>> {
+        self.0.get(key)
+    }
+
+    fn list<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {
+        self.0.list(request)
+    }
+
+    fn watch<'a>(&'a self, request: &'a WatchRequest<'a>) -> BoxFuture<'a, Result<Box<dyn Watch>, Error>> {
+        self.0.watch(request)
+    }
+
+    fn write(&self, write: Write) -> BoxFuture<'_, Result<Arc<Object>, Error>> {
+        let time = match write.key.name.get(..4) {
+            Some("slow") => SLOW,
+            Some("busy") => BUSY,
+            _ => return self.0.write(write),
+        };
+        let store = self.0.clone();
+        let written = tokio::spawn(async move {
+            pass(time).await;
+            store.write(write).await
+        });
+        Box::pin(async { written.await.unwrap() })
+    }
+}
+
+/// Wall time that follows the runtime's.
+#[derive(Debug)]
+struct Following(Instant);
+
+impl clock::Clock for Following {
+    fn now(&self) -> jiff::Timestamp {
+        jiff::Timestamp::constant(1_800_000_000, 0) + self.0.elapsed()
+    }
+}
+
+/// Lets paused time pass, and everything happen that is due in it.
+async fn pass(time: Duration) {
+    tokio::time::sleep(time).await;
+}
+
+#[derive(Clone)]
+struct Plane {
+    server: Arc<ApiServer>,
+    disk: SimDisk,
+}
+
+impl Plane {
+    async fn start() -> Self {
+        let env = clock::Env {
+            clock: Arc::new(Following(Instant::now())),
+            ..clock::Env::system()
+        };
+        let disk = SimDisk::new(1);
+        let options = Options {
+            window_bytes: 1 << 20,
+            ..Options::new(env.clone())
+        };
+        let store = Store::open(Arc::new(disk.clone()), options, Mode::Inline).unwrap();
+        let server = ApiServer::start(Config::new(Arc::new(Slow(store)), env, Arc::new(AllowAll)))
+            .await
+            .unwrap();
+        apiserver::controllers::govern(&server, Facts::default(), &CancellationToken::new())
+            .await
+            .unwrap();
+        Self { server, disk }
+    }
+
+    /// A request as from a connection. A patch is a merge patch, or an apply if it names its manager.
+    async fn send(&self, user: &str, method: &str, uri: &str, body: Body) -> Response<Body> {
+        let format = match method {
+            "PATCH" if uri.contains("fieldManager") => "apply-patch+yaml",
+            "PATCH" => "merge-patch+json",
+            _ => "json",
+        };
+        let request = Request::builder()
+            .method(method)
+            .uri(uri)
+            .header("content-type", format!("application/{format}"))
+            .header("impersonate-user", user);
+        self.server
+            .handle(request.body(body).unwrap(), Caller::Peer(Peer::default()))
+            .await
+    }
+
+    async fn get(&self, user: &str, uri: &str) -> Response<Body> {
+        self.send(user, "GET", uri, Body::empty()).await
+    }
+
+    async fn post(&self, uri: &str, object: Value) -> Response<Body> {
+        self.send("writer", "POST", uri, object.to_string().into()).await
+    }
+
+    /// Creates ConfigMaps of 20 kB.
+    async fn fill(&self, count: usize) {
+        for _ in 0..count {
+            assert_eq!(self.post(MAPS, map(20_000)).await.status(), 201);
+        }
+    }
+
+    /// The value of the first metric whose line begins so.
+    fn metric(&self, start: &str) -> u64 {
+        let text = self.server.metrics().to_text();
+        let line = text.lines().find(|line| line.starts_with(start)).expect(start);
+        line.rsplit(' ').next().unwrap().parse().unwrap()
+    }
+}
+
+fn map(size: usize) -> Value {
+    json!({"metadata": {"generateName": "map-"}, "data": {"filler": "x".repeat(size)}})
+}
+
+/// The body of an answer that has this status.
+async fn expect(status: u16, response: Response<Body>) -> Value {
+    let (parts, body) = response.into_parts();
+    let value = serde_json::from_slice(&body.read(usize::MAX).await.unwrap()).unwrap();
+    assert_eq!(parts.status, status, "{value}");
+    value
+}

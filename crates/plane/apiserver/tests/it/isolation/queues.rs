@@ -1,0 +1,166 @@
+//! Seats, queues and their configuration.
+
+use std::time::Duration;
+
+use apiserver::{Body, Caller, UserInfo};
+use futures::future::join_all;
+use http::{Request, Response};
+use serde_json::json;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::{MAPS, Plane, expect, map, pass};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Creates whose bodies never come.
+async fn stuck(plane: &Plane, user: &'static str, count: usize) -> Vec<JoinHandle<Response<Body>>> {
+    let send = |plane: Plane| {
+        tokio::spawn(async move {
+            plane
+                .send(user, "POST", MAPS, Body::from_stream(futures::stream::pending()))
+                .await
+        })
+    };
+    let requests = vec![plane.clone(); count].into_iter().map(send).collect();
+    pass(SECOND).await;
+    requests
+}
+
+/// How many requests of the default level run, and how many wait.
+fn held(plane: &Plane) -> [u64; 2] {
+    ["executing", "inqueue"].map(|state| {
+        plane.metric(&format!(
+            "apiserver_flowcontrol_current_{state}_requests{{priority_level=\"global-default\""
+        ))
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_slow_requests_holds_up_nobody_else_and_ends() {
+    let plane = Plane::start().await;
+    let flood = stuck(&plane, "noisy", 400).await;
+    assert_eq!(held(&plane), [4, 300]);
+    let start = Instant::now();
+    let refused = plane.get("noisy", MAPS).await;
+    assert_eq!(refused.headers()["retry-after"], "1");
+    assert_eq!(expect(429, refused).await["reason"], "TooManyRequests");
+    expect(201, plane.post(MAPS, map(200_000)).await).await;
+    for (user, uri) in [
+        ("quiet", MAPS),
+        ("noisy", "/readyz"),
+        ("noisy", "/apis/coordination.k8s.io/v1/leases"),
+    ] {
+        assert_eq!(plane.get(user, uri).await.status(), 200, "{user} {uri}");
+    }
+    let nested = Request::get(MAPS).body(Body::empty()).unwrap();
+    expect(
+        200,
+        plane
+            .server
+            .handle(nested, Caller::User(UserInfo::new("noisy", &[])))
+            .await,
+    )
+    .await;
+    assert_eq!(start.elapsed(), Duration::ZERO);
+    let answers = join_all(flood).await;
+    let count = |code: u16| answers.iter().flatten().filter(|it| it.status() == code).count();
+    assert_eq!((count(429), count(504), held(&plane)), (396, 4, [0, 0]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_that_wait_for_something_slow_leave_room_for_others() {
+    let plane = Plane::start().await;
+    for (size, count, expected) in [(1, 100, [64, 36]), (200_000, 6, [4, 2])] {
+        let slow = map(size).to_string().replace("map-", "slow-");
+        let flood = join_all((0..count).map(|_| plane.send("noisy", "POST", MAPS, slow.clone().into())));
+        let other = async {
+            pass(3 * SECOND).await;
+            assert_eq!(held(&plane), expected);
+            expect(201, plane.post(&format!("{MAPS}?timeout=1ms"), map(size)).await).await;
+        };
+        let (answers, ()) = tokio::join!(flood, other);
+        assert!(answers.iter().all(|answer| answer.status() == 201));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_that_go_away_leave_their_seats_and_places() {
+    let plane = Plane::start().await;
+    let flood = stuck(&plane, "noisy", 10).await;
+    flood.iter().for_each(JoinHandle::abort);
+    join_all(flood).await;
+    assert_eq!(held(&plane), [0, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn five_thousand_users_at_once_are_all_answered() {
+    let plane = Plane::start().await;
+    let users: Vec<String> = (0..5_000).map(|index| format!("agent-{index}")).collect();
+    let answers = join_all(users.iter().map(|user| plane.get(user, MAPS))).await;
+    assert!(answers.iter().all(|answer| answer.status() == 200));
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_hold_no_seats_and_are_bounded_for_each_user() {
+    let plane = Plane::start().await;
+    let (uri, mut open) = ("/api/v1/pods?watch=1", Vec::new());
+    for _ in 0..12_000 {
+        open.push(plane.get("noisy", uri).await);
+    }
+    assert!(open.iter().all(|answer| answer.status() == 200));
+    assert_eq!(held(&plane), [0, 0]);
+    assert_eq!(plane.get("noisy", uri).await.status(), 429);
+    assert_eq!(plane.get("quiet", uri).await.status(), 200);
+    open.pop();
+    assert_eq!(plane.get("noisy", uri).await.status(), 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_list_keeps_its_seat_until_it_is_read_or_its_time_is_up() {
+    let plane = Plane::start().await;
+    plane.fill(30).await;
+    let (read, unread) = (plane.get("noisy", MAPS).await, plane.get("noisy", MAPS).await);
+    assert_eq!(held(&plane), [2, 0]);
+    expect(200, read).await;
+    assert_eq!(held(&plane), [1, 0]);
+    pass(61 * SECOND).await;
+    assert_eq!(held(&plane), [0, 0]);
+    assert!(unread.into_body().read(usize::MAX).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flow_schema_counts_once_its_level_exists_and_defaults_come_back() {
+    const SCHEMAS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
+    const LEVELS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/prioritylevelconfigurations";
+    let plane = Plane::start().await;
+    let dangling = async |name: &str| {
+        pass(SECOND).await;
+        let schema = expect(200, plane.get("quiet", &format!("{SCHEMAS}/{name}")).await).await;
+        schema["status"]["conditions"][0]["status"].clone()
+    };
+    let schema = json!({"metadata": {"name": "tight"}, "spec": {
+        "matchingPrecedence": 500, "priorityLevelConfiguration": {"name": "tight"},
+        "rules": [{
+            "subjects": [{"kind": "User", "user": {"name": "noisy"}}],
+            "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"]}],
+        }],
+    }});
+    let schema = expect(201, plane.post(SCHEMAS, schema).await).await;
+    assert_eq!(dangling("tight").await, "True");
+    let level = json!({"metadata": {"name": "tight"}, "spec": {
+        "type": "Limited", "limited": {"nominalConcurrencyShares": 1, "limitResponse": {"type": "Reject"}},
+    }});
+    let level = expect(201, plane.post(LEVELS, level).await).await;
+    assert_eq!(dangling("tight").await, "False");
+    stuck(&plane, "noisy", 1).await;
+    let refused = plane.get("noisy", MAPS).await;
+    assert_eq!(refused.status(), 429);
+    for (word, object) in [("flowschema", schema), ("prioritylevel", level)] {
+        let told = &refused.headers()[format!("x-kubernetes-pf-{word}-uid")];
+        assert_eq!(told.to_str().unwrap(), object["metadata"]["uid"]);
+    }
+    expect(200, plane.send("quiet", "DELETE", LEVELS, Body::empty()).await).await;
+    assert_eq!(dangling("catch-all").await, "False");
+    assert_eq!(plane.get("noisy", MAPS).await.status(), 200);
+}

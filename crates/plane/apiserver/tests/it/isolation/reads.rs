@@ -1,0 +1,257 @@
+//! Lists and watches: consistent, compressed, and made no faster than they are read.
+
+use std::io::Read as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use apiserver::pki::{Pki, ServingCertificate, client_config, server_config};
+use apiserver::{Body, Caller, Peer};
+use http::Request;
+use http_body_util::BodyExt as _;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_util::sync::CancellationToken;
+
+use super::{MAPS, Plane, expect, map, pass};
+
+#[tokio::test(start_paused = true)]
+async fn long_lists_are_compressed_for_those_who_ask() {
+    let plane = Plane::start().await;
+    pass(Duration::from_secs(1)).await;
+    let list = async |accept: &str, coding: &str| {
+        let request = Request::get(MAPS)
+            .header("accept", accept)
+            .header("accept-encoding", coding);
+        let response = plane
+            .server
+            .handle(
+                request.body(Body::empty()).unwrap(),
+                Caller::Peer(Peer::default()),
+            )
+            .await;
+        let is_compressed = response.headers().contains_key("content-encoding");
+        (
+            is_compressed,
+            response.into_body().read(usize::MAX).await.unwrap(),
+        )
+    };
+    assert!(!list("application/json", "gzip").await.0);
+    for more in [8, 30] {
+        plane.fill(more).await;
+        for accept in ["application/json", "application/vnd.kubernetes.protobuf"] {
+            let (plain, packed) = (list(accept, "identity").await, list(accept, "gzip").await);
+            let mut unpacked = Vec::new();
+            flate2::read::GzDecoder::new(&packed.1[..])
+                .read_to_end(&mut unpacked)
+                .unwrap();
+            assert!(!plain.0 && packed.0 && unpacked == plain.1, "{accept}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lists_show_what_was_written_before_them_and_pages_one_state_for_five_minutes() {
+    let plane = Plane::start().await;
+    plane.fill(20).await;
+    let unread = plane.get("quiet", MAPS).await;
+    let first = expect(200, plane.get("quiet", &format!("{MAPS}?limit=1")).await).await;
+    expect(200, plane.send("writer", "DELETE", MAPS, Body::empty()).await).await;
+    let count = |list: serde_json::Value| list["items"].as_array().unwrap().len();
+    assert_eq!(count(expect(200, unread).await), 20);
+    let next = async |of: &serde_json::Value| {
+        let token = of["metadata"]["continue"].as_str().unwrap();
+        plane.get("quiet", &format!("{MAPS}?continue={token}")).await
+    };
+    pass(Duration::from_secs(299)).await;
+    assert_eq!(count(expect(200, next(&first).await).await), 19);
+    pass(Duration::from_secs(1)).await;
+    let expired = expect(410, next(&first).await).await;
+    assert_eq!(count(expect(200, next(&expired).await).await), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_with_much_to_tell_tells_it_in_small_pieces() {
+    let plane = Plane::start().await;
+    let behind = format!("resourceVersion={}", plane.server.source().revision());
+    plane.fill(30).await;
+    for query in [
+        &behind,
+        "sendInitialEvents=true&resourceVersionMatch=NotOlderThan",
+    ] {
+        let mut body = plane
+            .get("quiet", &format!("{MAPS}?watch=1&timeoutSeconds=1&{query}"))
+            .await
+            .into_body();
+        let mut events = 0;
+        while let Some(frame) = body.frame().await {
+            let piece = frame.unwrap().into_data().unwrap();
+            assert!(piece.len() < 64 << 10, "{query}");
+            events += memchr::memmem::find_iter(&piece, "ADDED").count();
+        }
+        assert_eq!(events, 30, "{query}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_leaves_much_unread_gets_nothing_new_until_that_is_sent() {
+    let plane = Plane::start().await;
+    let made = expect(201, plane.post(MAPS, map(1_000_000)).await).await;
+    let large = format!("{MAPS}/{}", made["metadata"]["name"].as_str().unwrap());
+    let watched = format!("{MAPS}?watch=1");
+    for uri in [&large, &watched] {
+        let mut watch = plane.get("deaf", &watched).await.into_body();
+        // As a connection holds them whose client does not read.
+        let mut unsent = Vec::new();
+        let refusal = loop {
+            let answer = plane.get("deaf", uri).await;
+            if answer.status() != 200 || unsent.len() > 70 {
+                break expect(429, answer).await;
+            }
+            unsent.push(answer.into_body().frame().await);
+        };
+        assert!(
+            refusal["message"].to_string().contains("has not read 64 MiB"),
+            "{refusal}"
+        );
+        assert!(unsent.len() > 60, "{uri}: {}", unsent.len());
+        assert_eq!(plane.get("quiet", uri).await.status(), 200);
+        let next = tokio::spawn(async move { watch.frame().await.is_some() });
+        pass(Duration::from_secs(1)).await;
+        assert!(!next.is_finished(), "{uri}: the watch waits");
+        drop(unsent);
+        assert!(next.await.unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stranger_who_does_not_read_shuts_no_other_out() {
+    let plane = Plane::start().await;
+    plane.post(MAPS, map(1_000_000)).await;
+    let watch = |host: u8| {
+        let peer = Peer {
+            address: Some(([192, 0, 2, host], 1).into()),
+            ..Peer::default()
+        };
+        let request = Request::get(format!("{MAPS}?watch=1")).body(Body::empty());
+        plane.server.handle(request.unwrap(), Caller::Peer(peer))
+    };
+    let mut unsent = Vec::new();
+    for _ in 0..70 {
+        unsent.push(watch(1).await.into_body().frame().await);
+    }
+    assert_eq!([watch(1).await.status(), watch(2).await.status()], [429, 200]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_selector_is_bounded_and_lets_others_run_while_it_passes_over_much() {
+    let plane = Plane::start().await;
+    let terms = |count: usize| {
+        (0..count)
+            .map(|term| format!("k{term}"))
+            .collect::<Vec<_>>()
+            .join(",")
+    };
+    for (count, code) in [(500, 200), (501, 400)] {
+        let uri = format!("{MAPS}?labelSelector={}", terms(count));
+        expect(code, plane.get("quiet", &uri).await).await;
+    }
+    let behind = plane.server.source().revision();
+    plane.fill(20).await;
+    let last = serde_json::json!({"metadata": {"name": "last", "labels": {"k0": ""}}});
+    expect(201, plane.post(MAPS, last).await).await;
+    let uri = format!("{MAPS}?watch=1&resourceVersion={behind}&labelSelector=k0");
+    let mut watch = plane.get("quiet", &uri).await.into_body();
+    let mut pauses = 0;
+    while futures::poll!(watch.frame()).is_pending() {
+        pauses += 1;
+    }
+    assert!(pauses >= 10, "{pauses}");
+}
+
+/// One HTTP/2 connection to a new listener of the plane.
+async fn connect(plane: &Plane) -> http2::SendRequest<Body> {
+    let pki = Pki::ephemeral(&[], &clock::Env::system()).unwrap();
+    let authority = pki.authority.certificate_pem();
+    let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[authority]).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    stream.set_nodelay(true).unwrap();
+    let server = plane.server.clone();
+    tokio::spawn(async move { server.serve(listener, tls, CancellationToken::new()).await });
+    let mut config = client_config(authority, None).unwrap();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
+    let stream = connector
+        .connect("localhost".try_into().unwrap(), stream)
+        .await
+        .unwrap();
+    let (sender, connection) = http2::Builder::new(TokioExecutor::new())
+        .initial_stream_window_size(64 << 10)
+        .initial_connection_window_size(1 << 30)
+        .handshake(TokioIo::new(stream))
+        .await
+        .unwrap();
+    tokio::spawn(connection);
+    sender
+}
+
+#[tokio::test]
+async fn stalled_watchers_stall_no_other_stream_and_nothing_piles_up_for_them() {
+    const STALLED: u64 = 20;
+    const EVENTS: u64 = 100;
+    let plane = Plane::start().await;
+    let (mut shared, mut other) = (connect(&plane).await, connect(&plane).await);
+    let watch = async |sender: &mut http2::SendRequest<Body>| {
+        let request = Request::get(format!("https://localhost{MAPS}?watch=1")).body(Body::empty());
+        Body::new(sender.send_request(request.unwrap()).await.unwrap().into_body())
+    };
+    let mut stalled = Vec::new();
+    for _ in 0..STALLED {
+        stalled.push(watch(&mut shared).await);
+    }
+    let mut lively = [watch(&mut shared).await, watch(&mut other).await];
+    let all_arrive = async {
+        for _ in 0..EVENTS {
+            plane.fill(1).await;
+            for body in &mut lively {
+                while !body
+                    .frame()
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    .into_data()
+                    .unwrap()
+                    .ends_with(b"\n")
+                {}
+            }
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(120), all_arrive)
+        .await
+        .unwrap();
+    let made = plane.metric("apiserver_watch_events_total") - 2 * EVENTS;
+    assert!(
+        made <= STALLED * 8,
+        "{made} events were made for those who do not read"
+    );
+    let rest = stalled.remove(0).read(1 << 20).await.unwrap();
+    assert!(
+        memchr::memmem::find(&rest, br#""code":410"#).is_some(),
+        "it is told to list again"
+    );
+}
+
+#[tokio::test]
+async fn bodies_of_queued_requests_do_not_block_their_connection() {
+    let plane = Plane::start().await;
+    let mut sender = connect(&plane).await;
+    let body = map(300_000).to_string();
+    let creates = (0..20).map(|_| {
+        let request = Request::post(format!("https://localhost{MAPS}?dryRun=All"));
+        sender.send_request(request.body(Body::from(body.clone())).unwrap())
+    });
+    for answer in futures::future::join_all(creates).await {
+        assert_eq!(answer.unwrap().status(), 201);
+    }
+}

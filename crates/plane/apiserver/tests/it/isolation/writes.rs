@@ -1,0 +1,209 @@
+//! Writes that meet each other, or run out of time or of room.
+
+use std::time::Duration;
+
+use apiserver::Body;
+use futures::future::join_all;
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::{MAPS, Plane, SLOW, expect, map, pass};
+
+#[tokio::test(start_paused = true)]
+async fn a_request_ends_when_its_client_says_and_after_a_minute_at_the_latest() {
+    let plane = Plane::start().await;
+    for (timeout, code, seconds) in [("2s", 504, 2), ("0s", 504, 60), ("3m", 504, 60), ("soon", 400, 0)] {
+        let (start, never) = (Instant::now(), Body::from_stream(futures::stream::pending()));
+        expect(
+            code,
+            plane
+                .send("quiet", "POST", &format!("{MAPS}?timeout={timeout}"), never)
+                .await,
+        )
+        .await;
+        assert_eq!(start.elapsed(), Duration::from_secs(seconds), "{timeout}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_names_no_version_succeeds_however_many_others_are_faster() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    const RIVALS: usize = 40;
+    let plane = Plane::start().await;
+    for (name, method, part, body, code) in [
+        (
+            "busy-1",
+            "PATCH",
+            "",
+            json!({"metadata": {"labels": {"last": "yes"}}}),
+            200,
+        ),
+        (
+            "busy-2",
+            "POST",
+            "/binding",
+            json!({"metadata": {"name": "busy-2"}, "target": {"name": "n"}}),
+            201,
+        ),
+        (
+            "busy-3",
+            "POST",
+            "/eviction",
+            json!({"metadata": {"name": "busy-3"}}),
+            201,
+        ),
+        ("busy-4", "DELETE", "", json!({}), 200),
+    ] {
+        let pod = json!({
+            "metadata": {"name": name, "finalizers": ["example.com/hold"]},
+            "spec": {"containers": [{"name": "main", "image": "main"}]},
+        });
+        expect(201, plane.post(PODS, pod).await).await;
+        let uri = format!("{PODS}/{name}");
+        let rivals = (0..RIVALS).map(|rival| {
+            let patch = json!({"metadata": {"annotations": {rival.to_string(): "was here"}}});
+            plane.send("rival", "PATCH", &uri, patch.to_string().into())
+        });
+        let whole = format!("{uri}{part}");
+        let last = plane.send("writer", method, &whole, body.to_string().into());
+        let (rivals, last) = tokio::join!(biased; join_all(rivals), last);
+        expect(code, last).await;
+        assert!(rivals.iter().all(|answer| answer.status() == 200), "{name}");
+        let pod = expect(200, plane.get("quiet", &uri).await).await;
+        assert_eq!(pod["metadata"]["annotations"].as_object().unwrap().len(), RIVALS);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_creates_or_changes_does_the_other_if_it_is_overtaken() {
+    let plane = Plane::start().await;
+    for (kind, plural, method, query) in [
+        ("ConfigMap", "configmaps", "PATCH", "?fieldManager=m"),
+        ("Endpoints", "endpoints", "PUT", ""),
+    ] {
+        let uri = format!("/api/v1/namespaces/default/{plural}/busy");
+        let write = async |by: &str| {
+            let object =
+                json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "busy", "labels": {"by": by}}});
+            let uri = format!("{uri}{query}");
+            plane
+                .send(by, method, &uri, object.to_string().into())
+                .await
+                .status()
+                .as_u16()
+        };
+        assert_eq!(
+            tokio::join!(biased; write("ann"), write("bob")),
+            (201, 200),
+            "{kind}"
+        );
+        let delete = plane.send("ann", "DELETE", &uri, Body::empty());
+        let (deleted, written) = tokio::join!(biased; delete, write("cy"));
+        assert_eq!((deleted.status().as_u16(), written), (200, 201), "{kind}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_address_follows_its_service_though_the_request_has_timed_out() {
+    const SERVICES: &str = "/api/v1/namespaces/default/services";
+    let plane = Plane::start().await;
+    let service = |name: &str| json!({"metadata": {"name": name}, "spec": {"clusterIP": "10.96.0.77", "ports": [{"port": 80}]}});
+    expect(
+        504,
+        plane
+            .post(&format!("{SERVICES}?timeout=1s"), service("slow"))
+            .await,
+    )
+    .await;
+    for _under_way_then_stored in 0..2 {
+        expect(422, plane.post(SERVICES, service("other")).await).await;
+        pass(SLOW).await;
+    }
+    expect(
+        504,
+        plane
+            .send(
+                "writer",
+                "DELETE",
+                &format!("{SERVICES}/slow?timeout=1s"),
+                Body::empty(),
+            )
+            .await,
+    )
+    .await;
+    pass(SLOW).await;
+    expect(201, plane.post(SERVICES, service("other")).await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_is_served_follows_a_definition_though_the_request_has_timed_out() {
+    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let plane = Plane::start().await;
+    let definition = json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "slows.example.com"},
+        "spec": {
+            "group": "example.com", "scope": "Cluster", "names": {"plural": "slows", "kind": "Slow"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}],
+        },
+    });
+    expect(
+        504,
+        plane.post(&format!("{DEFINITIONS}?timeout=1s"), definition).await,
+    )
+    .await;
+    pass(5 * SLOW).await;
+    assert_eq!(
+        plane.get("quiet", "/apis/example.com/v1/slows").await.status(),
+        200
+    );
+    let uri = format!("{DEFINITIONS}/slows.example.com?timeout=1s");
+    expect(504, plane.send("writer", "DELETE", &uri, Body::empty()).await).await;
+    pass(5 * SLOW).await;
+    assert_eq!(
+        plane.get("quiet", "/apis/example.com/v1/slows").await.status(),
+        404
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_refuses_creates_with_507_until_there_is_room_again() {
+    let plane = Plane::start().await;
+    plane.fill(50).await;
+    let fill_up = async || {
+        for _ in 0..500 {
+            let answer = plane.post(MAPS, map(20_000)).await;
+            if answer.status() != 201 {
+                return expect(507, answer).await;
+            }
+        }
+        panic!("the disk never fills");
+    };
+    plane.disk.set_capacity(Some(plane.disk.used()));
+    let refusal = fill_up().await;
+    assert!(
+        refusal["message"].to_string().contains("no space left"),
+        "{refusal}"
+    );
+    for uri in [MAPS, "/api/v1/pods?watch=1", "/readyz"] {
+        assert_eq!(plane.get("quiet", uri).await.status(), 200, "{uri}");
+    }
+    // By deleting objects…
+    expect(200, plane.send("writer", "DELETE", MAPS, Body::empty()).await).await;
+    plane.fill(10).await;
+    // …or something else on the disk.
+    fill_up().await;
+    plane.disk.set_capacity(None);
+    plane.fill(1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_that_fails_shows_in_the_health_checks() {
+    let plane = Plane::start().await;
+    assert_eq!(plane.get("quiet", "/livez/etcd").await.status(), 200);
+    plane.disk.fail_sync_at(0);
+    assert!(plane.post(MAPS, map(1)).await.status().is_server_error());
+    assert_eq!(plane.get("quiet", "/livez/etcd").await.status(), 500);
+    assert_eq!(plane.get("quiet", "/livez").await.status(), 500);
+    assert_eq!(plane.get("quiet", "/livez?exclude=etcd").await.status(), 200);
+}

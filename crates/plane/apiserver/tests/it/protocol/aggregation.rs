@@ -1,0 +1,379 @@
+//! APIServices, with a backend on loopback that answers as a test tells it to.
+
+use std::sync::Arc;
+
+use apiserver::bootstrap_policy::Facts;
+use apiserver::listen::{self, Limits};
+use apiserver::pki::{self, Identity, Pki, Secret, ServingCertificate};
+use apiserver::{Body, Caller, Peer, UserInfo, controllers};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_util::sync::CancellationToken;
+
+use super::harness::Harness;
+
+const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
+const NAME: &str = "v1.example.com";
+const HOST: &str = "api.default.svc";
+const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+
+/// Has one document, which is its list of resources and its OpenAPI at once; tells what it hears of other requests.
+struct Backend(Value);
+
+impl listen::Handle for Backend {
+    fn handle(self: Arc<Self>, mut request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>> {
+        let answer = Response::builder();
+        let answer = match request.uri().path().rsplit('/').next() {
+            Some("moved") => answer
+                .status(307)
+                .header("location", "https://example.com")
+                .body(Body::empty()),
+            Some("teapot") if request.headers()["host"].to_str().unwrap().starts_with(HOST) => {
+                answer.status(418).body(Body::empty())
+            }
+            Some("echo") => {
+                let upgrade = hyper::upgrade::on(&mut request);
+                tokio::spawn(async {
+                    let (mut from, mut to) = tokio::io::split(TokioIo::new(upgrade.await.unwrap()));
+                    tokio::io::copy(&mut from, &mut to).await
+                });
+                answer
+                    .status(101)
+                    .header("connection", "upgrade")
+                    .header("upgrade", "echo")
+                    .body(Body::empty())
+            }
+            Some("heard") => {
+                let headers = request
+                    .headers()
+                    .iter()
+                    .filter(|(name, _)| !["host", "audit-id"].contains(&name.as_str()));
+                let mut headers: Vec<_> = headers
+                    .map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()))
+                    .collect();
+                headers.sort();
+                answer.body(
+                    json!({"headers": headers, "certificates": peer.certificates.len()})
+                        .to_string()
+                        .into(),
+                )
+            }
+            Some(_) | None => answer.body(self.0.to_string().into()),
+        };
+        Box::pin(async { answer.unwrap() })
+    }
+}
+
+/// A certificate as `openssl req -x509` makes it.
+fn self_signed(name: &str, until: i32) -> Identity {
+    let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.not_after = rcgen::date_time_ymd(until, 1, 1);
+    let key = rcgen::KeyPair::generate().unwrap();
+    Identity {
+        certificate_pem: params.self_signed(&key).unwrap().pem(),
+        key_pem: Secret::new(key.serialize_pem()),
+    }
+}
+
+async fn serve(handler: Arc<impl listen::Handle>, identity: &Identity) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let tls = pki::server_config(ServingCertificate::new(identity).unwrap(), &[]).unwrap();
+    tokio::spawn(listen::serve(
+        listener,
+        tls,
+        handler,
+        Limits::default(),
+        CancellationToken::new(),
+    ));
+    port
+}
+
+/// A governed server with an APIService for port 443 of the Service `api`, which is not there yet.
+async fn registered(trusted: &Identity) -> Harness {
+    let api = Harness::new().await;
+    let keys = Pki::ephemeral(&[], api.server.env()).unwrap();
+    let facts = Facts {
+        front_proxy: Some(ServingCertificate::new(&keys.front_proxy).unwrap()),
+        ..Facts::default()
+    };
+    controllers::govern(&api.server, facts, &CancellationToken::new())
+        .await
+        .unwrap();
+    let spec = json!({
+        "group": "example.com", "version": "v1", "groupPriorityMinimum": 17_900, "versionPriority": 1,
+        "service": {"namespace": "default", "name": "api"}, "caBundle": BASE64_STANDARD.encode(&trusted.certificate_pem),
+    });
+    api.post(SERVICES, json!({"metadata": {"name": NAME}, "spec": spec}))
+        .await
+        .expect(201);
+    api
+}
+
+async fn apply(api: &Harness, collection: &str, mut object: Value) {
+    object["metadata"] = json!({"name": "api", "labels": {"kubernetes.io/service-name": "api"}});
+    let answer = api
+        .patch(&format!("{collection}/api?fieldManager=test"), "apply", object)
+        .await;
+    assert!(answer.status.is_success(), "{}", answer.json());
+}
+
+async fn service(api: &Harness, spec: Value) {
+    apply(
+        api,
+        "/api/v1/namespaces/default/services",
+        json!({"apiVersion": "v1", "kind": "Service", "spec": spec}),
+    )
+    .await;
+}
+
+async fn change(api: &Harness, spec: Value) {
+    api.patch(&format!("{SERVICES}/{NAME}"), "merge", json!({ "spec": spec }))
+        .await
+        .expect(200);
+}
+
+async fn backed(document: Value, shown: &Identity, trusted: &Identity) -> Harness {
+    let (api, port) = (
+        registered(trusted).await,
+        serve(Arc::new(Backend(document)), shown).await,
+    );
+    change(&api, json!({"service": {"port": port}})).await;
+    service(&api, json!({"type": "ExternalName", "externalName": "localhost"})).await;
+    api
+}
+
+async fn available(document: Value) -> Harness {
+    let identity = self_signed(HOST, 3000);
+    let api = backed(document, &identity, &identity).await;
+    until(&api, SERVICES, NAME, "Passed").await;
+    api
+}
+
+/// Waits for an event about an object that has a text in it.
+async fn until(api: &Harness, collection: &str, name: &str, text: &str) {
+    let uri = format!("{collection}?watch=1&timeoutSeconds=60&fieldSelector=metadata.name={name}");
+    let (mut events, mut last) = (api.watch(&uri, "application/json").await, String::new());
+    while !last.contains(text) {
+        last = events
+            .next()
+            .await
+            .unwrap_or_else(|| panic!("no {text} in {last}"))
+            .to_string();
+    }
+}
+
+#[tokio::test]
+async fn the_condition_says_what_is_missing() {
+    let api = registered(&self_signed(HOST, 3000)).await;
+    until(&api, SERVICES, NAME, "ServiceNotFound").await;
+    for (port, reason) in [(80, "ServicePortError"), (443, "EndpointsNotFound")] {
+        service(&api, json!({"ports": [{"port": port}]})).await;
+        until(&api, SERVICES, NAME, reason).await;
+    }
+    let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4"});
+    apply(
+        &api,
+        "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices",
+        slice,
+    )
+    .await;
+    until(&api, SERVICES, NAME, "MissingEndpoints").await;
+    change(&api, json!({"caBundle": null, "insecureSkipTLSVerify": true})).await;
+    until(&api, SERVICES, NAME, "InsecureSkipTLSVerify").await;
+    api.get("/apis/example.com/v1/things").await.expect(503);
+    let group = &api.get_as("/apis", AGGREGATED).await.expect(200)["items"][1];
+    assert_eq!(
+        group["versions"],
+        json!([{"version": "v1", "freshness": "Stale"}]),
+        "it comes before apps"
+    );
+}
+
+#[tokio::test]
+async fn a_certificate_of_the_bundle_must_be_valid_and_for_the_service() {
+    let (expired, misnamed) = (self_signed(HOST, 2000), self_signed("localhost", 3000));
+    for (shown, trusted) in [
+        (&expired, &expired),
+        (&misnamed, &misnamed),
+        (&self_signed(HOST, 3000), &self_signed(HOST, 3000)),
+    ] {
+        until(
+            &backed(json!({}), shown, trusted).await,
+            SERVICES,
+            NAME,
+            "invalid peer certificate",
+        )
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_backend_hears_who_asks_and_nothing_that_the_client_claims() {
+    let api = available(json!({})).await;
+    let ask = |user| {
+        let request = Request::get("/apis/example.com/v1/things/heard")
+            .header("authorization", "Bearer secret")
+            .header("x-remote-group", "system:masters")
+            .header("connection", "x-remote-user");
+        api.server
+            .handle(request.body(Body::empty()).unwrap(), Caller::User(user))
+    };
+    let mut user = UserInfo::new("jane", &[]);
+    user.extra.insert("example.com/Scope".into(), vec!["all".into()]);
+    let heard: Value =
+        serde_json::from_slice(&ask(user).await.into_body().read(1_024).await.unwrap()).unwrap();
+    let headers = [
+        "x-remote-extra-example.com%2f%53cope: all",
+        "x-remote-group: system:authenticated",
+        "x-remote-user: jane",
+    ];
+    assert_eq!(heard, json!({"headers": headers, "certificates": 1}));
+    assert_eq!(
+        ask(UserInfo::new("jane", &[" system:masters"])).await.status(),
+        400
+    );
+}
+
+#[tokio::test]
+async fn a_backend_hears_the_address_of_the_client_last() {
+    const FOR: &str = "x-forwarded-for";
+    let api = available(json!({})).await;
+    for (headers, way) in [
+        (vec![], "192.0.2.1"),
+        (vec![(FOR, "a, b"), (FOR, "c")], "a, b, c, 192.0.2.1"),
+        (vec![(FOR, "a"), ("connection", FOR)], "192.0.2.1"),
+    ] {
+        let mut request = Request::get("/apis/example.com/v1/things/heard");
+        for (name, value) in headers {
+            request = request.header(name, value);
+        }
+        let caller = Caller::Peer(Peer {
+            address: "[::ffff:192.0.2.1]:9".parse().ok(),
+            ..Peer::default()
+        });
+        let request = request.body(Body::empty()).unwrap();
+        let body = api.server.handle(request, caller).await.into_body();
+        let heard: Value = serde_json::from_slice(&body.read(1_024).await.unwrap()).unwrap();
+        assert_eq!(heard["headers"][0], format!("{FOR}: {way}"));
+    }
+}
+
+#[tokio::test]
+async fn discovery_passes_over_nulls_and_is_whole_or_fails() {
+    let sparse = json!({"name": null, "namespaced": null, "singularName": null, "group": null, "version": null,
+        "kind": null, "verbs": [null], "shortNames": null, "categories": null});
+    let mut resources = vec![sparse; 1_500];
+    resources.push(Value::Null);
+    let api = available(json!({ "resources": resources })).await;
+    let all = api.get_as("/apis", AGGREGATED).await.expect(200);
+    let found = all["items"][1]["versions"][0]["resources"].as_array();
+    assert_eq!(found.map(Vec::len), Some(1_500));
+
+    let (identity, resources) = (self_signed(HOST, 3000), vec![json!({}); 10_001]);
+    let api = backed(json!({ "resources": resources }), &identity, &identity).await;
+    until(&api, SERVICES, NAME, "the limit is 10000").await;
+}
+
+#[tokio::test]
+async fn an_upgrade_passes_and_a_redirect_does_not() {
+    let api = available(json!({})).await;
+    api.get("/apis/example.com/v1/things/moved").await.expect(502);
+    api.get("/apis/example.com/v1/things/echo").await.expect(502);
+    let keys = Pki::ephemeral(&[], api.server.env()).unwrap();
+    let tcp = TcpStream::connect(("127.0.0.1", serve(api.server.clone(), &keys.serving).await))
+        .await
+        .unwrap();
+    let tls =
+        tokio_rustls::TlsConnector::from(Arc::new(pki::client_config(&keys.trusted_pem, None).unwrap()));
+    let tls = tls.connect("localhost".try_into().unwrap(), tcp).await.unwrap();
+    let (mut client, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls))
+        .await
+        .unwrap();
+    tokio::spawn(connection.with_upgrades());
+    let request = Request::get("/apis/example.com/v1/things/echo")
+        .header("connection", "upgrade")
+        .header("upgrade", "echo");
+    let answer = client
+        .send_request(request.body(Body::empty()).unwrap())
+        .await
+        .unwrap();
+    let mut stream = TokioIo::new(hyper::upgrade::on(answer).await.unwrap());
+    stream.write_u32(7).await.unwrap();
+    assert_eq!(stream.read_u32().await.unwrap(), 7);
+}
+
+#[tokio::test]
+async fn a_backend_cannot_spoil_the_documents_that_all_share() {
+    const POD: &str = "io.k8s.api.core.v1.Pod";
+    const KINDS: &str = "x-kubernetes-group-version-kind";
+    let thing = json!({KINDS: [{"group": "", "version": "v1", "kind": "Pod"}]});
+    let api = available(
+        json!({"definitions": {POD: {"type": "string"}, "Thing": thing}, "paths": {"/api/v1/x": {}}}),
+    )
+    .await;
+    let merged = api.get("/openapi/v2").await.expect(200);
+    assert_eq!(merged["definitions"][POD]["type"], "object");
+    assert_eq!(merged["definitions"]["Thing"], json!({KINDS: []}));
+    assert!(merged["paths"]["/api/v1/x"].is_null());
+
+    let api = available(json!({"definitions": {"Thing": {"$ref": "#/definitions/Nothing"}}})).await;
+    assert!(api.get("/openapi/v2").await.expect(200)["definitions"]["Thing"].is_null());
+
+    let identity = self_signed(HOST, 3000);
+    let api = backed(
+        json!({"resources": [{"name": "things", "verbs": 1}]}),
+        &identity,
+        &identity,
+    )
+    .await;
+    until(&api, SERVICES, NAME, "expected a sequence").await;
+}
+
+#[tokio::test]
+async fn a_local_service_comes_and_goes_with_its_definition() {
+    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let api = registered(&self_signed(HOST, 3000)).await;
+    until(&api, SERVICES, "v1.apps", "Local APIServices").await;
+    let definition = json!({"metadata": {"name": "things.example.com"}, "spec": {
+        "group": "example.com", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"},
+        "versions": [{"name": "v2", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}],
+    }});
+    let uri = format!("{SERVICES}?watch=1&timeoutSeconds=60&fieldSelector=metadata.name=v2.example.com");
+    let mut events = api.watch(&uri, "application/json").await;
+    api.post(DEFINITIONS, definition).await.expect(201);
+    assert_eq!(events.line().await, "ADDED v2.example.com");
+    api.delete(&format!("{DEFINITIONS}/things.example.com"))
+        .await
+        .expect(200);
+    assert_eq!(events.line().await, "DELETED v2.example.com");
+    api.get(&format!("{SERVICES}/{NAME}")).await.expect(200);
+}
+
+#[tokio::test]
+async fn a_webhook_is_called_by_the_name_of_its_service() {
+    let (api, identity) = (Harness::new().await, self_signed(HOST, 3000));
+    let port = serve(Arc::new(Backend(json!({}))), &identity).await;
+    service(&api, json!({"type": "ExternalName", "externalName": "localhost"})).await;
+    let configuration = json!({"metadata": {"name": "a"}, "webhooks": [{
+        "name": "a.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"], "timeoutSeconds": 30,
+        "rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["nodes"]}],
+        "clientConfig": {
+            "service": {"namespace": "default", "name": "api", "port": port, "path": "/teapot"},
+            "caBundle": BASE64_STANDARD.encode(&identity.certificate_pem),
+        },
+    }]});
+    let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    api.post(path, configuration).await.expect(201);
+    let answer = api
+        .post("/api/v1/nodes", json!({"metadata": {"name": "a"}}))
+        .await;
+    let status = answer.expect(500).to_string();
+    assert!(status.contains("the answer is 418"), "{status}");
+}

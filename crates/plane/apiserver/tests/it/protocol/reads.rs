@@ -1,0 +1,127 @@
+//! What the options of a read change: pages, selected fields, indentation.
+
+use serde_json::json;
+
+use super::harness::Harness;
+
+const SPACES: &str = "/api/v1/namespaces";
+
+#[tokio::test(start_paused = true)]
+async fn a_list_of_any_revision_is_not_paged() {
+    let it = Harness::new().await;
+    for (query, count) in [
+        ("", 1),
+        ("resourceVersion=0", 2),
+        ("resourceVersion=0&resourceVersionMatch=NotOlderThan", 2),
+    ] {
+        let list = it.get(&format!("{SPACES}?limit=1&{query}")).await.expect(200);
+        assert_eq!(list["items"].as_array().unwrap().len(), count, "{query}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn fields_are_selectable_as_in_kubernetes() {
+    let it = Harness::new().await;
+    let pods = format!("{SPACES}/default/pods");
+    let spec = json!({"nodeName": "n", "containers": [{"name": "c", "image": "i"}]});
+    it.post(&pods, json!({"metadata": {"name": "p"}, "spec": spec}))
+        .await
+        .expect(201);
+    for (selector, count) in [
+        ("spec.nodeName=n", 1),
+        ("spec.host=n", 1),
+        ("spec.host=m", 0),
+        ("status.podIPs=", 1),
+        ("status.podIPs=1.1.1.1", 0),
+    ] {
+        let list = it
+            .get(&format!("{pods}?fieldSelector={selector}"))
+            .await
+            .expect(200);
+        assert_eq!(list["items"].as_array().unwrap().len(), count, "{selector}");
+    }
+    for (uri, code) in [
+        ("/api/v1/nodes?fieldSelector=spec.host=n", 400),
+        ("/apis/apps/v1/replicasets?fieldSelector=status.replicas=1", 400),
+        (
+            "/api/v1/replicationcontrollers?fieldSelector=status.replicas=1",
+            200,
+        ),
+    ] {
+        it.get(uri).await.expect(code);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_are_selected_by_how_many_pods_succeeded() {
+    const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
+    let it = Harness::new().await;
+    let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
+    for name in ["new", "done"] {
+        let job = json!({"metadata": {"name": name}, "spec": {"template": {"spec": pod}}});
+        it.post(JOBS, job).await.expect(201);
+    }
+    let status = json!({"status": {"succeeded": 1}});
+    it.patch(&format!("{JOBS}/done/status"), "merge", status)
+        .await
+        .expect(200);
+    for (count, name) in ["new", "done"].into_iter().enumerate() {
+        let uri = format!("{JOBS}?fieldSelector=status.successful={count}");
+        let items = it.get(&uri).await.expect(200)["items"].take();
+        assert!(
+            items[0]["metadata"]["name"] == name && items[1].is_null(),
+            "{items}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_data_of_a_revision_has_the_bytes_that_go_wrote() {
+    const REVISIONS: &str = "/apis/apps/v1/namespaces/default/controllerrevisions";
+    const DATA: &str = r#"{"a":"x \u0026\u0026 y \u003cin \u003eout","b":["\u2028\u2029é"]}"#;
+    let it = Harness::new().await;
+    let revision = format!(r#"{{"metadata":{{"name":"r"}},"revision":1,"data":{DATA}}}"#);
+    it.send("POST", REVISIONS, &[], revision.into_bytes())
+        .await
+        .expect(201);
+    for accept in ["application/json", "application/vnd.kubernetes.protobuf"] {
+        for rest in ["", "/r", "?watch=1&timeoutSeconds=1"] {
+            let answer = it.get_as(&format!("{REVISIONS}{rest}"), accept).await;
+            let text = String::from_utf8_lossy(&answer.bytes);
+            assert!(text.contains(DATA), "{accept} {rest}: {text}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn json_is_indented_for_people_and_for_who_asks() {
+    let it = Harness::new().await;
+    let large = json!({"metadata": {"name": "a"}, "data": {"a": "x".repeat(300_000)}});
+    it.post(&format!("{SPACES}/default/configmaps"), large)
+        .await
+        .expect(201);
+    let (indented, compact, gzip) = (*b"{\n", *b"{\"", [0x1f, 0x8b]);
+    for (uri, agent, start) in [
+        (SPACES, "kubectl", compact),
+        (SPACES, "curl/8", indented),
+        ("/api", "Wget/1", indented),
+        ("/api/v1/namespaces/missing", "Mozilla/5.0 (X11)", indented),
+        ("/api?pretty=false", "curl/8", compact),
+        ("/openapi/v3", "curl/8", compact),
+        ("/api/v1/configmaps", "Mozilla/5.0", gzip),
+        ("/api/v1/configmaps?pretty=true", "kubectl", indented),
+        (
+            "/api/v1/namespaces?pretty=1&watch=1&timeoutSeconds=1",
+            "curl/8",
+            compact,
+        ),
+    ] {
+        let headers = [("user-agent", agent), ("accept-encoding", "gzip")];
+        let answer = it.send("GET", uri, &headers, Vec::new()).await;
+        assert!(answer.bytes.starts_with(&start), "{uri} for {agent}");
+    }
+    for accept in ["application/yaml", "application/vnd.kubernetes.protobuf"] {
+        let asked = it.get_as(&format!("{SPACES}?pretty=true"), accept).await;
+        assert_eq!(asked.bytes, it.get_as(SPACES, accept).await.bytes);
+    }
+}

@@ -1,0 +1,438 @@
+//! Custom resources in several versions, with a conversion webhook over TLS, and under definitions that change.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use apiserver::listen::{Handle, Limits, serve};
+use apiserver::pki::{Pki, ServingCertificate, server_config};
+use apiserver::{Body, Peer};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::harness::{Answer, Harness};
+
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const DEFINITION: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/pots.example.com";
+const V1: &str = "/apis/example.com/v1/pots";
+const V2: &str = "/apis/example.com/v2/pots";
+
+#[derive(Clone, Copy, PartialEq)]
+enum Mood {
+    Converts,
+    /// Fails for more than one object.
+    Chokes,
+    Fails,
+    Hangs,
+}
+
+/// What is `colour` in v1 is `color` in v2, also in `spec`. Counts the objects that it is sent.
+struct Webhook(Mutex<Mood>, AtomicUsize);
+
+impl Handle for Webhook {
+    fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
+        let mood = *self.0.lock().unwrap();
+        Box::pin(async move {
+            if mood == Mood::Hangs {
+                std::future::pending::<()>().await;
+            }
+            let body = request.into_body().read(usize::MAX).await.unwrap();
+            let mut review: Value = serde_json::from_slice(&body).unwrap();
+            let (version, mut objects) = (
+                review["request"]["desiredAPIVersion"].take(),
+                review["request"]["objects"].take(),
+            );
+            let (from, to) = if version == "example.com/v2" {
+                ("colour", "color")
+            } else {
+                ("color", "colour")
+            };
+            for object in objects.as_array_mut().unwrap() {
+                object["apiVersion"] = version.clone();
+                // The old field is left for the server to prune.
+                if let Some(value) = object.get(from).cloned() {
+                    object[to] = value;
+                }
+                if let Some(value) = object["spec"].get(from).cloned() {
+                    object["spec"][to] = value;
+                }
+            }
+            let count = objects.as_array().unwrap().len();
+            self.1.fetch_add(count, Ordering::Relaxed);
+            let fails = mood == Mood::Fails || (mood == Mood::Chokes && count > 1);
+            let status = if fails { "Failure" } else { "Success" };
+            review["response"] = json!({"uid": review["request"]["uid"], "result": {"status": status}, "convertedObjects": objects});
+            Response::new(Body::from(review.to_string().into_bytes()))
+        })
+    }
+}
+
+pub(crate) fn definition(plural: &str) -> Value {
+    let version = |name: &str, field: &str| {
+        json!({
+            "name": name, "served": true, "storage": name == "v1", "selectableFields": [{"jsonPath": format!(".{field}")}],
+            "schema": {"openAPIV3Schema": {"type": "object", "properties": {field: {"type": "string"}, "size": {"type": "integer"}}}},
+        })
+    };
+    json!({"metadata": {"name": format!("{plural}.example.com")}, "spec": {
+        "group": "example.com", "scope": "Cluster", "names": {"plural": plural, "kind": "Pot"},
+        "versions": [version("v1", "colour"), version("v2", "color")],
+    }})
+}
+
+/// A server with the red pot `a`, which `first` applied in v1.
+async fn start() -> (Harness, Arc<Webhook>) {
+    let pki = Pki::ephemeral(&[], &clock::Env::system()).unwrap();
+    let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[]).unwrap();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut definition = definition("pots");
+    definition["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {
+        "conversionReviewVersions": ["v9", "v1"],
+        "clientConfig": {
+            "url": format!("https://{}/", listener.local_addr().unwrap()),
+            "caBundle": BASE64_STANDARD.encode(pki.authority.certificate_pem()),
+        },
+    }});
+    let webhook = Arc::new(Webhook(Mutex::new(Mood::Converts), AtomicUsize::new(0)));
+    tokio::spawn(serve(
+        listener,
+        tls,
+        webhook.clone(),
+        Limits::default(),
+        CancellationToken::new(),
+    ));
+    let it = Harness::new().await;
+    it.post(DEFINITIONS, definition).await.expect(201);
+    apply(&it, "first", "v1", "a", json!({"colour": "red"}))
+        .await
+        .expect(201);
+    (it, webhook)
+}
+
+/// The same, for tests that leave the webhook alone.
+pub(crate) async fn with_red_pot() -> Harness {
+    start().await.0
+}
+
+async fn apply(it: &Harness, manager: &str, version: &str, name: &str, mut pot: Value) -> Answer {
+    pot["apiVersion"] = format!("example.com/{version}").into();
+    pot["kind"] = "Pot".into();
+    pot["metadata"]["name"] = name.into();
+    it.patch(
+        &format!("/apis/example.com/{version}/pots/{name}?fieldManager={manager}"),
+        "apply",
+        pot,
+    )
+    .await
+}
+
+/// Sets fields below `spec.versions`.
+async fn redefine(it: &Harness, changes: &[(&str, Value)]) {
+    let change = |(path, value): &(&str, Value)| json!({"op": "add", "path": format!("/spec/versions/{path}"), "value": value});
+    it.patch(DEFINITION, "json", changes.iter().map(change).collect())
+        .await
+        .expect(200);
+}
+
+fn names(list: &Value) -> String {
+    list["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(machinery::meta::name)
+        .collect()
+}
+
+#[tokio::test]
+async fn selectors_pages_and_watches_see_objects_in_the_version_that_is_asked_for() {
+    let (it, _) = start().await;
+    let red = format!("{V2}?fieldSelector=color%3Dred");
+    let mut events = it.watch(&format!("{red}&watch=1"), "").await;
+    for (name, color) in [("b", "blue"), ("c", "red"), ("d", "red"), ("e", "blue")] {
+        let made = apply(&it, "second", "v2", name, json!({"color": color}))
+            .await
+            .expect(201);
+        assert_eq!((&made["color"], made.get("colour")), (&json!(color), None));
+    }
+    let page = it.get(&format!("{red}&limit=2")).await.expect(200);
+    let token = page["metadata"]["continue"].as_str().unwrap();
+    let rest = it
+        .get(&format!("{red}&limit=2&continue={token}"))
+        .await
+        .expect(200);
+    assert_eq!([names(&page), names(&rest)], ["ac", "d"]);
+
+    it.patch(&format!("{V1}/a"), "merge", json!({"colour": "green"}))
+        .await
+        .expect(200);
+    it.delete(&red).await.expect(200);
+    for want in [
+        "ADDED a",
+        "ADDED c",
+        "ADDED d",
+        "DELETED a",
+        "DELETED c",
+        "DELETED d",
+    ] {
+        assert_eq!(events.line().await, want);
+    }
+    assert_eq!(
+        names(
+            &it.get(&format!("{V1}?fieldSelector=colour%3Dblue"))
+                .await
+                .expect(200)
+        ),
+        "be"
+    );
+}
+
+#[tokio::test]
+async fn managers_of_different_versions_meet_in_a_field_that_has_two_names() {
+    let (it, _) = start().await;
+    let refused = apply(&it, "second", "v2", "a", json!({"color": "blue"}))
+        .await
+        .expect(409);
+    assert_eq!(refused["details"]["causes"][0]["field"], ".colour");
+    apply(&it, "second", "v2", "a", json!({"color": "red"}))
+        .await
+        .expect(200);
+    let shared = apply(&it, "first", "v1", "a", json!({"size": 1}))
+        .await
+        .expect(200);
+    assert_eq!(shared["colour"], "red");
+    let given_up = apply(&it, "second", "v1", "a", json!({"size": 1}))
+        .await
+        .expect(200);
+    assert_eq!(given_up.get("colour"), None);
+}
+
+#[tokio::test]
+async fn an_update_that_changes_nothing_moves_an_object_to_the_new_storage_version() {
+    let (it, webhook) = start().await;
+    redefine(&it, &[("0/storage", json!(false)), ("1/storage", json!(true))]).await;
+    let drop_v1 = json!([{"op": "remove", "path": "/spec/versions/0"}]);
+    it.patch(DEFINITION, "json", drop_v1.clone()).await.expect(422);
+
+    let pot = format!("{V2}/a");
+    let before = it.get(&pot).await.expect(200);
+    let moved = it.put(&pot, before.clone()).await.expect(200);
+    assert_ne!(
+        moved["metadata"]["resourceVersion"],
+        before["metadata"]["resourceVersion"]
+    );
+    assert_eq!(it.put(&pot, moved.clone()).await.expect(200), moved);
+
+    let migrated = json!({"status": {"storedVersions": ["v2"]}});
+    it.patch(&format!("{DEFINITION}/status"), "merge", migrated)
+        .await
+        .expect(200);
+    it.patch(DEFINITION, "json", drop_v1).await.expect(200);
+    *webhook.0.lock().unwrap() = Mood::Fails;
+    assert_eq!(it.get(&pot).await.expect(200)["color"], "red");
+}
+
+#[tokio::test]
+async fn a_new_schema_ends_watches_and_prunes_defaults_and_selects_what_is_stored() {
+    let (it, _) = start().await;
+    let mut events = it.watch(&format!("{V1}?watch=1"), "").await;
+    it.patch(
+        DEFINITION,
+        "merge",
+        json!({"metadata": {"labels": {"no": "spec"}}}),
+    )
+    .await
+    .expect(200);
+    apply(&it, "first", "v1", "b", json!({"size": 3}))
+        .await
+        .expect(201);
+    assert_eq!([events.line().await, events.line().await], ["ADDED a", "ADDED b"]);
+
+    let fields = (
+        "0/schema/openAPIV3Schema/properties",
+        json!({"size": {"type": "integer", "default": 3}}),
+    );
+    redefine(&it, &[fields, ("0/selectableFields/0/jsonPath", json!(".size"))]).await;
+    assert_eq!(events.line().await, "END");
+    let list = it.get(&format!("{V1}?fieldSelector=size%3D3")).await.expect(200);
+    assert_eq!((&*names(&list), list["items"][0].get("colour")), ("ab", None));
+}
+
+#[tokio::test]
+async fn without_its_webhook_the_storage_version_works_and_the_definition_can_be_deleted() {
+    let (it, webhook) = start().await;
+    apply(
+        &it,
+        "second",
+        "v2",
+        "a",
+        json!({"metadata": {"finalizers": ["example.com/hold"]}}),
+    )
+    .await
+    .expect(200);
+    *webhook.0.lock().unwrap() = Mood::Fails;
+    let failed = it.get(V2).await.expect(500).to_string();
+    assert!(
+        failed.contains("conversion webhook for example.com/v1, Kind=Pot failed"),
+        "{failed}"
+    );
+
+    let mut events = it.watch(&format!("{V1}?watch=1"), "").await;
+    it.delete(DEFINITION).await.expect(200);
+    it.patch(
+        &format!("{V1}/a"),
+        "merge",
+        json!({"metadata": {"finalizers": null}}),
+    )
+    .await
+    .expect(200);
+    it.get(DEFINITION).await.expect(404);
+    for want in ["ADDED a", "MODIFIED a", "DELETED a", "END"] {
+        assert_eq!(events.line().await, want);
+    }
+}
+
+#[tokio::test]
+async fn only_one_request_waits_for_a_webhook_that_has_stopped_answering() {
+    let (it, webhook) = start().await;
+    *webhook.0.lock().unwrap() = Mood::Hangs;
+    tokio::time::pause();
+    let waits = || async {
+        let began = Instant::now();
+        it.get(V2).await.expect(500);
+        began.elapsed() > Duration::from_secs(1)
+    };
+    assert!(waits().await);
+    assert_eq!(futures::join!(waits(), waits(), waits()), (true, false, false));
+    tokio::time::resume();
+    *webhook.0.lock().unwrap() = Mood::Converts;
+    it.get(V2).await.expect(200);
+}
+
+#[tokio::test]
+async fn a_definition_is_established_when_the_one_that_had_its_kind_is_gone() {
+    let (it, _) = start().await;
+    it.post(DEFINITIONS, definition("pans")).await.expect(201);
+    it.get("/apis/example.com/v1/pans").await.expect(404);
+    it.delete(DEFINITION).await.expect(200);
+    it.get("/apis/example.com/v1/pans").await.expect(200);
+}
+
+#[tokio::test]
+async fn objects_that_could_each_be_written_are_listed_together() {
+    let (it, webhook) = start().await;
+    let any = json!({"x-kubernetes-preserve-unknown-fields": true});
+    redefine(&it, &[("0/schema/openAPIV3Schema/properties/spec", any)]).await;
+    // More than half of what a body may hold, so `b` outgrows any body.
+    let heavy = json!(vec![json!({"a": {"a": {"a": 1}}}); 18_000]);
+    for name in ["b", "c"] {
+        apply(&it, "first", "v1", name, json!({"spec": {"one": heavy}}))
+            .await
+            .expect(201);
+    }
+    it.patch(&format!("{V1}/b"), "merge", json!({"spec": {"two": heavy}}))
+        .await
+        .expect(200);
+    *webhook.0.lock().unwrap() = Mood::Chokes;
+    assert_eq!(names(&it.get(V2).await.expect(200)), "abc");
+    assert_eq!(webhook.1.load(Ordering::Relaxed), 3, "each went alone at once");
+}
+
+#[tokio::test]
+async fn a_batch_that_fails_is_tried_in_parts() {
+    let (it, webhook) = start().await;
+    for name in ["b", "c", "d", "e"] {
+        apply(&it, "first", "v1", name, json!({"size": 1}))
+            .await
+            .expect(201);
+    }
+    *webhook.0.lock().unwrap() = Mood::Chokes;
+    assert_eq!(names(&it.get(V2).await.expect(200)), "abcde");
+    *webhook.0.lock().unwrap() = Mood::Fails;
+    it.get(V2).await.expect(500);
+}
+
+/// The path of a watch in v2 that begins now.
+async fn from_now(it: &Harness) -> String {
+    let list = it.get(V1).await.expect(200);
+    let revision = list["metadata"]["resourceVersion"].as_str().unwrap();
+    format!("{V2}?watch=1&resourceVersion={revision}")
+}
+
+#[tokio::test]
+async fn watchers_share_a_conversion_unless_it_failed_is_old_or_of_another_definition() {
+    let (it, webhook) = start().await;
+    let path = from_now(&it).await;
+    let first = || async { it.watch(&path, "").await.line().await };
+    let sent = || webhook.1.swap(0, Ordering::Relaxed);
+    apply(&it, "first", "v1", "b", json!({"size": 1}))
+        .await
+        .expect(201);
+    *webhook.0.lock().unwrap() = Mood::Fails;
+    assert_eq!((&*first().await, sent()), ("ERROR -", 1));
+    *webhook.0.lock().unwrap() = Mood::Converts;
+    let (one, other) = futures::join!(first(), first());
+    assert_eq!([one, other, first().await], ["ADDED b"; 3]);
+    assert_eq!(sent(), 1);
+
+    redefine(&it, &[("1/deprecated", json!(true))]).await;
+    let mut events = it.watch(&path, "").await;
+    assert_eq!((&*events.line().await, sent()), ("ADDED b", 1));
+
+    apply(&it, "first", "v1", "c", json!({"colour": "x".repeat(1 << 20)}))
+        .await
+        .expect(201);
+    assert_eq!((&*events.line().await, sent()), ("ADDED c", 1));
+    assert_eq!(first().await, "ADDED b");
+    assert_ne!(sent(), 0);
+}
+
+#[tokio::test]
+async fn what_has_another_name_than_the_selected_one_is_not_converted() {
+    let (it, webhook) = start().await;
+    let (path, only) = (from_now(&it).await, "fieldSelector=metadata.name%3Dc");
+    for name in ["b", "c"] {
+        apply(&it, "first", "v1", name, json!({"size": 1}))
+            .await
+            .expect(201);
+    }
+    for path in [format!("{path}&{only}"), format!("{V2}?watch=1&{only}")] {
+        assert_eq!(it.watch(&path, "").await.line().await, "ADDED c");
+    }
+    assert_eq!(names(&it.get(&format!("{V2}?{only}")).await.expect(200)), "c");
+    assert_eq!(webhook.1.load(Ordering::Relaxed), 3);
+}
+
+#[tokio::test]
+async fn scaling_in_any_version_takes_the_replicas_from_a_manager_of_any_version() {
+    let (it, _) = start().await;
+    let versions = [("v1", "colour"), ("v2", "color")];
+    for (index, (_, field)) in versions.into_iter().enumerate() {
+        let spec = json!({"type": "object", "properties": {field: {"type": "integer"}}});
+        let scale = json!({"specReplicasPath": format!(".spec.{field}"), "statusReplicasPath": ".status.n"});
+        redefine(
+            &it,
+            &[
+                (&*format!("{index}/schema/openAPIV3Schema/properties/spec"), spec),
+                (&*format!("{index}/subresources"), json!({"scale": scale})),
+            ],
+        )
+        .await;
+    }
+    for (applied, field) in versions {
+        for (scaled, _) in versions {
+            let (name, pot) = (format!("{applied}{scaled}"), json!({"spec": {field: 1}}));
+            let path = format!("/apis/example.com/{scaled}/pots/{name}/scale");
+            apply(&it, "git", applied, &name, pot.clone()).await.expect(201);
+            for (replicas, code) in [(1, 200), (7, 409)] {
+                it.patch(&path, "merge", json!({"spec": {"replicas": replicas}}))
+                    .await
+                    .expect(200);
+                apply(&it, "git", applied, &name, pot.clone()).await.expect(code);
+            }
+        }
+    }
+}

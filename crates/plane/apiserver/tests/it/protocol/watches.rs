@@ -1,0 +1,168 @@
+//! Watching objects.
+
+use std::sync::Arc;
+
+use apiserver::listen::{Limits, serve};
+use apiserver::pki::{Pki, ServingCertificate, client_config, server_config};
+use futures::StreamExt as _;
+use serde_json::{Value, json};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
+use tokio_util::sync::CancellationToken;
+
+use super::harness::Harness;
+
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_sees_the_state_and_every_change() {
+    let it = Harness::new().await;
+    it.post(MAPS, json!({"metadata": {"name": "a"}}))
+        .await
+        .expect(201);
+    let mut events = it.watch("/api/v1/configmaps?watch=1", "application/json").await;
+    assert_eq!(events.line().await, "ADDED a");
+    it.post(MAPS, json!({"metadata": {"name": "b"}}))
+        .await
+        .expect(201);
+    it.patch(&format!("{MAPS}/a"), "merge", json!({"data": {"x": "y"}}))
+        .await
+        .expect(200);
+    it.delete(&format!("{MAPS}/b")).await.expect(200);
+    assert_eq!(events.line().await, "ADDED b");
+    assert_eq!(events.line().await, "MODIFIED a");
+    assert_eq!(events.line().await, "DELETED b");
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaving_a_selection_is_a_deletion() {
+    let it = Harness::new().await;
+    let list = it.get(MAPS).await.expect(200);
+    let revision = list["metadata"]["resourceVersion"].as_str().unwrap();
+    let uri = format!("{MAPS}?watch=1&labelSelector=in%3Dyes&resourceVersion={revision}&timeoutSeconds=5");
+    let mut events = it.watch(&uri, "application/json").await;
+    it.post(MAPS, json!({"metadata": {"name": "a"}}))
+        .await
+        .expect(201);
+    let label = |value: &str| json!({"metadata": {"labels": {"in": value}}});
+    it.patch(&format!("{MAPS}/a"), "merge", label("yes"))
+        .await
+        .expect(200);
+    let left = it
+        .patch(&format!("{MAPS}/a"), "merge", label("no"))
+        .await
+        .expect(200);
+    it.delete(&format!("{MAPS}/a")).await.expect(200);
+    assert_eq!(events.line().await, "ADDED a");
+    let event = events.next().await.unwrap();
+    assert_eq!(event["type"], "DELETED");
+    assert_eq!(
+        event["object"]["metadata"]["labels"]["in"], "yes",
+        "the last object that matched"
+    );
+    assert_eq!(
+        event["object"]["metadata"]["resourceVersion"],
+        left["metadata"]["resourceVersion"]
+    );
+    assert_eq!(events.line().await, "END");
+}
+
+#[tokio::test(start_paused = true)]
+async fn initial_events_end_with_a_bookmark_and_quiet_watches_get_more() {
+    let it = Harness::new().await;
+    it.post(MAPS, json!({"metadata": {"name": "a"}}))
+        .await
+        .expect(201);
+    let uri = format!(
+        "{MAPS}?watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true"
+    );
+    let mut events = it.watch(&uri, "application/json").await;
+    assert_eq!(events.line().await, "ADDED a");
+    let bookmark = events.next().await.unwrap();
+    assert_eq!(bookmark["type"], "BOOKMARK");
+    assert_eq!(
+        bookmark["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"],
+        "true"
+    );
+    assert_eq!(events.next().await.unwrap()["type"], "BOOKMARK");
+    // Who says nothing of it, and names no revision, gets the same.
+    let uri = format!("{MAPS}?watch=1&allowWatchBookmarks=true");
+    let mut events = it.watch(&uri, "application/json").await;
+    assert_eq!(events.line().await, "ADDED a");
+    let bookmark = events.next().await.unwrap();
+    assert_eq!(
+        bookmark["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"],
+        "true"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_first_table_of_a_watch_names_its_columns() {
+    let it = Harness::new().await;
+    let mut events = it
+        .watch(
+            "/api/v1/namespaces?watch=1",
+            "application/json;as=Table;v=v1;g=meta.k8s.io",
+        )
+        .await;
+    assert!(events.next().await.unwrap()["object"]["columnDefinitions"].is_array());
+    assert!(events.next().await.unwrap()["object"]["columnDefinitions"].is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_from_a_revision_that_never_was_is_refused() {
+    let it = Harness::new().await;
+    let status = it
+        .get(&format!("{MAPS}?watch=1&resourceVersion=9999999999999999"))
+        .await
+        .expect(504);
+    assert_eq!(
+        status["details"]["causes"][0]["reason"],
+        "ResourceVersionTooLarge"
+    );
+}
+
+#[tokio::test]
+async fn a_watch_over_websocket_is_a_connection_until_the_server_ends() {
+    let it = Harness::new().await;
+    let pki = Pki::ephemeral(&[], it.server.env()).unwrap();
+    let authority = pki.authority.certificate_pem();
+    let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[authority]).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, shutdown) = (listener.local_addr().unwrap(), CancellationToken::new());
+    let limits = Limits {
+        connections: 1,
+        ..Limits::default()
+    };
+    let served = tokio::spawn(serve(listener, tls, it.server.clone(), limits, shutdown.clone()));
+    let mut config = client_config(authority, None).unwrap();
+    config.alpn_protocols.clear();
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
+    let name = rustls_pki_types::ServerName::try_from("localhost").unwrap();
+    let stream = TcpStream::connect(address).await.unwrap();
+    let stream = connector.connect(name.clone(), stream).await.unwrap();
+
+    let mut request = format!("wss://localhost{MAPS}?watch=1")
+        .into_client_request()
+        .unwrap();
+    let offered = "base64url.bearer.authorization.k8s.io.YWRt,base64.binary.k8s.io";
+    request
+        .headers_mut()
+        .insert("sec-websocket-protocol", offered.parse().unwrap());
+    let (mut socket, answer) = tokio_tungstenite::client_async(request, stream).await.unwrap();
+    assert_eq!(answer.headers()["sec-websocket-protocol"], "base64.binary.k8s.io");
+    let made = it
+        .post(MAPS, json!({"metadata": {"name": "a"}}))
+        .await
+        .expect(201);
+    let message = socket.next().await.unwrap().unwrap();
+    let event: Value = serde_json::from_str(message.to_text().unwrap()).unwrap();
+    assert_eq!(event, json!({"type": "ADDED", "object": made}));
+
+    let second = TcpStream::connect(address).await.unwrap();
+    assert!(connector.connect(name, second).await.is_err());
+    shutdown.cancel();
+    assert!(socket.next().await.unwrap().unwrap().is_close());
+    drop(socket);
+    served.await.unwrap();
+}

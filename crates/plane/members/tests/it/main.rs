@@ -1,0 +1,4 @@
+//! The integration tests of `members`.
+
+mod fuzz_replay;
+mod workloads;
