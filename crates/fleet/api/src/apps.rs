@@ -1,5 +1,6 @@
 //! `apps.clusternet.io/v1alpha1`: what is distributed, where to, and how it is changed on the way.
 
+use crd::Column;
 use machinery::ApiResource;
 
 /// The API group.
@@ -42,7 +43,7 @@ pub use inventory::*;
 pub use overrides::*;
 pub use subscription::*;
 
-use crate::crd::{Definition, age, text};
+use crate::definition::Definition;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 /// An integer of no stated size.
@@ -59,7 +60,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         short_names: &["sub", "subs"],
         categories: CATEGORIES,
         status: true,
-        columns: &[age("AGE")],
+        columns: &[Column::age("AGE")],
         schema: Subscription::json_schema,
     },
     Definition {
@@ -67,7 +68,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         short_names: &[],
         categories: CATEGORIES,
         status: false,
-        columns: &[age("AGE")],
+        columns: &[Column::age("AGE")],
         schema: Base::json_schema,
     },
     Definition {
@@ -76,9 +77,9 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         categories: CATEGORIES,
         status: true,
         columns: &[
-            text("DEPLOYER", ".spec.deployer"),
-            text("STATUS", ".status.phase"),
-            age("AGE"),
+            Column::text("DEPLOYER", ".spec.deployer"),
+            Column::text("STATUS", ".status.phase"),
+            Column::age("AGE"),
         ],
         schema: Description::json_schema,
     },
@@ -95,7 +96,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         short_names: &["loc", "local"],
         categories: CATEGORIES,
         status: false,
-        columns: &[age("AGE")],
+        columns: &[Column::age("AGE")],
         schema: Localization::json_schema,
     },
     Definition {
@@ -103,7 +104,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         short_names: &["glob", "global"],
         categories: CATEGORIES,
         status: false,
-        columns: &[age("AGE")],
+        columns: &[Column::age("AGE")],
         schema: Globalization::json_schema,
     },
     Definition {
@@ -112,11 +113,11 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         categories: CATEGORIES,
         status: true,
         columns: &[
-            text("CHART", ".spec.chart"),
-            text("VERSION", ".spec.version"),
-            text("REPO", ".spec.repo"),
-            text("STATUS", ".status.phase"),
-            age("AGE"),
+            Column::text("CHART", ".spec.chart"),
+            Column::text("VERSION", ".spec.version"),
+            Column::text("REPO", ".spec.repo"),
+            Column::text("STATUS", ".status.phase"),
+            Column::age("AGE"),
         ],
         schema: HelmChart::json_schema,
     },
@@ -126,11 +127,11 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         categories: CATEGORIES,
         status: true,
         columns: &[
-            text("CHART", ".spec.chart"),
-            text("VERSION", ".spec.version"),
-            text("REPO", ".spec.repo"),
-            text("STATUS", ".status.phase"),
-            age("AGE"),
+            Column::text("CHART", ".spec.chart"),
+            Column::text("VERSION", ".spec.version"),
+            Column::text("REPO", ".spec.repo"),
+            Column::text("STATUS", ".status.phase"),
+            Column::age("AGE"),
         ],
         schema: HelmRelease::json_schema,
     },
@@ -139,7 +140,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         short_names: &[],
         categories: CATEGORIES,
         status: false,
-        columns: &[age("AGE")],
+        columns: &[Column::age("AGE")],
         schema: Manifest::json_schema,
     },
 ];

@@ -1,5 +1,6 @@
 //! `clusters.clusternet.io/v1beta1`: registration and the clusters that came of it.
 
+use crd::Column;
 use machinery::ApiResource;
 
 /// The API group.
@@ -24,7 +25,7 @@ pub use managed::*;
 pub use request::*;
 
 use crate::annotations::FENCED;
-use crate::crd::{Definition, age, text, wide};
+use crate::definition::Definition;
 use crate::{labels, reasons};
 use machinery::meta;
 use schemars::JsonSchema;
@@ -106,9 +107,9 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         categories: &["clusternet"],
         status: true,
         columns: &[
-            text("CLUSTER ID", ".spec.clusterId"),
-            text("STATUS", ".status.result"),
-            age("AGE"),
+            Column::text("CLUSTER ID", ".spec.clusterId"),
+            Column::text("STATUS", ".status.result"),
+            Column::age("AGE"),
         ],
         schema: ClusterRegistrationRequest::json_schema,
     },
@@ -118,13 +119,13 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         categories: &["clusternet"],
         status: true,
         columns: &[
-            text("CLUSTER ID", ".spec.clusterId"),
-            wide("CLUSTER TYPE", ".spec.clusterType"),
-            text("SYNC MODE", ".spec.syncMode"),
-            text("KUBERNETES", ".status.k8sVersion"),
-            text("STATUS", ".status.conditions[?(@.type=='Ready')].status"),
-            age("AGE"),
-            wide("AGENT VERSION", ".status.agentVersion"),
+            Column::text("CLUSTER ID", ".spec.clusterId"),
+            Column::wide("CLUSTER TYPE", ".spec.clusterType"),
+            Column::text("SYNC MODE", ".spec.syncMode"),
+            Column::text("KUBERNETES", ".status.k8sVersion"),
+            Column::text("STATUS", ".status.conditions[?(@.type=='Ready')].status"),
+            Column::age("AGE"),
+            Column::wide("AGENT VERSION", ".status.agentVersion"),
         ],
         schema: ManagedCluster::json_schema,
     },

@@ -1,18 +1,17 @@
 //! Every custom resource type, and the words of the wire: labels, annotations, finalizers, reasons, names.
 //!
 //! One module a group ([`apps`], [`clusters`], [`mcs`], [`payloads`], [`proxies`], [`rollouts`]); the built-in kinds that roles use are in
-//! [`kubernetes`]. [`crds`] gives the CustomResourceDefinitions as [`generate_crds`] made them from the types; [`facts`] reduces
-//! a definition to the facts that a compatible one must keep. No I/O here, and no rule beyond what a schema can say.
+//! [`kubernetes`]. [`crds`] gives the CustomResourceDefinitions as [`generate_crds`] made them from the types.
+//! No I/O here, and no rule beyond what a schema can say.
 
 pub mod annotations;
 pub mod apps;
 pub mod change_set;
 pub mod clusters;
-mod crd;
+mod definition;
 pub mod descriptions;
 pub mod entry;
 pub mod exported;
-pub mod facts;
 pub mod feed;
 pub mod finalizers;
 pub mod gates;
@@ -60,6 +59,6 @@ pub fn generate_crds() -> Vec<Value> {
     ]
     .into_iter()
     .flatten()
-    .map(crd::Definition::crd)
+    .map(definition::Definition::crd)
     .collect()
 }

@@ -1,5 +1,6 @@
 //! `multicluster.x-k8s.io/v1alpha1`: services across clusters, as the Multi-Cluster Services API defines them.
 
+use crd::Column;
 use machinery::ApiResource;
 
 /// The API group.
@@ -17,7 +18,7 @@ mod types;
 
 pub use types::*;
 
-use crate::crd::{Definition, age, text};
+use crate::definition::Definition;
 use schemars::JsonSchema;
 
 /// What is said about the kinds beside their types.
@@ -27,7 +28,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         short_names: &["svcex"],
         categories: &[],
         status: true,
-        columns: &[age("Age")],
+        columns: &[Column::age("Age")],
         schema: ServiceExport::json_schema,
     },
     Definition {
@@ -35,7 +36,11 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         short_names: &["svcim"],
         categories: &[],
         status: true,
-        columns: &[text("Type", ".spec.type"), text("IP", ".spec.ips"), age("Age")],
+        columns: &[
+            Column::text("Type", ".spec.type"),
+            Column::text("IP", ".spec.ips"),
+            Column::age("Age"),
+        ],
         schema: ServiceImport::json_schema,
     },
 ];

@@ -1,31 +1,8 @@
-//! The frame of every typed object, and the pieces that several kinds share.
+//! The pieces that several kinds share.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-/// Declares the type of a kind: `apiVersion`, `kind`, `metadata`, and the fields named.
-macro_rules! kind {
-    ($(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* }) => {
-        $(#[$doc])*
-        #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
-        #[serde(rename_all = "camelCase")]
-        pub struct $name {
-            /// Version of the schema of this object.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            pub api_version: Option<String>,
-            /// Kind of this object.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            pub kind: Option<String>,
-            /// Name, namespace, labels and the rest that every object has.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            #[schemars(schema_with = "crate::crd::metadata")]
-            pub metadata: Option<k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta>,
-            $($(#[$field_doc])* pub $field: $type,)*
-        }
-    };
-}
-pub(crate) use kind;
 
 /// The pattern of a cluster id: a UUID, hex digits in either case.
 pub(crate) const UUID: &str = "^[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}$";

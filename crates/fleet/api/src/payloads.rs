@@ -1,15 +1,15 @@
 //! `apps.tombolo.io/v1alpha1`: what clusters share of their Descriptions, kept once.
 
+use crd::Column;
 use k8s_openapi::ByteString;
 use machinery::ApiResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::crd::{Definition, age, text};
+use crate::definition::Definition;
 use crate::entry::Digest;
 use crate::names::RESERVED_NAMESPACE;
-use crate::object::kind;
 use crate::secret;
 
 /// The API group.
@@ -23,7 +23,7 @@ pub const NAMESPACE: &str = RESERVED_NAMESPACE;
 /// The bytes of a piece: in base64 and with what is around it, it fits into etcd.
 pub const PIECE: usize = 900 << 10;
 
-kind! {
+crd::kind! {
     /// A piece of an object's JSON that Descriptions refer to by its digest. Made by the controllers; not to be edited.
     Payload {
         /// The piece.
@@ -41,7 +41,7 @@ pub struct PayloadSpec {
     #[schemars(extend("minimum" = 0))]
     pub index: i32,
     /// The bytes.
-    #[schemars(schema_with = "crate::crd::bytes")]
+    #[schemars(schema_with = "crd::schema::bytes")]
     pub data: ByteString,
 }
 
@@ -51,7 +51,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[Definition {
     short_names: &[],
     categories: &["clusternet"],
     status: false,
-    columns: &[text("DIGEST", ".spec.digest"), age("AGE")],
+    columns: &[Column::text("DIGEST", ".spec.digest"), Column::age("AGE")],
     schema: Payload::json_schema,
 }];
 

@@ -1,14 +1,15 @@
 //! `apps.tombolo.io/v1alpha1`: a kind of Tombolo's own, beside those that upstream has. A Rollout says how new content of
 //! a Subscription goes through its clusters; a Subscription without one gets it everywhere at once.
 
+use crd::Column;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use machinery::ApiResource;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
-use crate::crd::{Definition, age, text};
-use crate::object::{Condition, kind};
+use crate::definition::Definition;
+use crate::object::Condition;
 
 /// The API group.
 pub const GROUP: &str = "apps.tombolo.io";
@@ -26,16 +27,16 @@ pub(crate) const DEFINITIONS: &[Definition] = &[Definition {
     categories: &["clusternet"],
     status: true,
     columns: &[
-        text("SUBSCRIPTION", ".spec.subscription"),
-        text("PHASE", ".status.phase"),
-        text("WAVE", ".status.wave"),
-        text("UPDATED", ".status.updated"),
-        age("AGE"),
+        Column::text("SUBSCRIPTION", ".spec.subscription"),
+        Column::text("PHASE", ".status.phase"),
+        Column::text("WAVE", ".status.wave"),
+        Column::text("UPDATED", ".status.updated"),
+        Column::age("AGE"),
     ],
     schema: Rollout::json_schema,
 }];
 
-kind! {
+crd::kind! {
     /// Brings new content of a Subscription to its clusters wave by wave, and back to what was good before if it fails.
     Rollout {
         /// How.

@@ -5,9 +5,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::object::{Condition, Feed, kind};
+use crate::object::{Condition, Feed};
 
-kind! {
+crd::kind! {
     /// What one cluster gets of one Subscription. Made by the controllers; not to be edited.
     Base {
         /// What is wanted.
@@ -23,7 +23,7 @@ pub struct BaseSpec {
     pub feeds: Vec<Feed>,
 }
 
-kind! {
+crd::kind! {
     /// The final objects for one cluster, after overrides. Made by the controllers; not to be edited.
     Description {
         /// What is wanted.
@@ -45,11 +45,11 @@ pub struct DescriptionSpec {
     pub charts: Vec<ChartReference>,
     /// Each object's JSON, or what stands for it (deployer Generic), or each chart's values (deployer Helm).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(schema_with = "crate::crd::bytes_list")]
+    #[schemars(schema_with = "crd::schema::bytes_list")]
     pub raw: Vec<ByteString>,
     /// Each HelmChart's JSON, with deployer Helm.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(schema_with = "crate::crd::bytes_list")]
+    #[schemars(schema_with = "crd::schema::bytes_list")]
     pub chart_raw: Vec<ByteString>,
 }
 
@@ -124,18 +124,18 @@ pub struct ManifestStatus {
     pub feed: Feed,
     /// Its status as it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "crate::crd::any_object")]
+    #[schemars(schema_with = "crd::schema::any_object")]
     pub observed_status: Option<Value>,
     /// The generation of the object, beside the one that its status observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<i64>,
 }
 
-kind! {
+crd::kind! {
     /// A template in the hub: an object that can be distributed.
     Manifest {
         /// The object.
-        #[schemars(schema_with = "crate::crd::any_object")]
+        #[schemars(schema_with = "crd::schema::any_object")]
         template: Value,
     }
 }

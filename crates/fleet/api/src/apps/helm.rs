@@ -4,13 +4,11 @@ use k8s_openapi::ByteString;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::object::kind;
-
 /// The pattern of a repository's address.
 const REPOSITORY: &str =
     "^(http|https|oci)?://(?:[a-zA-Z]|[0-9]|[$-_@.&+]|[!*\\(\\),]|(?:%[0-9a-fA-F][0-9a-fA-F]))+$";
 
-kind! {
+crd::kind! {
     /// A chart that can be distributed.
     HelmChart {
         /// Where it is and how it is installed.
@@ -21,7 +19,7 @@ kind! {
     }
 }
 
-kind! {
+crd::kind! {
     /// A chart in one cluster. Made by the controllers; not to be edited.
     HelmRelease {
         /// Where it is and how it is installed.
@@ -145,7 +143,7 @@ pub struct HelmReleaseSpec {
     pub target_namespace: String,
     /// The values, JSON or YAML.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "crate::crd::bytes")]
+    #[schemars(schema_with = "crd::schema::bytes")]
     pub overrides: Option<ByteString>,
 }
 

@@ -6,9 +6,9 @@ use k8s_openapi::api::core::v1::{Affinity, ResourceRequirements, Toleration};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::object::{Feed, kind};
+use crate::object::Feed;
 
-kind! {
+crd::kind! {
     /// What the feeds of the Subscription of the same name need. Other controllers may write it.
     FeedInventory {
         /// The needs.

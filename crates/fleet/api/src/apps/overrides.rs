@@ -4,9 +4,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::object::{Feed, kind};
+use crate::object::Feed;
 
-kind! {
+crd::kind! {
     /// Changes a feed for the cluster of its namespace.
     Localization {
         /// The changes.
@@ -14,7 +14,7 @@ kind! {
     }
 }
 
-kind! {
+crd::kind! {
     /// Changes a feed for all clusters that it selects.
     Globalization {
         /// The changes.

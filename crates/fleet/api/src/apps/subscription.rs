@@ -7,9 +7,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::object::{CLUSTER_NAME, Condition, Feed, UUID, kind};
+use crate::object::{CLUSTER_NAME, Condition, Feed, UUID};
 
-kind! {
+crd::kind! {
     /// Distributes objects to clusters.
     Subscription {
         /// What is wanted.

@@ -9,9 +9,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::SyncMode;
-use crate::object::{Condition, UUID, kind};
+use crate::object::{Condition, UUID};
 
-kind! {
+crd::kind! {
     /// A child that was taken in.
     ManagedCluster {
         /// What is wanted.

@@ -7,9 +7,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::SyncMode;
-use crate::object::{CLUSTER_NAME, UUID, kind};
+use crate::object::{CLUSTER_NAME, UUID};
 
-kind! {
+crd::kind! {
     /// A child's request to be taken in.
     ClusterRegistrationRequest {
         /// What the child says about itself.
@@ -60,11 +60,11 @@ pub struct ClusterRegistrationRequestStatus {
     pub managed_cluster_name: Option<String>,
     /// Its credential on the parent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "crate::crd::bytes")]
+    #[schemars(schema_with = "crd::schema::bytes")]
     pub token: Option<ByteString>,
     /// The CA of the parent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "crate::crd::bytes")]
+    #[schemars(schema_with = "crd::schema::bytes")]
     pub ca_certificate: Option<ByteString>,
     /// `Approved`, `Denied` or `Failed`; none while nobody has answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]

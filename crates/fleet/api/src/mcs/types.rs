@@ -4,9 +4,9 @@ use k8s_openapi::api::core::v1::SessionAffinityConfig;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::object::{Condition, kind};
+use crate::object::Condition;
 
-kind! {
+crd::kind! {
     /// Exports the Service of the same name to the other clusters.
     ServiceExport {
         /// What has become of it.
@@ -25,7 +25,7 @@ pub struct ServiceExportStatus {
     pub conditions: Vec<Condition>,
 }
 
-kind! {
+crd::kind! {
     /// A Service of other clusters.
     ServiceImport {
         /// How it is reached.

@@ -42,8 +42,8 @@ fn ours_hold_every_fact_of_theirs() {
     for crd in crds.iter().filter(|crd| !is_our_own(crd)) {
         let theirs = std::fs::read_to_string(facts().join(format!("{}.tsv", name(crd))))
             .expect("a table for each kind");
-        let ours = api::facts::derive(crd);
-        let found = api::facts::missing(&theirs, &ours);
+        let ours = crd::facts::derive(crd);
+        let found = crd::facts::missing(&theirs, &ours);
         problems.extend(
             found
                 .into_iter()
@@ -89,7 +89,7 @@ fn tables_are_current() {
         let text =
             std::fs::read_to_string(folder.join(format!("{group}_{plural}.yaml"))).expect("a definition");
         let theirs = codec::yaml::parse(&text).expect("valid YAML");
-        let table = api::facts::derive(&theirs[0]);
+        let table = crd::facts::derive(&theirs[0]);
         let path = facts().join(format!("{}.tsv", name(&crd)));
         if std::env::var_os("UPDATE_FACTS").is_some() {
             std::fs::write(&path, &table).expect("the table can be written");

@@ -1,6 +1,5 @@
-//! Generates CustomResourceDefinitions from the types.
+//! Turns the JSON schema of a Rust type into a structural one. The public functions are for `#[schemars(schema_with)]`.
 
-use machinery::ApiResource;
 use schemars::generate::SchemaSettings;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
@@ -20,140 +19,35 @@ const ATOMIC_LISTS: &[&str] = &[
     "requiredDuringSchedulingIgnoredDuringExecution",
 ];
 
-/// A column of `kubectl get`.
-pub(crate) struct Column {
-    pub(crate) name: &'static str,
-    pub(crate) path: &'static str,
-    pub(crate) kind: &'static str,
-    pub(crate) priority: u32,
-}
-
-/// The usual column: text, always shown.
-pub(crate) const fn text(name: &'static str, path: &'static str) -> Column {
-    Column {
-        name,
-        path,
-        kind: "string",
-        priority: 0,
-    }
-}
-
-/// A column that only `-o wide` shows.
-pub(crate) const fn wide(name: &'static str, path: &'static str) -> Column {
-    Column {
-        name,
-        path,
-        kind: "string",
-        priority: 100,
-    }
-}
-
-/// The column of the age, under a name.
-pub(crate) const fn age(name: &'static str) -> Column {
-    Column {
-        name,
-        path: ".metadata.creationTimestamp",
-        kind: "date",
-        priority: 0,
-    }
-}
-
-/// What is said about a kind beside its type.
-pub(crate) struct Definition {
-    pub(crate) resource: ApiResource,
-    pub(crate) short_names: &'static [&'static str],
-    pub(crate) categories: &'static [&'static str],
-    pub(crate) status: bool,
-    pub(crate) columns: &'static [Column],
-    pub(crate) schema: fn(&mut SchemaGenerator) -> Schema,
-}
-
-impl Definition {
-    pub(crate) fn crd(&self) -> Value {
-        let Self {
-            resource,
-            short_names,
-            categories,
-            status,
-            columns,
-            schema,
-        } = self;
-        let mut generator = SchemaSettings::draft07()
-            .with(|settings| settings.inline_subschemas = true)
-            .into_generator();
-        let mut schema = schema(&mut generator).to_value();
-        tidy(&mut schema, "");
-        // A real API server takes nothing more about metadata, not even a description.
-        schema["properties"]["metadata"] = json!({"type": "object"});
-        let columns: Vec<Value> = columns.iter().map(column).collect();
-        let mut names = json!({
-            "kind": resource.kind,
-            "listKind": format!("{}List", resource.kind),
-            "plural": resource.plural,
-            "singular": resource.kind.to_lowercase(),
-        });
-        for (field, list) in [("shortNames", short_names), ("categories", categories)] {
-            if !list.is_empty() {
-                names[field] = json!(list);
-            }
-        }
-        let mut version = json!({
-            "name": resource.version,
-            "served": true,
-            "storage": true,
-            "schema": {"openAPIV3Schema": schema},
-        });
-        if *status {
-            version["subresources"] = json!({"status": {}});
-        }
-        if !columns.is_empty() {
-            version["additionalPrinterColumns"] = Value::Array(columns);
-        }
-        json!({
-            "apiVersion": "apiextensions.k8s.io/v1",
-            "kind": "CustomResourceDefinition",
-            "metadata": {"name": format!("{}.{}", resource.plural, resource.group)},
-            "spec": {
-                "group": resource.group,
-                "names": names,
-                "scope": if resource.namespaced { "Namespaced" } else { "Cluster" },
-                "versions": [version],
-            },
-        })
-    }
-}
-
-fn column(column: &Column) -> Value {
-    let Column {
-        name,
-        path,
-        kind,
-        priority,
-    } = column;
-    let mut value = json!({"name": name, "jsonPath": path, "type": kind});
-    if *priority > 0 {
-        value["priority"] = json!(priority);
-    }
-    value
+/// The structural `openAPIV3Schema` of a kind.
+pub(crate) fn structural(of: fn(&mut SchemaGenerator) -> Schema) -> Value {
+    let mut generator = SchemaSettings::draft07()
+        .with(|settings| settings.inline_subschemas = true)
+        .into_generator();
+    let mut schema = of(&mut generator).to_value();
+    tidy(&mut schema, "");
+    // kube-apiserver takes nothing more about metadata, not even a description.
+    schema["properties"]["metadata"] = json!({"type": "object"});
+    schema
 }
 
 /// The schema of `metadata`: the API server knows it.
-pub(crate) fn metadata(_: &mut SchemaGenerator) -> Schema {
+pub fn metadata(_: &mut SchemaGenerator) -> Schema {
     schemars::json_schema!({"type": "object"})
 }
 
 /// The schema of an embedded value of any form.
-pub(crate) fn any_object(_: &mut SchemaGenerator) -> Schema {
+pub fn any_object(_: &mut SchemaGenerator) -> Schema {
     schemars::json_schema!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
 }
 
 /// Bytes: base64 in JSON.
-pub(crate) fn bytes(_: &mut SchemaGenerator) -> Schema {
+pub fn bytes(_: &mut SchemaGenerator) -> Schema {
     schemars::json_schema!({"type": "string", "format": "byte"})
 }
 
 /// A list of bytes.
-pub(crate) fn bytes_list(_: &mut SchemaGenerator) -> Schema {
+pub fn bytes_list(_: &mut SchemaGenerator) -> Schema {
     schemars::json_schema!({"type": "array", "items": {"type": "string", "format": "byte"}})
 }
 

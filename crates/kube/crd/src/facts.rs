@@ -13,6 +13,10 @@ pub fn derive(crd: &Value) -> String {
     let spec = &crd["spec"];
     facts.add("crd", "group", &spec["group"]);
     facts.add("crd", "scope", &spec["scope"]);
+    // `None` is the default, stated or not.
+    if spec["conversion"]["strategy"] != "None" {
+        facts.add("crd", "conversion", &spec["conversion"]["strategy"]);
+    }
     for field in [
         "kind",
         "listKind",
@@ -27,6 +31,7 @@ pub fn derive(crd: &Value) -> String {
         let name = version["name"].as_str().unwrap_or_default();
         facts.add(name, "served", &version["served"]);
         facts.add(name, "storage", &version["storage"]);
+        facts.add(name, "deprecated", &version["deprecated"]);
         for subresource in version["subresources"].as_object().into_iter().flatten() {
             facts.add(name, &format!("subresource {}", subresource.0), subresource.1);
         }

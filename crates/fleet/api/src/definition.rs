@@ -1,0 +1,42 @@
+//! The CRD of a fleet kind. Each has one version.
+
+use crd::{Column, Conversion, Crd, Scope, Version};
+use machinery::ApiResource;
+use schemars::{Schema, SchemaGenerator};
+use serde_json::Value;
+
+/// What a CRD says about a kind beside its type.
+pub(crate) struct Definition {
+    pub(crate) resource: ApiResource,
+    pub(crate) short_names: &'static [&'static str],
+    pub(crate) categories: &'static [&'static str],
+    pub(crate) status: bool,
+    pub(crate) columns: &'static [Column],
+    pub(crate) schema: fn(&mut SchemaGenerator) -> Schema,
+}
+
+impl Definition {
+    pub(crate) fn crd(&self) -> Value {
+        let resource = &self.resource;
+        let crd = Crd {
+            group: &resource.group,
+            kind: &resource.kind,
+            plural: &resource.plural,
+            scope: if resource.namespaced {
+                Scope::Namespaced
+            } else {
+                Scope::Cluster
+            },
+            short_names: self.short_names,
+            categories: self.categories,
+            versions: &[Version {
+                storage: true,
+                status: self.status,
+                columns: self.columns,
+                ..Version::new(&resource.version, self.schema)
+            }],
+            conversion: Conversion::None,
+        };
+        crd.generate().expect("its only version is the storage version")
+    }
+}
