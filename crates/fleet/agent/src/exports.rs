@@ -262,6 +262,7 @@ impl Exports {
                         Ok(()) | Err(_) => {}
                     }
                 }
+                Action::Apply { .. } => unreachable!("the plans of exports create and patch"),
                 // Exports are told by their conditions.
                 Action::Event { .. } => {}
             }

@@ -86,6 +86,8 @@ pub struct Config {
     pub election: Option<ElectorConfig>,
     /// What is counted of applying into children; whoever keeps a clone can show it.
     pub metrics: ::deployer::Metrics,
+    /// The `workqueue_*` metrics of the controllers; whoever keeps a clone can serve them.
+    pub queue_metrics: kubeio::controller::Metrics,
 }
 
 impl Default for Config {
@@ -102,6 +104,7 @@ impl Default for Config {
             reserved_namespace: api::names::RESERVED_NAMESPACE.to_owned(),
             election: None,
             metrics: ::deployer::Metrics::default(),
+            queue_metrics: kubeio::controller::Metrics::default(),
         }
     }
 }

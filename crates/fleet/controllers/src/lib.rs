@@ -12,7 +12,6 @@
 //! Decisions are pure functions, in `distribution` or in the `plan` modules here; the shells watch, plan and carry
 //! out. The entry is [`run`].
 
-mod carry;
 mod config;
 pub mod deployer;
 pub mod discovery;
@@ -30,7 +29,8 @@ use std::sync::Arc;
 use api::names;
 use clock::Env;
 use futures::future::BoxFuture;
-use kubeio::{Client, Elector, Recorder};
+use kubeio::Client;
+use kubeio::controller::{Context, Manager};
 use runtime::CancellationToken;
 
 pub use config::{Config, ConfigError, Controller};
@@ -77,26 +77,21 @@ fn lead(
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), kubeio::Error>> {
     Box::pin(async move {
-        let (config, clients, env) = (&config, &clients, &env);
-        Elector::lead(
-            config.election.clone(),
-            &clients.parent,
-            env,
-            &shutdown,
-            |stop| async move {
-                work(config, clients, env, &stop).await;
-            },
-        )
-        .await;
+        let manager = Manager {
+            election: config.election.clone(),
+            metrics: config.queue_metrics.clone(),
+            ..Manager::new(clients.parent.clone(), env, names::CONTROLLERS)
+        };
+        manager
+            .run(&shutdown, |context| run_term(&config, &clients, context))
+            .await;
         Ok(())
     })
 }
 
-async fn work(config: &Config, clients: &Clients, env: &Env, stop: &CancellationToken) {
-    let client = &clients.parent;
-    let recorder = Recorder::start(client.clone(), env.clone(), names::CONTROLLERS);
-    let shared = Shared::start(client.clone(), env.clone(), recorder, config);
-    let shared = Arc::new(shared);
+async fn run_term(config: &Config, clients: &Clients, context: Context) {
+    let (client, env, stop) = (context.client(), context.env(), context.stop());
+    let shared = Arc::new(Shared::start(&context, config));
     let on = |controller| config.controllers.contains(&controller);
     tokio::select! {
         biased;
@@ -110,7 +105,7 @@ async fn work(config: &Config, clients: &Clients, env: &Env, stop: &Cancellation
     };
     let life_cycle = async {
         if on(Controller::LifeCycle) {
-            lifecycle::run(&shared, config.workers, stop).await;
+            lifecycle::run(&shared, config.workers).await;
         }
     };
     let deployer = async {
@@ -128,7 +123,7 @@ async fn work(config: &Config, clients: &Clients, env: &Env, stop: &Cancellation
     };
     let imports = async {
         if config.imports_services() {
-            services::run(&shared, config.workers, stop).await;
+            services::run(&shared, config.workers).await;
         } else if on(Controller::ServiceImport) {
             services::take_back(&shared, stop).await;
         }
@@ -137,7 +132,7 @@ async fn work(config: &Config, clients: &Clients, env: &Env, stop: &Cancellation
         if let Some(client) = &clients.cluster_api
             && on(Controller::ClusterDiscovery)
         {
-            discovery::run(client, env, stop).await;
+            discovery::run(&context.for_cluster(client.clone())).await;
         }
     };
     tokio::join!(approver, life_cycle, deployer, imports, discovery);

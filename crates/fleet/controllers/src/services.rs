@@ -1,19 +1,18 @@
 //! ServiceImports: the shell around `distribution::services::import`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::{clusters, kubernetes, labels, mcs, reasons};
 use distribution::services::import::{self, Home, View};
 use distribution::services::{self, ServiceId};
-use distribution::{Action, EventKind, Next, Plan};
-use kubeio::{Change, Changes, Error, ListOptions, ObjectKey, Outcome, Queue, QueueOptions};
-use machinery::{ApiResource, meta};
-use runtime::{CancellationToken, Chain};
+use kubeio::controller::{Action, Controller, EventKind, Index, Next, Plan};
+use kubeio::{Change, Error, ListOptions, ObjectKey};
+use machinery::meta;
+use runtime::CancellationToken;
 use serde_json::Value;
 
-use crate::index::{Index, Tie};
 use crate::shared::Shared;
 
 /// Before an import that is blocked is looked at again: what blocks it is not watched.
@@ -28,71 +27,59 @@ enum Job {
     Compare(ServiceId),
 }
 
-struct Imports {
-    shared: Arc<Shared>,
-    indexes: Mutex<Indexes>,
-    queue: Queue<Job>,
+/// The indexes are by the Service that an object's labels name.
+struct Imports<'a> {
+    shared: &'a Shared,
+    imports: Index<ServiceId>,
+    slices: Index<ServiceId>,
 }
 
-/// Both by the Service that their labels name.
-struct Indexes {
-    imports: Index,
-    slices: Index,
-}
-
-/// The changes of every kind that matters here.
-struct Sources {
-    imports: Changes,
-    slices: Changes,
-    services: Changes,
-    clusters: Changes,
-    namespaces: Changes,
-}
-
-/// Runs the controller until the token is cancelled.
-pub(crate) async fn run(shared: &Arc<Shared>, workers: usize, stop: &CancellationToken) {
-    let begin = async {
-        let longest = Duration::from_secs(30);
-        let version = shared.client.await_version(longest, &shared.env).await;
-        if !services::is_served_by(&version) {
-            tracing::warn!(
-                version,
-                "the parent is too old to import services: it must be 1.21 or later"
-            );
-            std::future::pending::<()>().await;
-        }
-        shared.services_ready().await;
-    };
-    tokio::select! {
+/// Runs the controller until the context is stopped.
+pub(crate) async fn run(shared: &Shared, workers: usize) {
+    let version = tokio::select! {
         biased;
-        () = stop.cancelled() => return,
-        () = begin => {}
+        () = shared.context.stop().cancelled() => return,
+        version = shared.client.await_version(Duration::from_secs(30), &shared.env) => version,
+    };
+    if !services::is_served_by(&version) {
+        tracing::warn!(
+            version,
+            "the parent is too old to import services: it must be 1.21 or later"
+        );
+        return shared.context.stop().cancelled().await;
     }
-    let options = QueueOptions {
-        base: Duration::from_millis(50),
-        max: Duration::from_secs(30),
+    let (imports, slices) = (
+        shared.cache(&mcs::SERVICE_IMPORTS),
+        shared.cache(&kubernetes::ENDPOINT_SLICES),
+    );
+    let service = |object: &Value| Vec::from_iter(ServiceId::of_labels(object));
+    let this = Imports {
+        shared,
+        imports: Index::new(imports, service),
+        slices: Index::new(slices, service),
     };
-    let imports = Imports {
-        shared: Arc::clone(shared),
-        indexes: Mutex::new(Indexes {
-            imports: Index::new(shared.cache(&mcs::SERVICE_IMPORTS), ties),
-            slices: Index::new(shared.cache(&kubernetes::ENDPOINT_SLICES), ties),
-        }),
-        queue: Queue::new(options),
-    };
-    let subscribe = |resource: &ApiResource| shared.cache(resource).subscribe();
-    let sources = Sources {
-        imports: subscribe(&mcs::SERVICE_IMPORTS),
-        slices: subscribe(&kubernetes::ENDPOINT_SLICES),
-        services: subscribe(&kubernetes::SERVICES),
-        clusters: subscribe(&clusters::MANAGED_CLUSTERS),
-        namespaces: subscribe(&kubernetes::NAMESPACES),
-    };
-    tokio::select! {
-        biased;
-        () = imports.route(sources) => {}
-        () = imports.queue.serve(workers, stop, |job| imports.work(job)) => {}
-    }
+    Controller::new("serviceimport", &shared.context)
+        .workers(workers)
+        .watches_changes(imports, |change| this.import_changed(change))
+        .watches(slices, |slice| this.jobs_of_slice(slice))
+        .watches(shared.cache(&kubernetes::SERVICES), import_job)
+        .watches_changes(shared.cache(&clusters::MANAGED_CLUSTERS), |change| {
+            this.home_changed(change, &change.key.namespace)
+        })
+        .watches_changes(shared.cache(&kubernetes::NAMESPACES), |change| {
+            this.home_changed(change, &change.key.name)
+        })
+        .on_error(|job, error| {
+            if let Job::Import { namespace, id } = job
+                && let Some(import) = this.imports_in(namespace, id).first()
+            {
+                shared
+                    .context
+                    .record_error(import, reasons::FAILED_IMPORTING_SERVICE, error);
+            }
+        })
+        .run(|job| this.plan(job))
+        .await;
 }
 
 /// Takes back what was derived while the gate was open: nobody keeps it as it should be.
@@ -125,35 +112,14 @@ async fn remove_derived(shared: &Shared) -> Result<(), Error> {
     shared.carry_out(plan).await
 }
 
-fn tie(id: &ServiceId) -> Tie {
-    Tie::Service(id.namespace.clone(), id.name.clone())
+/// For something in the namespace that a Service is imported into.
+fn import_job(object: &Value) -> Vec<Job> {
+    let namespace = meta::namespace(object).to_owned();
+    Vec::from_iter(ServiceId::of_labels(object).map(|id| Job::Import { namespace, id }))
 }
 
-fn ties(object: &Value) -> Vec<Tie> {
-    ServiceId::of_labels(object).iter().map(tie).collect()
-}
-
-impl Imports {
-    fn indexes(&self) -> MutexGuard<'_, Indexes> {
-        self.indexes.lock().expect("no holder panics")
-    }
-
-    /// Reads changes for ever.
-    async fn route(&self, mut sources: Sources) {
-        loop {
-            tokio::select! {
-                biased;
-                change = sources.imports.next() => self.import(&change),
-                change = sources.slices.next() => states(&change).for_each(|it| self.slice(it)),
-                change = sources.services.next() => states(&change).for_each(|it| self.derived(it)),
-                change = sources.clusters.next() => self.home_changed(&change, &change.key.namespace),
-                change = sources.namespaces.next() => self.home_changed(&change, &change.key.name),
-            }
-        }
-    }
-
-    fn import(&self, change: &Change) {
-        states(change).for_each(|it| self.derived(it));
+impl Imports<'_> {
+    fn import_changed(&self, change: &Change) -> Vec<Job> {
         if let Some(import) = change.new.as_deref()
             && ServiceId::of_labels(import).is_none()
             && !meta::is_deleting(import)
@@ -164,93 +130,71 @@ impl Imports {
                 labels::MULTI_CLUSTER_SERVICE_NAMESPACE
             );
             let reason = reasons::IMPORT_WITHOUT_LABELS;
-            self.shared.tell(import, EventKind::Warning, reason, &note);
+            self.shared
+                .context
+                .record(import, EventKind::Warning, reason, &note);
         }
+        change.states().flat_map(import_job).collect()
     }
 
-    /// Something in the namespace that a Service is imported into.
-    fn derived(&self, object: &Value) {
-        if let Some(id) = ServiceId::of_labels(object) {
-            let namespace = meta::namespace(object).to_owned();
-            self.queue.add(Job::Import { namespace, id });
-        }
-    }
-
-    /// A copy of an agent's, or one that was derived from such.
-    fn slice(&self, slice: &Value) {
+    /// For a copy of an agent's, or one that was derived from such.
+    fn jobs_of_slice(&self, slice: &Value) -> Vec<Job> {
         if meta::label(slice, labels::CREATED_BY) != Some(labels::CREATED_BY_AGENT) {
-            return self.derived(slice);
+            return import_job(slice);
         }
         let Some(id) = ServiceId::of_labels(slice) else {
-            return;
+            return Vec::new();
         };
-        for import in self.indexes().imports.keys(&[tie(&id)]) {
-            self.queue.add(Job::Import {
-                namespace: import.namespace,
-                id: id.clone(),
-            });
-        }
-        self.queue.add(Job::Compare(id));
+        let imports = self.imports.find(&id);
+        let jobs = imports.iter().flat_map(|import| import_job(import));
+        jobs.chain([Job::Compare(id)]).collect()
     }
 
     /// A ManagedCluster or a dedicated namespace: whether slices in it count.
-    fn home_changed(&self, change: &Change, namespace: &str) {
+    fn home_changed(&self, change: &Change, namespace: &str) -> Vec<Job> {
         let view = |it: &Arc<Value>| {
             let id = meta::label(it, labels::CLUSTER_ID).map(str::to_owned);
             (it["spec"]["clusterId"].clone(), id, meta::is_deleting(it))
         };
         if change.old.as_ref().map(view) == change.new.as_ref().map(view) {
-            return;
+            return Vec::new();
         }
-        let slices = self.shared.cache(&kubernetes::ENDPOINT_SLICES);
-        for slice in slices.list_namespace(namespace) {
-            self.slice(&slice);
-        }
+        let slices = self
+            .shared
+            .cache(&kubernetes::ENDPOINT_SLICES)
+            .list_namespace(namespace);
+        slices
+            .iter()
+            .flat_map(|slice| self.jobs_of_slice(slice))
+            .collect()
     }
 
-    async fn work(&self, job: Job) -> Outcome {
-        match job {
-            Job::Import { namespace, id } => self.work_import(&namespace, &id).await,
-            Job::Compare(id) => {
-                let slices = self.indexes().slices.find(&tie(&id));
-                let plan = import::compare(&id, &slices, &|namespace| self.home(namespace));
-                match self.shared.carry_out(plan).await {
-                    Ok(()) => Outcome::Done,
-                    Err(error) => untold(&id, &error),
-                }
-            }
-        }
-    }
-
-    async fn work_import(&self, namespace: &str, id: &ServiceId) -> Outcome {
-        let mut imports = self.indexes().imports.find(&tie(id));
+    fn imports_in(&self, namespace: &str, id: &ServiceId) -> Vec<Arc<Value>> {
+        let mut imports = self.imports.find(id);
         imports.retain(|it| meta::namespace(it) == namespace);
-        let next = match self.plan(namespace, id, &imports).await {
-            Ok(plan) => {
-                let next = plan.next.clone();
-                self.shared.carry_out(plan).await.map(|()| next)
-            }
-            Err(error) => Err(error),
-        };
-        match (next, imports.first()) {
-            (Ok(Next::Done), _) => Outcome::Done,
-            (Ok(Next::Again(pause)), _) => Outcome::After(pause),
-            (Ok(Next::Blocked(_)), _) => Outcome::After(BLOCKED_PAUSE),
-            (Err(error), Some(import)) => {
-                self.shared
-                    .failed(import, reasons::FAILED_IMPORTING_SERVICE, &error)
-            }
-            (Err(error), None) => untold(id, &error),
-        }
+        imports
     }
 
-    async fn plan(&self, namespace: &str, id: &ServiceId, imports: &[Arc<Value>]) -> Result<Plan, Error> {
-        let shared = &self.shared;
+    async fn plan(&self, job: Job) -> Result<Plan, Error> {
+        let mut plan = match job {
+            Job::Import { namespace, id } => self.plan_import(&namespace, &id).await?,
+            Job::Compare(id) => {
+                import::compare(&id, &self.slices.find(&id), &|namespace| self.home(namespace))
+            }
+        };
+        if matches!(plan.next, Next::Blocked(_)) {
+            plan.next = Next::Again(BLOCKED_PAUSE);
+        }
+        Ok(plan)
+    }
+
+    async fn plan_import(&self, namespace: &str, id: &ServiceId) -> Result<Plan, Error> {
+        let (shared, imports) = (self.shared, &self.imports_in(namespace, id));
         // What others have there matters for the names.
         let there = shared
             .cache(&kubernetes::ENDPOINT_SLICES)
             .list_namespace(namespace);
-        let of_service = self.indexes().slices.find(&tie(id));
+        let of_service = self.slices.find(id);
         let all = there.into_iter().chain(of_service);
         let slices: BTreeMap<ObjectKey, Arc<Value>> = all.map(|it| (ObjectKey::of(&it), it)).collect();
         let name = id.derived_name();
@@ -281,19 +225,4 @@ impl Imports {
         let members = self.shared.cache(&clusters::MANAGED_CLUSTERS);
         import::home(Some(&dedicated), &members.list_namespace(namespace))
     }
-}
-
-/// What fails where no import is that could be told.
-fn untold(id: &ServiceId, error: &Error) -> Outcome {
-    let (namespace, name) = (&id.namespace, &id.name);
-    if error.is_conflict() || error.is_not_found() {
-        tracing::debug!(namespace, name, error = %Chain(error), "planned from an old state, trying again");
-    } else {
-        tracing::warn!(namespace, name, error = %Chain(error), "a write for an exported service failed, trying again");
-    }
-    Outcome::Retry
-}
-
-fn states(change: &Change) -> impl Iterator<Item = &Value> {
-    change.old.iter().chain(&change.new).map(|it| &**it)
 }

@@ -1,11 +1,12 @@
-//! What all controllers of a process share: the client, the recorder, and one watch cache a kind.
+//! What all controllers of a process share: the runtime's context, and the informers that start with it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::{apps, clusters, kubernetes, labels, mcs, payloads, rollouts};
 use clock::Env;
-use kubeio::{Cache, CacheOptions, Client, ListOptions, Recorder};
+use kubeio::controller::{Context, Plan, is_stale};
+use kubeio::{Cache, CacheOptions, Client, Error, ListOptions, Outcome};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
@@ -26,7 +27,7 @@ const PAYLOADS_DEADLINE: Duration = Duration::from_secs(5);
 pub(crate) struct Shared {
     pub(crate) client: Client,
     pub(crate) env: Env,
-    pub(crate) recorder: Recorder,
+    pub(crate) context: Context,
     /// The gate `ClusterInit`: approval and life cycle read it.
     pub(crate) cluster_init: bool,
     /// By plural; each kind once.
@@ -35,7 +36,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     /// Starts to fill every cache.
-    pub(crate) fn start(client: Client, env: Env, recorder: Recorder, config: &Config) -> Self {
+    pub(crate) fn start(context: &Context, config: &Config) -> Self {
         let dedicated = format!("{}={}", labels::CREATED_BY, labels::CREATED_BY_AGENT);
         let kinds = [
             (apps::SUBSCRIPTIONS, CacheOptions::default()),
@@ -76,17 +77,14 @@ impl Shared {
         let start = |(resource, options): (ApiResource, CacheOptions)| {
             let project = projection(&resource);
             let options = CacheOptions { project, ..options };
-            (
-                resource.plural.to_string(),
-                Cache::start(client.clone(), resource, options),
-            )
+            (resource.plural.to_string(), context.informer(resource, options))
         };
         let of_services = of_services.into_iter().filter(|_| config.imports_services());
         let caches = kinds.chain(of_services).map(start).collect();
         Self {
-            client,
-            env,
-            recorder,
+            client: context.client().clone(),
+            env: context.env().clone(),
+            context: context.clone(),
             cluster_init: config.cluster_init,
             caches,
         }
@@ -130,37 +128,35 @@ impl Shared {
         }
     }
 
-    /// Waits until every first list is in that services across clusters need.
-    pub(crate) async fn services_ready(&self) {
-        for resource in &OF_SERVICES {
-            self.cache(resource).ready().await;
-        }
-    }
-
     /// The cache of a kind that was started.
     pub(crate) fn cache(&self, resource: &ApiResource) -> &Cache {
-        self.find(resource)
-            .expect("every kind that controllers read is started")
-    }
-
-    /// The cache of a kind, if it has one.
-    fn find(&self, resource: &ApiResource) -> Option<&Cache> {
         self.caches
             .get(&*resource.plural)
             .filter(|cache| cache.resource() == resource)
+            .expect("every kind that controllers read is started")
     }
 
-    /// Takes in the server's answer to a write of our own, so that the next plan sees it.
-    pub(crate) fn learn(&self, resource: &ApiResource, answer: Value) {
-        // The namespaces in the cache are a selection; a new one comes by the watch. So are the Secrets.
-        let selected = *resource != kubernetes::SECRETS || meta::label(&answer, labels::REVISION).is_some();
-        if *resource != kubernetes::NAMESPACES
-            && selected
-            && let Some(cache) = self.find(resource)
-            && !(meta::is_deleting(&answer) && meta::finalizers(&answer).next().is_none())
-        {
-            cache.put(projection(resource)(answer));
+    /// Executes a plan whose `next` is the caller's business.
+    pub(crate) async fn carry_out(&self, plan: Plan) -> Result<(), Error> {
+        self.context.execute(plan).await.map(drop)
+    }
+
+    /// Logs and records a failed plan, unless it was merely stale; it is retried.
+    pub(crate) fn failed(&self, about: &Value, reason: &str, error: &Error) -> Outcome {
+        let metadata = &about["metadata"];
+        if is_stale(error) {
+            tracing::debug!(
+                kind = %about["kind"], namespace = %metadata["namespace"], name = %metadata["name"],
+                error = %Chain(error), "planned from an old state, trying again"
+            );
+        } else {
+            tracing::warn!(
+                kind = %about["kind"], namespace = %metadata["namespace"], name = %metadata["name"],
+                error = %Chain(error), "a write failed, trying again"
+            );
         }
+        self.context.record_error(about, reason, error);
+        Outcome::Retry
     }
 }
 

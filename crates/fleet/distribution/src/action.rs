@@ -1,201 +1,33 @@
-//! What a plan consists of.
-
-use std::time::Duration;
+//! What the plans of this crate share beyond `reconcile`'s actions.
 
 use api::{apps, finalizers, reasons};
-use machinery::{ApiResource, meta};
+use machinery::meta;
+pub use reconcile::{Action, EventKind, Next, Plan, Target};
+pub(crate) use reconcile::{add_finalizer, remove_finalizers};
 use serde_json::{Value, json};
 
 use crate::labels;
 
-/// A named object, pinned to one life of it where the uid is known.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Target {
-    /// Empty for cluster-scoped objects.
-    pub namespace: String,
-    /// Its name.
-    pub name: String,
-    /// Its uid.
-    pub uid: String,
-}
-
-impl Target {
-    /// The object itself.
-    pub fn of(object: &Value) -> Self {
-        Self {
-            namespace: meta::namespace(object).to_owned(),
-            name: meta::name(object).to_owned(),
-            uid: meta::uid(object).to_owned(),
-        }
+/// The reason of the event about an object that reports an action's failure; none for the usual one.
+pub fn failure_reason(action: &Action, about: &Value) -> Option<&'static str> {
+    let (resource, patch) = match action {
+        Action::Create { resource, .. }
+        | Action::Apply { resource, .. }
+        | Action::Delete { resource, .. } => (resource, None),
+        Action::Patch { resource, patch, .. } => (resource, Some(patch)),
+        Action::Event { .. } => return None,
+    };
+    let kind = meta::kind(about);
+    if kind == resource.kind {
+        let finalizers = patch.and_then(|patch| patch["metadata"]["finalizers"].as_array());
+        let is_added = finalizers.is_some_and(|all| all.iter().any(|it| it == finalizers::APP));
+        return is_added.then_some(reasons::FAILED_INJECTING_FINALIZER);
     }
-}
-
-/// How serious an event is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum EventKind {
-    /// All is well.
-    Normal,
-    /// Somebody should look.
-    Warning,
-}
-
-impl EventKind {
-    /// The word on the wire.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Normal => "Normal",
-            Self::Warning => "Warning",
-        }
+    if kind == apps::SUBSCRIPTIONS.kind && *resource == apps::BASES {
+        return Some(reasons::FAILED_SYNCING_BASE);
     }
-}
-
-/// One thing to do. A shell stops at the first that fails and plans again from fresh state.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Action {
-    /// Create an object; that it exists already is a failure like any other.
-    Create {
-        /// Its resource.
-        resource: ApiResource,
-        /// All of it.
-        object: Value,
-    },
-    /// Apply a JSON merge patch. One that replaces a list carries the resource version it was planned from.
-    Patch {
-        /// The object's resource.
-        resource: ApiResource,
-        /// The object.
-        target: Target,
-        /// `status`, or none.
-        subresource: Option<&'static str>,
-        /// The patch.
-        patch: Value,
-    },
-    /// Delete an object in the background, if it is still the same one; that it is gone is success.
-    Delete {
-        /// The object's resource.
-        resource: ApiResource,
-        /// The object.
-        target: Target,
-    },
-    /// Tell people.
-    Event {
-        /// What it is about: an object, or at least its kind and metadata.
-        about: Value,
-        /// How serious it is.
-        kind: EventKind,
-        /// One of `api::reasons`.
-        reason: String,
-        /// For people.
-        note: String,
-    },
-}
-
-impl Action {
-    /// A merge patch of an object.
-    pub fn patch(resource: &ApiResource, object: &Value, patch: Value) -> Self {
-        Self::Patch {
-            resource: resource.clone(),
-            target: Target::of(object),
-            subresource: None,
-            patch,
-        }
-    }
-
-    /// A deletion of an object.
-    pub fn delete(resource: &ApiResource, object: &Value) -> Self {
-        Self::Delete {
-            resource: resource.clone(),
-            target: Target::of(object),
-        }
-    }
-
-    /// A normal event.
-    pub fn normal(about: &Value, reason: &str, note: impl Into<String>) -> Self {
-        Self::event(about, EventKind::Normal, reason, note.into())
-    }
-
-    /// A warning.
-    pub fn warning(about: &Value, reason: &str, note: impl Into<String>) -> Self {
-        Self::event(about, EventKind::Warning, reason, note.into())
-    }
-
-    /// The reason of the event about an object that tells of this action's failure; none for the usual one.
-    pub fn trouble(&self, about: &Value) -> Option<&'static str> {
-        let (resource, patch) = match self {
-            Self::Create { resource, .. } | Self::Delete { resource, .. } => (resource, None),
-            Self::Patch { resource, patch, .. } => (resource, Some(patch)),
-            Self::Event { .. } => return None,
-        };
-        let kind = meta::kind(about);
-        if kind == resource.kind {
-            let finalizers = patch.and_then(|patch| patch["metadata"]["finalizers"].as_array());
-            let is_added = finalizers.is_some_and(|all| all.iter().any(|it| it == finalizers::APP));
-            return is_added.then_some(reasons::FAILED_INJECTING_FINALIZER);
-        }
-        if kind == apps::SUBSCRIPTIONS.kind && *resource == apps::BASES {
-            return Some(reasons::FAILED_SYNCING_BASE);
-        }
-        (kind == apps::BASES.kind && *resource == apps::LOCALIZATIONS)
-            .then_some(reasons::FAILED_SYNCING_LOCALIZATION)
-    }
-
-    fn event(about: &Value, kind: EventKind, reason: &str, note: String) -> Self {
-        let about = json!({
-            "apiVersion": meta::api_version(about), "kind": meta::kind(about),
-            "metadata": {
-                "namespace": meta::namespace(about), "name": meta::name(about), "uid": meta::uid(about),
-                "resourceVersion": meta::resource_version(about),
-            },
-        });
-        Self::Event {
-            about,
-            kind,
-            reason: reason.to_owned(),
-            note,
-        }
-    }
-}
-
-/// What to do after the actions.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Next {
-    /// All is as wanted.
-    #[default]
-    Done,
-    /// Nothing can be done until something changes; why, for people.
-    Blocked(String),
-    /// Plan again after this time, even if nothing changes.
-    Again(Duration),
-}
-
-/// What to do about one object.
-#[must_use]
-#[derive(Debug, Clone, PartialEq, Default)]
-pub struct Plan {
-    /// In this order.
-    pub actions: Vec<Action>,
-    /// And then.
-    pub next: Next,
-}
-
-impl Plan {
-    /// Whether there is something to write. Events alone are nothing to write.
-    pub fn writes(&self) -> bool {
-        self.actions
-            .iter()
-            .any(|action| !matches!(action, Action::Event { .. }))
-    }
-
-    /// Adds an action.
-    pub fn push(&mut self, action: Action) {
-        self.actions.push(action);
-    }
-}
-
-/// The patch that adds a finalizer, if it is missing.
-pub(crate) fn add_finalizer(object: &Value, finalizer: &str) -> Option<Value> {
-    let mut changed = object.clone();
-    meta::add_finalizer(&mut changed, finalizer).then(|| with_finalizers(object, &changed))
+    (kind == apps::BASES.kind && *resource == apps::LOCALIZATIONS)
+        .then_some(reasons::FAILED_SYNCING_LOCALIZATION)
 }
 
 /// The patch that gives an object the finalizer of ours, the labels and the controller that are wanted of it, and
@@ -230,27 +62,10 @@ pub fn replacing(old: &Value, new: &Value) -> Value {
     patch
 }
 
-/// The patch that removes finalizers, if any of them is there.
-pub(crate) fn remove_finalizers(object: &Value, gone: &[&str]) -> Option<Value> {
-    let mut changed = object.clone();
-    let removed = gone
-        .iter()
-        .filter(|finalizer| meta::remove_finalizer(&mut changed, finalizer))
-        .count();
-    (removed > 0).then(|| with_finalizers(object, &changed))
-}
-
-fn with_finalizers(object: &Value, changed: &Value) -> Value {
-    let finalizers: Vec<&str> = meta::finalizers(changed).collect();
-    let mut metadata = json!({"finalizers": finalizers});
-    if !meta::resource_version(object).is_empty() {
-        metadata["resourceVersion"] = json!(meta::resource_version(object));
-    }
-    json!({"metadata": metadata})
-}
-
 #[cfg(test)]
 mod tests {
+    use machinery::ApiResource;
+
     use super::*;
 
     #[test]
@@ -294,7 +109,7 @@ mod tests {
             (&subscription, patch(&apps::MANIFESTS, &spec), None),
             (&subscription, Action::normal(&subscription, "Synced", "x"), None),
         ] {
-            assert_eq!(action.trouble(about), expected, "{action:?}");
+            assert_eq!(failure_reason(&action, about), expected, "{action:?}");
         }
     }
 }

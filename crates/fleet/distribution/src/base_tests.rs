@@ -298,7 +298,9 @@ fn large_objects_are_stored_before_they_are_referred_to() {
     let kinds = |plan: &Plan| -> Vec<String> {
         let creates = plan.actions.iter().filter_map(|action| match action {
             Action::Create { resource, .. } => Some(resource.kind.to_string()),
-            Action::Patch { .. } | Action::Delete { .. } | Action::Event { .. } => None,
+            Action::Patch { .. } | Action::Apply { .. } | Action::Delete { .. } | Action::Event { .. } => {
+                None
+            }
         });
         creates.collect()
     };

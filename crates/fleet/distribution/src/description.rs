@@ -234,6 +234,7 @@ mod tests {
             words.push(match action {
                 Action::Create { .. } => "create".to_owned(),
                 Action::Patch { patch, .. } => format!("patch {}", patch["metadata"]),
+                Action::Apply { .. } => panic!("nothing is applied"),
                 Action::Delete { target, .. } => format!("delete {}", target.name),
                 Action::Event { note, .. } => note.clone(),
             });

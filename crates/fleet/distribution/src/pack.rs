@@ -66,7 +66,7 @@ pub struct Packing<'a> {
 /// The bytes of the largest Description that a plan writes, if it may be too large for the parent.
 pub fn doubtful(plan: &Plan) -> Option<usize> {
     let written = plan.actions.iter().filter_map(|action| match action {
-        Action::Create { resource, object } => Some((resource, object)),
+        Action::Create { resource, object } | Action::Apply { resource, object } => Some((resource, object)),
         Action::Patch { resource, patch, .. } => Some((resource, patch)),
         Action::Delete { .. } | Action::Event { .. } => None,
     });

@@ -114,6 +114,7 @@ impl World {
                     }
                     self.put(resource, object);
                 }
+                Action::Apply { .. } => panic!("nothing is applied"),
                 Action::Delete { resource, target } => self.delete(resource, &target.namespace, &target.name),
                 Action::Event { reason, .. } => self.events.push(reason.clone()),
             }

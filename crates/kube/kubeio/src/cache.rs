@@ -51,12 +51,32 @@ impl Default for CacheOptions {
             namespace: None,
             label_selector: String::new(),
             field_selector: String::new(),
-            project: |object| object,
+            project: unchanged,
         }
     }
 }
 
+/// One function with one address, by which informers that keep whole objects are recognized as equal.
+#[inline(never)]
+fn unchanged(object: Value) -> Value {
+    object
+}
+
 impl CacheOptions {
+    /// Whether two caches with these options hold the same.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        let Self {
+            namespace,
+            label_selector,
+            field_selector,
+            project,
+        } = self;
+        *namespace == other.namespace
+            && *label_selector == other.label_selector
+            && *field_selector == other.field_selector
+            && std::ptr::fn_addr_eq(*project, other.project)
+    }
+
     /// One namespace.
     pub fn namespace(namespace: impl Into<String>) -> Self {
         Self {
@@ -96,6 +116,11 @@ impl<T> Clone for Change<T> {
 }
 
 impl<T> Change<T> {
+    /// The states that are there, the old one first.
+    pub fn states(&self) -> impl Iterator<Item = &T> {
+        self.old.iter().chain(&self.new).map(|state| &**state)
+    }
+
     /// The newer state that is there.
     pub fn object(&self) -> &Arc<T> {
         self.new
@@ -287,6 +312,27 @@ impl<T> Clone for Cache<T> {
     }
 }
 
+/// A cache that this does not keep running.
+pub(crate) struct WeakCache {
+    store: Weak<Store<Value>>,
+    synced: watch::Receiver<bool>,
+    stop: Weak<DropGuard>,
+    resource: ApiResource,
+    reader: Reader<Value>,
+}
+
+impl WeakCache {
+    pub(crate) fn upgrade(&self) -> Option<Cache> {
+        Some(Cache {
+            stop: self.stop.upgrade()?,
+            store: self.store.upgrade()?,
+            synced: self.synced.clone(),
+            resource: self.resource.clone(),
+            reader: self.reader.clone(),
+        })
+    }
+}
+
 /// Makes entries of objects.
 struct Reader<T> {
     project: fn(Value) -> Value,
@@ -346,6 +392,16 @@ impl Cache {
     /// Starts to fill a cache (on the current runtime).
     pub fn start(client: Client, resource: ApiResource, options: CacheOptions) -> Self {
         Self::start_reading(client, resource, options, |object| object)
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakCache {
+        WeakCache {
+            store: Arc::downgrade(&self.store),
+            synced: self.synced.clone(),
+            stop: Arc::downgrade(&self.stop),
+            resource: self.resource.clone(),
+            reader: self.reader.clone(),
+        }
     }
 }
 
@@ -439,6 +495,11 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
     /// cache is emptied, and not ready until there is less.
     pub fn is_ready(&self) -> bool {
         *self.synced.borrow()
+    }
+
+    /// Changes whenever [`Cache::is_ready`] does.
+    pub(crate) fn readiness(&self) -> watch::Receiver<bool> {
+        self.synced.clone()
     }
 
     /// How often it has listed. As long as this stays the same, it has seen every state of every object.

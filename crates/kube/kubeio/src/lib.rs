@@ -1,11 +1,12 @@
 //! Kubernetes as the roles see it: a client of untyped objects, a watch cache, a work queue, leader election,
-//! events, kubeconfigs and the map from kinds to resources.
+//! events, kubeconfigs and the map from kinds to resources; and the [`controller`] runtime that is built of them.
 //!
 //! A [`Client`] speaks to a server in this process ([`Client::from_service`]) or over HTTPS; nothing above knows
 //! which. Only the HTTPS transport is the `kube` crate's. No business rules here, no rule of any kind of object.
 
 mod cache;
 mod client;
+pub mod controller;
 mod elect;
 mod error;
 pub mod fuzz;

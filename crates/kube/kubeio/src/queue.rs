@@ -2,7 +2,7 @@
 //! later and later while it fails. Its rules are client-go's `workqueue`; time is tokio's, so a paused runtime
 //! makes it deterministic.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -11,6 +11,8 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+
+use crate::controller::QueueMetrics;
 
 /// Back-off of failing items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,10 +71,10 @@ struct Shared<K> {
 struct State<K> {
     /// Waiting for a worker, in order.
     ready: VecDeque<K>,
-    /// In `ready`, or added again while being worked on.
-    dirty: BTreeSet<K>,
-    /// With a worker now.
-    processing: BTreeSet<K>,
+    /// In `ready`, or added again while being worked on; and since when.
+    dirty: BTreeMap<K, Instant>,
+    /// With a worker now, and since when.
+    processing: BTreeMap<K, Instant>,
     /// To be added at a time, with a sequence number that keeps equal times in order.
     delayed: BTreeMap<(Instant, u64), K>,
     /// Where in `delayed` an item is; at most once.
@@ -80,14 +82,19 @@ struct State<K> {
     failures: BTreeMap<K, u32>,
     sequence: u64,
     closed: bool,
+    metrics: Option<QueueMetrics>,
 }
 
 impl<K: Ord + Clone> State<K> {
     fn add(&mut self, item: K) {
-        if self.closed || !self.dirty.insert(item.clone()) {
+        if self.closed || self.dirty.contains_key(&item) {
             return;
         }
-        if !self.processing.contains(&item) {
+        self.dirty.insert(item.clone(), Instant::now());
+        if let Some(metrics) = &self.metrics {
+            metrics.added();
+        }
+        if !self.processing.contains_key(&item) {
             self.ready.push_back(item);
         }
     }
@@ -95,6 +102,9 @@ impl<K: Ord + Clone> State<K> {
     fn add_at(&mut self, item: K, due: Instant) {
         if self.closed {
             return;
+        }
+        if let Some(metrics) = &self.metrics {
+            metrics.retried();
         }
         if let Some(at) = self.delayed_at.get(&item).copied() {
             if at.0 <= due {
@@ -121,14 +131,19 @@ impl<K: Ord + Clone> State<K> {
 
     fn take(&mut self) -> Option<K> {
         let item = self.ready.pop_front()?;
-        self.dirty.remove(&item);
-        self.processing.insert(item.clone());
+        let now = Instant::now();
+        if let (Some(added), Some(metrics)) = (self.dirty.remove(&item), &self.metrics) {
+            metrics.started(added, now);
+        }
+        self.processing.insert(item.clone(), now);
         Some(item)
     }
 
     fn finish(&mut self, item: &K) {
-        self.processing.remove(item);
-        if self.dirty.contains(item) {
+        if let (Some(started), Some(metrics)) = (self.processing.remove(item), &self.metrics) {
+            metrics.finished(started);
+        }
+        if self.dirty.contains_key(item) {
             self.ready.push_back(item.clone());
         }
     }
@@ -143,18 +158,23 @@ impl<K: Ord + Clone> Default for Queue<K> {
 impl<K: Ord + Clone> Queue<K> {
     /// An empty queue.
     pub fn new(options: QueueOptions) -> Self {
+        Self::with_metrics(options, None)
+    }
+
+    pub(crate) fn with_metrics(options: QueueOptions, metrics: Option<QueueMetrics>) -> Self {
         Self {
             shared: Arc::new(Shared {
                 options,
                 state: Mutex::new(State {
                     ready: VecDeque::new(),
-                    dirty: BTreeSet::new(),
-                    processing: BTreeSet::new(),
+                    dirty: BTreeMap::new(),
+                    processing: BTreeMap::new(),
                     delayed: BTreeMap::new(),
                     delayed_at: BTreeMap::new(),
                     failures: BTreeMap::new(),
                     sequence: 0,
                     closed: false,
+                    metrics,
                 }),
                 changed: Notify::new(),
             }),

@@ -233,7 +233,11 @@ pub(super) fn carried_out(
             Action::Delete { resource: of, target } if of == *resource => {
                 objects.remove(&target);
             }
-            Action::Create { .. } | Action::Patch { .. } | Action::Delete { .. } | Action::Event { .. } => {}
+            Action::Create { .. }
+            | Action::Apply { .. }
+            | Action::Patch { .. }
+            | Action::Delete { .. }
+            | Action::Event { .. } => {}
         }
     }
     objects.into_values().collect()

@@ -84,28 +84,28 @@ impl Indexes {
     }
 
     /// Everything that carries a change set.
-    pub(crate) fn carriers(&mut self, set: &str) -> Vec<Arc<Value>> {
+    pub(crate) fn carriers(&self, set: &str) -> Vec<Arc<Value>> {
         let tie = Tie::ChangeSet(set.to_owned());
         self.change_sets
-            .iter_mut()
+            .iter()
             .flat_map(|index| index.find(&tie))
             .collect()
     }
 
     /// Whether any Subscription has noted a change set as complete.
-    pub(crate) fn was_complete(&mut self, set: &str) -> bool {
+    pub(crate) fn was_complete(&self, set: &str) -> bool {
         self.subscriptions.has(&Tie::ChangeSet(set.to_owned()))
     }
 
     /// The Localizations and Globalizations of a feed that are part of a change set.
-    pub(crate) fn policies_in_sets(&mut self, feed: &Feed) -> Vec<Arc<Value>> {
+    pub(crate) fn policies_in_sets(&self, feed: &Feed) -> Vec<Arc<Value>> {
         let tie = feed_tie(feed);
-        let [_, _, _, localizations, globalizations] = &mut self.change_sets;
+        let [_, _, _, localizations, globalizations] = &self.change_sets;
         [localizations.find(&tie), globalizations.find(&tie)].concat()
     }
 
     /// The Descriptions of a Subscription, in the namespaces of its Bases: in others they only claim to be its own.
-    pub(crate) fn tallies(&mut self, subscription: &Value) -> Vec<Arc<Tally>> {
+    pub(crate) fn tallies(&self, subscription: &Value) -> Vec<Arc<Tally>> {
         let uid = Tie::Uid(meta::uid(subscription).to_owned());
         let bases = self.bases.find(&uid);
         let homes: BTreeSet<&str> = bases.iter().map(|base| meta::namespace(base)).collect();
@@ -115,7 +115,7 @@ impl Indexes {
     }
 
     /// Whether a Subscription has Rollouts, or something is kept for them.
-    pub(crate) fn rolls_out(&mut self, subscription: &ObjectKey) -> bool {
+    pub(crate) fn rolls_out(&self, subscription: &ObjectKey) -> bool {
         let tie = subscription_tie(&subscription.namespace, &subscription.name);
         self.rollouts.has(&tie) || self.revisions.has(&tie)
     }

@@ -98,7 +98,7 @@ pub(crate) async fn run(
         shared: Arc::clone(shared),
         sealer: Arc::clone(sealer),
         indexes: Mutex::new(Indexes::new(shared)),
-        queue: Queue::new(options),
+        queue: shared.context.queue("deployer", options),
         feed_inventory: config.feed_inventory,
         own_kinds: config.own_kinds.clone(),
         in_use: config.in_use,

@@ -154,7 +154,7 @@ impl Deployer {
         let key = ObjectKey::of(subscription);
         let tie = subscription_tie(&key.namespace, &key.name);
         let (found, revisions) = {
-            let mut indexes = self.indexes();
+            let indexes = self.indexes();
             (indexes.rollouts.find(&tie), indexes.revisions.find(&tie))
         };
         let is_known = self.shared.cache(&rollouts::ROLLOUTS).is_ready();

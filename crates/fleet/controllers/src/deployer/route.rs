@@ -215,7 +215,7 @@ impl Deployer {
                 .map(|feed| feed_tie(&feed))
                 .collect();
             self.edited(&feeds);
-            let mut indexes = self.indexes();
+            let indexes = self.indexes();
             let is_edit = changed(change, &["/template", "/spec"]);
             for key in indexes.bases.keys(&feeds) {
                 if is_edit {
@@ -460,7 +460,7 @@ impl Deployer {
 
     /// Looks at the Rollouts of those of these Subscriptions that have any, or have something kept for them.
     fn wake_rollouts(&self, subscriptions: impl IntoIterator<Item = ObjectKey>) {
-        let mut indexes = self.indexes();
+        let indexes = self.indexes();
         for key in subscriptions {
             if indexes.rolls_out(&key) {
                 self.queue.add(Job::Rollout(key));
@@ -470,7 +470,7 @@ impl Deployer {
 
     fn wake_rollouts_of(&self, object: &Value) {
         let owner = label(object, labels::SUBSCRIPTION_UID);
-        let mut indexes = self.indexes();
+        let indexes = self.indexes();
         for subscription in indexes.subscriptions.find(&owner) {
             if indexes.rolls_out(&ObjectKey::of(&subscription)) {
                 self.gather(&subscription, Job::Rollout);

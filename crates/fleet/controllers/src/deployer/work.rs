@@ -260,7 +260,8 @@ impl Deployer {
         let delayed = delayed.iter().map(ToString::to_string);
         for note in delayed.chain(held.iter().map(ToString::to_string)) {
             self.shared
-                .tell(subscription, EventKind::Normal, reasons::MOVE_HELD, &note);
+                .context
+                .record(subscription, EventKind::Normal, reasons::MOVE_HELD, &note);
         }
         (division, withheld)
     }
@@ -329,7 +330,7 @@ impl Deployer {
     async fn sync_payload(&self, digest: &Digest) -> Outcome {
         let tie = Tie::Payload(digest.clone());
         let (pieces, is_used) = {
-            let mut indexes = self.indexes();
+            let indexes = self.indexes();
             (indexes.payloads.find(&tie), indexes.descriptions.has(&tie))
         };
         let Some(first) = pieces.first().cloned() else {
@@ -400,7 +401,7 @@ impl Deployer {
         let (subscriptions, bases) = match Feed::of_template(&object) {
             Some(feed) => {
                 let tie = super::indexes::feed_tie(&feed);
-                let mut indexes = self.indexes();
+                let indexes = self.indexes();
                 (indexes.subscriptions.find(&tie), indexes.bases.find(&tie))
             }
             None => Default::default(),
@@ -439,7 +440,11 @@ impl Deployer {
 
     pub(super) async fn finish(&self, object: &Value, reason: &str, plan: distribution::Plan) -> Outcome {
         let (next, size) = (plan.next.clone(), pack::doubtful(&plan));
-        if let Err((error, trouble)) = self.shared.carry_out_about(object, plan).await {
+        if let Err(failed) = self.shared.context.execute_actions(plan.actions).await {
+            let (trouble, error) = (
+                distribution::action::failure_reason(&failed.action, object),
+                failed.error,
+            );
             // A server says by its code that it is too large, but etcd behind it only by a text.
             if let Some(size) = size.filter(|_| error.api().is_some_and(|it| matches!(it.code, 413 | 500))) {
                 self.refused.fetch_min(size, Ordering::Relaxed);

@@ -5,16 +5,15 @@
 
 pub mod plan;
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use api::{kubernetes, names, reasons};
-use clock::Env;
-use kubeio::{
-    Cache, CacheOptions, Client, Discovered, Error, EventType, Outcome, Patch, Queue, QueueOptions, Recorder,
-};
+use api::{kubernetes, reasons};
+use kubeio::controller::{Action, Context, Controller, EventKind, Plan};
+use kubeio::{Cache, CacheOptions, Discovered, Error, QueueOptions};
 use machinery::{ApiResource, meta};
-use runtime::{CancellationToken, Chain};
-use serde_json::{Value, json};
+use runtime::Chain;
+use serde_json::Value;
 
 use plan::{SETTINGS, SETTINGS_NAMESPACE, Settings};
 
@@ -24,21 +23,18 @@ const VERSIONS: [&str; 3] = ["v1beta1", "v1beta2", "v1alpha4"];
 /// How many namespaces are worked on at a time.
 const WORKERS: usize = 2;
 
-struct Discovery {
-    client: Client,
-    recorder: Recorder,
+struct Discovery<'a> {
+    context: &'a Context,
     clusters: Cache,
     settings: Cache,
     sets: ApiResource,
-    /// Namespaces with clusters.
-    queue: Queue<String>,
 }
 
-/// Serves the clusters of a management cluster until the token is cancelled.
-pub(crate) async fn run(client: &Client, env: &Env, stop: &CancellationToken) {
+/// Reconciles each namespace with clusters in a management cluster.
+pub(crate) async fn run(context: &Context) {
     let longest = Duration::from_mins(1);
-    let found = kubeio::until_answered("the kinds of Cluster API", longest, env, || async {
-        let served = client.discover().await?.resources;
+    let found = kubeio::until_answered("the kinds of Cluster API", longest, context.env(), || async {
+        let served = context.client().discover().await?.resources;
         Ok(choose(&served, "cluster.x-k8s.io", "clusters").zip(choose(
             &served,
             "addons.cluster.x-k8s.io",
@@ -47,7 +43,7 @@ pub(crate) async fn run(client: &Client, env: &Env, stop: &CancellationToken) {
     });
     let (clusters, sets) = tokio::select! {
         biased;
-        () = stop.cancelled() => return,
+        () = context.stop().cancelled() => return,
         found = found => found,
     };
     let settings = CacheOptions {
@@ -56,21 +52,25 @@ pub(crate) async fn run(client: &Client, env: &Env, stop: &CancellationToken) {
         ..CacheOptions::default()
     };
     let discovery = Discovery {
-        client: client.clone(),
-        recorder: Recorder::start(client.clone(), env.clone(), names::CONTROLLERS),
-        clusters: Cache::start(client.clone(), clusters, CacheOptions::default()),
-        settings: Cache::start(client.clone(), kubernetes::SECRETS, settings),
+        context,
+        clusters: context.informer(clusters, CacheOptions::default()),
+        settings: context.informer(kubernetes::SECRETS, settings),
         sets,
-        queue: Queue::new(QueueOptions {
-            base: Duration::from_millis(100),
-            max: Duration::from_mins(1),
-        }),
     };
-    tokio::select! {
-        biased;
-        () = discovery.route() => {}
-        () = discovery.queue.serve(WORKERS, stop, |namespace| discovery.work(namespace)) => {}
-    }
+    let backoff = QueueOptions {
+        base: Duration::from_millis(100),
+        max: Duration::from_mins(1),
+    };
+    let namespace = |cluster: &Value| meta::namespace(cluster).to_owned();
+    Controller::with_backoff("clusterdiscovery", context, backoff)
+        .workers(WORKERS)
+        .watches(&discovery.clusters, |cluster| vec![namespace(cluster)])
+        .watches(&discovery.settings, |_| {
+            discovery.clusters.list().iter().map(|it| namespace(it)).collect()
+        })
+        .on_error(|namespace, error| discovery.report(namespace, error))
+        .run(|namespace| discovery.plan(namespace))
+        .await;
 }
 
 /// The best version of a resource that is served.
@@ -84,98 +84,60 @@ fn choose(served: &[Discovered], group: &str, plural: &str) -> Option<ApiResourc
     VERSIONS.iter().find_map(of_version).cloned()
 }
 
-impl Discovery {
-    /// Reads changes for ever.
-    async fn route(&self) {
-        self.settings.ready().await;
-        let (mut clusters, mut settings) = (self.clusters.subscribe(), self.settings.subscribe());
-        loop {
-            tokio::select! {
-                biased;
-                change = clusters.next() => self.queue.add(change.key.namespace),
-                _ = settings.next() => {
-                    for cluster in self.clusters.list() {
-                        self.queue.add(meta::namespace(&cluster).to_owned());
-                    }
-                }
-            }
-        }
+impl Discovery<'_> {
+    fn provisioned(&self, namespace: &str) -> Vec<Arc<Value>> {
+        let mut clusters = self.clusters.list_namespace(namespace);
+        clusters.retain(|cluster| plan::is_provisioned(cluster));
+        clusters
     }
 
-    async fn work(&self, namespace: String) -> Outcome {
-        let clusters = self.clusters.list_namespace(&namespace);
-        let served: Vec<&Value> = clusters
-            .iter()
-            .map(|it| &**it)
-            .filter(|it| plan::is_provisioned(it))
-            .collect();
+    async fn plan(&self, namespace: String) -> Result<Plan, Error> {
+        let (clusters, mut plan) = (self.provisioned(&namespace), Plan::default());
         // Whoever enters the settings later wakes the namespace.
         let Some(secret) = self.settings.get(Some(SETTINGS_NAMESPACE), SETTINGS) else {
             tracing::debug!(
                 namespace,
                 "clusters wait for Secret {SETTINGS_NAMESPACE}/{SETTINGS}"
             );
-            return Outcome::Done;
+            return Ok(plan);
         };
-        if served.is_empty() {
-            return Outcome::Done;
+        if clusters.is_empty() {
+            return Ok(plan);
         }
         let settings = match Settings::of(&secret) {
             Ok(settings) => settings,
             Err(fault) => {
                 tracing::warn!(fault, "clusters of Cluster API cannot join");
-                self.tell(&secret, &fault);
-                return Outcome::Done;
+                plan.push(Action::warning(&secret, reasons::FAILED_CLUSTER_DISCOVERY, fault));
+                return Ok(plan);
             }
         };
-        match self.provide(&namespace, &settings, &served).await {
-            Ok(()) => Outcome::Done,
-            Err(error) => {
-                if !(error.is_conflict() || error.is_already_exists()) {
-                    let text = Chain(&error).to_string();
-                    tracing::warn!(namespace, error = text, "clusters of Cluster API cannot join yet");
-                    for cluster in served {
-                        self.tell(cluster, &text);
-                    }
-                }
-                Outcome::Retry
-            }
+        let client = self.context.client();
+        for (resource, object) in plan::wanted(&settings, &self.sets, &namespace) {
+            let have = client
+                .get_opt(&resource, Some(&namespace), meta::name(&object))
+                .await?;
+            plan.actions.extend(match have {
+                None => Some(Action::Create { resource, object }),
+                Some(have) => plan::correction(&have, &object).map(|it| Action::patch(&resource, &have, it)),
+            });
         }
+        for cluster in &clusters {
+            let label = plan::label(cluster).map(|it| Action::patch(self.clusters.resource(), cluster, it));
+            plan.actions.extend(label);
+        }
+        Ok(plan)
     }
 
-    /// Brings a namespace to what it is to have.
-    async fn provide(&self, namespace: &str, settings: &Settings, clusters: &[&Value]) -> Result<(), Error> {
-        let home = Some(namespace);
-        for (resource, wanted) in plan::wanted(settings, &self.sets, namespace) {
-            let name = meta::name(&wanted);
-            match self.client.get_opt(&resource, home, name).await? {
-                None => {
-                    self.client.create(&resource, home, &wanted).await?;
-                }
-                Some(have) => {
-                    if let Some(patch) = plan::correction(&have, &wanted) {
-                        self.client
-                            .patch(&resource, home, name, None, Patch::Merge, &patch)
-                            .await?;
-                    }
-                }
-            }
+    /// A 404 is reported too: here it means that a CRD or the namespace is missing.
+    fn report(&self, namespace: &str, error: &Error) {
+        if error.is_conflict() || error.is_already_exists() {
+            return;
         }
-        for cluster in clusters {
-            if let Some(mut patch) = plan::label(cluster) {
-                patch["metadata"]["uid"] = json!(meta::uid(cluster));
-                let resource = self.clusters.resource();
-                self.client
-                    .patch(resource, home, meta::name(cluster), None, Patch::Merge, &patch)
-                    .await?;
-            }
+        let (reason, note) = (reasons::FAILED_CLUSTER_DISCOVERY, Chain(error).to_string());
+        for cluster in self.provisioned(namespace) {
+            self.context.record(&cluster, EventKind::Warning, reason, &note);
         }
-        Ok(())
-    }
-
-    fn tell(&self, about: &Value, note: &str) {
-        let reason = reasons::FAILED_CLUSTER_DISCOVERY;
-        self.recorder.record(about, EventType::Warning, reason, note);
     }
 }
 

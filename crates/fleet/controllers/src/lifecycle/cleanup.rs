@@ -5,13 +5,11 @@
 //! cluster's RBAC objects and its request along, and no HelmRelease in it waits for an agent.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use api::{apps, clusters, finalizers, kubernetes, labels, names, reasons};
-use distribution::{Action, Plan};
-use kubeio::{Cache, CacheOptions, Error, ListOptions, Outcome, Queue, QueueOptions};
+use kubeio::controller::{Action, Controller, Plan};
+use kubeio::{CacheOptions, Error, ListOptions};
 use machinery::{ApiResource, meta};
-use runtime::CancellationToken;
 use serde_json::{Value, json};
 
 use super::leave::release;
@@ -25,84 +23,70 @@ enum Job {
     Namespace { name: String, cluster_id: String },
 }
 
-/// Runs until the token is cancelled.
-pub(super) async fn run(shared: &Arc<Shared>, workers: usize, stop: &CancellationToken) {
+/// Runs until the context is stopped.
+pub(super) async fn run(shared: &Shared, workers: usize) {
     let options = CacheOptions {
         field_selector: format!("metadata.name={}", names::CHILD_DEPLOYER_SECRET),
         project: project_secret,
         ..CacheOptions::default()
     };
-    let secrets = Cache::start(shared.client.clone(), kubernetes::SECRETS, options);
-    let queue = Queue::new(QueueOptions {
-        base: Duration::from_millis(50),
-        max: Duration::from_secs(30),
-    });
-    tokio::select! {
-        biased;
-        () = route(shared, &secrets, &queue) => {}
-        () = queue.serve(workers, stop, |job| reconcile(shared, &secrets, job)) => {}
-    }
-}
-
-async fn route(shared: &Shared, secrets: &Cache, queue: &Queue<Job>) {
-    let all_namespaces = shared.cache(&kubernetes::NAMESPACES);
-    let (mut credentials, mut namespaces) = (secrets.subscribe(), all_namespaces.subscribe());
-    let mut descriptions = shared.cache(&apps::DESCRIPTIONS).subscribe();
-    let mut members = shared.cache(&clusters::MANAGED_CLUSTERS).subscribe();
-    let add_namespace = |namespace: &Value| {
-        if let Some(id) = meta::label(namespace, labels::CLUSTER_ID) {
-            let (name, cluster_id) = (meta::name(namespace).to_owned(), id.to_owned());
-            queue.add(Job::Namespace { name, cluster_id });
-        }
-    };
-    loop {
-        tokio::select! {
-            biased;
-            change = credentials.next() => {
-                if change.new.as_deref().is_some_and(meta::is_deleting) {
-                    queue.add(Job::Credential(change.key.namespace.to_string()));
-                }
-            }
-            change = descriptions.next() => {
-                if change.new.is_none() {
-                    queue.add(Job::Credential(change.key.namespace.to_string()));
-                }
-            }
-            change = namespaces.next() => {
-                if change.new.as_deref().is_none_or(meta::is_deleting) {
-                    add_namespace(change.object());
-                }
-            }
-            change = members.next() => {
-                if change.new.is_none()
-                    && let Some(namespace) = all_namespaces.get(None, &change.key.namespace)
-                    && meta::is_deleting(&namespace)
-                {
-                    add_namespace(&namespace);
-                }
-            }
-        }
-    }
-}
-
-async fn reconcile(shared: &Shared, secrets: &Cache, job: Job) -> Outcome {
-    let (about, plan) = match job {
-        Job::Credential(namespace) => {
-            let Some(secret) = secrets.get(Some(&namespace), names::CHILD_DEPLOYER_SECRET) else {
-                return Outcome::Done;
+    let secrets = &shared.context.informer(kubernetes::SECRETS, options);
+    let (namespaces, descriptions) = (
+        shared.cache(&kubernetes::NAMESPACES),
+        shared.cache(&apps::DESCRIPTIONS),
+    );
+    let credential = |namespace: &str| secrets.get(Some(namespace), names::CHILD_DEPLOYER_SECRET);
+    Controller::new("cluster_cleanup", &shared.context)
+        .workers(workers)
+        .watches(secrets, |secret| {
+            Vec::from_iter(
+                meta::is_deleting(secret).then(|| Job::Credential(meta::namespace(secret).to_owned())),
+            )
+        })
+        .watches_changes(descriptions, |change| {
+            Vec::from_iter(
+                change
+                    .new
+                    .is_none()
+                    .then(|| Job::Credential(change.key.namespace.clone())),
+            )
+        })
+        .watches_changes(namespaces, |change| {
+            let goes = change.new.as_deref().is_none_or(meta::is_deleting);
+            Vec::from_iter(namespace_job(change.object()).filter(|_| goes))
+        })
+        .watches_changes(shared.cache(&clusters::MANAGED_CLUSTERS), |change| {
+            let namespace = namespaces.get(None, &change.key.namespace);
+            let emptied = namespace.filter(|it| change.new.is_none() && meta::is_deleting(it));
+            Vec::from_iter(emptied.and_then(|it| namespace_job(&it)))
+        })
+        .on_error(|job, error| {
+            let about = match job {
+                Job::Credential(namespace) => credential(namespace),
+                Job::Namespace { name, .. } => Some(Arc::new(
+                    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}),
+                )),
             };
-            let descriptions = shared.cache(&apps::DESCRIPTIONS).list_namespace(&namespace);
-            (Value::clone(&secret), Ok(plan_credential(&secret, &descriptions)))
-        }
-        Job::Namespace { name, cluster_id } => (
-            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}),
-            plan_namespace(shared, &name, &cluster_id).await,
-        ),
-    };
-    match async { shared.carry_out(plan?).await }.await {
-        Ok(()) => Outcome::Done,
-        Err(error) => shared.failed(&about, reasons::FAILED_SYNCED, &error),
-    }
+            if let Some(about) = about {
+                shared.context.record_error(&about, reasons::FAILED_SYNCED, error);
+            }
+        })
+        .run(|job| async move {
+            match job {
+                Job::Credential(namespace) => Ok(credential(&namespace)
+                    .map(|secret| plan_credential(&secret, &descriptions.list_namespace(&namespace)))
+                    .unwrap_or_default()),
+                Job::Namespace { name, cluster_id } => plan_namespace(shared, &name, &cluster_id).await,
+            }
+        })
+        .await;
+}
+
+fn namespace_job(namespace: &Value) -> Option<Job> {
+    Some(Job::Namespace {
+        name: meta::name(namespace).to_owned(),
+        cluster_id: meta::label(namespace, labels::CLUSTER_ID)?.to_owned(),
+    })
 }
 
 /// Releases a deleted credential once no Description is left that the parent may have to remove with it.

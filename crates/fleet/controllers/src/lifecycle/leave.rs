@@ -247,6 +247,7 @@ mod tests {
             .actions
             .iter()
             .map(|action| match action {
+                Action::Apply { .. } => panic!("nothing is applied"),
                 Action::Delete { target, .. } => format!("delete {}", target.name),
                 Action::Patch { target, patch, .. } => {
                     format!("{} {}", target.name, patch["metadata"]["finalizers"])

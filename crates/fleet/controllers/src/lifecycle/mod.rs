@@ -6,14 +6,10 @@ pub mod init;
 pub mod leave;
 pub mod plan;
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use api::{apps, clusters, kubernetes, labels, names, reasons};
-use distribution::Next;
-use kubeio::{Error, ListOptions, ObjectKey, Outcome, Queue, QueueOptions};
+use kubeio::controller::{Controller, Next, Plan};
+use kubeio::{Change, Error, ListOptions, ObjectKey};
 use machinery::{ApiResource, meta};
-use runtime::CancellationToken;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -21,79 +17,43 @@ use crate::lifecycle::heard::Heard;
 use crate::lifecycle::init::Init;
 use crate::shared::Shared;
 
-/// Runs the controller until the token is cancelled.
-pub(crate) async fn run(shared: &Arc<Shared>, workers: usize, stop: &CancellationToken) {
-    tokio::join!(
-        reconcile_clusters(shared, workers, stop),
-        cleanup::run(shared, workers, stop)
-    );
-}
-
-async fn reconcile_clusters(shared: &Shared, workers: usize, stop: &CancellationToken) {
-    let options = QueueOptions {
-        base: Duration::from_millis(50),
-        max: Duration::from_secs(30),
+/// Runs the controller until the context is stopped.
+pub(crate) async fn run(shared: &Shared, workers: usize) {
+    let (members, heard) = (shared.cache(&clusters::MANAGED_CLUSTERS), Heard::default());
+    // Whoever leaves waits for the last of these, whoever begins for the first.
+    let waiting = |change: &Change| {
+        let comes_or_goes = change.old.is_none() || change.new.is_none();
+        let mut found = members.list_namespace(&change.key.namespace);
+        found.retain(|member| shared.cluster_init || (comes_or_goes && meta::is_deleting(member)));
+        found.iter().map(|member| ObjectKey::of(member)).collect()
     };
-    let queue = Queue::new(options);
-    let heard = Heard::default();
-    let route = async {
-        let mut members = shared.cache(&clusters::MANAGED_CLUSTERS).subscribe();
-        let mut bases = shared.cache(&apps::BASES).subscribe();
-        let mut descriptions = shared.cache(&apps::DESCRIPTIONS).subscribe();
-        loop {
-            let change = tokio::select! {
-                biased;
-                change = members.next() => {
-                    if change.new.is_some() {
-                        queue.add(change.key);
-                    } else {
-                        heard.forget(&change.key);
-                    }
-                    continue;
-                }
-                change = bases.next() => change,
-                change = descriptions.next() => change,
-            };
-            // Whoever leaves waits for the last of these, whoever begins for the first.
-            for member in shared
-                .cache(&clusters::MANAGED_CLUSTERS)
-                .list_namespace(&change.key.namespace)
-            {
-                let comes_or_goes = change.old.is_none() || change.new.is_none();
-                if shared.cluster_init || (comes_or_goes && meta::is_deleting(&member)) {
-                    queue.add(ObjectKey::of(&member));
-                }
+    let controller = Controller::new("clusterlifecycle", &shared.context)
+        .workers(workers)
+        .watches_changes(members, |change| {
+            if change.new.is_none() {
+                heard.forget(&change.key);
             }
-        }
-    };
-    tokio::select! {
-        biased;
-        () = route => {}
-        () = queue.serve(workers, stop, |key| work(shared, &heard, key)) => {}
-    }
+            vec![change.key.clone()]
+        })
+        .watches_changes(shared.cache(&apps::BASES), waiting)
+        .watches_changes(shared.cache(&apps::DESCRIPTIONS), waiting)
+        .on_error(|key, error| {
+            if let Some(cluster) = members.get_key(key) {
+                shared
+                    .context
+                    .record_error(&cluster, reasons::FAILED_UPDATING_CLUSTER_STATUS, error);
+            }
+        })
+        .run(|key| reconcile(shared, &heard, key));
+    tokio::join!(controller, cleanup::run(shared, workers));
 }
 
-async fn work(shared: &Shared, heard: &Heard, key: ObjectKey) -> Outcome {
-    let Some(cluster) = shared.cache(&clusters::MANAGED_CLUSTERS).get_key(&key) else {
-        return Outcome::Done;
+/// Writes a cluster's health, then plans its departure from the result.
+async fn reconcile(shared: &Shared, heard: &Heard, key: ObjectKey) -> Result<Plan, Error> {
+    let members = shared.cache(&clusters::MANAGED_CLUSTERS);
+    let Some(cluster) = members.get_key(&key) else {
+        return Ok(Plan::default());
     };
-    let report_age = heard.age(&key, plan::report(&cluster), Instant::now());
-    match look(shared, &key, (&cluster, report_age)).await {
-        Ok(Next::Again(delay)) => Outcome::After(delay),
-        Ok(Next::Done) => Outcome::Done,
-        Ok(Next::Blocked(why)) => {
-            tracing::debug!(namespace = %key.namespace, name = %key.name, why, "cluster waits");
-            Outcome::Done
-        }
-        Err(error) => shared.failed(&cluster, reasons::FAILED_UPDATING_CLUSTER_STATUS, &error),
-    }
-}
-
-async fn look(
-    shared: &Shared,
-    key: &ObjectKey,
-    (cluster, report_age): (&Value, Duration),
-) -> Result<Next, Error> {
     let of_namespace = |resource| shared.cache(resource).list_namespace(&key.namespace);
     let (bases, descriptions);
     let init = if shared.cluster_init {
@@ -106,27 +66,27 @@ async fn look(
         Init::Off
     };
     let health = plan::plan(&plan::View {
-        cluster,
+        cluster: &cluster,
         now: shared.env.now(),
-        report_age,
+        report_age: heard.age(&key, plan::report(&cluster), Instant::now()),
         init,
     });
-    let next = health.next.clone();
-    shared.carry_out(health).await?;
-    let Some(cluster) = shared.cache(&clusters::MANAGED_CLUSTERS).get_key(key) else {
-        return Ok(Next::Done);
+    let next = shared.context.execute(health).await?;
+    let Some(cluster) = members.get_key(&key) else {
+        return Ok(Plan::default());
     };
     if !meta::is_deleting(&cluster) || !meta::has_finalizer(&cluster, leave::FINALIZER) {
-        return Ok(next);
+        return Ok(Plan {
+            next,
+            ..Plan::default()
+        });
     }
-    let departure = leave::plan(&snapshot(shared, key, &cluster).await?);
-    let waits = departure.next.clone();
-    shared.carry_out(departure).await?;
-    Ok(match waits {
-        // While a departure waits, the heartbeat still counts: it is what ends waiting for a dead agent.
-        Next::Blocked(_) => next,
-        Next::Done | Next::Again(_) => waits,
-    })
+    let mut departure = leave::plan(&snapshot(shared, &key, &cluster).await?);
+    // While a departure waits, the heartbeat still counts: it is what ends waiting for a dead agent.
+    if matches!(departure.next, Next::Blocked(_)) {
+        departure.next = next;
+    }
+    Ok(departure)
 }
 
 /// What a departure has to know. These are rare, so the objects are asked for one by one and not watched.

@@ -30,10 +30,13 @@ impl Hitches {
         Self {
             shared: Arc::clone(shared),
             lacks: Mutex::default(),
-            queue: Queue::new(QueueOptions {
-                base: Duration::from_millis(50),
-                max: Duration::from_secs(30),
-            }),
+            queue: shared.context.queue(
+                "push_status",
+                QueueOptions {
+                    base: Duration::from_millis(50),
+                    max: Duration::from_secs(30),
+                },
+            ),
         }
     }
 

@@ -4,7 +4,7 @@ pub mod plan;
 pub mod rights;
 mod upkeep;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::{clusters, kubernetes, labels, names, secret};
@@ -43,17 +43,17 @@ async fn answer_requests(shared: &Shared, workers: usize, stop: &CancellationTok
         max: Duration::from_secs(15),
     };
     // By the name that is asked for, so that of two clusters that want one name the second meets the first.
-    let queue = Queue::<String>::new(options);
-    let open = Mutex::new(Index::new(shared.cache(&clusters::REGISTRATION_REQUESTS), |it| {
+    let queue = shared.context.queue::<String>("crrapprover", options);
+    let open = Index::new(shared.cache(&clusters::REGISTRATION_REQUESTS), |it| {
         let name = plan::is_open(it).then(|| Tie::Cluster(plan::cluster_name(it).to_owned()));
         name.into_iter().collect()
-    }));
+    });
     let route = async {
         let mut requests = shared.cache(&clusters::REGISTRATION_REQUESTS).subscribe();
         loop {
             let change = requests.next().await;
             // Else it would hold on to the old states of requests until the next one is open.
-            open.lock().expect("no holder panics").catch_up();
+            open.catch_up();
             if let Some(request) = change.new.filter(|request| plan::is_open(request)) {
                 queue.add(plan::cluster_name(&request).to_owned());
             }
@@ -67,11 +67,8 @@ async fn answer_requests(shared: &Shared, workers: usize, stop: &CancellationTok
 }
 
 /// Answers every open request for a name, the first first.
-async fn work(shared: &Shared, open: &Mutex<Index>, queue: &Queue<String>, name: String) -> Outcome {
-    let mut open = open
-        .lock()
-        .expect("no holder panics")
-        .find(&Tie::Cluster(name.clone()));
+async fn work(shared: &Shared, open: &Index, queue: &Queue<String>, name: String) -> Outcome {
+    let mut open = open.find(&Tie::Cluster(name.clone()));
     open.sort_by(|one, other| plan::age(one).cmp(&plan::age(other)));
     let looks = queue.failures(&name);
     let mut outcome = Outcome::Done;
@@ -148,7 +145,9 @@ async fn surface(shared: &Shared, request: &Value, why: &str) {
     if request["status"]["errorMessage"] == why {
         return;
     }
-    shared.tell(request, EventKind::Warning, FAILED_APPROVING, why);
+    shared
+        .context
+        .record(request, EventKind::Warning, FAILED_APPROVING, why);
     let patch = json!({"metadata": {"uid": meta::uid(request)}, "status": {"errorMessage": why}});
     let written = shared
         .client

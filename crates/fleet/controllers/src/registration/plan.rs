@@ -475,6 +475,7 @@ mod tests {
                 Action::Patch { resource, patch, .. } => {
                     machinery::patch::merge_patch(slot(view, resource).as_mut().unwrap(), patch);
                 }
+                Action::Apply { .. } => panic!("nothing is applied"),
                 Action::Delete { resource, .. } => {
                     assert_eq!(*resource, kubernetes::SECRETS, "nothing else is taken away");
                     view.token = None;

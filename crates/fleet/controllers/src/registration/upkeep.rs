@@ -33,10 +33,13 @@ pub(super) async fn run(shared: &Arc<Shared>, workers: usize, stop: &Cancellatio
         () = stop.cancelled() => return,
         () = granted.ready() => {}
     }
-    let queue = Queue::new(QueueOptions {
-        base: Duration::from_millis(100),
-        max: Duration::from_mins(1),
-    });
+    let queue = shared.context.queue(
+        "cluster_credentials",
+        QueueOptions {
+            base: Duration::from_millis(100),
+            max: Duration::from_mins(1),
+        },
+    );
     tokio::select! {
         biased;
         () = granted.route(shared, &queue) => {}
@@ -199,7 +202,9 @@ async fn work(shared: &Shared, granted: &Granted, queue: &Queue<ObjectKey>, key:
     match settle(shared, &request, plan::keep_up, |_| true).await {
         Ok(Next::Again(_)) => {
             if queue.failures(&key) == LOOKS {
-                shared.tell(&request, EventKind::Warning, NO_CREDENTIAL, NO_TOKEN);
+                shared
+                    .context
+                    .record(&request, EventKind::Warning, NO_CREDENTIAL, NO_TOKEN);
             }
             Outcome::Retry
         }

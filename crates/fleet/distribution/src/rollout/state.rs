@@ -142,7 +142,10 @@ impl State {
                 patch,
                 subresource: Some("status"),
             }),
-            other @ (Action::Create { .. } | Action::Delete { .. } | Action::Event { .. }) => Some(other),
+            other @ (Action::Create { .. }
+            | Action::Apply { .. }
+            | Action::Delete { .. }
+            | Action::Event { .. }) => Some(other),
         }
     }
 

@@ -35,6 +35,7 @@ fn writes_of(plan: &Plan) -> String {
     let lines = plan.actions.iter().filter_map(|action| match action {
         Action::Create { object, .. } => Some(format!("create {}", meta::name(object))),
         Action::Patch { target, patch, .. } => Some(format!("patch {} {patch}", target.name)),
+        Action::Apply { .. } => panic!("nothing is applied"),
         Action::Delete { target, .. } => Some(format!("delete {}", target.name)),
         Action::Event { .. } => None,
     });

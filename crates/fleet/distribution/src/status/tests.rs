@@ -444,7 +444,7 @@ fn written(subscription: &Value, reports: &[Arc<Value>]) -> Value {
     let plan = run(subscription, reports);
     let patch = plan.actions.iter().find_map(|action| match action {
         Action::Patch { patch, .. } => Some(patch["status"].clone()),
-        Action::Create { .. } | Action::Delete { .. } | Action::Event { .. } => None,
+        Action::Create { .. } | Action::Apply { .. } | Action::Delete { .. } | Action::Event { .. } => None,
     });
     patch.unwrap_or_default()
 }

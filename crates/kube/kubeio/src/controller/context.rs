@@ -1,0 +1,150 @@
+//! What the controllers of a process share while it leads: the client, the informers, the recorder, the metrics.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use clock::Env;
+use machinery::{ApiResource, meta};
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+
+use super::Metrics;
+use crate::cache::WeakCache;
+use crate::{Cache, CacheOptions, Client, Elector, ElectorConfig, Queue, QueueOptions, Recorder};
+
+/// Runs controllers, with a leader election if there is one.
+#[derive(Debug, Clone)]
+pub struct Manager {
+    /// The cluster that the controllers work on.
+    pub client: Client,
+    /// Wall time and randomness.
+    pub env: Env,
+    /// The source of events, and the field manager of what is applied.
+    pub component: &'static str,
+    /// The Lease to hold while working. Default none.
+    pub election: Option<ElectorConfig>,
+    /// Where the queues are counted.
+    pub metrics: Metrics,
+}
+
+impl Manager {
+    /// A manager without an election.
+    pub fn new(client: Client, env: Env, component: &'static str) -> Self {
+        Self {
+            client,
+            env,
+            component,
+            election: None,
+            metrics: Metrics::default(),
+        }
+    }
+
+    /// Runs `controllers` until `shutdown`; with an election, once for each term as the leader, with a new context.
+    pub async fn run<R: Future<Output = ()>>(
+        &self,
+        shutdown: &CancellationToken,
+        controllers: impl Fn(Context) -> R,
+    ) {
+        let term = |stop| controllers(Context::start(self.clone(), stop));
+        Elector::lead(self.election.clone(), &self.client, &self.env, shutdown, term).await;
+    }
+}
+
+type Informers = BTreeMap<ApiResource, Vec<(CacheOptions, WeakCache)>>;
+
+/// One cluster as its controllers see it. Clones share everything.
+#[derive(Clone)]
+pub struct Context {
+    pub(super) manager: Manager,
+    pub(super) recorder: Recorder,
+    stop: CancellationToken,
+    informers: Arc<Mutex<Informers>>,
+}
+
+impl fmt::Debug for Context {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Context({})", self.manager.component)
+    }
+}
+
+impl Context {
+    pub(super) fn start(manager: Manager, stop: CancellationToken) -> Self {
+        Self {
+            recorder: Recorder::start(manager.client.clone(), manager.env.clone(), manager.component),
+            manager,
+            stop,
+            informers: Arc::default(),
+        }
+    }
+
+    /// The context of another cluster, which stops with this one.
+    #[must_use]
+    pub fn for_cluster(&self, client: Client) -> Self {
+        let manager = Manager {
+            client,
+            ..self.manager.clone()
+        };
+        Self::start(manager, self.stop.clone())
+    }
+
+    /// For what a plan needs and no informer has.
+    pub fn client(&self) -> &Client {
+        &self.manager.client
+    }
+
+    /// Wall time and randomness.
+    pub fn env(&self) -> &Env {
+        &self.manager.env
+    }
+
+    /// Cancelled at shutdown, and when the leadership is lost.
+    pub fn stop(&self) -> &CancellationToken {
+        &self.stop
+    }
+
+    /// The informer of a resource. All who ask with equal options share one list and watch, which ends with the last
+    /// clone. It keeps trying while the resource is not served.
+    pub fn informer(&self, resource: ApiResource, options: CacheOptions) -> Cache {
+        let mut informers = self.informers();
+        informers.retain(|_, all| {
+            all.retain(|(_, informer)| informer.upgrade().is_some());
+            !all.is_empty()
+        });
+        let all = informers.entry(resource.clone()).or_default();
+        let mut same = all.iter().filter(|(its, _)| its.is_same(&options));
+        same.find_map(|(_, informer)| informer.upgrade())
+            .unwrap_or_else(|| {
+                let informer = Cache::start(self.client().clone(), resource, options.clone());
+                all.push((options, informer.downgrade()));
+                informer
+            })
+    }
+
+    /// A queue that is counted under `name`, for a loop that is no [`Controller`](super::Controller).
+    pub fn queue<K: Ord + Clone>(&self, name: &'static str, options: QueueOptions) -> Queue<K> {
+        Queue::with_metrics(options, Some(self.manager.metrics.queue(name)))
+    }
+
+    /// Puts the response to a write into the informers that have the object, so that the next plan sees it.
+    pub(super) fn observe(&self, resource: &ApiResource, object: Value) {
+        // The write removed it.
+        if meta::is_deleting(&object) && meta::finalizers(&object).next().is_none() {
+            return;
+        }
+        let informers: Vec<Cache> = {
+            let all = self.informers();
+            let of_resource = all.get(resource).into_iter().flatten();
+            of_resource
+                .filter_map(|(_, informer)| informer.upgrade())
+                .collect()
+        };
+        for (informer, object) in informers.iter().zip(std::iter::repeat_n(object, informers.len())) {
+            informer.put(object);
+        }
+    }
+
+    fn informers(&self) -> MutexGuard<'_, Informers> {
+        self.informers.lock().expect("no holder panics")
+    }
+}

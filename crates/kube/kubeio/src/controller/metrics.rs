@@ -1,0 +1,149 @@
+//! The `workqueue_*` metrics, with the names, the `name` label and the buckets that client-go's queues have.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::metrics::histogram::Histogram;
+use tokio::time::Instant;
+
+/// Upper bounds, in seconds.
+const BUCKETS: [f64; 10] = [1e-8, 1e-7, 1e-6, 1e-5, 1e-4, 1e-3, 0.01, 0.1, 1.0, 10.0];
+
+/// The metrics of named queues; clones share them. Register one with `Registry::register_collector`, without a prefix.
+#[derive(Debug, Clone, Default)]
+pub struct Metrics {
+    queues: Arc<Mutex<BTreeMap<&'static str, Arc<Series>>>>,
+}
+
+#[derive(Debug)]
+struct Series {
+    depth: Gauge,
+    adds: Counter,
+    retries: Counter,
+    queue_duration: Histogram,
+    work_duration: Histogram,
+    /// When each reconcile that is under way began.
+    running: Mutex<Vec<Instant>>,
+}
+
+impl Series {
+    fn running(&self) -> MutexGuard<'_, Vec<Instant>> {
+        self.running.lock().expect("no holder panics")
+    }
+
+    fn running_seconds(&self) -> impl Iterator<Item = f64> {
+        let running = self.running().clone();
+        running.into_iter().map(|since| since.elapsed().as_secs_f64())
+    }
+}
+
+impl Metrics {
+    /// The series of a name, which one queue has at a time. Counters go on from one leadership term to the next.
+    pub(super) fn queue(&self, name: &'static str) -> QueueMetrics {
+        let mut queues = self.queues.lock().expect("no holder panics");
+        let series = queues.entry(name).or_insert_with(|| {
+            Arc::new(Series {
+                depth: Gauge::default(),
+                adds: Counter::default(),
+                retries: Counter::default(),
+                queue_duration: Histogram::new(BUCKETS),
+                work_duration: Histogram::new(BUCKETS),
+                running: Mutex::default(),
+            })
+        });
+        QueueMetrics(Arc::clone(series))
+    }
+
+    fn family<M: EncodeMetric>(
+        &self,
+        encoder: &mut DescriptorEncoder<'_>,
+        name: &str,
+        help: &str,
+        metric: impl Fn(&Series) -> M,
+    ) -> fmt::Result {
+        let queues = self.queues.lock().expect("no holder panics");
+        let Some(any) = queues.values().next() else {
+            return Ok(());
+        };
+        let mut family = encoder.encode_descriptor(name, help, None, metric(any).metric_type())?;
+        for (queue, series) in queues.iter() {
+            metric(series).encode(family.encode_family(&[("name", *queue)])?)?;
+        }
+        Ok(())
+    }
+}
+
+impl Collector for Metrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let to = &mut encoder;
+        self.family(to, "workqueue_depth", "Keys that wait for a worker.", |it| {
+            it.depth.clone()
+        })?;
+        self.family(to, "workqueue_adds", "Keys that were added.", |it| {
+            it.adds.clone()
+        })?;
+        self.family(
+            to,
+            "workqueue_retries",
+            "Keys that were requeued with a delay.",
+            |it| it.retries.clone(),
+        )?;
+        let help = "How long a key waits for a worker.";
+        self.family(to, "workqueue_queue_duration_seconds", help, |it| {
+            it.queue_duration.clone()
+        })?;
+        let help = "How long a reconcile takes.";
+        self.family(to, "workqueue_work_duration_seconds", help, |it| {
+            it.work_duration.clone()
+        })?;
+        let help = "How long the running reconciles have taken together.";
+        self.family(to, "workqueue_unfinished_work_seconds", help, |it| {
+            ConstGauge::new(it.running_seconds().fold(0.0, |sum, one| sum + one))
+        })?;
+        let help = "How long the oldest running reconcile has taken.";
+        self.family(to, "workqueue_longest_running_processor_seconds", help, |it| {
+            ConstGauge::new(it.running_seconds().fold(0.0, f64::max))
+        })
+    }
+}
+
+/// A queue's end of its series. The gauges go back to zero with the queue.
+#[derive(Debug)]
+pub(crate) struct QueueMetrics(Arc<Series>);
+
+impl QueueMetrics {
+    pub(crate) fn added(&self) {
+        self.0.adds.inc();
+        self.0.depth.inc();
+    }
+
+    pub(crate) fn retried(&self) {
+        self.0.retries.inc();
+    }
+
+    pub(crate) fn started(&self, added: Instant, now: Instant) {
+        self.0.depth.dec();
+        self.0.queue_duration.observe((now - added).as_secs_f64());
+        self.0.running().push(now);
+    }
+
+    pub(crate) fn finished(&self, started: Instant) {
+        self.0.work_duration.observe(started.elapsed().as_secs_f64());
+        let mut running = self.0.running();
+        if let Some(at) = running.iter().position(|since| *since == started) {
+            running.swap_remove(at);
+        }
+    }
+}
+
+impl Drop for QueueMetrics {
+    fn drop(&mut self) {
+        self.0.depth.set(0);
+        self.0.running().clear();
+    }
+}

@@ -1,0 +1,214 @@
+use std::sync::Mutex;
+
+use clock::Env;
+use prometheus_client::registry::Registry;
+use serde_json::json;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::*;
+use crate::CacheOptions;
+use crate::fake::{Fake, Stream, json_answer, object, status_answer};
+
+const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
+const SETS: ApiResource = ApiResource::namespaced("apps", "v1", "daemonsets", "DaemonSet");
+
+fn context(fake: &Fake) -> Context {
+    let manager = Manager::new(fake.client(), Env::system(), "tester");
+    Context::start(manager, CancellationToken::new())
+}
+
+fn serve(fake: &Fake, items: &[Value]) -> Stream {
+    fake.answer(json_answer(
+        &json!({"metadata": {"resourceVersion": "5"}, "items": items}),
+    ));
+    fake.stream()
+}
+
+/// An informer that has listed and watches.
+async fn pods(fake: &Fake, context: &Context, items: &[Value]) -> (Cache, Stream) {
+    let stream = serve(fake, items);
+    let informer = context.informer(PODS, CacheOptions::default());
+    informer.ready().await;
+    (informer, stream)
+}
+
+/// Runs a controller that plans nothing, and reports the keys that it reconciles.
+fn spawn(controller: Controller<'static>) -> mpsc::UnboundedReceiver<String> {
+    let (sender, keys) = mpsc::unbounded_channel();
+    tokio::spawn(controller.run(move |key| {
+        sender.send(key.to_string()).unwrap();
+        async { Ok(Plan::default()) }
+    }));
+    keys
+}
+
+fn scrape(context: &Context) -> String {
+    let (mut registry, mut text) = (Registry::default(), String::new());
+    registry.register_collector(Box::new(context.manager.metrics.clone()));
+    prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+    text
+}
+
+#[tokio::test(start_paused = true)]
+async fn equal_informers_share_one_watch_until_the_last_is_dropped() {
+    let fake = Fake::default();
+    let context = context(&fake);
+    let (first, stream) = pods(&fake, &context, &[object("a", "x", "3")]).await;
+    let second = context.informer(PODS, CacheOptions::default());
+    drop(first);
+    assert_eq!(second.list().len(), 1);
+    let projected = CacheOptions {
+        project: |_| Value::Null,
+        ..CacheOptions::default()
+    };
+    for other in [CacheOptions::labels("k"), CacheOptions::namespace("a"), projected] {
+        assert!(!context.informer(PODS, other).is_ready());
+    }
+    drop(second);
+    stream.closed().await;
+    assert!(!context.informer(PODS, CacheOptions::default()).is_ready());
+}
+
+#[tokio::test(start_paused = true)]
+async fn executes_in_order_and_stops_at_the_first_conflict() {
+    let fake = Fake::default();
+    let context = context(&fake);
+    let mut pod = object("a", "x", "3");
+    pod["metadata"]["uid"] = json!("u");
+    let (informer, _stream) = pods(&fake, &context, &[pod.clone()]).await;
+    for (name, version) in [("x", "6"), ("x", "7"), ("y", "8"), ("y", "9")] {
+        fake.answer(json_answer(&object("a", name, version)));
+    }
+    fake.answer(status_answer(404, "NotFound"));
+    fake.answer(status_answer(409, "Conflict"));
+    let other = object("a", "y", "");
+    let plan = Plan::from_iter([
+        Action::add_finalizer(&PODS, &pod, "f").unwrap(),
+        Action::patch_status(&PODS, &pod, json!({"phase": "Running"})),
+        Action::Create {
+            resource: PODS,
+            object: other.clone(),
+        },
+        Action::Apply {
+            resource: PODS,
+            object: other.clone(),
+        },
+        Action::delete(&PODS, &other),
+        Action::patch(&PODS, &pod, json!({})),
+        Action::delete(&PODS, &pod),
+    ]);
+    assert!(context.execute(plan).await.unwrap_err().is_conflict());
+    assert_eq!(
+        fake.requests()[2..],
+        [
+            "PATCH /api/v1/namespaces/a/pods/x",
+            "PATCH /api/v1/namespaces/a/pods/x/status",
+            "POST /api/v1/namespaces/a/pods",
+            "PATCH /api/v1/namespaces/a/pods/y?fieldManager=tester&force=true",
+            "DELETE /api/v1/namespaces/a/pods/y",
+            "PATCH /api/v1/namespaces/a/pods/x",
+        ]
+    );
+    assert_eq!(
+        fake.body(2)["metadata"],
+        json!({"finalizers": ["f"], "resourceVersion": "3", "uid": "u"})
+    );
+    assert_eq!(
+        fake.body(3)["metadata"],
+        json!({"resourceVersion": "6", "uid": "u"})
+    );
+    assert_eq!(
+        meta::resource_version(&informer.get(Some("a"), "x").unwrap()),
+        "7"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn retries_with_back_off_requeues_and_counts() {
+    let fake = Fake::default();
+    let context = context(&fake);
+    let pod = object("a", "x", "3");
+    let (informer, _stream) = pods(&fake, &context, std::slice::from_ref(&pod)).await;
+    fake.answer(status_answer(409, "Conflict"));
+    fake.answer(status_answer(500, "InternalError"));
+    fake.answer(json_answer(&pod));
+    let (start, times, errors) = (Instant::now(), Mutex::new(Vec::new()), Mutex::new(Vec::new()));
+    let (context, pod, times) = (&context, &pod, &times);
+    Controller::new("test", context)
+        .reconciles(&informer)
+        .on_error(|_, error| errors.lock().unwrap().push(is_stale(error)))
+        .run(|_| async move {
+            times.lock().unwrap().push(start.elapsed().as_millis());
+            if times.lock().unwrap().len() < 4 {
+                let actions = vec![Action::delete(&PODS, pod)];
+                let next = Next::Again(Duration::from_secs(1));
+                return Ok(Plan { actions, next });
+            }
+            context.stop().cancel();
+            tokio::time::advance(Duration::from_secs(2)).await;
+            assert!(
+                scrape(context).contains("workqueue_longest_running_processor_seconds{name=\"test\"} 2.0\n")
+            );
+            Ok(Plan::default())
+        })
+        .await;
+    assert_eq!(*times.lock().unwrap(), [0, 50, 150, 1150]);
+    assert_eq!(*errors.lock().unwrap(), [true, false]);
+    let text = scrape(context);
+    for (name, value) in [
+        ("depth", "0"),
+        ("adds_total", "4"),
+        ("retries_total", "3"),
+        ("queue_duration_seconds_count", "4"),
+        ("work_duration_seconds_sum", "2.0"),
+        ("unfinished_work_seconds", "0.0"),
+    ] {
+        let line = format!("workqueue_{name}{{name=\"test\"}} {value}\n");
+        assert!(text.contains(&line), "{line} in {text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_that_changes_owner_wakes_both_and_moves_in_the_index() {
+    let owned = |api_version: &str, owner: &str, version: &str| {
+        let mut pod = object("a", "x", version);
+        pod["metadata"]["ownerReferences"] =
+            json!([{"apiVersion": api_version, "kind": "DaemonSet", "name": owner, "controller": true}]);
+        pod
+    };
+    assert_eq!(controller_key(&owned("other.io/v1", "one", "3"), &SETS), None);
+    let fake = Fake::default();
+    let context = context(&fake);
+    let (informer, stream) = pods(&fake, &context, &[owned("apps/v1", "one", "3")]).await;
+    let index = Index::new(&informer, |pod| Vec::from_iter(controller_key(pod, &SETS)));
+    let counts = || ["one", "two"].map(|name| index.find(&ObjectKey::new("a", name)).len());
+    let mut keys = spawn(Controller::new("test", &context).owns(&informer, &SETS));
+    assert_eq!(keys.recv().await.unwrap(), "a/one");
+    assert_eq!(counts(), [1, 0]);
+    stream.event("MODIFIED", &owned("apps/v1beta2", "two", "6"));
+    assert_eq!(keys.recv().await.unwrap(), "a/one");
+    assert_eq!(keys.recv().await.unwrap(), "a/two");
+    assert_eq!(counts(), [0, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_is_added_at_run_time_waits_for_its_crd_and_ends_when_dropped() {
+    let fake = Fake::default();
+    let context = context(&fake);
+    let controller = Controller::new("test", &context);
+    let handle = controller.handle();
+    let mut keys = spawn(controller);
+    fake.answer(status_answer(404, "NotFound"));
+    let stream = serve(&fake, &[]);
+    let informer = context.informer(PODS, CacheOptions::default());
+    let watch = handle.watch(ObjectKey::new("", "policy"), informer, |it| {
+        vec![ObjectKey::of(it)]
+    });
+    assert_eq!(keys.recv().await.unwrap(), "policy");
+    assert!(watch.informer().is_ready());
+    stream.event("ADDED", &object("a", "x", "6"));
+    assert_eq!(keys.recv().await.unwrap(), "a/x");
+    drop(watch);
+    stream.closed().await;
+}
