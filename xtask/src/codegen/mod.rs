@@ -36,7 +36,11 @@ const TABLES: [Table; 3] = [
 ];
 
 /// Pages and tables that a crate's own test writes when it is asked to: name, variable, package.
-const BY_TEST: [(&str, &str, &str); 2] = [("crds", "UPDATE_FACTS", "api"), ("cli", "UPDATE_DOCS", "tombolo")];
+const BY_TEST: [(&str, &str, &str); 3] = [
+    ("crds", "UPDATE_FACTS", "api"),
+    ("search-crds", "UPDATE_FACTS", "search-api"),
+    ("cli", "UPDATE_DOCS", "tombolo"),
+];
 
 /// Names the `clippy.toml` of the crates that decide.
 const LINTS: &str = "lints";

@@ -1,0 +1,268 @@
+//! `cluster.clusterpedia.io/v1alpha2`: the clusters that are searched, and what is synchronized from them.
+
+use std::fmt;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::Condition;
+
+crd::kind! {
+    /// A cluster whose objects are synchronized into search.
+    PediaCluster {
+        /// How to reach the cluster and what to synchronize.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        spec: Option<PediaClusterSpec>,
+        /// The state of the synchronization.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        status: Option<PediaClusterStatus>,
+    }
+}
+
+/// How to reach a cluster and what to synchronize.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PediaClusterSpec {
+    /// A kubeconfig in base64. It takes precedence over the other credentials and over `apiserver`.
+    #[schemars(schema_with = "crd::schema::bytes")]
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub kubeconfig: String,
+    /// The URL of the cluster's API server.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub apiserver: String,
+    /// A bearer token in base64.
+    #[schemars(schema_with = "crd::schema::bytes")]
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub token_data: String,
+    /// The API server's CA certificate: PEM in base64.
+    #[schemars(schema_with = "crd::schema::bytes")]
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub ca_data: String,
+    /// A client certificate: PEM in base64.
+    #[schemars(schema_with = "crd::schema::bytes")]
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub cert_data: String,
+    /// The client certificate's key: PEM in base64.
+    #[schemars(schema_with = "crd::schema::bytes")]
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub key_data: String,
+    /// Secrets that hold the credentials. Used when the spec itself has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authentication_from: Option<AuthenticationFrom>,
+    /// A member of this fleet. It is reached through the hub and needs no credential here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub managed_cluster: Option<ManagedClusterRef>,
+    /// The resources to synchronize.
+    pub sync_resources: Vec<SyncResources>,
+    /// Also synchronize every custom resource.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sync_all_custom_resources: bool,
+    /// A ClusterSyncResources whose list is appended to `syncResources`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub sync_resources_ref_name: String,
+    /// Store the values of synchronized Secrets. By default they are left out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sync_secret_values: bool,
+    /// The shard that synchronizes this cluster.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub sharding_name: String,
+}
+
+/// Leaves out the credentials, and `apiserver`, as a URL may hold a password.
+impl fmt::Debug for PediaClusterSpec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PediaClusterSpec")
+            .field("authentication_from", &self.authentication_from)
+            .field("managed_cluster", &self.managed_cluster)
+            .field("sync_resources", &self.sync_resources)
+            .field("sync_all_custom_resources", &self.sync_all_custom_resources)
+            .field("sync_resources_ref_name", &self.sync_resources_ref_name)
+            .field("sync_secret_values", &self.sync_secret_values)
+            .field("sharding_name", &self.sharding_name)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Credentials that are kept in Secrets, in the namespace that search runs in.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct AuthenticationFrom {
+    /// A kubeconfig. It takes precedence over the others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubeconfig: Option<SecretKey>,
+    /// The API server's CA certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<SecretKey>,
+    /// A client certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cert: Option<SecretKey>,
+    /// The client certificate's key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<SecretKey>,
+    /// A bearer token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<SecretKey>,
+}
+
+/// One key of a Secret.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SecretKey {
+    /// The Secret's name.
+    pub name: String,
+    /// The key in its data.
+    pub key: String,
+}
+
+/// A ManagedCluster of this fleet.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ManagedClusterRef {
+    /// Its namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+}
+
+/// Resources of one API group that are synchronized.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SyncResources {
+    /// The API group: empty for the core group, `*` for all groups.
+    pub group: String,
+    /// Plural or singular resource names in any case, or `*` for all of the group.
+    #[schemars(extend("minItems" = 1))]
+    pub resources: Vec<String>,
+    /// The versions to choose from. By default, any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub versions: Vec<String>,
+    /// Resources whose Events are stored with their objects, or `*`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub events_involved_resources: Vec<String>,
+    /// Resources that are left out although a wildcard matches them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exclude_resources: Vec<String>,
+    /// Namespaces whose objects are left out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exclude_namespaces: Vec<String>,
+    /// Only objects that match this label selector are synchronized.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub label_selector: String,
+    /// Paths of fields that are removed before an object is stored.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub prune_fields: Vec<String>,
+}
+
+/// The state of a cluster's synchronization.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PediaClusterStatus {
+    /// The URL that the cluster is reached at.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub apiserver: String,
+    /// The cluster's Kubernetes version.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub version: String,
+    /// The shard that owns the cluster now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sharding_name: Option<String>,
+    /// `Validated`, `SynchroRunning`, `ClusterHealthy`, `ResourcesSynced` and `Ready`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub conditions: Vec<Condition>,
+    /// The state of each resource, by API group.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sync_resources: Vec<GroupStatus>,
+}
+
+/// The synchronized resources of one API group.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct GroupStatus {
+    /// The API group.
+    pub group: String,
+    /// Its resources.
+    pub resources: Vec<ResourceStatus>,
+}
+
+/// One synchronized resource.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ResourceStatus {
+    /// The plural name.
+    pub name: String,
+    /// The kind of its objects.
+    pub kind: String,
+    /// Whether its objects are in namespaces.
+    pub namespaced: bool,
+    /// The state of each version.
+    pub sync_conditions: Vec<SyncCondition>,
+}
+
+/// The state of one version of a synchronized resource.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SyncCondition {
+    /// The version.
+    pub version: String,
+    /// `Pending`, `Syncing`, `Stop`, `Error` or `Unknown`.
+    pub status: String,
+    /// When the status last changed.
+    pub last_transition_time: Time,
+    /// The version that is watched, if it is another.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub sync_version: String,
+    /// The resource that is watched, if it is another.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub sync_resource: String,
+    /// The version that is stored.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub storage_version: String,
+    /// The resource that is stored, if it is another.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub storage_resource: String,
+    /// One CamelCase word for programs.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
+    /// Details for people.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub message: String,
+    /// True while the first list is being stored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub initial_list_phase: bool,
+}
+
+crd::kind! {
+    /// A list of resources that several PediaClusters share.
+    ClusterSyncResources {
+        /// The list.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        spec: Option<ClusterSyncResourcesSpec>,
+    }
+}
+
+/// A shared list of resources.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ClusterSyncResourcesSpec {
+    /// The resources to synchronize.
+    pub sync_resources: Vec<SyncResources>,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn debug_prints_no_credential() {
+        for field in ["kubeconfig", "apiserver", "tokenData", "certData", "keyData"] {
+            let written = json!({field: "c2VjcmV0", "syncResources": [], "shardingName": "east"});
+            let spec: PediaClusterSpec = serde_json::from_value(written.clone()).unwrap();
+            assert_eq!(json!(spec), written);
+            let debug = format!("{spec:?}");
+            assert!(debug.contains("east") && !debug.contains("c2VjcmV0"), "{debug}");
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! The kinds of fleet search, compatible with Clusterpedia's: their types, their CRDs ([`crds`]), the RBAC rules of the
+//! import controllers ([`rbac`]) and the check of kubeconfigs that come from objects ([`check_kubeconfig`]). No I/O.
+
+mod cluster;
+mod condition;
+mod definitions;
+mod kubeconfig;
+mod policy;
+pub mod rbac;
+
+use machinery::ApiResource;
+
+pub use cluster::*;
+pub use condition::{Condition, ConditionStatus};
+pub use definitions::crds;
+pub use kubeconfig::{UnsafeKubeconfig, check_kubeconfig};
+pub use policy::*;
+
+/// The API group of clusters.
+pub const CLUSTER_GROUP: &str = "cluster.clusterpedia.io";
+/// The API group of import policies.
+pub const POLICY_GROUP: &str = "policy.clusterpedia.io";
+
+/// PediaClusters.
+pub const PEDIA_CLUSTERS: ApiResource =
+    ApiResource::cluster(CLUSTER_GROUP, "v1alpha2", "pediaclusters", "PediaCluster");
+/// ClusterSyncResources.
+pub const CLUSTER_SYNC_RESOURCES: ApiResource = ApiResource::cluster(
+    CLUSTER_GROUP,
+    "v1alpha2",
+    "clustersyncresources",
+    "ClusterSyncResources",
+);
+/// ClusterImportPolicies.
+pub const IMPORT_POLICIES: ApiResource = ApiResource::cluster(
+    POLICY_GROUP,
+    "v1alpha1",
+    "clusterimportpolicies",
+    "ClusterImportPolicy",
+);
+/// PediaClusterLifecycles.
+pub const LIFECYCLES: ApiResource = ApiResource::cluster(
+    POLICY_GROUP,
+    "v1alpha1",
+    "pediaclusterlifecycles",
+    "PediaClusterLifecycle",
+);
+/// The fleet's members, which search reads as untyped JSON.
+pub const MANAGED_CLUSTERS: ApiResource = ApiResource::namespaced(
+    "clusters.clusternet.io",
+    "v1beta1",
+    "managedclusters",
+    "ManagedCluster",
+);
+
+/// With the value `false` on a ManagedCluster, it is not imported automatically.
+pub const IMPORT_LABEL: &str = "search.tombolo.io/import";
