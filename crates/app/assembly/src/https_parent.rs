@@ -1,61 +1,72 @@
 //! How an agent reaches its parent over HTTPS.
 
+use std::io;
 use std::sync::Arc;
 
 use agent::{Credential, ParentConnector};
-use apiserver::BoxError;
-use apiserver::pki::{client_config, provider};
-use kubeio::{Client, Connection, Trust};
-use tunnel::{Connector, TlsConnector};
+use futures::future::BoxFuture;
+use kubeio::{BoxError, Client, Connection, Dialer, Trust};
+use tunnel::{BoxIo, Connector};
 
-/// A parent at a URL, known by its certificate authority.
+/// A parent at a URL.
 #[derive(Debug, Clone)]
 pub struct HttpsParent {
     /// The parent's API server.
     pub url: String,
-    /// Its authority, PEM, as the operator named it. What registration told is trusted too; without both the operating
-    /// system's authorities are.
+    /// Its CA (PEM), as the operator named it; without it the operating system's CAs are trusted. The CA that
+    /// registration returns is trusted in addition.
     pub authority_pem: Option<String>,
 }
 
 impl HttpsParent {
-    /// Whom to believe: what the operator named, and what the parent told over a connection to one of those. So another
-    /// authority of the parent is followed, whatever the operator named once.
-    fn trusted(&self, credential: &Credential) -> Option<Vec<u8>> {
-        let named = self.authority_pem.as_deref().unwrap_or_default().trim();
-        let told = credential.ca.as_deref().unwrap_or_default().trim_ascii();
-        let all = if named.as_bytes() == told {
-            told.to_vec()
-        } else {
-            [named.as_bytes(), told].join(&b'\n')
-        };
-        (!all.trim_ascii().is_empty()).then_some(all)
+    /// What was trusted for registration stays trusted, because the parent may be behind a publicly trusted
+    /// certificate. The CA that it returned is added, so that the agent follows a rotation.
+    fn trust(&self, credential: &Credential) -> Trust {
+        let named = self
+            .authority_pem
+            .as_deref()
+            .unwrap_or_default()
+            .trim()
+            .as_bytes();
+        let returned = credential.ca.as_deref().unwrap_or_default().trim_ascii();
+        match (named, returned) {
+            ([], []) => Trust::System,
+            ([], _) => Trust::SystemAnd(returned.to_vec()),
+            _ if returned.is_empty() || named == returned => Trust::Ca(named.to_vec()),
+            _ => Trust::Ca([named, returned].join(&b'\n')),
+        }
+    }
+
+    fn connection(&self, credential: &Credential) -> Connection {
+        Connection {
+            server: self.url.clone(),
+            trust: self.trust(credential),
+            token: credential.token.clone(),
+        }
     }
 }
 
 impl ParentConnector for HttpsParent {
     fn connect(&self, credential: &Credential) -> Result<Client, kubeio::Error> {
-        Client::from_token(&Connection {
-            server: self.url.clone(),
-            trust: self.trusted(credential).map_or(Trust::System, Trust::Ca),
-            token: credential.token.clone(),
-        })
+        Client::from_token(&self.connection(credential))
     }
 
     fn tunnel(&self, credential: &Credential) -> Result<Arc<dyn Connector>, BoxError> {
-        let config = match self.trusted(credential) {
-            Some(pem) => client_config(std::str::from_utf8(&pem)?, None)?,
-            None => {
-                let mut roots = rustls::RootCertStore::empty();
-                let found = rustls_native_certs::load_native_certs();
-                roots.add_parsable_certificates(found.certs);
-                rustls::ClientConfig::builder_with_provider(provider())
-                    .with_safe_default_protocol_versions()?
-                    .with_root_certificates(roots)
-                    .with_no_client_auth()
-            }
-        };
-        Ok(Arc::new(TlsConnector::new(Arc::new(config))))
+        Ok(Arc::new(TunnelDialer(Dialer::new(&self.connection(credential))?)))
+    }
+}
+
+/// The tunnel takes the API client's way: the same CAs and the same proxy.
+struct TunnelDialer(Dialer);
+
+impl Connector for TunnelDialer {
+    fn connect(&self, host: &str, port: u16, tls: bool) -> BoxFuture<'static, io::Result<BoxIo>> {
+        let scheme = if tls { "https" } else { "http" };
+        let (dialer, url) = (self.0.clone(), format!("{scheme}://{host}:{port}").parse());
+        Box::pin(async move {
+            let stream = dialer.connect(url.map_err(io::Error::other)?).await?;
+            Ok(Box::new(stream) as BoxIo)
+        })
     }
 }
 
@@ -64,14 +75,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_operator_named_and_what_the_parent_told_are_trusted() {
-        for (named, told, expected) in [
-            (None, None, None),
-            (None, Some(""), None),
-            (Some("a\n"), None, Some("a\n")),
-            (None, Some("b\n"), Some("\nb")),
-            (Some("a\n"), Some("a\n"), Some("a")),
-            (Some("a\n"), Some("a\nb\n"), Some("a\na\nb")),
+    fn the_returned_ca_is_added_to_what_was_trusted_before() {
+        for (named, returned, expected) in [
+            (None, None, Trust::System),
+            (None, Some(""), Trust::System),
+            (None, Some("b\n"), Trust::SystemAnd("b".into())),
+            (Some("a\n"), None, Trust::Ca("a".into())),
+            (Some("a\n"), Some("a\n"), Trust::Ca("a".into())),
+            (Some("a\n"), Some("a\nb\n"), Trust::Ca("a\na\nb".into())),
         ] {
             let parent = HttpsParent {
                 url: "https://parent".to_owned(),
@@ -79,11 +90,9 @@ mod tests {
             };
             let credential = Credential {
                 token: "t".to_owned(),
-                ca: told.map(|pem| pem.as_bytes().to_vec()),
+                ca: returned.map(|pem| pem.as_bytes().to_vec()),
             };
-            let trusted = parent.trusted(&credential).map(|pem| pem.trim_ascii().to_vec());
-            let expected = expected.map(|pem| pem.trim().as_bytes().to_vec());
-            assert_eq!(trusted, expected, "{named:?} {told:?}");
+            assert_eq!(parent.trust(&credential), expected, "{named:?} {returned:?}");
         }
     }
 }

@@ -13,17 +13,21 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
 use http_body_util::{BodyExt, Full};
 use machinery::{ApiError, ApiResource, meta};
 use serde_json::Value;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use tower::Service;
 
 use crate::error::{BoxError, Error};
+use crate::https::{Connection, Https, Proxy};
 use crate::options::{DeleteOptions, Form, ListOptions, Patch, Query, WatchOptions, segment};
 use crate::rate::Rate;
-use crate::transport::{Body, Connection, Transport, config_from_token};
+use crate::retry::Retries;
+use crate::transport::{Body, Transport};
 use crate::watch::WatchStream;
 
-/// How long any request but a watch may take.
+/// How long a server may be silent: before the headers of a response, and within any body but a watch's.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a server that is not trusted may take over one body, however steadily it sends.
+const UNTRUSTED_BODY_TIMEOUT: Duration = Duration::from_mins(10);
 /// How much longer than the server the client waits before it gives a watch up.
 const WATCH_GRACE: Duration = Duration::from_secs(15);
 
@@ -56,6 +60,8 @@ pub struct Client {
     server: String,
     user_agent: HeaderValue,
     bounds: Bounds,
+    /// How long reading one body may take in all.
+    body_timeout: Option<Duration>,
     /// What the objects in its watch caches take.
     held: Arc<AtomicUsize>,
 }
@@ -89,6 +95,7 @@ impl Client {
             server: String::new(),
             user_agent: USER_AGENT,
             bounds: Bounds::default(),
+            body_timeout: None,
             held: Arc::default(),
         }
     }
@@ -98,16 +105,16 @@ impl Client {
     /// # Errors
     /// [`Error::Config`] for an address or CA that cannot be used.
     pub fn from_token(connection: &Connection) -> Result<Self, Error> {
-        Self::from_config(config_from_token(connection)?)
+        Self::from_config(connection.config()?)
     }
 
     /// The same, asked at an address that the server's host was found to have: what was looked up and judged is what is
-    /// dialled, whatever its name means a moment later.
+    /// dialled, whatever its name means a moment later. No proxy is used.
     ///
     /// # Errors
     /// [`Error::Config`] for an address or CA that cannot be used.
     pub fn from_token_at(connection: &Connection, address: IpAddr) -> Result<Self, Error> {
-        let mut config = config_from_token(connection)?;
+        let mut config = connection.config()?;
         let bad = |error: http::Error| Error::Config(error.into());
         let mut parts = config.cluster_url.into_parts();
         let named = parts.authority.take();
@@ -122,7 +129,7 @@ impl Client {
         config.cluster_url = Uri::from_parts(parts).map_err(|error| bad(error.into()))?;
         config.tls_server_name = Some(named.host().trim_matches(['[', ']']).to_owned());
         let host = HeaderValue::try_from(named.as_str()).map_err(|error| Error::Config(error.into()))?;
-        let client = Self::from_config(config)?;
+        let client = Self::from_https(Https::new(config, None)?)?;
         Ok(Self {
             transport: client
                 .transport
@@ -144,12 +151,17 @@ impl Client {
     /// # Errors
     /// [`Error::Config`] for a configuration that cannot be used.
     pub fn from_config(config: kube::Config) -> Result<Self, Error> {
-        let server = config.cluster_url.to_string().trim_end_matches('/').to_owned();
+        let proxy = Proxy::of(&config)?;
+        Self::from_https(Https::new(config, proxy)?)
+    }
+
+    pub(crate) fn from_https(https: Https) -> Result<Self, Error> {
         Ok(Self {
-            transport: Transport::https(&config)?,
-            server,
+            server: https.server(),
+            transport: https.into_transport()?,
             user_agent: USER_AGENT,
             bounds: Bounds::default(),
+            body_timeout: None,
             held: Arc::default(),
         })
     }
@@ -163,6 +175,7 @@ impl Client {
             transport: self.transport.through(path, headers),
             user_agent: self.user_agent.clone(),
             bounds: self.bounds,
+            body_timeout: self.body_timeout,
             held: Arc::default(),
         }
     }
@@ -170,7 +183,11 @@ impl Client {
     /// The same client, which reads no more than that: for a server that is not to be trusted.
     #[must_use]
     pub fn bounded(self, bounds: Bounds) -> Self {
-        Self { bounds, ..self }
+        Self {
+            bounds,
+            body_timeout: Some(UNTRUSTED_BODY_TIMEOUT),
+            ..self
+        }
     }
 
     pub(crate) fn bounds(&self) -> Bounds {
@@ -569,7 +586,7 @@ impl Client {
         let request = request.map(|body| Full::new(Bytes::from(body)));
         let response = self.send(&what, request).await?;
         let (parts, body) = response.into_parts();
-        let bytes = read(&what, body, limit).await?;
+        let bytes = self.read(&what, body, limit).await?;
         Ok(Response::from_parts(parts, bytes))
     }
 
@@ -592,7 +609,7 @@ impl Client {
     /// A successful answer as JSON, and its bytes.
     async fn read_value(&self, what: String, request: Request<Full<Bytes>>) -> Result<(Value, usize), Error> {
         let response = self.answer(&what, request).await?;
-        let bytes = read(&what, response.into_body(), self.bounds.answer).await?;
+        let bytes = self.read(&what, response.into_body(), self.bounds.answer).await?;
         let value = serde_json::from_slice(&bytes).map_err(|error| Error::Answer {
             request: what,
             problem: error.to_string(),
@@ -612,7 +629,7 @@ impl Client {
             .get(header::RETRY_AFTER)
             .and_then(|value| value.to_str().ok())
             .and_then(|value| value.parse().ok());
-        let bytes = read(what, response.into_body(), self.bounds.answer).await?;
+        let bytes = self.read(what, response.into_body(), self.bounds.answer).await?;
         let mut error = ApiError::from_body(code, &bytes);
         if let (0, Some(seconds)) = (error.retry_after_seconds, retry_after) {
             error.retry_after_seconds = seconds;
@@ -625,47 +642,58 @@ impl Client {
             .headers_mut()
             .entry(header::USER_AGENT)
             .or_insert_with(|| self.user_agent.clone());
-        match tokio::time::timeout(REQUEST_TIMEOUT, self.transport.send(request)).await {
-            Ok(Ok(response)) => Ok(response),
-            Ok(Err(source)) => Err(Error::Transport {
+        let mut retries = Retries::default();
+        loop {
+            let sending = self.transport.send(request.clone());
+            let outcome = tokio::time::timeout(REQUEST_TIMEOUT, sending).await;
+            let outcome = outcome.map_err(|_| timeout(what, REQUEST_TIMEOUT))?;
+            let Some(pause) = retries.pause(request.method(), &outcome) else {
+                return outcome.map_err(|source| Error::Transport {
+                    request: what.to_owned(),
+                    source,
+                });
+            };
+            drop(outcome);
+            tracing::debug!(request = what, ?pause, "retrying a request");
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Reads a body of at most `limit` bytes. A slow link is waited for as long as data keeps coming.
+    async fn read(&self, what: &str, mut body: Body, limit: usize) -> Result<Bytes, Error> {
+        let started = Instant::now();
+        let mut all = BytesMut::new();
+        while let Some(frame) = tokio::time::timeout(REQUEST_TIMEOUT, body.frame())
+            .await
+            .map_err(|_| timeout(what, REQUEST_TIMEOUT))?
+        {
+            if let Some(whole) = self.body_timeout.filter(|whole| started.elapsed() > *whole) {
+                return Err(timeout(what, whole));
+            }
+            let frame = frame.map_err(|source| Error::Transport {
                 request: what.to_owned(),
                 source,
-            }),
-            Err(_) => Err(timeout(what)),
+            })?;
+            let Ok(data) = frame.into_data() else {
+                continue;
+            };
+            if all.len() + data.len() > limit {
+                return Err(Error::TooLarge {
+                    request: what.to_owned(),
+                    limit,
+                });
+            }
+            all.extend_from_slice(&data);
         }
+        Ok(all.freeze())
     }
 }
 
-fn timeout(what: &str) -> Error {
+fn timeout(what: &str, limit: Duration) -> Error {
     Error::Timeout {
         request: what.to_owned(),
-        limit: REQUEST_TIMEOUT,
+        limit,
     }
-}
-
-async fn read(what: &str, mut body: Body, limit: usize) -> Result<Bytes, Error> {
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
-    let mut all = BytesMut::new();
-    while let Some(frame) = timeout_at(deadline, body.frame())
-        .await
-        .map_err(|_| timeout(what))?
-    {
-        let frame = frame.map_err(|source| Error::Transport {
-            request: what.to_owned(),
-            source,
-        })?;
-        let Ok(data) = frame.into_data() else {
-            continue;
-        };
-        if all.len() + data.len() > limit {
-            return Err(Error::TooLarge {
-                request: what.to_owned(),
-                limit,
-            });
-        }
-        all.extend_from_slice(&data);
-    }
-    Ok(all.freeze())
 }
 
 /// The path of a collection, an object or a subresource.

@@ -8,9 +8,11 @@ use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kube::config::{Cluster, Context, KubeConfigOptions};
+use secrecy::ExposeSecret as _;
 
 use crate::client::Client;
 use crate::error::{BoxError, Error};
+use crate::https::{Https, Proxy, server_url};
 
 /// The namespace of a context that names none.
 const USUAL_NAMESPACE: &str = "default";
@@ -74,7 +76,7 @@ impl Kubeconfig {
         })
     }
 
-    /// What a choice leads to; nothing is asked of the cluster yet.
+    /// What a choice leads to; nothing is asked of the cluster yet. The user's exec plugin is run, if there is one.
     ///
     /// # Errors
     /// [`Error::Config`] if there is no such context or user, or what it says cannot be used.
@@ -92,10 +94,17 @@ impl Kubeconfig {
             cluster: None,
             user: choice.user.clone(),
         };
+        server_url(cluster.server.as_deref().unwrap_or_default())?;
         let config = kube::Config::from_custom_kubeconfig(self.0.clone(), &options).await;
+        let mut config = config.map_err(unusable)?;
+        // `kube` falls back on HTTPS_PROXY without regard to NO_PROXY.
+        config.proxy_url.take_if(|_| cluster.proxy_url.is_none());
+        let proxy = Proxy::of(&config)?;
+        let https = Https::new(config, proxy)?;
+        https.log_in().await?;
         let namespace = context.namespace.as_deref().filter(|name| !name.is_empty());
         Ok(Target {
-            client: Client::from_config(config.map_err(|error| Error::Config(error.into()))?)?,
+            client: Client::from_https(https)?,
             namespace: namespace.unwrap_or(USUAL_NAMESPACE).to_owned(),
             server: cluster.server.clone().unwrap_or_default(),
             authority: authority(cluster)?,
@@ -127,7 +136,7 @@ impl Kubeconfig {
     }
 }
 
-/// One file's text. Paths in it are meant from its folder.
+/// One file's text. Paths in it are relative to its folder, and an empty string is an unset field, as in Go.
 pub(crate) fn parse(bytes: &[u8], folder: &Path) -> Result<kube::config::Kubeconfig, BoxError> {
     let mut read = kube::config::Kubeconfig::from_yaml(&text(bytes)?)?;
     read.current_context = read.current_context.filter(|name| !name.is_empty());
@@ -143,6 +152,12 @@ pub(crate) fn parse(bytes: &[u8], folder: &Path) -> Result<kube::config::Kubecon
         .iter_mut()
         .filter_map(|entry| entry.cluster.as_mut())
     {
+        unset_empty([
+            &mut cluster.certificate_authority,
+            &mut cluster.certificate_authority_data,
+            &mut cluster.proxy_url,
+            &mut cluster.tls_server_name,
+        ]);
         absolute(&mut cluster.certificate_authority);
     }
     for user in read
@@ -150,6 +165,18 @@ pub(crate) fn parse(bytes: &[u8], folder: &Path) -> Result<kube::config::Kubecon
         .iter_mut()
         .filter_map(|entry| entry.auth_info.as_mut())
     {
+        unset_empty([
+            &mut user.client_certificate,
+            &mut user.client_certificate_data,
+            &mut user.client_key,
+            &mut user.token_file,
+            &mut user.username,
+            &mut user.impersonate,
+            &mut user.impersonate_uid,
+        ]);
+        for secret in [&mut user.token, &mut user.client_key_data] {
+            secret.take_if(|secret| secret.expose_secret().is_empty());
+        }
         absolute(&mut user.client_certificate);
         absolute(&mut user.client_key);
         absolute(&mut user.token_file);
@@ -164,6 +191,12 @@ pub(crate) fn parse(bytes: &[u8], folder: &Path) -> Result<kube::config::Kubecon
         }
     }
     Ok(read)
+}
+
+fn unset_empty<const N: usize>(fields: [&mut Option<String>; N]) {
+    for field in fields {
+        field.take_if(|text| text.is_empty());
+    }
 }
 
 /// UTF-8, or UTF-16 behind a byte order mark, as editors on Windows save it.

@@ -2,7 +2,7 @@
 //! events, kubeconfigs and the map from kinds to resources; and the [`controller`] runtime that is built of them.
 //!
 //! A [`Client`] speaks to a server in this process ([`Client::from_service`]) or over HTTPS; nothing above knows
-//! which. Only the HTTPS transport is the `kube` crate's. No business rules here, no rule of any kind of object.
+//! which. No business rules here, no rule of any kind of object.
 
 mod cache;
 mod client;
@@ -10,6 +10,7 @@ pub mod controller;
 mod elect;
 mod error;
 pub mod fuzz;
+mod https;
 mod key;
 mod kubeconfig;
 mod mapper;
@@ -30,6 +31,7 @@ pub use cache::{Cache, CacheOptions, Change, Changes};
 pub use client::{Bounds, Client, Listed};
 pub use elect::{Elector, ElectorConfig, Leadership};
 pub use error::{BoxError, Error};
+pub use https::{Connection, Dialer, Trust};
 pub use key::ObjectKey;
 pub use kubeconfig::{Choice, Kubeconfig, Target};
 pub use mapper::{Discovered, Discovery, Mapper};
@@ -39,6 +41,6 @@ pub use rate::Rate;
 pub use recorder::{EventType, Recorder};
 pub use retry::until_answered;
 pub use tokio_util::sync::CancellationToken;
-pub use transport::{Body, Connection, Trust};
+pub use transport::Body;
 pub use validation::FieldValidation;
 pub use watch::{WatchEvent, WatchStream};

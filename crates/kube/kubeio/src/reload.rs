@@ -23,18 +23,34 @@ impl Client {
     /// # Errors
     /// [`Error::Config`] for a file that cannot be used.
     pub async fn from_kubeconfig_file(path: &Path) -> Result<Self, Error> {
-        let seen = look(path).map_err(Error::Config)?;
-        let client = load(path.to_owned()).await?;
+        Self::from_kubeconfig_files(vec![path.to_owned()]).await
+    }
+
+    /// The same from several files that are merged, as those of `$KUBECONFIG` are.
+    ///
+    /// # Errors
+    /// [`Error::Config`] for files that cannot be used.
+    pub async fn from_kubeconfig_files(paths: Vec<PathBuf>) -> Result<Self, Error> {
+        let seen = look_at_all(&paths);
+        let client = load(paths.clone()).await?;
         let (carriers, carrier) = watch::channel(client.transport());
-        let load = |path| async { Ok(load(path).await?.transport()) };
-        tokio::spawn(follow(path.to_owned(), seen, carriers, load));
+        let load = |paths| async { Ok(load(paths).await?.transport()) };
+        tokio::spawn(follow(paths, seen, carriers, load));
         Ok(client.over(Transport::latest(carrier)))
     }
 }
 
-async fn load(path: PathBuf) -> Result<Client, Error> {
-    let kubeconfig = Kubeconfig::read(&[path])?;
+async fn load(paths: Vec<PathBuf>) -> Result<Client, Error> {
+    let kubeconfig = Kubeconfig::read(&paths)?;
     Ok(kubeconfig.choose(&Choice::default()).await?.client)
+}
+
+/// A file that cannot be read counts as empty here; loading reports it.
+fn look_at_all(paths: &[PathBuf]) -> Vec<Vec<u8>> {
+    paths
+        .iter()
+        .flat_map(|path| look(path).unwrap_or_default())
+        .collect()
 }
 
 /// What is in a kubeconfig's file, and in those that it names. Files with tokens are left to the client below.
@@ -52,9 +68,13 @@ fn look(path: &Path) -> Result<Vec<Vec<u8>>, BoxError> {
 }
 
 /// Looks at files until nobody uses what they say any more.
-async fn follow<F, R>(path: PathBuf, mut seen: Vec<Vec<u8>>, carriers: watch::Sender<Transport>, load: F)
-where
-    F: Fn(PathBuf) -> R,
+async fn follow<F, R>(
+    paths: Vec<PathBuf>,
+    mut seen: Vec<Vec<u8>>,
+    carriers: watch::Sender<Transport>,
+    load: F,
+) where
+    F: Fn(Vec<PathBuf>) -> R,
     R: Future<Output = Result<Transport, BoxError>>,
 {
     loop {
@@ -63,19 +83,18 @@ where
             () = carriers.closed() => return,
             () = tokio::time::sleep(LOOK_PERIOD) => {}
         }
-        let loaded = match look(&path) {
-            Ok(now) if now == seen => continue,
-            Ok(now) => load(path.clone()).await.map(|carrier| (now, carrier)),
-            Err(error) => Err(error),
-        };
-        match loaded {
-            Ok((now, carrier)) => {
-                tracing::info!(path = %path.display(), "kubeconfig changed, its credential is used from now on");
+        let now = look_at_all(&paths);
+        if now == seen {
+            continue;
+        }
+        match load(paths.clone()).await {
+            Ok(carrier) => {
+                tracing::info!(?paths, "kubeconfig changed, its credential is used from now on");
                 carriers.send_replace(carrier);
                 seen = now;
             }
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "kubeconfig changed to something that cannot be used");
+                tracing::warn!(?paths, error = %runtime::Chain(&*error), "kubeconfig changed to something that cannot be used");
             }
         }
     }
@@ -139,15 +158,15 @@ mod tests {
         let path = folder.path().join("kubeconfig");
         std::fs::write(&path, "one").unwrap();
         let (carriers, carrier) = watch::channel(saying("one"));
-        let load = |path: PathBuf| async move {
-            let text = std::fs::read_to_string(path)?;
+        let load = |paths: Vec<PathBuf>| async move {
+            let text = std::fs::read_to_string(&paths[0])?;
             if text == "junk" {
                 return Err(BoxError::from("junk"));
             }
             Ok(saying(&text))
         };
         let seen = look(&path).unwrap();
-        let following = tokio::spawn(follow(path.clone(), seen, carriers, load));
+        let following = tokio::spawn(follow(vec![path.clone()], seen, carriers, load));
         let client = Fake::default().client().over(Transport::latest(carrier));
         for (text, expected) in [
             (Some("two"), "two"),

@@ -1,0 +1,173 @@
+//! Which credential of a kubeconfig's user is sent, and when it is renewed, as in client-go.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clock::{Clock as _, SystemClock};
+use http::HeaderValue;
+use jiff::{SignedDuration, Timestamp};
+use kube::config::{AuthInfo, ExecConfig};
+use rustls::sign::CertifiedKey;
+use secrecy::ExposeSecret as _;
+use tokio::sync::Mutex;
+
+use super::{exec, tls};
+use crate::error::BoxError;
+
+/// How long the content of a `tokenFile` is used before the file is read again.
+const TOKEN_FILE_PERIOD: SignedDuration = SignedDuration::from_mins(1);
+
+/// What a request is authenticated with.
+#[derive(Default)]
+pub(super) struct Credential {
+    pub(super) authorization: Option<HeaderValue>,
+    pub(super) certificate: Option<Arc<CertifiedKey>>,
+    pub(super) expires: Option<Timestamp>,
+    pub(super) rejected: AtomicBool,
+}
+
+impl Credential {
+    /// The server answered 401: the next request asks the source again.
+    pub(super) fn reject(&self) {
+        self.rejected.store(true, Ordering::Relaxed);
+    }
+
+    fn is_stale(&self) -> bool {
+        self.rejected.load(Ordering::Relaxed) || self.expires.is_some_and(|at| at <= SystemClock.now())
+    }
+}
+
+/// The credential of one user over time.
+pub(super) struct Credentials {
+    source: Option<Arc<Source>>,
+    current: Arc<Mutex<Arc<Credential>>>,
+}
+
+enum Source {
+    TokenFile(String),
+    Exec(Box<ExecConfig>),
+}
+
+impl Credentials {
+    /// `tokenFile` wins over `token`. The plugin is used only if the user has no other credential.
+    pub(super) fn new(user: &AuthInfo) -> Result<Self, BoxError> {
+        let token = user
+            .token
+            .as_ref()
+            .map(|token| bearer("token", token.expose_secret()));
+        let mut first = Credential {
+            authorization: token.transpose()?,
+            certificate: certificate(user)?,
+            ..Credential::default()
+        };
+        let has_other =
+            first.authorization.is_some() || first.certificate.is_some() || user.username.is_some();
+        let source = match (&user.token_file, &user.exec) {
+            (Some(path), _) => Some(Source::TokenFile(path.clone())),
+            (None, Some(plugin)) if !has_other => Some(Source::Exec(Box::new(plugin.clone()))),
+            (None, _) => None,
+        };
+        match &source {
+            Some(file @ Source::TokenFile(_)) => first = file.renew(&first)?,
+            Some(Source::Exec(_)) => first.reject(),
+            None => {}
+        }
+        Ok(Self {
+            source: source.map(Arc::new),
+            current: Arc::new(Mutex::new(Arc::new(first))),
+        })
+    }
+
+    /// The credential for a request. Concurrent requests share one renewal, which outlives a cancelled request.
+    pub(super) async fn current(&self) -> Result<Arc<Credential>, BoxError> {
+        let mut current = Arc::clone(&self.current).lock_owned().await;
+        let Some(source) = self.source.clone().filter(|_| current.is_stale()) else {
+            return Ok(Arc::clone(&current));
+        };
+        let renewal = tokio::task::spawn_blocking(move || {
+            *current = Arc::new(source.renew(&current)?);
+            Ok(Arc::clone(&current))
+        });
+        renewal.await?
+    }
+}
+
+impl Source {
+    fn renew(&self, last: &Credential) -> Result<Credential, BoxError> {
+        let path = match self {
+            Self::Exec(plugin) => return exec::run(plugin),
+            Self::TokenFile(path) => path,
+        };
+        let authorization = match (read_token(path), &last.authorization) {
+            (Ok(token), _) => token,
+            (Err(error), Some(last)) => {
+                tracing::warn!(%error, "cannot read the token file, the last token stays in use");
+                last.clone()
+            }
+            (Err(error), None) => return Err(error),
+        };
+        Ok(Credential {
+            authorization: Some(authorization),
+            certificate: last.certificate.clone(),
+            expires: Some(SystemClock.now() + TOKEN_FILE_PERIOD),
+            ..Credential::default()
+        })
+    }
+}
+
+fn read_token(path: &str) -> Result<HeaderValue, BoxError> {
+    let field = format!("tokenFile {path}");
+    let text = std::fs::read_to_string(path).map_err(|error| format!("{field}: {error}"))?;
+    match text.trim() {
+        "" => Err(format!("{field}: the file is empty").into()),
+        token => bearer(&field, token),
+    }
+}
+
+/// The `Authorization` header for the token in a field.
+pub(super) fn bearer(field: &str, token: &str) -> Result<HeaderValue, BoxError> {
+    let mut value = HeaderValue::try_from(format!("Bearer {token}"))
+        .map_err(|_| format!("{field}: the token contains a newline or another control character"))?;
+    value.set_sensitive(true);
+    Ok(value)
+}
+
+fn certificate(user: &AuthInfo) -> Result<Option<Arc<CertifiedKey>>, BoxError> {
+    let chain = user.client_certificate_data.as_deref();
+    let Some(chain) = data_or_file("client-certificate", chain, user.client_certificate.as_deref())? else {
+        return Ok(None);
+    };
+    let key = user.client_key_data.as_ref().map(|key| key.expose_secret());
+    let key = data_or_file("client-key", key, user.client_key.as_deref())?;
+    let key = key.ok_or("client-key: a client certificate needs client-key or client-key-data")?;
+    tls::client_certificate(&chain, &key).map(Some)
+}
+
+fn data_or_file(field: &str, data: Option<&str>, file: Option<&str>) -> Result<Option<Vec<u8>>, String> {
+    let read = |file| std::fs::read(file).map_err(|error| format!("{field} {file}: {error}"));
+    let decode = |data: &str| {
+        let decoded = STANDARD.decode(data.replace(['\r', '\n'], ""));
+        decoded.map_err(|_| format!("{field}-data: the value is not base64"))
+    };
+    data.map(decode).or_else(|| file.map(read)).transpose()
+}
+
+/// The legacy parts of a user, which `kube` handles: basic authentication and `auth-provider`.
+pub(super) fn left_to_kube(user: &AuthInfo) -> Result<AuthInfo, BoxError> {
+    // `kube` panics on a token that cannot be a header.
+    if let Some(token) = user
+        .auth_provider
+        .as_ref()
+        .and_then(|provider| provider.config.get("id-token"))
+    {
+        bearer("auth-provider.config.id-token", token)?;
+    }
+    Ok(AuthInfo {
+        username: user.username.clone(),
+        password: user.password.clone(),
+        auth_provider: user.auth_provider.clone(),
+        ..AuthInfo::default()
+    })
+}

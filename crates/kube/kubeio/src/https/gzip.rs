@@ -1,0 +1,68 @@
+//! Compressed responses. kube-apiserver compresses those above 128 KiB for clients that ask.
+
+use std::io::Write as _;
+
+use bytes::{Buf as _, Bytes};
+use flate2::write::GzDecoder;
+use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, Entry};
+use http::{HeaderMap, HeaderValue, Response};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+
+use crate::error::BoxError;
+use crate::transport::Body;
+
+/// Asks for gzip, unless the caller chose an encoding and so decodes it too. Returns whether it asked.
+pub(super) fn offer(headers: &mut HeaderMap) -> bool {
+    let Entry::Vacant(entry) = headers.entry(ACCEPT_ENCODING) else {
+        return false;
+    };
+    entry.insert(HeaderValue::from_static("gzip"));
+    true
+}
+
+/// Decompresses a response as it arrives, if it is compressed.
+pub(super) fn decode(mut response: Response<Body>) -> Response<Body> {
+    let encoding = response.headers().get(CONTENT_ENCODING);
+    if !encoding.is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"gzip")) {
+        return response;
+    }
+    response.headers_mut().remove(CONTENT_ENCODING);
+    response.headers_mut().remove(CONTENT_LENGTH);
+    response.map(|body| {
+        let decoding = Decoding {
+            body,
+            input: Bytes::new(),
+            decoder: GzDecoder::new(Vec::new()),
+        };
+        let frames = futures::stream::try_unfold(decoding, Decoding::next);
+        Body::new(StreamBody::new(frames))
+    })
+}
+
+struct Decoding {
+    body: Body,
+    input: Bytes,
+    decoder: GzDecoder<Vec<u8>>,
+}
+
+impl Decoding {
+    /// One `write` fills the decoder's buffer at most once, so the reader's size limit acts before memory is spent.
+    async fn next(mut self) -> Result<Option<(Frame<Bytes>, Self)>, BoxError> {
+        while self.input.is_empty() {
+            let Some(frame) = self.body.frame().await else {
+                // Verifies the checksum, and so that nothing is missing.
+                self.decoder.try_finish()?;
+                return Ok(None);
+            };
+            self.input = frame?.into_data().unwrap_or_default();
+        }
+        match self.decoder.write(&self.input)? {
+            0 => return Err("data follows the end of the gzip stream".into()),
+            taken => self.input.advance(taken),
+        }
+        self.decoder.flush()?;
+        let output = std::mem::take(self.decoder.get_mut());
+        Ok(Some((Frame::data(output.into()), self)))
+    }
+}

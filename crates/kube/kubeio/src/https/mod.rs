@@ -1,0 +1,170 @@
+//! Requests over the network, as client-go makes them: credentials, TLS, proxies, connections and compression.
+//!
+//! Deadlines and retries are the client's. `kube` supplies the configuration, the base URL and impersonation.
+
+mod credentials;
+mod dial;
+mod exec;
+mod gzip;
+mod pool;
+mod proxy;
+mod tls;
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use http::{Method, Request, Response, StatusCode, Uri, header};
+use http_body_util::Full;
+use kube::client::ConfigExt as _;
+use rustls::sign::CertifiedKey;
+use tower::ServiceBuilder;
+
+use self::credentials::{Credential, Credentials};
+pub use self::dial::Dialer;
+use self::pool::Pool;
+pub(crate) use self::pool::{Dedicated, NotSent};
+pub(crate) use self::proxy::Proxy;
+use crate::error::{BoxError, Error};
+use crate::transport::{Body, Transport};
+
+/// How a server's certificate is verified.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Trust {
+    /// By these CA certificates (PEM).
+    Ca(Vec<u8>),
+    /// By the operating system's CA certificates.
+    System,
+    /// By the operating system's CA certificates and these (PEM).
+    SystemAnd(Vec<u8>),
+    /// Not at all: anybody between can read the token.
+    Anything,
+}
+
+/// How to reach an API server with a bearer token.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Connection {
+    /// `https://HOST[:PORT][/PREFIX]`.
+    pub server: String,
+    /// How its certificate is verified.
+    pub trust: Trust,
+    /// The bearer token; empty for none.
+    pub token: String,
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection")
+            .field("server", &self.server)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Connection {
+    pub(crate) fn config(&self) -> Result<kube::Config, Error> {
+        let mut config = kube::Config::new(server_url(&self.server)?);
+        let given = |pem| tls::ca_bundle(pem).map_err(Error::Config);
+        match &self.trust {
+            Trust::Ca(pem) => config.root_cert = Some(given(pem)?),
+            Trust::System => {}
+            Trust::SystemAnd(pem) => config.root_cert = Some([given(pem)?, tls::system_cas()].concat()),
+            Trust::Anything => config.accept_invalid_certs = true,
+        }
+        if !self.token.is_empty() {
+            config.auth_info.token = Some(self.token.clone().into());
+        }
+        Ok(config)
+    }
+}
+
+/// Parses the URL of an API server.
+pub(crate) fn server_url(server: &str) -> Result<Uri, Error> {
+    let usable = |url: &Uri| {
+        matches!(url.scheme_str(), Some("https" | "http")) && url.host().is_some_and(|host| !host.is_empty())
+    };
+    server.parse().ok().filter(usable).ok_or_else(|| {
+        // What precedes an `@` may be a password.
+        let shown = server.rsplit('@').next().unwrap_or_default();
+        Error::Config(format!("server: {shown:?} is not a URL of the form https://HOST[:PORT]").into())
+    })
+}
+
+/// One server and one user.
+pub(crate) struct Https {
+    config: kube::Config,
+    dialer: Dialer,
+    credentials: Credentials,
+    /// The connections, and the client certificate that they present.
+    pool: Mutex<(Option<Arc<CertifiedKey>>, Arc<Pool>)>,
+}
+
+impl Https {
+    /// Checks a configuration. Nothing is dialled and no plugin is run yet.
+    pub(crate) fn new(config: kube::Config, proxy: Option<Proxy>) -> Result<Self, Error> {
+        server_url(&config.cluster_url.to_string())?;
+        let dialer = Dialer::from_config(&config, proxy).map_err(Error::Config)?;
+        Ok(Self {
+            credentials: Credentials::new(&config.auth_info).map_err(Error::Config)?,
+            pool: Mutex::new((None, Arc::new(Pool::new(dialer.clone())))),
+            dialer,
+            config,
+        })
+    }
+
+    pub(crate) fn server(&self) -> String {
+        self.config
+            .cluster_url
+            .to_string()
+            .trim_end_matches('/')
+            .to_owned()
+    }
+
+    /// Gets the first credential now, so that an interactive login does not run under a request's deadline.
+    pub(crate) async fn log_in(&self) -> Result<(), Error> {
+        self.credentials.current().await.map(drop).map_err(Error::Config)
+    }
+
+    pub(crate) fn into_transport(self) -> Result<Transport, Error> {
+        let unusable = |error: kube::Error| Error::Config(error.into());
+        let mut legacy = kube::Config::new(self.config.cluster_url.clone());
+        legacy.auth_info = credentials::left_to_kube(&self.config.auth_info).map_err(Error::Config)?;
+        let layers = ServiceBuilder::new()
+            .layer(self.config.base_uri_layer())
+            .option_layer(legacy.auth_layer().map_err(unusable)?)
+            .layer(self.config.extra_headers_layer().map_err(unusable)?);
+        let https = Arc::new(self);
+        Ok(Transport::service(
+            layers.service_fn(move |request| Arc::clone(&https).send(request)),
+        ))
+    }
+
+    async fn send(self: Arc<Self>, mut request: Request<Full<Bytes>>) -> Result<Response<Body>, BoxError> {
+        let credential = self.credentials.current().await?;
+        if let Some(authorization) = &credential.authorization {
+            let headers = request.headers_mut();
+            headers.insert(header::AUTHORIZATION, authorization.clone());
+        }
+        let compress = !self.config.disable_compression && request.method() == Method::GET;
+        let compress = compress && gzip::offer(request.headers_mut());
+        let response = self.pool(&credential).send(request).await?;
+        if response.status() == StatusCode::UNAUTHORIZED {
+            credential.reject();
+        }
+        Ok(if compress {
+            gzip::decode(response)
+        } else {
+            response
+        })
+    }
+
+    /// A new client certificate needs new connections. Requests under way finish on the old ones.
+    fn pool(&self, credential: &Credential) -> Arc<Pool> {
+        let mut pool = self.pool.lock().expect("no holder panics");
+        let wanted = &credential.certificate;
+        if pool.0.as_ref().map(|key| &key.cert) != wanted.as_ref().map(|key| &key.cert) {
+            let dialer = self.dialer.presenting(wanted.clone());
+            *pool = (wanted.clone(), Arc::new(Pool::new(dialer)));
+        }
+        Arc::clone(&pool.1)
+    }
+}

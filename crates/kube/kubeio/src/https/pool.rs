@@ -1,0 +1,236 @@
+//! The connections to one server.
+//!
+//! Requests share an HTTP/2 connection up to the server's limit of concurrent streams (100 in kube-apiserver); then
+//! another is opened, as in Go. hyper-util's pool keeps a single one and queues the rest behind watches that never end,
+//! so it serves only HTTP/1.1 here.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use http::{Request, Response, Uri};
+use http_body_util::{BodyExt as _, Full};
+use hyper::client::conn::http2;
+use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
+use hyper_timeout::TimeoutConnector;
+use hyper_util::client::legacy;
+use hyper_util::client::legacy::connect::Connection as _;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use tower::Service;
+
+use super::dial::{Alpn, DIAL_DEADLINE, Dialer, Route};
+use crate::error::BoxError;
+use crate::transport::Body;
+
+/// How long an HTTP/1.1 connection may be silent before it counts as dead. A watch gets a bookmark every minute or so.
+const SILENCE: Duration = Duration::from_secs(150);
+/// The silence after which an HTTP/2 connection is pinged, and how long the answer may take: those of client-go.
+const PING_PERIOD: Duration = Duration::from_secs(30);
+const PING_DEADLINE: Duration = Duration::from_secs(15);
+/// How often an HTTP/2 connection is checked for being unused, and closed if so.
+const IDLE_PERIOD: Duration = Duration::from_secs(90);
+/// How much a server may send ahead on one stream, and on all of a connection together.
+const STREAM_WINDOW: u32 = 1 << 20;
+const CONNECTION_WINDOW: u32 = 16 << 20;
+
+/// A request extension: use an HTTP/1.1 connection that no other request shares meanwhile.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Dedicated;
+
+/// The connection closed before the request was written, so it can be sent again.
+#[derive(Debug, thiserror::Error)]
+#[error("the connection closed before the request was sent")]
+pub(crate) struct NotSent;
+
+/// The failure of one dial, for every request that waited for it.
+#[derive(Debug, Clone)]
+struct DialError(Arc<BoxError>);
+
+impl fmt::Display for DialError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("cannot connect")
+    }
+}
+
+impl std::error::Error for DialError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(&**self.0)
+    }
+}
+
+type Driver =
+    http2::Connection<MaybeHttpsStream<<Route as Service<Uri>>::Response>, Full<Bytes>, TokioExecutor>;
+/// Yields the new connection, or `None` if the server does not speak HTTP/2.
+type Dialing = Shared<BoxFuture<'static, Result<Option<Multiplexed>, DialError>>>;
+
+pub(super) struct Pool {
+    http1: legacy::Client<TimeoutConnector<HttpsConnector<Route>>, Full<Bytes>>,
+    connector: HttpsConnector<Route>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    open: Vec<Multiplexed>,
+    /// One dial at a time, however many requests wait.
+    dialing: Option<Dialing>,
+    http1_only: bool,
+}
+
+/// An HTTP/2 connection.
+#[derive(Clone)]
+struct Multiplexed {
+    sender: http2::SendRequest<Full<Bytes>>,
+    /// Owned by the connection's task, and gone once it takes no more requests.
+    driver: Weak<Mutex<Driver>>,
+    /// Whether it was used in this idle period. Each open stream holds a strong reference, as does the task.
+    used: Weak<AtomicBool>,
+}
+
+/// The right to one stream.
+struct Slot {
+    sender: http2::SendRequest<Full<Bytes>>,
+    held: Arc<AtomicBool>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no holder panics")
+}
+
+impl Pool {
+    pub(super) fn new(dialer: Dialer) -> Self {
+        let mut http1 = TimeoutConnector::new(dialer.connector(Alpn::Http1));
+        http1.set_connect_timeout(Some(DIAL_DEADLINE));
+        http1.set_read_timeout(Some(SILENCE));
+        // A request on a connection that was idle restarts the time.
+        http1.set_reset_reader_on_write(true);
+        Self {
+            http1: legacy::Client::builder(TokioExecutor::new())
+                .pool_timer(TokioTimer::new())
+                .build(http1),
+            connector: dialer.connector(Alpn::Both),
+            state: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn send(
+        self: Arc<Self>,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Body>, BoxError> {
+        let shares =
+            request.uri().scheme_str() == Some("https") && request.extensions().get::<Dedicated>().is_none();
+        let slot = if shares {
+            self.slot(request.uri()).await?
+        } else {
+            None
+        };
+        let Some(Slot { mut sender, held }) = slot else {
+            let response = self.http1.request(request).await?;
+            return Ok(response.map(|body| Body::new(body.map_err(BoxError::from))));
+        };
+        let response = match sender.try_send_request(request).await {
+            Ok(response) => response,
+            Err(error) if error.message().is_some() => return Err(NotSent.into()),
+            Err(error) => return Err(error.into_error().into()),
+        };
+        Ok(response.map(|body| {
+            Body::new(body.map_err(move |error| {
+                // The closure holds the slot until the body is dropped.
+                let _held = &held;
+                BoxError::from(error)
+            }))
+        }))
+    }
+
+    /// A stream on the oldest connection that has one free; `None` if the server does not speak HTTP/2.
+    async fn slot(self: &Arc<Self>, server: &Uri) -> Result<Option<Slot>, BoxError> {
+        loop {
+            let dialing = {
+                let mut state = lock(&self.state);
+                state.open.retain(|connection| !connection.sender.is_closed());
+                let free = state.open.iter().find_map(Multiplexed::take_slot);
+                if free.is_some() || state.http1_only {
+                    return Ok(free);
+                }
+                let dialing = state.dialing.get_or_insert_with(|| self.dial(server.clone()));
+                dialing.clone()
+            };
+            // A server that closes every connection at once must not be dialled in a loop.
+            if dialing.await?.is_some_and(|new| new.stream_limit() == 0) {
+                return Err(NotSent.into());
+            }
+        }
+    }
+
+    /// Dials in a task, so that it goes on when the request that started it is cancelled.
+    fn dial(self: &Arc<Self>, server: Uri) -> Dialing {
+        let pool = Arc::clone(self);
+        let task = tokio::spawn(async move {
+            let opened = Multiplexed::open(pool.connector.clone(), server).await;
+            let mut state = lock(&pool.state);
+            state.dialing = None;
+            state.http1_only = matches!(opened, Ok(None));
+            state.open.extend(opened.iter().flatten().cloned());
+            opened
+        });
+        let joined = task.map(|joined| joined.unwrap_or_else(|error| Err(error.into())));
+        let shareable = joined.map(|opened| opened.map_err(|error| DialError(Arc::new(error))));
+        shareable.boxed().shared()
+    }
+}
+
+impl Multiplexed {
+    async fn open(mut connector: HttpsConnector<Route>, server: Uri) -> Result<Option<Self>, BoxError> {
+        let stream = tokio::time::timeout(DIAL_DEADLINE, connector.call(server)).await;
+        let stream = stream.map_err(|_| format!("no TLS handshake within {DIAL_DEADLINE:?}"))??;
+        if !stream.connected().is_negotiated_h2() {
+            return Ok(None);
+        }
+        let (sender, driver) = http2::Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .keep_alive_interval(PING_PERIOD)
+            .keep_alive_timeout(PING_DEADLINE)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .handshake(stream)
+            .await?;
+        let (driver, used) = (Arc::new(Mutex::new(driver)), Arc::new(AtomicBool::new(true)));
+        let connection = Self {
+            sender,
+            driver: Arc::downgrade(&driver),
+            used: Arc::downgrade(&used),
+        };
+        tokio::spawn(async move {
+            let idle = async {
+                while used.swap(false, Ordering::Relaxed) || Arc::strong_count(&used) > 1 {
+                    tokio::time::sleep(IDLE_PERIOD).await;
+                }
+            };
+            // A failure reaches the requests on the connection. Streams that are open outlive the driver.
+            tokio::select! {
+                biased;
+                _ = std::future::poll_fn(|context| lock(&driver).poll_unpin(context)) => {}
+                () = idle => {}
+            }
+        });
+        Ok(Some(connection))
+    }
+
+    /// What the server allows, which is taken to be 100 until it says; 0 once the connection is closed.
+    fn stream_limit(&self) -> usize {
+        let driver = self.driver.upgrade();
+        driver.map_or(0, |driver| lock(&driver).current_max_send_streams())
+    }
+
+    fn take_slot(&self) -> Option<Slot> {
+        let streams = self.used.strong_count().checked_sub(1)?;
+        let held = self.used.upgrade().filter(|_| streams < self.stream_limit())?;
+        held.store(true, Ordering::Relaxed);
+        let sender = self.sender.clone();
+        Some(Slot { sender, held })
+    }
+}

@@ -1,0 +1,76 @@
+//! How requests are spread over connections.
+
+use futures::future::try_join_all;
+use kubeio::{Client, WatchOptions, WatchStream};
+use machinery::ApiResource;
+use serde_json::json;
+
+use crate::server::{Options, Server, echo};
+
+async fn watches(client: &Client, count: usize) -> Vec<WatchStream> {
+    let (pods, options) = (
+        ApiResource::namespaced("", "v1", "pods", "Pod"),
+        WatchOptions::default(),
+    );
+    try_join_all((0..count).map(|_| client.watch(&pods, None, &options)))
+        .await
+        .unwrap()
+}
+
+#[tokio::test]
+async fn a_full_connection_is_followed_by_another_and_no_more() {
+    let server = Server::echoing().await;
+    let client = server.client(json!({})).await;
+    let _held = watches(&client, 1_050).await;
+    client.get_path("/").await.unwrap();
+    assert_eq!(server.connections(), 11);
+}
+
+#[tokio::test]
+async fn the_limit_is_the_servers_and_finished_streams_make_room() {
+    for (streams, connections) in [(5, 3), (250, 1)] {
+        let server = Server::start(
+            Options {
+                streams,
+                ..Options::default()
+            },
+            echo,
+        )
+        .await;
+        let client = server.client(json!({})).await;
+        for _ in 0..20 {
+            client.get_path("/").await.unwrap();
+        }
+        assert_eq!(server.connections(), 1);
+        let _held = watches(&client, (streams as usize - 1) * connections).await;
+        assert_eq!(server.connections(), connections, "{streams} streams");
+    }
+}
+
+#[tokio::test]
+async fn a_server_without_http2_gets_a_connection_for_each_watch() {
+    let server = Server::start(
+        Options {
+            alpn: &[],
+            ..Options::default()
+        },
+        echo,
+    )
+    .await;
+    let client = server.client(json!({})).await;
+    let _held = watches(&client, 3).await;
+    // The first one found out the protocol.
+    assert_eq!(server.connections(), 1 + 3);
+}
+
+#[tokio::test]
+async fn a_refused_connection_is_a_cause_that_callers_can_match() {
+    let unlistening = tokio::net::TcpSocket::new_v4().unwrap();
+    unlistening.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let cluster = crate::server::cluster(unlistening.local_addr().unwrap(), &Options::default().identity.ca);
+    let client = crate::server::client(cluster, json!({})).await.unwrap();
+    let error = client.get_path("/").await.unwrap_err();
+    let mut causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
+    let cause = causes.find_map(|cause| cause.downcast_ref::<std::io::Error>());
+    assert_eq!(cause.unwrap().kind(), std::io::ErrorKind::ConnectionRefused);
+}
