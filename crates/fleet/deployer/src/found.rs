@@ -1,9 +1,7 @@
 //! What is in the child and says that it comes from a Description: the record that outlives agent and parent.
 
-use std::time::Duration;
-
 use api::labels;
-use kubeio::{Client, Discovery, ListOptions, Listed, ObjectKey};
+use kubeio::{Client, Discovery, ListOptions, ObjectKey};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
@@ -13,10 +11,6 @@ use crate::plan::{self, ObjectId};
 
 /// Applied objects that a child may have; with more, the rest is missed.
 const MAX_FOUND: usize = 200_000;
-
-/// How often a throttled list is repeated, and after what pause.
-const LIST_RETRIES: u32 = 5;
-const LIST_PAUSE: Duration = Duration::from_secs(1);
 
 /// Selects applied objects.
 pub(crate) fn selector() -> String {
@@ -55,7 +49,7 @@ pub async fn find(child: &Client) -> Result<Found, kubeio::Error> {
             found.missed.push(resource.kind.to_string());
             break;
         }
-        match list_patiently(child, resource, None, &selector).await {
+        match child.list_all(resource, None, &selector).await {
             Ok(listed) => found.objects.extend(listed.items.into_iter().filter_map(applied)),
             // What may not be listed was not applied by an agent with these rights either.
             Err(error) if is_final(&error) => {}
@@ -65,24 +59,6 @@ pub async fn find(child: &Client) -> Result<Found, kubeio::Error> {
         }
     }
     Ok(found)
-}
-
-/// Lists a resource. The API server answers 429 for a moment after a CRD was created or changed.
-pub(crate) async fn list_patiently(
-    child: &Client,
-    resource: &ApiResource,
-    namespace: Option<&str>,
-    options: &ListOptions,
-) -> Result<Listed, kubeio::Error> {
-    for _ in 0..LIST_RETRIES {
-        match child.list_all(resource, namespace, options).await {
-            Err(error) if error.api().is_some_and(|error| error.code == 429) => {
-                tokio::time::sleep(LIST_PAUSE).await
-            }
-            answer => return answer,
-        }
-    }
-    child.list_all(resource, namespace, options).await
 }
 
 /// The resources whose objects may have been applied.

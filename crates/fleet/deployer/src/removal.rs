@@ -210,13 +210,14 @@ impl Removal<'_> {
             if !seen.insert((&resource.group, &resource.plural)) {
                 continue;
             }
-            let listed =
-                match found::list_patiently(self.child, resource, Some(namespace), &ListOptions::default())
-                    .await
-                {
-                    Err(error) if found::is_final(&error) => continue,
-                    answer => answer?,
-                };
+            let listed = match self
+                .child
+                .list_all(resource, Some(namespace), &ListOptions::default())
+                .await
+            {
+                Err(error) if found::is_final(&error) => continue,
+                answer => answer?,
+            };
             if let Some(kept) = listed
                 .items
                 .iter()
@@ -254,8 +255,7 @@ impl Removal<'_> {
         let Some(resource) = served(discovery, &Gvk::new(&format!("{group}/{version}"), kind)) else {
             return Ok(None);
         };
-        let instances = match found::list_patiently(self.child, resource, None, &ListOptions::default()).await
-        {
+        let instances = match self.child.list_all(resource, None, &ListOptions::default()).await {
             Ok(listed) => listed.items,
             Err(Error::Api(error)) if matches!(error.code, 403 | 500) => {
                 return Ok(Some(Kept::Unlisted(error.message)));
