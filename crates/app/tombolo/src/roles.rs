@@ -25,10 +25,15 @@ const PEER_PORT: u16 = 8_123;
 
 /// The cluster that a role works on.
 async fn client(cluster: &ClusterArgs) -> anyhow::Result<Client> {
-    match &cluster.kubeconfig {
-        None => Client::in_cluster().context("no --kubeconfig, and this is no pod with a service account"),
-        Some(path) => from_kubeconfig(path).await,
+    let files = cluster.files();
+    if files.is_empty() {
+        return Client::in_cluster()
+            .context("no --kubeconfig or KUBECONFIG, and this is no pod with a service account");
     }
+    let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
+    Client::from_kubeconfig_files(files)
+        .await
+        .context(names.join(":"))
 }
 
 async fn from_kubeconfig(path: &Path) -> anyhow::Result<Client> {

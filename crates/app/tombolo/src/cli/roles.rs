@@ -34,9 +34,22 @@ impl From<SyncModeArg> for SyncMode {
 /// Where a role works.
 #[derive(Debug, Args)]
 pub(crate) struct ClusterArgs {
-    /// The cluster's kubeconfig [default: the pod's service account].
+    /// The cluster's kubeconfig [default: the files of $KUBECONFIG merged, else the pod's service account].
     #[arg(long, value_name = "FILE", env = "TOMBOLO_KUBECONFIG")]
-    pub(crate) kubeconfig: Option<PathBuf>,
+    kubeconfig: Option<PathBuf>,
+    #[arg(long, env = "KUBECONFIG", hide = true)]
+    environment: Option<String>,
+}
+
+impl ClusterArgs {
+    /// The kubeconfig's files; none means the pod's service account.
+    pub(crate) fn files(&self) -> Vec<PathBuf> {
+        if let Some(file) = &self.kubeconfig {
+            return vec![file.clone()];
+        }
+        let listed = std::env::split_paths(self.environment.as_deref().unwrap_or_default());
+        listed.filter(|file| !file.as_os_str().is_empty()).collect()
+    }
 }
 
 /// How a role's log is written, in the words of upstream's daemons.
@@ -317,4 +330,28 @@ pub(crate) struct AgentArgs {
     /// Reads usage from metrics.k8s.io.
     #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) use_metrics_server: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_flag_wins_over_the_files_of_kubeconfig() {
+        for (flag, variable, expected) in [
+            (None, None, &[][..]),
+            (None, Some(""), &[]),
+            (None, Some("a::b"), &["a", "b"]),
+            (Some("c"), Some("a"), &["c"]),
+        ] {
+            let cluster = ClusterArgs {
+                kubeconfig: flag.map(PathBuf::from),
+                environment: variable.map(str::to_owned),
+            };
+            assert_eq!(
+                cluster.files(),
+                expected.iter().map(PathBuf::from).collect::<Vec<_>>()
+            );
+        }
+    }
 }
