@@ -9,12 +9,13 @@ use std::time::{Duration, SystemTime};
 use agent::{Child, ParentConnector};
 use anyhow::Context as _;
 use api::kubernetes::{CONFIG_MAPS, NAMESPACES};
-use apiserver::{ApiServer, UserInfo};
+use apiserver::ApiServer;
 use assembly::HttpsParent;
 use clock::Env;
 use clock::disk::SimDisk;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use kubeio::{Cache, CacheOptions, CancellationToken, Client};
+use rest::UserInfo;
 use serde_json::json;
 use tunnel::TcpDialer;
 

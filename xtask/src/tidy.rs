@@ -62,14 +62,8 @@ const DUPLICATES: [(&str, &str); 3] = [
 /// The folders of `crates/` that import none of each other: products meet in API objects and in `app`.
 const PRODUCTS: [&str; 4] = ["edge", "fleet", "plane", "search"];
 /// Imports between them that are tolerated, and what ends each.
-const PRODUCT_IMPORTS: [(&str, &str, &str); 2] = [
-    (
-        "hub",
-        "apiserver",
-        "the wire protocol; ends when that is a crate of `kube`",
-    ),
-    ("testplane", "api", "it installs the fleet's CRDs, for tests only"),
-];
+const PRODUCT_IMPORTS: [(&str, &str, &str); 1] =
+    [("testplane", "api", "it installs the fleet's CRDs, for tests only")];
 const MOST_LINES: usize = 1_000;
 
 pub(crate) fn run() -> anyhow::Result<()> {

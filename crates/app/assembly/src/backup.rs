@@ -11,8 +11,6 @@ use std::sync::Arc;
 
 use api::annotations::HOLD_ORPHANS;
 use api::clusters::{MANAGED_CLUSTERS, REGISTRATION_REQUESTS};
-use apiserver::pki::Pki;
-use apiserver::{Body, BoxError, UserInfo};
 use bytes::{Bytes, BytesMut};
 use clock::Env;
 use clock::disk::{Disk, SystemDisk};
@@ -20,6 +18,8 @@ use futures::TryStreamExt as _;
 use http::{Response, StatusCode};
 use kubeio::{Client, ListOptions, Patch};
 use machinery::meta;
+use rest::pki::Pki;
+use rest::{Body, BoxError, UserInfo};
 use serde_json::json;
 use store::archive::{Archive, ArchiveError, Contents, unpack};
 use store::encryption::Encryption;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use apiserver::bootstrap_policy::Components;
-use apiserver::pki::{Credential, Kubeconfig, LEAF_LIFETIME, Pki, PkiError, ServingCertificate, Step};
 use clock::Env;
 use clock::disk::Disk;
 use jiff::{SignedDuration, Timestamp};
+use rest::pki::{Credential, Kubeconfig, LEAF_LIFETIME, Pki, PkiError, ServingCertificate, Step};
 use runtime::{CancellationToken, Chain};
 use tokio::sync::watch;
 
@@ -234,7 +234,7 @@ mod tests {
         for authority in CertificateDer::pem_slice_iter(trusted.as_bytes()) {
             roots.add(authority.unwrap()).unwrap();
         }
-        let provider = apiserver::pki::provider();
+        let provider = rest::pki::provider();
         let verifier = rustls::client::WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
         let seconds = u64::try_from(now.as_second()).unwrap();
         let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));

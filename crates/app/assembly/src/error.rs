@@ -103,7 +103,7 @@ pub enum Error {
     },
     /// Keys and certificates cannot be had.
     #[error("keys and certificates cannot be had")]
-    Pki(#[from] apiserver::pki::PkiError),
+    Pki(#[from] rest::pki::PkiError),
     /// What is said about the OpenID Connect provider cannot be used.
     #[error("the OpenID Connect provider cannot be used: check --oidc-issuer-url and --oidc-ca-file")]
     Oidc(#[source] apiserver::outbound::Error),

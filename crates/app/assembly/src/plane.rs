@@ -6,17 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::install::limits;
-use apiserver::authn::{self, Anonymous, Authenticator, FrontProxy, FrontProxyHeaders, Oidc};
+use apiserver::authn::{self, Anonymous, Authenticator, Oidc};
 use apiserver::authz::{Rbac, WithNodes};
 use apiserver::bootstrap_policy::{Components, Facts};
 use apiserver::controllers::govern;
-use apiserver::listen::{self, Limits};
-use apiserver::pki::{Pki, ServingCertificate, server_config};
-use apiserver::{ApiServer, PodBackend, UserInfo};
+use apiserver::{ApiServer, PodBackend};
 use clock::Env;
 use clock::disk::{Disk, SystemDisk};
 use jiff::Timestamp;
 use kubeio::Client;
+use rest::UserInfo;
+use rest::authn::{FrontProxy, FrontProxyHeaders};
+use rest::listen::{self, Limits};
+use rest::pki::{Pki, ServingCertificate, server_config};
 use runtime::{CancellationToken, Chain, Supervisor, TaskTracker};
 use store::{Mode, Options, Store};
 use tokio::net::{TcpListener, TcpSocket};
@@ -317,7 +319,7 @@ pub(crate) async fn serve_source(
     let mut authenticator = Authenticator::new(authn::Config {
         source: store.clone(),
         env: env.clone(),
-        tokens: Arc::new(pki.token_keys()?),
+        tokens: Arc::new(apiserver::tokens::TokenKeys::of(pki)?),
         client_authorities_pem: Some(pki.trusted_pem.clone()),
         front_proxy: Some(front_proxy),
         anonymous: Anonymous::Allowed,

@@ -3,13 +3,12 @@
 
 use std::sync::Arc;
 
-use apiserver::delegated::{self, Delegated};
-use apiserver::listen::{self, Limits};
-use apiserver::pki::{Authority, PkiError, ServingCertificate, server_config};
 use clock::Env;
-use hub::Reviews;
+use extension::delegated::{self, Delegated};
 use jiff::SignedDuration;
 use kubeio::Client;
+use rest::listen::{self, Limits};
+use rest::pki::{Authority, PkiError, ServingCertificate, server_config};
 use runtime::CancellationToken;
 use tokio::net::TcpListener;
 
@@ -33,8 +32,8 @@ pub async fn serve_status(
     let identity = authority.issue_server(name, &["localhost".to_owned()], LIFETIME, &env)?;
     let delegated = Delegated::new(delegated::Config {
         groups: Vec::new(),
-        tokens: Arc::new(Reviews::of(client.clone())),
-        access: Arc::new(Reviews::of(client)),
+        tokens: Arc::new(hub::reviews(client.clone())),
+        access: Arc::new(hub::reviews(client)),
         env,
     });
     delegated.metrics().hook(move |text| text.push_str(&metrics()));

@@ -113,7 +113,7 @@ impl Status {
 }
 
 async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(address)
+    rest::listen::bind(address)
         .await
         .with_context(|| format!("--bind-address, --secure-port: {address} cannot be listened on"))
 }

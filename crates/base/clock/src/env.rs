@@ -36,6 +36,18 @@ impl Env {
         }
     }
 
+    /// The system's randomness, and a clock that stands at so many seconds after the epoch.
+    pub fn standing_at(second: i64) -> (Self, Arc<StandingClock>) {
+        let clock = Arc::new(StandingClock(
+            Timestamp::from_second(second).unwrap_or_default().into(),
+        ));
+        let env = Self {
+            clock: clock.clone(),
+            random: Arc::new(OsRandom),
+        };
+        (env, clock)
+    }
+
     /// Wall time now.
     pub fn now(&self) -> Timestamp {
         self.clock.now()
@@ -74,6 +86,16 @@ impl Env {
             .iter()
             .map(|byte| char::from(SUFFIX_ALPHABET[usize::from(*byte) % SUFFIX_ALPHABET.len()]))
             .collect()
+    }
+}
+
+/// A clock that stands where a test puts it.
+#[derive(Debug)]
+pub struct StandingClock(pub std::sync::Mutex<Timestamp>);
+
+impl Clock for StandingClock {
+    fn now(&self) -> Timestamp {
+        *self.0.lock().expect("no holder panics")
     }
 }
 

@@ -11,5 +11,5 @@ mod random;
 pub mod settle;
 
 pub use backoff::Backoff;
-pub use env::{Clock, Env, OsRandom, Random, SystemClock};
+pub use env::{Clock, Env, OsRandom, Random, StandingClock, SystemClock};
 pub use random::{SeededRandom, SplitMix};

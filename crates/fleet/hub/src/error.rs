@@ -23,5 +23,5 @@ pub enum Error {
     },
     /// The serving certificate or its authority cannot be used or made.
     #[error("the hub's serving certificate is not usable")]
-    Pki(#[from] apiserver::pki::PkiError),
+    Pki(#[from] rest::pki::PkiError),
 }

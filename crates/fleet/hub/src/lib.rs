@@ -13,23 +13,21 @@ pub mod fuzz;
 pub mod peers;
 pub mod proxy;
 mod respond;
-mod reviews;
 mod serve;
 pub mod shadow;
 
 use std::fmt;
 use std::sync::Arc;
 
-use apiserver::{Body, GroupHandler};
 use clock::Env;
 use http::{Request, Response};
 use kubeio::Client;
+use rest::{Body, GroupHandler};
 use runtime::CancellationToken;
 use tunnel::Registry;
 
 pub use config::{Config, ConfigError};
 pub use error::Error;
-pub use reviews::{Reviews, is_credential};
 pub use serve::{PeerConfig, ServeConfig, serve};
 
 use crate::peers::Peers;
@@ -113,4 +111,14 @@ impl Hub {
         self.shutdown.cancel();
         self.registry.close();
     }
+}
+
+/// Whether a key of a user's extras holds a credential for a child.
+pub fn is_credential(key: &str) -> bool {
+    key.to_ascii_lowercase().starts_with("clusternet-")
+}
+
+/// Asks the parent about callers, without their credentials for children.
+pub fn reviews(client: Client) -> extension::Reviews {
+    extension::Reviews::of(client).withholding(is_credential)
 }

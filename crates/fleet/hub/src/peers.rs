@@ -14,9 +14,6 @@ use std::time::Duration;
 use api::kubernetes::LEASES;
 use api::labels::{CREATED_BY, CREATED_BY_HUB};
 use api::names::SYSTEM_NAMESPACE;
-use apiserver::listen::Handle;
-use apiserver::query::Query;
-use apiserver::{Body, Peer};
 use bytes::Bytes;
 use clock::Env;
 use futures::future::BoxFuture;
@@ -28,6 +25,9 @@ use hyper_util::rt::TokioIo;
 use jiff::{SignedDuration, Timestamp};
 use kubeio::{Cache, CacheOptions, Client, Patch};
 use machinery::{ApiError, Reason, meta};
+use rest::listen::Handle;
+use rest::query::Query;
+use rest::{Body, Peer};
 use serde_json::{Value, json};
 use tunnel::{BoxIo, Connector, DialFailure, Registry};
 
@@ -213,7 +213,7 @@ pub(crate) fn answer(registry: &Registry, mut request: Request<Body>) -> Respons
     if request.uri().path() == CLUSTERS {
         let connected = registry.connected().into_iter();
         let ids: Vec<String> = connected.map(|connected| connected.cluster_id).collect();
-        return respond::json(StatusCode::OK, &json!(ids));
+        return rest::respond::json(StatusCode::OK, &json!(ids));
     }
     let query = Query::parse(request.uri().query().unwrap_or_default());
     let (cluster_id, address) = (

@@ -1,39 +1,28 @@
-//! The hub as an aggregated API server under a real parent.
-//!
-//! Its serving CA lives in a Secret on the parent, so that several hubs share it and a restart keeps it; it is put into
-//! the two APIServices, which then need not trust blindly. Who callers are and what they may do is the parent's to
-//! say: by its front proxy's headers (only as `extension-apiserver-authentication` allows), TokenReview and
-//! SubjectAccessReview.
+//! The hub as an aggregated API server under a real parent, and its TLS connections to other hubs.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use api::kubernetes::{CONFIG_MAPS, SECRETS};
 use api::names::{HUB, SYSTEM_NAMESPACE};
-use apiserver::BoxError;
-use apiserver::delegated::{self, Delegated};
-use apiserver::listen;
-use apiserver::pki::{self, Authority, Identity, PkiError, ServingCertificate, server_config};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use clock::Env;
+use extension::delegated::{self, Delegated};
+use extension::{Registration, Serving};
 use futures::future::BoxFuture;
 use jiff::SignedDuration;
-use kubeio::{Client, Patch};
-use machinery::ApiResource;
+use kubeio::Client;
+use rest::listen;
+use rest::pki::{self, Authority, PkiError, ServingCertificate, server_config};
 use runtime::CancellationToken;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::net::TcpListener;
 use tunnel::{BoxIo, Connector, TlsConnector};
 
 use crate::peers::{Door, Peers, Roll};
-use crate::reviews::Reviews;
 use crate::{Config, Error, Hub};
 
 /// Secret of the serving CA.
@@ -42,20 +31,6 @@ const SERVING_SECRET: &str = "clusternet-hub-serving";
 /// The groups' registrations on the parent.
 const API_SERVICES: [&str; 2] = ["v1alpha1.proxies.clusternet.io", "v1alpha1.shadow"];
 
-/// How long a serving certificate is valid.
-const LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 90);
-
-/// Between two looks at what the parent says about authentication, and at the APIServices.
-const REFRESH: Duration = Duration::from_secs(60);
-
-/// After something on the parent failed at start.
-const RETRY: Duration = Duration::from_secs(2);
-
-/// Looks between two serving certificates: about a month.
-const LOOKS_A_CERTIFICATE: u32 = 30 * 24 * 60;
-
-const API_SERVICE: ApiResource =
-    ApiResource::cluster("apiregistration.k8s.io", "v1", "apiservices", "APIService");
 /// What a serving hub is told.
 #[derive(Debug, Clone, Default)]
 pub struct ServeConfig {
@@ -91,35 +66,32 @@ pub async fn serve(
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
     let hub_config = config.hub.check()?;
-    let authority = loop {
-        match authority(&client, &env, None).await {
-            Ok(authority) => break authority,
-            Err(Error::Parent(error)) => {
-                tracing::warn!(error = %runtime::Chain(&error), "the hub's certificate authority cannot be read");
-                tokio::select! {
-                    biased;
-                    () = shutdown.cancelled() => return Ok(()),
-                    () = tokio::time::sleep(RETRY) => {}
-                }
-            }
-            Err(error) => return Err(error),
-        }
-    };
     let advertised = config.peers.iter().map(|peers| peers.advertise.clone());
-    let names = service_names(config.names.into_iter().chain(advertised).collect());
-    let certificate = ServingCertificate::new(&issue(&authority, &names, &env)?)?;
+    let registration = Registration {
+        namespace: SYSTEM_NAMESPACE.to_owned(),
+        service: HUB.to_owned(),
+        secret: SERVING_SECRET.to_owned(),
+        labels: json!({api::labels::CREATED_BY: api::labels::CREATED_BY_HUB}),
+        api_services: API_SERVICES.map(str::to_owned).to_vec(),
+        names: config.names.into_iter().chain(advertised).collect(),
+    };
+    let starting = Serving::start(registration, client.clone(), env.clone());
+    let Some(upkeep) = shutdown.run_until_cancelled(starting).await.transpose()? else {
+        return Ok(());
+    };
+    let (authority, certificate) = (upkeep.authority(), upkeep.certificate());
     let hub = Hub::new(client.clone(), env.clone(), hub_config, shutdown.clone());
     let delegated = Delegated::new(delegated::Config {
         groups: hub.groups(),
-        tokens: Arc::new(Reviews::of(client.clone())),
-        access: Arc::new(Reviews::of(client.clone())),
+        tokens: Arc::new(crate::reviews(client.clone())),
+        access: Arc::new(crate::reviews(client.clone())),
         env: env.clone(),
     });
     let peering = match &config.peers {
         None => None,
         Some(peers) => {
             let address = peers.listen;
-            let listener = TcpListener::bind(address)
+            let listener = listen::bind(address)
                 .await
                 .map_err(|source| Error::Peers { address, source })?;
             // Port 0 is whichever was free.
@@ -132,11 +104,11 @@ pub async fn serve(
             let known = Arc::clone(&roll);
             hub.ask_peers(Peers::new(
                 move || known.others(),
-                Arc::new(ToPeers::new(&authority, env.clone())?),
+                Arc::new(ToPeers::new(authority, env.clone())?),
             ));
             Some(Peering {
                 listener,
-                tls: for_peers(&authority, Arc::clone(&certificate))?,
+                tls: for_peers(authority, Arc::clone(&certificate))?,
                 door: Arc::new(Door(hub.registry().clone())),
                 limits: config.limits,
                 roll,
@@ -147,18 +119,10 @@ pub async fn serve(
     delegated
         .metrics()
         .hook(move |text| text.push_str(&metered.metrics()));
-    let upkeep = Upkeep {
-        client,
-        authority,
-        names,
-        certificate: Arc::clone(&certificate),
-        env,
-        delegated,
-    };
     let serving = listen::serve(
         listener,
         server_config(certificate, &[])?,
-        upkeep.delegated.clone(),
+        delegated.clone(),
         config.limits,
         shutdown.clone(),
     );
@@ -170,7 +134,7 @@ pub async fn serve(
     tokio::select! {
         biased;
         ((), ()) = async { tokio::join!(serving, peering) } => {}
-        () = upkeep.run() => {}
+        () = upkeep.run(delegated) => {}
     }
     hub.close();
     Ok(())
@@ -254,241 +218,22 @@ impl Connector for ToPeers {
     }
 }
 
-/// The names under which the parent reaches the hub.
-fn service_names(more: Vec<String>) -> Vec<String> {
-    let service = format!("{HUB}.{SYSTEM_NAMESPACE}.svc");
-    let mut names = vec![
-        service.clone(),
-        format!("{service}.cluster.local"),
-        "localhost".to_owned(),
-    ];
-    for name in more {
-        if !names.contains(&name) {
-            names.push(name);
-        }
-    }
-    names
-}
-
-fn issue(authority: &Authority, names: &[String], env: &Env) -> Result<Identity, Error> {
-    Ok(authority.issue_server(HUB, names, LIFETIME, env)?)
-}
-
-/// The CA of all hubs of this parent, as its Secret has it. Where there is none, `current` is kept there, else a new one.
-async fn authority(client: &Client, env: &Env, current: Option<&Authority>) -> Result<Authority, Error> {
-    if let Some(secret) = client
-        .get_opt(&SECRETS, Some(SYSTEM_NAMESPACE), SERVING_SECRET)
-        .await?
-    {
-        return from_secret(&secret);
-    }
-    let made;
-    let authority = match current {
-        Some(current) => current,
-        None => {
-            made = Authority::create(HUB, env.now(), env)?;
-            &made
-        }
-    };
-    let secret = json!({
-        "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
-        "metadata": {
-            "name": SERVING_SECRET, "namespace": SYSTEM_NAMESPACE,
-            "labels": {api::labels::CREATED_BY: api::labels::CREATED_BY_HUB},
-        },
-        "data": {
-            "tls.crt": STANDARD.encode(authority.certificate_pem()),
-            "tls.key": STANDARD.encode(authority.key_pem().expose()),
-        },
-    });
-    // Another hub may be quicker.
-    from_secret(
-        &client
-            .create_or_get(&SECRETS, Some(SYSTEM_NAMESPACE), &secret)
-            .await?,
-    )
-}
-
-fn from_secret(secret: &Value) -> Result<Authority, Error> {
-    let text = |key: &str| {
-        let bytes = secret["data"][key]
-            .as_str()
-            .and_then(|text| STANDARD.decode(text).ok());
-        bytes
-            .and_then(|bytes| String::from_utf8(bytes).ok())
-            .unwrap_or_default()
-    };
-    Ok(Authority::from_pem(&text("tls.crt"), &text("tls.key"))?)
-}
-
-/// What is looked after while the hub serves.
-struct Upkeep {
-    client: Client,
-    authority: Authority,
-    names: Vec<String>,
-    certificate: Arc<ServingCertificate>,
-    env: Env,
-    delegated: Arc<Delegated>,
-}
-
-impl Upkeep {
-    async fn run(mut self) {
-        let mut looks = 0_u32;
-        loop {
-            let authenticated = self.read_authentication().await;
-            let registered = match self.follow_authority().await {
-                Ok(()) => self.publish_authority().await,
-                Err(error) => Err(error.into()),
-            };
-            looks += 1;
-            if looks.is_multiple_of(LOOKS_A_CERTIFICATE)
-                && let Err(error) = self.renew()
-            {
-                tracing::error!(error = %runtime::Chain(&error), "the serving certificate was not renewed");
-            }
-            let wait = match authenticated.and(registered) {
-                Ok(()) => REFRESH,
-                Err(error) => {
-                    tracing::warn!(error = %runtime::Chain(&*error), "the hub is not yet set up on its parent");
-                    RETRY
-                }
-            };
-            tokio::time::sleep(wait).await;
-        }
-    }
-
-    async fn read_authentication(&self) -> Result<(), BoxError> {
-        let map = self
-            .client
-            .get(
-                &CONFIG_MAPS,
-                Some("kube-system"),
-                "extension-apiserver-authentication",
-            )
-            .await?;
-        Ok(self.delegated.set_authentication(&map)?)
-    }
-
-    /// Takes up the CA that the hubs' Secret has, so that all of them publish the same one.
-    async fn follow_authority(&mut self) -> Result<(), Error> {
-        let kept = authority(&self.client, &self.env, Some(&self.authority)).await?;
-        if kept.certificate_pem() != self.authority.certificate_pem() {
-            self.certificate.replace(&issue(&kept, &self.names, &self.env)?)?;
-            self.authority = kept;
-            tracing::warn!(
-                secret = SERVING_SECRET,
-                "the hubs have another certificate authority; those that have run since before do not reach the others: \
-                 start them again"
-            );
-        }
-        Ok(())
-    }
-
-    /// Puts the CA into the APIServices that lack it. One that is not installed is left alone.
-    async fn publish_authority(&self) -> Result<(), BoxError> {
-        let bundle = STANDARD.encode(self.authority.certificate_pem());
-        for name in API_SERVICES {
-            let Some(service) = self.client.get_opt(&API_SERVICE, None, name).await? else {
-                tracing::debug!(name, "API service is not installed");
-                continue;
-            };
-            if service["spec"]["caBundle"] == bundle.as_str()
-                && service["spec"]["insecureSkipTLSVerify"] != true
-            {
-                continue;
-            }
-            let patch = json!({"spec": {"caBundle": bundle, "insecureSkipTLSVerify": null}});
-            self.client
-                .patch(&API_SERVICE, None, name, None, Patch::Merge, &patch)
-                .await?;
-            tracing::info!(name, "API service trusts the hub's certificate authority");
-        }
-        Ok(())
-    }
-
-    fn renew(&self) -> Result<(), Error> {
-        Ok(self
-            .certificate
-            .replace(&issue(&self.authority, &self.names, &self.env)?)?)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
-
-    use http_body_util::BodyExt as _;
-
     use super::*;
-
-    /// A parent that keeps one Secret.
-    fn parent(kept: &Arc<Mutex<Option<Value>>>) -> Client {
-        let kept = Arc::clone(kept);
-        Client::from_service(tower::service_fn(
-            move |request: http::Request<http_body_util::Full<bytes::Bytes>>| {
-                let kept = Arc::clone(&kept);
-                async move {
-                    if request.method() == http::Method::POST {
-                        let body = request.into_body().collect().await?.to_bytes();
-                        *kept.lock().unwrap() = serde_json::from_slice(&body).ok();
-                    }
-                    let secret = kept.lock().unwrap().clone();
-                    let missing = || machinery::ApiError::not_found("", "secrets", SERVING_SECRET).to_value();
-                    let status = if secret.is_some() { 200 } else { 404 };
-                    let body = secret.unwrap_or_else(missing).to_string();
-                    let response = http::Response::builder().status(status).body(body);
-                    Ok::<_, std::convert::Infallible>(response.unwrap())
-                }
-            },
-        ))
-    }
-
-    #[tokio::test]
-    async fn all_hubs_follow_the_authority_that_their_secret_has() {
-        let env = Env::system();
-        let kept = Arc::new(Mutex::new(None));
-        let client = parent(&kept);
-        let start = async || {
-            let authority = authority(&client, &env, None).await.unwrap();
-            let names = service_names(Vec::new());
-            Upkeep {
-                certificate: ServingCertificate::new(&issue(&authority, &names, &env).unwrap()).unwrap(),
-                client: client.clone(),
-                authority,
-                names,
-                env: env.clone(),
-                delegated: Delegated::new(delegated::Config {
-                    groups: Vec::new(),
-                    tokens: Arc::new(Reviews::of(client.clone())),
-                    access: Arc::new(Reviews::of(client.clone())),
-                    env: env.clone(),
-                }),
-            }
-        };
-        let pem = |hub: &Upkeep| hub.authority.certificate_pem().to_owned();
-        let mut old = start().await;
-        let first = pem(&old);
-        // Deleted: whoever runs puts it back, and others that start find it.
-        *kept.lock().unwrap() = None;
-        old.follow_authority().await.unwrap();
-        assert_eq!((pem(&old), pem(&start().await)), (first.clone(), first.clone()));
-        // Deleted, and another one is quicker.
-        *kept.lock().unwrap() = None;
-        let mut new = start().await;
-        assert_ne!(pem(&new), first);
-        for hub in [&mut old, &mut new] {
-            hub.follow_authority().await.unwrap();
-        }
-        assert_eq!(pem(&old), pem(&new));
-    }
 
     #[tokio::test]
     async fn only_hubs_of_one_authority_talk_to_each_other() {
         let env = Env::system();
         let ours = Authority::create(HUB, env.now(), &env).unwrap();
         let theirs = Authority::create(HUB, env.now(), &env).unwrap();
-        let names = service_names(Vec::new());
-        let certificate = ServingCertificate::new(&issue(&ours, &names, &env).unwrap()).unwrap();
+        let identity = ours.issue_server(
+            HUB,
+            &["localhost".to_owned()],
+            SignedDuration::from_hours(1),
+            &env,
+        );
+        let certificate = ServingCertificate::new(&identity.unwrap()).unwrap();
         let listener = TcpListener::bind("localhost:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let hub = Hub::new(
@@ -539,19 +284,5 @@ mod tests {
         let bare = pki::client_config(ours.certificate_pem(), None).unwrap();
         assert!(ask(bare).await.is_err(), "without a certificate");
         assert!(ask(shown(&ours)).await.is_ok(), "the refused have done no harm");
-    }
-
-    #[test]
-    fn hubs_of_one_parent_share_their_authority() {
-        let env = Env::system();
-        let authority = Authority::create(HUB, env.now(), &env).unwrap();
-        let secret = json!({"data": {
-            "tls.crt": STANDARD.encode(authority.certificate_pem()),
-            "tls.key": STANDARD.encode(authority.key_pem().expose()),
-        }});
-        let again = from_secret(&secret).unwrap();
-        assert_eq!(again.certificate_pem(), authority.certificate_pem());
-        assert!(issue(&again, &service_names(vec!["10.0.0.1".to_owned()]), &env).is_ok());
-        assert!(from_secret(&json!({})).is_err());
     }
 }

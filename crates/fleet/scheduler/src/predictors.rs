@@ -224,12 +224,12 @@ pub(crate) type Shared = Arc<Predictors>;
 
 #[cfg(test)]
 mod tests {
-    use apiserver::Body;
-    use apiserver::listen::{Handle, Limits, serve};
-    use apiserver::pki::{Pki, ServingCertificate, server_config};
-    use apiserver::user::Peer;
     use clock::Env;
     use futures::future::BoxFuture;
+    use rest::Body;
+    use rest::listen::{Handle, Limits, serve};
+    use rest::pki::{Pki, ServingCertificate, server_config};
+    use rest::user::Peer;
     use runtime::CancellationToken;
     use serde_json::json;
     use tokio::net::TcpListener;

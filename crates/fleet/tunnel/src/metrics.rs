@@ -1,13 +1,15 @@
 //! Counters of a hub's tunnels.
 
-use std::fmt::Write as _;
 use std::time::Duration;
 
-/// The upper bounds of session lengths, in seconds: 60, times 4 each.
-const BOUNDS: [u64; 8] = [60, 240, 960, 3_840, 15_360, 61_440, 245_760, 983_040];
+use prometheus_client::encoding::text::encode_registry;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::Registry;
 
 /// What happened since start.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 pub struct Metrics {
     /// Sessions now.
     pub sessions: u64,
@@ -19,52 +21,54 @@ pub struct Metrics {
     pub dials_total: u64,
     /// Streams that could not be opened.
     pub dial_failures_total: u64,
-    /// Ended sessions by length: at most the bound of the same place, and longer ones.
-    lengths: [u64; BOUNDS.len() + 1],
-    length_sum_seconds: u64,
+    durations: Durations,
+}
+
+/// How long sessions lasted, in seconds.
+#[derive(Debug, Clone)]
+struct Durations(Histogram);
+
+impl Default for Durations {
+    fn default() -> Self {
+        Self(Histogram::new(exponential_buckets(60.0, 4.0, 8)))
+    }
 }
 
 impl Metrics {
     pub(crate) fn ended(&mut self, after: Duration) {
-        let seconds = after.as_secs();
-        let place = BOUNDS
-            .iter()
-            .position(|bound| seconds <= *bound)
-            .unwrap_or(BOUNDS.len());
-        self.lengths[place] += 1;
-        self.length_sum_seconds += seconds;
+        self.durations.0.observe(after.as_secs_f64());
     }
 
     /// The text that Prometheus scrapes, as OpenMetrics has it.
     pub fn render(&self) -> String {
-        let mut out = String::new();
-        let mut put = |name: &str, kind: &str, value: u64| {
-            // OpenMetrics: a counter's samples have an ending that its family lacks.
-            let family = name.strip_suffix("_total").unwrap_or(name);
-            writeln!(out, "# TYPE {family} {kind}\n{name} {value}").expect("a string takes every write");
-        };
-        put("clusternet_socket_connections_count", "gauge", self.sessions);
-        put("tombolo_tunnel_sessions_total", "counter", self.sessions_total);
-        put("tombolo_tunnel_replaced_total", "counter", self.replaced_total);
-        put("tombolo_tunnel_dials_total", "counter", self.dials_total);
-        put(
-            "tombolo_tunnel_dial_failures_total",
-            "counter",
-            self.dial_failures_total,
+        let mut registry = Registry::default();
+        let sockets = registry.sub_registry_with_prefix("clusternet_socket_connections");
+        sockets.register("count", "Open tunnel sessions", ConstGauge::new(self.sessions));
+        sockets.register(
+            "duration_seconds",
+            "How long sessions lasted",
+            self.durations.0.clone(),
         );
-        let name = "clusternet_socket_connections_duration_seconds";
-        out.push_str("# TYPE clusternet_socket_connections_duration_seconds histogram\n");
-        let mut sum = 0;
-        for (place, count) in self.lengths.iter().enumerate() {
-            sum += count;
-            let bound = BOUNDS
-                .get(place)
-                .map_or_else(|| "+Inf".to_owned(), u64::to_string);
-            writeln!(out, "{name}_bucket{{le=\"{bound}\"}} {sum}").expect("a string takes every write");
+        let tunnel = registry.sub_registry_with_prefix("tombolo_tunnel");
+        for (name, help, total) in [
+            ("sessions", "Sessions accepted", self.sessions_total),
+            (
+                "replaced",
+                "Sessions replaced by a newer one",
+                self.replaced_total,
+            ),
+            ("dials", "Streams opened", self.dials_total),
+            (
+                "dial_failures",
+                "Streams that could not be opened",
+                self.dial_failures_total,
+            ),
+        ] {
+            tunnel.register(name, help, ConstCounter::new(total));
         }
-        writeln!(out, "{name}_sum {}\n{name}_count {sum}", self.length_sum_seconds)
-            .expect("a string takes every write");
-        out
+        let mut text = String::new();
+        encode_registry(&mut text, &registry).expect("a string takes every write");
+        text
     }
 }
 
@@ -79,8 +83,14 @@ mod tests {
             metrics.ended(Duration::from_secs(seconds));
         }
         let text = metrics.render();
-        assert!(text.contains("duration_seconds_bucket{le=\"60\"} 2\n"), "{text}");
-        assert!(text.contains("duration_seconds_bucket{le=\"240\"} 3\n"), "{text}");
+        assert!(
+            text.contains("duration_seconds_bucket{le=\"60.0\"} 2\n"),
+            "{text}"
+        );
+        assert!(
+            text.contains("duration_seconds_bucket{le=\"240.0\"} 3\n"),
+            "{text}"
+        );
         assert!(
             text.contains("duration_seconds_bucket{le=\"+Inf\"} 4\n"),
             "{text}"

@@ -1,8 +1,11 @@
 //! Counters, and how they look as metrics.
 
-use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use prometheus_client::encoding::text::encode_registry;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
 use source::Revision;
 
 /// What a store has done since it was opened, and how large it is.
@@ -58,32 +61,47 @@ impl Stats {
             revision,
             oldest,
         } = *self;
+        let mut registry = Registry::with_prefix("tombolo_store");
+        for (name, help, total) in [
+            ("writes", "Writes that were made durable", writes),
+            ("writes_refused", "Writes whose precondition failed", refused),
+            ("writes_without_room", "Writes refused on a full disk", full),
+            ("batches", "Batches of writes, each with one sync", batches),
+            ("log_bytes", "Bytes appended to the log", log_bytes),
+            ("snapshots", "Snapshots written", snapshots),
+            (
+                "snapshots_without_room",
+                "Snapshots abandoned on a full disk",
+                snapshots_full,
+            ),
+        ] {
+            registry.register(name, help, ConstCounter::new(total));
+        }
+        for (name, help, value) in [
+            (
+                "read_only",
+                "Whether the disk is too full for new objects",
+                u64::from(read_only),
+            ),
+            ("objects", "Objects stored", objects),
+            (
+                "object_bytes",
+                "Bytes of JSON of the objects stored",
+                object_bytes,
+            ),
+            ("window_events", "Events kept for watches and pages", events),
+            ("window_bytes", "Bytes of the events kept", event_bytes),
+            ("revision", "The newest revision", revision.0),
+            (
+                "oldest_revision",
+                "The oldest revision that can be watched from",
+                oldest.0,
+            ),
+        ] {
+            registry.register(name, help, ConstGauge::new(value));
+        }
         let mut text = String::new();
-        for (name, total) in [
-            ("writes", writes),
-            ("writes_refused", refused),
-            ("writes_without_room", full),
-            ("batches", batches),
-            ("log_bytes", log_bytes),
-            ("snapshots", snapshots),
-            ("snapshots_without_room", snapshots_full),
-        ] {
-            let name = format!("tombolo_store_{name}");
-            writeln!(text, "# TYPE {name} counter\n{name}_total {total}")
-                .expect("a string takes every write");
-        }
-        for (name, value) in [
-            ("read_only", u64::from(read_only)),
-            ("objects", objects),
-            ("object_bytes", object_bytes),
-            ("window_events", events),
-            ("window_bytes", event_bytes),
-            ("revision", revision.0),
-            ("oldest_revision", oldest.0),
-        ] {
-            let name = format!("tombolo_store_{name}");
-            writeln!(text, "# TYPE {name} gauge\n{name} {value}").expect("a string takes every write");
-        }
+        encode_registry(&mut text, &registry).expect("a string takes every write");
         text
     }
 }
@@ -154,6 +172,6 @@ mod tests {
         ] {
             assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
         }
-        assert_eq!(text.lines().count(), 2 * 14);
+        assert_eq!(text.lines().count(), 3 * 14);
     }
 }

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use apiserver::authn::{self, Anonymous, Authenticator};
 use apiserver::authz::Rbac;
 use apiserver::bootstrap_policy::Facts;
-use apiserver::pki::{Pki, ServingCertificate, server_config};
 use apiserver::tokens::TokenKeys;
 use apiserver::{ApiServer, Config, controllers};
+use rest::pki::{Pki, ServingCertificate, server_config};
 use tokio_util::sync::CancellationToken;
 
 #[tokio::main]

@@ -5,6 +5,8 @@ use source::Error;
 
 use crate::registry::Served;
 
+pub(crate) use rest::error::{no_such_path, no_such_verb};
+
 /// What a client is told when the object it has was changed meanwhile.
 pub(crate) const MODIFIED: &str =
     "the object has been modified; please apply your changes to the latest version and try again";
@@ -57,20 +59,4 @@ pub(crate) fn of_source(error: Error) -> ApiError {
             ApiError::internal(error.to_string())
         }
     }
-}
-
-/// Nothing is served at this path.
-pub(crate) fn no_such_path() -> ApiError {
-    ApiError::new(
-        Reason::NotFound,
-        "the server could not find the requested resource",
-    )
-}
-
-/// The resource does not do that.
-pub(crate) fn no_such_verb() -> ApiError {
-    ApiError::new(
-        Reason::MethodNotAllowed,
-        "the server does not allow this method on the requested resource",
-    )
 }

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use http::{HeaderMap, HeaderName};
 use machinery::ApiError;
 use machinery::names::{is_dns1123_label, is_dns1123_subdomain};
+use rest::query::extra_key;
+use rest::user::{AUTHENTICATED, UNAUTHENTICATED, UserInfo};
 
 use crate::audit;
 use crate::authz::{Attributes, Authorizer, require};
-use crate::query::extra_key;
-use crate::user::{AUTHENTICATED, UNAUTHENTICATED, UserInfo};
 
 const USER: &str = "impersonate-user";
 const UID: &str = "impersonate-uid";

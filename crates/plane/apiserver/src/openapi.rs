@@ -10,19 +10,18 @@ use codec::openapi::{ANSWER_CONTENT_TYPE, CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderMap, Response, StatusCode};
 use machinery::ApiError;
-use machinery::openapi::{CustomKind, path_of, v2, v3, v3_index};
+use machinery::openapi::{CustomKind, path_of, v2, v3};
+use rest::body::Body;
+use rest::bulk::aside;
+use rest::document::{GIT_VERSION, etag, unless_known};
+use rest::negotiate::media_type;
+use rest::openapi::{custom_kind, listed, place, shown};
+use rest::query::Query;
+use rest::respond;
 use serde_json::Value;
 
-use crate::body::Body;
-use crate::bulk::aside;
-use crate::discovery::etag;
 use crate::error;
-use crate::group::GroupHandler;
-use crate::negotiate::media_type;
-use crate::paths::{GIT_VERSION, is_known, unless_known};
-use crate::query::Query;
 use crate::registry::{Served, Snapshot};
-use crate::respond;
 use crate::server::ApiServer;
 
 const JSON: &str = "application/json";
@@ -128,42 +127,6 @@ fn index(server: &ApiServer, snapshot: &Snapshot) -> Value {
     listed(&documents)
 }
 
-/// The tag of the document of a group that is computed.
-fn shown_tag(handler: &dyn GroupHandler) -> String {
-    let program = env!("CARGO_PKG_VERSION");
-    etag(&format!("{GIT_VERSION} {program} {}", handler.openapi_state()))
-}
-
-/// The document of a group that is computed.
-pub(crate) async fn shown(handler: &dyn GroupHandler, headers: &HeaderMap) -> Response<Body> {
-    let tag = shown_tag(handler);
-    let document = if is_known(headers, &tag) {
-        String::new()
-    } else {
-        handler.openapi().await.to_string()
-    };
-    unless_known(headers, JSON, &tag, || Bytes::from(document))
-}
-
-/// The index of groups that are computed.
-pub(crate) fn shown_index(groups: &[Arc<dyn GroupHandler>]) -> Value {
-    let documents: Vec<(String, String)> = groups.iter().map(|handler| place(handler.as_ref())).collect();
-    listed(&documents)
-}
-
-fn place(handler: &dyn GroupHandler) -> (String, String) {
-    let hash = shown_tag(handler).trim_matches('"').to_owned();
-    (path_of(handler.group(), handler.version()), hash)
-}
-
-fn listed(documents: &[(String, String)]) -> Value {
-    v3_index(
-        documents
-            .iter()
-            .map(|(path, hash)| (path.as_str(), hash.as_str())),
-    )
-}
-
 fn version_three(
     server: &ApiServer,
     snapshot: &Snapshot,
@@ -187,21 +150,6 @@ fn describe(server: &ApiServer, schemas: Option<&mut Value>) {
     if let (Some(describe), Some(Value::Object(schemas))) = (server.config.describe, schemas) {
         describe(schemas);
     }
-}
-
-pub(crate) fn custom_kind(served: &Served) -> Option<CustomKind<'_>> {
-    let custom = served.custom.as_ref()?;
-    Some(CustomKind {
-        group: &served.group,
-        version: &served.version,
-        plural: &served.plural,
-        kind: &served.kind,
-        list_kind: &served.list_kind,
-        namespaced: served.namespaced,
-        schema: custom.openapi.as_deref(),
-        status: served.has_status,
-        scale: served.scale.is_some(),
-    })
 }
 
 fn version_two(
@@ -243,7 +191,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::registry::{Registry, custom};
+    use crate::registry::Registry;
 
     #[test]
     fn a_tag_changes_with_what_is_said_and_documents_go_with_it() {
@@ -254,7 +202,7 @@ mod tests {
                     {"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": kind}}}]},
                 "status": {"conditions": [{"type": "Established", "status": "True"}]},
             });
-            let served = custom::versions(&definition);
+            let served = Served::versions(&definition);
             registry.set_custom("widgets.example.com", served);
             registry.snapshot()
         };

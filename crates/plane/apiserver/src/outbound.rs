@@ -17,12 +17,12 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use machinery::json::items;
+use rest::body::{Body, ReadError};
+use rest::pki::{self, Identity, PkiError};
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::Value;
 use source::{Key, Object, ObjectSource, Resource};
 
-use crate::body::{Body, ReadError};
-use crate::pki::{self, Identity, PkiError};
 use crate::stored;
 
 /// A peer that has not taken the connection by then is not there.
@@ -231,7 +231,7 @@ impl Remote {
                 return Err(Error::Status(response.status()));
             }
             let answer = response.into_body().read(limit).await?;
-            let read = crate::decode::json_within(&answer, &room);
+            let read = rest::decode::json_within(&answer, &room);
             Ok(read
                 .map_err(|error| Error::Json(serde::de::Error::custom(error.message)))?
                 .0)

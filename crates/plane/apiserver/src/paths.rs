@@ -2,26 +2,24 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use http::header::{ACCEPT, CACHE_CONTROL, ETAG, HOST, IF_NONE_MATCH, VARY};
+use http::header::{ACCEPT, CACHE_CONTROL, HOST};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use http::{HeaderValue, Method, Response, StatusCode};
 use machinery::ApiError;
+use rest::body::Body;
+use rest::discovery::{self, Discovery, Listed, wants_aggregated};
+use rest::document::{tagged, version};
+use rest::negotiate::{Encoding, Offer, negotiate};
+use rest::query::Query;
+use rest::request_info::RequestInfo;
+use rest::respond;
 use serde_json::{Value, json};
 
-use crate::body::Body;
-use crate::discovery::{self, Discovery};
+use crate::aggregation::local;
 use crate::error;
-use crate::negotiate::{Encoding, Offer, negotiate};
 use crate::openapi;
-use crate::query::Query;
-use crate::request_info::RequestInfo;
-use crate::respond;
 use crate::server::ApiServer;
 use crate::tokens::TokenKeys;
-
-/// The Kubernetes version that this server is to its clients.
-pub(crate) const GIT_VERSION: &str = "v1.34.1+tombolo";
 
 /// Answers a request that is about no resource.
 pub(crate) async fn answer(
@@ -48,8 +46,7 @@ pub(crate) async fn answer(
     let headers = &request.headers;
     let path = info.path.trim_matches('/');
     let segments: Vec<&str> = path.split('/').collect();
-    let discovery =
-        || Discovery::new(server.registry.snapshot(), server.groups()).with(server.aggregator.all());
+    let discovery = || discover(server);
     let document = match segments[..] {
         ["api" | "apis"] if wants_aggregated(headers) => {
             let document = discovery().aggregated(path == "api");
@@ -107,6 +104,33 @@ pub(crate) async fn answer(
     Ok(respond::large_bytes(content_type, body, headers))
 }
 
+/// What this server stores, computes and proxies.
+fn discover(server: &ApiServer) -> Discovery {
+    let registered = server.aggregator.all();
+    let stored = server
+        .registry
+        .snapshot()
+        .all()
+        .iter()
+        .map(|served| served.descriptor.clone())
+        .collect();
+    let proxied = registered
+        .iter()
+        .filter(|one| one.backend.is_some())
+        .cloned()
+        .map(|one| Listed {
+            group: one.group.clone(),
+            version: one.version.clone(),
+            resources: Box::new(move || Some(json!({"resources": one.offer()?.resources}))),
+        });
+    Discovery::new(stored, server.groups())
+        .with_listed(proxied.collect())
+        .with_priority(move |group, version| {
+            let registration = registered.iter().find(|one| one.is(group, version));
+            registration.map_or_else(|| local::priority(group, version), |one| one.priority)
+        })
+}
+
 /// A document for whoever checks our tokens, who may keep it for an hour.
 fn published(content_type: &'static str, document: &Value) -> Response<Body> {
     let mut response = respond::bytes(StatusCode::OK, content_type, document.to_string().into());
@@ -119,64 +143,6 @@ fn published(content_type: &'static str, document: &Value) -> Response<Body> {
 fn tokens(server: &ApiServer) -> Result<&TokenKeys, ApiError> {
     let authenticator = server.gate.authenticator().ok_or_else(error::no_such_path)?;
     Ok(authenticator.tokens())
-}
-
-pub(crate) fn wants_aggregated(headers: &HeaderMap) -> bool {
-    let accept = headers
-        .get(ACCEPT)
-        .and_then(|value| value.to_str().ok())
-        .unwrap_or_default();
-    accept.split(',').any(|clause| {
-        let clause: String = clause.chars().filter(|c| !c.is_whitespace()).collect();
-        clause.contains("g=apidiscovery.k8s.io")
-            && clause.contains("as=APIGroupDiscoveryList")
-            && clause.split(';').any(|parameter| parameter == "v=v2")
-    })
-}
-
-/// A document with an `ETag`; 304 if the client has it already.
-pub(crate) fn tagged(headers: &HeaderMap, content_type: &'static str, document: &Value) -> Response<Body> {
-    let text = document.to_string();
-    let etag = discovery::etag(&text);
-    unless_known(headers, content_type, &etag, || Bytes::from(text))
-}
-
-/// Whether the client has the document of this tag.
-pub(crate) fn is_known(headers: &HeaderMap, etag: &str) -> bool {
-    let known = headers.get(IF_NONE_MATCH);
-    known.is_some_and(|known| known.as_bytes() == etag.as_bytes())
-}
-
-/// A document that is made only if the client does not have it already, which its `ETag` tells.
-pub(crate) fn unless_known(
-    headers: &HeaderMap,
-    content_type: &'static str,
-    etag: &str,
-    make: impl FnOnce() -> Bytes,
-) -> Response<Body> {
-    let mut response = if is_known(headers, etag) {
-        respond::bytes(StatusCode::NOT_MODIFIED, content_type, Bytes::new())
-    } else {
-        respond::large_bytes(content_type, make(), headers)
-    };
-    if let Ok(etag) = HeaderValue::try_from(etag) {
-        response.headers_mut().insert(ETAG, etag);
-    }
-    response
-        .headers_mut()
-        .insert(VARY, HeaderValue::from_static("Accept"));
-    response
-}
-
-/// `/version`.
-pub(crate) fn version() -> Value {
-    json!({
-        "major": "1", "minor": "34", "emulationMajor": "1", "emulationMinor": "34",
-        "minCompatibilityMajor": "1", "minCompatibilityMinor": "33",
-        "gitVersion": GIT_VERSION, "gitCommit": "", "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z",
-        "goVersion": "none", "compiler": "rustc",
-        "platform": format!("{}/{}", std::env::consts::OS, if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" }),
-    })
 }
 
 fn root_paths(discovery: &Discovery) -> Vec<String> {

@@ -3,6 +3,8 @@
 
 use machinery::selector::{FieldSelector, LabelSelector};
 use machinery::{ApiError, Reason};
+use rest::request_info::NODE_FIELD;
+use rest::user::UserInfo;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -10,8 +12,6 @@ use crate::authn::{self, Gate};
 use crate::authz::{Attributes, Authorizer, Rule, RuleKind, Target, Verdict, node_name};
 use crate::error;
 use crate::handlers::timestamp;
-use crate::request_info::NODE_FIELD;
-use crate::user::UserInfo;
 
 /// Answers a review of `user`'s.
 pub(crate) async fn answer(

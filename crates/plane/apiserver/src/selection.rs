@@ -4,10 +4,10 @@ use std::cell::LazyCell;
 
 use machinery::ApiError;
 use machinery::selector::{FieldSelector, LabelSelector};
+use rest::options::ListOptions;
 use source::Object;
 
 use crate::definitions::View;
-use crate::options::ListOptions;
 use crate::registry::Served;
 
 /// What `events.k8s.io` selects by, each with its name in the core group, under which it is stored.

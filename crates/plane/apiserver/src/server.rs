@@ -12,6 +12,19 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use machinery::ApiError;
+use rest::body::{Body, BoxError};
+use rest::bulk::Bulk;
+use rest::complaint::Complaint;
+use rest::group::GroupHandler;
+use rest::health::Health;
+use rest::listen;
+use rest::metrics::{Known, Metrics};
+use rest::negotiate::{Encoding, Offer, negotiate};
+use rest::pretty;
+use rest::query::Query;
+use rest::request_info::RequestInfo;
+use rest::respond;
+use rest::user::{Caller, Peer, UserInfo};
 use serde_json::{Value, json};
 use source::{Change, Object, ObjectSource, Write};
 
@@ -21,24 +34,12 @@ use crate::aggregation::Aggregator;
 use crate::audit::{self, Auditor};
 use crate::authn::{Authenticator, Gate};
 use crate::authz::{Authorizer, check_binding, check_node_write, check_role};
-use crate::body::{Body, BoxError};
-use crate::bulk::Bulk;
-use crate::complaint::Complaint;
+use crate::backend::PodBackend;
 use crate::definitions;
 use crate::flow::{Class, FlowControl, Reader, Terms};
-use crate::group::{GroupHandler, PodBackend};
 use crate::handlers;
-use crate::health::Health;
-use crate::listen;
-use crate::metrics::{Known, Metrics};
-use crate::negotiate::{Encoding, Offer, negotiate};
 use crate::paths;
-use crate::pretty;
-use crate::query::Query;
 use crate::registry::{Registry, Served};
-use crate::request_info::RequestInfo;
-use crate::respond;
-use crate::user::{Caller, Peer, UserInfo};
 
 /// What a server needs.
 pub struct Config {
@@ -522,6 +523,16 @@ where
                 .insert(http::header::AUTHORIZATION, authorization);
         }
         Box::pin(async move { Ok(server.handle(request, caller).await) })
+    }
+}
+
+impl rest::listen::Handle for ApiServer {
+    fn handle(
+        self: Arc<Self>,
+        request: Request<Body>,
+        peer: rest::Peer,
+    ) -> BoxFuture<'static, Response<Body>> {
+        ApiServer::handle(&self, request, Caller::Peer(peer))
     }
 }
 

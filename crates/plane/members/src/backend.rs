@@ -1,15 +1,16 @@
 //! What answers for simulated pods: logs, and what happens on an upgraded connection (`exec`, `attach` and
 //! `portforward`, see [`crate::exec`] and [`crate::upgrade`]).
 
-use apiserver::options::LogOptions;
-use apiserver::query::Query;
-use apiserver::{Body, PodBackend, RequestInfo, Subject, UserInfo};
+use apiserver::{PodBackend, Subject};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use jiff::Timestamp;
 use machinery::{ApiError, Reason};
+use rest::options::LogOptions;
+use rest::query::Query;
+use rest::{Body, RequestInfo, UserInfo};
 use serde_json::Value;
 
 use crate::exec;
@@ -121,7 +122,7 @@ fn log(subject: Subject, options: &LogOptions) -> Result<Response<Body>, ApiErro
     let body = if options.follow {
         let later = said::later(subject, &container, speaks).filter_map(|said| {
             std::future::ready(match said {
-                Said::Line(line) => Some(Ok::<_, apiserver::BoxError>(Bytes::from(line))),
+                Said::Line(line) => Some(Ok::<_, rest::BoxError>(Bytes::from(line))),
                 Said::Over => None,
             })
         });

@@ -5,12 +5,13 @@
 //! the streams of a SPDY session, as kubectl does before 1.31. A forwarded port is a SPDY session, on the connection
 //! itself or inside a WebSocket (KEP-4006 again).
 
-use apiserver::options::ForwardOptions;
-use apiserver::{Body, RequestInfo, Subject};
+use apiserver::Subject;
 use futures::stream::{self, BoxStream};
 use futures::{SinkExt, StreamExt};
 use http::{Request, Response};
 use machinery::ApiError;
+use rest::options::ForwardOptions;
+use rest::{Body, RequestInfo};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_tungstenite::WebSocketStream;

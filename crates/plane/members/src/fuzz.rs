@@ -92,11 +92,11 @@ pub fn fuzz_channels(bytes: &[u8]) {
     }
 }
 
-/// A pod in lines (see [`apiserver::fuzz::edit`]): what it says of its behaviour is read, and if it is a pod at all, its
+/// A pod in lines (see [`rest::fuzz::edit`]): what it says of its behaviour is read, and if it is a pod at all, its
 /// node takes it in few steps to where nothing more happens, by statuses that are of a pod.
 pub fn fuzz_behaviour(bytes: &[u8]) {
     let mut pod = json!({});
-    apiserver::fuzz::edit(&mut pod, &String::from_utf8_lossy(bytes));
+    rest::fuzz::edit(&mut pod, &String::from_utf8_lossy(bytes));
     let behaviour = Behaviour::of(&pod);
     assert!(!behaviour.restarts || pod["spec"]["restartPolicy"] != "Never");
     for container in containers(&pod) {

@@ -1,8 +1,6 @@
 //! `metrics.k8s.io` of a simulated cluster: a running container uses what it requests, and never nothing; a node uses
 //! what its pods use. Enough for `kubectl top`, and for what reads usage from a metrics server.
 
-use apiserver::query::Query;
-use apiserver::{Body, GroupHandler, RequestInfo, UserInfo};
 use bytes::Bytes;
 use clock::Env;
 use futures::future::BoxFuture;
@@ -10,6 +8,8 @@ use http::{HeaderValue, Request, Response, header};
 use jiff::Timestamp;
 use kubeio::{Client, ListOptions};
 use machinery::{ApiError, ApiResource, Reason};
+use rest::query::Query;
+use rest::{Body, GroupHandler, RequestInfo, UserInfo};
 use serde_json::{Value, json};
 
 use crate::backend::refuse;

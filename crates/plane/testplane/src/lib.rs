@@ -14,11 +14,12 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use api::kubernetes;
-use apiserver::{ApiServer, UserInfo};
+use apiserver::ApiServer;
 use clock::{Clock, Env};
 use jiff::{SignedDuration, Timestamp};
 use kubeio::{CancellationToken, Client, DeleteOptions, ListOptions, Patch};
 use machinery::ApiResource;
+use rest::UserInfo;
 use serde_json::{Value, json};
 
 /// When tests begin.

@@ -5,13 +5,14 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
-use apiserver::{ApiServer, Body, BoxError, Caller, Peer, UserInfo};
+use apiserver::ApiServer;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response};
 use http_body_util::Full;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use rest::{Body, BoxError, Caller, Peer, UserInfo};
 use runtime::CancellationToken;
 use tokio::sync::Notify;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use agent::{Child, Config, Credential, ParentConnector};
 use api::entry::Entry;
 use api::{apps, clusters, finalizers, labels, names, proxies, secret};
-use apiserver::{ApiServer, GroupHandler, RequestInfo, UserInfo};
+use apiserver::ApiServer;
 use bytes::Bytes;
 use clock::Env;
 use futures::future::BoxFuture;
@@ -16,6 +16,7 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use kubeio::{CancellationToken, Client, DeleteOptions, ListOptions, Patch};
 use machinery::{ApiError, ApiResource, Reason};
+use rest::{GroupHandler, RequestInfo, UserInfo};
 use serde_json::{Value, json};
 use testplane::Plane;
 use tokio::task::JoinHandle;
@@ -88,14 +89,14 @@ impl GroupHandler for Hub {
         &self,
         info: RequestInfo,
         _: UserInfo,
-        request: Request<apiserver::Body>,
-    ) -> BoxFuture<'_, Response<apiserver::Body>> {
+        request: Request<rest::Body>,
+    ) -> BoxFuture<'_, Response<rest::Body>> {
         assert_eq!(info.subresource, "payloads");
         assert_eq!(request.uri().query(), Some("description=app"));
         let found = self.0.lock().unwrap().get(&info.rest).cloned();
         Box::pin(async move {
             match found {
-                Some(bytes) => Response::new(apiserver::Body::from(bytes)),
+                Some(bytes) => Response::new(rest::Body::from(bytes)),
                 None => refuse(Reason::NotFound, "there is no such payload"),
             }
         })
@@ -131,9 +132,9 @@ fn signed(claims: &Value) -> String {
     format!("e30.{}.c2ln", payload.trim_end_matches('='))
 }
 
-fn refuse(reason: Reason, message: &str) -> Response<apiserver::Body> {
+fn refuse(reason: Reason, message: &str) -> Response<rest::Body> {
     let error = ApiError::new(reason, message);
-    let mut response = Response::new(apiserver::Body::from(error.to_value().to_string()));
+    let mut response = Response::new(rest::Body::from(error.to_value().to_string()));
     *response.status_mut() = http::StatusCode::from_u16(error.code).unwrap();
     response
 }
@@ -170,7 +171,7 @@ impl ParentConnector for Connector {
                         let subject = format!("system:serviceaccount:{NAMESPACE}:account");
                         let claims = json!({"sub": subject, "iat": now, "exp": end});
                         answer["status"] = json!({"token": signed(&claims)});
-                        return Ok(Response::new(apiserver::Body::from(answer.to_string())));
+                        return Ok(Response::new(rest::Body::from(answer.to_string())));
                     }
                     service.oneshot(request).await
                 }
@@ -450,7 +451,7 @@ fn guarded(server: &Arc<ApiServer>, forbidden: &Forbidden, asked: &Arc<Mutex<Vec
             service
                 .oneshot(request)
                 .await
-                .map(|response| response.map(|body| apiserver::Body::new(body.map_err(|error| error))))
+                .map(|response| response.map(|body| rest::Body::new(body.map_err(|error| error))))
         }
     }))
 }

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use api::entry::{Digest, Entry, Reference};
 use api::{annotations, apps, clusters, finalizers, kubernetes, names, proxies, secret};
-use apiserver::{ApiServer, Body, Caller, GroupHandler, RequestInfo, UserInfo};
+use apiserver::ApiServer;
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use machinery::{ApiError, Reason, meta};
+use rest::{Body, Caller, GroupHandler, RequestInfo, UserInfo};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 use testplane::Plane;

@@ -83,7 +83,7 @@ impl Clusters {
             .client
             .get_opt(&SECRETS, Some(namespace), CHILD_DEPLOYER_SECRET)
             .await
-            .map_err(respond::from_parent)?;
+            .map_err(extension::from_parent)?;
         let ca = secret
             .as_ref()
             .and_then(|secret| secret["data"]["ca.crt"].as_str());

@@ -65,7 +65,7 @@ impl Credentials {
                 _ => {
                     let header = HeaderName::try_from(rest)
                         .map_err(|_| ApiError::bad_request(format!("extra {name:?} is no header's name")))?;
-                    if apiserver::relay::belongs_to_connection(&header) {
+                    if rest::relay::belongs_to_connection(&header) {
                         return Err(ApiError::bad_request(format!(
                             "extra {name:?} may not be passed on"
                         )));

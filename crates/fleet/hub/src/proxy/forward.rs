@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use apiserver::{Body, BoxError, relay};
 use bytes::Bytes;
 use http::header::{HOST, LOCATION};
 use http::uri::PathAndQuery;
@@ -17,6 +16,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use machinery::ApiError;
+use rest::{Body, BoxError, relay};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tunnel::{BoxIo, DialFailure, Registry};

@@ -17,12 +17,12 @@ mod tls;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use apiserver::{Body, GroupHandler, RequestInfo, UserInfo};
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use kubeio::Client;
 use machinery::{ApiError, Reason};
+use rest::{Body, GroupHandler, RequestInfo, UserInfo};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 use tunnel::Registry;
@@ -85,7 +85,7 @@ impl Proxy {
     ) -> Result<Response<Body>, ApiError> {
         if info.subresource == "payloads" && *info.resource == *api::proxies::SOCKETS.plural {
             if request.method() != Method::GET {
-                return Err(respond::method_not_allowed());
+                return Err(rest::error::no_such_verb());
             }
             let (id, digest) = (info.name.as_str(), info.rest.as_str());
             return payloads::get(&self.client, &self.clusters, id, digest, request.uri()).await;
@@ -104,7 +104,7 @@ impl Proxy {
         let id = info.name.as_str();
         if id.is_empty() {
             return match (info.verb.as_str(), info.subresource.as_str()) {
-                ("list", "") => Ok(respond::json(StatusCode::OK, &self.list().await)),
+                ("list", "") => Ok(rest::respond::json(StatusCode::OK, &self.list().await)),
                 _ => Err(ApiError::bad_request("the cluster id is empty")),
             };
         }
@@ -114,7 +114,7 @@ impl Proxy {
             )));
         }
         match info.subresource.as_str() {
-            "" if request.method() != Method::GET => Err(respond::method_not_allowed()),
+            "" if request.method() != Method::GET => Err(rest::error::no_such_verb()),
             "" if tunnel::is_upgrade(request.headers()) => self.take_tunnel(id, request),
             "" => self.get(id).await,
             "proxy" => match self.forward(id, user, request).await {
@@ -170,7 +170,7 @@ impl Proxy {
 
     async fn get(&self, id: &str) -> Result<Response<Body>, ApiError> {
         if self.is_connected(id).await {
-            Ok(respond::json(StatusCode::OK, &socket(id)))
+            Ok(rest::respond::json(StatusCode::OK, &socket(id)))
         } else {
             Err(ApiError::not_found(
                 api::proxies::GROUP,

@@ -6,15 +6,14 @@
 use api::apps::DESCRIPTIONS;
 use api::entry::{self, Digest, Entry, Reference};
 use api::payloads::{self, NAMESPACE, PAYLOADS};
-use apiserver::Body;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, Uri};
 use kubeio::Client;
 use machinery::{ApiError, Reason, meta};
+use rest::Body;
 use serde_json::Value;
 
 use super::Clusters;
-use crate::respond;
 
 /// The largest payload that is handed out.
 const LARGEST: u64 = 8 << 20;
@@ -41,7 +40,7 @@ pub(super) async fn get(
     let description = client
         .get_opt(&DESCRIPTIONS, Some(namespace), name)
         .await
-        .map_err(respond::from_parent)?
+        .map_err(extension::from_parent)?
         .ok_or_else(|| ApiError::not_found(DESCRIPTIONS.group.as_ref(), &DESCRIPTIONS.plural, name))?;
     let reference = reference(&description, &digest)
         .ok_or_else(|| ApiError::not_found(PAYLOADS.group.as_ref(), &PAYLOADS.plural, &digest.to_string()))?;
@@ -85,7 +84,7 @@ async fn read(client: &Client, reference: &Reference) -> Result<Vec<u8>, ApiErro
         let piece = client
             .get_opt(&PAYLOADS, Some(NAMESPACE), &name)
             .await
-            .map_err(respond::from_parent)?;
+            .map_err(extension::from_parent)?;
         let data = piece.as_ref().and_then(payloads::data).ok_or_else(|| {
             ApiError::new(
                 Reason::ServiceUnavailable,

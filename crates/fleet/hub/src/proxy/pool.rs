@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use apiserver::Body;
 use hyper::client::conn::http1::SendRequest;
+use rest::Body;
 use tokio::time::Instant;
 
 use super::credentials::Identity;

@@ -1,10 +1,10 @@
 //! Request bodies.
 
-use apiserver::Body;
-use apiserver::decode::{self, BodyFormat};
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
 use machinery::ApiError;
+use rest::Body;
+use rest::decode::{self, BodyFormat};
 use serde_json::Value;
 
 /// A change to an object.
@@ -28,14 +28,14 @@ pub(crate) struct Read<T> {
 
 /// An object.
 pub(crate) async fn read(user: &str, headers: &HeaderMap, body: Body) -> Result<Read<Value>, ApiError> {
-    let bytes = apiserver::read_body(body, user).await?;
+    let bytes = rest::read_body(body, user).await?;
     let (value, repeated) = decode::decode(BodyFormat::from_content_type(media_type(headers))?, &bytes)?;
     Ok(Read { value, repeated })
 }
 
 /// Options, which may be missing.
 pub(crate) async fn read_optional(user: &str, headers: &HeaderMap, body: Body) -> Result<Value, ApiError> {
-    let bytes = apiserver::read_body(body, user).await?;
+    let bytes = rest::read_body(body, user).await?;
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
@@ -56,7 +56,7 @@ pub(crate) async fn read_patch(user: &str, headers: &HeaderMap, body: Body) -> R
     let Some((known, make)) = kinds.iter().find(|(known, _)| *known == media_type) else {
         return Err(decode::unsupported(&kinds.map(|(known, _)| known)));
     };
-    let bytes = apiserver::read_body(body, user).await?;
+    let bytes = rest::read_body(body, user).await?;
     let (value, repeated) = if known.ends_with("yaml") {
         decode::decode(BodyFormat::Yaml, &bytes)?
     } else {

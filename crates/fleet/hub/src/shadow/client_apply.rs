@@ -4,12 +4,12 @@
 //! a Secret key that was written as `stringData`.
 
 use api::annotations::KUBECTL_LAST_APPLIED;
-use apiserver::kinds::Kind;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use machinery::json::list;
 use machinery::meta;
 use machinery::schema::Schema;
+use rest::kinds::Kind;
 use serde_json::Value;
 
 /// Carries out on `object` the parts of a client-side apply that its patch would get wrong, and takes them out of the

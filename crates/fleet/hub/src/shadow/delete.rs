@@ -1,9 +1,9 @@
 //! Deleting templates.
 
-use apiserver::Body;
-use apiserver::options::{DeleteOptions, ListOptions};
 use http::{Response, StatusCode};
 use machinery::{ApiError, meta};
+use rest::Body;
+use rest::options::{DeleteOptions, ListOptions};
 use serde_json::{Value, json};
 
 use super::parent::Parameters;

@@ -7,15 +7,14 @@ use std::time::Duration;
 use api::apps::MANIFESTS;
 use api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
 use api::labels::CONFIG_GROUP;
-use apiserver::kinds::Kind;
 use kubeio::{Cache, CacheOptions, Client};
 use machinery::{ApiError, ApiResource, meta};
+use rest::kinds::Kind;
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::catalog::{self, Catalog, Mirror, Source};
-use crate::respond;
 
 /// Between two reads of the parent's discovery when nothing happens.
 const REFRESH: Duration = Duration::from_secs(60);
@@ -229,7 +228,7 @@ impl Mirrors {
                     .await
             }
         };
-        let Some(object) = read.map_err(respond::from_parent)? else {
+        let Some(object) = read.map_err(extension::from_parent)? else {
             return Ok(None);
         };
         let kind = match object.get("template") {

@@ -21,12 +21,6 @@ mod write;
 
 use std::sync::Arc;
 
-use apiserver::kinds::{self, Kind};
-use apiserver::negotiate::Accepted;
-use apiserver::options::{FieldValidation, ListOptions, WriteOptions, Writes};
-use apiserver::query::Query;
-use apiserver::respond::add_warnings;
-use apiserver::{Body, GroupHandler, RequestInfo, UserInfo};
 use clock::Env;
 use futures::future::BoxFuture;
 use http::header::USER_AGENT;
@@ -34,6 +28,12 @@ use http::{HeaderMap, Request, Response};
 use jiff::Timestamp;
 use kubeio::Client;
 use machinery::{ApiError, ApiResource, Reason};
+use rest::kinds::{self, Kind};
+use rest::negotiate::Accepted;
+use rest::options::{FieldValidation, ListOptions, WriteOptions, Writes};
+use rest::query::Query;
+use rest::respond::add_warnings;
+use rest::{Body, GroupHandler, RequestInfo, UserInfo};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 
@@ -84,6 +84,7 @@ struct Call<'a> {
     options: WriteOptions,
     warnings: Vec<String>,
     now: Timestamp,
+    env: &'a Env,
 }
 
 impl Call<'_> {
@@ -201,7 +202,7 @@ impl Shadow {
             // Across all namespaces there are lists only.
             match info.verb.as_str() {
                 "list" | "watch" => {}
-                "create" | "deletecollection" => return Err(respond::method_not_allowed()),
+                "create" | "deletecollection" => return Err(rest::error::no_such_verb()),
                 _ => return Err(ApiError::not_found(GROUP, &info.resource, &info.name)),
             }
         }
@@ -213,6 +214,7 @@ impl Shadow {
             None => WriteOptions::default(),
         };
         let mut call = Call {
+            env: &self.env,
             accepted: output::accepted(&parts.headers, &kind)?,
             options,
             mirror,
@@ -294,7 +296,7 @@ impl Shadow {
                 let patch = call.take(read)?;
                 self.patch_scale(call, &patch).await
             }
-            (_, "" | "status" | "scale") => Err(respond::method_not_allowed()),
+            (_, "" | "status" | "scale") => Err(rest::error::no_such_verb()),
             (_, other) => Err(ApiError::not_found(
                 GROUP,
                 &format!("{}/{other}", call.info.resource),

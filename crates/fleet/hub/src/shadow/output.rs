@@ -1,14 +1,15 @@
 //! Answers in the form that a client wants them in.
 
-use apiserver::Body;
-use apiserver::kinds::{self, IncludeObject, Kind};
-use apiserver::negotiate::{Accepted, Encoding, Form, Offer, negotiate};
-use apiserver::respond;
 use bytes::Bytes;
 use http::header::ACCEPT;
 use http::{HeaderMap, Response, StatusCode};
-use jiff::Timestamp;
 use machinery::ApiError;
+use rest::Body;
+use rest::kinds::Kind;
+use rest::negotiate::{Accepted, Encoding, Offer, negotiate};
+use rest::present::Presenter;
+use rest::respond;
+use rest::table::Subject;
 use serde_json::{Value, json};
 
 use super::Call;
@@ -30,77 +31,35 @@ pub(super) fn accepted(headers: &HeaderMap, kind: &Kind) -> Result<Accepted, Api
     negotiate(&accept.join(","), offer)
 }
 
-/// The metadata of an object, alone.
-pub(super) fn partial(object: &Value) -> Value {
-    json!({
-        "kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": object["metadata"],
-    })
-}
-
-/// Templates as a table. The cells show defaults, as a cluster's would; the objects in the rows are as written.
-pub(super) fn table(
-    kind: &Kind,
-    items: Vec<Value>,
-    metadata: Value,
-    include: IncludeObject,
-    now: Timestamp,
-) -> Value {
-    let mut table = kind.table(items.iter().map(|it| kind.defaulted(it)), metadata, include, now);
-    let rows = table["rows"].as_array_mut().into_iter().flatten();
-    for (row, item) in rows.zip(items) {
-        match include {
-            IncludeObject::None => {}
-            IncludeObject::Metadata => row["object"] = partial(&item),
-            IncludeObject::Object => row["object"] = item,
-        }
-    }
-    table
-}
-
 impl Call<'_> {
+    pub(super) fn presenter(&self) -> Result<Presenter, ApiError> {
+        let resource = self.kind.descriptor().clone();
+        Presenter::new(
+            resource,
+            Subject::Templates,
+            self.accepted,
+            &self.query,
+            self.env.clone(),
+        )
+    }
+
     /// One object.
     pub(super) fn object(&self, status: StatusCode, object: Value) -> Result<Response<Body>, ApiError> {
-        let shown = match self.accepted.form {
-            Form::Object => object,
-            Form::Metadata => partial(&object),
-            Form::Table => {
-                let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
-                table(&self.kind, vec![object], metadata, self.include()?, self.now)
-            }
-        };
-        Ok(self.value(status, &shown))
+        Ok(self.value(status, &self.presenter()?.object(object)))
     }
 
     /// A `Scale`.
     pub(super) fn scale(&self, scale: Value) -> Result<Response<Body>, ApiError> {
-        let shown = match self.accepted.form {
-            Form::Object => scale,
-            Form::Metadata => partial(&scale),
-            Form::Table => {
-                let metadata = json!({"resourceVersion": scale["metadata"]["resourceVersion"]});
-                kinds::scale_table(scale, metadata, self.include()?, self.now)
-            }
-        };
-        Ok(self.value(StatusCode::OK, &shown))
+        Ok(self.value(StatusCode::OK, &self.presenter()?.scale(scale)))
     }
 
-    /// A list, with what is said of the list of their Manifests.
+    /// A list, with the metadata of the list of their Manifests.
     pub(super) fn list(&self, items: Vec<Value>, metadata: &Value) -> Result<Response<Body>, ApiError> {
         let metadata = json!({
             "resourceVersion": metadata["resourceVersion"],
             "continue": metadata["continue"].as_str().unwrap_or_default(),
         });
-        let list = match self.accepted.form {
-            Form::Object => json!({
-                "apiVersion": self.resource().api_version(), "kind": self.kind.list_kind(),
-                "metadata": metadata, "items": items,
-            }),
-            Form::Table => table(&self.kind, items, metadata, self.include()?, self.now),
-            Form::Metadata => json!({
-                "apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadataList",
-                "metadata": metadata, "items": items.iter().map(partial).collect::<Vec<_>>(),
-            }),
-        };
+        let list = self.presenter()?.list(items, metadata);
         let (content_type, body) = self.encoded(&list);
         Ok(respond::large_bytes(content_type, body, &self.headers))
     }
@@ -119,10 +78,5 @@ impl Call<'_> {
             Ok(body) => (encoding.content_type(), body),
             Err(_) => (Encoding::Json.content_type(), Bytes::from(value.to_string())),
         }
-    }
-
-    /// What comes along with a table's rows.
-    pub(super) fn include(&self) -> Result<IncludeObject, ApiError> {
-        IncludeObject::from_query(&self.query)
     }
 }

@@ -3,17 +3,17 @@
 use std::fmt;
 
 use api::apps::MANIFESTS;
-use apiserver::UserInfo;
-use apiserver::authz::{Attributes, Verdict};
-use apiserver::delegated::AccessReviewer as _;
 use bytes::Bytes;
+use extension::delegated::AccessReviewer as _;
 use http::header::{ACCEPT, CONTENT_TYPE, WARNING};
 use http::{HeaderValue, Method, Request, Response};
 use kubeio::{Client, WatchOptions, WatchStream};
 use machinery::ApiError;
+use rest::UserInfo;
+use rest::authz::{Attributes, Verdict};
 use serde_json::Value;
 
-use crate::{Reviews, respond};
+use crate::respond;
 
 /// The parent.
 pub(crate) struct Parent {
@@ -71,7 +71,7 @@ impl Parent {
         self.client
             .get_opt(&MANIFESTS, Some(&self.reserved), name)
             .await
-            .map_err(respond::from_parent)
+            .map_err(extension::from_parent)
     }
 
     pub(crate) async fn list_manifests(&self, parameters: Parameters) -> Result<Value, ApiError> {
@@ -86,7 +86,7 @@ impl Parent {
         self.client
             .watch(&MANIFESTS, Some(&self.reserved), options)
             .await
-            .map_err(respond::from_parent)
+            .map_err(extension::from_parent)
     }
 
     pub(crate) async fn create_manifest(
@@ -129,7 +129,7 @@ impl Parent {
 
     /// Asks whether somebody may do something.
     pub(crate) async fn allows(&self, user: &UserInfo, attributes: &Attributes) -> Result<bool, ApiError> {
-        let reviews = Reviews::of(self.client.clone());
+        let reviews = crate::reviews(self.client.clone());
         Ok(reviews.review(user, attributes).await?.verdict == Verdict::Allowed)
     }
 
@@ -169,7 +169,11 @@ impl Parent {
         let request = request
             .body(body)
             .map_err(|error| ApiError::bad_request(format!("the request cannot be passed on: {error}")))?;
-        let response = self.client.request(request).await.map_err(respond::from_parent)?;
+        let response = self
+            .client
+            .request(request)
+            .await
+            .map_err(extension::from_parent)?;
         read(&response)
     }
 }

@@ -1,11 +1,11 @@
 //! Getting and listing templates.
 
 use api::labels::{CONFIG_GROUP, CONFIG_KIND, CONFIG_NAME, CONFIG_NAMESPACE};
-use apiserver::Body;
-use apiserver::options::ListOptions;
 use http::{Response, StatusCode};
 use machinery::selector::FieldOp;
 use machinery::{ApiError, ApiResource};
+use rest::Body;
+use rest::options::ListOptions;
 use serde_json::Value;
 
 use super::parent::Parameters;
@@ -14,7 +14,7 @@ use super::{Call, Shadow};
 
 impl Shadow {
     pub(super) async fn get(&self, call: &Call<'_>) -> Result<Response<Body>, ApiError> {
-        apiserver::options::get_revision(&call.query)?;
+        rest::options::get_revision(&call.query)?;
         let object = to_object(&self.manifest(call).await?);
         call.object(StatusCode::OK, object)
     }
@@ -102,7 +102,7 @@ fn select(
 
 #[cfg(test)]
 mod tests {
-    use apiserver::query::Query;
+    use rest::query::Query;
 
     use super::*;
 

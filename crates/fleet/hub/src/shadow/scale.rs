@@ -1,8 +1,8 @@
 //! The `scale` subresource: an `autoscaling/v1 Scale` over a template's replicas.
 
-use apiserver::{Body, identity};
 use http::Response;
 use machinery::{ApiError, meta};
+use rest::{Body, identity};
 use serde_json::Value;
 
 use super::body::Patch;

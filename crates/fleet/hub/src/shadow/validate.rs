@@ -5,15 +5,15 @@
 //! where the parent knows more: kinds without a schema here, fields of a newer Kubernetes, and RBAC escalation.
 
 use api::annotations::SKIP_VALIDATING;
-use apiserver::Body;
-use apiserver::authz::Attributes;
-use apiserver::kinds::Kind;
-use apiserver::options::FieldValidation;
-use apiserver::respond::add_warnings;
 use http::header::WARNING;
 use http::{HeaderValue, Response};
 use machinery::schema::Schema;
 use machinery::{ApiError, ApiResource, Reason, meta};
+use rest::Body;
+use rest::authz::Attributes;
+use rest::kinds::Kind;
+use rest::options::FieldValidation;
+use rest::respond::add_warnings;
 use serde_json::{Value, json};
 
 use super::catalog::Source;

@@ -1,13 +1,13 @@
 //! Creating and changing templates.
 
-use apiserver::kinds::Kind;
-use apiserver::{Body, identity};
 use http::header::WARNING;
 use http::{Response, StatusCode};
 use machinery::managed::{self, FieldSet, Writer};
 use machinery::patch;
 use machinery::schema::Schema;
 use machinery::{ApiError, ApiResource, Cause, Reason, builtin, meta};
+use rest::kinds::Kind;
+use rest::{Body, identity};
 use serde_json::{Value, json};
 
 use super::body::Patch;

@@ -5,8 +5,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::support::{Parent, call, connect};
-use apiserver::Body;
 use bytes::Bytes;
 use clock::Env;
 use futures::future::BoxFuture;
@@ -17,12 +15,15 @@ use hub::{Config, Hub};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use rest::Body;
 use runtime::CancellationToken;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tunnel::client::{self, ClientConfig, ClientState};
 use tunnel::{AllowList, BoxIo, Connector, DialRefusal, Dialer};
+
+use crate::support::{Parent, call, connect};
 
 const ID: &str = "00000000-0000-4000-8000-000000000001";
 const ROOT: &str = "/apis/proxies.clusternet.io/v1alpha1/sockets/00000000-0000-4000-8000-000000000001";

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use api::{apps, clusters, kubernetes};
-use apiserver::UserInfo;
 use bytes::Bytes;
 use clock::Env;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full};
 use kubeio::{BoxError, Client};
+use rest::UserInfo;
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 use testplane::Plane;

@@ -5,13 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::{apps, clusters, kubernetes};
-use apiserver::{ApiServer, Body, UserInfo};
+use apiserver::ApiServer;
 use bytes::Bytes;
 use clock::Env;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use kubeio::{Client, DeleteOptions, ListOptions, Patch};
 use machinery::ApiResource;
+use rest::{Body, UserInfo};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};

@@ -7,6 +7,7 @@ use std::collections::btree_map::Entry;
 use admission::{Attributes, Endpoint, Matcher, Operation, Remarks, Request, Review};
 use futures::future::join_all;
 use machinery::{ApiError, Gvk};
+use rest::canonical;
 use serde_json::{Value, json};
 
 use super::configuration::Configuration;
@@ -14,7 +15,7 @@ use super::facts::Decider;
 use super::webhooks::Hook;
 use crate::handlers::{Call, admit};
 use crate::registry::{Served, Snapshot};
-use crate::{audit, canonical, error};
+use crate::{audit, error};
 
 /// Some clients take no more than 100 headers.
 const WARNINGS_LIMIT: usize = 50;

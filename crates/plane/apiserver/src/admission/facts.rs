@@ -3,13 +3,13 @@
 use admission::{Access, Facts, Need, Request, Stop, Which, plugins};
 use machinery::selector::LabelSelector;
 use machinery::{ApiError, Gvk};
+use rest::user::UserInfo;
 use serde_json::{Value, json};
 use source::{Key, Object, ObjectSource};
 
 use crate::authz::Attributes;
 use crate::registry::Served;
 use crate::server::ApiServer;
-use crate::user::UserInfo;
 use crate::{error, object, stored};
 
 /// Makes decisions about one request, and keeps what it has looked up for them.

@@ -6,8 +6,7 @@ use admission::{Operation, Webhook};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
-
-use crate::metrics::Metrics;
+use rest::metrics::Metrics;
 
 type Labels = Vec<(&'static str, String)>;
 

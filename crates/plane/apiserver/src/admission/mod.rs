@@ -12,10 +12,10 @@ use std::sync::{Arc, OnceLock};
 use admission::plugins::namespace_lifecycle::{self, Phase};
 use admission::{Operation, Request, plugins};
 use machinery::ApiError;
+use rest::complaint::Complaint;
 use serde_json::Value;
 use source::{Key, Resource};
 
-use crate::complaint::Complaint;
 use crate::error;
 use crate::handlers::Call;
 use crate::server::ApiServer;

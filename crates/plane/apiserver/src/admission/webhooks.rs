@@ -4,11 +4,11 @@ use std::sync::OnceLock;
 
 use admission::{Operation, Remarks, Review, Verdict, Webhook};
 use machinery::ApiError;
+use rest::decode;
+use rest::read::BODY_LIMIT;
 use serde_json::Value;
 
 use super::metrics::Ending;
-use crate::decode;
-use crate::handlers::BODY_LIMIT;
 use crate::outbound::{self, Remote};
 use crate::server::ApiServer;
 

@@ -12,27 +12,20 @@ pub(crate) mod swagger;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use rest::discovery::Priority;
+use rest::pki::ServingCertificate;
+use rest::request_info::RequestInfo;
 use serde_json::Value;
 use smol_str::SmolStr;
 use source::ObjectSource;
 
 use crate::outbound::{self, Address, Remote};
-use crate::pki::ServingCertificate;
-use crate::request_info::RequestInfo;
 use probe::{Offer, Unavailable};
 
 /// The storage name of APIServices.
 pub(crate) const API_SERVICES: &str = "apiregistration.k8s.io/apiservices";
 /// Their collection.
 pub(crate) const COLLECTION: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
-
-/// The place of a version in discovery: the higher, the earlier.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Priority {
-    /// A group has the highest of its versions'.
-    pub(crate) group: i64,
-    pub(crate) version: i64,
-}
 
 /// The server behind an APIService, as of one look at it.
 #[derive(Debug, Clone)]

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Request;
+use rest::body::Body;
+use rest::user::{MASTERS, UserInfo};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::swagger::Fragment;
 use super::{Backend, proxy};
-use crate::body::Body;
 use crate::outbound::{Error, Remote};
-use crate::user::{MASTERS, UserInfo};
 
 /// How long a backend has for one document.
 const TIMEOUT: Duration = Duration::from_secs(5);

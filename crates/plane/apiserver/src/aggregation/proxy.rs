@@ -8,11 +8,11 @@ use http::request::Builder;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use machinery::{ApiError, Reason};
+use rest::body::Body;
+use rest::relay;
+use rest::user::UserInfo;
 
 use super::Backend;
-use crate::body::Body;
-use crate::relay;
-use crate::user::UserInfo;
 
 /// How long a backend may take to begin its answer.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,9 +1,8 @@
 //! A backend's part of the one OpenAPI v2 document. Clients refuse the whole document for a single schema that they
 //! cannot read, so a backend adds only what is sound, only about its own version, and replaces nothing.
 
+use rest::document::etag;
 use serde_json::{Map, Value, json};
-
-use crate::discovery::etag;
 
 const KINDS: &str = "x-kubernetes-group-version-kind";
 const SECTIONS: [&str; 3] = ["paths", "definitions", "parameters"];

@@ -13,11 +13,11 @@ use std::time::Duration;
 use clock::Env;
 use jiff::tz::Offset;
 use jiff::{SignedDuration, Timestamp, civil};
+use rest::complaint::Complaint;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
 use super::{Line, Lines};
-use crate::complaint::Complaint;
 
 /// After a write that failed.
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
@@ -185,7 +185,6 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
-    use crate::pki::tests::env_at;
 
     #[test]
     fn backups_go_by_number_and_by_age() {
@@ -217,7 +216,12 @@ mod tests {
             max_age: None,
         };
         for line in 1..=7 {
-            let mut log = LogFile::open(&folder.path().join("audit.log"), rotation, env_at(0).0).unwrap();
+            let mut log = LogFile::open(
+                &folder.path().join("audit.log"),
+                rotation,
+                clock::Env::standing_at(0).0,
+            )
+            .unwrap();
             log.append(format!("{line}\n").as_bytes()).unwrap();
         }
         assert!(other.exists());
@@ -239,7 +243,7 @@ mod tests {
         use crate::audit::{Auditor, BACKLOG, Policy};
         let policy =
             Policy::parse("{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None}]}").unwrap();
-        let (auditor, mut lines) = Auditor::new(policy, env_at(0).0, |_| false);
+        let (auditor, mut lines) = Auditor::new(policy, clock::Env::standing_at(0).0, |_| false);
         for _ in 0..5 {
             auditor.send(vec![0; BACKLOG / 2].into());
         }
@@ -250,7 +254,7 @@ mod tests {
             max_backups: None,
             max_age: None,
         };
-        let log = |path| LogFile::open(Path::new(path), rotation, env_at(0).0).unwrap();
+        let log = |path| LogFile::open(Path::new(path), rotation, clock::Env::standing_at(0).0).unwrap();
         assert!(log("/dev/full").drain(&mut waiting).is_err());
         assert_eq!(waiting.len(), 2);
         log("/dev/null").drain(&mut waiting).unwrap();

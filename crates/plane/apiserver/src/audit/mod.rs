@@ -17,12 +17,13 @@ use clock::Env;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response};
 use http_body::{Frame, SizeHint};
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::registry::Registry;
+use rest::body::{Body, BoxError};
+use rest::bulk::Bulk;
+use rest::complaint::Complaint;
+use rest::user::{Caller, UserInfo};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-
-use crate::body::{Body, BoxError};
-use crate::bulk::Bulk;
-use crate::complaint::Complaint;
-use crate::user::{Caller, UserInfo};
 
 pub use file::{LogFile, Rotation};
 pub(crate) use policy::Level;
@@ -82,15 +83,11 @@ impl Auditor {
 
     /// Its counters, for `/metrics`.
     pub fn metrics(&self) -> String {
-        let counter = |name: &str, help: &str, count: &AtomicU64| {
-            let (name, count) = (
-                format!("apiserver_audit_{name}_total"),
-                count.load(Ordering::Relaxed),
-            );
-            format!("# HELP {name} {help}\n# TYPE {name} counter\n{name} {count}\n")
-        };
-        counter("event", "Audit events that were made.", &self.made)
-            + &counter("error", "Audit events that were lost.", &self.lost)
+        let counter = |count: &AtomicU64| ConstCounter::new(count.load(Ordering::Relaxed));
+        let mut registry = Registry::with_prefix("apiserver_audit");
+        registry.register("event", "Audit events that were made", counter(&self.made));
+        registry.register("error", "Audit events that were lost", counter(&self.lost));
+        rest::metrics::to_text(&registry)
     }
 
     /// Records a request and what `answer` makes of it, also if the client does not wait for that.
@@ -113,7 +110,11 @@ impl Auditor {
         // Whoever the request is passed on to records it under the same id.
         request.headers_mut().insert(AUDIT_ID, id.clone());
         let record = Shared(Arc::new(Mutex::new(Record::new(self.clone(), &request, &caller))));
-        let answer = RECORD.scope(record.clone(), Box::pin(answer(request, caller)));
+        let answer = rest::read::OBSERVER.scope(
+            |user, body| Box::pin(received(user, body)),
+            Box::pin(answer(request, caller)),
+        );
+        let answer = RECORD.scope(record.clone(), answer);
         Box::pin(async move {
             let mut response = answer.await;
             response.headers_mut().insert(AUDIT_ID, id);
@@ -162,7 +163,7 @@ pub(crate) fn impersonated(user: &UserInfo) {
 }
 
 /// Shows its body, which is decoded for that.
-pub(crate) async fn received(user: &str, body: &[u8]) {
+async fn received(user: &str, body: &[u8]) {
     static BULK: LazyLock<Bulk> = LazyLock::new(Bulk::default);
     if let Ok(record) = RECORD.try_with(Shared::clone) {
         BULK.run(user, body.len(), async { record.lock().received(body) })

@@ -1,12 +1,12 @@
 //! `audit.k8s.io/v1` `Policy`: how much is recorded of which request. Pure.
 
 use machinery::names::is_dns1123_subdomain;
+use rest::user::UserInfo;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::authz::{Attributes, Target, path_matches};
-use crate::user::UserInfo;
 
 /// How much is recorded; each level includes those before it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

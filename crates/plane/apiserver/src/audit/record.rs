@@ -10,6 +10,11 @@ use flate2::read::GzDecoder;
 use http::{HeaderMap, Request, Response};
 use jiff::Timestamp;
 use machinery::{ApiError, Reason};
+use rest::body::Body;
+use rest::decode::{BodyFormat, decode};
+use rest::query::Query;
+use rest::request_info::RequestInfo;
+use rest::user::{Caller, UserInfo};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
@@ -17,11 +22,6 @@ use serde_json::{Value, json};
 use super::policy::{Level, Scope, Stage};
 use super::{AUDIT_ID, Auditor};
 use crate::authz::{Attributes, Target};
-use crate::body::Body;
-use crate::decode::{BodyFormat, decode};
-use crate::query::Query;
-use crate::request_info::RequestInfo;
-use crate::user::{Caller, UserInfo};
 
 /// A larger answer is left out.
 const ANSWER_LIMIT: usize = 4 << 20;

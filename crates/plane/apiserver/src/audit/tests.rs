@@ -132,7 +132,7 @@ async fn credentials_in_extras_stay_out() {
     let refusal = crate::authz::forbidden("authentication.k8s.io", "userextras", "s3cret", "no").to_value();
     world.server.add_path(
         "/refused",
-        Arc::new(move || crate::respond::json(http::StatusCode::FORBIDDEN, &refusal)),
+        Arc::new(move || rest::respond::json(http::StatusCode::FORBIDDEN, &refusal)),
     );
     let response = world.begin(Request::get("/refused"), Body::empty()).await;
     response.into_body().read(usize::MAX).await.unwrap();
@@ -170,7 +170,7 @@ async fn long_refusals_crowd_out_no_event() {
 async fn a_large_body_is_recorded_like_a_small_one() {
     let mut world = World::at("Request").await;
     let mut node = json!({"metadata": {"name": "a"}}).to_string();
-    node.push_str(&" ".repeat(crate::bulk::LARGE));
+    node.push_str(&" ".repeat(rest::bulk::LARGE));
     let response = world.begin(Request::post(NODES), node.into()).await;
     response.into_body().read(usize::MAX).await.unwrap();
     let event = world.events().pop().unwrap();

@@ -7,13 +7,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 use machinery::meta;
+use rest::authn::MAX_BEARER_BYTES;
+use rest::user::UserInfo;
 use serde_json::Value;
 use source::{Key, Object, Resource};
 
 use super::{Authenticated, Authenticator, Refusal, bootstrap};
 use crate::audit;
-use crate::tokens::{Bound, Claims, MAX_BEARER_BYTES, ObjectRef, TokenError, unverified_issuer};
-use crate::user::UserInfo;
+use crate::tokens::{Bound, Claims, ObjectRef, TokenError, unverified_issuer};
 
 /// The label of a Secret with the [`day`] on which its token was last used.
 pub(crate) const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";

@@ -3,10 +3,9 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
+use rest::user::{AUTHENTICATED, UserInfo};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-
-use crate::user::{AUTHENTICATED, UserInfo};
 
 /// Where the Secrets are.
 pub(crate) const NAMESPACE: &str = "kube-system";

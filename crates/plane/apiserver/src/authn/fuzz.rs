@@ -6,12 +6,13 @@ use std::sync::OnceLock;
 use clock::{Clock, Env, Random};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use jiff::Timestamp;
+use rest::authn::FrontProxyHeaders;
+use rest::pki::Pki;
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 
 use super::bootstrap::BootstrapToken;
-use super::{CertificateVerifier, FrontProxyHeaders, take_token};
-use crate::pki::Pki;
+use super::{CertificateVerifier, take_token};
 use crate::tokens::TokenKeys;
 
 #[derive(Debug)]

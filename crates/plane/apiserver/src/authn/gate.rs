@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use http::HeaderMap;
 use machinery::ApiError;
+use rest::request_info::RequestInfo;
+use rest::user::{Caller, UserInfo};
 
 use super::Authenticator;
 use crate::audit;
 use crate::authz::{Attributes, Authorizer, Decision};
 use crate::impersonate;
-use crate::request_info::RequestInfo;
-use crate::user::{Caller, UserInfo};
 
 /// Paths that everybody may ask, as Kubernetes has it: a prober has no rights yet when a control plane starts.
 const ALWAYS_ALLOWED: [&str; 3] = ["/healthz", "/livez", "/readyz"];

@@ -3,8 +3,6 @@
 
 mod bearer;
 pub(crate) mod bootstrap;
-mod certificate;
-mod front_proxy;
 pub mod fuzz;
 mod gate;
 mod oidc;
@@ -13,18 +11,16 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use clock::Env;
 use http::HeaderMap;
-use http::header::{AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL};
 use machinery::{ApiError, Reason};
+use rest::authn::{CertificateVerifier, FrontProxy, take_token, unauthorized};
+use rest::pki::PkiError;
+use rest::user::{Peer, UserInfo};
 use source::{Key, ObjectSource};
 use tokio::sync::mpsc;
 
-use crate::pki::PkiError;
 use crate::tokens::{TokenError, TokenKeys};
-use crate::user::{Peer, UserInfo};
 
 pub(crate) use bearer::{LAST_USED, day};
-pub use certificate::CertificateVerifier;
-pub use front_proxy::{FrontProxy, FrontProxyHeaders};
 pub use gate::Gate;
 pub use oidc::{Oidc, OidcConfig, SigningAlgorithm};
 
@@ -67,10 +63,8 @@ pub(crate) enum Refusal {
     Oidc(#[from] oidc::Flaw),
     #[error("the bootstrap token {0}")]
     Bootstrap(&'static str),
-    #[error("the client certificate {0}")]
-    Certificate(String),
-    #[error("a header with the user of a front proxy is not UTF-8")]
-    FrontProxy,
+    #[error(transparent)]
+    Peer(#[from] rest::authn::Refusal),
     #[error("the object store does not answer: {0}")]
     Source(String),
 }
@@ -88,12 +82,7 @@ impl Refusal {
     pub(crate) fn is_open(&self) -> bool {
         match self {
             Self::Source(_) => true,
-            Self::Token(_)
-            | Self::Oidc(_)
-            | Self::UnknownToken
-            | Self::Bootstrap(_)
-            | Self::Certificate(_)
-            | Self::FrontProxy => false,
+            Self::Token(_) | Self::Oidc(_) | Self::UnknownToken | Self::Bootstrap(_) | Self::Peer(_) => false,
         }
     }
 }
@@ -210,13 +199,13 @@ impl Authenticator {
             if let Some(said) = said.transpose()
                 && front_proxy.vouches(peer, now)
             {
-                return said.map_err(|refusal| vec![refusal]);
+                return said.map_err(|refusal| vec![refusal.into()]);
             }
         }
         if let (Some(verifier), false) = (self.certificates(), peer.certificates.is_empty()) {
             match verifier.user(&peer.certificates, now) {
                 Ok(user) => return Ok(user),
-                Err(refusal) => refusals.push(refusal),
+                Err(refusal) => refusals.push(refusal.into()),
             }
         }
         if let Some(token) = token {
@@ -232,66 +221,12 @@ impl Authenticator {
     }
 }
 
-/// 401 as Kubernetes words it.
-pub(crate) fn unauthorized() -> ApiError {
-    ApiError::new(Reason::Unauthorized, "Unauthorized")
-}
-
 /// 503: whose a credential is cannot be found out now. Says nothing about the credential.
 pub(crate) fn undecided() -> ApiError {
     ApiError::new(
         Reason::ServiceUnavailable,
         "credentials cannot be checked, the object store does not answer",
     )
-}
-
-/// The sub-protocol by which browsers, which cannot set headers on WebSockets, send a token.
-pub(crate) const WEBSOCKET_TOKEN: &str = "base64url.bearer.authorization.k8s.io.";
-
-/// Takes the bearer token out of a request. Any other scheme is no credential: `Basic` is what kubeconfigs with
-/// `username: system:anonymous` send, and Kubernetes takes them for anonymous too.
-pub(crate) fn take_token(headers: &mut HeaderMap) -> Option<String> {
-    let authorization = headers.remove(AUTHORIZATION);
-    let from_protocols = take_websocket_token(headers);
-    if let Some(value) = authorization {
-        // A value that is not text cannot be a valid token: it stays as one that will be refused.
-        let text = String::from_utf8_lossy(value.as_bytes()).into_owned();
-        let (scheme, token) = text.trim().split_once(' ').unwrap_or((text.trim(), ""));
-        let token = token.trim();
-        if scheme.eq_ignore_ascii_case("bearer") && !token.is_empty() {
-            return Some(token.to_owned());
-        }
-    }
-    from_protocols
-}
-
-fn take_websocket_token(headers: &mut HeaderMap) -> Option<String> {
-    use base64::Engine as _;
-    let mut found = None;
-    let mut kept: Vec<String> = Vec::new();
-    for value in headers.get_all(SEC_WEBSOCKET_PROTOCOL) {
-        for protocol in String::from_utf8_lossy(value.as_bytes())
-            .split(',')
-            .map(str::trim)
-        {
-            match protocol.strip_prefix(WEBSOCKET_TOKEN) {
-                Some(encoded) => {
-                    // One that is badly encoded is a secret all the same: it stays as one that will be refused.
-                    let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(encoded);
-                    let token = bytes.ok().and_then(|bytes| String::from_utf8(bytes).ok());
-                    let token = token.filter(|token| !token.is_empty());
-                    found = Some(token.unwrap_or_else(|| protocol.to_owned()));
-                }
-                None => kept.push(protocol.to_owned()),
-            }
-        }
-    }
-    let found = found?;
-    headers.remove(SEC_WEBSOCKET_PROTOCOL);
-    if let (false, Ok(rest)) = (kept.is_empty(), kept.join(", ").parse()) {
-        headers.insert(SEC_WEBSOCKET_PROTOCOL, rest);
-    }
-    Some(found)
 }
 
 #[cfg(test)]

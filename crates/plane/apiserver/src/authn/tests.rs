@@ -1,15 +1,17 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use clock::StandingClock;
 use http::HeaderValue;
+use http::header::AUTHORIZATION;
 use jiff::{SignedDuration, Timestamp};
+use rest::authn::{FrontProxyHeaders, WEBSOCKET_TOKEN};
+use rest::pki::{Identity, Pki};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::json;
 
 use super::*;
 use crate::authz::fake::FakeSource;
-use crate::pki::tests::{StandingClock, env_at};
-use crate::pki::{Identity, Pki};
 use crate::tokens::{Bound, Claims, ObjectRef, secret_token};
 
 const NOW: i64 = 1_800_000_000;
@@ -23,7 +25,7 @@ struct World {
 }
 
 fn world() -> World {
-    let (env, clock) = env_at(NOW);
+    let (env, clock) = clock::Env::standing_at(NOW);
     let source = FakeSource::default();
     let pki = Pki::ephemeral(&[], &env).unwrap();
     let tokens = TokenKeys::from_pem(pki.service_account_key.expose(), "us", &["api".to_owned()]).unwrap();
@@ -147,7 +149,7 @@ async fn believes_certificates_of_its_own_authority_while_they_are_valid() {
         world.who(&admin, &[]).await,
         "kubernetes-admin [system:masters system:authenticated]"
     );
-    let (other, _) = env_at(NOW);
+    let (other, _) = clock::Env::standing_at(NOW);
     let stranger = Pki::ephemeral(&[], &other).unwrap();
     assert_eq!(world.who(&peer(&stranger.admin), &[]).await, "401");
     let token = format!("Bearer {}", world.token(|_| {}));

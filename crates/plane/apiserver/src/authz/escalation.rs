@@ -1,12 +1,12 @@
 //! Rights may only be handed on by who has them: checked when roles and bindings are written.
 
 use machinery::ApiError;
+use rest::user::{MASTERS, UserInfo};
 use serde_json::Value;
 
 use super::rbac::GROUP;
 use super::rules::{Rule, missing};
 use super::{Attributes, Authorizer, RoleRef, forbidden};
-use crate::user::{MASTERS, UserInfo};
 
 /// Some 50,000 single rights; `admin` has 500.
 const WEIGHT_LIMIT: usize = 16 << 20;

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use rest::user::{MASTERS, UserInfo};
 use serde_json::Value;
 use smol_str::SmolStr;
 
 use super::rules::Rule;
 use super::{Attributes, Decision, RoleRef};
 use crate::impersonate::service_account;
-use crate::user::{MASTERS, UserInfo};
 
 /// Namespace (empty for cluster-wide) and name.
 type Name = (SmolStr, SmolStr);

@@ -6,6 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use futures::future::BoxFuture;
 use machinery::{ApiError, Reason};
+use rest::user::{MASTERS, UserInfo};
 use serde_json::Value;
 use source::{Object, ObjectSource, Resource, Revision};
 use tokio::sync::Mutex;
@@ -14,7 +15,6 @@ use super::follow::{Follow, News};
 use super::index::{Index, Scope};
 use super::rules::Rule;
 use super::{Attributes, Authorizer, Decision, RoleRef};
-use crate::user::{MASTERS, UserInfo};
 
 /// The API group of roles and bindings.
 pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use machinery::ApiError;
+use rest::authn::FrontProxyHeaders;
+use rest::pki::{FRONT_PROXY, Pki, ServingCertificate};
 use serde_json::{Value, json};
 
-use crate::authn::FrontProxyHeaders;
 use crate::controllers::Local;
-use crate::pki::{FRONT_PROXY, Pki, ServingCertificate};
 
 const EXTENSION_AUTHENTICATION: &str = "extension-apiserver-authentication";
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use machinery::{ApiError, conditions};
+use rest::pki::ServingCertificate;
 use serde_json::{Value, json};
 use smol_str::{SmolStr, format_smolstr};
 use source::{Key, Resource};
@@ -15,7 +16,6 @@ use super::local::Local;
 use super::work::{Controller, Next};
 use crate::aggregation::{API_SERVICES, Backend, COLLECTION, Registration, local};
 use crate::outbound::{self, Address, SERVICE_NAME};
-use crate::pki::ServingCertificate;
 use crate::server::ApiServer;
 use crate::{error, stored};
 

@@ -7,12 +7,12 @@ use std::sync::{Arc, Weak};
 use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
 use http::{Method, Request};
 use machinery::{ApiError, Reason};
+use rest::body::Body;
+use rest::user::{Caller, UserInfo};
 use serde_json::{Value, json};
 
-use crate::body::Body;
 use crate::registry::Served;
 use crate::server::ApiServer;
-use crate::user::{Caller, UserInfo};
 
 /// Answers larger than this are no single objects.
 const ANSWER_LIMIT: usize = 64 * 1024 * 1024;
@@ -117,7 +117,7 @@ impl Local {
         }
         if method == Method::GET {
             // It may be the answer of an aggregated API server: its tree is bounded.
-            return Ok(crate::decode::json(&bytes)?.0);
+            return Ok(rest::decode::json(&bytes)?.0);
         }
         serde_json::from_slice(&bytes).map_err(|error| ApiError::internal(error.to_string()))
     }

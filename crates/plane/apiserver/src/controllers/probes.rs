@@ -3,9 +3,9 @@
 //! `etcd` asks the store. The others stand for steps of the start, which is one step here, or for a part that has no
 //! check: they are there, and pass, once the start is over.
 
+use rest::health::Kind;
 use source::{Key, Resource};
 
-use crate::health::Kind;
 use crate::server::ApiServer;
 
 const HOOKS: [&str; 16] = [

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use machinery::meta;
+use rest::complaint::Complaint;
 use serde_json::Value;
 
 use super::work::Next;
-use crate::complaint::Complaint;
 
 /// For so long what it wrote stays.
 const TRUCE: Duration = Duration::from_mins(1);
@@ -50,12 +50,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::pki::tests::env_at;
 
     #[test]
     fn only_what_the_controller_manager_has_just_published_stays() {
         const NOW: i64 = 1_800_000_000;
-        let rival = Rival::new(&env_at(NOW).0);
+        let rival = Rival::new(&clock::Env::standing_at(NOW).0);
         for (manager, field, age, stays) in [
             ("kube-controller-manager", "f:ca.crt", 0, Some(60)),
             ("kube-controller-manager", "f:ca.crt", 45, Some(15)),

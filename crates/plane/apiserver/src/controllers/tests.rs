@@ -8,7 +8,6 @@ use super::*;
 use crate::authn::{self, Anonymous, Authenticator};
 use crate::authz::Rbac;
 use crate::authz::fake::FakeSource;
-use crate::pki::tests::env_at;
 use crate::server::Config;
 use crate::tokens::{DEFAULT_ISSUER, TokenKeys};
 
@@ -21,7 +20,7 @@ struct World {
 }
 
 async fn world_on(source: FakeSource) -> World {
-    let (env, _) = env_at(1_800_000_000);
+    let (env, _) = clock::Env::standing_at(1_800_000_000);
     let shared = Arc::new(source.clone());
     let tokens = TokenKeys::seeded(&env, DEFAULT_ISSUER, &[DEFAULT_ISSUER.to_owned()]).unwrap();
     let authenticator = Authenticator::new(authn::Config {
@@ -638,8 +637,8 @@ async fn an_escalation_is_refused_before_it_is_validated() {
         let request = http::Request::builder()
             .method(method)
             .uri(format!("{RBAC}/{path}"));
-        let request = request.body(crate::Body::from(object.to_string())).unwrap();
-        let ann = crate::Caller::User(crate::UserInfo::new("ann", &[]));
+        let request = request.body(rest::Body::from(object.to_string())).unwrap();
+        let ann = rest::Caller::User(rest::UserInfo::new("ann", &[]));
         let answer = world.server.handle(request, ann).await;
         assert_eq!(answer.status().as_u16(), code, "{method} {object}");
     }
@@ -684,8 +683,8 @@ async fn escalate_on_a_name_counts_only_where_the_path_has_that_name() {
             if method == "PATCH" {
                 request = request.header("content-type", "application/apply-patch+yaml");
             }
-            let request = request.body(crate::Body::from(role.to_string())).unwrap();
-            let ann = crate::Caller::User(crate::UserInfo::new("ann", &[]));
+            let request = request.body(rest::Body::from(role.to_string())).unwrap();
+            let ann = rest::Caller::User(rest::UserInfo::new("ann", &[]));
             let answer = world.server.handle(request, ann).await;
             assert_eq!(answer.status().as_u16(), code, "{method} {collection}{path}");
         }

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use machinery::meta;
 use machinery::schema::Schema;
+use rest::resource::SchemaRef;
 use serde_json::Value;
 use source::{Error, ObjectSource};
 
 use super::webhook::Webhook;
-use crate::registry::{SchemaRef, Served, custom};
+use crate::registry::Served;
 
 /// The versions of a definition, served or not, and the way between them.
 #[derive(Debug)]
@@ -23,7 +24,7 @@ impl Conversion {
     pub(super) fn new(definition: &Value, source: &Arc<dyn ObjectSource>, env: &clock::Env) -> Self {
         let conversion = &definition["spec"]["conversion"];
         Self {
-            versions: custom::versions(definition),
+            versions: Served::versions(definition),
             webhook: (conversion["strategy"] == "Webhook")
                 .then(|| Webhook::new(conversion["webhook"].clone(), source.clone(), env.clone())),
         }

@@ -13,13 +13,14 @@ use std::sync::Arc;
 
 use machinery::managed::{self, FieldSet, Writer};
 use machinery::meta;
+use rest::resource::SchemaRef;
 use serde_json::Value;
 use smol_str::SmolStr;
 use source::{Change, Error, Expect, Key, Object, Resource, Revision, Write};
 use strategy::definition::{self, Taken};
 use tokio::sync::Mutex;
 
-use crate::registry::{SchemaRef, Snapshot};
+use crate::registry::Snapshot;
 use crate::server::ApiServer;
 use crate::stored::{all, tree};
 use crate::{handlers, object};

@@ -106,7 +106,8 @@ impl View {
             unaffected: Mutex::default(),
         });
         let attach = |(index, mut version): (usize, Served)| {
-            version.custom.as_mut().filter(|custom| custom.served)?.view = Some(Self {
+            version.custom.as_ref().filter(|custom| custom.served)?;
+            version.view = Some(Self {
                 shared: shared.clone(),
                 index,
                 recent: Arc::default(),

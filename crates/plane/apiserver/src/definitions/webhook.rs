@@ -5,12 +5,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use machinery::{meta, names};
+use rest::read::BODY_LIMIT;
 use serde_json::{Value, json};
 use source::ObjectSource;
 use strategy::definition::REVIEW_VERSIONS;
 use tokio::sync::Mutex;
 
-use crate::handlers::BODY_LIMIT;
 use crate::outbound::{self, Remote};
 
 const TIMEOUT: Duration = Duration::from_secs(30);

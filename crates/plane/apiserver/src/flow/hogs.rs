@@ -9,6 +9,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use rest::bulk::{aside, has_threads};
 use rustix::time::{ClockId, clock_gettime};
 use smol_str::SmolStr;
 use tokio::runtime::Handle;
@@ -16,7 +17,6 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::lock;
-use crate::bulk::{aside, has_threads};
 
 /// A step of so much processor time is long.
 const LONG: Duration = Duration::from_millis(10);

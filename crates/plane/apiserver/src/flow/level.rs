@@ -1,10 +1,15 @@
 //! One limited priority level: its [`Queues`] behind a lock, the tasks that wait in them, and what is counted.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
 use fairness::{Limits, Refusal, Ticket, Weight};
 use machinery::ApiError;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
 use smol_str::SmolStr;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -102,23 +107,37 @@ impl Drop for Seat {
 
 /// Appends the metrics of levels, under Kubernetes' names.
 pub(super) fn write_metrics(levels: &BTreeMap<String, Arc<Level>>, text: &mut String) {
-    const PREFIX: &str = "apiserver_flowcontrol";
-    let mut gauge = |metric: &str, read: fn(&Queues) -> u64| {
-        text.push_str(&format!("# TYPE {PREFIX}_{metric} gauge\n"));
+    let mut registry = Registry::with_prefix("apiserver_flowcontrol");
+    let mut gauge = |metric: &str, help: &str, read: fn(&Queues) -> u64| {
+        let family = Family::<[(&str, String); 1], Gauge<u64, AtomicU64>>::default();
         for (name, level) in levels {
-            let value = read(&lock(&level.queues));
-            text.push_str(&format!("{PREFIX}_{metric}{{priority_level={name:?}}} {value}\n"));
+            family
+                .get_or_create(&[("priority_level", name.clone())])
+                .set(read(&lock(&level.queues)));
         }
+        registry.register(metric, help, family);
     };
-    gauge("nominal_limit_seats", |queues| queues.limits.seats);
-    gauge("current_executing_requests", Queues::running);
-    gauge("current_inqueue_requests", Queues::waiting);
-    text.push_str(&format!("# TYPE {PREFIX}_rejected_requests counter\n"));
+    gauge("nominal_limit_seats", "Seats of a priority level", |queues| {
+        queues.limits.seats
+    });
+    gauge(
+        "current_executing_requests",
+        "Requests that are executing",
+        Queues::running,
+    );
+    gauge(
+        "current_inqueue_requests",
+        "Requests that are queued",
+        Queues::waiting,
+    );
+    let rejected = Family::<[(&str, String); 2], Counter>::default();
     for (name, level) in levels {
         for (reason, count) in &*lock(&level.rejected) {
-            text.push_str(&format!(
-                "{PREFIX}_rejected_requests_total{{priority_level={name:?},reason={reason:?}}} {count}\n"
-            ));
+            rejected
+                .get_or_create(&[("priority_level", name.clone()), ("reason", (*reason).to_owned())])
+                .inc_by(*count);
         }
     }
+    registry.register("rejected_requests", "Requests that were rejected", rejected);
+    text.push_str(&rest::metrics::to_text(&registry));
 }

@@ -11,15 +11,15 @@ use http::Response;
 use http_body::Body as _;
 use http_body_util::{BodyDataStream, BodyExt as _};
 use machinery::{ApiError, Reason};
+use rest::body::{Body, BoxError};
+use rest::bulk::LARGE;
+use rest::request_info::RequestInfo;
 use smol_str::SmolStr;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::level::Seat;
 use super::{lock, too_many};
-use crate::body::{Body, BoxError};
-use crate::bulk::LARGE;
-use crate::request_info::RequestInfo;
 
 /// How many watches and other long-running requests one user may have open.
 const STREAMS: u32 = 12_000;

@@ -9,13 +9,13 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use machinery::ApiError;
+use rest::body::{Body, BoxError};
+use rest::bulk::hold;
 use smol_str::SmolStr;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
 use super::{lock, too_many};
-use crate::body::{Body, BoxError};
-use crate::bulk::hold;
 
 /// With so many bytes unread a user's requests are refused, and the answers that go on wait.
 const LIMIT: usize = 64 << 20;

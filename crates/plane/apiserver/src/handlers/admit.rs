@@ -2,17 +2,18 @@
 
 use admission::{Operation, Request};
 use machinery::{ApiError, managed, meta};
+use rest::canonical;
+use rest::options::{DeleteOptions, ForwardOptions};
 use serde_json::{Value, json};
 use smol_str::SmolStr;
 use source::Object;
 use strategy::set_field;
 
-use super::{Call, metadata, scale, update};
+use super::{Call, metadata, scale};
 use crate::admission::Chain;
 use crate::authz::forbidden;
-use crate::options::{DeleteOptions, ForwardOptions};
+use crate::object;
 use crate::registry::Served;
-use crate::{canonical, object};
 
 /// Lets admission change an object whose defaults are filled in and whose managers are noted.
 pub(super) async fn mutate(
@@ -34,7 +35,7 @@ pub(super) async fn mutate(
             .mutate(call, Request { old: &old, ..request }, write_options, &mut shown)
             .await?;
         if let Some(paths) = &call.served.scale {
-            scale::set(
+            rest::scale::set(
                 new,
                 &paths.replicas,
                 shown["spec"].get("replicas").map_or(json!(0), Value::clone),
@@ -177,7 +178,7 @@ pub(crate) fn reread(
         let warning = ".metadata.managedFields was in an invalid state after admission, and was put back";
         call.warnings.push(warning.to_owned());
     }
-    update::fill(served, patched).map(drop).map_err(unfit)
+    rest::validation::fill(served, patched).map(drop).map_err(unfit)
 }
 
 /// What is no object of its kind any more is not the client's fault.

@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use machinery::{ApiError, Gvk, Reason, builtin, meta};
+use rest::body::Body;
+use rest::{canonical, respond};
 use serde_json::{Value, json};
 use source::{Change, Error, Expect, Key, Object, Write};
 use strategy::{Problems, pod_parts};
 
 use super::{Call, admit, metadata, unknowns};
-use crate::body::Body;
-use crate::{canonical, error, object, respond};
+use crate::{error, object};
 
 /// Answers a binding.
 pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {

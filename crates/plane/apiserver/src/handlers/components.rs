@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use http::{Response, StatusCode};
 use machinery::ApiError;
+use rest::body::Body;
+use rest::options::ListOptions;
 use serde_json::json;
 use source::Object;
 
 use super::Call;
 use super::present::{self, ListMeta};
-use crate::body::Body;
 use crate::object;
-use crate::options::ListOptions;
 use crate::selection::Selection;
 
 const STORE: &str = "store";

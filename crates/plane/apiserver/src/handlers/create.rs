@@ -5,16 +5,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use machinery::{ApiError, Reason, meta};
-use serde_json::{Value, json};
+use rest::body::Body;
+use rest::validation::{prepare_create, validate_create};
+use serde_json::Value;
 use source::{Change, Error, Expect, Key, Object, Write};
 
 use super::update::Tracked;
 use super::{Call, Part, admit, managers, metadata, present, update};
 use crate::authz::{Attributes, forbidden, require};
-use crate::body::Body;
 use crate::registry::Served;
-use crate::{addresses, canonical, error, object};
-use strategy::Problems;
+use crate::{addresses, error, object};
 
 /// How often a generated name is tried anew.
 const NAME_ATTEMPTS: u32 = 8;
@@ -84,12 +84,12 @@ pub(super) async fn create_object(
                 default(&mut object);
             }
         }
-        prepare(&served, call.now(), call.server.env().uuid(), &mut object);
+        prepare_create(&served, call.now(), call.server.env().uuid(), &mut object);
         call.server
             .settle(&served, call.user, &call.info.name, None, &mut object)
             .await?;
         let grant = addresses::allocate(call, &mut object, None).await?;
-        if let Err(invalid) = validate(&served, &object) {
+        if let Err(invalid) = validate_create(&served, &object) {
             return Err(admit::in_full(call, None, &object, invalid).await);
         }
         update::warn(call, Part::Main, &object, None);
@@ -204,44 +204,4 @@ async fn dry_create(call: &Call<'_>, name: &str, object: Value) -> Result<Outcom
         .await
         .map(Outcome::Tree)
         .map_err(error::of_source)
-}
-
-/// Sets what the server decides about a new object.
-pub(super) fn prepare(served: &Served, now: String, uid: String, object: &mut Value) {
-    if served.has_status
-        && !served.strategy.create_keeps_status
-        && let Some(map) = object.as_object_mut()
-    {
-        map.remove("status");
-    }
-    if let Some(metadata) = object["metadata"].as_object_mut() {
-        metadata.insert("uid".to_owned(), Value::from(uid));
-        metadata.insert("creationTimestamp".to_owned(), Value::from(now));
-        if served.strategy.generation.begins_at_one() {
-            metadata.insert("generation".to_owned(), json!(1));
-        }
-    }
-    if let Some(create) = served.strategy.create {
-        create(object);
-    }
-    if served.custom.is_none() {
-        canonical::restore(object);
-    }
-}
-
-/// Refuses a new object that breaks its kind's rules.
-pub(super) fn validate(served: &Served, object: &Value) -> Result<(), ApiError> {
-    let (mut problems, mut rule) = (Problems::default(), served.strategy.validate);
-    if let Some(rule) = rule.take_if(|_| metadata::is_checked_last(served)) {
-        problems.check(object, None, rule);
-        update::verdict(served, object, std::mem::take(&mut problems))?;
-    }
-    problems.check(object, None, |object| {
-        metadata::validate(served, Part::Main, object.at("metadata"))
-    });
-    super::custom::validate(served, Part::Main, object, None, &mut problems);
-    if let Some(rule) = rule {
-        problems.check(object, None, rule);
-    }
-    update::verdict(served, object, problems)
 }

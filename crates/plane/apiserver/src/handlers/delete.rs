@@ -7,15 +7,15 @@ use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use jiff::{SignedDuration, Timestamp};
 use machinery::ApiError;
+use rest::body::Body;
+use rest::decode::{self, BodyFormat};
+use rest::options::{DeleteOptions, ListOptions, Propagation};
 use serde_json::{Value, json};
 use source::{Change, Error, Expect, Object, Write};
 use strategy::{Dependents, Strategy};
 
 use super::list::{self, Read};
 use super::{Call, admit, metadata, present, update};
-use crate::body::Body;
-use crate::decode::{self, BodyFormat};
-use crate::options::{DeleteOptions, ListOptions, Propagation};
 use crate::selection::Selection;
 use crate::{error, object};
 

@@ -6,17 +6,18 @@ use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use machinery::selector::LabelSelector;
 use machinery::{ApiError, Cause, Reason, meta};
+use rest::body::Body;
+use rest::decode::{self, BodyFormat};
+use rest::options::DeleteOptions;
+use rest::respond;
 use serde_json::{Value, json};
 use source::{Change, Error, Expect, ListRequest, Object, Write};
 
 use super::binding::change_pod;
 use super::delete::{check_preconditions, remove};
 use super::{Call, admit, metadata, update};
-use crate::body::Body;
-use crate::decode::{self, BodyFormat};
-use crate::options::DeleteOptions;
 use crate::registry::Served;
-use crate::{error, object, respond};
+use crate::{error, object};
 
 /// So many evictions may wait to be seen by who keeps the budget.
 const WAITING_LIMIT: usize = 2_000;

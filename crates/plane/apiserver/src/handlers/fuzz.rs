@@ -4,13 +4,13 @@ use std::sync::{Arc, OnceLock};
 
 use jiff::Timestamp;
 use machinery::{ApiError, Gvk};
+use rest::fuzz::edit;
+use rest::table::{IncludeObject, table, templates};
 use serde_json::{Value, json};
 
-use super::{Part, create, metadata, update};
-use crate::fuzz::edit;
+use super::{Part, metadata, update};
 use crate::object;
 use crate::registry::{Registry, Served, Snapshot};
-use crate::table::{IncludeObject, table, templates};
 
 /// An object in lines (see [`edit`]) and, below a line `---`, edits of it: the kind that it names, and one kind in
 /// turn, judge it as a create, and its edits as an update of each of its parts.
@@ -73,7 +73,7 @@ fn show(served: &Served, object: &Value) -> Value {
     let include = IncludeObject::Metadata;
     let tables = [
         table(served, [object.clone()], json!({}), include, now, true),
-        templates(served, [object.clone()], json!({}), include, now),
+        templates(served, [object.clone()], json!({}), include, now, true),
     ];
     for table in &tables {
         let columns = table["columnDefinitions"].as_array().map(Vec::len);
@@ -92,18 +92,18 @@ fn same_again(served: &Served, stored: &Value) {
 
 fn created(served: &Served, mut object: Value) -> Result<Value, ApiError> {
     admit(served, &mut object, None)?;
-    update::fill(served, &mut object)?;
+    rest::validation::fill(served, &mut object)?;
     let now = "2026-01-01T00:00:00Z".to_owned();
     metadata::wipe_system_fields(&mut object);
-    create::prepare(served, now, "0-1-2-3".to_owned(), &mut object);
-    create::validate(served, &object)?;
+    rest::validation::prepare_create(served, now, "0-1-2-3".to_owned(), &mut object);
+    rest::validation::validate_create(served, &object)?;
     Ok(read_back(served, &object))
 }
 
 fn updated(served: &Served, part: Part, mut new: Value, old: &Value) -> Result<Value, ApiError> {
     let name = old["metadata"]["name"].as_str().unwrap_or_default();
     admit(served, &mut new, Some(name))?;
-    update::fill(served, &mut new)?;
+    rest::validation::fill(served, &mut new)?;
 
     let problems = update::prepare(served, part, &mut new, old, jiff::Timestamp::UNIX_EPOCH);
     update::validate(served, part, &new, old, problems)?;

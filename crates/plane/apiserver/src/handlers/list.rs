@@ -4,14 +4,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::Response;
 use machinery::{ApiError, Reason};
+use rest::body::Body;
+use rest::options::{ListOptions, Match};
 use serde_json::{Value, json};
 use source::{Error, ListRequest, Page, Revision};
 
 use super::Call;
 use super::present::{self, ListMeta};
-use crate::body::Body;
 use crate::error;
-use crate::options::{ListOptions, Match};
 use crate::selection::Selection;
 
 /// For so long after its first page a list may show a state that is no longer the newest: Kubernetes' interval of
@@ -219,7 +219,7 @@ fn expired_token(call: &Call<'_>, token: Option<&Token>) -> Response<Body> {
         };
         status["metadata"] = json!({"continue": next.encode()});
     }
-    crate::respond::status_object(&error, status, call.accepted.encoding)
+    rest::respond::status_object(&error, status, call.accepted.encoding)
 }
 
 #[cfg(test)]

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use machinery::managed::{self, ApplyError, FieldSet, Version, Writer};
 use machinery::{ApiError, Gvk};
+use rest::canonical;
+use rest::resource::SchemaRef;
 use serde_json::{Value, json};
 
 use super::{Call, Part, update};
-use crate::canonical;
-use crate::registry::{SchemaRef, Served};
+use crate::registry::Served;
 
 /// Notes that what differs from before is the writer's.
 pub(super) fn track(call: &Call<'_>, part: Part, old: Option<&Value>, new: &mut Value) {

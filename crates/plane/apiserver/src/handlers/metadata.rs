@@ -3,38 +3,14 @@
 use std::collections::BTreeSet;
 
 use machinery::ApiError;
-use machinery::{meta, names};
+use machinery::meta;
+use rest::identity::{check_name, check_namespace, check_type};
+use rest::validation::metadata::check_depth;
 use serde_json::{Map, Value, json};
+use strategy::Problems;
 
-use super::{Call, Part};
-use crate::identity::{check_name, check_namespace, check_type};
+use super::Call;
 use crate::registry::Served;
-use strategy::{Field, Problems};
-
-/// Objects may not nest deeper: what is stored must be readable again.
-const DEPTH_LIMIT: usize = 120;
-
-/// Whether a value nests deeper than so many levels.
-fn is_deeper(value: &Value, levels: usize) -> bool {
-    let Some(levels) = levels.checked_sub(1) else {
-        return value.is_object() || value.is_array();
-    };
-    match (value.as_object(), value.as_array()) {
-        (Some(map), _) => map.values().any(|value| is_deeper(value, levels)),
-        (None, Some(list)) => list.iter().any(|value| is_deeper(value, levels)),
-        (None, None) => false,
-    }
-}
-
-/// Refuses what could not be read again.
-pub(super) fn check_depth(object: &Value) -> Result<(), ApiError> {
-    if is_deeper(object, DEPTH_LIMIT) {
-        return Err(ApiError::bad_request(format!(
-            "the object nests deeper than {DEPTH_LIMIT} levels"
-        )));
-    }
-    Ok(())
-}
 
 /// A body's object: checks that it is one of the resource, of the `name` that the path has and of its namespace, which
 /// alone may be left out.
@@ -124,156 +100,6 @@ fn check_kind(served: &Served, object: &mut Value) -> Result<(), ApiError> {
         }
     }
     check_type(object, &served.api_version, &served.kind)
-}
-
-/// Checks a new or changed object's metadata.
-pub(super) fn validate(served: &Served, part: Part, metadata: Field<'_>) {
-    let (name, prefix) = (metadata.at("name"), metadata.at("generateName"));
-    let checks = Checks::of(served, part, metadata);
-    if !metadata.is_update() {
-        name.required_as("name or generateName is required")
-            .is(served.strategy.name);
-    }
-    if checks.prefix && prefix.is_set() {
-        // A name goes on behind its prefix.
-        let longer = prefix.text().strip_suffix('-').map(|rest| format!("{rest}a"));
-        for problem in (served.strategy.name)(longer.as_deref().unwrap_or(prefix.text())) {
-            prefix.invalid(problem);
-        }
-    }
-    metadata.at("generation").not_negative();
-    metadata.at("labels").labels();
-    metadata.at("annotations").annotations();
-    metadata.at("ownerReferences").then(owners);
-    let list = metadata.at("finalizers").then(finalizers);
-    for finalizer in list.items().filter(|_| checks.domains) {
-        finalizer.is(names::qualified_name_problems).must(
-            finalizer.text().contains('/') || STANDARD_FINALIZERS.contains(&finalizer.text()),
-            "name is neither a standard finalizer name nor is it fully qualified",
-        );
-    }
-    if !metadata.old()["deletionTimestamp"].is_null() {
-        no_new_finalizers(list);
-    }
-}
-
-/// Whether a kind has no rules of its own about metadata: faults in that of a new object are told once the rest is valid.
-pub(super) fn is_checked_last(served: &Served) -> bool {
-    matches!((&*served.group, &*served.plural), ("", "events") | ("policy", _))
-}
-
-/// What Kubernetes asks of some writes of some kinds only.
-struct Checks {
-    /// `generateName` begins a name of the kind.
-    prefix: bool,
-    /// Finalizers have a domain.
-    domains: bool,
-}
-
-impl Checks {
-    fn of(served: &Served, part: Part, metadata: Field<'_>) -> Self {
-        let (group, plural) = (&*served.group, &*served.plural);
-        let is_among =
-            |names: &[&str]| served.custom.is_some() || names.contains(&group) || names.contains(&plural);
-        let checks_updates = match part {
-            Part::Main => !is_among(&PREFIX_OF_NEW_ALONE),
-            Part::Status => plural == "volumeattachments",
-            Part::EphemeralContainers | Part::Resize => true,
-            Part::Finalize | Part::Approval => false,
-        };
-        let is_lax = is_checked_last(served) || (group, plural, part) == ("batch", "cronjobs", Part::Status);
-        Self {
-            prefix: !is_lax && (checks_updates || !metadata.is_update()),
-            domains: !is_lax && !is_among(&FINALIZERS_WITHOUT_DOMAIN),
-        }
-    }
-}
-
-/// Resources, besides custom ones, whose `generateName` is not looked at again once they exist.
-const PREFIX_OF_NEW_ALONE: [&str; 16] = [
-    "cronjobs",
-    "csidrivers",
-    "customresourcedefinitions",
-    "daemonsets",
-    "deployments",
-    "events",
-    "horizontalpodautoscalers",
-    "leases",
-    "podtemplates",
-    "priorityclasses",
-    "replicasets",
-    "resourcequotas",
-    "resourceslices",
-    "servicecidrs",
-    "services",
-    "statefulsets",
-];
-
-/// Groups, besides custom ones, whose finalizers need no domain.
-const FINALIZERS_WITHOUT_DOMAIN: [&str; 5] = [
-    "admissionregistration.k8s.io",
-    "apiextensions.k8s.io",
-    "apiregistration.k8s.io",
-    "coordination.k8s.io",
-    "node.k8s.io",
-];
-
-/// What only Kubernetes itself means, and may leave without a domain.
-const STANDARD_FINALIZERS: [&str; 3] = ["orphan", "foregroundDeletion", "kubernetes"];
-
-fn finalizers(list: Field<'_>) {
-    for finalizer in list.list() {
-        list.holding(finalizer).is(names::qualified_name_problems);
-    }
-    let has = |name: &str| list.list().iter().any(|finalizer| finalizer == name);
-    list.must(
-        !(has("orphan") && has("foregroundDeletion")),
-        "finalizer orphan and foregroundDeletion cannot be both set",
-    );
-}
-
-fn no_new_finalizers(list: Field<'_>) {
-    let [now, before] = [list.value, list.old()].map(|list| {
-        list.as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect::<BTreeSet<_>>()
-    });
-    let added: Vec<String> = now.difference(&before).map(|name| format!("{name:?}")).collect();
-    if !added.is_empty() {
-        list.forbidden(format!(
-            "no new finalizers can be added if the object is being deleted, found new finalizers []string{{{}}}",
-            added.join(", ")
-        ));
-    }
-}
-
-fn owners(list: Field<'_>) {
-    for owner in list.list() {
-        let owner = list.holding(owner);
-        let version = owner.at("apiVersion");
-        let parts: Vec<&str> = version.text().splitn(3, '/').collect();
-        version.must(
-            matches!(parts[..], [version] | [_, version] if !version.is_empty()),
-            "version must not be empty",
-        );
-        for field in ["kind", "name", "uid"].map(|field| owner.at(field)) {
-            field.must(!field.is_empty(), "must not be empty");
-        }
-        owner.must(
-            version.text() != "v1" || owner.value["kind"] != "Event",
-            "/v1, Kind=Event is disallowed from being an owner",
-        );
-    }
-    let controllers = list.items().filter(|owner| owner.at("controller").is_true());
-    let mut controllers =
-        controllers.map(|owner| format!("{}/{}", owner.at("kind").text(), owner.at("name").text()));
-    if let (Some(first), Some(second)) = (controllers.next(), controllers.next()) {
-        list.invalid(format!(
-            "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {second}"
-        ));
-    }
 }
 
 /// Keeps one of owner references that are the same in all; the warning, if there were such.

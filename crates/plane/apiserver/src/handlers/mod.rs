@@ -4,7 +4,6 @@ pub(crate) mod admit;
 mod binding;
 mod components;
 mod create;
-mod custom;
 mod delete;
 mod eviction;
 pub(crate) mod fuzz;
@@ -14,7 +13,6 @@ mod metadata;
 mod patch;
 mod present;
 mod scale;
-pub(crate) mod standalone;
 mod subresources;
 mod unstored;
 mod update;
@@ -22,61 +20,36 @@ mod watch;
 
 pub(crate) use list::token_is_valid as list_token;
 pub(crate) use machinery::conditions::time as timestamp;
-pub(crate) use scale::{scale_of, set};
-pub(crate) use update::verdict;
+pub(crate) use rest::validation::verdict;
 
 use std::pin::pin;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, header};
-use machinery::{ApiError, Reason};
+use machinery::ApiError;
+use rest::body::Body;
+use rest::decode::{self, BodyFormat};
+use rest::negotiate::{Accepted, Offer, negotiate};
+use rest::options::{self, FieldValidation, WriteOptions, Writes};
+use rest::query::Query;
+use rest::read::read_body;
+use rest::request_info::RequestInfo;
+use rest::respond;
+use rest::user::UserInfo;
 use serde_json::Value;
 use smol_str::SmolStr;
 use source::{Key, Object};
 
 use crate::addresses::Grant;
-use crate::body::{Body, ReadError};
-use crate::bulk::Room;
-use crate::decode::{self, BodyFormat};
 use crate::error;
-use crate::negotiate::{Accepted, Offer, negotiate};
-use crate::options::{self, FieldValidation, WriteOptions, Writes};
-use crate::query::Query;
 use crate::registry::Served;
-use crate::request_info::RequestInfo;
-use crate::respond;
 use crate::server::ApiServer;
-use crate::user::UserInfo;
 
-/// Larger bodies are refused.
-pub(crate) const BODY_LIMIT: usize = 3 * 1_024 * 1_024;
-
-/// Room for large bodies. The memory is the process's, and so is this.
-static ROOM: LazyLock<Room> = LazyLock::new(Room::default);
-
-/// Slower bodies are refused.
-const BODY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+pub(crate) use rest::validation::Part;
 
 /// How messages about unknown and repeated fields begin.
 const STRICT: &str = "strict decoding error";
-
-/// Which part of an object a write is about.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Part {
-    /// Everything but the status, where that has its own subresource.
-    Main,
-    /// The status alone.
-    Status,
-    /// A namespace's finalizers.
-    Finalize,
-    /// A signing request's verdict.
-    Approval,
-    /// A pod's ephemeral containers.
-    EphemeralContainers,
-    /// What a pod's containers may use.
-    Resize,
-}
 
 /// One request, understood so far.
 pub(crate) struct Call<'a> {
@@ -265,32 +238,6 @@ fn unknowns(paths: Vec<String>) -> Vec<String> {
 
 /// So many unknown or repeated fields of one body are named: some clients take no more than 100 headers.
 const FIELDS_LIMIT: usize = 50;
-
-/// Reads the whole body that a user (by name) sends, in a time in which any honest client sends one.
-///
-/// # Errors
-/// 413 for one of more than 3 MiB, 504 for one that takes longer than a minute, 400 for one that breaks off.
-pub async fn read_body(body: Body, user: &str) -> Result<Bytes, ApiError> {
-    let read = tokio::time::timeout(BODY_TIMEOUT, body.read_within(BODY_LIMIT, &ROOM, user)).await;
-    let read = read.map_err(|_| {
-        ApiError::new(
-            Reason::Timeout,
-            format!(
-                "Timeout: the body did not arrive within {} s",
-                BODY_TIMEOUT.as_secs()
-            ),
-        )
-    })?;
-    let body = read.map_err(|error| match error {
-        ReadError::TooLarge(limit) => ApiError::new(
-            Reason::RequestEntityTooLarge,
-            format!("Request entity too large: limit is {limit}"),
-        ),
-        ReadError::Broken(error) => ApiError::bad_request(format!("the body ended early: {error}")),
-    })?;
-    crate::audit::received(user, &body).await;
-    Ok(body)
-}
 
 /// Answers a request about objects that is authorized.
 pub(crate) async fn dispatch(

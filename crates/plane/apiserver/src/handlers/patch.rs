@@ -6,15 +6,14 @@ use machinery::meta;
 use machinery::patch::{json_patch, merge_patch, strategic_merge};
 use machinery::schema::Schema;
 use machinery::{ApiError, Reason};
+use rest::body::Body;
+use rest::decode::{self, BodyFormat};
+use rest::resource::SchemaRef;
+use rest::{canonical, identity};
 use serde_json::Value;
 
 use super::update::Tracked;
 use super::{Call, Part, create, managers, metadata, update};
-use crate::body::Body;
-use crate::decode::{self, BodyFormat};
-
-use crate::registry::SchemaRef;
-use crate::{canonical, identity};
 
 /// A JSON patch may have this many operations.
 const OPERATIONS_LIMIT: usize = 10_000;
@@ -174,7 +173,7 @@ fn finish(call: &mut Call<'_>, kind: Kind, new: &mut Value) -> Result<(), ApiErr
     // What apply makes of a custom resource is not read as a body is: a null stays in it, to be refused.
     if let (Kind::Apply, Some(schema), Some(_)) = (kind, &call.served.schema, &call.served.custom) {
         schema.get().prune(new);
-        super::custom::settle_embedded(schema.get(), new)
+        rest::validation::custom::settle_embedded(schema.get(), new)
             .map_err(|why| ApiError::new(Reason::Unknown, why))?;
         schema.get().add_defaults(new);
         return canonical::settle(new).map_err(|error| ApiError::new(Reason::Unknown, error.to_string()));
@@ -211,7 +210,7 @@ async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response
     if config["metadata"].get("name").is_some_and(Value::is_null) {
         return Err(identity::undeterminable(&name));
     }
-    metadata::check_depth(&config)?;
+    rest::validation::metadata::check_depth(&config)?;
     let may_create = create::is_possible_by(&call.served, part);
     loop {
         let (status, outcome) = if may_create && call.is_missing().await? {

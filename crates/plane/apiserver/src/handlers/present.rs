@@ -7,18 +7,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use machinery::ApiError;
+use rest::body::Body;
+use rest::negotiate::{Encoding, Form};
+use rest::present::Presenter;
+use rest::respond;
+use rest::table::Subject;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use source::Object;
 
 use super::Call;
-use crate::body::Body;
-use crate::negotiate::{Encoding, Form};
 use crate::object;
 use crate::registry::Served;
-use crate::respond;
-use crate::table::{self, IncludeObject};
 
 /// The number of an object's protobuf form.
 const PROTOBUF_FORM: usize = 0;
@@ -61,7 +62,11 @@ pub(super) fn tree(
     {
         (hidden.hide)(&mut value);
     }
-    let value = in_form(call, value)?;
+    let value = if call.info.subresource == "scale" {
+        presenter(call)?.scale(value)
+    } else {
+        presenter(call)?.object(value)
+    };
     let body = respond::encode(call.accepted.encoding, &call.accepted.in_version(&value))?;
     Ok(respond::bytes(
         status,
@@ -70,22 +75,9 @@ pub(super) fn tree(
     ))
 }
 
-fn in_form(call: &Call<'_>, value: Value) -> Result<Value, ApiError> {
-    Ok(match call.accepted.form {
-        Form::Object => value,
-        Form::Metadata => partial(&value),
-        Form::Table => {
-            let revision = value["metadata"]["resourceVersion"].clone();
-            let include = IncludeObject::from_query(call.query)?;
-            let now = call.server.env().now();
-            let metadata = json!({"resourceVersion": revision});
-            if call.info.subresource == "scale" {
-                table::scale(value, metadata, include, now)
-            } else {
-                table::table(&call.served, [value], metadata, include, now, true)
-            }
-        }
-    })
+pub(super) fn presenter(call: &Call<'_>) -> Result<Presenter, ApiError> {
+    let (resource, env) = (call.served.descriptor.clone(), call.server.env().clone());
+    Presenter::new(resource, Subject::Objects, call.accepted, call.query, env)
 }
 
 /// Which page a list is.
@@ -152,51 +144,20 @@ pub(super) async fn list(
 }
 
 fn encode_list(call: &Call<'_>, objects: &[Arc<Object>], meta: &ListMeta) -> Result<Bytes, ApiError> {
-    let encoding = call.accepted.encoding;
+    let (encoding, presenter) = (call.accepted.encoding, presenter(call)?);
+    let items = objects
+        .iter()
+        .map(|object| object::shown(&call.served, &object.json));
     if encoding != Encoding::Protobuf {
-        return respond::encode(
-            encoding,
-            &call.accepted.in_version(&list_tree(call, objects, meta)?),
-        );
+        let list = presenter.list(items.collect::<Result<_, _>>()?, meta.to_value());
+        return respond::encode(encoding, &call.accepted.in_version(&list));
     }
     // What informers ask for, all objects at once.
     let mut failure = None;
-    let items = objects.iter().map_while(|object| {
-        let item = object::shown(&call.served, &object.json).and_then(|item| in_form(call, item));
-        item.map_err(|error| failure = Some(error)).ok()
-    });
-    let encoded = codec::protobuf::encode_list(&list_tree(call, &[], meta)?, items);
+    let items = items.map_while(|item| item.map_err(|error| failure = Some(error)).ok());
+    let empty = presenter.list(Vec::new(), meta.to_value());
+    let encoded = codec::protobuf::encode_list(&empty, items.map(|item| presenter.object(item)));
     failure.map_or_else(|| encoded.map_err(respond::unencodable), Err)
-}
-
-fn list_tree(call: &Call<'_>, objects: &[Arc<Object>], meta: &ListMeta) -> Result<Value, ApiError> {
-    let served = &call.served;
-    let items = objects.iter().map(|object| object::shown(served, &object.json));
-    let (api_version, kind, items): (&str, &str, Result<Value, ApiError>) = match call.accepted.form {
-        Form::Table => {
-            let (items, include) = (
-                items.collect::<Result<Vec<_>, _>>()?,
-                IncludeObject::from_query(call.query)?,
-            );
-            return Ok(table::table(
-                served,
-                items,
-                meta.to_value(),
-                include,
-                call.server.env().now(),
-                true,
-            ));
-        }
-        Form::Metadata => (
-            "meta.k8s.io/v1",
-            "PartialObjectMetadataList",
-            items.map(|item| Ok(partial(&item?))).collect(),
-        ),
-        Form::Object => (&served.api_version, &served.list_kind, items.collect()),
-    };
-    let mut list = json!({"apiVersion": api_version, "kind": kind, "metadata": meta.to_value()});
-    list["items"] = items?;
-    Ok(list)
 }
 
 /// Writes a list around items that are JSON already, each without its opening brace.
@@ -282,13 +243,6 @@ pub(super) fn metadata_of(json: &[u8]) -> Bytes {
     Bytes::from(format!(
         "{{\"kind\":\"PartialObjectMetadata\",\"apiVersion\":\"meta.k8s.io/v1\",\"metadata\":{metadata}}}"
     ))
-}
-
-/// An object's metadata as `PartialObjectMetadata`.
-pub(super) fn partial(value: &Value) -> Value {
-    json!({
-        "kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": value["metadata"],
-    })
 }
 
 /// The answer to a delete that removed the object at once.

@@ -4,19 +4,21 @@ use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use machinery::managed::{self, FieldSet, Writer};
 use machinery::patch::equal_except;
-use machinery::selector::LabelSelector;
 use machinery::{ApiError, Gvk, Reason, builtin, meta};
-use serde_json::{Map, Value, json};
+use rest::body::Body;
+use rest::decode::{self, BodyFormat};
+use rest::resource::ScalePaths;
+use rest::scale::{find, scale_of, set};
+use rest::{canonical, identity};
+use serde_json::Value;
+use strategy::Problems;
 
 use super::create::Outcome;
 use super::update::Tracked;
 use super::{Call, Part, managers, metadata, patch, present, unknowns, update};
-use crate::body::Body;
-use crate::decode::{self, BodyFormat};
+use crate::error;
 use crate::object;
-use crate::registry::{ScalePaths, Served};
-use crate::{canonical, error, identity};
-use strategy::Problems;
+use crate::registry::Served;
 
 const VERSION: &str = "autoscaling/v1";
 const KIND: &str = "Scale";
@@ -165,7 +167,7 @@ async fn write(
         let mut new = old.clone();
         set(&mut new, &paths.replicas, replicas.into());
         if call.served.custom.is_some() {
-            update::fill(&call.served, &mut new)?;
+            rest::validation::fill(&call.served, &mut new)?;
         }
         managed::scale::take_back(&mut new, &path_in, &scale);
         for field in ["resourceVersion", "uid"] {
@@ -189,63 +191,4 @@ pub(super) fn shown(paths: &ScalePaths, object: &Value) -> Value {
     let mut scale = scale_of(paths, object);
     canonical::restore(&mut scale);
     scale
-}
-
-/// An object's scale.
-pub(crate) fn scale_of(paths: &ScalePaths, object: &Value) -> Value {
-    let mut metadata = Map::new();
-    for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
-        if let Some(value) = object["metadata"].get(field) {
-            metadata.insert(field.to_owned(), value.clone());
-        }
-    }
-    let count = |path: &[String]| find(object, path).as_i64().unwrap_or(0);
-    let mut status = json!({"replicas": count(&paths.status_replicas)});
-    if let Some(path) = &paths.selector {
-        let value = find(object, path);
-        let selector = match value.as_str() {
-            Some(text) => text.to_owned(),
-            None if value.is_null() => String::new(),
-            // A ReplicationController's selector is a plain map.
-            None => {
-                let typed = value.get("matchLabels").is_some() || value.get("matchExpressions").is_some();
-                let value = if typed {
-                    value.clone()
-                } else {
-                    json!({"matchLabels": value})
-                };
-                LabelSelector::from_value(&value)
-                    .map(|selector| selector.to_string())
-                    .unwrap_or_default()
-            }
-        };
-        if !selector.is_empty() {
-            status["selector"] = Value::from(selector);
-        }
-    }
-    json!({
-        "kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": metadata,
-        "spec": {"replicas": count(&paths.replicas)}, "status": status,
-    })
-}
-
-fn find<'a>(object: &'a Value, path: &[String]) -> &'a Value {
-    path.iter().fold(object, |value, field| &value[field.as_str()])
-}
-
-/// Sets a field, by its names from the root.
-pub(crate) fn set(object: &mut Value, path: &[String], value: Value) {
-    let Some((last, parents)) = path.split_last() else {
-        return;
-    };
-    let mut target = object;
-    for field in parents {
-        let Some(next) = strategy::field_mut(target, field) else {
-            return;
-        };
-        target = next;
-    }
-    if let Some(map) = target.as_object_mut() {
-        map.insert(last.clone(), value);
-    }
 }

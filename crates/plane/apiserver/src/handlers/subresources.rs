@@ -5,15 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use machinery::{ApiError, Reason};
+use rest::body::Body;
+use rest::request_info::RequestInfo;
+use rest::user::UserInfo;
 
 use super::{Call, Part, binding, eviction, patch, present, scale, unstored, update};
-use crate::body::Body;
+use crate::backend::Subject;
 use crate::error;
-use crate::group::Subject;
 use crate::object;
-use crate::request_info::RequestInfo;
 use crate::server::ApiServer;
-use crate::user::UserInfo;
 
 /// Answers a request on a subresource.
 pub(super) async fn answer(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {

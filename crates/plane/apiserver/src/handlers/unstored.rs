@@ -4,14 +4,15 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use machinery::managed::{self, FieldSet, Writer};
 use machinery::{ApiError, Cause, meta};
+use rest::body::Body;
+use rest::canonical;
 use serde_json::Value;
 use source::{Key, Resource};
 use strategy::{Problems, Strategy};
 
 use super::{Call, Part, admit, managers, metadata, present, unknowns, update};
-use crate::body::Body;
 use crate::tokens::{self, Bound, ObjectRef};
-use crate::{canonical, error, object, reviews};
+use crate::{error, object, reviews};
 
 const GROUP: &str = "authentication.k8s.io";
 const API_VERSION: &str = "authentication.k8s.io/v1";

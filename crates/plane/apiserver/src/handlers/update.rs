@@ -6,17 +6,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use machinery::ApiError;
-
+use rest::body::Body;
+use rest::canonical;
+use rest::validation::{fill, unfit, verdict};
 use serde_json::{Value, json};
 use source::{Change, Error, Expect, Object, Write};
+use strategy::{Generation, pod_parts};
+use strategy::{Kept, Problems};
 
 use super::create::{self, Outcome};
 use super::{Call, Part, STRICT, admit, managers, metadata, unknowns};
-use crate::body::Body;
 use crate::registry::Served;
-use crate::{addresses, canonical, error, object};
-use strategy::{Generation, pod_parts};
-use strategy::{Kept, Problems};
+use crate::{addresses, error, object};
 
 /// Answers an update.
 pub(super) async fn replace(
@@ -278,39 +279,6 @@ pub(super) fn check_schema(call: &mut Call<'_>, object: &mut Value) -> Result<()
     call.report_fields(unknowns(unknown))
 }
 
-/// The same without judging what was not known; says what that was.
-pub(super) fn fill(served: &Served, object: &mut Value) -> Result<Vec<String>, ApiError> {
-    let mut unknown = Vec::new();
-    if let Some(schema) = &served.schema {
-        unknown = schema.get().prune(object);
-        if served.custom.is_some() {
-            super::custom::settle_embedded(schema.get(), object)
-                .map_err(|why| ApiError::bad_request(format!("{}: {why}", unfit(served))))?;
-            if !schema.get().fill_defaults(object) {
-                let message = "Request entity too large: the defaults of its schema add more than 3 MiB";
-                return Err(ApiError::new(machinery::Reason::RequestEntityTooLarge, message));
-            }
-        }
-    }
-    let mut empty = served.strategy.empty_lists.to_vec();
-    empty.retain(|(parent, name)| {
-        object
-            .pointer(parent)
-            .is_some_and(|parent| parent[name] == json!([]))
-    });
-    canonical::settle(object)
-        .map_err(|error| ApiError::bad_request(format!("{}: {error}", unfit(served))))?;
-    for (parent, name) in empty {
-        if let Some(parent) = object.pointer_mut(parent) {
-            strategy::set_field(parent, name, json!([]));
-        }
-    }
-    if let Some(default) = served.strategy.default {
-        default(object);
-    }
-    Ok(unknown)
-}
-
 /// Takes over from the old version what this request may not change; tells what of it may not even be asked for.
 pub(super) fn prepare(
     served: &Served,
@@ -454,9 +422,9 @@ pub(super) fn validate(
     mut problems: Problems,
 ) -> Result<Vec<String>, ApiError> {
     problems.check(new, Some(old), |object| {
-        metadata::validate(served, part, object.at("metadata"))
+        rest::validation::metadata::validate(served, part, object.at("metadata"))
     });
-    super::custom::validate(served, part, new, Some(old), &mut problems);
+    rest::validation::custom::validate(served, part, new, Some(old), &mut problems);
     let rules: [Option<strategy::Rule>; 2] = match part {
         Part::Main => [served.strategy.validate, served.strategy.validate_update],
         Part::EphemeralContainers => [Some(pod_parts::validate_ephemeral), None],
@@ -487,37 +455,6 @@ pub(super) fn warn(call: &mut Call<'_>, part: Part, object: &Value, old: Option<
             call.warnings.push(warning);
         }
     }
-}
-
-/// 422 if there are problems.
-pub(crate) fn verdict(served: &Served, object: &Value, problems: Problems) -> Result<(), ApiError> {
-    let mut causes = problems.into_causes();
-    if causes.is_empty() {
-        return Ok(());
-    }
-    // A hostile body is not answered with a multiple of itself.
-    if let Some(more) = causes.len().checked_sub(CAUSES_LIMIT).filter(|more| *more > 0) {
-        causes.truncate(CAUSES_LIMIT);
-        causes.push(machinery::Cause {
-            reason: "FieldValueInvalid".to_owned(),
-            message: format!("and {more} more"),
-            field: "…".to_owned(),
-        });
-    }
-    let name = object["metadata"]["name"].as_str().unwrap_or_default();
-    Err(ApiError::invalid(&served.group, &served.kind, name, causes))
-}
-
-/// So many problems of one object are told.
-const CAUSES_LIMIT: usize = 100;
-
-/// How messages about bodies begin that are no objects of their kind.
-pub(super) fn unfit(served: &Served) -> String {
-    format!(
-        "{kind} in version \"{}\" cannot be handled as a {kind}",
-        served.version,
-        kind = served.kind
-    )
 }
 
 /// An object of the stored version in the one that is asked for.

@@ -1,7 +1,7 @@
 //! Watches: the source's events, selected, framed and bookmarked.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -9,19 +9,19 @@ use futures::stream::{self, StreamExt};
 use http::Response;
 use machinery::ApiError;
 use prometheus_client::metrics::counter::Counter;
-use serde_json::{Value, json};
+use rest::body::{Body, BoxError};
+use rest::metrics::InFlight;
+use rest::negotiate::{Accepted, Encoding, Form};
+use rest::options::ListOptions;
+use rest::present::{Presenter, json_frame};
+use rest::respond;
 use source::{Error, Event, EventKind, ListRequest, Object, Revision, Watch, WatchRequest};
 use tokio::time::{Instant, Sleep};
 
 use super::{Call, list, present};
-use crate::body::{Body, BoxError};
-use crate::metrics::InFlight;
-use crate::negotiate::{Accepted, Encoding, Form};
-use crate::options::ListOptions;
 use crate::registry::Served;
 use crate::selection::Selection;
-use crate::table::{self, IncludeObject};
-use crate::{error, object, respond};
+use crate::{error, object};
 
 /// The number of an event's JSON frame.
 const JSON_FRAME: usize = 0;
@@ -60,12 +60,7 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
     let framer = Framer {
         served: call.served.clone(),
         accepted: call.accepted,
-        include: match call.accepted.form {
-            Form::Table => IncludeObject::from_query(call.query)?,
-            Form::Object | Form::Metadata => IncludeObject::Metadata,
-        },
-        env: call.server.env().clone(),
-        told_columns: AtomicBool::new(false),
+        presenter: present::presenter(call)?,
     };
     let send_state = options.initial.unwrap_or(after.is_none());
     let (mut state, mut last) = (Vec::new(), None);
@@ -110,7 +105,7 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
         // Clients expect this one inside the stream.
         Err(expired @ Error::Expired { .. }) => {
             state.clear();
-            last = Some(framer.failure(&error::of_source(expired)));
+            last = Some(framer.presenter.failure(&error::of_source(expired)));
             None
         }
         Err(other) => return Err(error::of_source(other)),
@@ -207,7 +202,7 @@ impl Feed {
                     }
                     Err(failure) => {
                         self.watch = None;
-                        return Some(self.framer.failure(&error::of_source(failure)));
+                        return Some(self.framer.presenter.failure(&error::of_source(failure)));
                     }
                 },
                 () = &mut self.deadline => {
@@ -279,10 +274,7 @@ impl Feed {
 struct Framer {
     served: Arc<Served>,
     accepted: Accepted,
-    include: IncludeObject,
-    env: clock::Env,
-    /// Only the first Table of a watch names its columns.
-    told_columns: AtomicBool,
+    presenter: Presenter,
 }
 
 impl Framer {
@@ -320,7 +312,7 @@ impl Framer {
             (Form::Metadata, Encoding::Json | Encoding::Yaml) => json_frame(word, &present::metadata(object)),
             (Form::Object, Encoding::Protobuf) => match present::protobuf(&self.served, object) {
                 Ok(bytes) => codec::protobuf::watch_frame(word, &bytes),
-                Err(error) => self.failure(&error),
+                Err(error) => self.presenter.failure(&error),
             },
             (Form::Metadata, Encoding::Protobuf) | (Form::Table, _) => self.bytes(word, &object.json),
         }
@@ -329,76 +321,12 @@ impl Framer {
     /// A frame about an object's JSON.
     fn bytes(&self, word: &str, json: &[u8]) -> Bytes {
         match object::shown(&self.served, json) {
-            Ok(value) => self.tree(word, value),
-            Err(error) => self.failure(&error),
+            Ok(value) => self.presenter.event(word, value),
+            Err(error) => self.presenter.failure(&error),
         }
     }
 
-    fn tree(&self, word: &str, value: Value) -> Bytes {
-        let value = match self.accepted.form {
-            Form::Object => value,
-            Form::Metadata => present::partial(&value),
-            Form::Table => {
-                let meta = json!({"resourceVersion": value["metadata"]["resourceVersion"]});
-                let is_first = !self.told_columns.swap(true, Ordering::Relaxed);
-                table::table(
-                    &self.served,
-                    [value],
-                    meta,
-                    self.include,
-                    self.env.now(),
-                    is_first,
-                )
-            }
-        };
-        self.raw(word, &value)
-    }
-
-    fn raw(&self, word: &str, value: &Value) -> Bytes {
-        let value = &*self.accepted.in_version(value);
-        match self.accepted.encoding {
-            Encoding::Json | Encoding::Yaml => json_frame(word, value.to_string().as_bytes()),
-            Encoding::Protobuf => match codec::protobuf::encode_watch_event(word, value) {
-                Ok(frame) => frame,
-                Err(error) => {
-                    let status = respond::unencodable(error).to_value();
-                    codec::protobuf::encode_watch_event("ERROR", &status).unwrap_or_default()
-                }
-            },
-        }
-    }
-
-    /// Says up to where the client has seen everything.
     fn bookmark(&self, revision: Revision, initial_end: bool) -> Bytes {
-        let mut metadata = json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
-        if initial_end {
-            metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
-        }
-        let value = match self.accepted.form {
-            Form::Object => json!({
-                "kind": self.served.kind.as_str(), "apiVersion": self.served.api_version.as_str(),
-                "metadata": metadata,
-            }),
-            Form::Metadata => json!({
-                "kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": metadata,
-            }),
-            Form::Table => table::bookmark(&metadata),
-        };
-        self.raw("BOOKMARK", &value)
+        self.presenter.bookmark(&revision.to_string(), initial_end)
     }
-
-    /// The last frame of a watch that cannot go on.
-    fn failure(&self, error: &ApiError) -> Bytes {
-        self.raw("ERROR", &error.to_value())
-    }
-}
-
-fn json_frame(word: &str, json: &[u8]) -> Bytes {
-    let mut frame = BytesMut::with_capacity(json.len() + 40);
-    frame.extend_from_slice(b"{\"type\":\"");
-    frame.extend_from_slice(word.as_bytes());
-    frame.extend_from_slice(b"\",\"object\":");
-    frame.extend_from_slice(json);
-    frame.extend_from_slice(b"}\n");
-    frame.freeze()
 }

@@ -10,14 +10,12 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clock::Env;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use rcgen::{KeyPair, PublicKeyData as _};
+use rest::authn::MAX_TOKEN_BYTES;
+use rest::pki::{Pki, PkiError};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::{Claims, LEGACY_ISSUER};
-use crate::pki::PkiError;
-
-/// A longer token is no service account's, and enters no cache. Real ones have about 1 KiB.
-pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
 
 /// How many verified tokens are remembered in each of two generations: every cluster of a fleet comes with its own.
 const CACHE_SIZE: usize = 6_000;
@@ -110,6 +108,23 @@ impl Generations {
 }
 
 impl TokenKeys {
+    /// What signs and checks a control plane's service-account tokens.
+    ///
+    /// # Errors
+    /// [`PkiError::Pem`] for a key that cannot be used.
+    pub fn of(pki: &Pki) -> Result<Self, PkiError> {
+        let audiences = [super::DEFAULT_ISSUER.to_owned()];
+        let mut keys = Self::from_pem(
+            pki.service_account_key.expose(),
+            super::DEFAULT_ISSUER,
+            &audiences,
+        )?;
+        pki.retired_keys
+            .iter()
+            .try_for_each(|key| keys.accept(key.expose()))?;
+        Ok(keys)
+    }
+
     /// Signs and accepts with the key of a PEM: P-256 (ES256), RSA (RS256) or Ed25519 (EdDSA).
     ///
     /// # Errors

@@ -7,13 +7,10 @@ mod request;
 use machinery::meta;
 use serde_json::{Map, Value, json};
 
-pub use key::{MAX_TOKEN_BYTES, TokenError, TokenKeys};
+pub use key::{TokenError, TokenKeys};
 pub(crate) use key::{signed_claims, unverified_issuer};
 pub(crate) use request::issue;
 pub use request::secret_token;
-
-/// A longer token fits into no request's headers, and is refused without a look. ID tokens grow with their groups.
-pub(crate) const MAX_BEARER_BYTES: usize = 64 * 1024;
 
 /// The issuer of an embedded control plane's tokens, and the audience that its API server answers to.
 pub const DEFAULT_ISSUER: &str = "https://kubernetes.default.svc.cluster.local";

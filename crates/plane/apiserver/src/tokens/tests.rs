@@ -1,14 +1,13 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use rest::pki::Pki;
 
 use super::*;
-use crate::pki::Pki;
-use crate::pki::tests::env_at;
 
 const NOW: i64 = 1_800_000_000;
 
 fn keys() -> (TokenKeys, clock::Env) {
-    let (env, _) = env_at(NOW);
+    let (env, _) = clock::Env::standing_at(NOW);
     let pki = Pki::ephemeral(&[], &env).unwrap();
     let keys = TokenKeys::from_pem(pki.service_account_key.expose(), "us", &["api".to_owned()]).unwrap();
     (keys, env)
@@ -37,7 +36,7 @@ fn forge(header: Value, payload: &Value, signature: &str) -> String {
 
 #[test]
 fn accepts_its_own_tokens_while_they_are_valid() {
-    let (env, _) = env_at(NOW);
+    let (env, _) = clock::Env::standing_at(NOW);
     let seeded = TokenKeys::seeded(&env, "us", &["api".to_owned()]).unwrap();
     for keys in [keys().0, seeded] {
         for bound in [
@@ -135,13 +134,8 @@ fn refuses_malformed_tokens() {
 #[test]
 fn the_tokens_of_retired_keys_stay_valid_until_their_files_go() {
     use clock::disk::Disk as _;
-    let (disk, (env, _)) = (clock::disk::SimDisk::new(1), env_at(NOW));
-    let load = || {
-        Pki::load_or_create(&disk, &[], &env)
-            .unwrap()
-            .token_keys()
-            .unwrap()
-    };
+    let (disk, (env, _)) = (clock::disk::SimDisk::new(1), clock::Env::standing_at(NOW));
+    let load = || TokenKeys::of(&Pki::load_or_create(&disk, &[], &env).unwrap()).unwrap();
     let mut tokens = Vec::new();
     for _ in 0..2 {
         tokens.push(load().sign(&claims()).unwrap());
@@ -171,7 +165,7 @@ fn a_secrets_token_never_expires_and_names_its_secret() {
 
 #[test]
 fn the_cache_of_verified_tokens_is_bounded() {
-    let (env, _) = env_at(NOW);
+    let (env, _) = clock::Env::standing_at(NOW);
     let keys = TokenKeys::seeded(&env, "us", &[]).unwrap();
     for number in 0..12_100 {
         let token = keys

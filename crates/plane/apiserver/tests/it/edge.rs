@@ -3,18 +3,20 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use apiserver::authn::{Anonymous, Authenticator, Config as Authn, FrontProxy, FrontProxyHeaders};
+use apiserver::authn::{Anonymous, Authenticator, Config as Authn};
 use apiserver::authz::Rbac;
 use apiserver::bootstrap_policy::Facts;
 use apiserver::controllers::govern;
-use apiserver::listen::{Limits, serve};
-use apiserver::pki::{FRONT_PROXY, Identity, Pki, ServingCertificate, client_config, server_config};
 use apiserver::tokens::{DEFAULT_ISSUER, TokenKeys};
-use apiserver::{ApiServer, Body, Caller, Config, UserInfo};
+use apiserver::{ApiServer, Config};
 use base64::Engine as _;
 use http::Request;
 use http_body_util::BodyExt as _;
 use hyper_util::rt::TokioIo;
+use rest::authn::{FrontProxy, FrontProxyHeaders};
+use rest::listen::{Limits, serve};
+use rest::pki::{FRONT_PROXY, Identity, Pki, ServingCertificate, client_config, server_config};
+use rest::{Body, Caller, UserInfo};
 use rustls_pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};

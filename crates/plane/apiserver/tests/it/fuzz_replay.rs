@@ -16,47 +16,11 @@ fn requests() {
 }
 
 #[test]
-fn bodies() {
-    replay(
-        concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/body"),
-        ROUNDS,
-        apiserver::fuzz::fuzz_body,
-    );
-}
-
-#[test]
-fn accept_headers() {
-    replay(
-        concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/accept"),
-        ROUNDS,
-        apiserver::fuzz::fuzz_accept,
-    );
-}
-
-#[test]
 fn impersonation() {
     replay(
         concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/impersonation"),
         ROUNDS,
         apiserver::fuzz::fuzz_impersonation,
-    );
-}
-
-#[test]
-fn options() {
-    replay(
-        concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/options"),
-        ROUNDS,
-        apiserver::fuzz::fuzz_options,
-    );
-}
-
-#[test]
-fn trust() {
-    replay(
-        concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/trust"),
-        ROUNDS,
-        apiserver::fuzz::fuzz_trust,
     );
 }
 

@@ -5,10 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use api::{apps, clusters, finalizers, kubernetes, labels};
-use apiserver::{ApiServer, UserInfo};
+use apiserver::ApiServer;
 use clock::{Clock, Env};
 use kubeio::{Client, DeleteOptions, ListOptions, Patch};
 use machinery::{ApiResource, meta};
+use rest::UserInfo;
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;

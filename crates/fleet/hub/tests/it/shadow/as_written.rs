@@ -294,7 +294,7 @@ async fn a_template_stored_with_defaults_is_unchanged_by_the_same_file() {
     web["spec"]["template"]["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": 0.5}});
     fixture.apply(&web).await;
     let mut manifest = fixture.manifest("deployments.shop.web").await;
-    let kind = apiserver::kinds::Kind::built_in(&api::kubernetes::DEPLOYMENTS).expect("built in");
+    let kind = rest::kinds::Kind::built_in(&api::kubernetes::DEPLOYMENTS).expect("built in");
     manifest["template"]["spec"] = kind.defaulted(&manifest["template"])["spec"].clone();
     let (resource, reserved) = (apps::MANIFESTS, Some("clusternet-reserved"));
     let replaced = fixture

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{apps, kubernetes, labels};
-use apiserver::{ApiServer, Body, Caller, GroupHandler, UserInfo};
+use apiserver::ApiServer;
 use bytes::Bytes;
 use clock::Env;
 use http::Request;
@@ -18,6 +18,7 @@ use http_body_util::{BodyExt, Full};
 use hub::{Config, Hub};
 use kubeio::{Client, ListOptions};
 use machinery::{ApiResource, meta};
+use rest::{Body, Caller, GroupHandler, UserInfo};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
-use apiserver::GroupHandler as _;
 use hub::{Config, Hub};
+use rest::GroupHandler as _;
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 

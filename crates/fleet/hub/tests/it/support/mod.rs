@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
-use apiserver::query::Query;
-use apiserver::{Body, RequestInfo, UserInfo};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
@@ -14,6 +12,8 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use kubeio::Client;
+use rest::query::Query;
+use rest::{Body, RequestInfo, UserInfo};
 use serde_json::{Value, json};
 use tokio::io::{DuplexStream, duplex};
 

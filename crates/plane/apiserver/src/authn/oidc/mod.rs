@@ -8,11 +8,11 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use jsonwebtoken::Algorithm;
+use rest::user::UserInfo;
 use serde_json::Value;
 use source::ObjectSource;
 
 use crate::outbound;
-use crate::user::UserInfo;
 use keys::{KeySet, Provider};
 
 /// How far the provider's clock may be ahead of ours, in seconds.

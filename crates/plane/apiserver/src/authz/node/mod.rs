@@ -11,11 +11,11 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use machinery::{ApiError, meta};
 use memchr::memmem::Finder;
+use rest::user::UserInfo;
 use serde_json::Value;
 use source::{Key, Object, ObjectSource, Resource};
 
 use super::{Attributes, Authorizer, Decision, RoleRef, Rule, forbidden};
-use crate::user::UserInfo;
 use crate::{error, stored};
 use references::{CLAIMS, is_mirror};
 use rights::Right;

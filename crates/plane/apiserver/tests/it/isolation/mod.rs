@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use apiserver::authz::AllowAll;
 use apiserver::bootstrap_policy::Facts;
-use apiserver::{ApiServer, Body, Caller, Config, Peer};
+use apiserver::{ApiServer, Config};
 use clock::disk::SimDisk;
 use futures::future::BoxFuture;
 use http::{Request, Response};
+use rest::{Body, Caller, Peer};
 use serde_json::{Value, json};
 use source::{Error, Key, ListRequest, Object, ObjectSource, Page, Revision, Watch, WatchRequest, Write};
 use store::{Mode, Options, Store};

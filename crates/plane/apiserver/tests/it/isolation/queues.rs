@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use apiserver::{Body, Caller, UserInfo};
 use futures::future::join_all;
 use http::{Request, Response};
+use rest::{Body, Caller, UserInfo};
 use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;

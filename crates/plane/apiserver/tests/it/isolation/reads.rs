@@ -4,12 +4,12 @@ use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use apiserver::pki::{Pki, ServingCertificate, client_config, server_config};
-use apiserver::{Body, Caller, Peer};
 use http::Request;
 use http_body_util::BodyExt as _;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use rest::pki::{Pki, ServingCertificate, client_config, server_config};
+use rest::{Body, Caller, Peer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use apiserver::Body;
 use futures::future::join_all;
+use rest::Body;
 use serde_json::json;
 use tokio::time::Instant;
 

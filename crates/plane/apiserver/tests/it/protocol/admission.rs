@@ -3,14 +3,15 @@
 use std::sync::{Arc, Mutex};
 
 use apiserver::audit::{Auditor, Policy};
-use apiserver::listen::{Handle, Limits, serve};
-use apiserver::pki::{Pki, ServingCertificate, server_config};
-use apiserver::{ApiServer, Body, Config, Peer};
+use apiserver::{ApiServer, Config};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use machinery::patch::merge_patch;
+use rest::listen::{Handle, Limits, serve};
+use rest::pki::{Pki, ServingCertificate, server_config};
+use rest::{Body, Peer};
 use serde_json::{Value, json};
 use tokio::sync::Barrier;
 use tokio_util::sync::CancellationToken;

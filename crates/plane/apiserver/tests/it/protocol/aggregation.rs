@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use apiserver::bootstrap_policy::Facts;
-use apiserver::listen::{self, Limits};
-use apiserver::pki::{self, Identity, Pki, Secret, ServingCertificate};
-use apiserver::{Body, Caller, Peer, UserInfo, controllers};
+use apiserver::controllers;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use hyper_util::rt::TokioIo;
+use rest::listen::{self, Limits};
+use rest::pki::{self, Identity, Pki, Secret, ServingCertificate};
+use rest::{Body, Caller, Peer, UserInfo};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};

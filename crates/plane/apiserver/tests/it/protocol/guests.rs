@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use apiserver::{ApiServer, Body, Caller, Config, GroupHandler, PodBackend, RequestInfo, Subject, UserInfo};
+use apiserver::{ApiServer, Config, PodBackend, Subject};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Request, Response};
+use rest::{Body, Caller, GroupHandler, RequestInfo, UserInfo};
 use serde_json::{Value, json};
 
 use super::harness::Harness;
@@ -112,7 +113,7 @@ async fn callers_in_the_process_are_users_like_others() {
         .unwrap();
     let response = service.oneshot(request).await.unwrap();
     assert_eq!(response.status(), 200);
-    let anonymous = Caller::Peer(apiserver::Peer::default());
+    let anonymous = Caller::Peer(rest::Peer::default());
     let request = Request::builder()
         .uri("/api/v1/namespaces")
         .body(Body::empty())

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use apiserver::{ApiServer, Body, Caller, Config, UserInfo};
+use apiserver::{ApiServer, Config};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use futures::StreamExt;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt, BodyStream};
+use rest::{Body, Caller, UserInfo};
 use serde_json::Value;
 
 /// What came back.

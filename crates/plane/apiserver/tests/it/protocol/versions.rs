@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use apiserver::listen::{Handle, Limits, serve};
-use apiserver::pki::{Pki, ServingCertificate, server_config};
-use apiserver::{Body, Peer};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::future::BoxFuture;
 use http::{Request, Response};
+use rest::listen::{Handle, Limits, serve};
+use rest::pki::{Pki, ServingCertificate, server_config};
+use rest::{Body, Peer};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use apiserver::listen::{Limits, serve};
-use apiserver::pki::{Pki, ServingCertificate, client_config, server_config};
 use futures::StreamExt as _;
+use rest::listen::{Limits, serve};
+use rest::pki::{Pki, ServingCertificate, client_config, server_config};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;

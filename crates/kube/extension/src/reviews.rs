@@ -1,0 +1,134 @@
+//! Who callers are and what they may do, asked of a kube-apiserver (TokenReview, SubjectAccessReview).
+
+use futures::future::BoxFuture;
+use kubeio::Client;
+use machinery::{ApiError, ApiResource};
+use rest::UserInfo;
+use rest::authz::{Attributes, Decision, Target, Verdict};
+use serde_json::{Value, json};
+
+use crate::delegated::{AccessReviewer, TokenReviewer};
+
+const TOKEN_REVIEWS: ApiResource =
+    ApiResource::cluster("authentication.k8s.io", "v1", "tokenreviews", "TokenReview");
+const ACCESS_REVIEWS: ApiResource = ApiResource::cluster(
+    "authorization.k8s.io",
+    "v1",
+    "subjectaccessreviews",
+    "SubjectAccessReview",
+);
+
+/// Asks a cluster whose a token is, and who may do what.
+#[derive(Debug)]
+pub struct Reviews {
+    client: Client,
+    is_secret: fn(&str) -> bool,
+}
+
+impl Reviews {
+    /// Asks with this client, which needs permission to create both kinds of reviews.
+    pub fn of(client: Client) -> Self {
+        Self {
+            client,
+            is_secret: |_| false,
+        }
+    }
+
+    /// Leaves the user's extras with such keys out of reviews, which audit logs keep.
+    pub fn withholding(self, is_secret: fn(&str) -> bool) -> Self {
+        Self { is_secret, ..self }
+    }
+}
+
+impl TokenReviewer for Reviews {
+    fn review<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Option<UserInfo>, ApiError>> {
+        Box::pin(async move {
+            let review = json!({
+                "apiVersion": TOKEN_REVIEWS.api_version(), "kind": "TokenReview", "spec": {"token": token},
+            });
+            let answer = self
+                .client
+                .create(&TOKEN_REVIEWS, None, &review)
+                .await
+                .map_err(crate::from_parent)?;
+            let status = &answer["status"];
+            Ok((status["authenticated"] == true).then(|| user(&status["user"])))
+        })
+    }
+}
+
+impl AccessReviewer for Reviews {
+    fn review<'a>(
+        &'a self,
+        user: &'a UserInfo,
+        attributes: &'a Attributes,
+    ) -> BoxFuture<'a, Result<Decision, ApiError>> {
+        Box::pin(async move {
+            let review = access_review(user, attributes, self.is_secret);
+            let answer = self
+                .client
+                .create(&ACCESS_REVIEWS, None, &review)
+                .await
+                .map_err(crate::from_parent)?;
+            let status = &answer["status"];
+            let verdict = match (status["allowed"] == true, status["denied"] == true) {
+                (true, _) => Verdict::Allowed,
+                (false, true) => Verdict::Denied,
+                (false, false) => Verdict::NoOpinion,
+            };
+            let text = |field: &str| status[field].as_str().unwrap_or_default().to_owned();
+            Ok(Decision {
+                verdict,
+                reason: text("reason"),
+                problem: text("evaluationError"),
+            })
+        })
+    }
+}
+
+fn user(value: &Value) -> UserInfo {
+    let texts = |value: &Value| -> Vec<String> {
+        let all = value.as_array().map(Vec::as_slice).unwrap_or_default();
+        all.iter().filter_map(Value::as_str).map(str::to_owned).collect()
+    };
+    UserInfo {
+        name: value["username"].as_str().unwrap_or_default().to_owned(),
+        uid: value["uid"].as_str().unwrap_or_default().to_owned(),
+        groups: texts(&value["groups"]),
+        extra: value["extra"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(key, values)| (key.clone(), texts(values)))
+            .collect(),
+    }
+}
+
+fn access_review(user: &UserInfo, attributes: &Attributes, is_secret: fn(&str) -> bool) -> Value {
+    let mut extra = user.extra.clone();
+    extra.retain(|key, _| !is_secret(key));
+    let mut review = json!({
+        "apiVersion": ACCESS_REVIEWS.api_version(), "kind": "SubjectAccessReview",
+        "spec": {"user": user.name, "uid": user.uid, "groups": user.groups, "extra": extra},
+    });
+    match &attributes.target {
+        Target::Resource {
+            group,
+            version,
+            resource,
+            subresource,
+            namespace,
+            name,
+        } => {
+            review["spec"]["resourceAttributes"] = json!({
+                "verb": attributes.verb.as_str(), "group": group.as_str(), "version": version.as_str(),
+                "resource": resource.as_str(), "subresource": subresource.as_str(),
+                "namespace": namespace.as_str(), "name": name.as_str(),
+            });
+        }
+        Target::Path(path) => {
+            review["spec"]["nonResourceAttributes"] = json!({"verb": attributes.verb.as_str(), "path": path});
+        }
+    }
+    review
+}

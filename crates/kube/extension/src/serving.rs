@@ -1,0 +1,317 @@
+//! The serving certificate of an aggregated API server, and the APIServices that trust it.
+//!
+//! The CA lives in a Secret, so that replicas share it and a restart keeps it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clock::Env;
+use jiff::SignedDuration;
+use kubeio::{Client, Patch};
+use machinery::ApiResource;
+use rest::pki::{Authority, Identity, PkiError, ServingCertificate};
+use serde_json::{Value, json};
+
+use crate::delegated::Delegated;
+
+/// How long a serving certificate is valid.
+const LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 90);
+/// How often the authentication settings, the Secret and the APIServices are reconciled.
+const RESYNC: Duration = Duration::from_secs(60);
+/// The wait after a failure.
+const RETRY: Duration = Duration::from_secs(2);
+/// Reconciles between two serving certificates: about a month.
+const RESYNCS_A_CERTIFICATE: u32 = 30 * 24 * 60;
+
+const API_SERVICES: ApiResource =
+    ApiResource::cluster("apiregistration.k8s.io", "v1", "apiservices", "APIService");
+const CONFIG_MAPS: ApiResource = ApiResource::namespaced("", "v1", "configmaps", "ConfigMap");
+const SECRETS: ApiResource = ApiResource::namespaced("", "v1", "secrets", "Secret");
+
+/// Why a server has no certificate.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The kube-apiserver does not answer, or refuses.
+    #[error("the parent cluster cannot be read")]
+    Parent(#[from] kubeio::Error),
+    /// A certificate cannot be read or issued.
+    #[error("the serving certificate is not usable")]
+    Pki(#[from] PkiError),
+}
+
+/// How a server is registered with its kube-apiserver.
+#[derive(Debug, Clone)]
+pub struct Registration {
+    /// The namespace of its Service and its Secret.
+    pub namespace: String,
+    /// The name of its Service.
+    pub service: String,
+    /// The Secret that holds its CA. It is created if it is missing.
+    pub secret: String,
+    /// The labels of that Secret.
+    pub labels: Value,
+    /// The APIServices that get the CA. One that is not installed is left alone.
+    pub api_services: Vec<String>,
+    /// Host names and addresses for the certificate, besides those of the Service.
+    pub names: Vec<String>,
+}
+
+impl Registration {
+    fn issue(&self, authority: &Authority, env: &Env) -> Result<Identity, PkiError> {
+        let service = format!("{}.{}.svc", self.service, self.namespace);
+        let mut names = vec![
+            service.clone(),
+            format!("{service}.cluster.local"),
+            "localhost".to_owned(),
+        ];
+        for name in &self.names {
+            if !names.contains(name) {
+                names.push(name.clone());
+            }
+        }
+        authority.issue_server(&self.service, &names, LIFETIME, env)
+    }
+
+    /// The CA in the Secret. A missing Secret is created with `current`, or with a new CA.
+    async fn authority(
+        &self,
+        client: &Client,
+        env: &Env,
+        current: Option<&Authority>,
+    ) -> Result<Authority, Error> {
+        let namespace = Some(self.namespace.as_str());
+        if let Some(secret) = client.get_opt(&SECRETS, namespace, &self.secret).await? {
+            return from_secret(&secret);
+        }
+        let made;
+        let authority = match current {
+            Some(current) => current,
+            None => {
+                made = Authority::create(&self.service, env.now(), env)?;
+                &made
+            }
+        };
+        let secret = json!({
+            "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
+            "metadata": {"name": self.secret, "namespace": self.namespace, "labels": self.labels},
+            "data": {
+                "tls.crt": STANDARD.encode(authority.certificate_pem()),
+                "tls.key": STANDARD.encode(authority.key_pem().expose()),
+            },
+        });
+        // Another replica may be quicker.
+        from_secret(&client.create_or_get(&SECRETS, namespace, &secret).await?)
+    }
+}
+
+fn from_secret(secret: &Value) -> Result<Authority, Error> {
+    let text = |key: &str| {
+        let bytes = secret["data"][key]
+            .as_str()
+            .and_then(|text| STANDARD.decode(text).ok());
+        bytes
+            .and_then(|bytes| String::from_utf8(bytes).ok())
+            .unwrap_or_default()
+    };
+    Ok(Authority::from_pem(&text("tls.crt"), &text("tls.key"))?)
+}
+
+/// A server's certificate, and its upkeep.
+#[derive(Debug)]
+pub struct Serving {
+    registration: Registration,
+    client: Client,
+    env: Env,
+    authority: Authority,
+    certificate: Arc<ServingCertificate>,
+}
+
+impl Serving {
+    /// Reads or creates the CA and issues a certificate. Waits for as long as the kube-apiserver does not answer.
+    ///
+    /// # Errors
+    /// [`PkiError`] if the Secret holds no usable CA.
+    pub async fn start(registration: Registration, client: Client, env: Env) -> Result<Self, PkiError> {
+        let authority = loop {
+            match registration.authority(&client, &env, None).await {
+                Ok(authority) => break authority,
+                Err(Error::Pki(error)) => return Err(error),
+                Err(Error::Parent(error)) => {
+                    tracing::warn!(error = %runtime::Chain(&error), "the serving CA cannot be read");
+                    tokio::time::sleep(RETRY).await;
+                }
+            }
+        };
+        let certificate = ServingCertificate::new(&registration.issue(&authority, &env)?)?;
+        Ok(Self {
+            registration,
+            client,
+            env,
+            authority,
+            certificate,
+        })
+    }
+
+    /// The CA that all replicas share.
+    pub fn authority(&self) -> &Authority {
+        &self.authority
+    }
+
+    /// The certificate for the listener. [`Serving::run`] renews it in place.
+    pub fn certificate(&self) -> Arc<ServingCertificate> {
+        Arc::clone(&self.certificate)
+    }
+
+    /// Keeps the certificate, the APIServices and the server's authentication settings current. Never returns.
+    pub async fn run(mut self, server: Arc<Delegated>) {
+        let mut resyncs = 0_u32;
+        loop {
+            let authenticated = self.read_authentication(&server).await;
+            let registered = match self.follow_authority().await {
+                Ok(()) => self.publish_authority().await,
+                Err(error) => Err(error),
+            };
+            resyncs += 1;
+            if resyncs.is_multiple_of(RESYNCS_A_CERTIFICATE)
+                && let Err(error) = self.renew(&self.authority)
+            {
+                tracing::error!(error = %runtime::Chain(&error), "the serving certificate was not renewed");
+            }
+            let wait = match authenticated.and(registered) {
+                Ok(()) => RESYNC,
+                Err(error) => {
+                    tracing::warn!(error = %runtime::Chain(&error), "the aggregated API is not set up yet");
+                    RETRY
+                }
+            };
+            tokio::time::sleep(wait).await;
+        }
+    }
+
+    async fn read_authentication(&self, server: &Delegated) -> Result<(), Error> {
+        let name = "extension-apiserver-authentication";
+        let config_map = self.client.get(&CONFIG_MAPS, Some("kube-system"), name).await?;
+        Ok(server.set_authentication(&config_map)?)
+    }
+
+    /// Adopts the CA in the Secret, so that all replicas publish the same one.
+    async fn follow_authority(&mut self) -> Result<(), Error> {
+        let stored = self
+            .registration
+            .authority(&self.client, &self.env, Some(&self.authority))
+            .await?;
+        if stored.certificate_pem() != self.authority.certificate_pem() {
+            self.renew(&stored)?;
+            self.authority = stored;
+            tracing::warn!(
+                secret = self.registration.secret,
+                "the serving CA changed; restart the replicas that ran before, so that they reach the others"
+            );
+        }
+        Ok(())
+    }
+
+    async fn publish_authority(&self) -> Result<(), Error> {
+        let bundle = STANDARD.encode(self.authority.certificate_pem());
+        for name in &self.registration.api_services {
+            let Some(service) = self.client.get_opt(&API_SERVICES, None, name).await? else {
+                tracing::debug!(name, "the APIService is not installed");
+                continue;
+            };
+            let spec = &service["spec"];
+            if spec["caBundle"] == bundle.as_str() && spec["insecureSkipTLSVerify"] != true {
+                continue;
+            }
+            let patch = json!({"spec": {"caBundle": bundle, "insecureSkipTLSVerify": null}});
+            self.client
+                .patch(&API_SERVICES, None, name, None, Patch::Merge, &patch)
+                .await?;
+            tracing::info!(name, "the APIService trusts the serving CA");
+        }
+        Ok(())
+    }
+
+    fn renew(&self, authority: &Authority) -> Result<(), PkiError> {
+        self.certificate
+            .replace(&self.registration.issue(authority, &self.env)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use http_body_util::BodyExt as _;
+
+    use super::*;
+
+    /// A parent that keeps one Secret.
+    fn parent(kept: &Arc<Mutex<Option<Value>>>) -> Client {
+        let kept = Arc::clone(kept);
+        Client::from_service(tower::service_fn(
+            move |request: http::Request<http_body_util::Full<bytes::Bytes>>| {
+                let kept = Arc::clone(&kept);
+                async move {
+                    if request.method() == http::Method::POST {
+                        let body = request.into_body().collect().await?.to_bytes();
+                        *kept.lock().unwrap() = serde_json::from_slice(&body).ok();
+                    }
+                    let secret = kept.lock().unwrap().clone();
+                    let missing = || machinery::ApiError::not_found("", "secrets", "serving").to_value();
+                    let status = if secret.is_some() { 200 } else { 404 };
+                    let body = secret.unwrap_or_else(missing).to_string();
+                    let response = http::Response::builder().status(status).body(body);
+                    Ok::<_, std::convert::Infallible>(response.unwrap())
+                }
+            },
+        ))
+    }
+
+    fn registration() -> Registration {
+        Registration {
+            namespace: "system".to_owned(),
+            service: "server".to_owned(),
+            secret: "serving".to_owned(),
+            labels: json!({}),
+            api_services: Vec::new(),
+            names: vec!["10.0.0.1".to_owned()],
+        }
+    }
+
+    #[tokio::test]
+    async fn all_replicas_follow_the_ca_in_their_secret() {
+        let kept = Arc::new(Mutex::new(None));
+        let start = async || {
+            Serving::start(registration(), parent(&kept), Env::system())
+                .await
+                .unwrap()
+        };
+        let pem = |replica: &Serving| replica.authority.certificate_pem().to_owned();
+        let mut old = start().await;
+        let first = pem(&old);
+        // Deleted: whoever runs puts it back, and others that start find it.
+        *kept.lock().unwrap() = None;
+        old.follow_authority().await.unwrap();
+        assert_eq!((pem(&old), pem(&start().await)), (first.clone(), first.clone()));
+        // Deleted, and another one is quicker.
+        *kept.lock().unwrap() = None;
+        let mut new = start().await;
+        assert_ne!(pem(&new), first);
+        for replica in [&mut old, &mut new] {
+            replica.follow_authority().await.unwrap();
+        }
+        assert_eq!(pem(&old), pem(&new));
+    }
+
+    #[tokio::test]
+    async fn a_secret_without_a_ca_is_an_error() {
+        let kept = Arc::new(Mutex::new(Some(json!({}))));
+        assert!(
+            Serving::start(registration(), parent(&kept), Env::system())
+                .await
+                .is_err()
+        );
+    }
+}

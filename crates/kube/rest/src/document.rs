@@ -1,0 +1,70 @@
+//! Documents that clients cache by `ETag`, and `/version`.
+
+use bytes::Bytes;
+use http::header::{ETAG, IF_NONE_MATCH, VARY};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use crate::body::Body;
+use crate::respond;
+
+/// The Kubernetes version that this server is to its clients.
+pub const GIT_VERSION: &str = "v1.34.1+tombolo";
+
+/// An `ETag` for a document.
+pub fn etag(document: &str) -> String {
+    let hash = Sha256::digest(document.as_bytes());
+    let mut text = String::with_capacity(hash.len() * 2 + 2);
+    text.push('"');
+    for byte in hash {
+        text.push_str(&format!("{byte:02X}"));
+    }
+    text.push('"');
+    text
+}
+
+/// A document with an `ETag`; 304 if the client has it already.
+pub fn tagged(headers: &HeaderMap, content_type: &'static str, document: &Value) -> Response<Body> {
+    let text = document.to_string();
+    let etag = etag(&text);
+    unless_known(headers, content_type, &etag, || Bytes::from(text))
+}
+
+/// Whether the client has the document of this tag.
+pub fn is_known(headers: &HeaderMap, etag: &str) -> bool {
+    let known = headers.get(IF_NONE_MATCH);
+    known.is_some_and(|known| known.as_bytes() == etag.as_bytes())
+}
+
+/// A document that is made only if the client does not have it already, which its `ETag` tells.
+pub fn unless_known(
+    headers: &HeaderMap,
+    content_type: &'static str,
+    etag: &str,
+    make: impl FnOnce() -> Bytes,
+) -> Response<Body> {
+    let mut response = if is_known(headers, etag) {
+        respond::bytes(StatusCode::NOT_MODIFIED, content_type, Bytes::new())
+    } else {
+        respond::large_bytes(content_type, make(), headers)
+    };
+    if let Ok(etag) = HeaderValue::try_from(etag) {
+        response.headers_mut().insert(ETAG, etag);
+    }
+    response
+        .headers_mut()
+        .insert(VARY, HeaderValue::from_static("Accept"));
+    response
+}
+
+/// `/version`.
+pub fn version() -> Value {
+    json!({
+        "major": "1", "minor": "34", "emulationMajor": "1", "emulationMinor": "34",
+        "minCompatibilityMajor": "1", "minCompatibilityMinor": "33",
+        "gitVersion": GIT_VERSION, "gitCommit": "", "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z",
+        "goVersion": "none", "compiler": "rustc",
+        "platform": format!("{}/{}", std::env::consts::OS, if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" }),
+    })
+}

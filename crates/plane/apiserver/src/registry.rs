@@ -1,0 +1,198 @@
+//! What the server serves: built-in resources and those of custom resource definitions.
+//!
+//! [`Served`] is one resource in one version. A [`Snapshot`] is all of them at one moment; the registry swaps
+//! snapshots when definitions change, so that a request sees one state from its start to its end.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, RwLock};
+
+use machinery::Gvk;
+use rest::resource::{Descriptor, builtin, version_rank};
+use serde_json::Value;
+use smol_str::SmolStr;
+
+use crate::definitions::View;
+use crate::openapi::Documents;
+
+/// One resource in one version, as this server stores it.
+#[derive(Debug, Clone)]
+pub(crate) struct Served {
+    pub(crate) descriptor: Arc<Descriptor>,
+    /// The objects of a custom resource, in this version.
+    pub(crate) view: Option<View>,
+    /// Changes with what OpenAPI documents say of it. Made when it is first asked for.
+    pub(crate) stated: OnceLock<String>,
+    /// An object in which nothing is set. Made when it is first asked for.
+    pub(crate) empty: OnceLock<Value>,
+}
+
+impl std::ops::Deref for Served {
+    type Target = Descriptor;
+
+    fn deref(&self) -> &Descriptor {
+        &self.descriptor
+    }
+}
+
+impl Served {
+    fn new(descriptor: Arc<Descriptor>) -> Self {
+        Self {
+            descriptor,
+            view: None,
+            stated: OnceLock::new(),
+            empty: OnceLock::new(),
+        }
+    }
+
+    /// The versions of an established CRD, served or not.
+    pub(crate) fn versions(definition: &Value) -> Vec<Self> {
+        let versions = rest::resource::custom::versions(definition).into_iter();
+        versions.map(|version| Self::new(Arc::new(version))).collect()
+    }
+
+    pub(crate) fn view(&self) -> Option<&View> {
+        self.view.as_ref()
+    }
+
+    pub(crate) fn converts_by_webhook(&self) -> bool {
+        self.view().is_some_and(View::has_webhook)
+    }
+
+    fn sort_key(&self) -> (&str, &str, &str) {
+        (&self.group, &self.version, &self.plural)
+    }
+}
+
+/// Everything served at one moment.
+#[derive(Debug, Default)]
+pub(crate) struct Snapshot {
+    /// Sorted by group, version and plural.
+    served: Vec<Arc<Served>>,
+    /// OpenAPI documents about it.
+    pub(crate) documents: Documents,
+}
+
+impl Snapshot {
+    fn new(mut served: Vec<Arc<Served>>) -> Self {
+        served.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
+        served.dedup_by(|a, b| a.sort_key() == b.sort_key());
+        Self {
+            served,
+            documents: Documents::default(),
+        }
+    }
+
+    /// One resource.
+    pub(crate) fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Served>> {
+        let index = self
+            .served
+            .binary_search_by(|served| served.sort_key().cmp(&(group, version, plural)))
+            .ok()?;
+        Some(&self.served[index])
+    }
+
+    /// Every resource, by group, version and plural.
+    pub(crate) fn all(&self) -> &[Arc<Served>] {
+        &self.served
+    }
+
+    /// The resources of one group and version.
+    pub(crate) fn of<'a>(
+        &'a self,
+        group: &'a str,
+        version: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Served>> {
+        self.served
+            .iter()
+            .filter(move |served| served.group == group && served.version == version)
+    }
+
+    /// The resource of a kind in some version, preferring the given one.
+    pub(crate) fn of_kind(&self, gvk: &Gvk) -> Option<&Arc<Served>> {
+        self.served.iter().find(|served| {
+            served.kind == gvk.kind && served.group == gvk.group && served.version == gvk.version
+        })
+    }
+
+    /// Whether a resource's definition is being deleted.
+    pub(crate) fn is_terminating(&self, resource: &source::Resource) -> bool {
+        self.served
+            .iter()
+            .filter(|served| served.storage == *resource)
+            .any(|served| served.custom.as_ref().is_some_and(|custom| custom.terminating))
+    }
+
+    /// The groups (core, which is the empty string, first) with their versions, preferred first.
+    pub(crate) fn groups(&self) -> BTreeMap<SmolStr, Vec<SmolStr>> {
+        let mut groups: BTreeMap<SmolStr, Vec<SmolStr>> = BTreeMap::new();
+        for served in &self.served {
+            let versions = groups.entry(served.group.clone()).or_default();
+            if !versions.contains(&served.version) {
+                versions.push(served.version.clone());
+            }
+        }
+        for versions in groups.values_mut() {
+            versions.sort_by_key(|version| std::cmp::Reverse(version_rank(version)));
+        }
+        groups
+    }
+}
+
+/// The current snapshot, and the custom resources in it.
+#[derive(Debug)]
+pub(crate) struct Registry {
+    builtin: Vec<Arc<Served>>,
+    /// What each definition serves.
+    custom: RwLock<BTreeMap<String, Vec<Arc<Served>>>>,
+    current: RwLock<Arc<Snapshot>>,
+}
+
+impl Registry {
+    /// The built-in resources alone.
+    pub(crate) fn new() -> Self {
+        let builtin: Vec<Arc<Served>> = builtin::all()
+            .iter()
+            .cloned()
+            .map(Served::new)
+            .map(Arc::new)
+            .collect();
+        let current = Arc::new(Snapshot::new(builtin.clone()));
+        Self {
+            builtin,
+            custom: RwLock::default(),
+            current: RwLock::new(current),
+        }
+    }
+
+    /// What is served now.
+    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+        self.current.read().expect("no holder panics").clone()
+    }
+
+    /// Sets what a definition serves: nothing, if it is gone or not established.
+    pub(crate) fn set_custom(&self, definition: &str, served: Vec<Served>) {
+        let mut custom = self.custom.write().expect("no holder panics");
+        custom.insert(definition.to_owned(), served.into_iter().map(Arc::new).collect());
+        custom.retain(|_, served| !served.is_empty());
+        let defined = custom.values().flatten();
+        let all = self.builtin.iter().chain(defined).cloned().collect();
+        *self.current.write().expect("no holder panics") = Arc::new(Snapshot::new(all));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_built_in_resources() {
+        let snapshot = Registry::new().snapshot();
+        assert_eq!(snapshot.find("", "v1", "pods").unwrap().kind, "Pod");
+        assert_eq!(
+            snapshot.find("apps", "v1", "deployments").unwrap().list_kind,
+            "DeploymentList"
+        );
+        assert!(snapshot.find("apps", "v1beta1", "deployments").is_none());
+        assert_eq!(snapshot.groups()[""], ["v1"]);
+    }
+}
