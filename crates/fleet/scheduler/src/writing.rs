@@ -2,7 +2,7 @@
 //! its answer is there.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::apps;
@@ -23,6 +23,26 @@ const AT_ONCE: usize = 32;
 
 /// How often the conditions are written when others write at the same time.
 const CONFLICTS: usize = 4;
+
+/// For how long a CRD that pruned the conditions is taken to do so still. It may be upgraded at any time.
+const PRUNED_FOR: Duration = Duration::from_mins(1);
+
+/// When conditions that were written last did not come back: Clusternet's CRD has no `status.conditions`.
+#[derive(Default)]
+struct Pruned(Mutex<Option<Instant>>);
+
+impl Pruned {
+    /// Takes in the response to a write of conditions.
+    fn observe(&self, response: &Value) {
+        let is_pruned = response["status"]["conditions"].is_null();
+        *self.0.lock().expect("no holder panics") = is_pruned.then(Instant::now);
+    }
+
+    fn is_recent(&self) -> bool {
+        let at = *self.0.lock().expect("no holder panics");
+        at.is_some_and(|at| at.elapsed() < PRUNED_FOR)
+    }
+}
 
 /// What is written.
 #[derive(Debug)]
@@ -65,6 +85,7 @@ pub(crate) struct Written {
 /// The writes under way.
 pub(crate) struct Writing {
     client: Client,
+    pruned: Arc<Pruned>,
     tasks: JoinSet<Written>,
     /// The Subscriptions that are written, and whether they are to be decided again.
     busy: BTreeMap<ObjectKey, Option<Item<ObjectKey>>>,
@@ -74,6 +95,7 @@ impl Writing {
     pub(crate) fn new(client: Client) -> Self {
         Self {
             client,
+            pruned: Arc::default(),
             tasks: JoinSet::new(),
             busy: BTreeMap::new(),
         }
@@ -98,10 +120,10 @@ impl Writing {
     /// Starts a write.
     pub(crate) fn start(&mut self, cycle: Cycle, kept: Arc<Kept>, write: Write, result: Option<Ended>) {
         self.busy.insert(cycle.item.key.clone(), None);
-        let client = self.client.clone();
+        let (client, pruned) = (self.client.clone(), Arc::clone(&self.pruned));
         self.tasks.spawn(async move {
             let begin = Instant::now();
-            let sent = send(&client, &cycle.item.key, &kept, &write).await;
+            let sent = send(&client, &cycle.item.key, &kept, &write, &pruned).await;
             let (answer, untold) = match sent {
                 Ok((newest, untold)) => (Ok(newest), untold),
                 Err(error) => (Err(error), None),
@@ -161,14 +183,15 @@ async fn send(
     key: &ObjectKey,
     kept: &Kept,
     write: &Write,
+    pruned: &Pruned,
 ) -> Result<(Option<Value>, Option<Error>), Error> {
     let mut newest = match &write.binding {
-        Some(binding) => Some(bind(client, key, kept, &binding.patch, &write.conditions).await?),
+        Some(binding) => Some(bind(client, key, kept, &binding.patch, &write.conditions, pruned).await?),
         None => None,
     };
     let mut untold = None;
-    if !write.conditions.is_empty() {
-        untold = tell(client, key, &kept.uid, &mut newest, &write.conditions)
+    if !write.conditions.is_empty() && !pruned.is_recent() {
+        untold = tell(client, key, &kept.uid, &mut newest, &write.conditions, pruned)
             .await
             .err();
     }
@@ -184,6 +207,7 @@ async fn bind(
     kept: &Kept,
     patch: &Value,
     conditions: &[Value],
+    pruned: &Pruned,
 ) -> Result<Value, Error> {
     if let Some(revision) = &kept.bare {
         let mut status = patch["status"].clone();
@@ -196,6 +220,10 @@ async fn bind(
         ]);
         match patch_status(client, key, Patch::Json, &first).await {
             Err(error) if error.is_invalid() || error.is_conflict() => {}
+            Ok(response) if !conditions.is_empty() => {
+                pruned.observe(&response);
+                return Ok(response);
+            }
             done => return done,
         }
     }
@@ -210,6 +238,7 @@ async fn tell(
     uid: &str,
     newest: &mut Option<Value>,
     wanted: &[Value],
+    pruned: &Pruned,
 ) -> Result<(), Error> {
     let mut attempts = 0;
     loop {
@@ -231,6 +260,7 @@ async fn tell(
         attempts += 1;
         match patch_status(client, key, Patch::Merge, &patch).await {
             Ok(answer) => {
+                pruned.observe(&answer);
                 *newest = Some(answer);
                 return Ok(());
             }

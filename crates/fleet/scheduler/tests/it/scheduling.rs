@@ -74,6 +74,10 @@ impl Parent {
     }
 
     async fn start_behind(gate: Arc<Gate>) -> Self {
+        Self::start_with(gate, api::crds()).await
+    }
+
+    async fn start_with(gate: Arc<Gate>, crds: Vec<Value>) -> Self {
         let env = Env::system();
         let disk = clock::disk::SimDisk::new(1);
         let store = store::Store::open(
@@ -85,7 +89,7 @@ impl Parent {
         let config = apiserver::Config::new(store, env.clone(), Arc::new(apiserver::authz::AllowAll));
         let server = ApiServer::start(config).await.unwrap();
         let client = Client::from_service(server.client_service(UserInfo::loopback()));
-        for crd in api::crds() {
+        for crd in crds {
             client
                 .create(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, &crd)
                 .await
@@ -475,5 +479,52 @@ async fn what_others_write_into_the_status_makes_no_difference() {
     let now = parent.await_bound(&["ns-b/b"]).await;
     assert_eq!(now["status"]["completedReleases"], 1);
     assert_eq!(now["status"]["specHash"], bound["status"]["specHash"]);
+    parent.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crd_without_conditions_costs_one_patch_a_binding_until_it_is_upgraded() {
+    let (name, status) = (
+        "subscriptions.apps.clusternet.io",
+        "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties",
+    );
+    let mut crds = api::crds();
+    let crd = crds.iter_mut().find(|it| it["metadata"]["name"] == name).unwrap();
+    let upgrade = json!({"spec": crd["spec"]});
+    crd.pointer_mut(status)
+        .unwrap()
+        .as_object_mut()
+        .unwrap()
+        .remove("conditions")
+        .unwrap();
+    let gate = Gate::new("app");
+    gate.opened.add_permits(100);
+    let patches = || 100 - gate.opened.available_permits();
+    let parent = Parent::start_with(Arc::clone(&gate), crds).await;
+    parent.cluster("a", "1").await;
+    let apps = ["app", "app-1", "app-2"];
+    for app in apps {
+        parent.subscribe_as(app, "1").await;
+        let bound = parent.await_bound_as(app, &["ns-a/a"]).await;
+        assert!(bound["status"]["conditions"].is_null());
+    }
+    assert_eq!(patches(), 3);
+    parent.cluster("b", "1").await;
+    for app in apps {
+        parent.await_bound_as(app, &["ns-a/a", "ns-b/b"]).await;
+    }
+    tokio::time::advance(Duration::from_mins(1)).await;
+    assert_eq!(patches(), 6);
+
+    let crds = &kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
+    parent
+        .client
+        .patch(crds, None, name, None, Patch::Merge, &upgrade)
+        .await
+        .unwrap();
+    parent
+        .change("b", &json!({"metadata": {"labels": {"area": "2"}}}))
+        .await;
+    parent.await_scheduled("True", "Scheduled").await;
     parent.stop().await;
 }
