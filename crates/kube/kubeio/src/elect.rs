@@ -77,6 +77,15 @@ struct Observed {
     since: Instant,
 }
 
+impl Observed {
+    fn now(lease: &Value) -> Self {
+        Self {
+            spec: lease["spec"].clone(),
+            since: Instant::now(),
+        }
+    }
+}
+
 impl Elector {
     /// A candidate that does not run yet.
     pub fn new(client: Client, env: Env, config: ElectorConfig) -> Self {
@@ -171,10 +180,7 @@ impl Elector {
 
     /// Returns when the Lease is no longer ours.
     async fn renew(&self, lease: Value) {
-        let mut observed = Some(Observed {
-            spec: lease["spec"].clone(),
-            since: Instant::now(),
-        });
+        let mut observed = Some(Observed::now(&lease));
         let mut renewed = Instant::now();
         loop {
             tokio::time::sleep(self.config.retry_period).await;
@@ -193,7 +199,8 @@ impl Elector {
         }
     }
 
-    /// One try to take or renew the Lease: `Some` if it is ours now.
+    /// One try to take or renew the Lease: `Some` if it is ours now, `None` if it is another's. A conflict is an error:
+    /// it does not say whose the Lease is.
     async fn try_once(&self, observed: &mut Option<Observed>) -> Result<Option<Value>, Error> {
         let ElectorConfig {
             namespace,
@@ -209,26 +216,15 @@ impl Elector {
                 "metadata": {"name": name, "namespace": namespace},
                 "spec": record(identity, *lease_duration, now, now, 0),
             });
-            return match self.client.create(&LEASES, Some(namespace), &lease).await {
-                Ok(lease) => {
-                    *observed = Some(Observed {
-                        spec: lease["spec"].clone(),
-                        since: Instant::now(),
-                    });
-                    Ok(Some(lease))
-                }
-                Err(error) if error.is_already_exists() => Ok(None),
-                Err(error) => Err(error),
-            };
+            let lease = self.client.create(&LEASES, Some(namespace), &lease).await?;
+            *observed = Some(Observed::now(&lease));
+            return Ok(Some(lease));
         };
         if observed
             .as_ref()
             .is_none_or(|observed| observed.spec != lease["spec"])
         {
-            *observed = Some(Observed {
-                spec: lease["spec"].clone(),
-                since: Instant::now(),
-            });
+            *observed = Some(Observed::now(&lease));
         }
         let age = observed
             .as_ref()
@@ -238,17 +234,12 @@ impl Elector {
             return Ok(None);
         };
         lease["spec"] = spec;
-        match self.client.replace(&LEASES, Some(namespace), name, &lease).await {
-            Ok(lease) => {
-                *observed = Some(Observed {
-                    spec: lease["spec"].clone(),
-                    since: Instant::now(),
-                });
-                Ok(Some(lease))
-            }
-            Err(error) if error.is_conflict() => Ok(None),
-            Err(error) => Err(error),
-        }
+        let lease = self
+            .client
+            .replace(&LEASES, Some(namespace), name, &lease)
+            .await?;
+        *observed = Some(Observed::now(&lease));
+        Ok(Some(lease))
     }
 
     /// Gives the Lease back, so that another need not wait.

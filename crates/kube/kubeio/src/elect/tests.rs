@@ -108,3 +108,21 @@ async fn gives_up_after_the_renew_deadline() {
     );
     assert!(start.elapsed() < Duration::from_secs(13), "{:?}", start.elapsed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn conflicts_are_retried_until_the_renew_deadline() {
+    let fake = Fake::default();
+    for is_conflict in [true, false, true, true, true, true, true] {
+        fake.answer(json_answer(&lease("me", "1")));
+        fake.answer(if is_conflict {
+            status_answer(409, "Conflict")
+        } else {
+            json_answer(&lease("me", "2"))
+        });
+    }
+    let start = Instant::now();
+    Elector::new(fake.client(), Env::system(), config())
+        .renew(lease("me", "1"))
+        .await;
+    assert_eq!(start.elapsed(), Duration::from_secs(4 + 10));
+}
