@@ -1,18 +1,26 @@
 //! From kinds to resources, by discovery.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use http::{Request, header};
 use machinery::resource::{join_api_version, split_api_version};
 use machinery::{ApiError, ApiResource, Gvk};
 use serde_json::Value;
+use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::error::Error;
 
-const AGGREGATED: &str =
-    "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
+/// Kubernetes 1.27 to 1.29 serve the aggregated form as `v2beta1` only.
+const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
+    application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
+
+/// A mapper makes one discovery request in this time, on average.
+const REQUEST_PERIOD: Duration = Duration::from_millis(200);
+/// How far it may be ahead of that: enough for a CRD and its first object to follow each other at once.
+const BURST: Duration = Duration::from_secs(2);
 
 /// Resources that a server may have; more are not believed.
 const MAX_RESOURCES: usize = 20_000;
@@ -48,8 +56,13 @@ impl Client {
     /// # Errors
     /// See [`Error`]; only if the roots of discovery cannot be read.
     pub async fn discover(&self) -> Result<Discovery, Error> {
+        self.discover_counting(&mut 0).await
+    }
+
+    async fn discover_counting(&self, requests: &mut u32) -> Result<Discovery, Error> {
         let mut discovery = Discovery::default();
         for root in ["/api", "/apis"] {
+            *requests += 1;
             let answer = self.read_discovery(root).await?;
             if answer["kind"] == "APIGroupDiscoveryList" {
                 let part = from_aggregated(&answer);
@@ -69,6 +82,7 @@ impl Client {
                 } else {
                     format!("/apis/{version}")
                 };
+                *requests += 1;
                 match self.read_discovery(&path).await {
                     Ok(list) => discovery.resources.extend(from_resource_list(&list)),
                     Err(error) => {
@@ -224,10 +238,49 @@ pub(crate) fn from_resource_list(list: &Value) -> Vec<Discovered> {
 }
 
 /// Answers which resource a kind is, asking the server again when it does not know. Clones share what is known.
+///
+/// Rediscovery is limited to five requests a second on average; beyond that, the last discovery answers.
 #[derive(Debug, Clone)]
 pub struct Mapper {
     client: Client,
-    known: Arc<Mutex<BTreeMap<Gvk, ApiResource>>>,
+    known: Arc<Mutex<Known>>,
+    /// Until when the requests so far use up the rate. Held during a discovery, so that there is one at a time.
+    spent_until: Arc<tokio::sync::Mutex<Option<Instant>>>,
+}
+
+/// The last discovery.
+#[derive(Debug, Default)]
+struct Known {
+    resources: BTreeMap<Gvk, ApiResource>,
+    /// The kinds that are to be discovered again.
+    doubted: BTreeSet<Gvk>,
+    /// As [`Discovery::failed`].
+    failed: Vec<String>,
+}
+
+impl Known {
+    fn certain(&self, kind: &Gvk) -> Option<ApiResource> {
+        self.resources
+            .get(kind)
+            .filter(|_| !self.doubted.contains(kind))
+            .cloned()
+    }
+
+    fn update(&mut self, discovery: Discovery) {
+        let doubted = std::mem::take(&mut self.doubted);
+        // A group whose server is away keeps what was known of it.
+        self.resources
+            .retain(|kind, _| discovery.failed.contains(&kind.api_version()) && !doubted.contains(kind));
+        for Discovered { resource, .. } in discovery.resources {
+            let kind = Gvk {
+                group: resource.group.to_string(),
+                version: resource.version.to_string(),
+                kind: resource.kind.to_string(),
+            };
+            self.resources.entry(kind).or_insert(resource);
+        }
+        self.failed = discovery.failed;
+    }
 }
 
 impl Mapper {
@@ -236,10 +289,11 @@ impl Mapper {
         Self {
             client,
             known: Arc::default(),
+            spent_until: Arc::default(),
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<Gvk, ApiResource>> {
+    fn known(&self) -> MutexGuard<'_, Known> {
         self.known.lock().expect("no holder panics")
     }
 
@@ -248,25 +302,21 @@ impl Mapper {
     /// # Errors
     /// See [`Error`]; also when the kind's group could not be read.
     pub async fn resource(&self, kind: &Gvk) -> Result<Option<ApiResource>, Error> {
-        if let Some(resource) = self.known().get(kind).cloned() {
+        if let Some(resource) = self.known().certain(kind) {
             return Ok(Some(resource));
         }
-        let discovery = self.client.discover().await?;
-        let found = {
-            let mut known = self.known();
-            // A group whose server is away keeps what was known of it.
-            known.retain(|kind, _| discovery.failed.contains(&kind.api_version()));
-            for Discovered { resource, .. } in discovery.resources {
-                let kind = Gvk {
-                    group: resource.group.to_string(),
-                    version: resource.version.to_string(),
-                    kind: resource.kind.to_string(),
-                };
-                known.entry(kind).or_insert(resource);
-            }
-            known.get(kind).cloned()
-        };
-        if found.is_none() && discovery.failed.contains(&kind.api_version()) {
+        let mut spent_until = self.spent_until.lock().await;
+        let now = Instant::now();
+        let from = spent_until.map_or(now, |until| until.max(now));
+        if self.known().certain(kind).is_none() && from <= now + BURST {
+            let mut requests = 0;
+            let discovery = self.client.discover_counting(&mut requests).await?;
+            *spent_until = Some(from + REQUEST_PERIOD * requests);
+            self.known().update(discovery);
+        }
+        let known = self.known();
+        let found = known.resources.get(kind).cloned();
+        if found.is_none() && known.failed.contains(&kind.api_version()) {
             return Err(Error::Answer {
                 request: "discovery".to_owned(),
                 problem: format!("the server of {} is away", kind.api_version()),
@@ -275,9 +325,9 @@ impl Mapper {
         Ok(found)
     }
 
-    /// Forgets a kind: its definition is gone or has changed.
+    /// Has a kind discovered again: its CRD may be gone or have changed.
     pub fn forget(&self, kind: &Gvk) {
-        self.known().remove(kind);
+        self.known().doubted.insert(kind.clone());
     }
 }
 
@@ -314,6 +364,58 @@ mod tests {
             "its server is away"
         );
         assert_eq!(fake.requests().len(), 6);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_missing_kind_is_rediscovered_at_a_limited_rate() {
+        let fake = Fake::default();
+        let serve = |kind: &str| {
+            fake.answer(json_answer(
+                &json!({"kind": "APIVersions", "versions": vec!["v1"; 58]}),
+            ));
+            for _ in 0..58 {
+                fake.answer(json_answer(
+                    &json!({"groupVersion": "v1", "resources": [{"name": "things", "kind": kind}]}),
+                ));
+            }
+            fake.answer(json_answer(&json!({"kind": "APIGroupList"})));
+        };
+        let (mapper, start) = (Mapper::new(fake.client()), Instant::now());
+        let (old, new) = (gvk("v1", "Old"), gvk("v1", "New"));
+        serve("Old");
+        serve("New");
+        assert_eq!(mapper.resource(&new).await.unwrap(), None);
+        mapper.forget(&old);
+        assert!(
+            mapper.resource(&old).await.unwrap().is_some(),
+            "the limit hides no kind"
+        );
+        while mapper.resource(&new).await.unwrap().is_none() {
+            tokio::time::advance(Duration::from_millis(100)).await;
+        }
+        assert_eq!(
+            (start.elapsed(), fake.requests().len()),
+            (Duration::from_secs(10), 120)
+        );
+        assert_eq!(mapper.resource(&old).await.unwrap(), None);
+    }
+
+    #[tokio::test]
+    async fn a_server_with_only_v2beta1_is_discovered_in_its_aggregated_form() {
+        let server = tower::service_fn(|request: Request<_>| async move {
+            let mut offered = request.headers()[header::ACCEPT].to_str().unwrap().split(',');
+            let beta = "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList";
+            Ok::<_, Error>(if offered.any(|it| it == beta) {
+                json_answer(
+                    &json!({"kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2beta1",
+                    "items": [{"versions": [{"version": "v1", "resources": [{"resource": "pods"}]}]}]}),
+                )
+            } else {
+                status_answer(406, "NotAcceptable")
+            })
+        });
+        let discovery = Client::from_service(server).discover().await.unwrap();
+        assert_eq!(discovery.resources[0].resource.plural, "pods");
     }
 
     /// D3.
