@@ -125,11 +125,11 @@ pub(crate) fn start_roles(plane: &Plane, env: &Env, without: &[Role], tasks: &mu
     }
     if !without.contains(&Role::Controllers) {
         let controlling = controllers::Config::default();
-        let counted = controlling.metrics.clone();
+        let (counted, queues) = (controlling.metrics.clone(), controlling.queue_metrics.clone());
         plane
             .server
             .metrics()
-            .hook(move |text| text.push_str(&counted.render()));
+            .hook(move |text| text.extend([counted.render(), queues.render()]));
         let client = plane.account(names::CONTROLLERS).with_server(&plane.url);
         tasks.spawn(
             Role::Controllers.name(),

@@ -222,12 +222,12 @@ pub(crate) async fn controllers(args: ControllersArgs, shutdown: CancellationTok
         Some(path) => Some(from_kubeconfig(path).await?),
         None => None,
     };
-    let counted = config.metrics.clone();
+    let (counted, queues) = (config.metrics.clone(), config.queue_metrics.clone());
     let status = Status {
         name: names::CONTROLLERS,
         usual_port: 10_660,
         client: client.clone(),
-        metrics: Box::new(move || counted.render()),
+        metrics: Box::new(move || counted.render() + &queues.render()),
     };
     let clients = ::controllers::Clients {
         parent: client,

@@ -5,16 +5,18 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use prometheus_client::collector::Collector;
+use prometheus_client::encoding::text::encode_registry;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::Histogram;
+use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
 /// Upper bounds, in seconds.
 const BUCKETS: [f64; 10] = [1e-8, 1e-7, 1e-6, 1e-5, 1e-4, 1e-3, 0.01, 0.1, 1.0, 10.0];
 
-/// The metrics of named queues; clones share them. Register one with `Registry::register_collector`, without a prefix.
+/// The metrics of named queues; clones share them. A registry takes them as a collector.
 #[derive(Debug, Clone, Default)]
 pub struct Metrics {
     queues: Arc<Mutex<BTreeMap<&'static str, Arc<Series>>>>,
@@ -43,6 +45,14 @@ impl Series {
 }
 
 impl Metrics {
+    /// All series in the text format, without the closing `# EOF`.
+    pub fn render(&self) -> String {
+        let (mut registry, mut text) = (Registry::default(), String::new());
+        registry.register_collector(Box::new(self.clone()));
+        encode_registry(&mut text, &registry).expect("a string takes every write");
+        text
+    }
+
     /// The series of a name, which one queue has at a time. Counters go on from one leadership term to the next.
     pub(super) fn queue(&self, name: &'static str) -> QueueMetrics {
         let mut queues = self.queues.lock().expect("no holder panics");

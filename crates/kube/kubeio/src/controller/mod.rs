@@ -160,7 +160,7 @@ impl<'a, K: Ord + Clone + fmt::Debug + Send + Sync + 'static> Controller<'a, K> 
         }
     }
 
-    /// Waits until the watched informers are ready, then plans and executes until the context is stopped. Reconciles
+    /// Waits until the watched informers have synced, then plans and executes until the context is stopped. Reconciles
     /// that are under way then are finished.
     pub async fn run<R>(self, plan: impl Fn(K) -> R)
     where

@@ -1,7 +1,6 @@
 use std::sync::Mutex;
 
 use clock::Env;
-use prometheus_client::registry::Registry;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -44,10 +43,7 @@ fn spawn(controller: Controller<'static>) -> mpsc::UnboundedReceiver<String> {
 }
 
 fn scrape(context: &Context) -> String {
-    let (mut registry, mut text) = (Registry::default(), String::new());
-    registry.register_collector(Box::new(context.manager.metrics.clone()));
-    prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
-    text
+    context.manager.metrics.render()
 }
 
 #[tokio::test(start_paused = true)]
