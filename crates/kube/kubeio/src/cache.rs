@@ -6,92 +6,34 @@
 //! what the reader makes of it ([`Cache::start_reading`]): then that alone takes memory, and what it leaves out changes
 //! nothing.
 
+mod options;
+mod reflector;
+
 use std::collections::{BTreeMap, btree_map};
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, Weak};
-use std::time::Duration;
 
-use clock::Backoff;
 use machinery::ApiResource;
-use runtime::Chain;
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub use options::CacheOptions;
+use reflector::{Held, Reflector};
+
 use crate::client::Client;
-use crate::error::Error;
 use crate::key::ObjectKey;
-use crate::options::{ListOptions, WatchOptions};
-use crate::watch::WatchEvent;
 
-/// How long one watch is asked to last.
-const WATCH_TIMEOUT: Duration = Duration::from_secs(290);
-const RETRY_BASE: Duration = Duration::from_millis(200);
-const RETRY_MAX: Duration = Duration::from_secs(15);
-/// Before what was too much is looked at again.
-const TOO_MUCH_PAUSE: Duration = Duration::from_mins(5);
-
-/// What a cache holds.
-#[derive(Debug, Clone)]
-pub struct CacheOptions {
-    /// Only this namespace.
-    pub namespace: Option<String>,
-    /// Only what matches this label selector; empty for everything.
-    pub label_selector: String,
-    /// Only what matches this field selector; empty for everything.
-    pub field_selector: String,
-    /// Cuts an object down to what the readers need.
-    pub project: fn(Value) -> Value,
-}
-
-impl Default for CacheOptions {
-    fn default() -> Self {
-        Self {
-            namespace: None,
-            label_selector: String::new(),
-            field_selector: String::new(),
-            project: unchanged,
-        }
-    }
-}
-
-/// One function with one address, by which informers that keep whole objects are recognized as equal.
-#[inline(never)]
-fn unchanged(object: Value) -> Value {
-    object
-}
-
-impl CacheOptions {
-    /// Whether two caches with these options hold the same.
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
-        let Self {
-            namespace,
-            label_selector,
-            field_selector,
-            project,
-        } = self;
-        *namespace == other.namespace
-            && *label_selector == other.label_selector
-            && *field_selector == other.field_selector
-            && std::ptr::fn_addr_eq(*project, other.project)
-    }
-
-    /// One namespace.
-    pub fn namespace(namespace: impl Into<String>) -> Self {
-        Self {
-            namespace: Some(namespace.into()),
-            ..Self::default()
-        }
-    }
-
-    /// What matches a label selector.
-    pub fn labels(selector: impl Into<String>) -> Self {
-        Self {
-            label_selector: selector.into(),
-            ..Self::default()
-        }
-    }
+/// How far a cache can be believed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Freshness {
+    /// Before the first list, and while there is more than it may hold.
+    Empty,
+    /// After a list, and while a watch runs.
+    Current,
+    /// Attempts keep failing; it holds what was last known.
+    Stale,
 }
 
 /// One object's change since it was last told. At least one of the two states is there.
@@ -293,7 +235,7 @@ type Read<T> = dyn Fn(Value) -> T + Send + Sync;
 /// A watch cache of one resource. Clones share it; the last one dropped ends its task.
 pub struct Cache<T = Value> {
     store: Arc<Store<T>>,
-    synced: watch::Receiver<bool>,
+    synced: watch::Receiver<Freshness>,
     /// Held for its drop, which ends the task.
     stop: Arc<DropGuard>,
     resource: ApiResource,
@@ -315,7 +257,7 @@ impl<T> Clone for Cache<T> {
 /// A cache that this does not keep running.
 pub(crate) struct WeakCache {
     store: Weak<Store<Value>>,
-    synced: watch::Receiver<bool>,
+    synced: watch::Receiver<Freshness>,
     stop: Weak<DropGuard>,
     resource: ApiResource,
     reader: Reader<Value>,
@@ -360,6 +302,20 @@ impl<T> Reader<T> {
             object: Arc::new((self.read)(object)),
         }
     }
+}
+
+/// About what a value takes in memory.
+fn weight(value: &Value) -> usize {
+    let inside: usize = match value {
+        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(weight).sum(),
+        Value::Object(fields) => fields
+            .iter()
+            .map(|(name, value)| name.len() + weight(value))
+            .sum(),
+    };
+    size_of::<Value>() + inside
 }
 
 /// Whether one is older than another can be told of whole numbers alone.
@@ -414,7 +370,7 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         read: impl Fn(Value) -> T + Send + Sync + 'static,
     ) -> Self {
         let store = Arc::new(Store::default());
-        let (synced, receiver) = watch::channel(false);
+        let (synced, receiver) = watch::channel(Freshness::Empty);
         let token = CancellationToken::new();
         let reader = Reader {
             project: options.project,
@@ -422,10 +378,7 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
             weighs: client.bounds().whole < usize::MAX,
         };
         let reflector = Reflector {
-            held: Held {
-                own: AtomicUsize::new(0),
-                all: client.held(),
-            },
+            held: Held::of(&client),
             client,
             resource: resource.clone(),
             options,
@@ -485,20 +438,25 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
             .collect()
     }
 
-    /// Waits until the first list is in.
+    /// Waits until it [has synced](Cache::has_synced).
     pub async fn ready(&self) {
         // An error means that the task is gone, which only a runtime that shuts down does.
-        drop(self.synced.clone().wait_for(|synced| *synced).await);
+        drop(self.synced.clone().wait_for(|it| *it != Freshness::Empty).await);
     }
 
     /// Whether the first list is in, and is no more than what the client's [`Bounds`](crate::Bounds) allow: past them a
-    /// cache is emptied, and not ready until there is less.
+    /// cache is emptied, and has not synced until there is less.
+    pub fn has_synced(&self) -> bool {
+        *self.synced.borrow() != Freshness::Empty
+    }
+
+    /// Whether it has synced and is kept current. After 30 s of failures it is not, and holds what was last known.
     pub fn is_ready(&self) -> bool {
-        *self.synced.borrow()
+        *self.synced.borrow() == Freshness::Current
     }
 
     /// Changes whenever [`Cache::is_ready`] does.
-    pub(crate) fn readiness(&self) -> watch::Receiver<bool> {
+    pub(crate) fn readiness(&self) -> watch::Receiver<Freshness> {
         self.synced.clone()
     }
 
@@ -564,231 +522,6 @@ impl<T: PartialEq> Changes<T> {
     /// The next change if there is one now.
     pub fn try_next(&mut self) -> Option<Change<T>> {
         self.pending.lock().pop_first().map(|(_, change)| change)
-    }
-}
-
-/// The one writer.
-struct Reflector<T> {
-    client: Client,
-    resource: ApiResource,
-    options: CacheOptions,
-    store: Arc<Store<T>>,
-    reader: Reader<T>,
-    synced: watch::Sender<bool>,
-    held: Held,
-}
-
-/// What objects take, as far as that is bounded.
-struct Held {
-    /// Those of this cache.
-    own: AtomicUsize,
-    /// Those of all caches of the client.
-    all: Arc<AtomicUsize>,
-}
-
-impl Held {
-    /// Counts one object in another's place; answers what all take then.
-    fn change(&self, before: usize, now: usize) -> usize {
-        self.own.fetch_add(now, Ordering::Relaxed);
-        self.own.fetch_sub(before, Ordering::Relaxed);
-        self.all.fetch_add(now, Ordering::Relaxed);
-        self.all
-            .fetch_sub(before, Ordering::Relaxed)
-            .saturating_sub(before)
-    }
-
-    fn clear(&self) {
-        self.change(self.own.load(Ordering::Relaxed), 0);
-    }
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        self.clear();
-    }
-}
-
-/// Where the reflector is in the protocol.
-enum Step {
-    /// At the start, and after the revision was lost: list, which leads to `Watch`.
-    List,
-    /// After a list or a watch that ended: watch from the revision.
-    Watch { from: String },
-}
-
-impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
-    async fn run(self) {
-        let mut step = Step::List;
-        let mut backoff = Backoff::new(RETRY_BASE, RETRY_MAX);
-        loop {
-            let (next, result) = match step {
-                Step::List => self.list().await,
-                Step::Watch { from } => self.watch(from).await,
-            };
-            step = next;
-            match result {
-                Ok(()) => backoff.reset(),
-                // What is known of a server that is trusted stays.
-                Err(error) if self.reader.weighs && error.is_too_large() => {
-                    tracing::warn!(
-                        resource = %self.resource.plural, error = %Chain(&error),
-                        "there is more than a watch cache may hold, it stays empty"
-                    );
-                    self.synced.send_replace(false);
-                    self.store.replace_all(Objects::new());
-                    self.held.clear();
-                    step = Step::List;
-                    tokio::time::sleep(TOO_MUCH_PAUSE).await;
-                }
-                Err(error) => {
-                    if error.is_expired() {
-                        tracing::debug!(resource = %self.resource.plural, "watch expired, listing again");
-                    } else {
-                        tracing::debug!(resource = %self.resource.plural, error = %Chain(&error), "watch cache retries");
-                    }
-                    let delay = backoff.next_delay(self.jitter(backoff.attempts()));
-                    tokio::time::sleep(error.retry_after().unwrap_or(delay)).await;
-                }
-            }
-        }
-    }
-
-    /// Spreads retries by resource and attempt; equal runs retry at equal times.
-    fn jitter(&self, attempt: u32) -> u64 {
-        let seed = self
-            .resource
-            .plural
-            .bytes()
-            .fold(u64::from(attempt), |hash, byte| {
-                hash.wrapping_mul(0x0100_0000_01b3) ^ u64::from(byte)
-            });
-        seed % 1_000
-    }
-
-    async fn list(&self) -> (Step, Result<(), Error>) {
-        let options = ListOptions {
-            label_selector: self.options.label_selector.clone(),
-            field_selector: self.options.field_selector.clone(),
-            ..ListOptions::default()
-        };
-        let namespace = self.options.namespace.as_deref();
-        match self.client.list_all(&self.resource, namespace, &options).await {
-            Ok(listed) => {
-                let entry = |object: Value| (ObjectKey::of(&object), self.reader.entry(object));
-                let objects: Objects<T> = listed.items.into_iter().map(entry).collect();
-                self.held.clear();
-                for entry in objects.values() {
-                    if let Err(error) = self.hold(entry.weight, 0) {
-                        return (Step::List, Err(error));
-                    }
-                }
-                self.store.replace_all(objects);
-                self.synced.send_replace(true);
-                let from = listed.resource_version;
-                (Step::Watch { from }, Ok(()))
-            }
-            Err(error) => (Step::List, Err(error)),
-        }
-    }
-
-    async fn watch(&self, mut from: String) -> (Step, Result<(), Error>) {
-        let options = WatchOptions {
-            label_selector: self.options.label_selector.clone(),
-            field_selector: self.options.field_selector.clone(),
-            resource_version: from.clone(),
-            timeout: WATCH_TIMEOUT,
-            ..WatchOptions::default()
-        };
-        let namespace = self.options.namespace.as_deref();
-        let started = tokio::time::Instant::now();
-        let mut stream = match self.client.watch(&self.resource, namespace, &options).await {
-            Ok(stream) => stream,
-            Err(error) => return (after(&error, from), Err(error)),
-        };
-        let mut events = 0_u64;
-        while let Some(event) = stream.next().await {
-            match event {
-                Ok(event) => {
-                    events += 1;
-                    let version = event.resource_version();
-                    if !version.is_empty() {
-                        version.clone_into(&mut from);
-                    }
-                    if let Err(error) = self.take(event) {
-                        return (Step::List, Err(error));
-                    }
-                }
-                Err(error) => return (after(&error, from), Err(error)),
-            }
-        }
-        if events == 0 && started.elapsed() < Duration::from_secs(1) {
-            // A server that ends watches at once is not to be asked in a tight loop.
-            let request = format!("watch {}", self.resource.plural);
-            let problem = "the watch ended at once".to_owned();
-            return (Step::Watch { from }, Err(Error::Answer { request, problem }));
-        }
-        (Step::Watch { from }, Ok(()))
-    }
-
-    /// What came before the answer to one's own write, which was [put in](Cache::put), changes nothing any more: else
-    /// who wrote would see an older state after a newer one, and take their own write for undone.
-    fn take(&self, event: WatchEvent) -> Result<(), Error> {
-        match event {
-            WatchEvent::Added(object) | WatchEvent::Modified(object) => {
-                let key = ObjectKey::of(&object);
-                let entry = self.reader.entry(object);
-                let (new, weight) = (entry.revision, entry.weight);
-                match self.store.apply(key, entry, |have| !is_older(new, have)) {
-                    Some(before) => self.hold(weight, before),
-                    None => Ok(()),
-                }
-            }
-            WatchEvent::Deleted(object) => {
-                let new = revision(&object);
-                let gone = self
-                    .store
-                    .delete(ObjectKey::of(&object), |have| !is_older(new, have));
-                self.held.change(gone.unwrap_or(0), 0);
-                Ok(())
-            }
-            WatchEvent::Bookmark(_) => Ok(()),
-        }
-    }
-
-    /// Counts an object in place of one that took `before`.
-    ///
-    /// # Errors
-    /// It is too much.
-    fn hold(&self, weight: usize, before: usize) -> Result<(), Error> {
-        let limit = self.client.bounds().whole;
-        if self.held.change(before, weight) > limit {
-            let request = format!("watch {}", self.resource.plural);
-            return Err(Error::TooLarge { request, limit });
-        }
-        Ok(())
-    }
-}
-
-/// About what a value takes in memory.
-fn weight(value: &Value) -> usize {
-    let inside: usize = match value {
-        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
-        Value::String(text) => text.len(),
-        Value::Array(items) => items.iter().map(weight).sum(),
-        Value::Object(fields) => fields
-            .iter()
-            .map(|(name, value)| name.len() + weight(value))
-            .sum(),
-    };
-    size_of::<Value>() + inside
-}
-
-fn after(error: &Error, from: String) -> Step {
-    // Anything that the server says against the revision is cured by a list; a broken line is resumed.
-    if error.is_expired() || from.is_empty() || error.is_invalid() {
-        Step::List
-    } else {
-        Step::Watch { from }
     }
 }
 

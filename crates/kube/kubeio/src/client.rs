@@ -64,6 +64,8 @@ pub struct Client {
     body_timeout: Option<Duration>,
     /// What the objects in its watch caches take.
     held: Arc<AtomicUsize>,
+    /// Seeds the jitter of retries: random for a network client, fixed in this process so that simulations repeat.
+    jitter_seed: u64,
 }
 
 /// What a client calls itself unless told otherwise. Servers name field managers after it.
@@ -97,6 +99,7 @@ impl Client {
             bounds: Bounds::default(),
             body_timeout: None,
             held: Arc::default(),
+            jitter_seed: 0,
         }
     }
 
@@ -163,6 +166,7 @@ impl Client {
             bounds: Bounds::default(),
             body_timeout: None,
             held: Arc::default(),
+            jitter_seed: clock::Env::system().random_u64(),
         })
     }
 
@@ -177,6 +181,7 @@ impl Client {
             bounds: self.bounds,
             body_timeout: self.body_timeout,
             held: Arc::default(),
+            jitter_seed: self.jitter_seed,
         }
     }
 
@@ -192,6 +197,10 @@ impl Client {
 
     pub(crate) fn bounds(&self) -> Bounds {
         self.bounds
+    }
+
+    pub(crate) fn jitter(&self, name: &str) -> clock::SplitMix {
+        clock::SplitMix::named(self.jitter_seed, name)
     }
 
     pub(crate) fn held(&self) -> Arc<AtomicUsize> {
@@ -326,18 +335,37 @@ impl Client {
         namespace: Option<&str>,
         options: &ListOptions,
     ) -> Result<Listed, Error> {
+        let (items, resource_version) = self
+            .list_mapped(resource, namespace, options, |item| item)
+            .await?;
+        Ok(Listed {
+            items,
+            resource_version,
+            continue_token: String::new(),
+        })
+    }
+
+    /// What `map` makes of each item of a whole list, page by page, and the list's resource version.
+    pub(crate) async fn list_mapped<T>(
+        &self,
+        resource: &ApiResource,
+        namespace: Option<&str>,
+        options: &ListOptions,
+        map: impl Fn(Value) -> T,
+    ) -> Result<(Vec<T>, String), Error> {
         let mut page = ListOptions {
             limit: self.bounds.page,
             continue_token: String::new(),
             ..options.clone()
         };
         let (mut all, mut bytes) = self.page(resource, namespace, &page).await?;
+        let mut items: Vec<T> = all.items.drain(..).map(&map).collect();
         while !all.continue_token.is_empty() {
             page.continue_token.clone_from(&all.continue_token);
             // The token fixes the revision; servers refuse to be told both.
             page.resource_version.clear();
             match self.page(resource, namespace, &page).await {
-                Ok((mut next, more)) => {
+                Ok((next, more)) => {
                     bytes = bytes.saturating_add(more);
                     if bytes > self.bounds.whole {
                         return Err(Error::TooLarge {
@@ -345,7 +373,7 @@ impl Client {
                             limit: self.bounds.whole,
                         });
                     }
-                    all.items.append(&mut next.items);
+                    items.extend(next.items.into_iter().map(&map));
                     all.continue_token = next.continue_token;
                 }
                 Err(error) if error.is_expired() => {
@@ -354,12 +382,13 @@ impl Client {
                         continue_token: String::new(),
                         ..options.clone()
                     };
-                    return self.list(resource, namespace, &whole).await;
+                    let all = self.list(resource, namespace, &whole).await?;
+                    return Ok((all.items.into_iter().map(&map).collect(), all.resource_version));
                 }
                 Err(error) => return Err(error),
             }
         }
-        Ok(all)
+        Ok((items, all.resource_version))
     }
 
     /// Reads one object, or all that options select, as a `meta.k8s.io/v1 Table`. A server that knows no tables sends
@@ -610,7 +639,7 @@ impl Client {
     async fn read_value(&self, what: String, request: Request<Full<Bytes>>) -> Result<(Value, usize), Error> {
         let response = self.answer(&what, request).await?;
         let bytes = self.read(&what, response.into_body(), self.bounds.answer).await?;
-        let value = serde_json::from_slice(&bytes).map_err(|error| Error::Answer {
+        let value = crate::nested::response(&bytes).map_err(|error| Error::Answer {
             request: what,
             problem: error.to_string(),
         })?;

@@ -1,7 +1,6 @@
 //! A scripted server for tests: answers in the order they were put in, and requests as they came.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -26,7 +25,7 @@ pub(crate) struct Fake {
 
 #[derive(Default)]
 struct Shared {
-    answers: Mutex<VecDeque<Answer>>,
+    answers: Mutex<VecDeque<Result<Answer, BoxError>>>,
     requests: Mutex<Vec<(String, Value)>>,
     more: Notify,
 }
@@ -34,7 +33,14 @@ struct Shared {
 impl Fake {
     /// Puts the answer to a further request in.
     pub(crate) fn answer(&self, answer: Answer) {
-        self.shared.answers.lock().unwrap().push_back(answer);
+        self.shared.answers.lock().unwrap().push_back(Ok(answer));
+        self.shared.more.notify_waiters();
+    }
+
+    /// Lets a further request fail without an answer.
+    pub(crate) fn fail(&self, kind: std::io::ErrorKind) {
+        let error = std::io::Error::from(kind);
+        self.shared.answers.lock().unwrap().push_back(Err(error.into()));
         self.shared.more.notify_waiters();
     }
 
@@ -72,7 +78,7 @@ impl Fake {
                 loop {
                     let more = shared.more.notified();
                     if let Some(answer) = shared.answers.lock().unwrap().pop_front() {
-                        return Ok::<_, Infallible>(answer);
+                        return answer;
                     }
                     more.await;
                 }

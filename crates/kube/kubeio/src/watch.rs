@@ -90,8 +90,12 @@ pub(crate) enum LineError {
 
 /// One line of a watch stream.
 pub(crate) fn decode(line: &[u8]) -> Result<WatchEvent, LineError> {
-    let mut event: Value =
-        serde_json::from_slice(line).map_err(|error| LineError::Malformed(error.to_string()))?;
+    let mut event: Value = match serde_json::from_slice(line) {
+        Ok(event) => event,
+        Err(error) => {
+            return crate::nested::event(line).ok_or_else(|| LineError::Malformed(error.to_string()));
+        }
+    };
     let object = event.get_mut("object").map(Value::take).unwrap_or_default();
     if !object.is_object() {
         return Err(LineError::Malformed("an event without an object".to_owned()));

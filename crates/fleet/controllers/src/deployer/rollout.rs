@@ -79,7 +79,7 @@ impl Deployer {
                 indexes.templates_of(&feeds),
             )
         };
-        if !self.shared.cache(&rollouts::ROLLOUTS).is_ready() {
+        if !self.shared.cache(&rollouts::ROLLOUTS).has_synced() {
             return Outcome::Done;
         }
         let plan = rollout::plan(&rollout::View {
@@ -157,7 +157,7 @@ impl Deployer {
             let indexes = self.indexes();
             (indexes.rollouts.find(&tie), indexes.revisions.find(&tie))
         };
-        let is_known = self.shared.cache(&rollouts::ROLLOUTS).is_ready();
+        let is_known = self.shared.cache(&rollouts::ROLLOUTS).has_synced();
         match rollout::told(base, is_known.then_some(&found)) {
             Told::Current => Made::Current,
             Told::Wait(why) => Made::Held(why),

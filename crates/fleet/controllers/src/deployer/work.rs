@@ -220,7 +220,7 @@ impl Deployer {
                     division: Some(&division),
                 },
                 packing: &Packing {
-                    stored: payloads.is_ready().then_some(&is_stored),
+                    stored: payloads.has_synced().then_some(&is_stored),
                     seal: Some(&*self.sealer),
                     refused: self.refused(),
                 },

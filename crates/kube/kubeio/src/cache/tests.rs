@@ -1,4 +1,5 @@
 use super::*;
+use crate::ListOptions;
 use crate::fake::{Fake, json_answer, object, status_answer};
 use serde_json::json;
 

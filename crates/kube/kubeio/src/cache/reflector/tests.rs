@@ -1,0 +1,184 @@
+use serde_json::json;
+
+use super::*;
+use crate::Cache;
+use crate::fake::{Fake, json_answer, object, status_answer};
+
+const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
+
+fn list(fake: &Fake, next: &str, items: &[Value]) {
+    let metadata = json!({"resourceVersion": "5", "continue": next});
+    fake.answer(json_answer(
+        &json!({"kind": "PodList", "metadata": metadata, "items": items}),
+    ));
+}
+
+fn start(fake: &Fake) -> Cache {
+    Cache::start(fake.client(), PODS, CacheOptions::default())
+}
+
+/// Advances paused time until there have been so many requests.
+async fn requests(fake: &Fake, count: usize) -> Vec<String> {
+    while fake.requests().len() < count {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    fake.requests()
+}
+
+#[tokio::test(start_paused = true)]
+async fn lists_again_after_any_watch_error_but_a_refused_connection_and_429() {
+    type Failure = fn(&Fake);
+    let cases: [(&str, Failure, bool); 8] = [
+        ("504", |it| it.answer(status_answer(504, "Timeout")), true),
+        ("500", |it| it.answer(status_answer(500, "InternalError")), true),
+        (
+            "504 event",
+            |it| {
+                it.stream()
+                    .event("ERROR", &json!({"kind": "Status", "code": 504}))
+            },
+            true,
+        ),
+        ("unknown event", |it| it.stream().event("NEW", &json!({})), true),
+        ("ends at once", |it| drop(it.stream()), true),
+        ("unreachable", |it| it.fail(io::ErrorKind::HostUnreachable), true),
+        ("refused", |it| it.fail(io::ErrorKind::ConnectionRefused), false),
+        (
+            "429",
+            |it| it.answer(status_answer(429, "TooManyRequests")),
+            false,
+        ),
+    ];
+    for (case, fail, lists) in cases {
+        let fake = Fake::default();
+        list(&fake, "", &[]);
+        fail(&fake);
+        let _cache = start(&fake);
+        assert_eq!(
+            !requests(&fake, 3).await[2].contains("watch=true"),
+            lists,
+            "{case}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_always_fails_does_not_cause_a_storm_of_lists() {
+    let fake = Fake::default();
+    for _ in 0..8 {
+        list(&fake, "", &[]);
+        fake.answer(status_answer(403, "Forbidden"));
+    }
+    let (_cache, begin) = (start(&fake), Instant::now());
+    requests(&fake, 16).await;
+    assert!(begin.elapsed() > Duration::from_secs(12), "{:?}", begin.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_that_keeps_failing_warns_once_and_is_not_ready_until_it_recovers() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt()
+        .with_writer(log.reopen().unwrap())
+        .with_max_level(tracing::Level::WARN);
+    let _tracing = runtime::trace_thread(subscriber.finish());
+    let fake = Fake::default();
+    list(&fake, "", &[object("a", "x", "3")]);
+    for _ in 0..14 {
+        fake.fail(io::ErrorKind::ConnectionRefused);
+    }
+    let _stream = fake.stream();
+    let (cache, begin) = (start(&fake), Instant::now());
+    cache.ready().await;
+    let mut readiness = cache.readiness();
+    readiness.wait_for(|it| *it == Freshness::Stale).await.unwrap();
+    assert!(begin.elapsed() >= STALE_AFTER);
+    assert!(!cache.is_ready() && cache.has_synced());
+    assert_eq!(cache.list().len(), 1);
+    readiness.changed().await.unwrap();
+    assert!(cache.is_ready());
+    assert_eq!(
+        std::fs::read_to_string(log.path())
+            .unwrap()
+            .matches("list and watch keep failing")
+            .count(),
+        1
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_page_is_projected_before_the_next_is_requested() {
+    let (fake, read) = (Fake::default(), Arc::new(AtomicUsize::new(0)));
+    let counter = Arc::clone(&read);
+    let count = move |_| counter.fetch_add(1, Ordering::SeqCst);
+    let cache = Cache::start_reading(fake.client(), PODS, CacheOptions::default(), count);
+    for page in 1..=6 {
+        let pods: Vec<Value> = (0..500)
+            .map(|n| object("a", &format!("{page}-{n}"), "3"))
+            .collect();
+        assert!(!cache.has_synced() && cache.list().is_empty());
+        list(&fake, if page < 6 { "next" } else { "" }, &pods);
+        requests(&fake, page + 1).await;
+        assert_eq!(read.load(Ordering::SeqCst), page * 500);
+    }
+    assert_eq!(cache.list().len(), 3_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_that_is_too_deep_affects_no_other() {
+    let nested = |name: &str, version: &str, depth: usize| {
+        let mut object = object("a", name, version);
+        object["spec"] = (1..depth).fold(json!(1), |inner, _| Value::Array(vec![inner]));
+        if depth > 128 {
+            object["metadata"]["managedFields"] = object["spec"].clone();
+        }
+        object
+    };
+    let names =
+        |cache: &Cache| -> Vec<String> { cache.list().iter().map(|it| ObjectKey::of(it).name).collect() };
+    let fake = Fake::default();
+    list(
+        &fake,
+        "",
+        &[
+            nested("deep", "2", 200),
+            nested("edge", "3", 127),
+            object("a", "x", "4"),
+        ],
+    );
+    let stream = fake.stream();
+    let cache = start(&fake);
+    cache.ready().await;
+    assert_eq!(names(&cache), ["edge", "x"]);
+    stream.event("ADDED", &nested("y", "6", 127));
+    stream.event("MODIFIED", &nested("x", "7", 200));
+    stream.event("DELETED", &nested("deep", "8", 200));
+    stream.event("ADDED", &nested("z", "9", 200));
+    drop(stream);
+    assert!(requests(&fake, 3).await[2].contains("resourceVersion=9"));
+    assert_eq!(names(&cache), ["edge", "y"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn jitter_differs_between_network_clients_and_repeats_in_process() {
+    let time_of_retries = async |client: Client| {
+        let fake = Fake::default();
+        let mut times = Vec::new();
+        let begin = Instant::now();
+        let _cache = Cache::start(
+            client.over(fake.client().transport()),
+            PODS,
+            CacheOptions::default(),
+        );
+        for count in 2..8 {
+            fake.answer(status_answer(500, "InternalError"));
+            requests(&fake, count).await;
+            times.push(begin.elapsed());
+        }
+        times
+    };
+    let local = || Fake::default().client();
+    assert_eq!(time_of_retries(local()).await, time_of_retries(local()).await);
+    // Its transport is replaced before any request.
+    let network = || Client::from_config(kube::Config::new("http://127.0.0.1".parse().unwrap())).unwrap();
+    assert_ne!(time_of_retries(network()).await, time_of_retries(network()).await);
+}

@@ -1,0 +1,69 @@
+//! Objects that nest deeper than the 128 levels that are parsed. Kubernetes stores 10,000, and code that walks values
+//! recursively cannot afford that. Such an object is left out of lists and watches with a warning, as if no selector
+//! matched it, and the others are unaffected.
+
+use std::collections::BTreeMap;
+
+use machinery::meta;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use crate::key::ObjectKey;
+use crate::watch::WatchEvent;
+
+/// The fields of a JSON object, unparsed: skipping over them takes no stack.
+type Fields<'a> = BTreeMap<String, &'a RawValue>;
+
+/// Parses a response. Of a list, the items that are too deep are left out.
+pub(crate) fn response(bytes: &[u8]) -> serde_json::Result<Value> {
+    serde_json::from_slice(bytes).or_else(|error| list(bytes).ok_or(error))
+}
+
+fn list(bytes: &[u8]) -> Option<Value> {
+    let mut fields: Fields<'_> = serde_json::from_slice(bytes).ok()?;
+    let items: Vec<&RawValue> = serde_json::from_str(fields.remove("items")?.get()).ok()?;
+    let mut list = parsable(fields);
+    if !meta::kind(&list).ends_with("List") {
+        return None;
+    }
+    let items = items.into_iter().filter_map(|item| object(item).ok());
+    list["items"] = items.collect();
+    Some(list)
+}
+
+/// The event of a line that could not be parsed whole.
+pub(crate) fn event(line: &[u8]) -> Option<WatchEvent> {
+    let fields: Fields<'_> = serde_json::from_slice(line).ok()?;
+    let kind: String = serde_json::from_str(fields.get("type")?.get()).ok()?;
+    match (kind.as_str(), object(fields.get("object")?)) {
+        ("ADDED", Ok(object)) => Some(WatchEvent::Added(object)),
+        ("MODIFIED", Ok(object)) => Some(WatchEvent::Modified(object)),
+        ("ADDED", Err(stub)) => Some(WatchEvent::Bookmark(meta::resource_version(&stub).to_owned())),
+        ("MODIFIED", Err(object)) | ("DELETED", Ok(object) | Err(object)) => {
+            Some(WatchEvent::Deleted(object))
+        }
+        _ => None,
+    }
+}
+
+/// An object; or, as the error, what identifies it.
+fn object(raw: &RawValue) -> Result<Value, Value> {
+    serde_json::from_str(raw.get()).map_err(|error| {
+        let fields = |raw| serde_json::from_str::<Fields<'_>>(RawValue::get(raw)).unwrap_or_default();
+        let mut outer = fields(raw);
+        // Managed fields are as deep as what they describe.
+        let metadata = parsable(outer.remove("metadata").map(fields).unwrap_or_default());
+        let outer = parsable(outer);
+        let stub = json!({"apiVersion": outer["apiVersion"], "kind": outer["kind"], "metadata": metadata});
+        tracing::warn!(
+            kind = meta::kind(&stub), object = %ObjectKey::of(&stub), %error,
+            "ignoring an object that cannot be parsed (the limit is 128 levels of nesting)"
+        );
+        stub
+    })
+}
+
+fn parsable(fields: Fields<'_>) -> Value {
+    let parse = |(name, raw): (String, &RawValue)| Some((name, serde_json::from_str(raw.get()).ok()?));
+    Value::Object(fields.into_iter().filter_map(parse).collect())
+}
