@@ -182,3 +182,20 @@ async fn jitter_differs_between_network_clients_and_repeats_in_process() {
     let network = || Client::from_config(kube::Config::new("http://127.0.0.1".parse().unwrap())).unwrap();
     assert_ne!(time_of_retries(network()).await, time_of_retries(network()).await);
 }
+
+#[tokio::test]
+async fn a_refused_connection_is_recognized_through_the_real_transport() {
+    // Bound, so that nobody else gets the port, and not listening.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let url = format!("http://{}", socket.local_addr().unwrap());
+    let client = Client::from_config(kube::Config::new(url.parse().unwrap())).unwrap();
+    let error = client
+        .watch(&PODS, None, &WatchOptions::default())
+        .await
+        .unwrap_err();
+    assert!(
+        matches!(after(&error, "5".to_owned()), Step::Watch { .. }),
+        "{error:?}"
+    );
+}
