@@ -1,0 +1,81 @@
+//! The parse tree. Every `offset` is a byte position in the source.
+
+use std::collections::BTreeMap;
+
+use crate::functions::Function;
+
+/// Templates by name. The text outside any `define` has the empty name.
+pub(crate) type Templates = BTreeMap<Vec<u8>, Vec<Node>>;
+
+#[derive(Debug)]
+pub(crate) struct Node {
+    pub(crate) offset: usize,
+    pub(crate) kind: NodeKind,
+}
+
+#[derive(Debug)]
+pub(crate) enum NodeKind {
+    Text(String),
+    Action(Pipeline),
+    If(Block),
+    With(Block),
+    /// Has exactly one branch.
+    Range(Block),
+    Template(Vec<u8>, Option<Pipeline>),
+    Break,
+    Continue,
+}
+
+/// The first branch and those of `else if` or `else with`, then the body of `else`.
+#[derive(Debug, Default)]
+pub(crate) struct Block {
+    pub(crate) branches: Vec<(Pipeline, Vec<Node>)>,
+    pub(crate) otherwise: Vec<Node>,
+}
+
+/// A variable's name, numbered by the parser.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Variable(pub(crate) usize);
+
+impl Variable {
+    /// `$`, the data of the template.
+    pub(crate) const ROOT: Self = Self(0);
+}
+
+#[derive(Debug)]
+pub(crate) struct Pipeline {
+    pub(crate) offset: usize,
+    pub(crate) variables: Vec<Variable>,
+    /// Whether the variables are assigned (`=`) rather than declared (`:=`).
+    pub(crate) assigns: bool,
+    pub(crate) commands: Vec<Command>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Command {
+    pub(crate) head: Operand,
+    pub(crate) arguments: Vec<Operand>,
+}
+
+/// A term and the fields that follow it. `.a.b` is the term dot with two fields.
+#[derive(Debug)]
+pub(crate) struct Operand {
+    pub(crate) offset: usize,
+    pub(crate) term: Term,
+    pub(crate) fields: Vec<String>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Term {
+    Dot,
+    Nil,
+    Bool(bool),
+    Int(i64),
+    Float(f64),
+    /// An integer between the largest `int64` and the largest `uint64`: usable as a `float64` argument only.
+    Huge(f64),
+    String(Vec<u8>),
+    Variable(Variable),
+    Function(&'static Function),
+    Pipeline(Box<Pipeline>),
+}

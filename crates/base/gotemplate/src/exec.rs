@@ -1,0 +1,379 @@
+//! Walks the parse tree: control flow, variables, fields, and the arguments of calls.
+
+use std::rc::Rc;
+
+use crate::ast::{Block, Command, Node, NodeKind, Operand, Pipeline, Templates, Term, Variable};
+use crate::functions::{self, Call, Function, Parameter};
+use crate::limits::MAX_CALL_DEPTH;
+use crate::runtime::{Fault, Runtime};
+use crate::text::{self, Buffer};
+use crate::value::Value;
+use crate::{Inputs, Located, NO_VALUE, format};
+
+type Result<T> = std::result::Result<T, Located>;
+
+trait At<T> {
+    fn at(self, offset: usize) -> Result<T>;
+}
+
+impl<T> At<T> for std::result::Result<T, Fault> {
+    fn at(self, offset: usize) -> Result<T> {
+        self.map_err(|(Fault::Invalid(message) | Fault::Limit(message))| Located::new(offset, message))
+    }
+}
+
+/// How a body ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Flow {
+    Done,
+    Break,
+    Continue,
+}
+
+/// What a command passes to its head: the written arguments, then the result of the previous command.
+#[derive(Default)]
+struct Arguments<'a> {
+    written: &'a [Operand],
+    piped: Option<Value>,
+}
+
+impl Arguments<'_> {
+    fn len(&self) -> usize {
+        self.written.len() + usize::from(self.piped.is_some())
+    }
+}
+
+struct Executor<'a> {
+    templates: &'a Templates,
+    runtime: &'a Runtime<'a>,
+    variables: Vec<(Variable, Value)>,
+    depth: usize,
+    output: Buffer,
+}
+
+pub(crate) fn render(templates: &Templates, data: &serde_json::Value, inputs: Inputs<'_>) -> Result<String> {
+    let (runtime, data) = Runtime::new(data, inputs).at(0)?;
+    let mut executor = Executor {
+        templates,
+        runtime: &runtime,
+        variables: Vec::new(),
+        depth: 0,
+        output: Buffer::default(),
+    };
+    executor.template(b"", nil_as_missing(data), 0)?;
+    let output = text::lossy(executor.output.bytes());
+    text::check_length(output.len()).at(0)?;
+    Ok(output)
+}
+
+fn nil_as_missing(value: Value) -> Value {
+    if value.is_nil() { Value::Missing } else { value }
+}
+
+impl Executor<'_> {
+    fn enter(&mut self, offset: usize) -> Result<()> {
+        self.depth += 1;
+        if self.depth > MAX_CALL_DEPTH {
+            let message = format!(
+                "templates, blocks and parentheses are nested deeper than the limit of {MAX_CALL_DEPTH}"
+            );
+            return Err(Located::new(offset, message));
+        }
+        self.runtime.step(1).at(offset)
+    }
+
+    fn template(&mut self, name: &[u8], dot: Value, offset: usize) -> Result<()> {
+        self.runtime.scan(name.len()).at(offset)?;
+        let Some(body) = self.templates.get(name) else {
+            return Err(Located::new(
+                offset,
+                format!("template {:?} is not defined", text::lossy(name)),
+            ));
+        };
+        let outer = std::mem::replace(&mut self.variables, vec![(Variable::ROOT, dot.clone())]);
+        self.body(body, &dot, offset)?;
+        self.variables = outer;
+        Ok(())
+    }
+
+    fn body(&mut self, nodes: &[Node], dot: &Value, offset: usize) -> Result<Flow> {
+        self.enter(offset)?;
+        let mut flow = Flow::Done;
+        for node in nodes {
+            flow = self.node(node, dot)?;
+            if flow != Flow::Done {
+                break;
+            }
+        }
+        self.depth -= 1;
+        Ok(flow)
+    }
+
+    fn node(&mut self, node: &Node, dot: &Value) -> Result<Flow> {
+        self.runtime.step(1).at(node.offset)?;
+        match &node.kind {
+            NodeKind::Text(text) => self.output.push(text).at(node.offset)?,
+            NodeKind::Action(pipeline) => self.action(pipeline, dot)?,
+            NodeKind::Template(name, pipeline) => {
+                let data = match pipeline {
+                    Some(pipeline) => self.pipeline(pipeline, dot)?,
+                    None => Value::Missing,
+                };
+                self.template(name, data, node.offset)?;
+            }
+            NodeKind::If(block) | NodeKind::With(block) | NodeKind::Range(block) => {
+                let scope = self.variables.len();
+                let flow = match node.kind {
+                    NodeKind::Range(_) => self.range(block, dot),
+                    _ => self.conditional(node, block, dot),
+                };
+                self.variables.truncate(scope);
+                return flow;
+            }
+            NodeKind::Break => return Ok(Flow::Break),
+            NodeKind::Continue => return Ok(Flow::Continue),
+        }
+        Ok(Flow::Done)
+    }
+
+    fn action(&mut self, pipeline: &Pipeline, dot: &Value) -> Result<()> {
+        match self.pipeline(pipeline, dot)? {
+            _ if !pipeline.variables.is_empty() => Ok(()),
+            Value::Missing => self.output.push(NO_VALUE),
+            value => format::write(self.runtime, &mut self.output, &value),
+        }
+        .at(pipeline.offset)
+    }
+
+    fn conditional(&mut self, node: &Node, block: &Block, dot: &Value) -> Result<Flow> {
+        for (condition, body) in &block.branches {
+            let value = self.pipeline(condition, dot)?;
+            if value.is_true() {
+                let dot = if matches!(node.kind, NodeKind::With(_)) {
+                    &value
+                } else {
+                    dot
+                };
+                return self.body(body, dot, node.offset);
+            }
+        }
+        self.body(&block.otherwise, dot, node.offset)
+    }
+
+    fn range(&mut self, block: &Block, dot: &Value) -> Result<Flow> {
+        let (pipeline, body) = &block.branches[0];
+        let value = self.pipeline(pipeline, dot)?;
+        let scope = self.variables.len();
+        let mut is_empty = true;
+        for (key, item) in self
+            .iterate(&value, pipeline.variables.len())
+            .at(pipeline.offset)?
+        {
+            is_empty = false;
+            let values = [&key, &item].into_iter().skip(2 - pipeline.variables.len());
+            for (variable, value) in pipeline.variables.iter().zip(values) {
+                *self.variable(*variable, pipeline.offset)? = value.clone();
+            }
+            let flow = self.body(body, &item, pipeline.offset)?;
+            self.variables.truncate(scope);
+            if flow == Flow::Break {
+                break;
+            }
+        }
+        // In Go a break in the else part ends only that part, while a continue reaches the loop around it.
+        if is_empty && self.body(&block.otherwise, dot, pipeline.offset)? == Flow::Continue {
+            return Ok(Flow::Continue);
+        }
+        Ok(Flow::Done)
+    }
+
+    fn iterate(
+        &self,
+        value: &Value,
+        variables: usize,
+    ) -> std::result::Result<Box<dyn Iterator<Item = (Value, Value)>>, Fault> {
+        fn count<T>(
+            range: impl Iterator<Item = T>,
+            typed: fn(T) -> Value,
+        ) -> impl Iterator<Item = (Value, Value)> {
+            range.map(move |number| (Value::Nil, typed(number)))
+        }
+        Ok(match value {
+            Value::Missing => Box::new(std::iter::empty()),
+            Value::List(list) => {
+                let list = Rc::clone(list);
+                Box::new((0..list.items.len()).map(move |at| (Value::Int(at as i64), list.items[at].clone())))
+            }
+            Value::Dict(dict) => {
+                let entries = self.runtime.entries(dict)?;
+                Box::new(
+                    entries
+                        .into_iter()
+                        .map(|(key, value)| (Value::String(key), value)),
+                )
+            }
+            _ if value.integer().is_some() && variables > 1 => {
+                return Err("a range over an integer has one variable".into());
+            }
+            Value::Int(end) => Box::new(count(0..*end, Value::Int)),
+            Value::Int64(end) => Box::new(count(0..*end, Value::Int64)),
+            Value::Uint8(end) => Box::new(count(0..*end, Value::Uint8)),
+            Value::Uint64(end) => Box::new(count(0..*end, Value::Uint64)),
+            _ => return Err(format!("cannot range over {}", value.describe()).into()),
+        })
+    }
+
+    fn variable(&mut self, variable: Variable, offset: usize) -> Result<&mut Value> {
+        self.runtime.scan(self.variables.len()).at(offset)?;
+        let found = self.variables.iter_mut().rfind(|(known, _)| *known == variable);
+        let (_, value) =
+            found.ok_or_else(|| Located::new(offset, "the variable has not been declared with :="))?;
+        Ok(value)
+    }
+
+    fn pipeline(&mut self, pipeline: &Pipeline, dot: &Value) -> Result<Value> {
+        let mut piped = None;
+        for Command { head, arguments } in &pipeline.commands {
+            if matches!(head.term, Term::Nil) {
+                return Err(Located::new(head.offset, "nil is not a command"));
+            }
+            let written = arguments;
+            piped = Some(nil_as_missing(self.operand(
+                head,
+                Arguments { written, piped },
+                dot,
+            )?));
+        }
+        let value = piped.unwrap_or(Value::Missing);
+        for variable in &pipeline.variables {
+            if pipeline.assigns {
+                *self.variable(*variable, pipeline.offset)? = value.clone();
+            } else {
+                self.variables.push((*variable, value.clone()));
+            }
+        }
+        Ok(value)
+    }
+
+    /// Evaluates an operand. The arguments go to its last field, or to its term if it has no fields.
+    fn operand(&mut self, operand: &Operand, arguments: Arguments<'_>, dot: &Value) -> Result<Value> {
+        self.runtime.step(1).at(operand.offset)?;
+        let Some((last, path)) = operand.fields.split_last() else {
+            return self.term(operand, arguments, dot);
+        };
+        let mut value = self.term(operand, Arguments::default(), dot)?;
+        for name in path {
+            value = self.field(value, name, Arguments::default(), dot, operand.offset)?;
+        }
+        self.field(value, last, arguments, dot, operand.offset)
+    }
+
+    fn term(&mut self, operand: &Operand, arguments: Arguments<'_>, dot: &Value) -> Result<Value> {
+        let offset = operand.offset;
+        match &operand.term {
+            Term::Function(function) if matches!(function.name, "and" | "or") && arguments.len() > 0 => {
+                self.short_circuit(function.name == "or", arguments, dot)
+            }
+            Term::Function(function) => self.call(function, Vec::new(), arguments, dot, offset),
+            _ if arguments.len() > 0 => Err(Located::new(offset, "only a function can take arguments")),
+            Term::Dot => Ok(dot.clone()),
+            Term::Nil => Ok(Value::Nil),
+            Term::Bool(value) => Ok(Value::Bool(*value)),
+            Term::Int(value) => Ok(Value::Int(*value)),
+            Term::Float(value) => Ok(Value::Float(*value)),
+            Term::Huge(_) => Err(Located::new(offset, "the number overflows int")),
+            Term::String(text) => self
+                .runtime
+                .allocate(text.len())
+                .map(|()| Value::string(text))
+                .at(offset),
+            Term::Variable(variable) => self.variable(*variable, offset).cloned(),
+            Term::Pipeline(pipeline) => {
+                self.enter(offset)?;
+                let value = self.pipeline(pipeline, dot);
+                self.depth -= 1;
+                value
+            }
+        }
+    }
+
+    fn field(
+        &mut self,
+        receiver: Value,
+        name: &str,
+        arguments: Arguments<'_>,
+        dot: &Value,
+        offset: usize,
+    ) -> Result<Value> {
+        self.runtime.scan(name.len()).at(offset)?;
+        if let Some(method) = functions::method(&receiver, name) {
+            return self.call(method, vec![receiver], arguments, dot, offset);
+        }
+        let message = match receiver {
+            Value::Missing => return Ok(Value::Missing),
+            Value::Dict(_) if arguments.len() > 0 => {
+                format!(".{name} is a key, and only a function can take arguments")
+            }
+            Value::Dict(dict) => return Ok(dict.get(name.as_bytes()).unwrap_or(Value::Missing)),
+            Value::Nil => format!("cannot read .{name} of null"),
+            _ => format!("cannot read .{name} of {}", receiver.type_name()),
+        };
+        Err(Located::new(offset, message))
+    }
+
+    /// `and` and `or`: the first argument whose truth is `deciding`, or the last one.
+    fn short_circuit(&mut self, deciding: bool, arguments: Arguments<'_>, dot: &Value) -> Result<Value> {
+        let mut value = Value::Missing;
+        for operand in arguments.written {
+            value = self.operand(operand, Arguments::default(), dot)?;
+            if value.is_true() == deciding {
+                return Ok(value);
+            }
+        }
+        Ok(arguments.piped.unwrap_or(value))
+    }
+
+    /// Calls a function. `values` holds the receiver of a method.
+    fn call(
+        &mut self,
+        function: &Function,
+        mut values: Vec<Value>,
+        arguments: Arguments<'_>,
+        dot: &Value,
+        offset: usize,
+    ) -> Result<Value> {
+        function.check_count(arguments.len()).at(offset)?;
+        for (index, operand) in arguments.written.iter().enumerate() {
+            let value = match literal(&operand.term, function.parameter(index)) {
+                Some(value) => value,
+                None => self.operand(operand, Arguments::default(), dot)?,
+            };
+            values.push(
+                function
+                    .check_argument(self.runtime, index, value)
+                    .at(operand.offset)?,
+            );
+        }
+        if let Some(value) = arguments.piped {
+            values.push(
+                function
+                    .check_argument(self.runtime, arguments.written.len(), value)
+                    .at(offset)?,
+            );
+        }
+        function.call(&Call::new(self.runtime, &values)).at(offset)
+    }
+}
+
+/// A literal takes the type of its parameter where it can, as an untyped constant does in Go.
+fn literal(term: &Term, parameter: Parameter) -> Option<Value> {
+    match (term, parameter) {
+        (&Term::Float(value), Parameter::Int) if value as i64 as f64 == value => {
+            Some(Value::Int(value as i64))
+        }
+        (&Term::Int(value), Parameter::Float) => Some(Value::Float(value as f64)),
+        (&Term::Huge(value), Parameter::Float) => Some(Value::Float(value)),
+        (Term::Nil, Parameter::Dict) => Some(Value::Missing),
+        _ => None,
+    }
+}

@@ -1,0 +1,307 @@
+//! Go's `fmt`: how one value is printed for one verb. `printf` reads format strings.
+
+mod printf;
+
+pub(crate) use printf::printf;
+
+use crate::number::format_float;
+use crate::runtime::{Result, Runtime};
+use crate::text::{self, Buffer};
+use crate::value::{Str, Value};
+
+/// A verb with its flags.
+#[derive(Clone, Copy, Default)]
+struct Spec {
+    verb: char,
+    plus: bool,
+    minus: bool,
+    sharp: bool,
+    space: bool,
+    zero: bool,
+    /// `%#v`.
+    go_syntax: bool,
+    width: usize,
+    precision: Option<usize>,
+}
+
+/// Writes the value as `%v` does.
+pub(crate) fn write(runtime: &Runtime<'_>, out: &mut Buffer, value: &Value) -> Result<()> {
+    Spec::default().with_verb('v').value(runtime, out, value, 0)
+}
+
+/// The value as `%v` prints it.
+pub(crate) fn to_string(runtime: &Runtime<'_>, value: &Value) -> Result<Str> {
+    if let Value::String(text) = value {
+        return Ok(text.clone());
+    }
+    let mut out = Buffer::default();
+    write(runtime, &mut out, value)?;
+    Ok(out.bytes().into())
+}
+
+/// Go's `Sprint`: a space goes between two values unless one is a string.
+pub(crate) fn print(runtime: &Runtime<'_>, values: &[Value]) -> Result<Buffer> {
+    let mut out = Buffer::default();
+    let mut follows_string = true;
+    for value in values {
+        let is_string = matches!(value, Value::String(_));
+        if !is_string && !follows_string {
+            out.push(" ")?;
+        }
+        write(runtime, &mut out, value)?;
+        follows_string = is_string;
+    }
+    Ok(out)
+}
+
+impl Spec {
+    fn with_verb(self, verb: char) -> Self {
+        Self { verb, ..self }
+    }
+
+    fn pads_with_zeros(self) -> bool {
+        self.zero && !self.minus
+    }
+
+    fn pad(self, out: &mut Buffer, text: impl AsRef<[u8]>) -> Result<()> {
+        let missing = self.width - text::runes(text.as_ref()).take(self.width).count();
+        if self.minus {
+            out.push(text)?;
+            return out.repeat(b" ", missing);
+        }
+        out.repeat(if self.zero { b"0" } else { b" " }, missing)?;
+        out.push(text)
+    }
+
+    fn pad_with_spaces(self, out: &mut Buffer, text: impl AsRef<[u8]>) -> Result<()> {
+        Self { zero: false, ..self }.pad(out, text)
+    }
+
+    fn sign(self, is_negative: bool) -> &'static str {
+        match (is_negative, self.plus, self.space) {
+            (true, ..) => "-",
+            (_, true, _) => "+",
+            (.., true) => " ",
+            _ => "",
+        }
+    }
+
+    fn value(self, runtime: &Runtime<'_>, out: &mut Buffer, value: &Value, depth: usize) -> Result<()> {
+        runtime.visit(value, depth)?;
+        let separator = if self.go_syntax { ", " } else { " " };
+        match value {
+            _ if self.verb == 'T' && value.is_nil() => self.pad(out, value.type_name()),
+            _ if self.verb == 'T' => self.with_verb('s').string(out, value.type_name().as_bytes()),
+            Value::List(_) | Value::Dict(_) if self.verb == 'w' => self.bad_verb(runtime, out, value),
+            Value::List(list) if self.go_syntax && list.is_nil => {
+                out.push(format!("{}(nil)", value.type_name()))
+            }
+            Value::Dict(dict) if self.go_syntax && dict.is_nil => {
+                out.push(format!("{}(nil)", value.type_name()))
+            }
+            Value::List(list) => self.enclosed(out, value, "[", |out| {
+                out.join(&list.items, separator, |out, item| {
+                    self.value(runtime, out, item, depth + 1)
+                })
+            }),
+            Value::Dict(dict) => self.enclosed(out, value, "map[", |out| {
+                out.join(dict.entries.borrow().iter(), separator, |out, (key, item)| {
+                    self.value(runtime, out, &Value::String(key.clone()), depth + 1)?;
+                    out.push(":")?;
+                    self.value(runtime, out, item, depth + 1)
+                })
+            }),
+            Value::Missing | Value::Nil if depth > 0 => out.push(if self.go_syntax {
+                "interface {}(nil)"
+            } else {
+                "<nil>"
+            }),
+            _ => self.scalar(runtime, out, value),
+        }
+    }
+
+    fn enclosed(
+        self,
+        out: &mut Buffer,
+        container: &Value,
+        opening: &str,
+        write: impl FnOnce(&mut Buffer) -> Result<()>,
+    ) -> Result<()> {
+        if self.go_syntax {
+            out.push(container.type_name())?;
+        }
+        out.push(if self.go_syntax { "{" } else { opening })?;
+        write(out)?;
+        out.push(if self.go_syntax { "}" } else { "]" })
+    }
+
+    fn scalar(self, runtime: &Runtime<'_>, out: &mut Buffer, value: &Value) -> Result<()> {
+        runtime.scan(self.precision.unwrap_or(0))?;
+        match (value, value.integer(), self.verb) {
+            (Value::Missing | Value::Nil, _, 'v') => self.pad(out, "<nil>"),
+            (Value::Bool(value), _, 'v' | 't') => self.pad(out, value.to_string()),
+            (Value::Uint8(_) | Value::Uint64(_), Some(number), 'v') if self.go_syntax => {
+                Self { sharp: true, ..self }.with_verb('x').integer(out, number)
+            }
+            (_, Some(number), 'v' | 'd' | 'b' | 'o' | 'O' | 'x' | 'X') => self.integer(out, number),
+            (_, Some(number), 'c' | 'q' | 'U') => self.character(out, number as u64),
+            (Value::Float(value), _, 'v' | 'b' | 'e' | 'E' | 'f' | 'F' | 'g' | 'G' | 'x' | 'X') => {
+                self.float(out, *value)
+            }
+            (Value::String(text), _, 'v' | 's' | 'q' | 'x' | 'X') => self.string(out, text),
+            (Value::Time(time), _, 'v' | 's' | 'q' | 'x' | 'X') => {
+                self.string(out, time.to_string().as_bytes())
+            }
+            (Value::Version(version), _, 'v' | 's' | 'q' | 'x' | 'X') => {
+                self.string(out, version.to_string().as_bytes())
+            }
+            _ => self.bad_verb(runtime, out, value),
+        }
+    }
+
+    fn bad_verb(self, runtime: &Runtime<'_>, out: &mut Buffer, value: &Value) -> Result<()> {
+        out.push(format!("%!{}({}", self.verb, value.type_name()))?;
+        if !value.is_nil() {
+            out.push("=")?;
+            self.with_verb('v').value(runtime, out, value, 0)?;
+        }
+        out.push(")")
+    }
+
+    fn integer(self, out: &mut Buffer, number: i128) -> Result<()> {
+        if self.precision == Some(0) && number == 0 {
+            return self.pad_with_spaces(out, "");
+        }
+        let (sign, magnitude) = (self.sign(number < 0), number.unsigned_abs());
+        let (prefix, digits) = match self.verb {
+            'b' => ("0b", format!("{magnitude:b}")),
+            'o' | 'O' => ("0", format!("{magnitude:o}")),
+            'x' => ("0x", format!("{magnitude:x}")),
+            'X' => ("0X", format!("{magnitude:X}")),
+            _ => ("", magnitude.to_string()),
+        };
+        let filled = if self.pads_with_zeros() {
+            self.width.saturating_sub(sign.len())
+        } else {
+            0
+        };
+        let digits = "0".repeat(self.precision.unwrap_or(filled).saturating_sub(digits.len())) + &digits;
+        let has_prefix = self.sharp && !(prefix == "0" && digits.starts_with('0'));
+        let prefix = if has_prefix { prefix } else { "" };
+        let octal = if self.verb == 'O' { "0o" } else { "" };
+        self.pad_with_spaces(out, format!("{sign}{octal}{prefix}{digits}"))
+    }
+
+    fn character(self, out: &mut Buffer, code: u64) -> Result<()> {
+        let valid = u32::try_from(code).ok().and_then(char::from_u32);
+        let text = valid.unwrap_or(char::REPLACEMENT_CHARACTER).to_string();
+        match self.verb {
+            'c' => self.pad(out, text),
+            'q' => self.pad(out, self.quote(text.as_bytes(), '\'')),
+            _ => {
+                let digits = format!("{code:04X}");
+                let zeros = "0".repeat(self.precision.unwrap_or(0).saturating_sub(digits.len()));
+                let shown = valid.filter(|c| self.sharp && text::is_printable(*c));
+                let shown = shown.map(|c| format!(" '{c}'")).unwrap_or_default();
+                self.pad_with_spaces(out, format!("U+{zeros}{digits}{shown}"))
+            }
+        }
+    }
+
+    fn quote(self, bytes: &[u8], mark: char) -> String {
+        text::quote(
+            bytes,
+            mark,
+            if self.plus {
+                |c| c.is_ascii()
+            } else {
+                text::is_printable
+            },
+        )
+    }
+
+    fn float(self, out: &mut Buffer, value: f64) -> Result<()> {
+        if value.is_nan() {
+            return self.pad_with_spaces(out, format!("{}NaN", self.sign(false)));
+        }
+        let sign = self.sign(value.is_sign_negative());
+        if value.is_infinite() {
+            return self.pad_with_spaces(out, format!("{}Inf", if sign.is_empty() { "+" } else { sign }));
+        }
+        let verb = if self.verb == 'v' {
+            'g'
+        } else {
+            self.verb.to_ascii_lowercase()
+        };
+        let mut digits = format_float(value.abs(), verb, self.precision);
+        if self.sharp && verb != 'b' {
+            let significant = if matches!(self.verb, 'v' | 'g' | 'G' | 'x') {
+                self.precision.unwrap_or(6)
+            } else {
+                0
+            };
+            digits = with_point(&digits, if verb == 'x' { 'p' } else { 'e' }, significant);
+        }
+        if self.verb.is_ascii_uppercase() {
+            digits.make_ascii_uppercase();
+        }
+        let filled = if self.pads_with_zeros() { self.width } else { 0 };
+        let zeros = "0".repeat(filled.saturating_sub(sign.len() + digits.len()));
+        self.pad(out, format!("{sign}{zeros}{digits}"))
+    }
+
+    fn string(self, out: &mut Buffer, bytes: &[u8]) -> Result<()> {
+        if matches!(self.verb, 'x' | 'X') {
+            return self.hex(
+                out,
+                &bytes[..bytes.len().min(self.precision.unwrap_or(usize::MAX))],
+            );
+        }
+        let bytes = match self.precision {
+            Some(count) => &bytes[..text::runes(bytes).take(count).map(|(_, rune)| rune.len()).sum()],
+            None => bytes,
+        };
+        let fits_raw = |(c, rune)| {
+            !text::is_invalid(c, rune)
+                && !matches!(c, '\0'..='\x08' | '\n'..='\x1f' | '\x7f' | '`' | '\u{feff}')
+        };
+        if self.verb != 'q' && !self.go_syntax {
+            self.pad(out, bytes)
+        } else if self.sharp && text::runes(bytes).all(fits_raw) {
+            self.pad(out, [b"`", bytes, b"`"].concat())
+        } else {
+            self.pad(out, self.quote(bytes, '"'))
+        }
+    }
+
+    fn hex(self, out: &mut Buffer, bytes: &[u8]) -> Result<()> {
+        let mut text = Buffer::default();
+        text.join(
+            bytes.iter().enumerate(),
+            if self.space { " " } else { "" },
+            |text, (at, byte)| {
+                let prefix = if self.sharp && (self.space || at == 0) {
+                    "0x"
+                } else {
+                    ""
+                };
+                let digits = format!("{prefix}{byte:02x}");
+                text.push(if self.verb == 'X' {
+                    digits.to_ascii_uppercase()
+                } else {
+                    digits
+                })
+            },
+        )?;
+        self.pad(out, text.bytes())
+    }
+}
+
+/// What `#` does to a float: there is always a point, and zeros make up the `significant` digits.
+fn with_point(number: &str, exponent_mark: char, significant: usize) -> String {
+    let (mantissa, exponent) = number.split_at(number.find(exponent_mark).unwrap_or(number.len()));
+    let present = mantissa.trim_start_matches(['0', '.']).replace('.', "").len();
+    let point = if mantissa.contains('.') { "" } else { "." };
+    let zeros = "0".repeat(significant.saturating_sub(present + usize::from(mantissa == "0")));
+    format!("{mantissa}{point}{zeros}{exponent}")
+}

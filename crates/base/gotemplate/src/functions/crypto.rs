@@ -1,0 +1,101 @@
+//! Checksums, AES and random bytes. Key generation and password hashing are disabled.
+
+use aws_lc_rs::cipher::{
+    AES_256, DecryptingKey, DecryptionContext, EncryptingKey, EncryptionContext, UnboundCipherKey,
+};
+use aws_lc_rs::digest;
+use aws_lc_rs::error::Unspecified;
+use data_encoding::{BASE64, HEXLOWER};
+
+use super::encoding::decode_base64;
+use super::{Call, Row, string};
+use crate::runtime::Result;
+use crate::text::check_length;
+use crate::value::Value;
+
+pub(super) const TABLE: &[Row] = &[
+    ("sha1sum", "s", |c| checksum(c, &digest::SHA1_FOR_LEGACY_USE_ONLY)),
+    ("sha256sum", "s", |c| checksum(c, &digest::SHA256)),
+    ("sha512sum", "s", |c| checksum(c, &digest::SHA512)),
+    ("adler32sum", "s", |c| {
+        let add = |(a, b): (u32, u32), byte: &u8| {
+            (
+                (a + u32::from(*byte)) % 65_521,
+                (b + a + u32::from(*byte)) % 65_521,
+            )
+        };
+        let (low, high) = c.bytes(0).iter().fold((1, 0), add);
+        string((high << 16 | low).to_string())
+    }),
+    ("randBytes", "i", |c| {
+        check_length(c.count(0)?)?;
+        let mut bytes = vec![0; c.count(0)?];
+        (c.runtime.inputs.random)(&mut bytes);
+        string(BASE64.encode(&bytes))
+    }),
+    ("uuidv4", "", |c| {
+        let mut bytes = random_block(c);
+        (bytes[6], bytes[8]) = (bytes[6] & 0x0f | 0x40, bytes[8] & 0x3f | 0x80);
+        string(
+            [0..4, 4..6, 6..8, 8..10, 10..16]
+                .map(|part| HEXLOWER.encode(&bytes[part]))
+                .join("-"),
+        )
+    }),
+    ("encryptAES", "ss", |c| match &**c.bytes(1) {
+        [] => string(""),
+        plain => string(
+            BASE64.encode(&encrypt(c.bytes(0), random_block(c), plain).map_err(|_| "encryption failed")?),
+        ),
+    }),
+    ("decryptAES", "ss", |c| match &**c.bytes(1) {
+        [] => string(""),
+        encoded => {
+            let sealed = decode_base64(encoded).map_err(|_| "the ciphertext is not base64")?;
+            string(decrypt(c.bytes(0), sealed).ok_or("the ciphertext is damaged or the password is wrong")?)
+        }
+    }),
+    (
+        "genPrivateKey buildCustomCert genCA genCAWithKey genSelfSignedCert genSelfSignedCertWithKey genSignedCert \
+         genSignedCertWithKey",
+        "a*",
+        |_| Err("disabled: templates cannot generate keys or certificates".into()),
+    ),
+    ("bcrypt htpasswd derivePassword", "a*", |_| {
+        Err("disabled: templates cannot hash passwords".into())
+    }),
+];
+
+const BLOCK: usize = 16;
+
+fn checksum(call: &Call<'_>, algorithm: &'static digest::Algorithm) -> Result<Value> {
+    string(HEXLOWER.encode(digest::digest(algorithm, call.bytes(0)).as_ref()))
+}
+
+fn random_block(call: &Call<'_>) -> [u8; BLOCK] {
+    let mut bytes = [0; BLOCK];
+    (call.runtime.inputs.random)(&mut bytes);
+    bytes
+}
+
+/// Sprig's key is the password itself, cut or filled with zeros.
+fn key(password: &[u8]) -> std::result::Result<UnboundCipherKey, Unspecified> {
+    let key: [u8; 32] = std::array::from_fn(|at| password.get(at).copied().unwrap_or(0));
+    UnboundCipherKey::new(&AES_256, &key)
+}
+
+/// The IV, then AES-256-CBC of the text with PKCS #7 padding.
+fn encrypt(password: &[u8], iv: [u8; BLOCK], plain: &[u8]) -> std::result::Result<Vec<u8>, Unspecified> {
+    let padding = BLOCK - plain.len() % BLOCK;
+    let mut sealed = [&iv, plain, &vec![padding as u8; padding]].concat();
+    EncryptingKey::cbc(key(password)?)?
+        .less_safe_encrypt(&mut sealed[BLOCK..], EncryptionContext::Iv128(iv.into()))?;
+    Ok(sealed)
+}
+
+fn decrypt(password: &[u8], mut sealed: Vec<u8>) -> Option<Vec<u8>> {
+    let (iv, body) = sealed.split_first_chunk_mut::<BLOCK>()?;
+    let key = DecryptingKey::cbc(key(password).ok()?).ok()?;
+    let plain = key.decrypt(body, DecryptionContext::Iv128((*iv).into())).ok()?;
+    Some(plain[..plain.len().checked_sub(usize::from(*plain.last()?))?].to_vec())
+}

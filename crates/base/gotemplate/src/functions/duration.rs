@@ -1,0 +1,121 @@
+//! Go's durations, which are nanoseconds written as `1h2m3.5s`.
+
+use super::math::atoi;
+use super::{Call, Row, date, string};
+use crate::runtime::Result;
+use crate::text;
+use crate::value::Value;
+
+pub(super) const TABLE: &[Row] = &[
+    ("duration", "a", |c| {
+        let seconds = match &c.values[0] {
+            Value::String(text) => atoi(&text::lossy(text)),
+            Value::Int64(seconds) => *seconds,
+            _ => 0,
+        };
+        string(format(seconds.wrapping_mul(SECOND)))
+    }),
+    ("durationRound", "a", round),
+    ("ago", "a", |c| {
+        let elapsed = i128::from(since(c, &c.values[0])?);
+        let rounded =
+            (elapsed + elapsed.signum() * i128::from(SECOND / 2)) / i128::from(SECOND) * i128::from(SECOND);
+        string(format(saturate(rounded)))
+    }),
+];
+
+const SECOND: i64 = 1_000_000_000;
+const MINUTE: i64 = 60 * SECOND;
+const HOUR: i64 = 60 * MINUTE;
+const DAY: i64 = 24 * HOUR;
+
+fn saturate(nanoseconds: i128) -> i64 {
+    nanoseconds.clamp(i64::MIN.into(), i64::MAX.into()) as i64
+}
+
+fn since(call: &Call<'_>, moment: &Value) -> Result<i64> {
+    Ok(saturate(
+        call.runtime.inputs.now.as_nanosecond() - date::moment(call, moment)?.as_nanosecond(),
+    ))
+}
+
+/// The duration in the largest unit that it exceeds.
+fn round(call: &Call<'_>) -> Result<Value> {
+    let length = match &call.values[0] {
+        Value::String(text) => parse(&text::lossy(text)).unwrap_or(0),
+        Value::Int64(nanoseconds) => *nanoseconds,
+        time @ Value::Time(_) => since(call, time)?,
+        _ => 0,
+    };
+    let units = [
+        (365 * DAY, "y"),
+        (30 * DAY, "mo"),
+        (DAY, "d"),
+        (HOUR, "h"),
+        (MINUTE, "m"),
+        (SECOND, "s"),
+    ];
+    match units
+        .iter()
+        .find(|(unit, _)| length.unsigned_abs() > unit.unsigned_abs())
+    {
+        Some((unit, name)) => string(format!("{}{name}", (length / unit).abs())),
+        None => string("0s"),
+    }
+}
+
+fn format(nanoseconds: i64) -> String {
+    let (sign, length) = (
+        if nanoseconds < 0 { "-" } else { "" },
+        i128::from(nanoseconds).abs(),
+    );
+    let [hour, minute] = [HOUR, MINUTE].map(i128::from);
+    let (places, name) = match length {
+        1..1_000 => (0, "ns"),
+        1_000..1_000_000 => (3, "µs"),
+        1_000_000..1_000_000_000 => (6, "ms"),
+        _ => (9, "s"),
+    };
+    let (rest, unit) = (length % minute, 10i128.pow(places as u32));
+    let number = format!("{}.{:0places$}", rest / unit, rest % unit);
+    let number = number.trim_end_matches('0').trim_end_matches('.');
+    match (length / hour, length % hour / minute) {
+        (0, 0) => format!("{sign}{number}{name}"),
+        (0, minutes) => format!("{sign}{minutes}m{number}s"),
+        (hours, minutes) => format!("{sign}{hours}h{minutes}m{number}s"),
+    }
+}
+
+pub(super) fn parse(text: &str) -> Option<i64> {
+    let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);
+    if rest == "0" {
+        return Some(0);
+    }
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let mut total = 0i128;
+    loop {
+        let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
+        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
+        let unit = match unit {
+            "ns" => 1,
+            "us" | "µs" | "μs" => 1_000,
+            "ms" => 1_000_000,
+            "s" => SECOND,
+            "m" => MINUTE,
+            "h" => HOUR,
+            _ => return None,
+        };
+        number.parse::<f64>().ok()?;
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let whole: u64 = format!("0{whole}").parse().ok()?;
+        let fraction = &fraction[..fraction.len().min(18)];
+        let fraction = i128::from(atoi(fraction)) * i128::from(unit) / 10i128.pow(fraction.len() as u32);
+        total = total.checked_add(i128::from(whole) * i128::from(unit) + fraction)?;
+        if after.is_empty() {
+            return (if text.starts_with('-') { -total } else { total })
+                .try_into()
+                .ok();
+        }
+        rest = after;
+    }
+}

@@ -1,0 +1,384 @@
+//! Go's time layouts, which show how `Mon Jan 2 15:04:05 MST 2006` would be written.
+
+use jiff::civil::{Date, Time as Clock};
+use jiff::tz::Offset;
+
+use super::Time;
+
+const MONTHS: [&str; 12] = [
+    "January",
+    "February",
+    "March",
+    "April",
+    "May",
+    "June",
+    "July",
+    "August",
+    "September",
+    "October",
+    "November",
+    "December",
+];
+const WEEKDAYS: [&str; 7] = [
+    "Sunday",
+    "Monday",
+    "Tuesday",
+    "Wednesday",
+    "Thursday",
+    "Friday",
+    "Saturday",
+];
+
+/// The elements of a layout; where one starts another, the longer comes first.
+const ELEMENTS: [&str; 33] = [
+    "January",
+    "Jan",
+    "Monday",
+    "Mon",
+    "MST",
+    "2006",
+    "002",
+    "01",
+    "02",
+    "03",
+    "04",
+    "05",
+    "06",
+    "15",
+    "1",
+    "2",
+    "__2",
+    "_2",
+    "3",
+    "4",
+    "5",
+    "PM",
+    "pm",
+    "-07:00:00",
+    "-070000",
+    "-07:00",
+    "-0700",
+    "-07",
+    "Z07:00:00",
+    "Z070000",
+    "Z07:00",
+    "Z0700",
+    "Z07",
+];
+
+#[derive(Clone, Copy)]
+enum Piece<'a> {
+    Literal(char),
+    Element(&'static str),
+    /// A point or a comma, then zeros for a fixed number of digits or nines for as many as needed.
+    Fraction(&'a str),
+}
+
+fn count_digits(text: &str) -> usize {
+    text.bytes().take_while(u8::is_ascii_digit).count()
+}
+
+fn pieces(mut rest: &str) -> impl Iterator<Item = Piece<'_>> {
+    std::iter::from_fn(move || {
+        let first = rest.chars().next()?;
+        let element = ELEMENTS.iter().find(|element| {
+            rest.strip_prefix(**element).is_some_and(|after| match **element {
+                "Jan" | "Mon" => !after.starts_with(|c: char| c.is_ascii_lowercase()),
+                "_2" => !after.starts_with("006"),
+                _ => true,
+            })
+        });
+        let digits = rest
+            .strip_prefix(['.', ','])
+            .map_or("", |after| &after[..count_digits(after)]);
+        let is_fraction = !digits.is_empty()
+            && ['0', '9']
+                .iter()
+                .any(|digit| digits.trim_matches(*digit).is_empty());
+        let (piece, length) = match element {
+            Some(element) => (Piece::Element(element), element.len()),
+            None if is_fraction => (Piece::Fraction(&rest[..=digits.len()]), 1 + digits.len()),
+            None => (Piece::Literal(first), first.len_utf8()),
+        };
+        rest = &rest[length..];
+        Some(piece)
+    })
+}
+
+pub(super) fn format(time: &Time, layout: &str) -> String {
+    let mut out = String::new();
+    for piece in pieces(layout) {
+        match piece {
+            Piece::Literal(c) => out.push(c),
+            Piece::Element(element) => out += &format_element(time, element),
+            Piece::Fraction(pattern) => {
+                let text = format!("{}{:09}", &pattern[..1], time.civil().subsec_nanosecond());
+                let text = &text[..pattern.len().min(10)];
+                let is_fixed = pattern.ends_with('0');
+                out += if is_fixed {
+                    text
+                } else {
+                    text.trim_end_matches('0').trim_end_matches(['.', ','])
+                };
+            }
+        }
+    }
+    out
+}
+
+fn format_element(time: &Time, element: &str) -> String {
+    let civil = time.civil();
+    let month = MONTHS[civil.month() as usize - 1];
+    let weekday = WEEKDAYS[civil.weekday().to_sunday_zero_offset() as usize];
+    let number: i16 = match element {
+        "January" => return month.into(),
+        "Jan" => return month[..3].into(),
+        "Monday" => return weekday.into(),
+        "Mon" => return weekday[..3].into(),
+        "PM" => return if civil.hour() < 12 { "AM" } else { "PM" }.into(),
+        "pm" => return if civil.hour() < 12 { "am" } else { "pm" }.into(),
+        "MST" if time.zone.is_empty() => return format_offset(time.offset, "-0700"),
+        "MST" => return time.zone.clone(),
+        "2006" => civil.year(),
+        "06" => civil.year().max(0) % 100,
+        "01" | "1" => civil.month().into(),
+        "02" | "2" | "_2" => civil.day().into(),
+        "002" | "__2" => civil.day_of_year(),
+        "15" => civil.hour().into(),
+        "03" | "3" => ((civil.hour() + 11) % 12 + 1).into(),
+        "04" | "4" => civil.minute().into(),
+        "05" | "5" => civil.second().into(),
+        _ => return format_offset(time.offset, element),
+    };
+    let width = element.len() + usize::from(number < 0);
+    if element.starts_with('_') {
+        format!("{number:width$}")
+    } else {
+        format!("{number:0width$}")
+    }
+}
+
+fn format_offset(offset: Offset, element: &str) -> String {
+    if element.starts_with('Z') && offset == Offset::UTC {
+        return "Z".into();
+    }
+    let (sign, seconds) = (
+        if offset.seconds() <= -60 { '-' } else { '+' },
+        offset.seconds().abs(),
+    );
+    let colon = if element.contains(':') { ":" } else { "" };
+    let full = format!(
+        "{sign}{:02}{colon}{:02}{colon}{:02}",
+        seconds / 3600,
+        seconds / 60 % 60,
+        seconds % 60
+    );
+    full[..element.len()].into()
+}
+
+/// The text that is left, and what has been read of it.
+#[derive(Default)]
+struct Reader<'a> {
+    rest: &'a str,
+    year: i32,
+    month: Option<i32>,
+    day: Option<i32>,
+    day_of_year: Option<i32>,
+    hour: i32,
+    minute: i32,
+    second: i32,
+    nanosecond: i32,
+    is_afternoon: Option<bool>,
+    offset_seconds: Option<i32>,
+    zone: &'a str,
+}
+
+pub(super) fn parse(layout: &str, text: &str) -> Option<Time> {
+    let mut reader = Reader {
+        rest: text,
+        ..Reader::default()
+    };
+    let mut pieces = pieces(layout).peekable();
+    while let Some(piece) = pieces.next() {
+        match piece {
+            Piece::Literal(' ') => {
+                while pieces
+                    .next_if(|piece| matches!(piece, Piece::Literal(' ')))
+                    .is_some()
+                {}
+                if !reader.rest.is_empty() {
+                    reader.rest = reader.rest.strip_prefix(' ')?.trim_start_matches(' ');
+                }
+            }
+            Piece::Literal(c) => reader.rest = reader.rest.strip_prefix(c)?,
+            Piece::Fraction(pattern) if pattern.ends_with('0') => {
+                reader.rest = reader.rest.strip_prefix(['.', ','])?;
+                reader.nanoseconds(pattern.len() - 1)?;
+            }
+            Piece::Fraction(_) => reader.optional_fraction()?,
+            Piece::Element(element) => {
+                reader.element(element)?;
+                // Seconds may have a fraction that the layout does not show.
+                if matches!(element, "05" | "5") && !matches!(pieces.peek(), Some(Piece::Fraction(_))) {
+                    reader.optional_fraction()?;
+                }
+            }
+        }
+    }
+    reader.finish()
+}
+
+impl<'a> Reader<'a> {
+    fn take(&mut self, length: usize) -> Option<&'a str> {
+        let (taken, rest) = self.rest.split_at_checked(length)?;
+        self.rest = rest;
+        Some(taken)
+    }
+
+    fn number(&mut self, fewest_digits: usize, most_digits: usize) -> Option<i32> {
+        let length = self
+            .rest
+            .bytes()
+            .take(most_digits)
+            .take_while(u8::is_ascii_digit)
+            .count();
+        self.take(length)
+            .filter(|_| length >= fewest_digits)?
+            .parse()
+            .ok()
+    }
+
+    /// The position of the name that comes next, in any case, whole or in `length` letters.
+    fn name(&mut self, names: &[&str], length: Option<usize>) -> Option<i32> {
+        let mut names = names
+            .iter()
+            .map(|name| &name[..length.unwrap_or(name.len())])
+            .zip(0..);
+        let (name, index) = names.find(|(name, _)| {
+            self.rest
+                .get(..name.len())
+                .is_some_and(|next| next.eq_ignore_ascii_case(name))
+        })?;
+        self.take(name.len()).map(|_| index)
+    }
+
+    fn nanoseconds(&mut self, length: usize) -> Option<()> {
+        let digits = self
+            .take(length)
+            .filter(|digits| count_digits(digits) == length)?;
+        self.nanosecond = format!("{digits:0<9.9}").parse().ok()?;
+        Some(())
+    }
+
+    fn optional_fraction(&mut self) -> Option<()> {
+        match self.rest.strip_prefix(['.', ',']).map(count_digits) {
+            None | Some(0) => Some(()),
+            Some(length) => self.take(1).and_then(|_| self.nanoseconds(length)),
+        }
+    }
+
+    fn element(&mut self, element: &str) -> Option<()> {
+        let fewest = if element.starts_with('0') {
+            element.len()
+        } else {
+            1
+        };
+        for _ in element.matches('_') {
+            self.rest = self.rest.strip_prefix(' ').unwrap_or(self.rest);
+        }
+        match element {
+            "January" => self.month = Some(self.name(&MONTHS, None)? + 1),
+            "Jan" => self.month = Some(self.name(&MONTHS, Some(3))? + 1),
+            "Monday" => _ = self.name(&WEEKDAYS, None)?,
+            "Mon" => _ = self.name(&WEEKDAYS, Some(3))?,
+            "2006" => self.year = self.number(4, 4)?,
+            "06" => {
+                self.year = self
+                    .number(2, 2)
+                    .map(|year| year + if year < 69 { 2000 } else { 1900 })?
+            }
+            "01" | "1" => self.month = Some(self.number(fewest, 2)?),
+            "02" | "2" | "_2" => self.day = Some(self.number(fewest, 2)?),
+            "002" | "__2" => self.day_of_year = Some(self.number(fewest, 3)?),
+            "15" => self.hour = self.number(1, 2)?,
+            "03" | "3" => self.hour = self.number(fewest, 2).filter(|hour| *hour <= 12)?,
+            "04" | "4" => self.minute = self.number(fewest, 2)?,
+            "05" | "5" => self.second = self.number(fewest, 2)?,
+            "PM" | "pm" => {
+                self.is_afternoon = Some(match (element, self.take(2)?) {
+                    ("PM", "PM") | ("pm", "pm") => true,
+                    ("PM", "AM") | ("pm", "am") => false,
+                    _ => return None,
+                });
+            }
+            "MST" => self.zone = self.take(zone_length(self.rest)?)?,
+            _ if element.starts_with('Z') && self.rest.starts_with('Z') => {
+                self.zone = self.take(1).map(|_| "UTC")?
+            }
+            _ => self.offset_seconds = Some(self.offset(element)?),
+        }
+        Some(())
+    }
+
+    fn offset(&mut self, element: &str) -> Option<i32> {
+        let sign = [1, -1][usize::try_from(self.name(&["+", "-"], None)?).ok()?];
+        let mut seconds = self.number(2, 2).filter(|hours| *hours <= 24)? * 3600;
+        for unit in [60, 1].into_iter().take(element.matches("00").count()) {
+            if element.contains(':') {
+                self.rest = self.rest.strip_prefix(':')?;
+            }
+            seconds += self.number(2, 2).filter(|count| *count <= 60)? * unit;
+        }
+        Some(sign * seconds)
+    }
+
+    fn finish(self) -> Option<Time> {
+        let hour = match (self.is_afternoon, self.hour) {
+            (Some(true), hour @ ..12) => hour + 12,
+            (Some(false), 12) => 0,
+            (_, hour) => hour,
+        };
+        let mut date = Date::new(
+            self.year as i16,
+            self.month.unwrap_or(1) as i8,
+            self.day.unwrap_or(1) as i8,
+        )
+        .ok()?;
+        if let Some(day_of_year) = self.day_of_year {
+            date = date.with().day_of_year(day_of_year as i16).build().ok()?;
+        }
+        let agrees = |read: Option<i32>, actual: i8| read.is_none_or(|read| read == i32::from(actual));
+        if !self.rest.is_empty() || !agrees(self.month, date.month()) || !agrees(self.day, date.day()) {
+            return None;
+        }
+        let clock = Clock::new(hour as i8, self.minute as i8, self.second as i8, self.nanosecond).ok()?;
+        // An abbreviation alone says nothing of the offset.
+        let seconds = self.offset_seconds.filter(|_| self.zone != "UTC").unwrap_or(0);
+        let offset = Offset::from_seconds(seconds).ok()?;
+        Some(Time {
+            instant: offset.to_timestamp(date.to_datetime(clock)).ok()?,
+            offset,
+            zone: if self.zone.is_empty() && seconds == 0 {
+                "UTC"
+            } else {
+                self.zone
+            }
+            .into(),
+        })
+    }
+}
+
+/// The length of the zone abbreviation that the text starts with: `CET`, `AEST` or `+03`.
+fn zone_length(text: &str) -> Option<usize> {
+    if let Some(digits) = text.strip_prefix(['+', '-']) {
+        let length = count_digits(digits);
+        return (text.len() >= 3 && length <= 4 && digits[..length].parse::<u8>().ok()? <= 23)
+            .then_some(1 + length);
+    }
+    match text.bytes().take_while(u8::is_ascii_uppercase).count() {
+        _ if text.starts_with("UTC") => Some(3),
+        3 => Some(3),
+        length @ (4 | 5) if text[..length].ends_with('T') || &text[..length] == "WITA" => Some(length),
+        _ => None,
+    }
+}

@@ -1,0 +1,242 @@
+//! Arithmetic, sequences and conversions to numbers. Integers wrap around, and what is no number counts as 0.
+
+use std::num::IntErrorKind;
+
+use num_bigint::{BigInt, Sign};
+
+use super::{Call, Row};
+use crate::runtime::{Result, Runtime};
+use crate::text::{self, Buffer};
+use crate::value::{Element, Value};
+use crate::{format, number};
+
+pub(super) const TABLE: &[Row] = &[
+    ("int", "a", |c| Ok(Value::Int(to_int(&c.values[0])))),
+    ("int64", "a", |c| Ok(Value::Int64(to_int(&c.values[0])))),
+    ("float64", "a", |c| Ok(Value::Float(to_float(&c.values[0])))),
+    ("atoi", "s", |c| Ok(Value::Int(atoi(&c.text(0))))),
+    ("toDecimal", "a", |c| {
+        Ok(Value::Int64(
+            i64::from_str_radix(&text::lossy(&c.printed(0)?), 8).unwrap_or(0),
+        ))
+    }),
+    ("add1", "a", |c| {
+        Ok(Value::Int64(to_int(&c.values[0]).wrapping_add(1)))
+    }),
+    ("add", "a*", |c| integers(c, i64::wrapping_add)),
+    ("sub", "aa", |c| integers(c, i64::wrapping_sub)),
+    ("mul", "aa*", |c| integers(c, i64::wrapping_mul)),
+    ("div", "aa", |c| divide(c, i64::wrapping_div)),
+    ("mod", "aa", |c| divide(c, i64::wrapping_rem)),
+    ("max biggest", "aa*", |c| integers(c, i64::max)),
+    ("min", "aa*", |c| integers(c, i64::min)),
+    ("maxf", "aa*", |c| extreme(c, 1.0)),
+    ("minf", "aa*", |c| extreme(c, -1.0)),
+    ("ceil", "a", |c| Ok(Value::Float(to_float(&c.values[0]).ceil()))),
+    ("floor", "a", |c| Ok(Value::Float(to_float(&c.values[0]).floor()))),
+    ("round", "aif*", |c| {
+        let scale = power_of_ten(c.int(1));
+        let scaled = to_float(&c.values[0]) * scale;
+        let rounds_up = scaled.fract() >= c.values.get(2).map_or(0.5, to_float);
+        Ok(Value::Float(
+            if rounds_up { scaled.ceil() } else { scaled.floor() } / scale,
+        ))
+    }),
+    ("add1f", "a", |c| {
+        decimals(c.runtime, &c.values[0], &[Value::Int(1)], Decimal::add)
+    }),
+    ("addf", "a*", |c| {
+        decimals(c.runtime, &Value::Int(0), c.values, Decimal::add)
+    }),
+    ("subf", "aa*", |c| {
+        decimals(c.runtime, &c.values[0], &c.values[1..], Decimal::subtract)
+    }),
+    ("mulf", "aa*", |c| {
+        decimals(c.runtime, &c.values[0], &c.values[1..], Decimal::multiply)
+    }),
+    ("divf", "aa*", |c| {
+        decimals(c.runtime, &c.values[0], &c.values[1..], Decimal::divide)
+    }),
+    ("until", "i", |c| {
+        c.runtime
+            .list(Element::Int, steps(0, c.int(0).into(), c.int(0).signum()))
+    }),
+    ("untilStep", "iii", |c| {
+        c.runtime
+            .list(Element::Int, steps(c.int(0), c.int(1).into(), c.int(2)))
+    }),
+    ("seq", "i*", seq),
+    ("randInt", "ii", |c| {
+        let span = c.int(1).checked_sub(c.int(0)).filter(|span| *span > 0);
+        let span = span.ok_or("the maximum must be above the minimum")?;
+        Ok(Value::Int(c.int(0) + c.runtime.random_below(span as u64)? as i64))
+    }),
+];
+
+pub(super) fn to_int(value: &Value) -> i64 {
+    match value {
+        Value::Bool(value) => i64::from(*value),
+        Value::Float(value) => number::truncate(*value),
+        Value::String(text) => {
+            let text = text::lossy(text);
+            // "3.00" is an integer; "3.5" is not.
+            let whole = text
+                .trim_end_matches('0')
+                .strip_suffix('.')
+                .filter(|_| text.ends_with('0'));
+            let parsed = number::parse_integer(whole.unwrap_or(&text));
+            parsed.and_then(|parsed| parsed.try_into().ok()).unwrap_or(0)
+        }
+        _ => value.integer().unwrap_or(0) as i64,
+    }
+}
+
+fn to_float(value: &Value) -> f64 {
+    match value {
+        Value::Bool(value) => f64::from(*value),
+        Value::Float(value) => *value,
+        Value::String(text) => number::parse_float(&text::lossy(text)).unwrap_or(0.0),
+        _ => value.integer().unwrap_or(0) as f64,
+    }
+}
+
+/// A decimal integer, clamped to the range; 0 for anything else.
+pub(super) fn atoi(text: &str) -> i64 {
+    text.parse()
+        .unwrap_or_else(|error: std::num::ParseIntError| match error.kind() {
+            IntErrorKind::PosOverflow => i64::MAX,
+            IntErrorKind::NegOverflow => i64::MIN,
+            _ => 0,
+        })
+}
+
+fn power_of_ten(exponent: i64) -> f64 {
+    10f64.powi(exponent.clamp(-400, 400) as i32)
+}
+
+fn integers(call: &Call<'_>, combine: fn(i64, i64) -> i64) -> Result<Value> {
+    Ok(Value::Int64(
+        call.values.iter().map(to_int).reduce(combine).unwrap_or(0),
+    ))
+}
+
+fn divide(call: &Call<'_>, combine: fn(i64, i64) -> i64) -> Result<Value> {
+    if to_int(&call.values[1]) == 0 {
+        return Err("division by zero".into());
+    }
+    integers(call, combine)
+}
+
+/// The argument that is furthest in the direction of `sign`. An infinity there beats NaN, which beats the rest.
+fn extreme(call: &Call<'_>, sign: f64) -> Result<Value> {
+    let rank = |value: &f64| (*value == f64::INFINITY, value.is_nan());
+    let values = call.values.iter().map(|value| sign * to_float(value));
+    let furthest = values.max_by(|a, b| rank(a).cmp(&rank(b)).then(a.total_cmp(b)));
+    Ok(Value::Float(sign * furthest.unwrap_or(0.0)))
+}
+
+/// The numbers from `start` up to but not including `stop`; none if `step` leads away from it.
+fn steps(start: i64, stop: i128, step: i64) -> impl Iterator<Item = Value> {
+    std::iter::successors(Some(start), move |number| number.checked_add(step))
+        .take_while(move |number| step != 0 && (stop - i128::from(*number)).signum() == step.signum().into())
+        .map(Value::Int)
+}
+
+/// `seq END`, `seq START END` or `seq START STEP END`, as a string.
+fn seq(call: &Call<'_>) -> Result<Value> {
+    let (start, step, end) = match call.values.len() {
+        1 => (1, None, call.int(0)),
+        2 => (call.int(0), None, call.int(1)),
+        3 => (call.int(0), Some(call.int(1)), call.int(2)),
+        _ => (0, Some(0), 0),
+    };
+    let direction = if end < start { -1 } else { 1 };
+    let numbers = steps(
+        start,
+        i128::from(end) + i128::from(direction),
+        step.unwrap_or(direction),
+    );
+    let mut out = Buffer::default();
+    out.join(numbers, " ", |out, number| {
+        format::write(call.runtime, out, &number)
+    })?;
+    Ok(out.into())
+}
+
+/// `digits` times ten to the `exponent`. Sprig's float arithmetic is decimal, so that 0.1 + 0.2 is 0.3.
+struct Decimal {
+    digits: BigInt,
+    exponent: i32,
+}
+
+/// The decimal places of a quotient.
+const QUOTIENT_PLACES: i32 = 16;
+
+fn decimals(
+    runtime: &Runtime<'_>,
+    first: &Value,
+    others: &[Value],
+    combine: fn(Decimal, Decimal) -> Result<Decimal>,
+) -> Result<Value> {
+    let mut result = Decimal::new(first)?;
+    for other in others {
+        result = combine(result, Decimal::new(other)?)?;
+        let words = result.digits.bits() as usize / 64 + result.exponent.unsigned_abs() as usize / 16;
+        runtime.step(words + words * words / 64)?;
+    }
+    let text = format!("{}e{}", result.digits, result.exponent);
+    Ok(Value::Float(text.parse().unwrap_or(f64::NAN)))
+}
+
+impl Decimal {
+    fn new(value: &Value) -> Result<Self> {
+        let value = Some(to_float(value)).filter(|value| value.is_finite());
+        let value = value.ok_or("an argument is not a finite number")?;
+        let (digits, first) = number::decimal_digits(value.abs(), None);
+        let magnitude = BigInt::from(atoi(&digits));
+        Ok(Self {
+            digits: if value < 0.0 { -magnitude } else { magnitude },
+            exponent: first + 1 - digits.len() as i32,
+        })
+    }
+
+    /// The digits for an exponent that is no larger than its own.
+    fn scaled(self, exponent: i32) -> BigInt {
+        self.digits * BigInt::from(10).pow(self.exponent.abs_diff(exponent))
+    }
+
+    fn add(self, other: Self) -> Result<Self> {
+        let exponent = self.exponent.min(other.exponent);
+        let digits = self.scaled(exponent) + other.scaled(exponent);
+        Ok(Self { digits, exponent })
+    }
+
+    fn subtract(self, mut other: Self) -> Result<Self> {
+        other.digits = -other.digits;
+        self.add(other)
+    }
+
+    fn multiply(self, other: Self) -> Result<Self> {
+        Ok(Self {
+            digits: self.digits * other.digits,
+            exponent: self.exponent + other.exponent,
+        })
+    }
+
+    /// Rounds half away from zero.
+    fn divide(mut self, other: Self) -> Result<Self> {
+        if other.digits.sign() == Sign::NoSign {
+            return Err("division by zero".into());
+        }
+        self.exponent += QUOTIENT_PLACES;
+        let common = self.exponent.min(other.exponent);
+        let ((sign, dividend), (other_sign, divisor)) = (
+            self.scaled(common).into_parts(),
+            other.scaled(common).into_parts(),
+        );
+        Ok(Self {
+            digits: BigInt::from_biguint(sign * other_sign, (dividend * 2u8 + &divisor) / (divisor * 2u8)),
+            exponent: -QUOTIENT_PLACES,
+        })
+    }
+}

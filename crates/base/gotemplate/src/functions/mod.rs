@@ -1,0 +1,287 @@
+//! The functions of templates: Go's built-ins and sprig's. Each module has a table of them; this one checks arguments
+//! against a table's signatures.
+
+mod builtin;
+mod case;
+mod crypto;
+mod date;
+mod dicts;
+mod duration;
+mod encoding;
+mod json;
+mod layout;
+mod lists;
+mod math;
+mod paths;
+mod regexes;
+mod semver;
+mod strings;
+mod url;
+mod values;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::rc::Rc;
+use std::sync::LazyLock;
+
+pub(crate) use date::Time;
+pub(crate) use regexes::RegexCache;
+pub(crate) use semver::Version;
+
+use crate::format;
+use crate::runtime::{Fault, Result, Runtime};
+use crate::text;
+use crate::value::{Dict, Element, Str, Value};
+
+type Body = fn(&Call<'_>) -> Result<Value>;
+
+/// A row of a table: names separated by spaces, the signature, and the body.
+///
+/// A signature has a letter for each parameter: `a`ny, `b`ool, `d`ict, `f`loat64, `i`nt, `s`tring, `t`ime, `v`ersion.
+/// A final `*` lets the last one occur any number of times.
+type Row = (&'static str, &'static str, Body);
+
+const TABLES: [&[Row]; 16] = [
+    builtin::TABLE,
+    case::TABLE,
+    crypto::TABLE,
+    date::TABLE,
+    dicts::TABLE,
+    duration::TABLE,
+    encoding::TABLE,
+    json::TABLE,
+    lists::TABLE,
+    math::TABLE,
+    paths::TABLE,
+    regexes::TABLE,
+    semver::TABLE,
+    strings::TABLE,
+    url::TABLE,
+    values::TABLE,
+];
+
+type Index = BTreeMap<&'static str, Function>;
+
+fn index(tables: &[&[Row]]) -> Index {
+    let rows = tables.iter().copied().flatten();
+    rows.flat_map(|&(names, signature, body)| {
+        names.split(' ').map(move |name| {
+            (
+                name,
+                Function {
+                    name,
+                    signature,
+                    body,
+                },
+            )
+        })
+    })
+    .collect()
+}
+
+pub(crate) fn find(name: &str) -> Option<&'static Function> {
+    static FUNCTIONS: LazyLock<Index> = LazyLock::new(|| index(&TABLES));
+    FUNCTIONS.get(name)
+}
+
+/// A method of the value. Its signature leaves the receiver out; its body gets it as argument 0.
+pub(crate) fn method(receiver: &Value, name: &str) -> Option<&'static Function> {
+    static TIME: LazyLock<Index> = LazyLock::new(|| index(&[date::METHODS]));
+    static VERSION: LazyLock<Index> = LazyLock::new(|| index(&[semver::METHODS]));
+    match receiver {
+        Value::Time(_) => TIME.get(name),
+        Value::Version(_) => VERSION.get(name),
+        _ => None,
+    }
+}
+
+pub(crate) struct Function {
+    pub(crate) name: &'static str,
+    signature: &'static str,
+    body: Body,
+}
+
+impl fmt::Debug for Function {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Parameter {
+    Any,
+    Bool,
+    Dict,
+    Float,
+    Int,
+    String,
+    Time,
+    Version,
+}
+
+impl Function {
+    pub(crate) fn check_count(&self, count: usize) -> Result<()> {
+        let (is_met, bound, wanted) = match self.signature.strip_suffix('*') {
+            Some(letters) => (count + 1 >= letters.len(), "at least ", letters.len() - 1),
+            None => (count == self.signature.len(), "", self.signature.len()),
+        };
+        if is_met {
+            return Ok(());
+        }
+        let plural = if wanted == 1 { "" } else { "s" };
+        Err(format!(
+            "{} takes {bound}{wanted} argument{plural}, got {count}",
+            self.name
+        )
+        .into())
+    }
+
+    pub(crate) fn parameter(&self, index: usize) -> Parameter {
+        let letters = self.signature.trim_end_matches('*').as_bytes();
+        match letters.get(index).or(letters.last()) {
+            Some(b'b') => Parameter::Bool,
+            Some(b'd') => Parameter::Dict,
+            Some(b'f') => Parameter::Float,
+            Some(b'i') => Parameter::Int,
+            Some(b's') => Parameter::String,
+            Some(b't') => Parameter::Time,
+            Some(b'v') => Parameter::Version,
+            _ => Parameter::Any,
+        }
+    }
+
+    /// The value as the function will see it. Go converts nothing: an `int64` is no `int`.
+    pub(crate) fn check_argument(&self, runtime: &Runtime<'_>, index: usize, value: Value) -> Result<Value> {
+        let wanted = match (self.parameter(index), &value) {
+            (Parameter::Any, Value::Missing) => return Ok(Value::Nil),
+            (Parameter::Any, _) => return Ok(value),
+            (Parameter::Dict, Value::Missing) => return runtime.nil_dict(),
+            (Parameter::Dict, _) => "map[string]interface {}",
+            (Parameter::Bool, _) => "bool",
+            (Parameter::Float, _) => "float64",
+            (Parameter::Int, _) => "int",
+            (Parameter::String, _) => "string",
+            (Parameter::Time, _) => "time.Time",
+            (Parameter::Version, _) => "*semver.Version",
+        };
+        if value.type_name() == wanted {
+            return Ok(value);
+        }
+        Err(format!(
+            "argument {} of {} must be {wanted}, got {}",
+            index + 1,
+            self.name,
+            value.describe()
+        )
+        .into())
+    }
+
+    pub(crate) fn call(&self, call: &Call<'_>) -> Result<Value> {
+        let run = || {
+            call.runtime
+                .scan(call.values.iter().map(Value::text_length).sum())?;
+            let value = (self.body)(call)?;
+            call.runtime.admit(&value).map(|()| value)
+        };
+        run().map_err(|(Fault::Invalid(message) | Fault::Limit(message))| {
+            format!("{}: {message}", self.name).into()
+        })
+    }
+}
+
+/// The arguments of a call, already checked against the signature. The accessors for its types rely on that.
+pub(crate) struct Call<'a> {
+    runtime: &'a Runtime<'a>,
+    values: &'a [Value],
+}
+
+impl<'a> Call<'a> {
+    pub(crate) fn new(runtime: &'a Runtime<'a>, values: &'a [Value]) -> Self {
+        Self { runtime, values }
+    }
+
+    fn bytes(&self, index: usize) -> &'a Str {
+        match &self.values[index] {
+            Value::String(text) => text,
+            _ => unreachable!("the signature says string"),
+        }
+    }
+
+    /// A string argument, for functions that work on characters.
+    fn text(&self, index: usize) -> String {
+        text::lossy(self.bytes(index))
+    }
+
+    fn int(&self, index: usize) -> i64 {
+        match self.values[index] {
+            Value::Int(value) => value,
+            _ => unreachable!("the signature says int"),
+        }
+    }
+
+    /// An `int` argument that must not be negative.
+    fn count(&self, index: usize) -> Result<usize> {
+        usize::try_from(self.int(index)).map_err(|_| "the count is negative".into())
+    }
+
+    fn dict(&self, index: usize) -> &'a Rc<Dict> {
+        match &self.values[index] {
+            Value::Dict(dict) => dict,
+            _ => unreachable!("the signature says dict"),
+        }
+    }
+
+    /// The items of an `any` argument that must be a list.
+    fn items(&self, index: usize) -> Result<&'a [Value]> {
+        match &self.values[index] {
+            Value::List(list) => Ok(&list.items),
+            other => Err(format!("argument {} must be a list, got {}", index + 1, other.describe()).into()),
+        }
+    }
+
+    /// An argument of any type as `%v` prints it.
+    fn printed(&self, index: usize) -> Result<Str> {
+        format::to_string(self.runtime, &self.values[index])
+    }
+
+    /// The indexes of the arguments from `first` on.
+    fn rest(&self, first: usize) -> std::ops::Range<usize> {
+        first..self.values.len()
+    }
+
+    fn list(&self, items: impl IntoIterator<Item = Value>) -> Result<Value> {
+        self.runtime.list(Element::Any, items)
+    }
+
+    fn strings(&self, items: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Result<Value> {
+        self.runtime
+            .list(Element::String, items.into_iter().map(Value::string))
+    }
+}
+
+fn string(bytes: impl AsRef<[u8]>) -> Result<Value> {
+    Ok(Value::string(bytes))
+}
+
+fn boolean(value: bool) -> Result<Value> {
+    Ok(Value::Bool(value))
+}
+
+/// For the functions that answer bad input with a default where their `must` forms fail. A limit still fails.
+fn or_default(result: Result<Value>, default: Value) -> Result<Value> {
+    match result {
+        Err(Fault::Invalid(_)) => Ok(default),
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_name_is_in_two_rows() {
+        let names = TABLES.iter().copied().flatten().flat_map(|row| row.0.split(' '));
+        assert_eq!(names.count(), index(&TABLES).len());
+    }
+}

@@ -1,0 +1,354 @@
+//! Builds the parse tree from tokens, and checks that functions and variables exist.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::ast::{Block, Command, Node, NodeKind, Operand, Pipeline, Templates, Term, Variable};
+use crate::lex::{Kind, Token, lex};
+use crate::limits::{MAX_NESTING, MAX_SOURCE_BYTES};
+use crate::{Located, functions, number, text};
+
+type Result<T> = std::result::Result<T, Located>;
+
+struct Parser<'a> {
+    tokens: Vec<Token<'a>>,
+    position: usize,
+    templates: Templates,
+    /// The templates that have more than white space, which no later definition may replace.
+    filled: BTreeSet<Vec<u8>>,
+    names: BTreeMap<&'a str, Variable>,
+    /// The variables in scope, besides `$`.
+    scope: Vec<Variable>,
+    /// How many `range` bodies of the current template are open.
+    loops: usize,
+    depth: usize,
+}
+
+pub(crate) fn parse(source: &str) -> Result<Templates> {
+    if source.len() > MAX_SOURCE_BYTES {
+        let message = format!(
+            "the template has {} bytes, the limit is {MAX_SOURCE_BYTES}",
+            source.len()
+        );
+        return Err(Located::new(0, message));
+    }
+    let mut parser = Parser {
+        tokens: lex(source)?,
+        position: 0,
+        templates: Templates::new(),
+        filled: BTreeSet::new(),
+        names: BTreeMap::from([("$", Variable::ROOT)]),
+        scope: Vec::new(),
+        loops: 0,
+        depth: 0,
+    };
+    let (body, end) = parser.body()?;
+    if end.kind != Kind::Eof {
+        return Err(unexpected(end));
+    }
+    parser.define(Vec::new(), body, 0)?;
+    Ok(parser.templates)
+}
+
+fn unexpected(token: Token<'_>) -> Located {
+    Located::new(token.offset, format!("unexpected {:?}", token.text.trim()))
+}
+
+fn is_blank(body: &[Node]) -> bool {
+    body.iter()
+        .all(|node| matches!(&node.kind, NodeKind::Text(text) if text.trim().is_empty()))
+}
+
+impl<'a> Parser<'a> {
+    fn peek(&self) -> Token<'a> {
+        self.tokens[self.position.min(self.tokens.len() - 1)]
+    }
+
+    fn next(&mut self) -> Token<'a> {
+        let token = self.peek();
+        self.position += 1;
+        token
+    }
+
+    fn peek_past_space(&mut self) -> Token<'a> {
+        while self.peek().kind == Kind::Space {
+            self.position += 1;
+        }
+        self.peek()
+    }
+
+    fn accept(&mut self, kind: Kind) -> Option<Token<'a>> {
+        (self.peek_past_space().kind == kind).then(|| self.next())
+    }
+
+    fn expect(&mut self, kind: Kind) -> Result<Token<'a>> {
+        self.accept(kind).ok_or_else(|| unexpected(self.peek()))
+    }
+
+    fn nested<T>(&mut self, offset: usize, parse: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        if self.depth == MAX_NESTING {
+            let message = format!("blocks and parentheses are nested deeper than the limit of {MAX_NESTING}");
+            return Err(Located::new(offset, message));
+        }
+        self.depth += 1;
+        let parsed = parse(self);
+        self.depth -= 1;
+        parsed
+    }
+
+    /// Nodes up to the word `end` or `else`, or the end of the text; and that token.
+    fn body(&mut self) -> Result<(Vec<Node>, Token<'a>)> {
+        let mut nodes = Vec::new();
+        loop {
+            let token = self.next();
+            let kind = if token.kind == Kind::Eof {
+                return Ok((nodes, token));
+            } else if token.kind == Kind::Text {
+                NodeKind::Text(token.text.to_owned())
+            } else {
+                match self.peek_past_space().text {
+                    "end" | "else" => return Ok((nodes, self.next())),
+                    "define" if self.depth == 0 => {
+                        let keyword = self.next();
+                        let name = self.template_name()?;
+                        self.expect(Kind::Close)?;
+                        self.definition(keyword, name)?;
+                        continue;
+                    }
+                    _ => self.action()?,
+                }
+            };
+            let offset = token.offset;
+            nodes.push(Node { offset, kind });
+        }
+    }
+
+    fn action(&mut self) -> Result<NodeKind> {
+        let keyword = self.next();
+        match keyword.text {
+            "if" => self.block(keyword).map(NodeKind::If),
+            "with" => self.block(keyword).map(NodeKind::With),
+            "range" => self.block(keyword).map(NodeKind::Range),
+            "template" | "block" => self.template_call(keyword),
+            "break" | "continue" if self.loops == 0 => Err(Located::new(
+                keyword.offset,
+                format!("{} outside a range", keyword.text),
+            )),
+            "break" => self.expect(Kind::Close).map(|_| NodeKind::Break),
+            "continue" => self.expect(Kind::Close).map(|_| NodeKind::Continue),
+            _ => {
+                self.position -= 1;
+                self.pipeline(1, Kind::Close).map(NodeKind::Action)
+            }
+        }
+    }
+
+    fn template_call(&mut self, keyword: Token<'a>) -> Result<NodeKind> {
+        let name = self.template_name()?;
+        if keyword.text == "template" && self.accept(Kind::Close).is_some() {
+            return Ok(NodeKind::Template(name, None));
+        }
+        let pipeline = self.pipeline(1, Kind::Close)?;
+        if keyword.text == "block" {
+            self.definition(keyword, name.clone())?;
+        }
+        Ok(NodeKind::Template(name, Some(pipeline)))
+    }
+
+    fn block(&mut self, keyword: Token<'a>) -> Result<Block> {
+        let scope = self.scope.len();
+        let loops = usize::from(keyword.text == "range");
+        let mut block = Block::default();
+        let end = loop {
+            let pipeline = self.pipeline(1 + loops, Kind::Close)?;
+            self.loops += loops;
+            let (body, end) = self.nested(keyword.offset, Self::body)?;
+            self.loops -= loops;
+            block.branches.push((pipeline, body));
+            if end.text != "else" {
+                break end;
+            }
+            if loops == 0 && self.peek_past_space().text == keyword.text {
+                self.next();
+                continue;
+            }
+            self.expect(Kind::Close)?;
+            let (body, end) = self.nested(keyword.offset, Self::body)?;
+            block.otherwise = body;
+            break end;
+        };
+        self.end(keyword, end)?;
+        self.scope.truncate(scope);
+        Ok(block)
+    }
+
+    fn end(&mut self, keyword: Token<'a>, end: Token<'a>) -> Result<()> {
+        match end.text {
+            "end" => self.expect(Kind::Close).map(drop),
+            "else" => Err(unexpected(end)),
+            _ => Err(Located::new(
+                keyword.offset,
+                format!("this {} has no end", keyword.text),
+            )),
+        }
+    }
+
+    fn template_name(&mut self) -> Result<Vec<u8>> {
+        string(self.expect(Kind::String)?)
+    }
+
+    /// The body of a `define` or a `block`, which sees neither the variables nor the loops around it.
+    fn definition(&mut self, keyword: Token<'a>, name: Vec<u8>) -> Result<()> {
+        let outer = (std::mem::take(&mut self.scope), std::mem::take(&mut self.loops));
+        let (body, end) = self.nested(keyword.offset, Self::body)?;
+        self.end(keyword, end)?;
+        (self.scope, self.loops) = outer;
+        self.define(name, body, keyword.offset)
+    }
+
+    fn define(&mut self, name: Vec<u8>, body: Vec<Node>, offset: usize) -> Result<()> {
+        if !self.filled.contains(&name) {
+            if !is_blank(&body) {
+                self.filled.insert(name.clone());
+            }
+            self.templates.insert(name, body);
+        } else if !is_blank(&body) {
+            let message = format!("template {:?} is defined twice", text::lossy(&name));
+            return Err(Located::new(offset, message));
+        }
+        Ok(())
+    }
+
+    /// Up to `most` variables before `:=` or `=`, and whether it is `=`.
+    fn declarations(&mut self, most: usize) -> (Vec<Variable>, bool) {
+        let start = self.position;
+        let mut variables = Vec::new();
+        while let Some(token) = self.accept(Kind::Variable) {
+            let fresh = Variable(self.names.len());
+            variables.push(*self.names.entry(token.text).or_insert(fresh));
+            if let Some(sign) = self.accept(Kind::Declare).or_else(|| self.accept(Kind::Assign)) {
+                self.scope.extend(&variables);
+                return (variables, sign.kind == Kind::Assign);
+            }
+            if variables.len() == most || self.accept(Kind::Comma).is_none() {
+                break;
+            }
+        }
+        self.position = start;
+        (Vec::new(), false)
+    }
+
+    fn pipeline(&mut self, most_variables: usize, closer: Kind) -> Result<Pipeline> {
+        let offset = self.peek_past_space().offset;
+        let (variables, assigns) = self.declarations(most_variables);
+        let mut commands = Vec::new();
+        while self.accept(closer).is_none() {
+            let command = self.command()?;
+            if !commands.is_empty() && is_constant(&command.head) {
+                return Err(Located::new(command.head.offset, "only a function can follow |"));
+            }
+            commands.push(command);
+        }
+        if commands.is_empty() {
+            return Err(Located::new(offset, "a value is missing"));
+        }
+        Ok(Pipeline {
+            offset,
+            variables,
+            assigns,
+            commands,
+        })
+    }
+
+    fn command(&mut self) -> Result<Command> {
+        let head = self.operand()?;
+        let mut arguments = Vec::new();
+        loop {
+            let is_separated = self.peek().kind == Kind::Space;
+            if self.accept(Kind::Pipe).is_some() || matches!(self.peek().kind, Kind::Close | Kind::RightParen)
+            {
+                return Ok(Command { head, arguments });
+            }
+            if !is_separated {
+                return Err(unexpected(self.peek()));
+            }
+            arguments.push(self.operand()?);
+        }
+    }
+
+    fn operand(&mut self) -> Result<Operand> {
+        let token = self.peek_past_space();
+        let offset = token.offset;
+        let term = if token.kind == Kind::Field {
+            Term::Dot
+        } else if self.next().kind == Kind::LeftParen {
+            let pipeline = self.nested(offset, |parser| parser.pipeline(1, Kind::RightParen))?;
+            Term::Pipeline(Box::new(pipeline))
+        } else {
+            self.term(token)?
+        };
+        let mut operand = Operand {
+            offset,
+            term,
+            fields: Vec::new(),
+        };
+        while self.peek().kind == Kind::Field && (token.kind == Kind::Field || !is_constant(&operand)) {
+            operand.fields.push(self.next().text[1..].to_owned());
+        }
+        Ok(operand)
+    }
+
+    fn term(&self, token: Token<'a>) -> Result<Term> {
+        let problem = |what: &str| Located::new(token.offset, format!("{what} {}", token.text));
+        match (token.kind, token.text) {
+            (Kind::Dot, _) => Ok(Term::Dot),
+            (Kind::String, _) => string(token).map(Term::String),
+            (Kind::Number, text) => number(text).ok_or_else(|| problem("invalid number")),
+            (Kind::Char, text) => {
+                let code = text::unquote_char(text).ok_or_else(|| problem("invalid character constant"))?;
+                Ok(Term::Int(code.into()))
+            }
+            (Kind::Variable, name) => {
+                let known = self.names.get(name);
+                let visible = known.filter(|variable| name == "$" || self.scope.contains(variable));
+                visible
+                    .copied()
+                    .map(Term::Variable)
+                    .ok_or_else(|| problem("undefined variable"))
+            }
+            (Kind::Word, "nil") => Ok(Term::Nil),
+            (Kind::Word, "true" | "false") => Ok(Term::Bool(token.text == "true")),
+            (Kind::Word, "define") => Err(Located::new(
+                token.offset,
+                "define is allowed at the top level only",
+            )),
+            (Kind::Word, name) => functions::find(name)
+                .map(Term::Function)
+                .ok_or_else(|| problem("unknown function")),
+            _ => Err(unexpected(token)),
+        }
+    }
+}
+
+/// Whether the operand is a literal or a bare dot.
+fn is_constant(operand: &Operand) -> bool {
+    operand.fields.is_empty()
+        && !matches!(
+            operand.term,
+            Term::Variable(_) | Term::Function(_) | Term::Pipeline(_)
+        )
+}
+
+fn string(token: Token<'_>) -> Result<Vec<u8>> {
+    text::unquote(token.text).ok_or_else(|| Located::new(token.offset, "invalid escape in a string"))
+}
+
+fn number(text: &str) -> Option<Term> {
+    match number::parse_integer(text) {
+        Some(whole) => match i64::try_from(whole) {
+            Ok(whole) => Some(Term::Int(whole)),
+            Err(_) => u64::try_from(whole).ok().map(|whole| Term::Huge(whole as f64)),
+        },
+        None if text.contains(['.', 'e', 'E', 'p', 'P']) => number::parse_float(text).map(Term::Float),
+        None => None,
+    }
+}

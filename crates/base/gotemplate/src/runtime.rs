@@ -1,0 +1,271 @@
+//! The state of one rendering: it counts steps and memory against the limits, and owns every list and dict.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use serde_json::Value as Json;
+
+use crate::Inputs;
+use crate::functions::RegexCache;
+use crate::limits::{MAX_ALLOCATED_BYTES, MAX_STEPS, MAX_VALUE_DEPTH};
+use crate::text::check_length;
+use crate::value::{Dict, Element, List, Str, Value};
+
+/// Why an operation failed.
+#[derive(Debug)]
+pub(crate) enum Fault {
+    /// Go fails too. Some functions swallow this.
+    Invalid(String),
+    /// A limit is reached, which always ends the rendering.
+    Limit(String),
+}
+
+impl<T: Into<String>> From<T> for Fault {
+    fn from(message: T) -> Self {
+        Self::Invalid(message.into())
+    }
+}
+
+pub(crate) type Result<T> = std::result::Result<T, Fault>;
+
+/// Estimates of the memory that containers take besides their contents.
+const LIST_BYTES: usize = 96;
+pub(crate) const DICT_BYTES: usize = 640;
+pub(crate) const ENTRY_BYTES: usize = 96;
+const STRING_BYTES: usize = 32;
+
+const BYTES_PER_STEP: usize = 64;
+
+pub(crate) struct Runtime<'a> {
+    pub(crate) inputs: Inputs<'a>,
+    pub(crate) regexes: RegexCache,
+    steps_left: Cell<usize>,
+    bytes_left: Cell<usize>,
+    lists: RefCell<Vec<Rc<List>>>,
+    dicts: RefCell<Vec<Rc<Dict>>>,
+}
+
+/// Frees containers one at a time. Left to reference counting, a long chain would overflow the stack and a cycle leak.
+impl Drop for Runtime<'_> {
+    fn drop(&mut self) {
+        for dict in self.dicts.get_mut() {
+            dict.entries.borrow_mut().clear();
+        }
+        // A list can only hold lists that are older than itself.
+        while self.lists.get_mut().pop().is_some() {}
+    }
+}
+
+impl<'a> Runtime<'a> {
+    /// A runtime, and the data as a value that counts against no limit but the depth.
+    pub(crate) fn new(data: &Json, inputs: Inputs<'a>) -> Result<(Self, Value)> {
+        let runtime = Self {
+            inputs,
+            regexes: RegexCache::default(),
+            steps_left: Cell::new(usize::MAX),
+            bytes_left: Cell::new(usize::MAX),
+            lists: RefCell::default(),
+            dicts: RefCell::default(),
+        };
+        let data = runtime.import(data, |number| number.as_i64().map(Value::Int64), 0)?;
+        runtime.steps_left.set(MAX_STEPS);
+        runtime.bytes_left.set(MAX_ALLOCATED_BYTES);
+        Ok((runtime, data))
+    }
+
+    pub(crate) fn step(&self, count: usize) -> Result<()> {
+        let left = self.steps_left.get().checked_sub(count);
+        let left = left.ok_or_else(|| {
+            Fault::Limit(format!(
+                "rendering takes more than the limit of {MAX_STEPS} steps"
+            ))
+        })?;
+        self.steps_left.set(left);
+        Ok(())
+    }
+
+    /// Counts one step, and more for reading or writing that many bytes.
+    pub(crate) fn scan(&self, bytes: usize) -> Result<()> {
+        self.step(1 + bytes / BYTES_PER_STEP)
+    }
+
+    /// Counts a visit to a value `depth` levels inside another.
+    pub(crate) fn visit(&self, value: &Value, depth: usize) -> Result<()> {
+        check_depth(depth)?;
+        self.scan(value.text_length())
+    }
+
+    pub(crate) fn allocate(&self, bytes: usize) -> Result<()> {
+        let left = self.bytes_left.get().checked_sub(bytes).ok_or_else(|| {
+            Fault::Limit(format!(
+                "rendering allocates more than the limit of {MAX_ALLOCATED_BYTES} bytes"
+            ))
+        })?;
+        self.bytes_left.set(left);
+        Ok(())
+    }
+
+    /// Counts the memory of a value that a function has just made. Containers are counted as they are built.
+    pub(crate) fn admit(&self, value: &Value) -> Result<()> {
+        match value {
+            Value::String(text) if Rc::strong_count(text) == 1 => {
+                check_length(text.len())?;
+                self.allocate(STRING_BYTES + text.len())
+            }
+            Value::Time(_) | Value::Version(_) => self.allocate(LIST_BYTES + 2 * value.text_length()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Counts a value that goes into a container.
+    fn store(&self, value: &Value, slot_bytes: usize) -> Result<()> {
+        match value {
+            Value::String(text) if Rc::strong_count(text) == 1 => {
+                self.allocate(slot_bytes + STRING_BYTES + text.len())
+            }
+            _ => self.allocate(slot_bytes),
+        }
+    }
+
+    pub(crate) fn list(&self, element: Element, items: impl IntoIterator<Item = Value>) -> Result<Value> {
+        self.try_list(element, items.into_iter().map(Ok))
+    }
+
+    /// Builds a list item by item, so that an endless iterator ends at the memory limit.
+    pub(crate) fn try_list(
+        &self,
+        element: Element,
+        items: impl Iterator<Item = Result<Value>>,
+    ) -> Result<Value> {
+        let mut stored = Vec::new();
+        for item in items {
+            let item = item?;
+            self.store(&item, size_of::<Value>())?;
+            stored.push(item);
+        }
+        stored.shrink_to_fit();
+        self.own_list(List {
+            element,
+            is_nil: false,
+            items: stored,
+        })
+    }
+
+    pub(crate) fn nil_list(&self, element: Element) -> Result<Value> {
+        self.own_list(List {
+            element,
+            is_nil: true,
+            items: Vec::new(),
+        })
+    }
+
+    fn own_list(&self, list: List) -> Result<Value> {
+        self.allocate(LIST_BYTES)?;
+        let list = Rc::new(list);
+        self.lists.borrow_mut().push(Rc::clone(&list));
+        Ok(Value::List(list))
+    }
+
+    pub(crate) fn dict(
+        &self,
+        element: Element,
+        entries: impl IntoIterator<Item = (Str, Value)>,
+    ) -> Result<Value> {
+        let dict = self.empty_dict(element)?;
+        for (key, value) in entries {
+            self.insert(&dict, key, value)?;
+        }
+        Ok(Value::Dict(dict))
+    }
+
+    pub(crate) fn empty_dict(&self, element: Element) -> Result<Rc<Dict>> {
+        self.allocate(DICT_BYTES)?;
+        let dict = Rc::new(Dict {
+            element,
+            is_nil: false,
+            entries: RefCell::default(),
+        });
+        self.dicts.borrow_mut().push(Rc::clone(&dict));
+        Ok(dict)
+    }
+
+    pub(crate) fn nil_dict(&self) -> Result<Value> {
+        self.allocate(LIST_BYTES)?;
+        Ok(Value::Dict(Rc::new(Dict {
+            element: Element::Any,
+            is_nil: true,
+            entries: RefCell::default(),
+        })))
+    }
+
+    pub(crate) fn insert(&self, dict: &Dict, key: Str, value: Value) -> Result<()> {
+        if dict.is_nil {
+            return Err("cannot write to a missing dict".into());
+        }
+        self.scan(key.len())?;
+        let key_bytes = if Rc::strong_count(&key) == 1 { key.len() } else { 0 };
+        self.store(&value, ENTRY_BYTES + key_bytes)?;
+        dict.entries.borrow_mut().insert(key, value);
+        Ok(())
+    }
+
+    /// A snapshot of the entries in key order, for a walk during which the dict may change.
+    pub(crate) fn entries(&self, dict: &Dict) -> Result<Vec<(Str, Value)>> {
+        self.step(dict.len())?;
+        let entries = dict.entries.borrow();
+        Ok(entries
+            .iter()
+            .map(|(key, value)| (Rc::clone(key), value.clone()))
+            .collect())
+    }
+
+    /// Converts JSON. A number that `integer` does not take is a `float64`.
+    pub(crate) fn import(
+        &self,
+        json: &Json,
+        integer: fn(&serde_json::Number) -> Option<Value>,
+        depth: usize,
+    ) -> Result<Value> {
+        check_depth(depth)?;
+        match json {
+            Json::Null => Ok(Value::Nil),
+            Json::Bool(value) => Ok(Value::Bool(*value)),
+            Json::Number(number) => {
+                Ok(integer(number).unwrap_or(Value::Float(number.as_f64().unwrap_or_default())))
+            }
+            Json::String(text) => Ok(Value::string(text)),
+            Json::Array(items) => self.try_list(
+                Element::Any,
+                items.iter().map(|item| self.import(item, integer, depth + 1)),
+            ),
+            Json::Object(entries) => {
+                let dict = self.empty_dict(Element::Any)?;
+                for (key, value) in entries {
+                    self.insert(
+                        &dict,
+                        key.as_bytes().into(),
+                        self.import(value, integer, depth + 1)?,
+                    )?;
+                }
+                Ok(Value::Dict(dict))
+            }
+        }
+    }
+
+    /// A random number below `bound`, which is not 0.
+    pub(crate) fn random_below(&self, bound: u64) -> Result<u64> {
+        self.step(1)?;
+        let mut bytes = [0; 16];
+        (self.inputs.random)(&mut bytes);
+        Ok((u128::from_le_bytes(bytes) % u128::from(bound)) as u64)
+    }
+}
+
+fn check_depth(depth: usize) -> Result<()> {
+    if depth > MAX_VALUE_DEPTH {
+        let message =
+            format!("a value contains itself or is nested deeper than the limit of {MAX_VALUE_DEPTH}");
+        return Err(Fault::Limit(message));
+    }
+    Ok(())
+}
