@@ -49,6 +49,8 @@ pub(super) const TABLE: &[Row] = &[
 /// The size limit that a pattern is tried with first. The one that it fits tells what a search costs.
 const SMALLEST_BYTES: usize = 4 << 10;
 const CACHED_PATTERNS: usize = 8;
+const POSIX_CLASSES: &str =
+    "alnum alpha ascii blank cntrl digit graph lower print punct space upper word xdigit";
 
 struct Pattern {
     source: Str,
@@ -275,8 +277,16 @@ fn translate(mut rest: &str) -> Result<String> {
                 length += usize::from(rest[length..].starts_with(']'));
                 None
             }
-            '[' if rest.starts_with("[:") && rest.contains(":]") => {
-                length = through(":]");
+            '[' if rest.starts_with("[:") && rest[2..].contains(":]") => {
+                let (name, _) = rest[2..].split_once(":]").unwrap_or_default();
+                // The crate would take an unknown name as a set of its letters.
+                if !POSIX_CLASSES
+                    .split(' ')
+                    .any(|known| known == name.strip_prefix('^').unwrap_or(name))
+                {
+                    return Err("invalid pattern: unknown character class".into());
+                }
+                length = name.len() + 4;
                 None
             }
             ']' => {
