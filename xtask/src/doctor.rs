@@ -5,7 +5,7 @@ use anyhow::bail;
 use crate::shell;
 
 /// What is looked for: program, argument that makes it print its version, whether it must be there, what for.
-const WANTED: [(&str, &str, bool, &str); 9] = [
+const WANTED: [(&str, &str, bool, &str); 10] = [
     ("rustc", "--version", true, "builds everything"),
     ("cc", "--version", true, "compiles aws-lc"),
     ("git", "--version", true, "lists the files that tidy reads"),
@@ -14,6 +14,12 @@ const WANTED: [(&str, &str, bool, &str); 9] = [
         "version",
         false,
         "builds the real Kubernetes of the end-to-end tests and the bench",
+    ),
+    (
+        "micromamba",
+        "--version",
+        false,
+        "downloads Kubernetes from conda-forge, which saves most of its build",
     ),
     (
         "openssl",
@@ -47,7 +53,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
             (false, true) => "MISSING",
             (false, false) => "not here",
         };
-        shell::say(&format!("{verdict:8}  {program:8}  {purpose}"));
+        shell::say(&format!("{verdict:8}  {program:10}  {purpose}"));
     }
     if missing {
         bail!("something is missing: install it and run this again");
