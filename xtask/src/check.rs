@@ -6,35 +6,61 @@ use crate::{shell, tidy};
 
 /// Checks the named crates, or the whole workspace if there are none.
 pub(crate) fn run(crates: &[&str]) -> anyhow::Result<()> {
-    let named: Vec<&str> = crates.iter().flat_map(|name| ["--package", name]).collect();
-    let cargo = |verb: &str, all: &[&str], rest: &[&str]| {
-        let scope = if named.is_empty() { all } else { &named };
-        shell::cargo(&[&[verb], scope, rest].concat())
-    };
+    style(crates)?;
+    shell::step("lints", || shell::run(&mut lints(crates)))?;
+    tests(crates)?;
+    shell::step("docs", || shell::run(&mut docs(crates)))
+}
+
+/// What needs no compiler.
+pub(crate) fn style(crates: &[&str]) -> anyhow::Result<()> {
     shell::step("formatting", || {
-        shell::run(&mut cargo("fmt", &["--all"], &["--check"]))
+        shell::run(&mut cargo("fmt", "--all", crates, "--check"))
     })?;
-    shell::step("house rules", tidy::run)?;
-    shell::step("lints", || {
-        let rest = ["--quiet", "--all-targets", "--locked", "--", "-D", "warnings"];
-        shell::run(as_installed(&mut cargo("clippy", &["--workspace"], &rest)))
-    })?;
+    shell::step("house rules", tidy::run)
+}
+
+/// All tests but the end-to-end ones.
+pub(crate) fn tests(crates: &[&str]) -> anyhow::Result<()> {
+    // Targets are selected, not packages: another set of packages has other features, and is compiled again.
+    let selections: &[&str] = if crates.is_empty() {
+        &["--lib --bins --test it", "--doc"]
+    } else {
+        &[""]
+    };
     shell::step("tests", || {
-        shell::run(&mut cargo(
-            "test",
-            &["--workspace", "--exclude", "e2e"],
-            &["--quiet", "--locked"],
-        ))
-    })?;
-    shell::step("docs", || {
-        let rest = ["--quiet", "--no-deps", "--document-private-items", "--locked"];
-        // The pages are for developers: private items are in them, and may be linked.
-        let flags = "-D warnings -A rustdoc::private_intra_doc_links";
-        shell::run(as_installed(&mut cargo("doc", &["--workspace"], &rest)).env("RUSTDOCFLAGS", flags))
+        selections.iter().try_for_each(|targets| {
+            let rest = format!("--quiet --locked {targets}");
+            shell::run(&mut cargo("test", "--workspace", crates, &rest))
+        })
     })
 }
 
+pub(crate) fn lints(crates: &[&str]) -> Command {
+    as_installed("clippy", crates, "--all-targets -- -D warnings")
+}
+
+pub(crate) fn docs(crates: &[&str]) -> Command {
+    let mut command = as_installed("doc", crates, "--no-deps --document-private-items");
+    // The pages are for developers: private items are in them, and may be linked.
+    command.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
+    command
+}
+
 /// Compiles without the flags of `.cargo/config.toml`, which `cargo install --git` does not read.
-fn as_installed(command: &mut Command) -> &mut Command {
-    command.env("CARGO_ENCODED_RUSTFLAGS", "")
+fn as_installed(verb: &str, crates: &[&str], rest: &str) -> Command {
+    let rest = format!("--quiet --locked --profile lint {rest}");
+    let mut command = cargo(verb, "--workspace", crates, &rest);
+    command.env("CARGO_ENCODED_RUSTFLAGS", "");
+    command
+}
+
+/// `cargo VERB` for some crates, or with the flag `all` if there are none.
+fn cargo(verb: &str, all: &str, crates: &[&str], rest: &str) -> Command {
+    let mut command = shell::cargo(&[verb]);
+    command
+        .args(crates.is_empty().then_some(all))
+        .args(crates.iter().flat_map(|name| ["--package", name]))
+        .args(rest.split_whitespace());
+    command
 }

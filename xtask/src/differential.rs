@@ -14,8 +14,8 @@ const API_FLAGS: &str = "--enable-aggregator-routing=false --disable-admission-p
 /// Runs the suite's program with arguments; with none, all committed seeds, and writes their page.
 pub(crate) fn run(arguments: &[&str]) -> anyhow::Result<()> {
     let directory = realkube::build(&["etcd", "kube-apiserver"])?;
-    // As `check` builds it, so that nothing is built twice.
-    let build = "build --quiet --locked --workspace --exclude e2e --tests --bin differential";
+    // As `test` builds it, so that nothing is built twice.
+    let build = "build --quiet --locked --workspace --tests --bin differential";
     shell::run(&mut shell::cargo(&build.split(' ').collect::<Vec<_>>()))?;
     let everything = ["run", "--report", "docs/differential.md"];
     let mut suite = Command::new(shell::target().join("debug/differential"));
@@ -28,16 +28,17 @@ pub(crate) fn run(arguments: &[&str]) -> anyhow::Result<()> {
         .current_dir(shell::root())
         .env("API_FLAGS", API_FLAGS)
         .env("KUBECONFIG", directory.join("cp/differential/admin.kubeconfig"));
-    control_plane("down", &directory)?;
-    let outcome = control_plane("up", &directory).and_then(|()| shell::run(&mut suite));
-    outcome.and(control_plane("down", &directory))
+    let port = shell::free_ports()?.to_string();
+    control_plane("down", &port, &directory)?;
+    let outcome = control_plane("up", &port, &directory).and_then(|()| shell::run(&mut suite));
+    outcome.and(control_plane("down", &port, &directory))
 }
 
-fn control_plane(verb: &str, directory: &Path) -> anyhow::Result<()> {
+fn control_plane(verb: &str, port: &str, directory: &Path) -> anyhow::Result<()> {
     shell::run(
         Command::new("bash")
             .arg(shell::root().join("tests/realkube/control-plane.sh"))
-            .args([verb, "differential", "26800"])
+            .args([verb, "differential", port])
             .arg(directory)
             .envs([("PARTS", "api"), ("PURGE", "1"), ("API_FLAGS", API_FLAGS)]),
     )

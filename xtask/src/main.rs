@@ -1,5 +1,6 @@
 //! The one entry for developers: `cargo xtask doctor|check|test|applications|conformance|differential|bench|codegen|tidy`.
 
+mod background;
 mod bench;
 mod check;
 mod codegen;
@@ -26,7 +27,7 @@ const USAGE: &str = "cargo xtask COMMAND
   codegen [NAME]      derives tables from ../shared and from Go modules, the CRDs, the command line's page and the
                       lints of crates that decide
   tidy                the house rules alone
-  realkube DIR        builds the pinned Kubernetes binaries into DIR/bin
+  realkube DIR        puts the pinned Kubernetes binaries into DIR/bin
 ";
 
 fn main() -> ExitCode {
@@ -44,7 +45,7 @@ fn main() -> ExitCode {
         ["codegen"] => codegen::run(None),
         ["codegen", name] => codegen::run(Some(name)),
         ["tidy"] => tidy::run(),
-        ["realkube", directory] => realkube::build_into(directory.as_ref(), &realkube::CLUSTER),
+        ["realkube", directory] => shell::run(&mut realkube::command(directory.as_ref(), &realkube::CLUSTER)),
         ["help" | "--help" | "-h"] => {
             shell::say(USAGE);
             return ExitCode::SUCCESS;

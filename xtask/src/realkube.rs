@@ -1,4 +1,4 @@
-//! A real Kubernetes for the end-to-end tests and the bench, built from Go modules.
+//! A real Kubernetes for the end-to-end tests and the bench, from conda-forge or built from Go modules.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -28,18 +28,27 @@ pub(crate) const PROGRAMS: [&str; 6] = [
     "helm4",
 ];
 
-/// Builds binaries into the folder that also holds the state of the tests, and names that.
+/// The folder with `bin/`, which also holds the state of the tests.
+pub(crate) fn directory() -> PathBuf {
+    std::env::var_os("TOMBOLO_REALKUBE")
+        .map_or_else(|| shell::root().join("target").join("realkube"), PathBuf::from)
+}
+
+/// Puts binaries into [`directory`], and names that.
 pub(crate) fn build(binaries: &[&str]) -> anyhow::Result<PathBuf> {
-    let directory = std::env::var_os("TOMBOLO_REALKUBE")
-        .map_or_else(|| shell::root().join("target").join("realkube"), PathBuf::from);
-    shell::step("build Kubernetes from its Go modules", || {
-        build_into(&directory, binaries)
+    let directory = directory();
+    shell::step("get Kubernetes", || {
+        shell::run(&mut command(&directory, binaries))
     })?;
     Ok(directory)
 }
 
-/// Builds what is missing or outdated. With a warm Go build cache this only links.
-pub(crate) fn build_into(directory: &Path, binaries: &[&str]) -> anyhow::Result<()> {
-    let script = shell::root().join("tests/realkube/build.sh");
-    shell::run(Command::new("bash").arg(script).arg(directory).args(binaries))
+/// Downloads or builds what is missing or outdated. With a warm Go build cache a build only links.
+pub(crate) fn command(directory: &Path, binaries: &[&str]) -> Command {
+    let mut command = Command::new("bash");
+    command
+        .arg(shell::root().join("tests/realkube/build.sh"))
+        .arg(directory)
+        .args(binaries);
+    command
 }

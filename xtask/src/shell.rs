@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::io::Write as _;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
@@ -96,6 +97,16 @@ pub(crate) fn has(program: &str, argument: &str) -> bool {
 /// Whether this is a run that may not skip anything.
 pub(crate) fn in_ci() -> bool {
     std::env::var_os("CI").is_some_and(|value| !value.is_empty())
+}
+
+/// The first of three consecutive loopback ports that are free now. They lie below those of the end-to-end tests, and
+/// below the ephemeral ports, which an outgoing connection may take at any time.
+pub(crate) fn free_ports() -> anyhow::Result<u16> {
+    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    (19_000..20_000)
+        .step_by(10)
+        .find(|first| (*first..first + 3).all(is_free))
+        .context("no three consecutive ports are free from 19000 to 19999")
 }
 
 /// The folder that cargo builds into.

@@ -1,12 +1,12 @@
 //! Everything that must hold before a change lands.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Instant, SystemTime};
 
 use anyhow::{Context as _, bail};
 
+use crate::background::Background;
 use crate::{check, differential, realkube, shell};
 
 /// How long fresh seeds are simulated.
@@ -14,6 +14,9 @@ const SIMULATION_SECONDS: u64 = 60;
 
 /// The part of the committed seeds of the differential suite that is run.
 const DIFFERENTIAL_SEEDS: &str = "0..200";
+
+/// The limit of end-to-end tests that run at a time; one may start three control planes.
+const MOST_END_TO_END_TESTS: usize = 8;
 
 /// Makes cargo run tests in a network namespace.
 const OWN_NETWORK: &str = r#"target."cfg(all())".runner = "tests/realkube/own-network.sh""#;
@@ -26,11 +29,21 @@ pub(crate) fn run() -> anyhow::Result<()> {
 }
 
 fn steps() -> anyhow::Result<()> {
+    check::style(&[])?;
+    let kubernetes = start_kubernetes_build()?;
     build()?;
+    // The simulation uses one core and the end-to-end tests mostly wait. These two take turns, by cargo's lock.
+    let lints = Background::start("lints", &check::lints(&[]))?;
+    let docs = Background::start("docs", &check::docs(&[]))?;
     shell::step("the demo", demo)?;
-    check::run(&[])?;
+    check::tests(&[])?;
     shell::step("the small simulation with fresh seeds", simulate)?;
-    real_kubernetes()
+    if let Some(kubernetes) = kubernetes {
+        kubernetes.wait()?;
+        real_kubernetes()?;
+    }
+    lints.wait()?;
+    docs.wait()
 }
 
 /// Runs the chosen end-to-end tests of Kubernetes that have `part` in their names, or `all`.
@@ -53,7 +66,7 @@ pub(crate) fn applications(files: &[&str]) -> anyhow::Result<()> {
     let directory = realkube::build(&realkube::CLUSTER)?;
     let targets = [
         "--test",
-        "delivery",
+        "end_to_end",
         "--config",
         OWN_NETWORK,
         "other_peoples_applications",
@@ -80,7 +93,7 @@ fn demo() -> anyhow::Result<()> {
         std::fs::remove_dir_all(&directory)?;
     }
     // One address for both, as users have: agents whose parent moved register anew.
-    let listen = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+    let listen = format!("127.0.0.1:{}", shell::free_ports()?);
     for round in ["first start", "second start"] {
         shell::say(round);
         shell::run(
@@ -112,7 +125,8 @@ fn simulate() -> anyhow::Result<()> {
     ]))
 }
 
-fn real_kubernetes() -> anyhow::Result<()> {
+/// `None` where Go is missing, and the tests that need it are skipped.
+fn start_kubernetes_build() -> anyhow::Result<Option<Background>> {
     if !shell::has("go", "version") {
         if shell::in_ci() {
             bail!("Go is missing, and CI is set: the real-Kubernetes tests may not be skipped");
@@ -120,14 +134,20 @@ fn real_kubernetes() -> anyhow::Result<()> {
         shell::say(
             "SKIPPED: the tests against real Kubernetes, and those against the original tunnel library, need Go, which is not on this machine",
         );
-        return Ok(());
+        return Ok(None);
     }
-    let directory = realkube::build(&[&realkube::CLUSTER[..], &realkube::PROGRAMS].concat())?;
+    let binaries = [&realkube::CLUSTER[..], &realkube::PROGRAMS].concat();
+    let command = realkube::command(&realkube::directory(), &binaries);
+    Background::start("Kubernetes binaries", &command).map(Some)
+}
+
+fn real_kubernetes() -> anyhow::Result<()> {
     shell::step("the differential suite", || {
         differential::run(&["run", "--seeds", DIFFERENTIAL_SEEDS])
     })?;
     shell::step("end to end on real Kubernetes", || {
-        shell::run(&mut end_to_end(&directory, &[]))
+        let targets = ["--test", "end_to_end", "--test", "conformance"];
+        shell::run(&mut end_to_end(&realkube::directory(), &targets))
     })?;
     shell::say(&format!(
         "Of the differential suite the seeds {DIFFERENTIAL_SEEDS} ran, and none of Kubernetes' own tests. After a change \
@@ -137,18 +157,20 @@ fn real_kubernetes() -> anyhow::Result<()> {
 }
 
 fn end_to_end(directory: &Path, targets: &[&str]) -> Command {
-    let mut command = shell::cargo(&[
-        "test",
-        "--quiet",
-        "--package",
-        "e2e",
-        "--locked",
-        "--no-fail-fast",
-    ]);
+    // The whole workspace, so that the features are those of `build` and nothing is compiled again.
+    let mut command = shell::cargo(&["test", "--quiet", "--workspace", "--locked", "--no-fail-fast"]);
     command
         .args(targets)
-        .args(["--", "--test-threads=1", "--nocapture"])
+        .args(["--", "--nocapture"])
         .env("TOMBOLO_REALKUBE", directory)
         .env("TOMBOLO_BINARY", binary());
+    if std::env::var_os("RUST_TEST_THREADS").is_none() {
+        // The tests mostly wait, but a starting control plane takes a whole core.
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        command.env(
+            "RUST_TEST_THREADS",
+            (cores + 1).min(MOST_END_TO_END_TESTS).to_string(),
+        );
+    }
     command
 }

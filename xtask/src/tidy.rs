@@ -372,8 +372,9 @@ fn tracked() -> anyhow::Result<Vec<String>> {
 /// Whether cargo would build this Rust file as an integration test beside the crate's `tests/it/main.rs`.
 fn is_extra_test_binary(path: &str) -> bool {
     match path.split('/').collect::<Vec<_>>()[..] {
-        ["crates", _, _, "tests", _] => true,
+        ["crates", _, _, "tests", _] | ["tests", _, "tests", _] => true,
         ["crates", _, _, "tests", folder, "main.rs"] => folder != "it",
+        ["tests", "e2e", "tests", folder, "main.rs"] => !["it", "conformance"].contains(&folder),
         _ => false,
     }
 }
@@ -460,6 +461,8 @@ mod tests {
             ("crates/kube/store/tests/it/main.rs", false),
             ("crates/kube/store/tests/it/crash.rs", false),
             ("crates/kube/store/src/log/tests.rs", false),
+            ("tests/e2e/tests/conformance/main.rs", false),
+            ("tests/e2e/tests/delivery.rs", true),
             ("crates/kube/store/tests/crash.rs", true),
             ("crates/kube/store/tests/crash/main.rs", true),
         ] {

@@ -1,4 +1,4 @@
-# What tests/webhooks.rs sets up. It fills in where the webhooks are, and their certificate authority.
+# What tests/it/webhooks.rs sets up. It fills in where the webhooks are, and their certificate authority.
 apiVersion: v1
 kind: List
 items:

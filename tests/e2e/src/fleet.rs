@@ -7,12 +7,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::{Bench, ControlPlane, Kubectl, Process, Suite, tombolo, wait_for};
+use crate::{Bench, ControlPlane, Kubectl, Process, Suite, free_ports, tombolo, wait_for};
 
 /// How long a part may take to end.
 const END: Duration = Duration::from_secs(10);
-/// Between the ports of two control planes.
-const PORTS_OF_A_PLANE: u16 = 20;
 
 /// A part of the system, as a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,8 +83,6 @@ fn child_name(child: usize) -> String {
 pub struct Settings<'a> {
     /// What its control planes' names begin with.
     pub prefix: &'a str,
-    /// The first of the ports that it takes, a hundred of them.
-    pub port: u16,
     /// Gates for our controllers and agents, as their flag has them.
     pub gates: &'a str,
     /// The sync mode that agents ask for.
@@ -108,6 +104,7 @@ pub struct Fleet {
     pub children: [ControlPlane; 2],
     /// For files.
     pub folder: tempfile::TempDir,
+    /// The first of the parts' ports.
     port: u16,
     gates: String,
     mode: String,
@@ -122,31 +119,27 @@ impl Fleet {
     pub fn start(bench: &Bench, settings: Settings<'_>) -> Self {
         let Settings {
             prefix,
-            port,
             gates,
             mode,
             install,
         } = settings;
-        let parent = ControlPlane::start(bench, &format!("{prefix}parent"), port, "api kcm");
-        let child = |index: usize, port: u16| {
+        let parent = ControlPlane::start(bench, &format!("{prefix}parent"), "api kcm");
+        let child = |index: usize| {
             let name = format!("{prefix}{}", child_name(index));
-            let child = ControlPlane::start(bench, &name, port, "api kcm scheduler kwok");
+            let child = ControlPlane::start(bench, &name, "api kcm scheduler kwok");
             child.add_nodes(3);
             let rights = output(tombolo(bench, &["join", "--print-rights"])).expect("it prints");
             child.kubectl().with_input("apply --server-side -f -", &rights);
             child
         };
-        let children = [
-            child(0, port + PORTS_OF_A_PLANE),
-            child(1, port + 2 * PORTS_OF_A_PLANE),
-        ];
+        let children = [0, 1].map(child);
         let mut fleet = Self {
             bench: bench.clone(),
             parts: BTreeMap::new(),
             parent,
             children,
             folder: tempfile::tempdir().expect("a temporary folder"),
-            port,
+            port: free_ports(),
             gates: gates.to_owned(),
             mode: mode.to_owned(),
             token: String::new(),
@@ -197,7 +190,7 @@ impl Fleet {
             Part::Controllers => 3,
             Part::Agent(child) => 4 + 2 * u16::try_from(child).expect("there are two"),
         };
-        self.port + 3 * PORTS_OF_A_PLANE + offset
+        self.port + offset
     }
 
     /// Starts a part; one that runs is ended first.

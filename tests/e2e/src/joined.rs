@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::{Bench, Process, Up, tombolo};
+use crate::{Bench, Process, Up, free_ports, tombolo};
 
 /// The agent of the Deployment that `join` prints and that was applied in a control plane, as a process: its arguments,
 /// its token, its files, its account.
@@ -41,6 +41,7 @@ pub fn agent_in(bench: &Bench, kubeconfig: &Path, folder: &Path, flags: &[&str])
     let mut command = tombolo(bench, &words);
     command
         .args(flags)
+        .arg(format!("--secure-port={}", free_ports()))
         .arg("--kubeconfig")
         .arg(account(bench, kubeconfig, folder))
         .env("TOMBOLO_CLUSTER_REG_TOKEN", text("token"));

@@ -1,7 +1,7 @@
 //! kubectl as a program.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
@@ -14,17 +14,23 @@ use crate::wait_for;
 pub struct Kubectl {
     program: PathBuf,
     kubeconfig: PathBuf,
+    cache: PathBuf,
 }
 
 impl Kubectl {
-    /// Some kubectl, with a kubeconfig.
-    pub fn new(program: PathBuf, kubeconfig: PathBuf) -> Self {
-        Self { program, kubeconfig }
+    /// Some kubectl, with a kubeconfig and a folder for its cache.
+    pub fn new(program: PathBuf, kubeconfig: PathBuf, cache: &Path) -> Self {
+        Self {
+            program,
+            kubeconfig,
+            cache: cache.to_owned(),
+        }
     }
 
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new(&self.program);
         command
+            .env("KUBECACHEDIR", &self.cache)
             .arg("--kubeconfig")
             .arg(&self.kubeconfig)
             .args(words(line));

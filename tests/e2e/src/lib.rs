@@ -8,6 +8,7 @@ mod cluster;
 mod fleet;
 mod joined;
 mod kubectl;
+mod ports;
 mod process;
 mod realkube;
 mod suite;
@@ -15,13 +16,16 @@ mod templates;
 mod up;
 pub mod vault;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use cluster::Cluster;
 pub use fleet::{Fleet, Make, Part, Settings};
 pub use joined::{agent_in, joined_agent};
 pub use kubectl::{Kubectl, Running};
+pub use ports::free_ports;
 pub use process::{Process, tombolo};
 pub use realkube::ControlPlane;
 pub use suite::{Ours, Suite, deployment};
@@ -35,6 +39,8 @@ pub struct Bench {
     pub binary: PathBuf,
     /// The folder with `bin/` and the state of real control planes.
     pub realkube: PathBuf,
+    /// kubectl caches discovery by address, and an earlier run may have had another server there.
+    kubectl_cache: Arc<tempfile::TempDir>,
 }
 
 impl Bench {
@@ -47,7 +53,12 @@ impl Bench {
         let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
         let (binary, realkube) = (variable("TOMBOLO_BINARY"), variable("TOMBOLO_REALKUBE"));
         if let (Some(binary), Some(realkube)) = (binary, realkube) {
-            return Some(Self { binary, realkube });
+            let kubectl_cache = Arc::new(tempfile::tempdir().expect("a temporary folder"));
+            return Some(Self {
+                binary,
+                realkube,
+                kubectl_cache,
+            });
         }
         let ci = std::env::var_os("CI").is_some_and(|value| !value.is_empty());
         assert!(
@@ -60,7 +71,23 @@ impl Bench {
 
     /// A kubectl with a kubeconfig.
     pub fn kubectl(&self, kubeconfig: impl Into<PathBuf>) -> Kubectl {
-        Kubectl::new(self.realkube.join("bin/kubectl"), kubeconfig.into())
+        Kubectl::new(
+            self.realkube.join("bin/kubectl"),
+            kubeconfig.into(),
+            self.kubectl_cache(),
+        )
+    }
+
+    /// kubectl without arguments, for a test that needs its exit code, streams or environment.
+    pub fn kubectl_command(&self) -> Command {
+        let mut command = Command::new(self.realkube.join("bin/kubectl"));
+        command.env("KUBECACHEDIR", self.kubectl_cache());
+        command
+    }
+
+    /// This test's value for `KUBECACHEDIR`.
+    pub fn kubectl_cache(&self) -> &Path {
+        self.kubectl_cache.path()
     }
 }
 

@@ -115,6 +115,6 @@ impl Drop for Process {
 /// The program under test with a command line.
 pub fn tombolo(bench: &Bench, line: &[&str]) -> Command {
     let mut command = Command::new(&bench.binary);
-    command.args(line);
+    command.args(line).env("KUBECACHEDIR", bench.kubectl_cache());
     command
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{Bench, Kubectl};
+use crate::{Bench, Kubectl, free_ports};
 
 /// A running control plane: etcd, kube-apiserver and what else was asked for. Dropping it ends it and its data.
 #[derive(Debug)]
@@ -28,30 +28,31 @@ pub(crate) fn add_nodes(bench: &Bench, kubeconfig: &Path, count: usize) {
         .arg(count.to_string())
         .arg(kubeconfig)
         .arg(bench.realkube.join("bin/kubectl"))
+        .env("KUBECACHEDIR", bench.kubectl_cache())
         .status()
         .expect("bash starts");
     assert!(status.success(), "fake-nodes.sh failed");
 }
 
 impl ControlPlane {
-    /// Starts one with fresh data. `parts` besides etcd: `api kcm scheduler kwok`. It takes ports `port` to
-    /// `port + 5` on loopback.
+    /// Starts one with fresh data. `parts` besides etcd: `api kcm scheduler kwok`. No two tests may use one `name`:
+    /// what an interrupted run left under it is stopped first.
     ///
     /// # Panics
     /// When it does not become ready.
-    pub fn start(bench: &Bench, name: &str, port: u16, parts: &str) -> Self {
-        Self::start_with(bench, name, port, parts, "")
+    pub fn start(bench: &Bench, name: &str, parts: &str) -> Self {
+        Self::start_with(bench, name, parts, "")
     }
 
     /// The same with further flags of kube-apiserver.
     ///
     /// # Panics
     /// When it does not become ready.
-    pub fn start_with(bench: &Bench, name: &str, port: u16, parts: &str, flags: &str) -> Self {
+    pub fn start_with(bench: &Bench, name: &str, parts: &str, flags: &str) -> Self {
         let plane = Self {
             bench: bench.clone(),
             name: name.to_owned(),
-            port,
+            port: free_ports(),
             flags: flags.to_owned(),
         };
         plane.script("down", parts);

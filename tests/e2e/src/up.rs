@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::{Bench, Kubectl, Process, Suite, tombolo, wait_for};
+use crate::{Bench, Kubectl, Process, Suite, free_ports, tombolo, wait_for};
 
 /// The embedded control plane with its members, in a folder of its own.
 #[derive(Debug)]
@@ -15,7 +15,8 @@ pub struct Up {
     /// The process.
     pub process: Process,
     flags: Vec<String>,
-    listen: String,
+    /// Without one, every start takes a new address.
+    listen: Option<String>,
 }
 
 impl Up {
@@ -27,21 +28,21 @@ impl Up {
     pub fn start(bench: &Bench, flags: &[&str]) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let listen = "127.0.0.1:0".to_owned();
-        let process = Self::launch(bench, folder.path(), &listen, &flags);
+        let process = Self::launch(bench, folder.path(), None, &flags);
         let up = Self {
             bench: bench.clone(),
             folder,
             process,
             flags,
-            listen,
+            listen: None,
         };
         up.wait_until_it_runs();
         up
     }
 
-    fn launch(bench: &Bench, folder: &Path, listen: &str, flags: &[String]) -> Process {
-        let mut command = tombolo(bench, &["up", "--listen", listen, "--data-dir"]);
+    fn launch(bench: &Bench, folder: &Path, listen: Option<&str>, flags: &[String]) -> Process {
+        let listen = listen.map_or_else(|| format!("127.0.0.1:{}", free_ports()), str::to_owned);
+        let mut command = tombolo(bench, &["up", "--listen", &listen, "--data-dir"]);
         command.arg(folder.join("data")).args(flags);
         Process::start("up", &mut command, folder)
     }
@@ -73,7 +74,7 @@ impl Up {
             .kubectl()
             .run("config view -o jsonpath={.clusters[0].cluster.server}");
         let address = server.trim().strip_prefix("https://");
-        address.expect("an address").clone_into(&mut self.listen);
+        self.listen = Some(address.expect("an address").to_owned());
         self.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
     }
 
@@ -84,7 +85,12 @@ impl Up {
     pub fn kill_and(&mut self, meanwhile: impl FnOnce(&Self)) {
         self.process.kill();
         meanwhile(self);
-        self.process = Self::launch(&self.bench, self.folder.path(), &self.listen, &self.flags);
+        self.process = Self::launch(
+            &self.bench,
+            self.folder.path(),
+            self.listen.as_deref(),
+            &self.flags,
+        );
         self.wait_until_it_runs();
     }
 
@@ -92,7 +98,12 @@ impl Up {
         self.process
             .stop(Duration::from_secs(10))
             .expect("it ends within ten seconds");
-        self.process = Self::launch(&self.bench, self.folder.path(), &self.listen, &self.flags);
+        self.process = Self::launch(
+            &self.bench,
+            self.folder.path(),
+            self.listen.as_deref(),
+            &self.flags,
+        );
     }
 
     fn wait_until_it_runs(&self) {

@@ -1,4 +1,4 @@
-// Nothing is built from these: tests/e2e/tests/definitions.rs reads their CustomResourceDefinitions.
+// Nothing is built from these: tests/e2e/tests/it/definitions.rs reads their CustomResourceDefinitions.
 module definitions
 
 go 1.24

@@ -223,8 +223,8 @@ fn a_cluster_that_never_registered_leaves_no_token_behind() {
     }
 }
 
-const TEMPLATES: &str = include_str!("../../../examples/nginx/nginx.yaml");
-const SUBSCRIPTION: &str = include_str!("../../../examples/nginx/subscription.yaml");
+const TEMPLATES: &str = include_str!("../../../../examples/nginx/nginx.yaml");
+const SUBSCRIPTION: &str = include_str!("../../../../examples/nginx/subscription.yaml");
 
 /// What a plan says comes true, to the field, and nothing is written before.
 #[test]

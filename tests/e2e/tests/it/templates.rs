@@ -4,7 +4,6 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use api::entry::{self, Entry};
@@ -234,7 +233,8 @@ fn edits(up: &Up, bench: &Bench) {
     std::fs::create_dir(&plugins).expect("a folder");
     std::os::unix::fs::symlink(&bench.binary, plugins.join("kubectl-tombolo")).expect("a link");
     let path = std::env::var("PATH").unwrap_or_default();
-    let output = Command::new(bench.realkube.join("bin/kubectl"))
+    let output = bench
+        .kubectl_command()
         .args(["tombolo", "get", "cm", "-n", "shop"])
         .env("PATH", format!("{}:{path}", plugins.display()))
         .env("KUBECONFIG", up.data().join("kubeconfig"))
@@ -288,7 +288,8 @@ fn pods_of_a_member_are_reached_through_the_hub() {
     );
     contains(&member.run("explain pod.spec.containers"), &["image"]);
     // As kubectl did it before 1.31.
-    let output = Command::new(bench.realkube.join("bin/kubectl"))
+    let output = bench
+        .kubectl_command()
         .arg("--kubeconfig")
         .arg(up.folder.path().join("member-1.kubeconfig"))
         .args(["exec", &pod, "--", "echo", "by SPDY"])
@@ -303,7 +304,7 @@ fn pods_of_a_member_are_reached_through_the_hub() {
 
 /// kubectl in the background, on the member.
 fn in_background(up: &Up, bench: &Bench, name: &str, words: &[&str]) -> Process {
-    let mut command = Command::new(bench.realkube.join("bin/kubectl"));
+    let mut command = bench.kubectl_command();
     command
         .arg("--kubeconfig")
         .arg(up.folder.path().join("member-1.kubeconfig"))

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use e2e::{Bench, ControlPlane, Kubectl, Process, Up, agent_in, contains, tombolo, wait_for};
 use serde_json::{Value, json};
 
-const OPERATOR: &str = include_str!("../data/operator.yaml");
+const OPERATOR: &str = include_str!("../../data/operator.yaml");
 const LIMIT: Duration = Duration::from_secs(180);
 /// For how long the deployer must not write.
 const QUIET: Duration = Duration::from_secs(30);
@@ -32,7 +32,7 @@ struct Fleet {
 }
 
 impl Fleet {
-    fn start(bench: &Bench, port: u16, agent_flags: &[&str]) -> Self {
+    fn start(bench: &Bench, name: &str, agent_flags: &[&str]) -> Self {
         let hub = Up::start(bench, &[]);
         let folder = hub.folder.path();
         std::fs::write(folder.join("policy.yaml"), AUDIT_POLICY).expect("a file can be written");
@@ -42,8 +42,7 @@ impl Fleet {
         );
         let plane = ControlPlane::start_with(
             bench,
-            &format!("delivery-{port}"),
-            port,
+            &format!("delivery-{name}"),
             "api kcm scheduler kwok",
             &flags,
         );
@@ -62,8 +61,7 @@ impl Fleet {
         ]);
         member.with_input("apply -f -", &manifests);
         member.run("-n clusternet-system scale deployment clusternet-agent --replicas=0");
-        let flags = [agent_flags, &["--secure-port=0"]].concat();
-        let agent = agent_in(bench, &plane.kubeconfig(), folder, &flags);
+        let agent = agent_in(bench, &plane.kubeconfig(), folder, agent_flags);
         wait_for("the member is ready", LIMIT, || {
             hub.kubectl()
                 .try_run("wait mcls -A --all --for=condition=Ready --timeout=5s")
@@ -302,7 +300,7 @@ fn operator_lives_and_leaves(fleet: &Fleet) {
 #[test]
 fn an_operator_is_pulled() {
     if let Some(bench) = Bench::find("an_operator_is_pulled") {
-        operator_lives_and_leaves(&Fleet::start(&bench, 17_700, &[]));
+        operator_lives_and_leaves(&Fleet::start(&bench, "pull", &[]));
     }
 }
 
@@ -310,7 +308,7 @@ fn an_operator_is_pulled() {
 fn an_operator_is_pushed() {
     if let Some(bench) = Bench::find("an_operator_is_pushed") {
         let flags = ["--cluster-sync-mode=Push", "--feature-gates=AppPusher=true"];
-        operator_lives_and_leaves(&Fleet::start(&bench, 17_710, &flags));
+        operator_lives_and_leaves(&Fleet::start(&bench, "push", &flags));
     }
 }
 
@@ -330,7 +328,7 @@ fn other_peoples_applications() {
             "SKIPPED other_peoples_applications: run it with `cargo xtask applications FILE...`"
         );
     };
-    let fleet = Fleet::start(&bench, 17_720, &[]);
+    let fleet = Fleet::start(&bench, "applications", &[]);
     for file in std::env::split_paths(&files) {
         let before = fleet.inventory().expect("the member answers");
         let manifests = std::fs::read_to_string(&file).expect("the file can be read");

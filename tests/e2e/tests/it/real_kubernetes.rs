@@ -10,9 +10,6 @@ use e2e::{
     wait_for,
 };
 
-/// Of a second hub, to which no agent connects.
-const OTHER_HUB_PORT: u16 = 17_170;
-
 fn example(name: &str) -> String {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../examples/nginx")
@@ -30,7 +27,6 @@ fn one_subscription_reaches_two_real_clusters_and_comes_back() {
         &bench,
         Settings {
             prefix: "",
-            port: 17_100,
             // Services across clusters.
             gates: "MultiClusterService=true",
             mode: "Pull",
@@ -311,7 +307,8 @@ fn reach_through_another_hub(fleet: &Fleet) {
     let kubeconfig = fleet
         .parent
         .service_account_kubeconfig("clusternet-system", "clusternet-hub", folder);
-    let (port, peer_port) = (OTHER_HUB_PORT.to_string(), (OTHER_HUB_PORT + 1).to_string());
+    let first = e2e::free_ports();
+    let (port, peer_port) = (first.to_string(), (first + 1).to_string());
     let mut command = tombolo(
         bench,
         &["hub", "--bind-address", "127.0.0.1", "--secure-port", &port],

@@ -1,8 +1,6 @@
 //! Who is who, who may what, and what is recorded of it: the same questions to `tombolo up` and to a real kube-apiserver
 //! with the same flags get the same answers.
 
-#![allow(clippy::unwrap_used, reason = "what a helper cannot do fails its test")]
-
 mod audit;
 mod nodes;
 mod oidc;
@@ -16,7 +14,6 @@ use serde_json::Value;
 
 use server::{Server, output};
 
-const REAL_PORT: u16 = 17_780;
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 /// Questions, each with its answer.
@@ -31,7 +28,7 @@ fn identities_rights_and_audit_events_are_those_of_kubernetes() {
     let provider = oidc::Provider::start(folder.path());
     let (our_log, real_log) = (folder.path().join("ours.log"), folder.path().join("real.log"));
     let flags = |log| format!("{} {}", provider.flags(), audit::flags(log));
-    let plane = ControlPlane::start_with(&bench, "identities", REAL_PORT, "api", &flags(&real_log));
+    let plane = ControlPlane::start_with(&bench, "identities", "api", &flags(&real_log));
     let mut up = Up::start(&bench, &flags(&our_log).split(' ').collect::<Vec<_>>());
     let ours = Server::new(&bench, &up.data().join("kubeconfig"), "front-proxy-client");
     let real = Server::new(&bench, &plane.kubeconfig(), "front-proxy");
@@ -85,7 +82,8 @@ fn has_the_default_roles(bench: &Bench, server: &Server) {
     let mut script = Command::new("bash");
     script
         .arg(format!("{ROOT}/tests/realkube/default-roles.sh"))
-        .arg(&server.kubeconfig);
+        .arg(&server.kubeconfig)
+        .env("KUBECACHEDIR", bench.kubectl_cache());
     let found = output(script.arg(bench.realkube.join("bin/kubectl")));
     let table = std::fs::read_to_string(format!(
         "{ROOT}/crates/plane/apiserver/src/bootstrap_policy/roles.txt"

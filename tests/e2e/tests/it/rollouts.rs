@@ -6,9 +6,9 @@ use e2e::{Bench, Kubectl, Up, contains, wait_for};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(120);
-const TEMPLATES: &str = include_str!("../../../examples/rollout/templates.yaml");
-const SUBSCRIPTION: &str = include_str!("../../../examples/rollout/subscription.yaml");
-const ROLLOUT: &str = include_str!("../../../examples/rollout/rollout.yaml");
+const TEMPLATES: &str = include_str!("../../../../examples/rollout/templates.yaml");
+const SUBSCRIPTION: &str = include_str!("../../../../examples/rollout/subscription.yaml");
+const ROLLOUT: &str = include_str!("../../../../examples/rollout/rollout.yaml");
 
 /// The templates with another image, and pods that come up, or do not.
 fn templates(image: &str, annotations: &str) -> String {

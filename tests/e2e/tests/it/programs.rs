@@ -54,7 +54,7 @@ fn the_controller_manager_and_the_scheduler_work_as_on_the_original() {
     };
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let original = ControlPlane::start(&bench, "programs", 26_900, "api kcm scheduler kwok");
+            let original = ControlPlane::start(&bench, "programs", "api kcm scheduler kwok");
             original.add_nodes(3);
             life(&original.kubectl(), &original.ca());
         });

@@ -10,14 +10,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use e2e::{Process, wait_for};
 use serde_json::{Value, json};
 
-use crate::Answers;
-use crate::server::{Server, output};
-
-const ADDRESS: &str = "127.0.0.1:17790";
-
-fn issuer() -> String {
-    format!("https://{ADDRESS}")
-}
+use super::Answers;
+use super::server::{Server, output};
 
 fn openssl(folder: &Path, line: &str) -> Command {
     let mut command = Command::new("openssl");
@@ -27,6 +21,7 @@ fn openssl(folder: &Path, line: &str) -> Command {
 
 pub(crate) struct Provider {
     folder: PathBuf,
+    issuer: String,
     _process: Process,
 }
 
@@ -42,12 +37,14 @@ impl Provider {
         // The modulus stands behind two headers of four bytes and a leading zero.
         let key =
             json!({"kty": "RSA", "kid": "1", "n": URL_SAFE_NO_PAD.encode(&public[9..][..256]), "e": "AQAB"});
+        let address = format!("127.0.0.1:{}", e2e::free_ports());
+        let issuer = format!("https://{address}");
         let site = folder.join("site");
         fs::create_dir_all(site.join(".well-known")).unwrap();
         for (path, document) in [
             (
                 ".well-known/openid-configuration",
-                json!({"issuer": issuer(), "jwks_uri": issuer() + "/keys"}),
+                json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")}),
             ),
             ("keys", json!({"keys": [key]})),
         ] {
@@ -58,9 +55,10 @@ impl Provider {
             )
             .unwrap();
         }
-        let serve = format!("s_server -HTTP -accept {ADDRESS} -cert ../id.crt -key ../id.key");
+        let serve = format!("s_server -HTTP -accept {address} -cert ../id.crt -key ../id.key");
         Self {
             folder: folder.to_owned(),
+            issuer,
             _process: Process::start("provider", &mut openssl(&site, &serve), folder),
         }
     }
@@ -69,14 +67,14 @@ impl Provider {
         format!(
             "--oidc-issuer-url={} --oidc-ca-file={}/id.crt --oidc-client-id=hub --oidc-groups-claim=groups \
              --oidc-groups-prefix=id: --oidc-required-claim=team=a",
-            issuer(),
+            self.issuer,
             self.folder.display()
         )
     }
 
     /// A good token but for some changes; `how` is the way openssl signs.
     fn token(&self, algorithm: &str, how: &str, changes: &Value) -> String {
-        let mut claims = json!({"iss": issuer(), "aud": "hub", "exp": 4e9, "sub": "ann", "team": "a"});
+        let mut claims = json!({"iss": self.issuer, "aud": "hub", "exp": 4e9, "sub": "ann", "team": "a"});
         claims
             .as_object_mut()
             .unwrap()
@@ -95,7 +93,7 @@ impl Provider {
         let good = self.token("RS256", SIGNED, &json!({}));
         wait_for("the provider is known", Duration::from_secs(60), || {
             let user = server.owner_of(&good);
-            (user["username"] == issuer() + "#ann")
+            (user["username"] == format!("{}#ann", self.issuer))
                 .then_some(())
                 .ok_or(user.to_string())
         });

@@ -30,10 +30,10 @@ struct Both {
 }
 
 impl Both {
-    fn start(bench: &Bench, name: &str, port: u16) -> Self {
+    fn start(bench: &Bench, name: &str) -> Self {
         Self {
             ours: Up::start(bench, &[]),
-            real: ControlPlane::start(bench, name, port, "api"),
+            real: ControlPlane::start(bench, name, "api"),
         }
     }
 
@@ -48,12 +48,9 @@ impl Both {
             pieces.sort_unstable();
             pieces
         }
-        // kubectl keeps discovery by address, and an earlier run had the same.
-        let cache = self.ours.folder.path().join("cache");
-        let line = format!("{line} --cache-dir '{}'", cache.display());
         let [ours, real] = self
             .each()
-            .map(|kubectl| kubectl.try_with_input(&line, input).unwrap_or_else(|said| said));
+            .map(|kubectl| kubectl.try_with_input(line, input).unwrap_or_else(|said| said));
         let (here, there) = (pieces(&ours), pieces(&real));
         let only = |one: &[&str], other: &[&str]| {
             format!(
@@ -174,7 +171,7 @@ fn the_definitions_of_cluster_api_and_cert_manager_work_as_on_kubernetes() {
     let Some(bench) = Bench::find("definitions") else {
         return;
     };
-    let (both, files) = (Both::start(&bench, "definitions", 27_610), definition_files());
+    let (both, files) = (Both::start(&bench, "definitions"), definition_files());
     let applied = both.ask(&format!("apply --server-side {files}"), "");
     assert_eq!(applied.matches("serverside-applied").count(), 25, "{applied}");
     let definitions = both.real.kubectl().json("crd").unwrap();
@@ -276,22 +273,22 @@ fn converted_definition(port: u16, authority: &[u8]) -> Value {
 
 #[test]
 fn kubernetes_own_webhook_converts_as_it_does_for_kubernetes() {
-    const PORT: u16 = 27_629;
     let Some(bench) = Bench::find("conversion") else {
         return;
     };
-    let both = Both::start(&bench, "conversion", 27_620);
+    let both = Both::start(&bench, "conversion");
+    let port = e2e::free_ports();
     let authority = both.real.ca();
     let mut webhook = Command::new(bench.realkube.join("bin/converter"));
-    webhook.arg(format!("127.0.0.1:{PORT}"));
+    webhook.arg(format!("127.0.0.1:{port}"));
     webhook.args(["apiserver.crt", "apiserver.key"].map(|file| authority.with_file_name(file)));
     let _webhook = Process::start("webhook", &mut webhook, both.ours.folder.path());
     wait_for("the webhook", LIMIT, || {
-        std::net::TcpStream::connect(("127.0.0.1", PORT)).map_err(|error| error.to_string())
+        std::net::TcpStream::connect(("127.0.0.1", port)).map_err(|error| error.to_string())
     });
     both.ask(
         "create -f -",
-        &converted_definition(PORT, &std::fs::read(authority).unwrap()).to_string(),
+        &converted_definition(port, &std::fs::read(authority).unwrap()).to_string(),
     );
     both.real
         .kubectl()

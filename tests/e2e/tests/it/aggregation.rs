@@ -1,8 +1,6 @@
 //! Kubernetes' sample API server, unmodified and over its own etcd, as an aggregated API of `tombolo up`.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
-
-use std::net::TcpListener;
+use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
@@ -68,8 +66,8 @@ fn the_sample_api_server_is_served_and_outlived() {
     };
     let up = Up::start(&bench, &[]);
     let kubectl = up.kubectl();
-    let free = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let [clients, peers, secure] = free.map(|listener| listener.local_addr().unwrap());
+    let first = e2e::free_ports();
+    let [clients, peers, secure] = [0, 1, 2].map(|offset| SocketAddr::from(([127, 0, 0, 1], first + offset)));
     let _etcd = start(
         &up,
         "etcd",

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use e2e::{Bench, Process, tombolo, wait_for};
@@ -49,7 +48,7 @@ fn manifests(folder: &Path, file: &str, names: &[String], round: usize) -> PathB
 
 /// A kubectl that does one thing to one object after the other and says so of each that is acknowledged.
 fn writer(bench: &Bench, folder: &Path, verb: &str, file: &Path) -> Process {
-    let mut command = Command::new(bench.realkube.join("bin/kubectl"));
+    let mut command = bench.kubectl_command();
     command
         .arg("--kubeconfig")
         .arg(folder.join("data/kubeconfig"))

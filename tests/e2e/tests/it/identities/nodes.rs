@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::Answers;
-use crate::server::{Call, Server};
+use super::Answers;
+use super::server::{Call, Server};
 
 /// `RESOURCE[.GROUP][/SUBRESOURCE] NAMESPACE NAME…`; `-` is none.
 const TARGETS: &str = "\

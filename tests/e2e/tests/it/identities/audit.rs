@@ -6,9 +6,9 @@ use std::time::Duration;
 use e2e::wait_for;
 use serde_json::{Value, json};
 
-use crate::server::{Call, Server, scrubbed};
-use crate::users::BOOTSTRAP_TOKEN;
-use crate::{Answers, ROOT};
+use super::server::{Call, Server, scrubbed};
+use super::users::BOOTSTRAP_TOKEN;
+use super::{Answers, ROOT};
 
 const MAPS: &str = "/api/v1/namespaces/shop/configmaps";
 /// How many events the policy makes of the requests below.
@@ -16,7 +16,7 @@ const EVENTS: usize = 23;
 
 pub(crate) fn flags(log: &Path) -> String {
     format!(
-        "--audit-policy-file={ROOT}/tests/e2e/tests/identities/audit-policy.yaml --audit-log-path={}",
+        "--audit-policy-file={ROOT}/tests/e2e/tests/it/identities/audit-policy.yaml --audit-log-path={}",
         log.display()
     )
 }

@@ -22,29 +22,23 @@ const LIMIT: Duration = Duration::from_secs(120);
 
 #[test]
 fn an_upstream_agent_serves_our_parent() {
-    swap("an_upstream_agent_serves_our_parent", 17_300, &AGENTS, "Pull");
+    swap("an_upstream_agent_serves_our_parent", &AGENTS, "Pull");
 }
 
 #[test]
 fn our_parent_pushes_past_an_upstream_agent() {
-    swap(
-        "our_parent_pushes_past_an_upstream_agent",
-        17_800,
-        &AGENTS,
-        "Dual",
-    );
+    swap("our_parent_pushes_past_an_upstream_agent", &AGENTS, "Dual");
 }
 
 #[test]
 fn an_upstream_hub_serves_our_fleet() {
-    swap("an_upstream_hub_serves_our_fleet", 17_400, &[Part::Hub], "Pull");
+    swap("an_upstream_hub_serves_our_fleet", &[Part::Hub], "Pull");
 }
 
 #[test]
 fn an_upstream_scheduler_serves_our_fleet() {
     swap(
         "an_upstream_scheduler_serves_our_fleet",
-        17_500,
         &[Part::Scheduler],
         "Pull",
     );
@@ -54,7 +48,6 @@ fn an_upstream_scheduler_serves_our_fleet() {
 fn upstream_controllers_serve_our_fleet() {
     swap(
         "upstream_controllers_serve_our_fleet",
-        17_600,
         &[Part::Controllers],
         "Pull",
     );
@@ -64,7 +57,6 @@ fn upstream_controllers_serve_our_fleet() {
 fn upstream_controllers_push_past_our_agent() {
     swap(
         "upstream_controllers_push_past_our_agent",
-        17_900,
         &[Part::Controllers],
         "Dual",
     );
@@ -76,7 +68,7 @@ fn a_fleet_goes_over_part_by_part_and_back() {
     let Some((bench, upstream)) = find(test, &Part::ALL) else {
         return;
     };
-    let mut fleet = fleet(&bench, 17_700, "Pull");
+    let mut fleet = fleet(&bench, test, "Pull");
     for (part, make) in Part::ALL.into_iter().zip(&upstream) {
         run(&mut fleet, part, make);
     }
@@ -125,11 +117,11 @@ fn hand_out_a_lasting_token(admin: &Kubectl, cluster: &str) {
 }
 
 /// Runs everything with some parts upstream's and the others ours.
-fn swap(test: &str, port: u16, swapped: &[Part], mode: &str) {
+fn swap(test: &str, swapped: &[Part], mode: &str) {
     let Some((bench, upstream)) = find(test, swapped) else {
         return;
     };
-    let mut fleet = fleet(&bench, port, mode);
+    let mut fleet = fleet(&bench, test, mode);
     for part in PARENTS.into_iter().chain(AGENTS) {
         let of_part = swapped.iter().position(|it| *it == part);
         run(
@@ -210,12 +202,11 @@ fn upstream(test: &str, variable: &str) -> Option<PathBuf> {
     program.map(PathBuf::from)
 }
 
-fn fleet(bench: &Bench, port: u16, mode: &str) -> Fleet {
+fn fleet(bench: &Bench, test: &str, mode: &str) -> Fleet {
     Fleet::start(
         bench,
         Settings {
-            prefix: &format!("mixed-{port}-"),
-            port,
+            prefix: &format!("{test}-"),
             gates: "AppPusher=true,MultiClusterService=true",
             mode,
             // Upstream's controllers come to the proxy as nobody.
@@ -494,9 +485,8 @@ fn the_original_plugin_of_kubectl_works_with_our_hub() {
         return;
     };
     let up = Up::start(&bench, &["--demo"]);
-    let cache = up.folder.path().join("cache").display().to_string();
-    let plugin = Kubectl::new(program, up.data().join("kubeconfig"));
-    let plugin = |line: &str| plugin.run(&format!("--cache-dir {cache} {line}"));
+    let plugin = Kubectl::new(program, up.data().join("kubeconfig"), bench.kubectl_cache());
+    let plugin = |line: &str| plugin.run(line);
     contains(&plugin("api-resources"), &["deployments", "configmaps"]);
     contains(&plugin("get deployments -A"), &["web", "nginx", "-/2"]);
     contains(&plugin("get mcls -A"), &["member-1", "True"]);

@@ -119,7 +119,9 @@ fn writes(kubectl: &Kubectl, up: &Up) {
         .arg(&editor)
         .status()
         .expect("chmod starts");
-    let edited = Command::new(up.bench.realkube.join("bin/kubectl"))
+    let edited = up
+        .bench
+        .kubectl_command()
         .arg("--kubeconfig")
         .arg(up.data().join("kubeconfig"))
         .args(["-n", "verbs", "edit", "cm", "settings"])
@@ -260,7 +262,7 @@ fn oddities(kubectl: &Kubectl) {
         &["\"targetCPUUtilizationPercentage\":80"],
     );
     contains(
-        &kubectl.with_input("create -f -", include_str!("../data/signing-request.yaml")),
+        &kubectl.with_input("create -f -", include_str!("../../data/signing-request.yaml")),
         &["created"],
     );
     contains(&kubectl.run("get csr odd"), &["kubernetes-admin"]);

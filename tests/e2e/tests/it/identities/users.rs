@@ -7,8 +7,8 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use e2e::wait_for;
 use serde_json::{Value, json};
 
-use crate::Answers;
-use crate::server::{Call, Server, scrubbed};
+use super::Answers;
+use super::server::{Call, Server, scrubbed};
 
 /// Of the Secret in `objects.yaml`.
 pub(crate) const BOOTSTRAP_TOKEN: &str = "abcdef.0123456789abcdef";

@@ -1,9 +1,7 @@
 //! Admission with the webhooks of Kubernetes' own test image (`agnhost`), unmodified and over TLS, and with policies.
 //! The same assertions hold for the embedded control plane and for a real kube-apiserver.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
-
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -24,7 +22,7 @@ fn the_embedded_control_plane_admits_as_the_original() {
 #[test]
 fn the_original_admits_so() {
     if let Some(bench) = Bench::find("webhooks") {
-        let plane = ControlPlane::start(&bench, "webhooks", 17_510, "api");
+        let plane = ControlPlane::start(&bench, "webhooks", "api");
         check(&bench, &plane.kubectl());
     }
 }
@@ -33,7 +31,7 @@ fn check(bench: &Bench, kubectl: &Kubectl) {
     let folder = tempfile::tempdir().unwrap();
     let authority = certificates(folder.path());
     let (_webhook, url) = agnhost(bench, folder.path());
-    let manifests = include_str!("../data/webhooks.yaml")
+    let manifests = include_str!("../../data/webhooks.yaml")
         .replace("$AUTHORITY", &authority)
         .replace("$URL", &url);
     kubectl.with_input("create -f -", &manifests);
@@ -66,7 +64,7 @@ fn certificates(folder: &Path) -> String {
 /// A running webhook, and its URL.
 fn agnhost(bench: &Bench, folder: &Path) -> (Process, String) {
     let name = "webhook";
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let address = SocketAddr::from(([127, 0, 0, 1], e2e::free_ports()));
     let mut command = Command::new(bench.realkube.join("bin/agnhost"));
     command.args([name, "--tls-cert-file=tls.crt", "--tls-private-key-file=tls.key"]);
     command

@@ -1,0 +1,22 @@
+//! The end-to-end tests. They run in parallel: each has its own processes, folders and ports.
+
+#![allow(clippy::unwrap_used, reason = "test helpers may panic")]
+
+mod aggregation;
+mod apply;
+mod commands;
+mod compromised;
+mod definitions;
+mod delivery;
+mod embedded;
+mod hostile;
+mod identities;
+mod killed;
+mod mixed;
+mod programs;
+mod real_kubernetes;
+mod recovery;
+mod rollouts;
+mod self_registered;
+mod templates;
+mod webhooks;
