@@ -1,7 +1,7 @@
 //! The fleet: how soon a scheduler has bound many waiting Subscriptions to many clusters, and what a decision alone
 //! takes.
 //!
-//! On a real parent (etcd, with its sync, and kube-apiserver) ours and, if `TOMBOLO_UPSTREAM_BIN` names the folder with
+//! On a real parent (etcd, with its sync, and kube-apiserver) ours and, if `TOMBOLO_CLUSTERNET_BIN` names the folder with
 //! it, upstream's `clusternet-scheduler` with its client's limits lifted; each finds the same objects on a parent of its
 //! own. On the embedded parent its own scheduler.
 
@@ -43,7 +43,7 @@ impl Part {
 
 /// Measures the named parts, all of them without names, and prints the table.
 pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
-    let upstream = std::env::var_os("TOMBOLO_UPSTREAM_BIN").map(PathBuf::from);
+    let upstream = std::env::var_os("TOMBOLO_CLUSTERNET_BIN").map(PathBuf::from);
     let mut parts = names
         .iter()
         .map(|name| Part::parse(name))
@@ -71,7 +71,7 @@ pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyh
             }
             Part::Upstream => {
                 let Some(folder) = &upstream else {
-                    bail!("TOMBOLO_UPSTREAM_BIN is not set");
+                    bail!("TOMBOLO_CLUSTERNET_BIN is not set");
                 };
                 let program = folder.join("clusternet-scheduler");
                 let arguments = [

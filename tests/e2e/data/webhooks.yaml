@@ -1,4 +1,4 @@
-# What tests/it/webhooks.rs sets up. It fills in where the webhooks are, and their certificate authority.
+# What tests/it/webhooks.rs sets up. It fills in where the webhooks are, and their CA.
 apiVersion: v1
 kind: List
 items:
@@ -29,7 +29,7 @@ kind: MutatingWebhookConfiguration
 metadata: {name: agnhost}
 webhooks:
   - name: stages.example.com
-    clientConfig: {url: "$URL/mutating-configmaps", caBundle: "$AUTHORITY"}
+    clientConfig: {url: "$URL/mutating-configmaps", caBundle: "$CA_BUNDLE"}
     admissionReviewVersions: [v1]
     sideEffects: None
     rules:
@@ -38,7 +38,7 @@ webhooks:
     matchConditions:
       - {name: started, expression: "has(object.data) && 'mutation-start' in object.data"}
   - name: label.example.com
-    clientConfig: {url: "$URL/add-label", caBundle: "$AUTHORITY"}
+    clientConfig: {url: "$URL/add-label", caBundle: "$CA_BUNDLE"}
     admissionReviewVersions: [v1beta1]
     sideEffects: None
     rules:
@@ -46,7 +46,7 @@ webhooks:
       - {operations: [CREATE], apiGroups: [stable.example.com], apiVersions: [v2], resources: [crontabs]}
     objectSelector: {matchLabels: {case: labelled}}
   - name: pods.example.com
-    clientConfig: {url: "$URL/mutating-pods", caBundle: "$AUTHORITY"}
+    clientConfig: {url: "$URL/mutating-pods", caBundle: "$CA_BUNDLE"}
     admissionReviewVersions: [v1]
     sideEffects: None
     rules:
@@ -57,20 +57,20 @@ kind: ValidatingWebhookConfiguration
 metadata: {name: agnhost}
 webhooks:
   - name: maps.example.com
-    clientConfig: {url: "$URL/configmaps", caBundle: "$AUTHORITY"}
+    clientConfig: {url: "$URL/configmaps", caBundle: "$CA_BUNDLE"}
     admissionReviewVersions: [v1]
     sideEffects: None
     rules:
       - {operations: ["*"], apiGroups: [""], apiVersions: [v1], resources: [configmaps]}
     namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: hooked}}
   - name: attach.example.com
-    clientConfig: {url: "$URL/pods/attach", caBundle: "$AUTHORITY"}
+    clientConfig: {url: "$URL/pods/attach", caBundle: "$CA_BUNDLE"}
     admissionReviewVersions: [v1]
     sideEffects: None
     rules:
       - {operations: [CONNECT], apiGroups: [""], apiVersions: [v1], resources: [pods/attach]}
   - name: slow.example.com
-    clientConfig: {url: "$URL/always-allow-delay-5s", caBundle: "$AUTHORITY"}
+    clientConfig: {url: "$URL/always-allow-delay-5s", caBundle: "$CA_BUNDLE"}
     admissionReviewVersions: [v1]
     sideEffects: None
     rules:

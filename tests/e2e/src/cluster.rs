@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::realkube::add_nodes;
 use crate::{Bench, Process, Up};
 
-/// `tombolo up` with the programs that make a cluster of it. Each has the rights that it has on the original.
+/// `tombolo up` with the programs that make a cluster of it. Each has the permissions that it has on kube-apiserver.
 #[derive(Debug)]
 pub struct Cluster {
     programs: [Process; 3],
@@ -57,7 +57,7 @@ impl Cluster {
         Self { programs, up }
     }
 
-    /// The lines in which the programs tell that the server lacks something, denies them a right or finds invalid what
+    /// The lines in which the programs tell that the server lacks something, denies them a permission or finds invalid what
     /// they write.
     pub fn refusals(&self) -> Vec<String> {
         const SIGNS: [&str; 5] = [

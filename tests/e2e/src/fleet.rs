@@ -35,7 +35,7 @@ impl Part {
         Self::Agent(1),
     ];
 
-    /// Its service account, in the parent or in its child; upstream's program is called so too.
+    /// Its service account, in the parent or in its child; Clusternet's program is called so too.
     pub fn account(self) -> &'static str {
         match self {
             Self::Hub => api::names::HUB,
@@ -69,8 +69,8 @@ impl Part {
 pub enum Make {
     /// The program under test.
     Ours,
-    /// Upstream's, at this path.
-    Upstream(PathBuf),
+    /// Clusternet's, at this path.
+    Clusternet(PathBuf),
 }
 
 /// The name of a child.
@@ -128,8 +128,8 @@ impl Fleet {
             let name = format!("{prefix}{}", child_name(index));
             let child = ControlPlane::start(bench, &name, "api kcm scheduler kwok");
             child.add_nodes(3);
-            let rights = output(tombolo(bench, &["join", "--print-rights"])).expect("it prints");
-            child.kubectl().with_input("apply --server-side -f -", &rights);
+            let rbac = output(tombolo(bench, &["join", "--print-rights"])).expect("it prints");
+            child.kubectl().with_input("apply --server-side -f -", &rbac);
             child
         };
         let children = [0, 1].map(child);
@@ -209,19 +209,19 @@ impl Fleet {
             plane.service_account_kubeconfig(api::names::SYSTEM_NAMESPACE, part.account(), folder);
         let mut command = match make {
             Make::Ours => tombolo(&self.bench, &[part.role()]),
-            Make::Upstream(program) => Command::new(program),
+            Make::Clusternet(program) => Command::new(program),
         };
         command.arg("--kubeconfig").arg(&kubeconfig);
         command.args(["--secure-port", &self.port_of(part).to_string()]);
         match make {
-            Make::Ours => self.say_ours(part, &mut command),
-            Make::Upstream(_) => self.say_upstreams(part, &kubeconfig, &mut command),
+            Make::Ours => self.add_our_flags(part, &mut command),
+            Make::Clusternet(_) => self.add_clusternet_flags(part, &kubeconfig, &mut command),
         }
         let process = Process::start(&part.name(), &mut command, folder);
         self.parts.insert(part, (make.clone(), process));
     }
 
-    /// Ends a part, if it runs. One of upstream's is killed when it takes too long, as a kubelet does.
+    /// Ends a part, if it runs. One of Clusternet's is killed when it takes too long, as a kubelet does.
     ///
     /// # Panics
     /// When one of ours does not end in time.
@@ -235,7 +235,7 @@ impl Fleet {
         }
     }
 
-    fn say_ours(&self, part: Part, command: &mut Command) {
+    fn add_our_flags(&self, part: Part, command: &mut Command) {
         match part {
             Part::Hub => {
                 command.args([
@@ -258,15 +258,15 @@ impl Fleet {
                 ]);
             }
             Part::Agent(child) => {
-                self.say_agents(child, command);
+                self.add_agent_flags(child, command);
                 command.arg("--cluster-reg-parent-ca").arg(self.parent.ca());
                 command.args(["--feature-gates", &self.gates]);
             }
         }
     }
 
-    /// As upstream's shipped Deployments, as far as the place allows.
-    fn say_upstreams(&self, part: Part, kubeconfig: &Path, command: &mut Command) {
+    /// As Clusternet's shipped Deployments, as far as the place allows.
+    fn add_clusternet_flags(&self, part: Part, kubeconfig: &Path, command: &mut Command) {
         command.args(["--leader-elect=true", "--bind-address", "127.0.0.1"]);
         command
             .arg("--cert-dir")
@@ -290,7 +290,7 @@ impl Fleet {
                 );
             }
             Part::Agent(child) => {
-                self.say_agents(child, command);
+                self.add_agent_flags(child, command);
                 command.args(["--predictor-port", &(self.port_of(part) + 1).to_string()]);
                 command.arg(
                     "--feature-gates=SocketConnection=true,AppPusher=true,Recovery=true,Predictor=true,\
@@ -300,7 +300,7 @@ impl Fleet {
         }
     }
 
-    fn say_agents(&self, child: usize, command: &mut Command) {
+    fn add_agent_flags(&self, child: usize, command: &mut Command) {
         command.args(["--cluster-reg-parent-url", &self.parent.url()]);
         command.args(["--cluster-reg-token", &self.token]);
         command.args(["--cluster-reg-name", &child_name(child)]);
@@ -308,7 +308,7 @@ impl Fleet {
         command.args(["--cluster-sync-mode", &self.mode]);
         for flag in [
             "--cluster-status-update-frequency",
-            // Upstream's agents report when they looked, and are late for long if they look less often.
+            // Clusternet's agents report when they looked, and are late for long if they look less often.
             "--cluster-status-collect-frequency",
         ] {
             command.args([flag, "5s"]);

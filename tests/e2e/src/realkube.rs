@@ -97,7 +97,7 @@ impl ControlPlane {
         format!("https://127.0.0.1:{}", self.port)
     }
 
-    /// Its certificate authority, as PEM.
+    /// Its CA certificate, as PEM.
     pub fn ca(&self) -> PathBuf {
         self.bench.realkube.join("cp").join(&self.name).join("pki/ca.crt")
     }

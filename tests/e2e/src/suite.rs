@@ -58,7 +58,7 @@ impl Suite<'_> {
     /// When they are not taken.
     pub fn store(&self, version: u32) {
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "suite"}});
-        // Another name than its Deployment's: upstream's agents keep statuses by name alone.
+        // Another name than its Deployment's: Clusternet's agents keep statuses by name alone.
         let service = json!({
             "apiVersion": "v1", "kind": "Service", "metadata": {"name": "door", "namespace": "suite"},
             "spec": {"selector": {"app": "web"}, "ports": [{"name": "http", "port": 80}]},

@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn upstreams_flags_mean_the_same_here() {
+    fn clusternets_flags_mean_the_same_here() {
         let parse = |line: &str| {
             let mut cli = Cli::parse_from(["tombolo"].into_iter().chain(line.split_whitespace()));
             // Whatever the environment says.

@@ -393,7 +393,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn k1_tells_tokens_from_other_texts() {
+    fn tells_tokens_from_other_texts() {
         for (token, good) in [
             ("abcdef.0123456789abcdef", true),
             ("abcde.0123456789abcdef", false),
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn gates_are_read_by_their_upstream_names() {
+    fn gates_are_read_by_their_clusternet_names() {
         let on = |text: &str| -> String {
             let gates = Gates::parse(text).map_err(|error| error.to_string());
             gates.map_or_else(

@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn k2_names() {
+    fn chooses_the_cluster_name() {
         let env = Env::system();
         let request = json!({"metadata": {"labels": {"clusters.clusternet.io/cluster-name": "before"}}});
         assert_eq!(cluster_name(Some("abc"), Some(&request), "foo", &env), "abc");

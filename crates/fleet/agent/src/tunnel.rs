@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn u15_exactly_one_slash_between_the_parts() {
+    fn exactly_one_slash_between_the_parts() {
         let expected = "https://p:6443/x/apis/proxies.clusternet.io/v1alpha1/sockets/id-1";
         for parent in ["https://p:6443/x", "https://p:6443/x/", "https://p:6443/x//"] {
             assert_eq!(super::url(parent, "id-1"), expected);

@@ -39,7 +39,7 @@ fn server_metadata_and_controller_annotations_are_removed() {
 }
 
 #[test]
-fn o9_a_service_loses_allocated_addresses_and_keeps_chosen_ones() {
+fn a_service_loses_allocated_addresses_and_keeps_chosen_ones() {
     let service = "v1 Service";
     let spec =
         "spec: {clusterIP: 10.0.0.9, clusterIPs: [10.0.0.9], ports: [{nodePort: 30001}, {nodePort: 30002}]}";
@@ -66,7 +66,7 @@ fn o9_a_service_loses_allocated_addresses_and_keeps_chosen_ones() {
 }
 
 #[test]
-fn o10_a_job_loses_its_generated_selector() {
+fn a_job_loses_its_generated_selector() {
     let generated = "controller-uid: u, batch.kubernetes.io/controller-uid: u, job-name: x, batch.kubernetes.io/job-name: x";
     let spec = format!(
         "selector: {{matchLabels: {{batch.kubernetes.io/controller-uid: u}}}},

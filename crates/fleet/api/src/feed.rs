@@ -177,8 +177,8 @@ mod tests {
 
     #[test]
     fn is_written_for_people_and_as_a_key() {
-        assert_eq!(feed("v1 Guess what").to_string(), "Guess what", "U10");
-        assert_eq!(feed("v1 Guess demo/what").to_string(), "Guess demo/what", "U10");
+        assert_eq!(feed("v1 Guess what").to_string(), "Guess what");
+        assert_eq!(feed("v1 Guess demo/what").to_string(), "Guess demo/what");
         assert_eq!(
             feed("apps/v1 Deployment shop/web").key(),
             "apps/v1/Deployment/shop/web"
@@ -202,18 +202,12 @@ mod tests {
         let old = [feed("v1 Abc a/x"), feed("v1 Def a/x")];
         assert_eq!(
             obsolete(&old, &[old[1].clone(), old[0].clone()]),
-            [] as [&Feed; 0],
-            "U11"
+            [] as [&Feed; 0]
         );
-        assert_eq!(
-            obsolete(&old, &[old[0].clone(), feed("v1 Jkl a/x")]),
-            [&old[1]],
-            "U11"
-        );
+        assert_eq!(obsolete(&old, &[old[0].clone(), feed("v1 Jkl a/x")]), [&old[1]]);
         assert_eq!(
             obsolete(&old, &[feed("v2 Abc a/x"), feed("v9 Def a/x")]),
-            [] as [&Feed; 0],
-            "U12"
+            [] as [&Feed; 0]
         );
     }
 }

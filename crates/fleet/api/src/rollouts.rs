@@ -1,4 +1,4 @@
-//! `apps.tombolo.io/v1alpha1`: a kind of Tombolo's own, beside those that upstream has. A Rollout says how new content of
+//! `apps.tombolo.io/v1alpha1`: a kind of Tombolo's own, beside those that Clusternet has. A Rollout says how new content of
 //! a Subscription goes through its clusters; a Subscription without one gets it everywhere at once.
 
 use crd::Column;

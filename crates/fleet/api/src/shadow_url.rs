@@ -49,47 +49,43 @@ mod tests {
     #[test]
     fn rewrites_what_is_about_objects() {
         let proxy = "/apis/proxies.clusternet.io/v1alpha1/sockets/x/proxy/direct/api/v1/pods";
-        for (row, prefix, from, to) in [
+        for (prefix, from, to) in [
             (
-                "U1",
                 "",
                 "/api/v1/namespaces?watch=true",
                 "/apis/shadow/v1alpha1/namespaces?watch=true",
             ),
             (
-                "U2",
                 "",
                 "/api/v1/namespaces/abc/serviceaccounts/abc",
                 "/apis/shadow/v1alpha1/namespaces/abc/serviceaccounts/abc",
             ),
             (
-                "U3",
                 "",
                 "/apis/far/v2/namespaces/abc/foos/abc?resourceVersion=0&watch=true",
                 "/apis/shadow/v1alpha1/namespaces/abc/foos/abc?resourceVersion=0&watch=true",
             ),
-            ("U4", "", "/apis/far/vbar/foos", "/apis/shadow/v1alpha1/foos"),
+            ("", "/apis/far/vbar/foos", "/apis/shadow/v1alpha1/foos"),
             (
-                "U5",
                 "",
                 "/apis/far.clusternet.io/v2/foos/abc",
                 "/apis/far.clusternet.io/v2/foos/abc",
             ),
             (
-                "our own kinds",
+                // Our own kinds.
                 "",
                 "/apis/apps.tombolo.io/v1alpha1/rollouts",
                 "/apis/apps.tombolo.io/v1alpha1/rollouts",
             ),
-            ("U6", "/abc", "/abc/api/v1/foos", "/abc/apis/shadow/v1alpha1/foos"),
-            ("U7", "", proxy, proxy),
+            ("/abc", "/abc/api/v1/foos", "/abc/apis/shadow/v1alpha1/foos"),
+            ("", proxy, proxy),
         ] {
-            assert_eq!(rewrite(prefix, from), to, "{row}");
+            check(prefix, from, to);
         }
     }
 
     #[test]
-    fn d2_resource_names_that_start_with_v() {
+    fn resource_names_that_start_with_v() {
         check(
             "",
             "/apis/far/v1bar/namespaces/abc/virtualmachines/abc",

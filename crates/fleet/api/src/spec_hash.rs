@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn gives_the_peers_number() {
-        assert_eq!(of(&vector()), 2_608_449_479, "Q14");
+        assert_eq!(of(&vector()), 2_608_449_479);
     }
 
     #[test]

@@ -286,7 +286,7 @@ mod tests {
 
     /// O11.
     #[test]
-    fn o11_only_a_change_of_our_fields_is_drift() {
+    fn only_a_change_of_our_fields_is_drift() {
         let record = Record::new(&desired(), &view(live()), Vec::new(), at(0));
         for (pointer, value, is_drift) in [
             ("/spec/replicas", json!(2), false),

@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn u9_derives_the_name_of_a_service() {
+    fn derives_the_name_of_a_service() {
         let long = "n".repeat(63);
         for (namespace, expected) in [
             ("test", "derived-test-sgvukfmp95".to_owned()),

@@ -95,7 +95,7 @@ fn replicated(now: &[&str], clusters: &[&str]) -> (String, String) {
 /// The sizes at which upstream cuts a fleet into chunks of 3, 2 and 1 for its workers. Here it is one piece: what can be seen of
 /// either is that each cluster is judged once.
 #[test]
-fn q12_each_cluster_is_judged_once_however_many_there_are() {
+fn each_cluster_is_judged_once_however_many_there_are() {
     for count in [32, 16, 1, 0] {
         let names: Vec<String> = (0..count).map(|index| format!("m{index:02}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();

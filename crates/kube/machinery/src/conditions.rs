@@ -46,7 +46,7 @@ mod tests {
 
     /// O12, without the original's fault of a new time at every heartbeat.
     #[test]
-    fn o12_the_time_changes_only_with_the_status() {
+    fn the_time_changes_only_with_the_status() {
         let ready = |status: &str, message: &str, since: &str| json!({"type": "Ready", "status": status, "reason": "R", "message": message, "lastTransitionTime": since});
         let other = json!({"type": "Other", "status": "True"});
         let mut conditions = vec![other.clone()];

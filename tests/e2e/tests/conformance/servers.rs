@@ -25,7 +25,7 @@ pub(crate) fn serve<T: Send>(up: &Up, tests: impl FnOnce() -> T + Send) -> T {
             if tests.is_finished() {
                 return Ok(());
             }
-            // As a kubelet, start them again: the API server is deployed before it has its rights, and exits.
+            // As a kubelet, start them again: the API server is deployed before it has its permissions, and exits.
             if running.iter_mut().any(|process| process.ended().is_some()) {
                 running.clear();
                 seen.pop();
@@ -57,9 +57,9 @@ fn start(up: &Up, pod: &Value) -> Result<Vec<Process>, String> {
     let token = kubectl.try_run(&format!(
         "-n {namespace} create token default --bound-object-kind Pod --bound-object-name {name}"
     ))?;
-    let authority = std::fs::read(up.data().join("pki/ca.crt")).expect("the hub has an authority");
+    let ca = std::fs::read(up.data().join("pki/ca.crt")).expect("the hub has a CA");
     write(&folder.join(ACCOUNT), "token", token.trim().as_bytes());
-    write(&folder.join(ACCOUNT), "ca.crt", &authority);
+    write(&folder.join(ACCOUNT), "ca.crt", &ca);
     let server = kubectl.run("config view -o jsonpath={.clusters[0].cluster.server}");
     let (_, port) = server.rsplit_once(':').expect("the server has a port");
 

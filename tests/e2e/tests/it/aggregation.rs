@@ -112,7 +112,7 @@ fn the_sample_api_server_is_served_and_outlived() {
     apply_flunder(&kubectl, "second");
     contains(&watch.line(), &["second"]);
 
-    // The backend asks for the user's rights again, by the group that it is told.
+    // The backend asks for the user's permissions again, by the group that it is told.
     let as_jane = "-n sea get flunders --as=jane --as-group=divers";
     contains(&kubectl.try_run(as_jane).unwrap_err(), &["Forbidden"]);
     kubectl.run("-n sea create role look --verb=list --resource=flunders");

@@ -403,8 +403,9 @@ fn custom_objects_with_their_crds(up: &Up) {
 }
 
 #[test]
-fn a_cluster_joins_with_full_rights_shows_its_lost_tunnel_and_leaves() {
-    let Some(bench) = Bench::find("a_cluster_joins_with_full_rights_shows_its_lost_tunnel_and_leaves") else {
+fn a_cluster_joins_with_full_permissions_shows_its_lost_tunnel_and_leaves() {
+    let Some(bench) = Bench::find("a_cluster_joins_with_full_permissions_shows_its_lost_tunnel_and_leaves")
+    else {
         return;
     };
     let (hub, child) = (Up::start(&bench, &[]), Up::start(&bench, &[]));

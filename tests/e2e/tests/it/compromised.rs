@@ -52,8 +52,8 @@ fn id_of(up: &Up, name: &str) -> String {
 }
 
 #[test]
-fn d8_a_token_that_was_made_for_one_cluster_lets_in_no_other() {
-    let Some(bench) = Bench::find("d8_a_token_that_was_made_for_one_cluster_lets_in_no_other") else {
+fn a_token_that_was_made_for_one_cluster_lets_in_no_other() {
+    let Some(bench) = Bench::find("a_token_that_was_made_for_one_cluster_lets_in_no_other") else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1"]);
@@ -99,8 +99,8 @@ fn d8_a_token_that_was_made_for_one_cluster_lets_in_no_other() {
 /// With what a stolen agent has, whatever it tries: its own namespace is all that it reaches, and of its own ManagedCluster
 /// it does not change what it is selected by.
 #[test]
-fn d8_a_compromised_child_reaches_nothing_but_its_own() {
-    let Some(bench) = Bench::find("d8_a_compromised_child_reaches_nothing_but_its_own") else {
+fn a_compromised_child_reaches_nothing_but_its_own() {
+    let Some(bench) = Bench::find("a_compromised_child_reaches_nothing_but_its_own") else {
         return;
     };
     let up = Up::start(&bench, &["--members", "2"]);
@@ -208,8 +208,8 @@ const SUBSCRIPTION: &str = "apiVersion: apps.clusternet.io/v1alpha1\nkind: Subsc
 
 /// A child that does not want to go, and holds up what it can, goes nevertheless.
 #[test]
-fn d8_a_compromised_child_is_expelled() {
-    let Some(bench) = Bench::find("d8_a_compromised_child_is_expelled") else {
+fn a_compromised_child_is_expelled() {
+    let Some(bench) = Bench::find("a_compromised_child_is_expelled") else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1"]);

@@ -245,7 +245,7 @@ fn the_definitions_of_cluster_api_and_cert_manager_work_as_on_kubernetes() {
 }
 
 /// What is `hostPort` in v1 is `host` and `port` in v2.
-fn converted_definition(port: u16, authority: &[u8]) -> Value {
+fn converted_definition(port: u16, ca: &[u8]) -> Value {
     let version = |name: &str, fields: &[&str]| {
         let properties: Value = fields
             .iter()
@@ -265,7 +265,7 @@ fn converted_definition(port: u16, authority: &[u8]) -> Value {
             "group": "stable.example.com", "scope": "Cluster", "names": {"plural": "peers", "kind": "Peer"},
             "versions": [version("v1", &["hostPort"]), version("v2", &["host", "port"])],
             "conversion": {"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": {
-                "url": format!("https://127.0.0.1:{port}/crdconvert"), "caBundle": BASE64_STANDARD.encode(authority),
+                "url": format!("https://127.0.0.1:{port}/crdconvert"), "caBundle": BASE64_STANDARD.encode(ca),
             }}},
         },
     })
@@ -278,17 +278,17 @@ fn kubernetes_own_webhook_converts_as_it_does_for_kubernetes() {
     };
     let both = Both::start(&bench, "conversion");
     let port = e2e::free_ports();
-    let authority = both.real.ca();
+    let ca = both.real.ca();
     let mut webhook = Command::new(bench.realkube.join("bin/converter"));
     webhook.arg(format!("127.0.0.1:{port}"));
-    webhook.args(["apiserver.crt", "apiserver.key"].map(|file| authority.with_file_name(file)));
+    webhook.args(["apiserver.crt", "apiserver.key"].map(|file| ca.with_file_name(file)));
     let _webhook = Process::start("webhook", &mut webhook, both.ours.folder.path());
     wait_for("the webhook", LIMIT, || {
         std::net::TcpStream::connect(("127.0.0.1", port)).map_err(|error| error.to_string())
     });
     both.ask(
         "create -f -",
-        &converted_definition(port, &std::fs::read(authority).unwrap()).to_string(),
+        &converted_definition(port, &std::fs::read(ca).unwrap()).to_string(),
     );
     both.real
         .kubectl()

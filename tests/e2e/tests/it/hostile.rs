@@ -8,7 +8,7 @@ use e2e::{Bench, Process, Up, contains, plain_http, wait_for};
 
 /// What the attacks below may add to the memory in use, in MiB.
 const ROOM: u64 = 96;
-/// D11 (e).
+/// How many connections never finish their TLS handshake.
 const HANDSHAKES: usize = 10_000;
 
 /// The resident memory of a process, in MiB.
@@ -38,8 +38,8 @@ fn address(up: &Up) -> SocketAddr {
 }
 
 #[test]
-fn d11_strangers_hold_little_and_keep_nobody_out() {
-    let Some(bench) = Bench::find("d11_strangers_hold_little_and_keep_nobody_out") else {
+fn strangers_hold_little_and_keep_nobody_out() {
+    let Some(bench) = Bench::find("strangers_hold_little_and_keep_nobody_out") else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1", "--log", "info"]);
@@ -76,10 +76,10 @@ fn d11_strangers_hold_little_and_keep_nobody_out() {
     assert!((1..=5).contains(&said), "{said} lines about handshakes");
 }
 
-/// D11 (a): a body of 4 GiB, in chunks, to a route that takes small objects.
+/// A body of 4 GiB, in chunks, to a route that takes small objects.
 #[test]
-fn d11_a_body_of_four_gigabytes_is_cut_off() {
-    let Some(bench) = Bench::find("d11_a_body_of_four_gigabytes_is_cut_off") else {
+fn a_body_of_four_gigabytes_is_cut_off() {
+    let Some(bench) = Bench::find("a_body_of_four_gigabytes_is_cut_off") else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1", "--log", "info"]);

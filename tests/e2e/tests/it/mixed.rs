@@ -1,7 +1,7 @@
-//! Fleets of mixed make: one part is upstream's and all others are ours, and a fleet that goes over from upstream's
+//! Fleets of mixed make: one part is Clusternet's and all others are ours, and a fleet that goes over from Clusternet's
 //! parts to ours one by one, and back.
 //!
-//! A variable for each part says where upstream's program is, and without it the test says loudly that it is skipped,
+//! A variable for each part says where Clusternet's program is, and without it the test says loudly that it is skipped,
 //! also where `CI` is set: this project does not build those programs.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
@@ -21,42 +21,42 @@ const AGENTS: [Part; 2] = [Part::Agent(0), Part::Agent(1)];
 const LIMIT: Duration = Duration::from_secs(120);
 
 #[test]
-fn an_upstream_agent_serves_our_parent() {
-    swap("an_upstream_agent_serves_our_parent", &AGENTS, "Pull");
+fn a_clusternet_agent_serves_our_parent() {
+    swap("a_clusternet_agent_serves_our_parent", &AGENTS, "Pull");
 }
 
 #[test]
-fn our_parent_pushes_past_an_upstream_agent() {
-    swap("our_parent_pushes_past_an_upstream_agent", &AGENTS, "Dual");
+fn our_parent_pushes_past_a_clusternet_agent() {
+    swap("our_parent_pushes_past_a_clusternet_agent", &AGENTS, "Dual");
 }
 
 #[test]
-fn an_upstream_hub_serves_our_fleet() {
-    swap("an_upstream_hub_serves_our_fleet", &[Part::Hub], "Pull");
+fn a_clusternet_hub_serves_our_fleet() {
+    swap("a_clusternet_hub_serves_our_fleet", &[Part::Hub], "Pull");
 }
 
 #[test]
-fn an_upstream_scheduler_serves_our_fleet() {
+fn a_clusternet_scheduler_serves_our_fleet() {
     swap(
-        "an_upstream_scheduler_serves_our_fleet",
+        "a_clusternet_scheduler_serves_our_fleet",
         &[Part::Scheduler],
         "Pull",
     );
 }
 
 #[test]
-fn upstream_controllers_serve_our_fleet() {
+fn clusternet_controllers_serve_our_fleet() {
     swap(
-        "upstream_controllers_serve_our_fleet",
+        "clusternet_controllers_serve_our_fleet",
         &[Part::Controllers],
         "Pull",
     );
 }
 
 #[test]
-fn upstream_controllers_push_past_our_agent() {
+fn clusternet_controllers_push_past_our_agent() {
     swap(
-        "upstream_controllers_push_past_our_agent",
+        "clusternet_controllers_push_past_our_agent",
         &[Part::Controllers],
         "Dual",
     );
@@ -65,11 +65,11 @@ fn upstream_controllers_push_past_our_agent() {
 #[test]
 fn a_fleet_goes_over_part_by_part_and_back() {
     let test = "a_fleet_goes_over_part_by_part_and_back";
-    let Some((bench, upstream)) = find(test, &Part::ALL) else {
+    let Some((bench, clusternet)) = find(test, &Part::ALL) else {
         return;
     };
     let mut fleet = fleet(&bench, test, "Pull");
-    for (part, make) in Part::ALL.into_iter().zip(&upstream) {
+    for (part, make) in Part::ALL.into_iter().zip(&clusternet) {
         run(&mut fleet, part, make);
     }
     fleet.wait_for_the_hub();
@@ -79,11 +79,11 @@ fn a_fleet_goes_over_part_by_part_and_back() {
     fleet.suite().arrives(1);
     let first = fleet.suite().uids();
     let mut version = 1;
-    let back = Part::ALL.into_iter().zip(upstream).rev();
+    let back = Part::ALL.into_iter().zip(clusternet).rev();
     let moves = Part::ALL.into_iter().map(|part| (part, Make::Ours)).chain(back);
     for (part, make) in moves {
         say(&format!("{part:?} becomes {make:?}"));
-        if let (Part::Agent(child), Make::Upstream(_)) = (part, &make) {
+        if let (Part::Agent(child), Make::Clusternet(_)) = (part, &make) {
             fleet.stop(part);
             hand_out_a_lasting_token(&fleet.admin(), &format!("child-{}", child + 1));
         }
@@ -103,7 +103,7 @@ fn a_fleet_goes_over_part_by_part_and_back() {
     fleet.suite().withdraw();
 }
 
-/// Upstream's agent reads its token out of the answer to its request at each start, and there is none while ours renews its
+/// Clusternet's agent reads its token out of the answer to its request at each start, and there is none while ours renews its
 /// own. The step that `docs/migration.md` names.
 fn hand_out_a_lasting_token(admin: &Kubectl, cluster: &str) {
     let selector = format!("-l {}={cluster}", api::labels::CLUSTER_NAME);
@@ -116,9 +116,9 @@ fn hand_out_a_lasting_token(admin: &Kubectl, cluster: &str) {
     ));
 }
 
-/// Runs everything with some parts upstream's and the others ours.
+/// Runs everything with some parts Clusternet's and the others ours.
 fn swap(test: &str, swapped: &[Part], mode: &str) {
-    let Some((bench, upstream)) = find(test, swapped) else {
+    let Some((bench, clusternet)) = find(test, swapped) else {
         return;
     };
     let mut fleet = fleet(&bench, test, mode);
@@ -127,7 +127,7 @@ fn swap(test: &str, swapped: &[Part], mode: &str) {
         run(
             &mut fleet,
             part,
-            of_part.map_or(&Make::Ours, |index| &upstream[index]),
+            of_part.map_or(&Make::Ours, |index| &clusternet[index]),
         );
         if part == Part::Controllers {
             fleet.wait_for_the_hub();
@@ -142,7 +142,7 @@ fn swap(test: &str, swapped: &[Part], mode: &str) {
     say("delivered");
     if swapped.contains(&Part::Controllers) {
         // They look for a label that they no longer write.
-        say("upstream's controllers report nothing");
+        say("Clusternet's controllers report nothing");
     } else {
         suite.reports();
         say("reported");
@@ -175,28 +175,28 @@ fn say(what: &str) {
     eprintln!("mixed: {what}");
 }
 
-/// Where things are, and upstream's programs in the order of the parts; or says why the test is skipped.
+/// Where things are, and Clusternet's programs in the order of the parts; or says why the test is skipped.
 fn find(test: &str, parts: &[Part]) -> Option<(Bench, Vec<Make>)> {
     let bench = Bench::find(test)?;
     let mut makes = Vec::new();
     for part in parts {
         let variable = match part {
-            Part::Hub => "TOMBOLO_UPSTREAM_HUB",
-            Part::Scheduler => "TOMBOLO_UPSTREAM_SCHEDULER",
-            Part::Controllers => "TOMBOLO_UPSTREAM_CONTROLLER_MANAGER",
-            Part::Agent(_) => "TOMBOLO_UPSTREAM_AGENT",
+            Part::Hub => "TOMBOLO_CLUSTERNET_HUB",
+            Part::Scheduler => "TOMBOLO_CLUSTERNET_SCHEDULER",
+            Part::Controllers => "TOMBOLO_CLUSTERNET_CONTROLLER_MANAGER",
+            Part::Agent(_) => "TOMBOLO_CLUSTERNET_AGENT",
         };
-        makes.push(Make::Upstream(upstream(test, variable)?));
+        makes.push(Make::Clusternet(clusternet(test, variable)?));
     }
     Some((bench, makes))
 }
 
-/// A program of upstream's, or says why the test is skipped.
-fn upstream(test: &str, variable: &str) -> Option<PathBuf> {
+/// A program of Clusternet's, or says why the test is skipped.
+fn clusternet(test: &str, variable: &str) -> Option<PathBuf> {
     let program = std::env::var_os(variable).filter(|program| !program.is_empty());
     if program.is_none() {
         say(&format!(
-            "SKIPPED {test}: {variable} does not say where upstream's program is"
+            "SKIPPED {test}: {variable} does not say where Clusternet's program is"
         ));
     }
     program.map(PathBuf::from)
@@ -209,7 +209,7 @@ fn fleet(bench: &Bench, test: &str, mode: &str) -> Fleet {
             prefix: &format!("{test}-"),
             gates: "AppPusher=true,MultiClusterService=true",
             mode,
-            // Upstream's controllers come to the proxy as nobody.
+            // Clusternet's controllers come to the proxy as nobody.
             install: &["--compat-anonymous-proxy"],
         },
     )
@@ -222,13 +222,13 @@ fn plane(fleet: &Fleet, agent: Part) -> &ControlPlane {
     }
 }
 
-/// Starts a part; with what upstream's manifests give that of upstream besides what ours give.
+/// Starts a part; with what Clusternet's manifests give that of Clusternet besides what ours give.
 fn run(fleet: &mut Fleet, part: Part, make: &Make) {
     let admin = fleet.admin();
-    let upstream = matches!(make, Make::Upstream(_));
+    let clusternet = matches!(make, Make::Clusternet(_));
     match part {
-        // Ours replaces that by its authority.
-        Part::Hub if upstream => {
+        // Ours replaces that by its CA.
+        Part::Hub if clusternet => {
             may_everything(&admin, part);
             for name in ["v1alpha1.proxies.clusternet.io", "v1alpha1.shadow"] {
                 admin.run(&format!(
@@ -236,11 +236,9 @@ fn run(fleet: &mut Fleet, part: Part, make: &Make) {
                 ));
             }
         }
-        Part::Controllers if upstream => may_everything(&admin, part),
-        Part::Agent(_) if upstream => {
-            plane(fleet, part)
-                .kubectl()
-                .with_input("apply -f -", AGENTS_RIGHTS);
+        Part::Controllers if clusternet => may_everything(&admin, part),
+        Part::Agent(_) if clusternet => {
+            plane(fleet, part).kubectl().with_input("apply -f -", AGENT_RBAC);
         }
         Part::Hub | Part::Controllers | Part::Scheduler | Part::Agent(_) => {}
     }
@@ -253,7 +251,7 @@ fn may_everything(kubectl: &Kubectl, part: Part) {
         "apply -f -",
         &json!({
             "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
-            "metadata": {"name": format!("upstream-{account}")},
+            "metadata": {"name": format!("clusternet-{account}")},
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
             "subjects": [{"kind": "ServiceAccount", "name": account, "namespace": "clusternet-system"}],
         })
@@ -261,8 +259,8 @@ fn may_everything(kubectl: &Kubectl, part: Part) {
     );
 }
 
-/// What upstream's agent has in a child.
-const AGENTS_RIGHTS: &str = r#"
+/// What Clusternet's agent has in a child.
+const AGENT_RBAC: &str = r#"
 apiVersion: v1
 kind: Secret
 metadata:
@@ -273,18 +271,18 @@ type: kubernetes.io/service-account-token
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {name: upstream-agent, namespace: clusternet-system}
+metadata: {name: clusternet-agent, namespace: clusternet-system}
 rules: [{apiGroups: ["*"], resources: ["*"], verbs: ["*"]}]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: {name: upstream-agent, namespace: clusternet-system}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: upstream-agent}
+metadata: {name: clusternet-agent, namespace: clusternet-system}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: clusternet-agent}
 subjects: [{kind: ServiceAccount, name: clusternet-agent, namespace: clusternet-system}]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
-metadata: {name: upstream-agent}
+metadata: {name: clusternet-agent}
 rules:
 - {nonResourceURLs: ["*"], verbs: ["*"]}
 - {apiGroups: [metrics.k8s.io, ""], resources: [pods, nodes], verbs: [get, list, watch]}
@@ -293,18 +291,18 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
-metadata: {name: upstream-agent}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: upstream-agent}
+metadata: {name: clusternet-agent}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: clusternet-agent}
 subjects: [{kind: ServiceAccount, name: clusternet-agent, namespace: clusternet-system}]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
-metadata: {name: upstream-app-deployer}
+metadata: {name: clusternet-app-deployer}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: cluster-admin}
 subjects: [{kind: ServiceAccount, name: clusternet-app-deployer, namespace: clusternet-system}]
 "#;
 
-/// A chart, which only upstream's agents execute: installed, upgraded and removed.
+/// A chart, which only Clusternet's agents execute: installed, upgraded and removed.
 fn run_a_chart(fleet: &Fleet, suite: &Suite<'_>) {
     let folder = fleet.folder.path().join("charts");
     let address = serve_charts(&folder);
@@ -417,7 +415,7 @@ fn share(fleet: &Fleet, suite: &Suite<'_>) {
         .expect("the parent has it");
     let definition = json!({"apiVersion": definition["apiVersion"], "kind": definition["kind"],
         "metadata": {"name": definition["metadata"]["name"]}, "spec": definition["spec"]});
-    // As if a Subscription of that namespace had brought it: upstream's controllers look for imports there only.
+    // As if a Subscription of that namespace had brought it: Clusternet's controllers look for imports there only.
     let export = json!({"apiVersion": "multicluster.x-k8s.io/v1alpha1", "kind": "ServiceExport",
         "metadata": {"name": "door", "namespace": "suite",
             "labels": {"apps.clusternet.io/subs.namespace": "default"}}});
@@ -474,14 +472,14 @@ fn reach(fleet: &Fleet) {
     }
 }
 
-/// The original plugin of kubectl, on templates and in a member.
+/// Clusternet's kubectl plugin, on templates and in a member.
 #[test]
-fn the_original_plugin_of_kubectl_works_with_our_hub() {
-    let test = "the_original_plugin_of_kubectl_works_with_our_hub";
+fn clusternets_kubectl_plugin_works_with_our_hub() {
+    let test = "clusternets_kubectl_plugin_works_with_our_hub";
     let Some(bench) = Bench::find(test) else {
         return;
     };
-    let Some(program) = upstream(test, "TOMBOLO_UPSTREAM_KUBECTL") else {
+    let Some(program) = clusternet(test, "TOMBOLO_CLUSTERNET_KUBECTL") else {
         return;
     };
     let up = Up::start(&bench, &["--demo"]);

@@ -38,15 +38,15 @@ fn shell(folder: &Path, line: &str) -> String {
 }
 
 #[test]
-fn the_controller_manager_and_the_scheduler_work_as_on_the_original() {
+fn the_controller_manager_and_the_scheduler_work_as_on_kube_apiserver() {
     let Some(bench) = Bench::find("controller manager and scheduler") else {
         return;
     };
-    let life = |kubectl: &Kubectl, authority: &Path| {
+    let life = |kubectl: &Kubectl, ca: &Path| {
         workloads_roll_out(kubectl);
         budgets_hold_evictions_back(kubectl);
         tokens_end_with_their_objects(kubectl);
-        requests_are_signed(kubectl, authority);
+        requests_are_signed(kubectl, ca);
         garbage_is_collected(kubectl);
         kubectl.run("-n shop wait cronjob/report --for=jsonpath={.status.lastSuccessfulTime} --timeout=3m");
         kubectl.run("delete namespace shop --timeout=3m");
@@ -54,9 +54,9 @@ fn the_controller_manager_and_the_scheduler_work_as_on_the_original() {
     };
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let original = ControlPlane::start(&bench, "programs", "api kcm scheduler kwok");
-            original.add_nodes(3);
-            life(&original.kubectl(), &original.ca());
+            let real = ControlPlane::start(&bench, "programs", "api kcm scheduler kwok");
+            real.add_nodes(3);
+            life(&real.kubectl(), &real.ca());
         });
         let cluster = Cluster::start(&bench, 3);
         life(&cluster.up.kubectl(), &cluster.up.data().join("pki/ca.crt"));
@@ -143,7 +143,7 @@ fn tokens_end_with_their_objects(kubectl: &Kubectl) {
     are_of("");
 }
 
-fn requests_are_signed(kubectl: &Kubectl, authority: &Path) {
+fn requests_are_signed(kubectl: &Kubectl, ca: &Path) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let folder = folder.path();
     let request = shell(
@@ -160,9 +160,9 @@ fn requests_are_signed(kubectl: &Kubectl, authority: &Path) {
     let certificate = kubectl.run("get csr ada -o 'go-template={{.status.certificate | base64decode}}'");
     std::fs::write(folder.join("certificate"), certificate).expect("a file can be written");
     let server = kubectl.run("config view -o jsonpath={.clusters[0].cluster.server}");
-    let (folder, authority) = (folder.display(), authority.display());
+    let (folder, ca) = (folder.display(), ca.display());
     let ada = kubectl.run(&format!(
-        "--kubeconfig /dev/null --server {server} --certificate-authority '{authority}' \
+        "--kubeconfig /dev/null --server {server} --certificate-authority '{ca}' \
          --client-certificate '{folder}/certificate' --client-key '{folder}/key' auth whoami"
     ));
     contains(&ada, &["ada", "staff"]);

@@ -194,7 +194,7 @@ fn distribute(fleet: &Fleet, admin: &Kubectl) {
     });
 }
 
-/// D1: the parent's namespace controller empties a namespace in every group, but not in that of the templates.
+/// The parent's namespace controller empties a namespace in every group, but not in that of the templates.
 fn outlive_a_namespace(fleet: &Fleet, admin: &Kubectl) {
     admin.run("create namespace web");
     admin.run("delete namespace web --timeout=90s");

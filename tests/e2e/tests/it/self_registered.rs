@@ -1,4 +1,4 @@
-//! D1: a hub that is a child of its own fleet.
+//! A hub that is a child of its own fleet.
 
 use std::time::Duration;
 
@@ -30,8 +30,8 @@ fn tokens(up: &Up) -> Vec<String> {
 }
 
 #[test]
-fn d1_a_hub_that_is_its_own_child_keeps_its_templates() {
-    let Some(bench) = Bench::find("d1_a_hub_that_is_its_own_child_keeps_its_templates") else {
+fn a_hub_that_is_its_own_child_keeps_its_templates() {
+    let Some(bench) = Bench::find("a_hub_that_is_its_own_child_keeps_its_templates") else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1"]);

@@ -15,7 +15,7 @@ fn example(name: &str) -> PathBuf {
         .join(name)
 }
 
-/// An application with a chart, overrides for some of the clusters and overrides for one, as users of upstream have it.
+/// An application with a chart, overrides for some of the clusters and overrides for one, as users of Clusternet have it.
 #[test]
 fn a_shop_with_a_chart_and_overrides_reaches_its_clusters() {
     let Some(bench) = Bench::find("a_shop_with_a_chart_and_overrides_reaches_its_clusters") else {

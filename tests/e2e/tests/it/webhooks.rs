@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
-fn the_embedded_control_plane_admits_as_the_original() {
+fn the_embedded_control_plane_admits_as_kube_apiserver_does() {
     if let Some(bench) = Bench::find("webhooks") {
         let up = Up::start(&bench, &[]);
         check(&bench, &up.kubectl());
@@ -20,7 +20,7 @@ fn the_embedded_control_plane_admits_as_the_original() {
 }
 
 #[test]
-fn the_original_admits_so() {
+fn kube_apiserver_admits_the_same() {
     if let Some(bench) = Bench::find("webhooks") {
         let plane = ControlPlane::start(&bench, "webhooks", "api");
         check(&bench, &plane.kubectl());
@@ -29,10 +29,10 @@ fn the_original_admits_so() {
 
 fn check(bench: &Bench, kubectl: &Kubectl) {
     let folder = tempfile::tempdir().unwrap();
-    let authority = certificates(folder.path());
+    let ca_bundle = certificates(folder.path());
     let (_webhook, url) = agnhost(bench, folder.path());
     let manifests = include_str!("../../data/webhooks.yaml")
-        .replace("$AUTHORITY", &authority)
+        .replace("$CA_BUNDLE", &ca_bundle)
         .replace("$URL", &url);
     kubectl.with_input("create -f -", &manifests);
     config_maps_are_changed_in_turn_and_judged(kubectl);
@@ -41,7 +41,7 @@ fn check(bench: &Bench, kubectl: &Kubectl) {
     custom_resources_are_admitted_in_the_version_that_is_asked_for(kubectl);
 }
 
-/// Writes `tls.crt` and `tls.key` for loopback; tells their authority as a `caBundle`.
+/// Writes `tls.crt` and `tls.key` for loopback; returns their CA as a `caBundle`.
 fn certificates(folder: &Path) -> String {
     let openssl = |line: &str| {
         let output = Command::new("openssl")
@@ -53,7 +53,7 @@ fn certificates(folder: &Path) -> String {
         String::from_utf8(output.stdout).unwrap()
     };
     let new = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
-    openssl(&format!("{new} -subj /CN=authority -keyout ca.key -out ca.crt"));
+    openssl(&format!("{new} -subj /CN=ca -keyout ca.key -out ca.crt"));
     openssl(&format!(
         "{new} -subj /CN=webhook -keyout tls.key -out tls.crt -CA ca.crt -CAkey ca.key \
          -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
@@ -84,7 +84,7 @@ fn create(kubectl: &Kubectl, flags: &str, case: &str, mut object: Value) -> Resu
     Ok(serde_json::from_str(&made).unwrap())
 }
 
-/// Tries a create until it is refused in some words: the original takes a moment to follow its configuration.
+/// Tries a create until it is refused in some words: kube-apiserver takes a moment to follow its configuration.
 fn refused(kubectl: &Kubectl, case: &str, object: &Value, words: &str) {
     wait_for(words, PATIENCE, || {
         match create(

@@ -341,7 +341,7 @@ async fn a_cluster_moves_to_another_hub_and_its_pods_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_follows_a_hub_to_another_authority() {
+async fn a_cluster_follows_a_hub_to_another_ca() {
     let [folder, data] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let mut hub = Hub::start(data.path(), ANYWHERE, false).await;
     // What the operator named stays what it was.

@@ -26,7 +26,7 @@ fn the_same_seed_gives_the_same_trace() {
     assert_eq!(first, second);
 }
 
-/// Case D12: replicas and weights 10 ms apart, in either order, restart nothing; a feed that is taken out at once stays out.
+/// Replicas and weights 10 ms apart, in either order, restart nothing; a feed that is taken out at once stays out.
 #[test]
 fn edits_that_are_made_together_take_effect_together() {
     run_together(5).unwrap_or_else(|failure| panic!("{failure}"));

@@ -1,10 +1,10 @@
-//! The command lines of upstream's daemons, so that a Deployment's goes on working with this program. Flags that mean
+//! The command lines of Clusternet's daemons, so that a Deployment's goes on working with this program. Flags that mean
 //! something here are flags of our roles; the others are known to [`read`], which takes them out and says why.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-/// Our commands, and what upstream calls the programs.
+/// Our commands, and what Clusternet calls the programs.
 const ROLES: [(&str, &str); 4] = [
     ("agent", "clusternet-agent"),
     ("controllers", "clusternet-controller-manager"),
@@ -167,7 +167,7 @@ pub(crate) struct Passed {
 }
 
 /// Reads a whole command line: what is left for our own flags, and what was passed over. A program that is called by a
-/// name of upstream's is that role; words of other commands are left alone.
+/// name of Clusternet's is that role; words of other commands are left alone.
 pub(crate) fn read(words: Vec<OsString>) -> (Vec<OsString>, Vec<Passed>) {
     let mut words = named_by_program(words);
     let Some((index, role)) = role(&words) else {
@@ -317,9 +317,9 @@ mod tests {
         }
     }
 
-    /// What upstream's programs take (their `--help`, version 0.18), with a value each.
+    /// What Clusternet's programs take (their `--help`, version 0.18), with a value each.
     #[test]
-    fn every_flag_of_upstreams_daemons_is_taken() {
+    fn every_flag_of_clusternets_daemons_is_taken() {
         let common = "--bind-address=127.0.0.1 --secure-port=8443 --cert-dir=/c --disable-http2-serving \
             --http2-max-streams-per-connection=9 --permit-address-sharing --permit-port-sharing --tls-cert-file=/c \
             --tls-cipher-suites=a,b --tls-min-version=VersionTLS12 --tls-private-key-file=/k --tls-sni-cert-key=a,b \

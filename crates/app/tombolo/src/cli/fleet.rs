@@ -348,7 +348,7 @@ pub(crate) struct KubeconfigArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// Prints the agent's namespace, identities and rights only; needs no hub.
+    /// Prints the agent's namespace, identities and permissions only; needs no hub.
     #[arg(long)]
     pub(crate) print_rights: bool,
     /// The name the cluster gets.

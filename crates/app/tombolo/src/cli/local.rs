@@ -37,8 +37,8 @@ pub(crate) struct UpArgs {
     /// Ends with 0 once everything asked for is ready, with 1 after 60 s otherwise.
     #[arg(long)]
     pub(crate) exit_when_ready: bool,
-    /// Takes the next step of replacing the hub's certificate authority at once: it announces a new one, lets that sign,
-    /// forgets the old one. By itself each step comes in its time, two years before the authority ends.
+    /// Takes the next step of rotating the hub's CA at once: announce a new CA, sign with it, remove the old one.
+    /// Without this flag each step comes on schedule, starting two years before the CA expires.
     #[arg(long)]
     pub(crate) rotate_ca: bool,
     /// Signs service-account tokens with a new key from now on. Those of earlier keys stay valid.
@@ -159,7 +159,7 @@ pub(crate) struct InstallArgs {
     /// The image with this program: Deployments of the roles become part of the manifests.
     #[arg(long)]
     pub(crate) image: Option<String>,
-    /// Lets anybody reach the cluster proxy's door, as upstream does; the child's credential still decides.
+    /// Allows anonymous requests to the cluster proxy, as Clusternet does; the child still checks its own credential.
     #[arg(long)]
     pub(crate) compat_anonymous_proxy: bool,
     #[command(flatten)]

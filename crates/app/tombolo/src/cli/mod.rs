@@ -140,7 +140,7 @@ pub(crate) enum PersonCommand {
     /// Writes a backup of the hub of a `tombolo up` to a file: all its objects at one moment, and its keys.
     ///
     /// The hub may run meanwhile; with --data-dir it need not. Whoever reads the file can act as the hub: it holds the keys
-    /// of its certificate authorities and all Secrets. Simulated members are clusters of their own and not in it.
+    /// of its CAs and all Secrets. Simulated members are clusters of their own and not in it.
     Backup(BackupArgs),
     /// Makes the data folder of a hub of a backup; `tombolo up` then serves it.
     ///
@@ -152,7 +152,7 @@ pub(crate) enum PersonCommand {
     Crds,
 }
 
-/// One role, against a cluster. The command line of upstream's daemon of that role is taken too; of its flags that do
+/// One role, against a cluster. The command line of Clusternet's daemon of that role is taken too; of its flags that do
 /// nothing here the log says why.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RoleCommand {

@@ -32,7 +32,7 @@ fn page() -> String {
         );
     }
     text.push_str(
-        "\n## Flags of upstream's daemons\n\nThe roles take these too, so that a command line goes on working; they do \
+        "\n## Flags of Clusternet's daemons\n\nThe roles take these too, so that a command line goes on working; they do \
          nothing, and the log says so.\n\n| flags | of | because |\n|---|---|---|\n",
     );
     for Idle { flags, roles, why } in IDLE {

@@ -1,4 +1,4 @@
-//! Roles, with the upstream programs' flags.
+//! Roles, with the flags of Clusternet's programs.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -52,7 +52,7 @@ impl ClusterArgs {
     }
 }
 
-/// How a role's log is written, in the words of upstream's daemons.
+/// How a role's log is written, in the words of Clusternet's daemons.
 #[derive(Debug, Args)]
 pub(crate) struct LogArgs {
     /// How much is logged if --log does not say: info up to 3, debug from 4 on.
@@ -162,7 +162,7 @@ pub(crate) struct SchedulerArgs {
     pub(crate) role: RoleArgs,
     #[command(flatten)]
     pub(crate) status: StatusArgs,
-    /// Profiles and plugins, in the upstream scheduler's file format.
+    /// Profiles and plugins, in the file format of Clusternet's scheduler.
     #[arg(long, value_name = "FILE", env = "TOMBOLO_CONFIG")]
     pub(crate) config: Option<PathBuf>,
     /// For how long edits of what is distributed already have to be still before they take effect, such as 250ms or 2s;
@@ -253,7 +253,7 @@ pub(crate) struct AgentArgs {
         hide_env_values = true
     )]
     pub(crate) cluster_reg_token: String,
-    /// The parent's certificate authority, PEM; one that the parent tells of is trusted beside it [default: the system's].
+    /// The parent's CA certificate, PEM; a CA that the parent announces is trusted too [default: the system's].
     #[arg(long, value_name = "FILE", env = "TOMBOLO_CLUSTER_REG_PARENT_CA")]
     pub(crate) cluster_reg_parent_ca: Option<PathBuf>,
     /// The cluster's name [default: generated].
@@ -299,7 +299,7 @@ pub(crate) struct AgentArgs {
     pub(crate) labels_aggregate_prefix: Vec<String>,
     /// What can be reached through the tunnel besides the cluster's API server and predictor, such as
     /// grafana.monitoring:3000, separated by commas; * for all that the agent reaches. TLS is verified by the cluster's
-    /// authority.
+    /// CA.
     #[arg(
         long,
         value_name = "HOST:PORT",

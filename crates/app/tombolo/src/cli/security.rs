@@ -15,7 +15,7 @@ pub(super) struct OidcArgs {
     /// Whom those tokens must be for.
     #[arg(long, value_name = "ID")]
     oidc_client_id: Option<String>,
-    /// The authorities of the provider's certificate [default: those of this machine].
+    /// The CAs that sign the provider's certificate [default: those of this machine].
     #[arg(long, value_name = "FILE", value_parser = |path: &str| std::fs::read_to_string(path))]
     oidc_ca_file: Option<String>,
     /// The algorithms that tokens may be signed with.

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn i1_finds_the_pods_addresses_in_both_layouts() {
+    fn finds_the_pods_addresses_in_both_layouts() {
         let manager = pod(
             "component",
             "kube-controller-manager",

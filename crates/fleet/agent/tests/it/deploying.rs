@@ -564,9 +564,9 @@ async fn a_chart_is_declined_and_its_release_let_go() {
     agent.stop().await;
 }
 
-/// D12 (a): what is taken out of a set soon after it came never remains.
+/// What is taken out of a set soon after it came never remains.
 #[tokio::test(start_paused = true)]
-async fn d12_rapid_edits_leave_nothing_behind() {
+async fn rapid_edits_leave_nothing_behind() {
     let (world, mut agent) = World::joined().await;
     let env = testplane::paused_env();
     let pause = async || tokio::time::sleep(std::time::Duration::from_millis(env.random_u64() % 100)).await;

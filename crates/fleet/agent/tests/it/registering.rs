@@ -263,7 +263,7 @@ async fn a_second_replica_takes_over_where_the_first_left() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_authority_of_the_parent_is_taken_up_while_the_old_one_counts() {
+async fn another_ca_of_the_parent_is_taken_up_while_the_old_one_counts() {
     let (world, agent) = World::joined().await;
     let kept = async |authority: &str| {
         let secret = world

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn services_across_clusters_have_the_rights_that_they_need() {
+    fn services_across_clusters_have_the_permissions_that_they_need() {
         use crate::names::CONTROLLERS;
         let objects: Vec<Value> = parent(&ParentOptions::default())
             .into_iter()

@@ -31,7 +31,7 @@ pub struct ParentOptions {
     pub hub_port: u16,
     /// The image with this program; with it Deployments of the three roles are part of the result.
     pub image: Option<String>,
-    /// Lets anybody reach the proxy's door, as upstream does for its kubeconfigs without a parent credential. The
+    /// Lets anybody reach the proxy's door, as Clusternet does for its kubeconfigs without a parent credential. The
     /// child's own credential still decides what is allowed there.
     pub compat_anonymous_proxy: bool,
     /// Prefixes of the labels of its ManagedCluster that a child may change: those that agents take over from nodes.

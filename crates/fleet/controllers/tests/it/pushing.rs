@@ -63,7 +63,7 @@ impl GroupHandler for Proxy {
                 return response;
             }
             let path = request.uri().path_and_query().unwrap().as_str();
-            // U15: the parent's address, the cluster's id, the child's path, and one slash between.
+            // The parent's address, the cluster's id, the child's path, and one slash between.
             let door = format!("/apis/proxies.clusternet.io/v1alpha1/sockets/{ID}/proxy/direct");
             let rest = path.strip_prefix(&*door).unwrap();
             assert!(rest.starts_with('/') && !rest.starts_with("//"), "{path}");

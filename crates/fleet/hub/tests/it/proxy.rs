@@ -346,9 +346,9 @@ async fn a_childs_client_certificate_is_shown_to_the_child() {
     assert_eq!(seen["certified"], false);
 }
 
-/// D11 (d): a huge answer waits for its slow reader where it comes from, and others go on.
+/// A huge answer waits for its slow reader where it comes from, and others go on.
 #[tokio::test(start_paused = true)]
-async fn d11_an_answer_of_four_gigabytes_is_held_by_nobody() {
+async fn an_answer_of_four_gigabytes_is_held_by_nobody() {
     /// What the pipes, the tunnel and the two HTTP ends may hold together.
     const HELD: usize = 4 << 20;
     let fixture = fixture().await.with_agent().await;
@@ -536,7 +536,7 @@ async fn what_cannot_be_reached_is_a_status_that_names_the_cluster() {
 async fn connected_clusters_are_sockets() {
     for suffix in ["", "/", "////", "?a=b", "/?watch=true"] {
         let asked = fixture().await.with_agent_at(suffix).await;
-        assert!(asked.hub.registry().is_connected(ID), "U13 {suffix}");
+        assert!(asked.hub.registry().is_connected(ID), "{suffix}");
     }
     let fixture = fixture().await.with_agent().await;
     let (status, socket) = fixture.get("/", &[]).await;
@@ -549,7 +549,7 @@ async fn connected_clusters_are_sockets() {
         assert_eq!(
             (status, &socket["metadata"]["name"]),
             (StatusCode::OK, &json!(ID)),
-            "U13 {suffix}"
+            "{suffix}"
         );
     }
     let upgrade = [

@@ -432,7 +432,7 @@ fn bytes_leaving_a_full_socket_are_a_sign_of_life() {
 }
 
 #[test]
-fn d11_a_hundred_thousand_one_byte_frames_stay_bounded() {
+fn a_hundred_thousand_one_byte_frames_stay_bounded() {
     let mut agent = session(Role::Agent);
     connect(&mut agent, 2, "tcp/a:1");
     for conn in 0..100_000 {

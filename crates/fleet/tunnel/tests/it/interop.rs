@@ -140,7 +140,7 @@ async fn get(address: &str, path: &str) -> String {
 const LIMIT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
-async fn our_client_serves_the_original_hub() {
+async fn our_client_serves_a_remotedialer_server() {
     let Some(binary) = build() else { return };
     tokio::time::timeout(LIMIT, serve_the_original_hub(&binary))
         .await
@@ -213,14 +213,14 @@ async fn serve_the_original_hub(binary: &Path) {
 }
 
 #[tokio::test]
-async fn our_hub_dials_through_the_original_client() {
+async fn our_hub_dials_through_a_remotedialer_client() {
     let Some(binary) = build() else { return };
-    tokio::time::timeout(LIMIT, dial_through_the_original_client(&binary))
+    tokio::time::timeout(LIMIT, dial_through_a_remotedialer_client(&binary))
         .await
         .expect("no end waits for the other for ever");
 }
 
-async fn dial_through_the_original_client(binary: &Path) {
+async fn dial_through_a_remotedialer_client(binary: &Path) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("ws://{}/sockets/c1", listener.local_addr().expect("it is bound"));
     let _child = Process(

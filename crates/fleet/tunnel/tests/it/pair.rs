@@ -444,7 +444,7 @@ async fn a_slow_link_carries_much_and_its_end_is_noticed_as_soon() {
 
 /// The same from a hub that means ill, to an agent.
 #[tokio::test(start_paused = true)]
-async fn d11_a_frame_of_the_hub_that_claims_two_gigabytes_is_refused() {
+async fn a_frame_of_the_hub_that_claims_two_gigabytes_is_refused() {
     let mut greeting = vec![0x82, 0x7f];
     greeting.extend_from_slice(&(1_u64 << 31).to_be_bytes());
     greeting.extend_from_slice(&[0; 10]);
@@ -460,9 +460,9 @@ async fn d11_a_frame_of_the_hub_that_claims_two_gigabytes_is_refused() {
     other.connected(&hub).await;
 }
 
-/// D11 (b): a frame whose header claims 2^31 bytes and sends 10 is refused from its header.
+/// A frame whose header claims 2^31 bytes and sends 10 is refused from its header.
 #[tokio::test(start_paused = true)]
-async fn d11_a_frame_that_claims_two_gigabytes_closes_the_tunnel() {
+async fn a_frame_that_claims_two_gigabytes_closes_the_tunnel() {
     let registry = Registry::new(Env::system(), Limits::default());
     let (mut near, far) = duplex(1 << 16);
     let serving = tokio::spawn(async move { registry.serve(CLUSTER, far).await });

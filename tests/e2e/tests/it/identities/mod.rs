@@ -20,7 +20,7 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 type Answers = Vec<(String, Value)>;
 
 #[test]
-fn identities_rights_and_audit_events_are_those_of_kubernetes() {
+fn identities_permissions_and_audit_events_are_those_of_kubernetes() {
     let Some(bench) = Bench::find("identities") else {
         return;
     };

@@ -1,4 +1,4 @@
-//! Tokens of service accounts, bootstrap tokens, the front proxy, impersonation, and handing rights on.
+//! Tokens of service accounts, bootstrap tokens, the front proxy, impersonation, and handing permissions on.
 
 use std::time::Duration;
 

@@ -51,7 +51,7 @@ async fn approves_a_request_once_its_token_is_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rights_that_drift_come_back_and_a_new_credential_is_handed_out() {
+async fn permissions_that_drift_come_back_and_a_new_credential_is_handed_out() {
     let mut fleet = Fleet::start().await;
     let home = fleet.join("edge-7").await;
     let role = "clusternet-managedcluster-role";
@@ -322,7 +322,7 @@ async fn delivers_reports_and_takes_away() {
     fleet.stop().await;
 }
 
-/// The labels are upstream's: people find by them who uses a template.
+/// The labels are Clusternet's: people find by them who uses a template.
 #[tokio::test(start_paused = true)]
 async fn a_template_carries_the_uids_of_its_users_and_of_nobody_else() {
     let mut fleet = Fleet::start().await;

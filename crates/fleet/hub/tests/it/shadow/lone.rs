@@ -1,4 +1,4 @@
-//! D3: a group of the parent's that has only subresources, beside a normal one with the same plural (clusternet#459).
+//! A group of the parent's that has only subresources, beside a normal one with the same plural.
 
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -72,7 +72,7 @@ impl Subscriber for Lines {
 }
 
 #[tokio::test(start_paused = true)]
-async fn d3_a_group_with_only_subresources_does_no_harm() {
+async fn a_group_with_only_subresources_does_no_harm() {
     let lines = Lines::default();
     let _listening = runtime::trace_thread(lines.clone());
     let fixture = Fixture::start_beside(Some(Arc::new(Buttons))).await;

@@ -896,7 +896,7 @@ async fn across_namespaces_templates_are_listed_and_nothing_else() {
 
 /// clusternet#528: the namespace controller visits every group.
 #[tokio::test(start_paused = true)]
-async fn d1_a_namespaces_end_does_not_reach_templates() {
+async fn a_namespaces_end_does_not_reach_templates() {
     let fixture = Fixture::start().await;
     fixture.create(DEPLOYMENTS, &deployment("web")).await;
     let controller = "system:serviceaccount:kube-system:namespace-controller";

@@ -131,7 +131,7 @@ async fn without_any_weight_replicas_are_not_divided_and_that_is_told() {
         .await_object(resource, Some("default"), "app", says)
         .await;
     assert_eq!(object["status"]["bindingClusters"], json!(["ns-a/a", "ns-b/b"]));
-    assert!(object["status"]["replicas"][WEB].is_null(), "as upstream does");
+    assert!(object["status"]["replicas"][WEB].is_null(), "as Clusternet does");
     world
         .subscription(json!({"spec": {"subscribers": weights(1)}}))
         .await;
