@@ -48,6 +48,16 @@ impl Process {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
+    /// Its state as `ps` prints it, such as `S` (sleeping), `T` (stopped) or `Z` (exited); empty if unknown.
+    pub fn state(&self) -> String {
+        let output = Command::new("ps")
+            .args(["-o", "stat=", "-p", &self.id().to_string()])
+            .output();
+        output
+            .map(|it| String::from_utf8_lossy(&it.stdout).trim().to_owned())
+            .unwrap_or_default()
+    }
+
     /// How it ended, if it did.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()

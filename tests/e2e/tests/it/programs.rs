@@ -316,7 +316,10 @@ fn informers_live_through_expired_watches_and_a_crash() {
                 if held == Some(&stored) {
                     Ok(())
                 } else {
-                    Err(format!("{held:?} is not {stored:?}"))
+                    Err(format!(
+                        "{held:?} is not {stored:?}; its process is in state {}",
+                        informer.state()
+                    ))
                 }
             });
         }
