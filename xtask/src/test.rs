@@ -147,7 +147,9 @@ fn real_kubernetes() -> anyhow::Result<()> {
     })?;
     shell::step("end to end on real Kubernetes", || {
         let targets = ["--test", "end_to_end", "--test", "conformance"];
-        shell::run(&mut end_to_end(&realkube::directory(), &targets))
+        let command = || end_to_end(&realkube::directory(), &targets);
+        let parallel = shell::run(command().args(["--skip", "serial::"]));
+        parallel.and(shell::run(command().args(["--test-threads=1", "serial::"])))
     })?;
     shell::say(&format!(
         "Of the differential suite the seeds {DIFFERENTIAL_SEEDS} ran, and none of Kubernetes' own tests. After a change \

@@ -1,4 +1,4 @@
-//! The end-to-end tests. They run in parallel: each has its own processes, folders and ports.
+//! The end-to-end tests. All but [`serial`] run in parallel: each has its own processes, folders and ports.
 
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
@@ -18,5 +18,6 @@ mod real_kubernetes;
 mod recovery;
 mod rollouts;
 mod self_registered;
+mod serial;
 mod templates;
 mod webhooks;
