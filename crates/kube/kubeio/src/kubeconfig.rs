@@ -76,6 +76,14 @@ impl Kubeconfig {
         })
     }
 
+    /// A kubeconfig that is already parsed. Its programs are run and its files read, so check one from an object first.
+    ///
+    /// # Errors
+    /// [`Error::Config`] if it is not a kubeconfig. Its source may quote a value.
+    pub fn from_value(value: serde_json::Value) -> Result<Self, Error> {
+        serde_json::from_value(value).map(Self).map_err(unusable)
+    }
+
     /// What a choice leads to; nothing is asked of the cluster yet. The user's exec plugin is run, if there is one.
     ///
     /// # Errors

@@ -1,0 +1,117 @@
+//! Reads a rendered template as a PediaCluster. Errors name fields and positions, never values.
+
+use std::sync::LazyLock;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use codec::yaml::{self, Duplicates};
+use machinery::patch::merge_patch;
+use machinery::{ApiResource, meta};
+use search_api::PEDIA_CLUSTERS;
+use serde_json::{Map, Value, json};
+
+static CLUSTER_SPEC: LazyLock<Value> = LazyLock::new(|| spec_schema(&PEDIA_CLUSTERS));
+
+/// The schema of the spec of one of our kinds.
+pub(crate) fn spec_schema(resource: &ApiResource) -> Value {
+    let mut crds = search_api::crds().into_iter();
+    let crd = crds
+        .find(|crd| crd["spec"]["names"]["kind"] == *resource.kind)
+        .unwrap_or_default();
+    crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"].clone()
+}
+
+/// The first document of a rendered text; null if there is none.
+pub(crate) fn document(text: &str) -> Result<Value, String> {
+    let documents =
+        yaml::parse_with(text, Duplicates::LastWins, &codec::Room::default()).map_err(|error| {
+            format!(
+                "the rendered text is not valid YAML at its line {}, column {}",
+                error.line, error.column
+            )
+        })?;
+    Ok(documents.into_iter().next().unwrap_or_default())
+}
+
+/// The labels, annotations and spec of a rendered PediaCluster as a merge patch. Unknown fields are dropped, and empty
+/// optional ones become null: what the API server stores then equals what was sent.
+pub(crate) fn cluster_patch(path: &str, text: &str) -> Result<Value, String> {
+    let decode = || {
+        let document = document(text)?;
+        if !document.is_object() && !document.is_null() {
+            return Err("the rendered text is not an object".to_owned());
+        }
+        if !["", &*PEDIA_CLUSTERS.kind].contains(&meta::kind(&document)) {
+            return Err("kind must be PediaCluster".to_owned());
+        }
+        let mut patch = json!({});
+        for field in ["labels", "annotations"] {
+            let map = &document["metadata"][field];
+            let is_text = |value: &Value| value.is_string() || value.is_null();
+            if map.as_object().is_some_and(|map| map.values().all(is_text)) {
+                patch["metadata"][field] = map.clone();
+            } else if !map.is_null() {
+                return Err(format!("metadata.{field} must be a map of strings"));
+            }
+        }
+        if !document["spec"].is_null() {
+            patch["spec"] = conform(&document["spec"], &CLUSTER_SPEC, "spec")?;
+        }
+        Ok(patch)
+    };
+    decode().map_err(|problem: String| format!("spec.{path}: {problem}"))
+}
+
+/// A value with a merge patch applied.
+pub(crate) fn merged(value: &Value, patch: &Value) -> Value {
+    let mut value = value.clone();
+    merge_patch(&mut value, patch);
+    value
+}
+
+/// Checks a value against a schema and prunes it.
+fn conform(value: &Value, schema: &Value, path: &str) -> Result<Value, String> {
+    match (schema["type"].as_str().unwrap_or_default(), value) {
+        ("string", Value::Null) => Ok(json!("")),
+        ("array", Value::Null) => Ok(json!([])),
+        ("boolean" | "object", Value::Null) | ("boolean", Value::Bool(_)) => Ok(value.clone()),
+        ("string", Value::String(text)) if schema["format"] == "byte" => {
+            let text = text.replace(['\r', '\n'], "");
+            let decoded = STANDARD.decode(&text);
+            decoded
+                .map(|_| json!(text))
+                .map_err(|_| format!("{path} is not valid base64"))
+        }
+        ("string", Value::String(_)) => Ok(value.clone()),
+        ("array", Value::Array(items)) => {
+            let item = |(index, item): (usize, &Value)| {
+                let mut item = conform(item, &schema["items"], &format!("{path}[{index}]"))?;
+                // A list is replaced whole, so its items are not patches. Without a group, one means the core group.
+                if item.is_object() {
+                    item = merged(&json!({"group": ""}), &item);
+                }
+                Ok(item)
+            };
+            items.iter().enumerate().map(item).collect()
+        }
+        ("object", Value::Object(fields)) => {
+            let mut known = Map::new();
+            for (name, value) in fields {
+                let Some(inner) = schema["properties"].get(name) else {
+                    continue;
+                };
+                let value = conform(value, inner, &format!("{path}.{name}"))?;
+                let required = schema["required"]
+                    .as_array()
+                    .is_some_and(|all| all.contains(&json!(name)));
+                let is_empty = value == "" || value == json!(false) || value == json!([]);
+                known.insert(
+                    name.clone(),
+                    if is_empty && !required { Value::Null } else { value },
+                );
+            }
+            Ok(Value::Object(known))
+        }
+        (expected, _) => Err(format!("{path} must be of type {expected}")),
+    }
+}

@@ -1,0 +1,239 @@
+//! What a policy would do with some objects, in words. It runs the controllers' own plans, without a cluster.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
+use kubeio::ObjectKey;
+use kubeio::controller::Action;
+use machinery::{ApiResource, meta};
+use search_api::{IMPORT_POLICIES, LifecycleSpec, ObjectRef};
+use serde_json::{Value, json};
+
+use crate::account::{self, Token};
+use crate::lifecycle::{self, CREDENTIALS, Snapshot, Step};
+use crate::policy::{self, Policy, Verdict};
+use crate::problem::Problem;
+use crate::{Config, decode};
+
+/// How [`explain`] evaluates and prints.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ExplainOptions {
+    /// Print credentials instead of `<redacted>`.
+    pub show_credentials: bool,
+    /// The configuration of the controllers that are imitated.
+    pub config: Config,
+    /// The time that templates see.
+    pub now: Timestamp,
+}
+
+/// The answer of [`explain`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Explanation {
+    /// For people.
+    pub text: String,
+    /// False if the policy is invalid or a template fails. A source that is skipped or has to wait is no failure.
+    pub valid: bool,
+}
+
+/// Evaluates a ClusterImportPolicy for source objects. References are looked up among `references` and `sources`.
+pub fn explain(
+    policy: &Value,
+    sources: &[Value],
+    references: &[Value],
+    options: ExplainOptions,
+) -> Explanation {
+    let mut out = Explanation {
+        text: String::new(),
+        valid: true,
+    };
+    if meta::kind(policy) != IMPORT_POLICIES.kind {
+        out.fail(&format!(
+            "{} {:?} is not a ClusterImportPolicy",
+            meta::kind(policy),
+            meta::name(policy)
+        ));
+        return out;
+    }
+    let spec = match policy::validate(policy) {
+        Ok(spec) => spec,
+        Err(problems) => {
+            out.fail(&format!("Policy {} is invalid:", meta::name(policy)));
+            problems
+                .iter()
+                .for_each(|it| out.say(&format!("  {}", describe(it))));
+            return out;
+        }
+    };
+    out.say(&format!("Policy {} is valid.", meta::name(policy)));
+    let schema = decode::spec_schema(&IMPORT_POLICIES);
+    for (field, _) in policy["spec"].as_object().into_iter().flatten() {
+        if schema["properties"].get(field).is_none() {
+            out.say(&format!(
+                "Warning: spec.{field} is not a field of a policy and has no effect."
+            ));
+        }
+    }
+    let objects: Vec<Arc<Value>> = sources.iter().chain(references).map(as_stored).collect();
+    let (group, name) = (&spec.source.group, &spec.source.resource);
+    let (sources, others): (Vec<_>, Vec<_>) = objects[..sources.len()]
+        .iter()
+        .cloned()
+        .partition(|it| is_of(it, group, name));
+    for other in others {
+        let (kind, key, wanted) = (
+            meta::kind(&other),
+            ObjectKey::of(&other),
+            policy::qualified(group, name),
+        );
+        out.fail(&format!(
+            "\n{kind} {key} of {} is not one of the policy's {wanted}.",
+            meta::api_version(&other)
+        ));
+    }
+    let references = spec
+        .references
+        .iter()
+        .map(|it| resource(&it.target.group, &it.target.resource));
+    let references: Vec<ApiResource> = references.collect();
+    let policy = Policy {
+        object: policy,
+        spec: &spec,
+        source: &resource(group, name),
+        references: &references,
+    };
+    let plan = policy::plan(&policy, &sources, &[], options.now);
+    for (key, verdict) in &plan.verdicts {
+        out.say(&format!("\nSource {key}"));
+        match verdict {
+            Verdict::Skipped(why) => out.say(&format!("  Not selected: {why}")),
+            Verdict::Failed(problem) => out.fail(&format!("  Failed: {}", describe(problem))),
+            Verdict::Selected(name) => {
+                out.say(&format!("  Selected: lifecycle {name}"));
+                for action in plan.writes.iter().flatten() {
+                    if let Action::Create { object, .. } = action
+                        && meta::name(object) == name
+                    {
+                        out.lifecycle(object, &objects, options);
+                    }
+                }
+            }
+        }
+    }
+    out
+}
+
+impl Explanation {
+    fn say(&mut self, line: &str) {
+        self.text += line;
+        self.text.push('\n');
+    }
+
+    fn fail(&mut self, line: &str) {
+        self.say(line);
+        self.valid = false;
+    }
+
+    fn lifecycle(&mut self, lifecycle: &Value, objects: &[Arc<Value>], options: ExplainOptions) {
+        let spec: LifecycleSpec = serde_json::from_value(lifecycle["spec"].clone()).unwrap_or_default();
+        let find = |wanted: &ObjectRef| {
+            let key = ObjectKey::new(&wanted.namespace, &wanted.name);
+            objects
+                .iter()
+                .find(|it| ObjectKey::of(it) == key && is_of(it, &wanted.group, &wanted.resource))
+                .cloned()
+        };
+        let token = Token {
+            token: "issued-by-the-cluster".to_owned(),
+            renew_at: options.now,
+        };
+        let plan = lifecycle::plan(&Snapshot {
+            lifecycle,
+            spec: &spec,
+            cluster: None,
+            find: &find,
+            shared_resources: &|_| None,
+            token: Some(&token),
+            config: options.config,
+            now: options.now,
+        });
+        for (reference, object) in spec.references.iter().zip(&plan.references) {
+            let note = if find(object).is_some() {
+                ""
+            } else {
+                " (not among the given objects)"
+            };
+            self.say(&format!(
+                "  Reference {}: {}{note}",
+                reference.target.key,
+                lifecycle::title(object)
+            ));
+        }
+        if let Some(problem) = &plan.warning {
+            self.fail(&format!("  Failed: {}", describe(problem)));
+        }
+        match plan.step {
+            Step::Create(cluster) => {
+                if !spec.rules.admin_kube_config.is_empty() {
+                    let namespace = account::NAMESPACE;
+                    self.say(&format!(
+                        "  Creates a read-only ServiceAccount in the cluster's namespace {namespace}."
+                    ));
+                }
+                self.say("  Imported as:");
+                let yaml = codec::yaml::to_string(&printable(cluster, options));
+                yaml.lines().for_each(|line| self.say(&format!("    {line}")));
+            }
+            Step::Wait(problem) => self.say(&format!("  Not imported: {}", describe(&problem))),
+            Step::Stop(problem) => self.fail(&format!("  Failed: {}", describe(&problem))),
+            // Not without a PediaCluster and with a token.
+            Step::Update(_) | Step::Delete | Step::NeedsToken(_) => {}
+        }
+    }
+}
+
+fn describe(problem: &Problem) -> String {
+    format!("{} ({})", problem.message, problem.reason)
+}
+
+/// A resource without discovery: the plans need only its group and name.
+fn resource(group: &str, name: &str) -> ApiResource {
+    ApiResource {
+        group: group.to_owned().into(),
+        plural: name.to_owned().into(),
+        ..ApiResource::cluster("", "", "", "")
+    }
+}
+
+/// Whether an object looks like one of a resource, by the usual ways to form a plural.
+fn is_of(object: &Value, group: &str, resource: &str) -> bool {
+    let (kind, resource) = (meta::kind(object).to_lowercase(), resource.to_lowercase());
+    let ending = resource.strip_prefix(kind.strip_suffix('y').unwrap_or(&kind));
+    meta::gvk(object).group == group
+        && ending.is_some_and(|it| ["", "s", "es", "y", "ys", "ies"].contains(&it))
+}
+
+/// An object as the API server would return it: a Secret's `stringData` is in its `data`.
+fn as_stored(object: &Value) -> Arc<Value> {
+    let mut stored = object.clone();
+    if is_of(object, "", "secrets") {
+        for (key, text) in object["stringData"].as_object().into_iter().flatten() {
+            let encoded = STANDARD.encode(text.as_str().unwrap_or_default());
+            meta::ensure_map(&mut stored, "data").insert(key.clone(), json!(encoded));
+        }
+        stored = decode::merged(&stored, &json!({"stringData": null}));
+    }
+    Arc::new(stored)
+}
+
+fn printable(mut cluster: Value, options: ExplainOptions) -> Value {
+    meta::ensure_metadata(&mut cluster).remove("ownerReferences");
+    for (field, value) in meta::ensure_map(&mut cluster, "spec") {
+        let has_password = field == "apiserver" && value.as_str().is_some_and(|url| url.contains('@'));
+        if (has_password || CREDENTIALS.contains(&field.as_str())) && !options.show_credentials {
+            *value = json!("<redacted>");
+        }
+    }
+    cluster
+}

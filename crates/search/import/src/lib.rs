@@ -1,0 +1,43 @@
+//! Creates, updates and deletes PediaClusters: from ClusterImportPolicies, and for the fleet's own members. It does not
+//! synchronize them. [`run`] starts the controllers; [`explain()`] shows offline what a policy would do.
+//!
+//! The decisions are pure: `policy` (source objects to lifecycles), `lifecycle` (a lifecycle to its PediaCluster) and
+//! `members`. `shell` watches, calls them and writes. No message quotes a rendered text, which may hold a credential.
+
+mod account;
+mod decode;
+mod explain;
+mod lifecycle;
+mod members;
+mod policy;
+mod problem;
+mod render;
+mod shell;
+
+use futures::future::BoxFuture;
+use kubeio::controller::Context;
+
+pub use explain::{ExplainOptions, Explanation, explain};
+
+/// What an operator chooses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Config {
+    /// Use an `adminKubeConfig` that has `exec`, `auth-provider` or a file path. Default false.
+    pub allow_unsafe_kubeconfigs: bool,
+    /// Keep a PediaCluster for each ManagedCluster. Default true.
+    pub import_members: bool,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            allow_unsafe_kubeconfigs: false,
+            import_members: true,
+        }
+    }
+}
+
+/// Runs the controllers until the context is stopped. They need [`search_api::rbac::import_rules`].
+pub fn run(config: Config, context: Context) -> BoxFuture<'static, ()> {
+    Box::pin(shell::run(config, context))
+}

@@ -1,0 +1,107 @@
+//! The PediaCluster of each member of the fleet. Pure.
+
+use std::sync::Arc;
+
+use kubeio::ObjectKey;
+use kubeio::controller::{Action, Plan};
+use machinery::meta;
+use search_api::{IMPORT_LABEL, PEDIA_CLUSTERS};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+/// With the value `true`, marks the PediaClusters that are created here. No others are deleted.
+const AUTOMATIC_LABEL: &str = "search.tombolo.io/automatic";
+
+/// What is kept of a ManagedCluster. A heartbeat changes none of it, so the informer reports no change.
+pub(crate) fn project(member: Value) -> Value {
+    let wanted = meta::label(&member, IMPORT_LABEL) != Some("false") && !meta::is_deleting(&member);
+    json!({"metadata": {"namespace": meta::namespace(&member), "name": meta::name(&member)}, "wanted": wanted})
+}
+
+/// The member that a PediaCluster stands for, if any.
+pub(crate) fn member_of(cluster: &Value) -> Vec<ObjectKey> {
+    let member = &cluster["spec"]["managedCluster"];
+    let key = member["namespace"].as_str().zip(member["name"].as_str());
+    Vec::from_iter(key.map(|(namespace, name)| ObjectKey::new(namespace, name)))
+}
+
+/// `member` is what [`project`] kept, `clusters` are the PediaClusters that stand for it, and `by_name` finds any.
+pub(crate) fn plan(
+    key: &ObjectKey,
+    member: Option<&Value>,
+    clusters: &[Arc<Value>],
+    by_name: impl Fn(&str) -> Option<Arc<Value>>,
+) -> Plan {
+    if member.is_none_or(|it| it["wanted"] != true) {
+        let ours = clusters
+            .iter()
+            .filter(|it| meta::label(it, AUTOMATIC_LABEL) == Some("true") && !meta::is_deleting(it));
+        return ours.map(|it| Action::delete(&PEDIA_CLUSTERS, it)).collect();
+    }
+    if !clusters.is_empty() {
+        return Plan::default();
+    }
+    let mut name = key.name.clone();
+    let mut hash = key.to_string();
+    while let Some(holder) = by_name(&name) {
+        // It arrived after `clusters` was read.
+        if member_of(&holder).contains(key) {
+            return Plan::default();
+        }
+        hash = digest(&hash);
+        name = suffixed(&key.name, &hash[..8]);
+    }
+    let object = json!({
+        "apiVersion": PEDIA_CLUSTERS.api_version(), "kind": PEDIA_CLUSTERS.kind,
+        "metadata": {"name": name, "labels": {AUTOMATIC_LABEL: "true"}},
+        "spec": {
+            "managedCluster": {"namespace": key.namespace, "name": key.name},
+            "syncResources": [
+                {"group": "apps", "resources": ["deployments", "statefulsets", "daemonsets", "replicasets"]},
+                {"group": "batch", "resources": ["jobs", "cronjobs"]},
+                {"group": "", "resources": ["pods", "services", "nodes", "namespaces"]},
+            ],
+        },
+    });
+    Plan::from_iter([Action::Create {
+        resource: PEDIA_CLUSTERS,
+        object,
+    }])
+}
+
+/// 32 hex digits of a text's SHA-256.
+pub(crate) fn digest(text: &str) -> String {
+    Sha256::digest(text)
+        .iter()
+        .take(16)
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
+}
+
+/// `NAME-SUFFIX`, with the name cut so that it is a valid object name.
+pub(crate) fn suffixed(name: &str, suffix: &str) -> String {
+    let name = &name[..name.floor_char_boundary(252 - suffix.len())];
+    format!("{}-{suffix}", name.trim_end_matches('.'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_heartbeat_changes_nothing_that_is_kept() {
+        let member = |beat: u32| {
+            let metadata = json!({"namespace": "n", "name": "a", "resourceVersion": beat.to_string()});
+            project(json!({"metadata": metadata, "status": {"lastObservedTime": beat}}))
+        };
+        assert_eq!(member(1), member(2));
+    }
+
+    #[test]
+    fn a_suffixed_name_is_valid_wherever_it_is_cut() {
+        for length in 240..=251 {
+            let name = suffixed(&format!("{}.b", "a".repeat(length)), "01234567");
+            assert_eq!(machinery::names::is_dns1123_subdomain(&name), Ok(()), "{length}");
+        }
+    }
+}

@@ -1,0 +1,333 @@
+//! Which lifecycles a ClusterImportPolicy wants. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use kubeio::controller::{Action, controller_key};
+use kubeio::{Discovery, ObjectKey};
+use machinery::meta::{self, OwnerReference};
+use machinery::patch::merge_diff;
+use machinery::{ApiResource, names};
+use search_api::{IMPORT_POLICIES, LIFECYCLES, LifecycleReference, LifecycleSpec, ObjectRef, PolicySpec};
+use serde_json::{Value, json};
+
+use crate::problem::Problem;
+use crate::render::{self, Field, Scope};
+
+/// Misspelled as in Clusterpedia.
+const INVALID: &str = "InvalaidPolicy";
+pub(crate) const FAILED_RECONCILE: &str = "FailedReconcile";
+
+/// The spec of a policy whose templates all parse, or everything that is wrong with it.
+pub(crate) fn validate(policy: &Value) -> Result<PolicySpec, Vec<Problem>> {
+    let spec: PolicySpec = serde_json::from_value(policy["spec"].clone())
+        .map_err(|error| vec![Problem::new(INVALID, format!("spec: {error}"))])?;
+    let mut problems = Vec::new();
+    let mut check = |reason, path: &str, text: &str| {
+        if let Err(message) = Field::parse(path, text) {
+            problems.push(Problem::new(reason, message));
+        }
+        let required = ["template", "creationCondition"].contains(&path) || path.ends_with("nameTemplate");
+        if required && text.trim().is_empty() {
+            problems.push(Problem::new(reason, format!("spec.{path} must not be empty")));
+        }
+    };
+    let rules = &spec.rules;
+    check("FailedParseLifecycleName", "nameTemplate", &spec.name_template);
+    check(
+        "FailedParseSourceSelector",
+        "source.selectorTemplate",
+        &spec.source.selector_template,
+    );
+    check(INVALID, "template", &rules.template);
+    check(INVALID, "creationCondition", &rules.creation_condition);
+    check(INVALID, "updationTemplate", &rules.updation_template);
+    check(INVALID, "deletionCondition", &rules.deletion_condition);
+    check(INVALID, "adminKubeConfig", &rules.admin_kube_config);
+    let targets = || spec.references.iter().map(|it| &it.target).enumerate();
+    for (index, target) in targets() {
+        check(
+            INVALID,
+            &format!("references[{index}].namespaceTemplate"),
+            &target.namespace_template,
+        );
+        check(
+            INVALID,
+            &format!("references[{index}].nameTemplate"),
+            &target.name_template,
+        );
+    }
+    let mut keys = BTreeSet::new();
+    for (index, target) in targets() {
+        if target.key.is_empty() || !keys.insert(target.key.as_str()) {
+            let message = format!(
+                "spec.references[{index}].key {:?} must be unique and not empty",
+                target.key
+            );
+            problems.push(Problem::new(INVALID, message));
+        }
+    }
+    if rules.update_with_template && !rules.updation_template.is_empty() {
+        let message = "spec.updateWithTemplate and spec.updationTemplate must not both be set";
+        problems.push(Problem::new(INVALID, message));
+    }
+    if problems.is_empty() {
+        Ok(spec)
+    } else {
+        Err(problems)
+    }
+}
+
+/// A resource of exactly this group, by its plural or singular name, in the server's first version that is acceptable.
+pub(crate) fn negotiate(
+    discovery: &Discovery,
+    group: &str,
+    name: &str,
+    versions: &[String],
+) -> Option<ApiResource> {
+    let mut served = discovery.resources.iter().map(|it| &it.resource);
+    let found = served.find(|it| {
+        it.group == group
+            && (it.plural.eq_ignore_ascii_case(name) || it.kind.eq_ignore_ascii_case(name))
+            && (versions.is_empty() || versions.iter().any(|version| it.version == version.as_str()))
+    });
+    found.cloned()
+}
+
+/// A resource as kubectl names it.
+pub(crate) fn qualified(group: &str, resource: &str) -> String {
+    if group.is_empty() {
+        resource.to_owned()
+    } else {
+        format!("{resource}.{group}")
+    }
+}
+
+/// A valid policy and the resources that it reads.
+pub(crate) struct Policy<'a> {
+    pub(crate) object: &'a Value,
+    pub(crate) spec: &'a PolicySpec,
+    pub(crate) source: &'a ApiResource,
+    /// One for each of `spec.references`.
+    pub(crate) references: &'a [ApiResource],
+}
+
+/// What a policy does with one source object.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Verdict {
+    /// Why the selector skips it.
+    Skipped(String),
+    /// It gets the lifecycle of this name.
+    Selected(String),
+    /// A lifecycle that it has stays as it is.
+    Failed(Problem),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct PolicyPlan {
+    /// For each source object, the oldest first.
+    pub(crate) verdicts: Vec<(ObjectKey, Verdict)>,
+    /// The actions for one source object are in one list, so a lifecycle is deleted only after its replacement exists.
+    /// The lists do not depend on each other.
+    pub(crate) writes: Vec<Vec<Action>>,
+}
+
+impl PolicyPlan {
+    pub(crate) fn selected(&self) -> usize {
+        self.verdicts
+            .iter()
+            .filter(|(_, it)| matches!(it, Verdict::Selected(_)))
+            .count()
+    }
+
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        let failed = self.verdicts.iter().filter_map(|(key, verdict)| match verdict {
+            Verdict::Failed(it) => Some(Problem::new(it.reason, format!("source {key}: {}", it.message))),
+            Verdict::Skipped(_) | Verdict::Selected(_) => None,
+        });
+        failed.collect()
+    }
+}
+
+/// `sources` is every object of the source resource, `lifecycles` every lifecycle of any policy.
+pub(crate) fn plan(
+    policy: &Policy<'_>,
+    sources: &[Arc<Value>],
+    lifecycles: &[Arc<Value>],
+    now: Timestamp,
+) -> PolicyPlan {
+    let mut verdicts = policy.select(sources, now);
+    let existing: BTreeMap<&str, &Value> = lifecycles.iter().map(|it| (meta::name(it), &**it)).collect();
+    let mut owned: BTreeMap<Option<ObjectKey>, Vec<&Value>> = BTreeMap::new();
+    for lifecycle in lifecycles
+        .iter()
+        .filter(|it| policy.controls(it) && !meta::is_deleting(it))
+    {
+        owned
+            .entry(policy.source_of(lifecycle))
+            .or_default()
+            .push(lifecycle);
+    }
+    let owned_by = |key: &ObjectKey| owned.get(&Some(key.clone())).into_iter().flatten().copied();
+    // Who holds each name. The names of sources that failed are not given away.
+    let mut holders: BTreeMap<String, ObjectKey> = BTreeMap::new();
+    for (key, _) in verdicts.iter().filter(|(_, it)| matches!(it, Verdict::Failed(_))) {
+        holders.extend(owned_by(key).map(|it| (meta::name(it).to_owned(), key.clone())));
+    }
+    let mut writes: BTreeMap<Option<ObjectKey>, Vec<Action>> = BTreeMap::new();
+    for (key, verdict) in &mut verdicts {
+        let Verdict::Selected(name) = &*verdict else {
+            continue;
+        };
+        let write = match holders.get(name) {
+            Some(holder) => Err(format!("the name {name:?} is taken by source {holder}")),
+            None => policy.write(name, key, existing.get(name.as_str()).copied()),
+        };
+        match write {
+            Ok(action) => {
+                holders.insert(name.clone(), key.clone());
+                writes.entry(Some(key.clone())).or_default().extend(action);
+            }
+            Err(message) => {
+                for lifecycle in owned_by(key) {
+                    holders
+                        .entry(meta::name(lifecycle).to_owned())
+                        .or_insert_with(|| key.clone());
+                }
+                *verdict = Verdict::Failed(Problem::new(FAILED_RECONCILE, message));
+            }
+        }
+    }
+    for (key, lifecycles) in &owned {
+        let unwanted = lifecycles
+            .iter()
+            .filter(|it| !holders.contains_key(meta::name(it)));
+        writes
+            .entry(key.clone())
+            .or_default()
+            .extend(unwanted.map(|it| Action::delete(&LIFECYCLES, it)));
+    }
+    let writes = writes
+        .into_values()
+        .filter(|actions| !actions.is_empty())
+        .collect();
+    PolicyPlan { verdicts, writes }
+}
+
+impl Policy<'_> {
+    fn select(&self, sources: &[Arc<Value>], now: Timestamp) -> Vec<(ObjectKey, Verdict)> {
+        const SELECTOR: &str = "source.selectorTemplate";
+        let selector = Field::parse(SELECTOR, &self.spec.source.selector_template);
+        let name = Field::parse("nameTemplate", &self.spec.name_template);
+        let judge = |source: &Value| -> Result<Verdict, String> {
+            let scope = Scope::new(source, now);
+            if !self.spec.source.selector_template.is_empty() {
+                let rendered = selector.as_ref().map_err(String::clone)?.render(&scope)?;
+                if !render::is_true(&rendered) {
+                    return Ok(Verdict::Skipped(render::why_not_true(SELECTOR, &rendered)));
+                }
+            }
+            let name = name.as_ref().map_err(String::clone)?.render(&scope)?;
+            Ok(match names::is_dns1123_subdomain(name.trim()) {
+                Ok(()) => Verdict::Selected(name.trim().to_owned()),
+                Err(why) => {
+                    let message = format!("spec.nameTemplate renders an invalid name: {why}");
+                    Verdict::Failed(Problem::new("InvalidLifecycleName", message))
+                }
+            })
+        };
+        let mut sources: Vec<&Value> = sources.iter().map(|it| &**it).collect();
+        sources.sort_by_key(|&it| (meta::creation_timestamp(it), meta::namespace(it), meta::name(it)));
+        let failed = |message: String| Verdict::Failed(Problem::new(FAILED_RECONCILE, message));
+        sources
+            .into_iter()
+            .map(|it| (ObjectKey::of(it), judge(it).unwrap_or_else(failed)))
+            .collect()
+    }
+
+    fn controls(&self, lifecycle: &Value) -> bool {
+        controller_key(lifecycle, &IMPORT_POLICIES).is_some_and(|key| key.name == meta::name(self.object))
+    }
+
+    /// A lifecycle's source object, unless that is of another resource.
+    fn source_of(&self, lifecycle: &Value) -> Option<ObjectKey> {
+        let source = &lifecycle["spec"]["source"];
+        let text = |field: &str| source[field].as_str().unwrap_or_default();
+        (text("group") == self.source.group && text("resource") == self.source.plural)
+            .then(|| ObjectKey::new(text("namespace"), text("name")))
+    }
+
+    fn lifecycle_spec(&self, source: &ObjectKey) -> LifecycleSpec {
+        let references = self
+            .spec
+            .references
+            .iter()
+            .zip(self.references)
+            .map(|(reference, resource)| {
+                let mut target = reference.target.clone();
+                target.resource = resource.plural.to_string();
+                LifecycleReference {
+                    target,
+                    version: resource.version.to_string(),
+                }
+            });
+        LifecycleSpec {
+            source: ObjectRef {
+                group: self.source.group.to_string(),
+                version: self.source.version.to_string(),
+                resource: self.source.plural.to_string(),
+                namespace: source.namespace.clone(),
+                name: source.name.clone(),
+            },
+            references: references.collect(),
+            rules: self.spec.rules.clone(),
+        }
+    }
+
+    /// Creates, updates or adopts a lifecycle. Fails if another controller has it.
+    fn write(
+        &self,
+        name: &str,
+        source: &ObjectKey,
+        existing: Option<&Value>,
+    ) -> Result<Option<Action>, String> {
+        let (spec, owner) = (
+            json!(self.lifecycle_spec(source)),
+            OwnerReference::controller_of(self.object),
+        );
+        let Some(existing) = existing else {
+            let object = json!({
+                "apiVersion": LIFECYCLES.api_version(), "kind": LIFECYCLES.kind,
+                "metadata": {"name": name, "ownerReferences": [owner.to_value()]}, "spec": spec,
+            });
+            return Ok(Some(Action::Create {
+                resource: LIFECYCLES,
+                object,
+            }));
+        };
+        let controller = meta::controller(existing);
+        if let Some(other) = controller.as_ref().filter(|_| !self.controls(existing)) {
+            return Err(format!(
+                "lifecycle {name:?} is already owned by {} {:?}",
+                other.kind, other.name
+            ));
+        }
+        let is_current = existing["spec"] == spec && controller.is_some_and(|it| it.uid == owner.uid);
+        if is_current || meta::is_deleting(existing) {
+            return Ok(None);
+        }
+        let mut owners = meta::owner_references(existing);
+        owners.retain(|it| !it.controller && it.uid != owner.uid);
+        let owners: Vec<Value> = owners
+            .iter()
+            .chain([&owner])
+            .map(OwnerReference::to_value)
+            .collect();
+        let patch = json!({
+            "metadata": {"resourceVersion": meta::resource_version(existing), "ownerReferences": owners},
+            "spec": merge_diff(&existing["spec"], &spec),
+        });
+        Ok(Some(Action::patch(&LIFECYCLES, existing, patch)))
+    }
+}

@@ -1,0 +1,90 @@
+//! The templates of a policy as Clusterpedia evaluates them, with errors that name the field.
+
+use clock::{Random, SeededRandom};
+use gotemplate::{Inputs, Template};
+use jiff::Timestamp;
+use machinery::meta;
+use serde_json::{Value, json};
+
+/// What templates see.
+pub(crate) struct Scope {
+    data: Value,
+    now: Timestamp,
+}
+
+impl Scope {
+    pub(crate) fn new(source: &Value, now: Timestamp) -> Self {
+        // With fractions, a template that prints the time would be patched in again after each patch.
+        let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
+        Self {
+            data: json!({"source": source, "references": {}}),
+            now,
+        }
+    }
+
+    pub(crate) fn add_reference(&mut self, key: &str, object: &Value) {
+        self.data["references"][key] = object.clone();
+    }
+}
+
+/// A parsed field of a spec.
+pub(crate) struct Field<'a> {
+    path: &'a str,
+    text: &'a str,
+    template: Template,
+}
+
+impl<'a> Field<'a> {
+    /// `path` is below `spec`.
+    pub(crate) fn parse(path: &'a str, text: &'a str) -> Result<Self, String> {
+        let template = Template::parse(text).map_err(|error| format!("spec.{path}: {error}"))?;
+        Ok(Self { path, text, template })
+    }
+
+    pub(crate) fn render(&self, scope: &Scope) -> Result<String, String> {
+        // The same source gets the same random values at every reconcile, or names and patches would never settle.
+        let random = SeededRandom::named(0, meta::uid(&scope.data["source"]));
+        let inputs = Inputs {
+            now: scope.now,
+            random: &|bytes| random.fill(bytes),
+        };
+        self.template
+            .render_missing_as_empty(&scope.data, inputs)
+            .map_err(|mut error| {
+                // Only `fail` can put data into an error.
+                if error
+                    .message
+                    .strip_prefix("fail: ")
+                    .is_some_and(|text| !self.text.contains(text))
+                {
+                    "fail: (the message is not shown, because it is not a constant)"
+                        .clone_into(&mut error.message);
+                }
+                format!("spec.{}: {error}", self.path)
+            })
+    }
+}
+
+/// Parses and renders a field.
+pub(crate) fn render(path: &str, text: &str, scope: &Scope) -> Result<String, String> {
+    Field::parse(path, text)?.render(scope)
+}
+
+/// Clusterpedia's rule for selectors and conditions.
+pub(crate) fn is_true(rendered: &str) -> bool {
+    rendered.trim().eq_ignore_ascii_case("true")
+}
+
+/// Says what a field rendered in place of `true`, without quoting it.
+pub(crate) fn why_not_true(path: &str, rendered: &str) -> String {
+    let what = if rendered.trim().is_empty() {
+        "nothing"
+    } else if rendered.trim().eq_ignore_ascii_case("false") {
+        "false"
+    } else if rendered.split_whitespace().all(is_true) {
+        "true several times"
+    } else {
+        "other text"
+    };
+    format!("spec.{path} renders {what}; it must render true exactly once")
+}

@@ -1,0 +1,347 @@
+//! The controller of PediaClusterLifecycles. It has watches of its own, so credentials stay current while a policy is
+//! invalid.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use kubeio::controller::{
+    Action, Controller, EventKind, Handle, Index, Next, Plan, Watch, controller_key, is_stale,
+};
+use kubeio::{Cache, CacheOptions, Error, ObjectKey};
+use machinery::{ApiError, ApiResource, Reason, meta};
+use runtime::Chain;
+use search_api::{CLUSTER_SYNC_RESOURCES, IMPORT_POLICIES, LIFECYCLES, LifecycleSpec, ObjectRef};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::{Host, RETRY, WORKERS, lock, provision, release};
+use crate::account::{self, Token};
+use crate::lifecycle::{self, CREDENTIALS, LifecyclePlan, Snapshot, Step};
+use crate::policy::qualified;
+use crate::problem::Problem;
+
+const FINALIZER: &str = "clusterpedia.io/pediacluster-lifecycle-controller";
+const NOT_SYNCED: &str = "WaitDependentResourceSynced";
+/// Between reconciles when nothing changes: templates may read the time.
+const RESYNC: Duration = Duration::from_mins(5);
+/// Between looks at an informer that has just started. For [`RETRY`], waiting for it is not reported.
+const SYNC_POLL: Duration = Duration::from_millis(250);
+
+/// An object that a lifecycle reads.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Dependency {
+    resource: String,
+    key: ObjectKey,
+}
+
+/// The source and the references. A reference that appears before the status names it is found by the reconcile that
+/// the status write causes.
+fn dependencies(lifecycle: &Value) -> Vec<Dependency> {
+    let references = lifecycle["status"]["references"].as_array().into_iter().flatten();
+    let dependency = |object: &Value| {
+        let text = |field: &str| object[field].as_str().unwrap_or_default();
+        Dependency {
+            resource: qualified(text("group"), text("resource")),
+            key: ObjectKey::new(text("namespace"), text("name")),
+        }
+    };
+    references
+        .chain([&lifecycle["spec"]["source"]])
+        .map(dependency)
+        .collect()
+}
+
+/// The watch of a resource that lifecycles read. It ends with the last of them.
+struct Shared {
+    watch: Watch,
+    started_at: Instant,
+}
+
+struct Lifecycles<'a> {
+    host: &'a Host,
+    handle: Handle,
+    shared_resources: Cache,
+    dependents: Arc<Index<Dependency, ()>>,
+    watches: Mutex<BTreeMap<ApiResource, Weak<Shared>>>,
+    held: Mutex<BTreeMap<ObjectKey, Vec<Arc<Shared>>>>,
+}
+
+pub(super) async fn run(host: &Host) {
+    let shared_resources = host
+        .context
+        .informer(CLUSTER_SYNC_RESOURCES, CacheOptions::default());
+    let dependents = Arc::new(Index::keeping(&host.lifecycles, dependencies, |_| ()));
+    let controller = Controller::new("import-lifecycle", &host.context)
+        .workers(WORKERS)
+        .reconciles(&host.lifecycles)
+        .reconciles(&host.clusters)
+        .watches_changes(&host.policies, |change| {
+            if change.old.is_some() && change.new.is_some() {
+                return Vec::new();
+            }
+            keys(&host.lifecycles, |it| {
+                controller_key(it, &IMPORT_POLICIES).as_ref() == Some(&change.key)
+            })
+        })
+        .watches(&shared_resources, |list| {
+            keys(&host.clusters, |it| {
+                it["spec"]["syncResourcesRefName"] == meta::name(list)
+            })
+        });
+    let lifecycles = Lifecycles {
+        host,
+        handle: controller.handle(),
+        shared_resources,
+        dependents,
+        watches: Mutex::default(),
+        held: Mutex::default(),
+    };
+    controller.run(|key| lifecycles.reconcile(key)).await;
+}
+
+fn keys(informer: &Cache, matches: impl Fn(&Value) -> bool) -> Vec<ObjectKey> {
+    informer
+        .list()
+        .iter()
+        .filter(|it| matches(it))
+        .map(|it| ObjectKey::of(it))
+        .collect()
+}
+
+impl Lifecycles<'_> {
+    async fn reconcile(&self, key: ObjectKey) -> Result<Plan, Error> {
+        self.dependents.catch_up();
+        let found = self.host.lifecycles.get_key(&key);
+        let Some(object) = found.clone().filter(|it| !meta::is_deleting(it)) else {
+            lock(&self.held).remove(&key);
+            return Ok(release(&LIFECYCLES, found, FINALIZER));
+        };
+        let cluster = self.host.clusters.get_key(&key);
+        let (cluster, now) = (cluster.as_deref(), self.host.context.env().now());
+        let stop = |problem, delay| {
+            let status = LifecyclePlan::stopped(problem).status(&object, cluster, now);
+            Ok(Plan {
+                actions: Vec::from_iter(status),
+                next: Next::Again(delay),
+            })
+        };
+        if controller_key(&object, &IMPORT_POLICIES)
+            .and_then(|it| self.host.policies.get_key(&it))
+            .is_none()
+        {
+            lock(&self.held).remove(&key);
+            return stop(
+                Problem::new(
+                    "OrphanLifecycle",
+                    "no ClusterImportPolicy controls this lifecycle",
+                ),
+                RESYNC,
+            );
+        }
+        let spec: LifecycleSpec = match serde_json::from_value(object["spec"].clone()) {
+            Ok(spec) => spec,
+            Err(error) => return stop(Problem::new("InvalidLifecycle", format!("spec: {error}")), RESYNC),
+        };
+        let watches = match self.watch(&key, &spec).await? {
+            Ok(watches) => watches,
+            Err(why) => return stop(Problem::new(NOT_SYNCED, why), RETRY),
+        };
+        if let Some(waiting) = watches.iter().find(|it| !it.watch.informer().is_ready()) {
+            if waiting.started_at.elapsed() < RETRY {
+                return Ok(Plan {
+                    actions: Vec::new(),
+                    next: Next::Again(SYNC_POLL),
+                });
+            }
+            let resource = waiting.watch.informer().resource();
+            let name = qualified(&resource.group, &resource.plural);
+            return stop(
+                Problem::new(
+                    NOT_SYNCED,
+                    format!("{name} are not listed yet; see the policy's conditions"),
+                ),
+                RETRY,
+            );
+        }
+        let plan = |token: Option<&Token>| {
+            let find = |wanted: &ObjectRef| {
+                let mut informers = watches.iter().map(|it| it.watch.informer());
+                let informer = informers.find(|it| is_resource_of(it.resource(), wanted))?;
+                informer.get(Some(&wanted.namespace), &wanted.name)
+            };
+            lifecycle::plan(&Snapshot {
+                lifecycle: &object,
+                spec: &spec,
+                cluster,
+                find: &find,
+                shared_resources: &|name| self.shared_resources.get(None, name),
+                token,
+                config: self.host.config,
+                now,
+            })
+        };
+        let mut planned = plan(None);
+        if let Step::NeedsToken(request) = &planned.step {
+            match provision::token(request, now).await {
+                Ok(token) => planned = plan(Some(&token)),
+                Err(why) => {
+                    return self
+                        .fail(
+                            &object,
+                            cluster,
+                            planned,
+                            Problem::new("FailedCreateAccount", why),
+                        )
+                        .await;
+                }
+            }
+        }
+        self.execute(&object, cluster, planned).await
+    }
+
+    /// Holds a watch for the source and each reference, or says which resource is not served.
+    async fn watch(
+        &self,
+        key: &ObjectKey,
+        spec: &LifecycleSpec,
+    ) -> Result<Result<Vec<Arc<Shared>>, String>, Error> {
+        let mut wanted = vec![(&spec.source.group, &spec.source.resource, &spec.source.version)];
+        wanted.extend(
+            spec.references
+                .iter()
+                .map(|it| (&it.target.group, &it.target.resource, &it.version)),
+        );
+        let mut held = Vec::new();
+        for (group, name, version) in wanted {
+            match self
+                .host
+                .negotiate(group, name, std::slice::from_ref(version))
+                .await?
+            {
+                Ok(resource) => held.push(self.shared_watch(resource)),
+                Err(why) => {
+                    lock(&self.held).remove(key);
+                    return Ok(Err(why));
+                }
+            }
+        }
+        lock(&self.held).insert(key.clone(), held.clone());
+        Ok(Ok(held))
+    }
+
+    fn shared_watch(&self, resource: ApiResource) -> Arc<Shared> {
+        let mut watches = lock(&self.watches);
+        watches.retain(|_, it| it.strong_count() > 0);
+        if let Some(shared) = watches.get(&resource).and_then(Weak::upgrade) {
+            return shared;
+        }
+        let (name, dependents) = (
+            qualified(&resource.group, &resource.plural),
+            self.dependents.clone(),
+        );
+        let map = move |object: &Value| {
+            Vec::from_iter(dependents.keys(&[Dependency {
+                resource: name.clone(),
+                key: ObjectKey::of(object),
+            }]))
+        };
+        let informer = self
+            .host
+            .context
+            .informer(resource.clone(), CacheOptions::default());
+        // It has no single owner: each lifecycle that waits for it looks again by itself.
+        let watch = self.handle.watch(ObjectKey::new("", ""), informer, map);
+        let shared = Arc::new(Shared {
+            watch,
+            started_at: Instant::now(),
+        });
+        watches.insert(resource, Arc::downgrade(&shared));
+        shared
+    }
+
+    async fn execute(
+        &self,
+        object: &Value,
+        cluster: Option<&Value>,
+        plan: LifecyclePlan,
+    ) -> Result<Plan, Error> {
+        let context = &self.host.context;
+        if let Some(action) = plan.action(cluster) {
+            let (done, failed) = match plan.step {
+                Step::Create(_) => ("PediaClusterCreated", "CreationFailure"),
+                Step::Delete => ("PediaClusterDeleted", "FailedDeletePediaCluster"),
+                Step::Update(_) | Step::NeedsToken(_) | Step::Wait(_) | Step::Stop(_) => {
+                    ("PediaClusterUpdated", "FailedPatchPediaCluster")
+                }
+            };
+            if let Err(failure) = context.execute_actions(vec![action]).await {
+                if is_stale(&failure.error) {
+                    return Err(failure.error);
+                }
+                let problem = Problem::new(failed, refusal(&failure.error, &failure.action));
+                return self.fail(object, cluster, plan, problem).await;
+            }
+            tracing::info!(
+                cluster = meta::name(object),
+                reason = done,
+                "import changed a PediaCluster"
+            );
+            context.record(
+                object,
+                EventKind::Normal,
+                done,
+                &format!("PediaCluster {}", meta::name(object)),
+            );
+        }
+        let now = context.env().now();
+        let due = cluster
+            .and_then(account::renew_at)
+            .and_then(|at| Duration::try_from(at.duration_since(now)).ok());
+        let next = Next::Again(due.map_or(RESYNC, |due| due.clamp(SYNC_POLL, RESYNC)));
+        Ok(Plan {
+            actions: Vec::from_iter(plan.status(object, cluster, now)),
+            next,
+        })
+    }
+
+    /// Reports a failed step and returns an error, so that it is retried with back-off.
+    async fn fail(
+        &self,
+        object: &Value,
+        cluster: Option<&Value>,
+        mut plan: LifecyclePlan,
+        problem: Problem,
+    ) -> Result<Plan, Error> {
+        let error = ApiError::new(Reason::Unknown, problem.message.clone());
+        plan.step = Step::Stop(problem);
+        let status = plan.status(object, cluster, self.host.context.env().now());
+        self.host.context.execute(Plan::from_iter(status)).await?;
+        Err(error.into())
+    }
+}
+
+fn is_resource_of(resource: &ApiResource, object: &ObjectRef) -> bool {
+    resource.group == object.group && resource.version == object.version && resource.plural == object.resource
+}
+
+/// Why a write failed. Validation errors quote values, so only their fields are named.
+fn refusal(error: &Error, action: &Action) -> String {
+    if let Some(refusal) = error.api().filter(|it| [400, 422].contains(&it.code)) {
+        let fields: Vec<&str> = refusal.causes.iter().map(|it| it.field.as_str()).collect();
+        return format!(
+            "the API server refuses the PediaCluster as invalid; fields: [{}]",
+            fields.join(", ")
+        );
+    }
+    let mut message = Chain(error).to_string();
+    if let Action::Create { object: sent, .. } | Action::Patch { patch: sent, .. } = action {
+        for credential in CREDENTIALS
+            .iter()
+            .filter_map(|field| sent["spec"][field].as_str())
+        {
+            message = message.replace(credential, "<redacted>");
+        }
+    }
+    message
+}

@@ -1,0 +1,139 @@
+//! The three controllers: their informers, and the execution of their plans.
+
+mod lifecycles;
+mod policies;
+mod provision;
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use kubeio::controller::{Action, Context, Controller, Index, Plan};
+use kubeio::{Cache, CacheOptions, Discovery, Error};
+use machinery::{ApiResource, meta};
+use search_api::{IMPORT_POLICIES, LIFECYCLES, MANAGED_CLUSTERS, PEDIA_CLUSTERS};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::{Config, members, policy};
+
+/// Objects that each controller reconciles at a time.
+const WORKERS: usize = 5;
+/// Before a missing resource or permission is looked for again.
+const RETRY: Duration = Duration::from_secs(5);
+/// How long discovery and a successful permission check are trusted.
+const RECHECK: Duration = Duration::from_mins(1);
+
+/// What the controllers share.
+struct Host {
+    config: Config,
+    context: Context,
+    policies: Cache,
+    lifecycles: Cache,
+    clusters: Cache,
+    discovery: tokio::sync::Mutex<Option<(Instant, Discovery)>>,
+}
+
+pub(crate) async fn run(config: Config, context: Context) {
+    let informer = |resource, project: fn(Value) -> Value| {
+        context.informer(
+            resource,
+            CacheOptions {
+                project,
+                ..CacheOptions::default()
+            },
+        )
+    };
+    let host = Host {
+        config,
+        context: context.clone(),
+        policies: informer(IMPORT_POLICIES, without_managed_fields),
+        lifecycles: informer(LIFECYCLES, without_managed_fields),
+        clusters: informer(PEDIA_CLUSTERS, without_status),
+        discovery: tokio::sync::Mutex::default(),
+    };
+    let members = async {
+        if config.import_members {
+            import_members(&host, informer(MANAGED_CLUSTERS, members::project)).await;
+        }
+    };
+    futures::future::join3(policies::run(&host), lifecycles::run(&host), members).await;
+}
+
+/// Does nothing until the ManagedClusters are listed, so also nothing while their CRD is absent.
+async fn import_members(host: &Host, managed: Cache) {
+    let by_member = Index::new(&host.clusters, members::member_of);
+    Controller::new("member-import", &host.context)
+        .workers(WORKERS)
+        .reconciles(&managed)
+        .watches_changes(&host.clusters, |change| {
+            by_member.catch_up();
+            change.states().flat_map(members::member_of).collect()
+        })
+        .run(|key| {
+            let (member, clusters) = (managed.get_key(&key), by_member.find(&key));
+            let plan = members::plan(&key, member.as_deref(), &clusters, |name| {
+                host.clusters.get(None, name)
+            });
+            async { Ok(plan) }
+        })
+        .await;
+}
+
+fn without_managed_fields(mut object: Value) -> Value {
+    meta::ensure_metadata(&mut object).remove("managedFields");
+    object
+}
+
+/// A write to the status then is no change to the informer.
+fn without_status(mut object: Value) -> Value {
+    meta::ensure_metadata(&mut object).remove("resourceVersion");
+    if let Some(fields) = object.as_object_mut() {
+        fields.remove("status");
+    }
+    without_managed_fields(object)
+}
+
+impl Host {
+    /// The served resource that a policy means, or why there is none.
+    async fn negotiate(
+        &self,
+        group: &str,
+        name: &str,
+        versions: &[String],
+    ) -> Result<Result<ApiResource, String>, Error> {
+        let find = |discovery: &Discovery| {
+            policy::negotiate(discovery, group, name, versions).ok_or_else(|| {
+                let versions = if versions.is_empty() {
+                    String::new()
+                } else {
+                    format!(" in {}", versions.join(" or "))
+                };
+                format!(
+                    "the API server does not serve {}{versions}",
+                    policy::qualified(group, name)
+                )
+            })
+        };
+        let mut cached = self.discovery.lock().await;
+        if let Some((read_at, discovery)) = &*cached {
+            let found = find(discovery);
+            let trusted = if found.is_ok() { RECHECK } else { RETRY };
+            if read_at.elapsed() < trusted {
+                return Ok(found);
+            }
+        }
+        let discovery = self.context.client().discover().await?;
+        let found = find(&discovery);
+        *cached = Some((Instant::now(), discovery));
+        Ok(found)
+    }
+}
+
+/// For an object that is gone or being deleted. Clusterpedia's finalizer guards nothing: it is removed, and never added.
+fn release(resource: &ApiResource, object: Option<Arc<Value>>, finalizer: &str) -> Plan {
+    Plan::from_iter(object.and_then(|it| Action::remove_finalizer(resource, &it, finalizer)))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no holder panics")
+}

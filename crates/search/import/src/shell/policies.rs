@@ -1,0 +1,322 @@
+//! The controller of ClusterImportPolicies.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kubeio::controller::{Controller, Handle, Next, Plan, Watch, controller_key, is_stale};
+use kubeio::{CacheOptions, Client, Error, ListOptions, ObjectKey, WatchOptions};
+use machinery::{ApiResource, meta};
+use runtime::Chain;
+use search_api::{IMPORT_POLICIES, PolicySpec};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{Host, RECHECK, RETRY, WORKERS, lock, release};
+use crate::policy::{self, FAILED_RECONCILE, Policy, qualified};
+use crate::problem::{Condition, Problem, status_patch};
+
+const FINALIZER: &str = "clusterpedia.io/cluster-import-policy-controller";
+/// A pass renders every source object, so the next one waits this long for each. Busy sources then cost bounded CPU time.
+const PAUSE_PER_SOURCE: Duration = Duration::from_millis(1);
+
+struct Policies<'a> {
+    host: &'a Host,
+    handle: Handle,
+    bindings: Mutex<BTreeMap<ObjectKey, Binding>>,
+}
+
+/// What a policy watches.
+struct Binding {
+    /// The source, then the references.
+    resources: Vec<ApiResource>,
+    source: Watch,
+    checked_at: Instant,
+    next_pass: Instant,
+}
+
+/// How a reconcile ends.
+enum Outcome {
+    Invalid(Problem),
+    Unreadable(Problem),
+    /// No news for the status.
+    Later(Duration),
+    Reconciled {
+        selected: usize,
+        problems: Vec<Problem>,
+        again: Duration,
+    },
+}
+
+pub(super) async fn run(host: &Host) {
+    let controller = Controller::new("import-policy", &host.context)
+        .workers(WORKERS)
+        .reconciles(&host.policies)
+        .watches_changes(&host.lifecycles, |change| match (&change.old, &change.new) {
+            // A policy may be waiting for its name.
+            (Some(_), None) => host.policies.list().iter().map(|it| ObjectKey::of(it)).collect(),
+            (Some(old), Some(new))
+                if old["spec"] == new["spec"] && meta::controller(old) == meta::controller(new) =>
+            {
+                Vec::new()
+            }
+            (_, _) => change
+                .states()
+                .filter_map(|it| controller_key(it, &IMPORT_POLICIES))
+                .collect(),
+        });
+    let policies = Policies {
+        host,
+        handle: controller.handle(),
+        bindings: Mutex::default(),
+    };
+    controller.run(|key| policies.reconcile(key)).await;
+}
+
+impl Policies<'_> {
+    async fn reconcile(&self, key: ObjectKey) -> Result<Plan, Error> {
+        let found = self.host.policies.get_key(&key);
+        let Some(object) = found.clone().filter(|it| !meta::is_deleting(it)) else {
+            lock(&self.bindings).remove(&key);
+            return Ok(release(&IMPORT_POLICIES, found, FINALIZER));
+        };
+        let outcome = match policy::validate(&object) {
+            Ok(spec) => self.bind_and_apply(&key, &object, &spec).await?,
+            Err(problems) => {
+                Outcome::Invalid(Problem::join(&problems).expect("an invalid policy has a problem"))
+            }
+        };
+        let valid = |reconciling| -> Vec<Condition> {
+            vec![("Validated", Ok("Success")), ("Reconciling", reconciling)]
+        };
+        let (conditions, status, again) = match outcome {
+            Outcome::Later(delay) => {
+                return Ok(Plan {
+                    actions: Vec::new(),
+                    next: Next::Again(delay),
+                });
+            }
+            Outcome::Invalid(problem) => {
+                lock(&self.bindings).remove(&key);
+                (vec![("Validated", Err(problem))], json!({}), RETRY)
+            }
+            Outcome::Unreadable(problem) => (valid(Err(problem)), json!({}), RETRY),
+            Outcome::Reconciled {
+                selected,
+                problems,
+                again,
+            } => {
+                let reconciling =
+                    Problem::join(&problems).map_or(Ok("ReconcileSourceResourceAndLifecycle"), Err);
+                (valid(reconciling), json!({"selected": selected}), again)
+            }
+        };
+        let patch = status_patch(
+            &IMPORT_POLICIES,
+            &object,
+            conditions,
+            status,
+            self.host.context.env().now(),
+        );
+        Ok(Plan {
+            actions: Vec::from_iter(patch),
+            next: Next::Again(again),
+        })
+    }
+
+    async fn bind_and_apply(
+        &self,
+        key: &ObjectKey,
+        object: &Value,
+        spec: &PolicySpec,
+    ) -> Result<Outcome, Error> {
+        let source = &spec.source;
+        let mut wanted = vec![(&source.group, &source.resource, &source.versions)];
+        wanted.extend(
+            spec.references
+                .iter()
+                .map(|it| (&it.target.group, &it.target.resource, &it.versions)),
+        );
+        let mut resources = Vec::new();
+        for (index, (group, name, versions)) in wanted.into_iter().enumerate() {
+            match (
+                self.host.negotiate(group, name, versions).await?,
+                index.checked_sub(1),
+            ) {
+                (Ok(resource), _) => resources.push(resource),
+                (Err(why), None) => {
+                    let message = format!("spec.source: {why}");
+                    return Ok(Outcome::Invalid(Problem::new(
+                        "FailedNegotiateSourceResource",
+                        message,
+                    )));
+                }
+                (Err(why), Some(index)) => {
+                    let message = format!("spec.references[{index}]: {why}");
+                    return Ok(Outcome::Invalid(Problem::new(
+                        "FailedNegotiateReferenceResource",
+                        message,
+                    )));
+                }
+            }
+        }
+        if let Err(problem) = self.bind(key, &resources).await {
+            return Ok(Outcome::Unreadable(problem));
+        }
+        let sources = match self.sources(key) {
+            Ok(sources) => sources,
+            Err(outcome) => return Ok(outcome),
+        };
+        let policy = Policy {
+            object,
+            spec,
+            source: &resources[0],
+            references: &resources[1..],
+        };
+        self.apply(&policy, &sources).await
+    }
+
+    /// Watches the source, after checking that every resource may be listed and watched: an informer fails silently.
+    async fn bind(&self, key: &ObjectKey, resources: &[ApiResource]) -> Result<(), Problem> {
+        let is_current = |it: &Binding| it.resources == resources && it.checked_at.elapsed() < RECHECK;
+        if lock(&self.bindings).get(key).is_some_and(is_current) {
+            return Ok(());
+        }
+        for (index, resource) in resources.iter().enumerate() {
+            if let Err(error) = probe(self.host.context.client(), resource).await {
+                lock(&self.bindings).remove(key);
+                let reason = if index == 0 {
+                    "FailedListSourceResources"
+                } else {
+                    "FailedCheckResourceSync"
+                };
+                return Err(Problem::new(reason, unreadable(resource, &error)));
+            }
+        }
+        let mut bindings = lock(&self.bindings);
+        if let Some(binding) = bindings.get_mut(key).filter(|it| it.resources == resources) {
+            binding.checked_at = Instant::now();
+            return Ok(());
+        }
+        let informer = self
+            .host
+            .context
+            .informer(resources[0].clone(), CacheOptions::default());
+        let owner = key.clone();
+        let source = self
+            .handle
+            .watch(key.clone(), informer, move |_| vec![owner.clone()]);
+        let now = Instant::now();
+        bindings.insert(
+            key.clone(),
+            Binding {
+                resources: resources.to_vec(),
+                source,
+                checked_at: now,
+                next_pass: now,
+            },
+        );
+        Ok(())
+    }
+
+    /// Every source object, if it is time for a pass.
+    fn sources(&self, key: &ObjectKey) -> Result<Vec<Arc<Value>>, Outcome> {
+        let (mut bindings, now) = (lock(&self.bindings), Instant::now());
+        let binding = bindings.get_mut(key).ok_or(Outcome::Later(RETRY))?;
+        if !binding.source.informer().is_ready() {
+            return Err(if now < binding.next_pass + RETRY {
+                Outcome::Later(RETRY)
+            } else {
+                Outcome::Unreadable(Problem::new(
+                    "WaitResourceSynced",
+                    "the source objects are being listed",
+                ))
+            });
+        }
+        if now < binding.next_pass {
+            return Err(Outcome::Later(binding.next_pass - now));
+        }
+        let sources = binding.source.informer().list();
+        binding.next_pass = now + PAUSE_PER_SOURCE * u32::try_from(sources.len()).unwrap_or(u32::MAX);
+        Ok(sources)
+    }
+
+    async fn apply(&self, policy: &Policy<'_>, sources: &[Arc<Value>]) -> Result<Outcome, Error> {
+        let context = &self.host.context;
+        let plan = policy::plan(policy, sources, &self.host.lifecycles.list(), context.env().now());
+        let (selected, mut problems) = (plan.selected(), plan.problems());
+        if !plan.writes.is_empty() {
+            // A policy that is being deleted with `--cascade=orphan` must not adopt its lifecycles again.
+            let live = context
+                .client()
+                .get(&IMPORT_POLICIES, None, meta::name(policy.object))
+                .await?;
+            let is_same =
+                meta::uid(&live) == meta::uid(policy.object) && live["spec"] == policy.object["spec"];
+            if meta::is_deleting(&live) || !is_same {
+                return Ok(Outcome::Later(RETRY));
+            }
+        }
+        let (mut stale, mut again) = (None, RECHECK);
+        for actions in plan.writes {
+            if context.stop().is_cancelled() {
+                return Ok(Outcome::Later(RETRY));
+            }
+            match context.execute(Plan::from_iter(actions)).await {
+                Ok(_) => {}
+                Err(error) if is_stale(&error) => stale = Some(error),
+                Err(error) => {
+                    problems.push(Problem::new(FAILED_RECONCILE, Chain(&error).to_string()));
+                    again = RETRY;
+                }
+            }
+        }
+        stale.map_or(
+            Ok(Outcome::Reconciled {
+                selected,
+                problems,
+                again,
+            }),
+            Err,
+        )
+    }
+}
+
+async fn probe(client: &Client, resource: &ApiResource) -> Result<(), Error> {
+    let page = client
+        .list(
+            resource,
+            None,
+            &ListOptions {
+                limit: 1,
+                ..ListOptions::default()
+            },
+        )
+        .await?;
+    let from_there = WatchOptions {
+        resource_version: page.resource_version,
+        ..WatchOptions::default()
+    };
+    client.watch(resource, None, &from_there).await.map(drop)
+}
+
+/// For a missing permission, with the commands that grant it to the user whom the API server names.
+fn unreadable(resource: &ApiResource, error: &Error) -> String {
+    let name = qualified(&resource.group, &resource.plural);
+    let Some(refusal) = error.api().filter(|_| error.is_forbidden()) else {
+        return format!("cannot list and watch {name}: {}", Chain(error));
+    };
+    let user = refusal
+        .message
+        .split_once("User \"")
+        .and_then(|(_, rest)| rest.split_once('"'));
+    let (user, role) = (
+        user.map_or("USER", |(user, _)| user),
+        format!("tombolo-import-{name}"),
+    );
+    format!(
+        "missing permission to list and watch {name} in all namespaces; grant it with: \
+         kubectl create clusterrole {role} --verb=list,watch --resource={name} && \
+         kubectl create clusterrolebinding {role} --clusterrole={role} --user={user}"
+    )
+}

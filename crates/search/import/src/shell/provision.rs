@@ -1,0 +1,88 @@
+//! Creates the read-only account in a member with the administrator's kubeconfig, and requests its token.
+
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use kubeio::{Bounds, Choice, Error, Kubeconfig, ObjectKey, Patch};
+use runtime::Chain;
+use search_api::check_kubeconfig;
+use serde_json::json;
+
+use crate::account::{NAMESPACE, Request, SERVICE_ACCOUNTS, TOKEN_SECONDS, Token};
+
+/// For all requests together: a member that stalls holds up a worker.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// Bytes of one answer of the member.
+const MAX_ANSWER: usize = 16 << 20;
+/// Whatever expiry the member states, its token is not renewed sooner than this.
+const MIN_RENEWAL_SECONDS: i64 = 60;
+
+/// The error is fit for a condition: it quotes neither the kubeconfig nor the member's answers.
+pub(super) async fn token(request: &Request, now: Timestamp) -> Result<Token, String> {
+    let provisioned = tokio::time::timeout(TIMEOUT, provision(request, now)).await;
+    provisioned.map_err(|_| format!("the cluster did not answer within {TIMEOUT:?}"))?
+}
+
+async fn provision(request: &Request, now: Timestamp) -> Result<Token, String> {
+    // The errors of a credential plugin hold its output.
+    let has_plugin = check_kubeconfig(&request.kubeconfig).is_err();
+    let failed = |doing: &str, error: Error| {
+        let why = match &error {
+            Error::Api(refusal) => {
+                format!("the cluster answers {} {}", refusal.code, refusal.reason.as_str())
+            }
+            Error::Config(_) => "a field, certificate or key of the kubeconfig cannot be used".to_owned(),
+            Error::Transport { .. } if !has_plugin => Chain(&error).to_string(),
+            Error::Transport { .. }
+            | Error::Timeout { .. }
+            | Error::TooLarge { .. }
+            | Error::Answer { .. } => error.to_string(),
+        };
+        format!("cannot {doing} with spec.adminKubeConfig: {why}")
+    };
+    let kubeconfig =
+        Kubeconfig::from_value(request.kubeconfig.clone()).map_err(|it| failed("connect", it))?;
+    let target = kubeconfig
+        .choose(&Choice::default())
+        .await
+        .map_err(|it| failed("connect", it))?;
+    let client = target.client.bounded(Bounds {
+        answer: MAX_ANSWER,
+        ..Bounds::default()
+    });
+    let discovery = client
+        .discover()
+        .await
+        .map_err(|it| failed("discover resources", it))?;
+    for (resource, object) in request.manifests(&discovery) {
+        let key = ObjectKey::of(&object);
+        let apply = Patch::Apply {
+            manager: NAMESPACE.to_owned(),
+            force: true,
+        };
+        let applied = client
+            .patch(&resource, key.namespace(), &key.name, None, apply, &object)
+            .await;
+        applied.map_err(|it| failed(&format!("apply {} {key}", resource.kind), it))?;
+    }
+    let body = json!({
+        "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": TOKEN_SECONDS},
+    });
+    let answer = client
+        .create_subresource(&SERVICE_ACCOUNTS, Some(NAMESPACE), &request.name, "token", &body)
+        .await;
+    let answer = answer.map_err(|it| failed("request a token", it))?;
+    let token = answer["status"]["token"].as_str().filter(|it| !it.is_empty());
+    let token = token
+        .ok_or("the cluster's answer to the token request has no token")?
+        .to_owned();
+    let expires = answer["status"]["expirationTimestamp"]
+        .as_str()
+        .and_then(|it| it.parse::<Timestamp>().ok());
+    let lifetime = expires.map_or(TOKEN_SECONDS, |at| at.as_second() - now.as_second());
+    let renew_in = (lifetime / 2).clamp(MIN_RENEWAL_SECONDS, TOKEN_SECONDS / 2);
+    Ok(Token {
+        token,
+        renew_at: now + SignedDuration::from_secs(renew_in),
+    })
+}

@@ -1,0 +1,154 @@
+//! `adminKubeConfig`, against a member that listens on loopback with TLS, tokens and RBAC.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clock::Env;
+use kubeio::{CancellationToken, Choice, Client, Kubeconfig, ListOptions};
+use machinery::ApiResource;
+use rest::pki::{Pki, ServingCertificate, server_config};
+use search_api::{CLUSTER_SYNC_RESOURCES, PEDIA_CLUSTERS};
+use serde_json::{Value, json};
+use testplane::StandingClock;
+
+use crate::world::{SECRETS, World, base64, grant, plane, policy};
+
+const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
+const NODES: ApiResource = ApiResource::cluster("", "v1", "nodes", "Node");
+const ACCOUNTS: ApiResource = ApiResource::namespaced("", "v1", "serviceaccounts", "ServiceAccount");
+
+/// Starts a member, and returns its administrator's kubeconfig.
+async fn member(env: &Env) -> Value {
+    let member = plane(env).await;
+    member
+        .create(
+            &ACCOUNTS,
+            Some("default"),
+            &json!({"metadata": {"name": "admin"}}),
+        )
+        .await;
+    let everything = json!([{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}]);
+    grant(
+        &member,
+        "system:serviceaccount:default:admin",
+        "everything",
+        everything,
+    )
+    .await;
+    let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": 864_000}});
+    let answer = member
+        .client
+        .create_subresource(&ACCOUNTS, Some("default"), "admin", "token", &request)
+        .await
+        .unwrap();
+    let pki = Pki::ephemeral(&["127.0.0.1".to_owned()], &Env::system()).unwrap();
+    let ca = pki.authority.certificate_pem();
+    let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[ca]).unwrap();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = format!("https://{}", listener.local_addr().unwrap());
+    tokio::spawn(member.server.serve(listener, tls, CancellationToken::new()));
+    json!({
+        "current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}],
+        "clusters": [{"name": "c", "cluster": {"server": server, "certificate-authority-data": base64(ca)}}],
+        "users": [{"name": "u", "user": {"token": answer["status"]["token"]}}],
+    })
+}
+
+fn kubeconfig_of(cluster: &Value) -> Value {
+    serde_json::from_slice(
+        &STANDARD
+            .decode(cluster["spec"]["kubeconfig"].as_str().unwrap())
+            .unwrap(),
+    )
+    .unwrap()
+}
+
+async fn client_of(cluster: &Value) -> Client {
+    let kubeconfig = Kubeconfig::from_value(kubeconfig_of(cluster)).unwrap();
+    kubeconfig.choose(&Choice::default()).await.unwrap().client
+}
+
+async fn may_list(cluster: &Value, resource: &ApiResource) -> bool {
+    client_of(cluster)
+        .await
+        .list(resource, None, &ListOptions::default())
+        .await
+        .is_ok()
+}
+
+#[tokio::test]
+async fn an_admin_kubeconfig_yields_a_read_only_token_that_is_renewed() {
+    let clock = Arc::new(StandingClock::default());
+    let env = Env {
+        clock: clock.clone(),
+        ..Env::system()
+    };
+    let admin = member(&env).await;
+    let admin_token = admin["users"][0]["user"]["token"].as_str().unwrap();
+    let mut world = World::new(env).await;
+    world.allow(&SECRETS).await;
+    world.run(import::Config::default());
+
+    let wrong = admin.to_string().replace(admin_token, "wrong-token");
+    world
+        .add_secret("a", json!({"token": admin_token, "config": wrong}))
+        .await;
+    let template = "spec: {tokenData: '{{ .source.data.token }}', syncResources: [{resources: [Pod]}], syncResourcesRefName: more}";
+    world
+        .add_policy(&policy(
+            "p",
+            json!({"template": template, "adminKubeConfig": "{{ .source.data.config }}"}),
+        ))
+        .await;
+    let message = world
+        .lifecycle_says("p-a", "Created=False/FailedCreateAccount")
+        .await;
+    assert!(
+        message.contains("401") && !message.contains("wrong-token"),
+        "{message}"
+    );
+
+    world
+        .edit_secret("a", json!({"stringData": {"config": admin.to_string()}}))
+        .await;
+    world
+        .lifecycle_says("p-a", "Updating=True/PediaClusterUpdated")
+        .await;
+    let first = world.cluster("p-a").await;
+    assert!(first["spec"]["tokenData"].is_null());
+    assert!(!kubeconfig_of(&first).to_string().contains(admin_token));
+    assert!(
+        may_list(&first, &PODS).await && !may_list(&first, &NODES).await && !may_list(&first, &SECRETS).await
+    );
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}});
+    assert!(
+        client_of(&first)
+            .await
+            .create(&PODS, Some("default"), &pod)
+            .await
+            .unwrap_err()
+            .is_forbidden()
+    );
+
+    let changed = async |old: &Value| {
+        world
+            .await_object(&PEDIA_CLUSTERS, None, "p-a", |it| {
+                it["metadata"]["annotations"] != old["metadata"]["annotations"]
+            })
+            .await
+    };
+    let more = json!({"metadata": {"name": "more"}, "spec": {"syncResources": [{"group": "", "resources": ["nodes"]}]}});
+    world.create(&CLUSTER_SYNC_RESOURCES, None, &more).await;
+    let second = changed(&first).await;
+    assert!(may_list(&second, &NODES).await);
+
+    clock.advance(13 * 3_600);
+    // Timers do not follow this clock, so an edit causes the reconcile.
+    world
+        .edit_secret("a", json!({"metadata": {"labels": {"a": "b"}}}))
+        .await;
+    let third = changed(&second).await;
+    clock.advance(12 * 3_600 - 60);
+    assert!(may_list(&third, &PODS).await && !may_list(&second, &PODS).await);
+}

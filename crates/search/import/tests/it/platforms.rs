@@ -1,0 +1,232 @@
+//! The policies that Clusterpedia ships, unchanged, and ours for Clusternet.
+
+use machinery::{ApiResource, meta};
+use search_api::{LIFECYCLES, MANAGED_CLUSTERS, PEDIA_CLUSTERS};
+use serde_json::{Value, json};
+
+use crate::world::{SECRETS, World, base64, shipped_policy};
+
+const CAPI: ApiResource = ApiResource::namespaced("cluster.x-k8s.io", "v1beta1", "clusters", "Cluster");
+const KARMADA: ApiResource = ApiResource::cluster("cluster.karmada.io", "v1alpha1", "clusters", "Cluster");
+
+async fn world_with(source: &ApiResource, policy: &Value) -> World {
+    let world = World::start().await;
+    world.define(source).await;
+    world.allow(source).await;
+    world.add_policy(policy).await;
+    world
+}
+
+fn with_condition(kind: &str, status: &str) -> Value {
+    json!({"status": {"conditions": [{"type": kind, "status": status}]}})
+}
+
+#[tokio::test(start_paused = true)]
+async fn cluster_api_waits_for_its_secret_and_its_control_plane() {
+    let Some(policy) = shipped_policy("cluster_api") else {
+        return;
+    };
+    let (world, name) = (world_with(&CAPI, &policy).await, "capi-default-quick");
+    world
+        .create(&CAPI, Some("default"), &json!({"metadata": {"name": "quick"}}))
+        .await;
+    world
+        .lifecycle_says(name, "Created=False/ReferenceResourceNotFound")
+        .await;
+    let lifecycle = world.get(&LIFECYCLES, None, name).await;
+    assert_eq!(
+        lifecycle["status"]["references"],
+        json!([{"group": "", "version": "v1", "resource": "secrets", "namespace": "default", "name": "quick-kubeconfig"}])
+    );
+    assert_eq!(lifecycle["spec"]["source"]["version"], "v1beta1");
+    assert!(
+        meta::controller(&lifecycle).is_some_and(|it| it.name == "cluster-api" && it.block_owner_deletion)
+    );
+
+    world
+        .add_secret("quick-kubeconfig", json!({"value": "KIND"}))
+        .await;
+    world
+        .lifecycle_says(name, "Created=False/WaitCreationCondition")
+        .await;
+    world
+        .change(
+            &CAPI,
+            Some("default"),
+            "quick",
+            &with_condition("ControlPlaneInitialized", "True"),
+        )
+        .await;
+    let cluster = world.cluster_has(name, "kubeconfig", "S0lORA==").await;
+    let owners = meta::owner_references(&cluster);
+    assert!(matches!(&owners[..], [it] if it.uid == meta::uid(&lifecycle) && !it.controller));
+    world
+        .lifecycle_says(name, "Created=True/PediaClusterCreated")
+        .await;
+
+    world
+        .edit_secret("quick-kubeconfig", json!({"stringData": {"value": "new"}}))
+        .await;
+    world.cluster_has(name, "kubeconfig", &base64("new")).await;
+    world
+        .lifecycle_says(name, "Updating=True/PediaClusterUpdated")
+        .await;
+
+    world.delete(&SECRETS, Some("default"), "quick-kubeconfig").await;
+    world
+        .lifecycle_says(name, "Updating=False/ReferenceResourceNotFound")
+        .await;
+    assert_eq!(world.names(&PEDIA_CLUSTERS).await, [name]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn karmada_members_are_created_updated_and_deleted() {
+    let Some(policy) = shipped_policy("karmada") else {
+        return;
+    };
+    let (world, name) = (world_with(&KARMADA, &policy).await, "karmada-member1");
+    world
+        .add_secret("member1", json!({"token": "tok", "caBundle": "ca"}))
+        .await;
+    world
+        .create(&KARMADA, None, &json!({"metadata": {"name": "pull"}, "spec": {}}))
+        .await;
+    let message = world
+        .lifecycle_says("karmada-pull", "Created=False/FailedReferenceResourceParse")
+        .await;
+    assert_eq!(
+        message,
+        "spec.references[0].nameTemplate: the resource name is empty"
+    );
+
+    let spec = json!({"secretRef": {"namespace": "default", "name": "member1"}});
+    world
+        .create(
+            &KARMADA,
+            None,
+            &json!({"metadata": {"name": "member1"}, "spec": spec}),
+        )
+        .await;
+    world
+        .lifecycle_says(name, "Created=False/WaitCreationCondition")
+        .await;
+    world
+        .change(
+            &KARMADA,
+            None,
+            "member1",
+            &json!({"spec": {"apiEndpoint": "https://10.0.0.1:6443"}}),
+        )
+        .await;
+    world
+        .change(&KARMADA, None, "member1", &with_condition("Ready", "False"))
+        .await;
+    assert!(world.names(&PEDIA_CLUSTERS).await.is_empty());
+
+    world
+        .change(&KARMADA, None, "member1", &with_condition("Ready", "True"))
+        .await;
+    let cluster = world
+        .cluster_has(name, "apiserver", "https://10.0.0.1:6443")
+        .await;
+    assert_eq!(
+        [&cluster["spec"]["tokenData"], &cluster["spec"]["caData"]],
+        ["dG9r", "Y2E="]
+    );
+    assert_eq!(
+        cluster["spec"]["syncResources"][1],
+        json!({"group": "apps", "resources": ["*"]})
+    );
+
+    world
+        .change(&KARMADA, None, "member1", &with_condition("Ready", "False"))
+        .await;
+    world
+        .edit_secret("member1", json!({"stringData": {"token": "new"}}))
+        .await;
+    let updated = world.cluster_has(name, "tokenData", &base64("new")).await;
+    assert_eq!(meta::uid(&updated), meta::uid(&cluster));
+
+    world.delete(&KARMADA, None, "member1").await;
+    world.await_gone(&PEDIA_CLUSTERS, None, name).await;
+    assert_eq!(world.names(&LIFECYCLES).await, ["karmada-pull"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn vcluster_and_kubevela_share_secrets_as_their_source() {
+    let (Some(vcluster), Some(kubevela)) = (shipped_policy("vcluster"), shipped_policy("kubevela")) else {
+        return;
+    };
+    let world = World::start().await;
+    world.add_policy(&vcluster).await;
+    world.add_policy(&kubevela).await;
+    let config = ["ca", "cert", "key"].map(base64).join("\n");
+    let keys = json!({"certificate-authority": "ca", "client-certificate": "cert", "client-key": "key", "config": config});
+    world.add_secret("vc-blue", keys).await;
+    world.add_secret("vc-other", json!({"config": "c"})).await;
+    world.create_namespaces(&["vela-system"]).await;
+    for (name, kind) in [("one", "X509Certificate"), ("two", "ServiceAccountToken")] {
+        let secret = json!({
+            "metadata": {"name": name, "labels": {"cluster.core.oam.dev/cluster-credential-type": kind}},
+            "stringData": {"endpoint": "https://1.1.1.1", "tls.crt": "CR", "tls.key": "KE"},
+        });
+        world.create(&SECRETS, Some("vela-system"), &secret).await;
+    }
+    assert_eq!(
+        world.names(&PEDIA_CLUSTERS).await,
+        ["vc-default-blue", "vela-one"]
+    );
+    let blue = world
+        .cluster_has("vc-default-blue", "apiserver", "https://blue.default.svc")
+        .await;
+    assert_eq!(blue["spec"]["kubeconfig"], base64(&config));
+    let vela = world
+        .cluster_has("vela-one", "apiserver", "https://1.1.1.1")
+        .await;
+    assert_eq!(
+        [&vela["spec"]["certData"], &vela["spec"]["keyData"]],
+        ["Q1I=", "S0U="]
+    );
+    assert!(vela["spec"]["caData"].is_null());
+    for name in ["vcluster", "kubevela"] {
+        world
+            .policy_says(name, "Reconciling=True/ReconcileSourceResourceAndLifecycle")
+            .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clusternet_members_are_imported_once_ready() {
+    let policy = codec::yaml::parse_one(include_str!(
+        "../../../../../examples/search/clusternet-policy.yaml"
+    ))
+    .unwrap();
+    let world = world_with(&MANAGED_CLUSTERS, &policy).await;
+    let data = json!({"token": "tok", "ca.crt": "ca", "apiserver-advertise-url": "https://a:6443"});
+    world.add_secret("child-cluster-deployer", data).await;
+    world
+        .create(
+            &MANAGED_CLUSTERS,
+            Some("default"),
+            &json!({"metadata": {"name": "a"}}),
+        )
+        .await;
+    world
+        .lifecycle_says("clusternet-a", "Created=False/WaitCreationCondition")
+        .await;
+    world
+        .change(
+            &MANAGED_CLUSTERS,
+            Some("default"),
+            "a",
+            &json!({"status": {"readyz": true}}),
+        )
+        .await;
+    let cluster = world
+        .cluster_has("clusternet-a", "apiserver", "https://a:6443")
+        .await;
+    assert_eq!(
+        [&cluster["spec"]["tokenData"], &cluster["spec"]["caData"]],
+        ["dG9r", "Y2E="]
+    );
+}

@@ -1,0 +1,312 @@
+//! Policies and lifecycles on a control plane.
+
+use kubeio::{DeleteOptions, Propagation};
+use machinery::{ApiResource, meta};
+use search_api::{IMPORT_POLICIES, LIFECYCLES, PEDIA_CLUSTERS};
+use serde_json::{Value, json};
+
+use crate::world::{SECRETS, TEMPLATE, USER, World, base64, policy};
+
+const RECONCILED: &str = "Reconciling=True/ReconcileSourceResourceAndLifecycle";
+const FAILED: &str = "Reconciling=False/FailedReconcile";
+
+/// The policy `p` and the Secret `a`.
+async fn world_with(changes: Value) -> World {
+    let world = World::start().await;
+    world.add_secret("a", json!({"token": "one"})).await;
+    world.add_policy(&policy("p", changes)).await;
+    world
+}
+
+fn labels(labels: Value) -> Value {
+    json!({"metadata": {"labels": labels}})
+}
+
+#[tokio::test(start_paused = true)]
+async fn updates_change_only_the_endpoint_and_the_credentials() {
+    let world = world_with(json!({})).await;
+    world.cluster("p-a").await;
+    let own = json!([{"group": "apps", "resources": ["deployments"]}]);
+    let edit =
+        json!({"spec": {"syncResources": own, "tokenData": base64("mine"), "keyData": base64("mine")}});
+    world.change(&PEDIA_CLUSTERS, None, "p-a", &edit).await;
+    world.cluster_has("p-a", "tokenData", &base64("one")).await;
+    let template = TEMPLATE.replace("https://a", "https://b") + "  shardingName: east";
+    world.edit_policy("p", json!({"template": template})).await;
+    let cluster = world.cluster_has("p-a", "apiserver", "https://b").await;
+    assert_eq!(
+        cluster["spec"],
+        json!({"apiserver": "https://b", "tokenData": base64("one"), "syncResources": own})
+    );
+
+    world.delete(&PEDIA_CLUSTERS, None, "p-a").await;
+    world.cluster_has("p-a", "shardingName", "east").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_updation_template_or_the_whole_template_replaces_the_default_update() {
+    let updation = "metadata: {labels: {tier: '{{ .source.metadata.labels.tier }}'}}";
+    let world = world_with(json!({"updationTemplate": updation})).await;
+    world.cluster("p-a").await;
+    let edit = json!({"metadata": {"labels": {"tier": "gold"}}, "stringData": {"token": "two"}});
+    world.edit_secret("a", edit).await;
+    let cluster = world
+        .await_object(&PEDIA_CLUSTERS, None, "p-a", |it| {
+            meta::label(it, "tier") == Some("gold")
+        })
+        .await;
+    assert_eq!(cluster["spec"]["tokenData"], base64("one"));
+
+    let changes = json!({"updationTemplate": null, "updateWithTemplate": true, "template": TEMPLATE.replace("pods", "nodes")});
+    world.edit_policy("p", changes).await;
+    let cluster = world.cluster_has("p-a", "tokenData", &base64("two")).await;
+    assert_eq!(
+        cluster["spec"]["syncResources"],
+        json!([{"group": "", "resources": ["nodes"]}])
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_written_once_current_not_even_after_a_restart() {
+    let odd = "  unknown: 1\n  caData: ''\n  syncAllCustomResources: false\n  shardingName: s{{ randAlpha 8 }}\nmetadata: {labels: {}}";
+    let mut world =
+        world_with(json!({"updateWithTemplate": true, "template": TEMPLATE.to_owned() + odd})).await;
+    let before = world.everything().await;
+    assert_eq!(before.len(), 3);
+    assert_eq!(meta::generation(&before[2]), 1);
+    world.stop().await;
+    world.run(import::Config::default());
+    assert_eq!(world.everything().await, before);
+    let events = world.events().await;
+    assert!(
+        matches!(&events[..], [only] if only.contains("PediaClusterCreated")),
+        "{events:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_condition_deletes_and_holds_creation_back() {
+    let world = world_with(json!({"deletionCondition": "{{ .source.metadata.labels.gone }}"})).await;
+    world.cluster("p-a").await;
+    world.edit_secret("a", labels(json!({"gone": "true"}))).await;
+    world
+        .lifecycle_says("p-a", "Created=False/DeletionConditionMet")
+        .await;
+    assert!(world.names(&PEDIA_CLUSTERS).await.is_empty());
+    world.edit_secret("a", labels(json!({"gone": null}))).await;
+    world
+        .lifecycle_says("p-a", "Created=True/PediaClusterCreated")
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_existing_cluster_gets_credentials_and_is_deleted_only_by_opt_in() {
+    let world = World::start().await;
+    let own =
+        json!({"metadata": {"name": "p-a"}, "spec": {"tokenData": base64("mine"), "syncResources": []}});
+    world.create(&PEDIA_CLUSTERS, None, &own).await;
+    world
+        .add_policy(&policy("p", json!({"deletionCondition": "true"})))
+        .await;
+    world.add_secret("a", json!({"token": "one"})).await;
+    world
+        .lifecycle_says("p-a", "Created=True/PediaClusterExisted")
+        .await;
+    let cluster = world.cluster_has("p-a", "tokenData", &base64("one")).await;
+    assert!(meta::owner_references(&cluster).is_empty());
+    world.delete(&SECRETS, Some("default"), "a").await;
+    assert!(world.names(&LIFECYCLES).await.is_empty());
+    assert_eq!(world.names(&PEDIA_CLUSTERS).await, ["p-a"]);
+
+    world.add_secret("a", json!({"token": "one"})).await;
+    world.edit_policy("p", json!({"deleteUnowned": true})).await;
+    world.await_gone(&PEDIA_CLUSTERS, None, "p-a").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_template_error_deletes_a_cluster() {
+    // It fails for an object without labels.
+    let broken = r#"{{ eq (index .source.metadata.labels "import") "yes" }}"#;
+    let reference = json!([{"key": "r", "group": "", "resource": "secrets", "nameTemplate": broken}]);
+    for (changes, on_policy, expected) in [
+        (json!({"source": {"selectorTemplate": broken}}), true, FAILED),
+        (json!({"nameTemplate": broken}), true, FAILED),
+        (
+            json!({"nameTemplate": "Upper"}),
+            true,
+            "Reconciling=False/InvalidLifecycleName",
+        ),
+        (
+            json!({"nameTemplate": "{{"}),
+            true,
+            "Validated=False/FailedParseLifecycleName",
+        ),
+        (
+            json!({"references": reference}),
+            false,
+            "Updating=False/FailedReferenceResourceParse",
+        ),
+        (
+            json!({"template": broken}),
+            false,
+            "Updating=False/FailedResolveAndDecodePediaCluster",
+        ),
+        (
+            json!({"deletionCondition": broken}),
+            false,
+            "Updating=False/FailedDeletionCondition",
+        ),
+    ] {
+        let world = world_with(json!({})).await;
+        let cluster = world.cluster("p-a").await;
+        world.edit_policy("p", changes).await;
+        let message = if on_policy {
+            world.policy_says("p", expected).await
+        } else {
+            world.lifecycle_says("p-a", expected).await
+        };
+        assert!(message.contains("spec."), "{message}");
+        assert_eq!(world.everything().await.last(), Some(&cluster), "{expected}");
+        world.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn credentials_stay_current_while_the_policy_is_invalid() {
+    let world = world_with(json!({})).await;
+    world.cluster("p-a").await;
+    world
+        .edit_policy("p", json!({"template": "{{ nonsense }}"}))
+        .await;
+    world.policy_says("p", "Validated=False/InvalaidPolicy").await;
+    world
+        .edit_secret("a", json!({"stringData": {"token": "two"}}))
+        .await;
+    world.cluster_has("p-a", "tokenData", &base64("two")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn labels_select_sources_and_gate_creation() {
+    let has = |label: &str| {
+        format!(r#"{{{{ if eq (get .source.metadata.labels "{label}") "yes" }}}} TRUE {{{{ end }}}}"#)
+    };
+    let world = world_with(
+        json!({"source": {"selectorTemplate": has("import")}, "creationCondition": has("search")}),
+    )
+    .await;
+    world.policy_says("p", RECONCILED).await;
+    assert!(world.names(&LIFECYCLES).await.is_empty());
+    world.edit_secret("a", labels(json!({"import": "yes"}))).await;
+    world
+        .lifecycle_says("p-a", "Created=False/WaitCreationCondition")
+        .await;
+    assert!(world.names(&PEDIA_CLUSTERS).await.is_empty());
+    world.edit_secret("a", labels(json!({"search": "yes"}))).await;
+    world.cluster("p-a").await;
+    world.edit_secret("a", labels(json!({"import": "no"}))).await;
+    world.await_gone(&PEDIA_CLUSTERS, None, "p-a").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_stays_with_the_first_policy_and_the_oldest_source() {
+    let world = world_with(json!({"nameTemplate": "same"})).await;
+    let first = world.everything().await;
+    world
+        .add_policy(&policy(
+            "q",
+            json!({"nameTemplate": "same", "template": "spec: {}"}),
+        ))
+        .await;
+    let message = world.policy_says("q", FAILED).await;
+    assert_eq!(
+        message,
+        r#"source default/a: lifecycle "same" is already owned by ClusterImportPolicy "p""#
+    );
+    world.add_secret("0", json!({"token": "two"})).await;
+    let message = world.policy_says("p", FAILED).await;
+    assert_eq!(
+        message,
+        r#"source default/0: the name "same" is taken by source default/a"#
+    );
+    assert_eq!(world.everything().await[2..], first[1..]);
+
+    world
+        .edit_policy("p", json!({"nameTemplate": "new-{{ .source.metadata.name }}\n"}))
+        .await;
+    assert_eq!(world.names(&PEDIA_CLUSTERS).await, ["new-0", "new-a", "same"]);
+    assert_eq!(
+        meta::controller(&world.get(&LIFECYCLES, None, "same").await)
+            .unwrap()
+            .name,
+        "q"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crd_and_a_permission_that_come_later_are_noticed() {
+    const SITES: ApiResource = ApiResource::cluster("example.io", "v2", "sites", "Site");
+    let source = json!({"group": "example.io", "resource": "site", "versions": ["v1", "v2"], "selectorTemplate": null});
+    let world = world_with(json!({"source": source})).await;
+    world
+        .policy_says("p", "Validated=False/FailedNegotiateSourceResource")
+        .await;
+    world.define(&SITES).await;
+    world
+        .create(&SITES, None, &json!({"metadata": {"name": "x"}}))
+        .await;
+    let message = world
+        .policy_says("p", "Reconciling=False/FailedListSourceResources")
+        .await;
+    assert!(
+        message.contains("--verb=list,watch --resource=sites.example.io"),
+        "{message}"
+    );
+    assert!(message.ends_with(&format!("--user={USER}")), "{message}");
+    world.allow(&SITES).await;
+    world.cluster("p-x").await;
+    world.policy_says("p", RECONCILED).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleting_a_policy_cascades_unless_it_orphans() {
+    let world = world_with(json!({})).await;
+    let cluster = world.cluster("p-a").await;
+    let orphan = DeleteOptions {
+        propagation: Some(Propagation::Orphan),
+        ..DeleteOptions::background()
+    };
+    world
+        .client
+        .delete(&IMPORT_POLICIES, None, "p", &orphan)
+        .await
+        .unwrap();
+    world
+        .lifecycle_says("p-a", "Updating=False/OrphanLifecycle")
+        .await;
+    world.await_gone(&IMPORT_POLICIES, None, "p").await;
+
+    // As Clusterpedia leaves them.
+    let mut adopter = policy("p", json!({}));
+    adopter["metadata"]["finalizers"] = json!(["clusterpedia.io/cluster-import-policy-controller"]);
+    let finalizer =
+        json!({"metadata": {"finalizers": ["clusterpedia.io/pediacluster-lifecycle-controller"]}});
+    world.change(&LIFECYCLES, None, "p-a", &finalizer).await;
+    world.add_policy(&adopter).await;
+    world
+        .lifecycle_says("p-a", "Updating=True/PediaClusterUpdated")
+        .await;
+    assert_eq!(world.cluster("p-a").await, cluster);
+    world.delete(&IMPORT_POLICIES, None, "p").await;
+    assert_eq!(world.everything().await, Vec::<Value>::new());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_cluster_is_reported_without_its_values() {
+    let template = TEMPLATE.to_owned() + "metadata: {labels: {a: '{{ .source.data.token }}!'}}";
+    let world = world_with(json!({"template": template})).await;
+    let message = world.lifecycle_says("p-a", "Created=False/CreationFailure").await;
+    assert!(
+        message.contains("metadata.labels") && !message.contains(&base64("one")),
+        "{message}"
+    );
+}

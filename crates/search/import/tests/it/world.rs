@@ -1,0 +1,269 @@
+//! A host cluster with RBAC, on which the controllers run with exactly the rules that are shipped.
+
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use apiserver::ApiServer;
+use apiserver::authn::{self, Anonymous, Authenticator};
+use apiserver::authz::Rbac;
+use apiserver::tokens::{DEFAULT_ISSUER, TokenKeys};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clock::Env;
+use kubeio::controller::Manager;
+use kubeio::{CancellationToken, Client};
+use machinery::{ApiResource, meta};
+use rest::UserInfo;
+use search_api::{IMPORT_POLICIES, LIFECYCLES, PEDIA_CLUSTERS};
+use serde_json::{Value, json};
+use testplane::Plane;
+
+const RBAC: &str = "rbac.authorization.k8s.io";
+const CRDS: ApiResource = ApiResource::cluster(
+    "apiextensions.k8s.io",
+    "v1",
+    "customresourcedefinitions",
+    "CustomResourceDefinition",
+);
+const ROLES: ApiResource = ApiResource::cluster(RBAC, "v1", "clusterroles", "ClusterRole");
+const BINDINGS: ApiResource = ApiResource::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding");
+pub(crate) const SECRETS: ApiResource = ApiResource::namespaced("", "v1", "secrets", "Secret");
+pub(crate) const USER: &str = "system:serviceaccount:search:import";
+
+/// A control plane with tokens, RBAC and garbage collection.
+pub(crate) async fn plane(env: &Env) -> Plane {
+    let disk = Arc::new(clock::disk::SimDisk::new(1));
+    let store = store::Store::open(disk, store::Options::new(env.clone()), store::Mode::Inline).unwrap();
+    let authenticator = Authenticator::new(authn::Config {
+        source: store.clone(),
+        env: env.clone(),
+        tokens: Arc::new(TokenKeys::seeded(env, DEFAULT_ISSUER, &[DEFAULT_ISSUER.to_owned()]).unwrap()),
+        client_authorities_pem: None,
+        front_proxy: None,
+        anonymous: Anonymous::Allowed,
+    });
+    let config = apiserver::Config {
+        authenticator: Some(Arc::new(authenticator.unwrap())),
+        ..apiserver::Config::new(store.clone(), env.clone(), Arc::new(Rbac::new(store)))
+    };
+    let server = ApiServer::start(config).await.unwrap();
+    let client = Client::from_service(server.client_service(UserInfo::loopback()));
+    let plane = Plane { server, client };
+    plane.govern(&CancellationToken::new()).await;
+    plane
+}
+
+pub(crate) async fn grant(plane: &Plane, user: &str, role: &str, rules: Value) {
+    plane
+        .create(&ROLES, None, &json!({"metadata": {"name": role}, "rules": rules}))
+        .await;
+    let binding = json!({
+        "metadata": {"name": role}, "subjects": [{"apiGroup": RBAC, "kind": "User", "name": user}],
+        "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": role},
+    });
+    plane.create(&BINDINGS, None, &binding).await;
+}
+
+pub(crate) struct World {
+    plane: Plane,
+    env: Env,
+    stop: CancellationToken,
+}
+
+impl Deref for World {
+    type Target = Plane;
+
+    fn deref(&self) -> &Plane {
+        &self.plane
+    }
+}
+
+impl World {
+    /// The controllers run, and may read Secrets.
+    pub(crate) async fn start() -> Self {
+        let mut world = Self::new(testplane::paused_env()).await;
+        world.allow(&SECRETS).await;
+        world.run(import::Config::default());
+        world
+    }
+
+    pub(crate) async fn new(env: Env) -> Self {
+        let plane = plane(&env).await;
+        for crd in search_api::crds() {
+            plane.create(&CRDS, None, &crd).await;
+        }
+        grant(&plane, USER, "import", json!(search_api::rbac::import_rules())).await;
+        Self {
+            plane,
+            env,
+            stop: CancellationToken::new(),
+        }
+    }
+
+    pub(crate) fn run(&mut self, config: import::Config) {
+        self.stop = CancellationToken::new();
+        let client = Client::from_service(
+            self.server
+                .client_service(UserInfo::service_account("search", "import")),
+        );
+        let (manager, stop) = (
+            Manager::new(client, self.env.clone(), "import"),
+            self.stop.clone(),
+        );
+        tokio::spawn(async move {
+            manager
+                .run(&stop, move |context| import::run(config, context))
+                .await
+        });
+    }
+
+    pub(crate) async fn stop(&self) {
+        self.stop.cancel();
+        settle().await;
+    }
+
+    pub(crate) async fn allow(&self, resource: &ApiResource) {
+        let rules = json!([{"apiGroups": [resource.group], "resources": [resource.plural], "verbs": ["list", "watch"]}]);
+        grant(self, USER, &format!("read-{}", resource.plural), rules).await;
+    }
+
+    /// Installs a CRD that keeps any field, without a status subresource.
+    pub(crate) async fn define(&self, resource: &ApiResource) {
+        let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+        let crd = json!({
+            "metadata": {
+                "name": format!("{}.{}", resource.plural, resource.group),
+                "annotations": {"api-approved.kubernetes.io": "unapproved"},
+            },
+            "spec": {
+                "group": resource.group, "scope": if resource.namespaced { "Namespaced" } else { "Cluster" },
+                "names": {"kind": resource.kind, "plural": resource.plural},
+                "versions": [{"name": resource.version, "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],
+            },
+        });
+        self.create(&CRDS, None, &crd).await;
+    }
+
+    pub(crate) async fn add_policy(&self, policy: &Value) {
+        self.create(&IMPORT_POLICIES, None, policy).await;
+    }
+
+    pub(crate) async fn edit_policy(&self, name: &str, spec: Value) {
+        self.change(&IMPORT_POLICIES, None, name, &json!({"spec": spec}))
+            .await;
+    }
+
+    /// Creates a Secret in `default`.
+    pub(crate) async fn add_secret(&self, name: &str, string_data: Value) {
+        self.create(&SECRETS, Some("default"), &secret(name, string_data))
+            .await;
+    }
+
+    pub(crate) async fn edit_secret(&self, name: &str, patch: Value) {
+        self.change(&SECRETS, Some("default"), name, &patch).await;
+    }
+
+    /// Waits for `TYPE=STATUS/REASON` on a policy, and returns the message.
+    pub(crate) async fn policy_says(&self, name: &str, expected: &str) -> String {
+        self.says(&IMPORT_POLICIES, name, expected).await
+    }
+
+    pub(crate) async fn lifecycle_says(&self, name: &str, expected: &str) -> String {
+        self.says(&LIFECYCLES, name, expected).await
+    }
+
+    async fn says(&self, resource: &ApiResource, name: &str, expected: &str) -> String {
+        let message = |object: &Value| {
+            let found = object["status"]["conditions"].as_array()?.iter().find(|it| {
+                let text = |field: &str| it[field].as_str().unwrap();
+                format!("{}={}/{}", text("type"), text("status"), text("reason")) == expected
+                    && it["observedGeneration"] == meta::generation(object)
+            });
+            Some(found?["message"].as_str()?.to_owned())
+        };
+        message(
+            &self
+                .await_object(resource, None, name, |it| message(it).is_some())
+                .await,
+        )
+        .unwrap()
+    }
+
+    pub(crate) async fn cluster(&self, name: &str) -> Value {
+        self.await_object(&PEDIA_CLUSTERS, None, name, |_| true).await
+    }
+
+    /// Waits until a field of a PediaCluster's spec has a value.
+    pub(crate) async fn cluster_has(&self, name: &str, field: &str, value: &str) -> Value {
+        self.await_object(&PEDIA_CLUSTERS, None, name, |it| it["spec"][field] == value)
+            .await
+    }
+
+    /// The names of all objects of a resource, once nothing happens any more.
+    pub(crate) async fn names(&self, resource: &ApiResource) -> Vec<String> {
+        settle().await;
+        self.list(resource, None)
+            .await
+            .iter()
+            .map(|it| meta::name(it).to_owned())
+            .collect()
+    }
+
+    /// All of our objects, once nothing happens any more.
+    pub(crate) async fn everything(&self) -> Vec<Value> {
+        settle().await;
+        let mut all = Vec::new();
+        for resource in [IMPORT_POLICIES, LIFECYCLES, PEDIA_CLUSTERS] {
+            all.extend(self.list(&resource, None).await);
+        }
+        all
+    }
+}
+
+/// Advances the paused clock past every retry and resync.
+async fn settle() {
+    tokio::time::sleep(Duration::from_mins(6)).await;
+}
+
+pub(crate) fn base64(text: &str) -> String {
+    STANDARD.encode(text)
+}
+
+pub(crate) fn secret(name: &str, string_data: Value) -> Value {
+    let mut secret =
+        json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "default", "name": name}});
+    secret["stringData"] = string_data;
+    secret
+}
+
+pub(crate) const TEMPLATE: &str = "spec:\n  apiserver: https://a\n  tokenData: \"{{ .source.data.token }}\"\n  syncResources: [{resources: [pods]}]\n";
+
+/// A policy that imports each Secret with a token as `NAME-SECRET`, with changes to its spec.
+pub(crate) fn policy(name: &str, changes: Value) -> Value {
+    let mut spec = json!({
+        "source": {"group": "", "resource": "secrets", "selectorTemplate": "{{ if .source.data.token }}true{{ end }}"},
+        "nameTemplate": format!("{name}-{{{{ .source.metadata.name }}}}"),
+        "template": TEMPLATE,
+        "creationCondition": "true",
+    });
+    machinery::patch::merge_patch(&mut spec, &changes);
+    json!({"apiVersion": IMPORT_POLICIES.api_version(), "kind": IMPORT_POLICIES.kind, "metadata": {"name": name}, "spec": spec})
+}
+
+/// One of the policies that Clusterpedia ships, if they are on this machine.
+#[allow(clippy::print_stderr, reason = "a test that is skipped says so")]
+pub(crate) fn shipped_policy(name: &str) -> Option<Value> {
+    let shared = std::env::var_os("TOMBOLO_SHARED").map_or_else(
+        || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../../shared"),
+        PathBuf::from,
+    );
+    let folder = shared.join("compat/examples/clusterpedia/import-policies");
+    if !folder.is_dir() {
+        eprintln!("SKIPPED: the policy {name}: {} is missing", folder.display());
+        return None;
+    }
+    let text = std::fs::read_to_string(folder.join(format!("{name}.yaml"))).unwrap();
+    Some(codec::yaml::parse_one(&text).unwrap())
+}
