@@ -9,15 +9,16 @@ use assembly::UpConfig;
 use assembly::sim::{SimConfig, SimFailure};
 use clock::Env;
 use commands::{
-    Brought, Deletion, Existing, Follow, Hub, Intent, JoinOptions, KubectlWords, Listing, Namespaces, Order,
-    Place, PlanOptions, Selection, Source, Target, Which, Words,
+    Brought, Deletion, Existing, Follow, Hub, ImportFiles, Intent, JoinOptions, KubectlWords, Listing,
+    Namespaces, Order, Place, PlanOptions, Selection, Source, Target, Which, Words,
 };
 use jiff::SignedDuration;
 use runtime::CancellationToken;
 
 use crate::cli::{
-    Command, CreateArgs, DeleteArgs, ExplainArgs, FileArgs, HubArgs, JoinArgs, LeaveArgs, MemberArgs,
-    PersonCommand, PlanArgs, RoleCommand, RolloutAction, RolloutArgs, SimArgs, UpArgs, WordsArgs,
+    Command, CreateArgs, DeleteArgs, ExplainArgs, FileArgs, HubArgs, ImportAction, ImportArgs, JoinArgs,
+    LeaveArgs, MemberArgs, PersonCommand, PlanArgs, RoleCommand, RolloutAction, RolloutArgs, SimArgs, UpArgs,
+    WordsArgs,
 };
 use crate::out::{OnLoss, Out};
 use crate::{recovery, roles};
@@ -168,6 +169,7 @@ fn on_loss(command: &PersonCommand) -> OnLoss {
         | PersonCommand::PortForward(_)
         | PersonCommand::Rollout(_)
         | PersonCommand::Leave(_)
+        | PersonCommand::Import(_)
         | PersonCommand::Backup(_)
         | PersonCommand::Restore(_) => OnLoss::GoOn,
     }
@@ -270,6 +272,7 @@ async fn person(command: PersonCommand, out: &mut (dyn Write + Send)) -> Result<
         PersonCommand::Leave(args) => leave(args, out).await?,
         PersonCommand::Backup(args) => recovery::backup(args, out).await?,
         PersonCommand::Restore(args) => recovery::restore(args, out).await?,
+        PersonCommand::Import(args) => import_test(&args, out)?,
         PersonCommand::Install(args) => commands::install(&args.into(), out)?,
         PersonCommand::Crds => commands::crds(out)?,
     }
@@ -487,6 +490,25 @@ fn up_config(args: UpArgs) -> UpConfig {
         replace_token_key: args.rotate_service_account_key,
         without: args.without.into_iter().map(Into::into).collect(),
         settings: args.plane.into(),
+    }
+}
+
+fn import_test(args: &ImportArgs, out: &mut dyn Write) -> Result<(), commands::Error> {
+    let files = ImportFiles {
+        policies: sources(&args.filename),
+        sources: sources(&args.source),
+        references: sources(&args.reference),
+    };
+    let options = import::ExplainOptions {
+        show_credentials: args.show_credentials,
+        config: import::Config {
+            allow_unsafe_kubeconfigs: args.allow_unsafe_kubeconfigs,
+            ..import::Config::default()
+        },
+        now: Env::system().now(),
+    };
+    match args.action {
+        ImportAction::Test => commands::import_test(&files, options, out),
     }
 }
 

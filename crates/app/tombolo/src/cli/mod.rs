@@ -2,6 +2,7 @@
 
 mod daemon;
 mod fleet;
+mod import;
 mod local;
 #[cfg(test)]
 mod page;
@@ -18,6 +19,7 @@ pub(crate) use fleet::{
     BackupArgs, ClustersArgs, EditArgs, ExplainArgs, FileArgs, GetArgs, HubArgs, JoinArgs, KubeconfigArgs,
     LeaveArgs, MemberArgs, PlanArgs, RolloutAction, RolloutArgs, ScaleArgs, WordsArgs,
 };
+pub(crate) use import::{ImportAction, ImportArgs};
 pub(crate) use local::{InstallArgs, RestoreArgs, SimArgs, SummaryArgs, SummaryFormat, UpArgs};
 pub(crate) use roles::{
     AgentArgs, ClusterArgs, ControllersArgs, HubRoleArgs, LeaseArgs, LogArgs, LoggingFormat, RoleArgs,
@@ -146,6 +148,11 @@ pub(crate) enum PersonCommand {
     ///
     /// What clusters have and the backup does not know stays in them until somebody says otherwise: see docs/recovery.md.
     Restore(RestoreArgs),
+    /// Shows what an import policy would do with an object, and why; exit code 1 if the policy fails.
+    ///
+    /// It needs no cluster: `tombolo import test -f policy.yaml --source cluster.yaml --reference secret.yaml`. See
+    /// docs/import.md.
+    Import(ImportArgs),
     /// Prints the manifests that prepare a real parent cluster.
     Install(InstallArgs),
     /// Prints the custom resource definitions alone.

@@ -82,6 +82,7 @@ fn every_command_that_talks_to_a_hub_takes_a_context() {
         "up",
         "sim",
         "restore",
+        "import",
         "install",
         "crds",
         "hub",

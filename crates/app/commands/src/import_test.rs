@@ -1,0 +1,96 @@
+//! `tombolo import test`: what import policies would do with objects from files.
+
+use std::io::Write;
+
+use import::ExplainOptions;
+use serde_json::Value;
+
+use crate::{Error, Source, read};
+
+/// The files of `tombolo import test`.
+#[derive(Debug, Clone)]
+pub struct ImportFiles {
+    /// ClusterImportPolicies.
+    pub policies: Vec<Source>,
+    /// Objects of their source resource.
+    pub sources: Vec<Source>,
+    /// Objects that their references may name.
+    pub references: Vec<Source>,
+}
+
+/// Explains each policy for each source object.
+///
+/// # Errors
+/// When a file cannot be read or has no object; [`Error::Failed`] if a policy is invalid or a template fails.
+pub fn import_test(files: &ImportFiles, options: ExplainOptions, out: &mut dyn Write) -> Result<(), Error> {
+    let policies = read_some("--filename", &files.policies)?;
+    let sources = read_some("--source", &files.sources)?;
+    let references = read(&files.references)?;
+    let mut failed = Vec::new();
+    for (index, policy) in policies.iter().enumerate() {
+        let explanation = import::explain(policy, &sources, &references, options);
+        write!(out, "{}{}", if index == 0 { "" } else { "\n" }, explanation.text)?;
+        if !explanation.valid {
+            failed.push(format!("{:?}", machinery::meta::name(policy)));
+        }
+    }
+    if failed.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Failed(format!(
+        "the test failed for policy {}",
+        failed.join(", ")
+    )))
+}
+
+fn read_some(flag: &str, files: &[Source]) -> Result<Vec<Value>, Error> {
+    let objects = read(files)?;
+    if objects.is_empty() {
+        return Err(Error::Usage(format!("the files of {flag} hold no object")));
+    }
+    Ok(objects)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const POLICY: &str = include_str!("../../../../examples/search/clusternet-policy.yaml");
+    const MEMBER: &str = "{apiVersion: clusters.clusternet.io/v1beta1, kind: ManagedCluster, \
+                          metadata: {namespace: ns, name: a}, status: {readyz: true}}";
+    const SECRET: &str = "{apiVersion: v1, kind: Secret, metadata: {namespace: ns, name: child-cluster-deployer}, \
+                          stringData: {token: t, ca.crt: c, apiserver-advertise-url: 'https://a'}}";
+
+    fn run(policy: &str, source: &str) -> (Result<(), Error>, String) {
+        let folder = tempfile::tempdir().unwrap();
+        let file = |name: &str, text: &str| {
+            std::fs::write(folder.path().join(name), text).unwrap();
+            vec![Source::Path(folder.path().join(name))]
+        };
+        let files = ImportFiles {
+            policies: file("p", policy),
+            sources: file("s", source),
+            references: file("r", SECRET),
+        };
+        let mut out = Vec::new();
+        (
+            import_test(&files, ExplainOptions::default(), &mut out),
+            String::from_utf8(out).unwrap(),
+        )
+    }
+
+    #[test]
+    fn it_prints_the_cluster_or_fails_with_the_reason() {
+        let (result, text) = run(POLICY, MEMBER);
+        assert!(
+            result.is_ok() && text.contains("apiserver: https://a"),
+            "{result:?} {text}"
+        );
+        let (result, text) = run(&POLICY.replace("b64dec", "nope"), MEMBER);
+        assert!(
+            matches!(result, Err(Error::Failed(_))) && text.contains("spec.template: line 3"),
+            "{text}"
+        );
+        assert!(matches!(run(POLICY, "").0, Err(Error::Usage(_))));
+    }
+}
