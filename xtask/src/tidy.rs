@@ -45,10 +45,18 @@ const LICENCES: [&str; 14] = [
     "MIT-0",
 ];
 /// Crates that stand in our graph in several versions: why, and what ends it.
-const DUPLICATES: [(&str, &str); 3] = [
+const DUPLICATES: [(&str, &str); 6] = [
     (
         "base64",
         "k8s-openapi and tower-http are one behind; ends with their next releases",
+    ),
+    (
+        "const-oid",
+        "x509-cert, for PostgreSQL's channel binding, is one behind; ends with its next release",
+    ),
+    (
+        "fallible-iterator",
+        "tokio-postgres is one behind rusqlite; ends when they agree",
     ),
     (
         "syn",
@@ -58,6 +66,7 @@ const DUPLICATES: [(&str, &str); 3] = [
         "untrusted",
         "aws-lc-rs and rustls-webpki differ; ends when they agree",
     ),
+    ("wasi", "mio and whoami differ; built for WebAssembly only"),
 ];
 /// The folders of `crates/` that import none of each other: products meet in API objects and in `app`.
 const PRODUCTS: [&str; 4] = ["edge", "fleet", "plane", "search"];

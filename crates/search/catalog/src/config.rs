@@ -1,0 +1,188 @@
+//! `--storage-config`, in Clusterpedia's format.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::Error;
+use crate::postgres::Server;
+
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_CONNECTIONS: u64 = 40;
+/// Keys of the file, their environment variables, and their names in a PostgreSQL connection string.
+const FIELDS: [(&str, Option<&str>, &str); 9] = [
+    ("host", Some("DB_HOST"), "host"),
+    ("port", Some("DB_PORT"), "port"),
+    ("user", Some("DB_USER"), "user"),
+    ("password", Some("DB_PASSWORD"), "password"),
+    ("database", Some("DB_DATABASE"), "dbname"),
+    ("sslMode", None, "sslmode"),
+    ("sslCertFile", None, "sslcert"),
+    ("sslKeyFile", None, "sslkey"),
+    ("sslRootCertFile", None, "sslrootcert"),
+];
+const OTHER_KEYS: [&str; 10] = [
+    "type",
+    "dsn",
+    "network",
+    "connPool",
+    "mysql",
+    "postgres",
+    "params",
+    "log",
+    "metrics",
+    "queryTimeout",
+];
+
+/// Which database holds the catalog. `Debug` shows no secret.
+#[derive(Clone)]
+pub struct StorageConfig {
+    pub(crate) database: Database,
+    pub(crate) query_timeout: Duration,
+}
+
+#[derive(Clone)]
+pub(crate) enum Database {
+    Sqlite(PathBuf),
+    Postgres(Box<Server>),
+}
+
+impl fmt::Debug for StorageConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.database {
+            Database::Sqlite(path) => write!(f, "SQLite {}", path.display()),
+            Database::Postgres(server) => server.fmt(f),
+        }
+    }
+}
+
+impl StorageConfig {
+    /// SQLite in this file, which is created if it is missing.
+    pub fn sqlite(path: impl Into<PathBuf>) -> Self {
+        Self {
+            database: Database::Sqlite(path.into()),
+            query_timeout: QUERY_TIMEOUT,
+        }
+    }
+
+    /// Parses the file's YAML. The variables `DB_*`, which `env` looks up, override it.
+    ///
+    /// # Errors
+    /// [`Error::Config`], which names the key and never shows a password.
+    pub fn parse(yaml: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<Self, Error> {
+        Self::read(yaml, env).map_err(Error::Config)
+    }
+
+    fn read(yaml: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<Self, String> {
+        // The parser's own message may quote the file.
+        let documents = codec::yaml::parse(yaml)
+            .map_err(|error| format!("malformed YAML at line {}, column {}", error.line, error.column))?;
+        let file = documents.into_iter().next().unwrap_or_default();
+        for key in mapping(&file, "the file")?.map(|(key, _)| key.as_str()) {
+            if !OTHER_KEYS.contains(&key) && FIELDS.iter().all(|(known, ..)| *known != key) {
+                tracing::warn!(key, "unknown key in the storage configuration");
+            }
+        }
+        let get = |key: &str, variable: Option<&str>| match variable
+            .and_then(env)
+            .filter(|value| !value.is_empty())
+        {
+            Some(value) => Ok(Some(value)),
+            None => scalar(&file[key], key),
+        };
+        let dsn = get("dsn", Some("DB_DSN"))?;
+        let database = match get("type", Some("DB_TYPE"))?.as_deref() {
+            Some("sqlite" | "sqlite3") => Database::Sqlite(sqlite_path(dsn.as_deref())?),
+            Some("postgres") => {
+                let mut fields = BTreeMap::new();
+                for (key, value) in mapping(&file["params"], "params")? {
+                    fields.extend(scalar(value, &format!("params.{key}"))?.map(|value| (key.clone(), value)));
+                }
+                // A DSN replaces the address and the account, but may leave the password and TLS to the other keys.
+                let applies = |name: &str| dsn.is_none() || name == "password" || name.starts_with("ssl");
+                for (key, variable, name) in FIELDS.into_iter().filter(|(.., name)| applies(name)) {
+                    fields.extend(get(key, variable)?.map(|value| (name.to_owned(), value)));
+                }
+                if dsn.is_none() && !fields.contains_key("dbname") {
+                    return Err("database (or DB_DATABASE) is required for postgres".into());
+                }
+                Database::Postgres(Box::new(Server::new(dsn.as_deref(), fields, max_connections(&file["connPool"])?)?))
+            }
+            Some("mysql") => return Err("type \"mysql\" is not supported: use postgres or sqlite; the objects are synchronized again from the clusters".into()),
+            Some(other) => return Err(format!("type {other:?} is unknown: use postgres or sqlite")),
+            None => return Err("type (or DB_TYPE) is required: use postgres or sqlite".into()),
+        };
+        let query_timeout = get("queryTimeout", None)?.map_or(Ok(QUERY_TIMEOUT), |text| timeout(&text))?;
+        Ok(Self {
+            database,
+            query_timeout,
+        })
+    }
+}
+
+fn mapping<'a>(
+    value: &'a Value,
+    name: &str,
+) -> Result<impl Iterator<Item = (&'a String, &'a Value)> + use<'a>, String> {
+    if !value.is_null() && !value.is_object() {
+        return Err(format!("{name} must be a mapping"));
+    }
+    Ok(value.as_object().into_iter().flatten())
+}
+
+fn scalar(value: &Value, key: &str) -> Result<Option<String>, String> {
+    if value.is_array() || value.is_object() {
+        return Err(format!("{key} must be a string"));
+    }
+    Ok(query::text_of(value)
+        .filter(|text| !text.is_empty())
+        .map(Into::into))
+}
+
+fn sqlite_path(dsn: Option<&str>) -> Result<PathBuf, String> {
+    let dsn = dsn.ok_or("dsn (or DB_DSN) is required for sqlite: the path of the database file")?;
+    let (path, options) = dsn.split_once('?').unwrap_or((dsn, ""));
+    let path = path
+        .strip_prefix("file://")
+        .or(path.strip_prefix("file:"))
+        .unwrap_or(path);
+    if path.is_empty() || path == ":memory:" || options.contains("mode=memory") {
+        return Err(format!(
+            "dsn {path:?} must name a file: in-memory SQLite is not supported"
+        ));
+    }
+    Ok(path.into())
+}
+
+fn max_connections(pool: &Value) -> Result<usize, String> {
+    let count = |key: &str| match &pool[key] {
+        value if value.is_null() => Ok(0),
+        value => value
+            .as_u64()
+            .filter(|count| *count <= 10_000)
+            .ok_or_else(|| format!("connPool.{key} {value} must be an integer from 0 to 10000")),
+    };
+    let open = Some(count("maxOpenConns")?)
+        .filter(|open| *open > 0)
+        .unwrap_or(MAX_CONNECTIONS);
+    match count("maxIdleConns")? {
+        idle if idle > open => Err(format!(
+            "connPool.maxIdleConns {idle} exceeds connPool.maxOpenConns {open}"
+        )),
+        _ => Ok(open as usize),
+    }
+}
+
+fn timeout(text: &str) -> Result<Duration, String> {
+    let parsed = text
+        .parse::<jiff::SignedDuration>()
+        .ok()
+        .and_then(|duration| Duration::try_from(duration).ok());
+    let allowed = Duration::from_millis(1)..=Duration::from_secs(3_600);
+    parsed
+        .filter(|duration| allowed.contains(duration))
+        .ok_or_else(|| format!("queryTimeout {text:?} must be a duration from 1ms to 1h"))
+}

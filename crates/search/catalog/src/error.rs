@@ -1,0 +1,62 @@
+//! What can go wrong, by what the caller can do about it.
+
+use std::time::Duration;
+
+use machinery::ApiError;
+
+/// An error of the catalog. Causes are text, because all batches of a commit get a copy.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The journal does not reach a sequence number: list again.
+    #[error("resourceVersion {requested} is outside the journal, which holds {oldest} to {newest}")]
+    Expired {
+        /// The number that was asked for.
+        requested: u64,
+        /// The lowest that is served.
+        oldest: u64,
+        /// The highest that is served.
+        newest: u64,
+    },
+    /// The query is at fault.
+    #[error("{}", .0.message)]
+    Query(ApiError),
+    /// A read took too long: narrow the query.
+    #[error("the query took longer than {} ms: narrow it by cluster, kind, namespace or label", .0.as_millis())]
+    Timeout(Duration),
+    /// An object or a stream cannot be stored: skip it.
+    #[error("cannot store {0}")]
+    Object(String),
+    /// The database failed: retry.
+    #[error("the search database is unavailable: {0}")]
+    Unavailable(String),
+    /// The configuration is at fault.
+    #[error("invalid storage configuration: {0}")]
+    Config(String),
+    /// The database was written by a newer release.
+    #[error(
+        "the search database has schema version {found}, and this release supports up to {supported}: upgrade Tombolo or use an empty database"
+    )]
+    Version {
+        /// The database's version.
+        found: i64,
+        /// The newest that this release knows.
+        supported: usize,
+    },
+}
+
+impl Error {
+    pub(crate) fn writer_stopped() -> Self {
+        Self::Unavailable("its writer has stopped".into())
+    }
+}
+
+/// An error's text with that of its sources.
+pub(crate) fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    for source in std::iter::successors(error.source(), |error| error.source()).map(ToString::to_string) {
+        if !text.contains(&source) {
+            text = format!("{text}: {source}");
+        }
+    }
+    text
+}

@@ -1,0 +1,116 @@
+//! Changes from the versions that the two tables hold. The object that change N wrote is in `search_objects` under
+//! `sequence`, or, once replaced, in `search_journal` under `previous`; the one that it replaced is in `search_journal`
+//! under `sequence`.
+
+use bytes::Bytes;
+use query::ResourceFilter;
+
+use crate::page::{MAX_BYTES, Snapshot};
+use crate::sql::{Builder, Dialect, Param, Statement};
+use crate::{Error, Event, Events, signed};
+
+const MAX_CHANGES: usize = 10_000;
+
+/// One side of a change: a row of [`EventsBuilder::statement`].
+pub(crate) struct Version<'a> {
+    pub(crate) sequence: i64,
+    pub(crate) is_new: bool,
+    pub(crate) cluster: &'a str,
+    pub(crate) type_id: i64,
+    pub(crate) json: &'a [u8],
+}
+
+pub(crate) struct EventsBuilder<'a> {
+    snapshot: &'a Snapshot,
+    after: i64,
+    until: i64,
+    events: Vec<Event>,
+    bytes: usize,
+}
+
+impl<'a> EventsBuilder<'a> {
+    pub(crate) fn new(snapshot: &'a Snapshot, requested: u64, limit: usize) -> Result<Self, Error> {
+        let (oldest, newest) = (
+            snapshot.compacted.cast_unsigned(),
+            snapshot.sequence.cast_unsigned(),
+        );
+        if !(oldest..=newest).contains(&requested) {
+            return Err(Error::Expired {
+                requested,
+                oldest,
+                newest,
+            });
+        }
+        // Sequence numbers have no gaps, so a range of them bounds the work.
+        let after = signed(requested);
+        let until = snapshot.sequence.min(after + signed(limit.clamp(1, MAX_CHANGES)));
+        Ok(Self {
+            snapshot,
+            after,
+            until,
+            events: Vec::new(),
+            bytes: 0,
+        })
+    }
+
+    pub(crate) fn statement(&self, dialect: Dialect, resources: &[ResourceFilter]) -> Statement {
+        let mut sql = Builder::new(dialect, self.snapshot);
+        let (after, until) = (
+            sql.bind(Param::Integer(self.after)),
+            sql.bind(Param::Integer(self.until)),
+        );
+        // The addition keeps the planners off the index that starts with the type.
+        let types = sql.integer_in(
+            "type + 0",
+            self.snapshot.type_ids(|gvr| ResourceFilter::any(resources, gvr)),
+        );
+        let part = |table: &str, column: &str, is_new: bool| {
+            format!(
+                "SELECT {column}, {is_new}, cluster, type, object FROM {table} WHERE {column} > {after} AND {column} <= {until} AND {types}"
+            )
+        };
+        let parts = [
+            part("search_objects", "sequence", true),
+            part("search_journal", "previous", true),
+            part("search_journal", "sequence", false),
+        ];
+        sql.finish(format!("{} ORDER BY 1", parts.join(" UNION ALL ")))
+    }
+
+    /// Takes the next row; false if there is no room for another change.
+    pub(crate) fn push(&mut self, version: &Version<'_>) -> Result<bool, Error> {
+        let sequence = version.sequence.cast_unsigned();
+        let last = self.events.last();
+        if last.is_none_or(|last| last.sequence != sequence) {
+            if self.bytes >= MAX_BYTES {
+                self.until = version.sequence - 1;
+                return Ok(false);
+            }
+            let stream =
+                self.snapshot
+                    .stream(last.map(|last| &last.stream), version.cluster, version.type_id)?;
+            self.events.push(Event {
+                stream,
+                sequence,
+                old: None,
+                new: None,
+            });
+        }
+        let event = self.events.last_mut().expect("the change has an event by now");
+        let side = if version.is_new {
+            &mut event.new
+        } else {
+            &mut event.old
+        };
+        *side = Some(Bytes::copy_from_slice(version.json));
+        self.bytes += version.json.len();
+        Ok(true)
+    }
+
+    pub(crate) fn finish(self) -> Events {
+        Events {
+            events: self.events,
+            sequence: self.until.cast_unsigned(),
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! The fleet's objects in SQL, with a journal of their changes: [`Catalog`], on SQLite or PostgreSQL, from [`open`]. It
+//! knows neither the members nor HTTP.
+//!
+//! Every change takes the next sequence number, in commit order. An object's row holds the number of its last change;
+//! the journal holds only versions that were replaced or deleted, so a first sync writes each object once.
+
+mod config;
+mod error;
+mod journal;
+mod page;
+mod postgres;
+mod record;
+mod sql;
+mod sqlite;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use query::{Gvr, Query, ResourceFilter};
+use tokio::sync::watch;
+
+pub use config::StorageConfig;
+pub use error::Error;
+pub use record::Record;
+
+use config::Database;
+
+/// The newest schema: the number of migrations of each database.
+pub const SCHEMA_VERSION: usize = 1;
+/// How many changes of waiting batches one commit takes up, and how many rows one transaction of a removal deletes.
+const TRANSACTION_ROWS: usize = 2_000;
+
+/// The objects of one resource in one cluster.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Stream {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The resource.
+    pub gvr: Gvr,
+}
+
+/// Where a stream's synchronization resumes. The catalog only stores it.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct Cursor {
+    /// The member's resourceVersion.
+    pub resource_version: String,
+    /// The settings that the stored objects were made with.
+    pub fingerprint: String,
+}
+
+/// One change of a stream.
+#[derive(Debug, Clone)]
+pub enum Change {
+    /// Creates or replaces an object.
+    Put(Record),
+    /// Deletes an object.
+    Delete {
+        /// Empty for a cluster-scoped object.
+        namespace: String,
+        /// The object's name.
+        name: String,
+    },
+}
+
+/// Changes that are committed together, in order.
+#[derive(Debug, Clone)]
+pub struct Batch {
+    /// Their stream.
+    pub stream: Stream,
+    /// The objects' kind.
+    pub kind: String,
+    /// The changes; an object may occur several times.
+    pub changes: Vec<Change>,
+    /// The stream's new cursor; `None` keeps the stored one.
+    pub cursor: Option<Cursor>,
+}
+
+/// How many of a batch's changes had an effect.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct Written {
+    /// New objects.
+    pub added: u64,
+    /// Objects with new content.
+    pub updated: u64,
+    /// Deleted objects.
+    pub deleted: u64,
+}
+
+/// A stored object.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Row {
+    /// Its cluster and resource.
+    pub stream: Arc<Stream>,
+    /// Its kind.
+    pub kind: Arc<str>,
+    /// The sequence number of its last change.
+    pub sequence: u64,
+    /// The bytes that [`Record::new`] serialized.
+    pub json: Bytes,
+}
+
+/// A page of a list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Page {
+    /// The objects, in the query's order.
+    pub rows: Vec<Row>,
+    /// Where a watch starts: the sequence number at the list's first page.
+    pub sequence: u64,
+    /// Set if more objects follow; for [`Query::resume`].
+    pub continue_token: Option<String>,
+    /// How many objects follow, if the query asks. It is negative for an offset past the end.
+    pub remaining: Option<i64>,
+}
+
+/// A change in the journal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Event {
+    /// The object's cluster and resource.
+    pub stream: Arc<Stream>,
+    /// The change's sequence number.
+    pub sequence: u64,
+    /// The object before; `None` if it was added.
+    pub old: Option<Bytes>,
+    /// The object after; `None` if it was deleted.
+    pub new: Option<Bytes>,
+}
+
+/// A stretch of the journal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Events {
+    /// The changes of the wanted resources, in order.
+    pub events: Vec<Event>,
+    /// Everything up to here was examined.
+    pub sequence: u64,
+}
+
+/// A database of objects. Every method may fail with [`Error::Unavailable`], and every read with [`Error::Timeout`].
+pub trait Catalog: Send + Sync + Debug {
+    /// Commits rows, journal and cursor in one transaction, and creates the stream. A put of identical content and a
+    /// delete of nothing have no effect. A batch whose future is dropped or fails may still have been committed.
+    fn write(&self, batch: Batch) -> BoxFuture<'_, Result<Written, Error>>;
+
+    /// The streams of one cluster or of all, sorted.
+    fn streams(&self, cluster: Option<&str>) -> BoxFuture<'_, Result<Vec<(Stream, Cursor)>, Error>>;
+
+    /// A stream's namespaces and names in byte order, from after a key.
+    fn keys(
+        &self,
+        stream: &Stream,
+        after: Option<&(String, String)>,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<(String, String)>, Error>>;
+
+    /// Deletes a stream and, with journal entries and in bounded transactions, its objects. The first of them resets the
+    /// cursor, so an interrupted removal is never taken for a complete stream.
+    fn remove(&self, stream: &Stream) -> BoxFuture<'_, Result<(), Error>>;
+
+    /// One object.
+    fn get(&self, stream: &Stream, namespace: &str, name: &str) -> BoxFuture<'_, Result<Option<Row>, Error>>;
+
+    /// One page from one snapshot. Whatever the limit, a page ends at 10,000 objects or about 16 MiB, with a token.
+    fn list(&self, query: &Query) -> BoxFuture<'_, Result<Page, Error>>;
+
+    /// Examines up to `limit` changes after a sequence number, and returns those of the resources (of all, if there is
+    /// no filter). A reader has caught up when [`Events::sequence`] reaches [`Catalog::sequence`], however few events
+    /// it gets. Fails with [`Error::Expired`] if `after` is compacted or newer than the database.
+    fn events(
+        &self,
+        resources: &[ResourceFilter],
+        after: u64,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Events, Error>>;
+
+    /// Drops all but the newest `keep` changes from the journal.
+    fn compact(&self, keep: u64) -> BoxFuture<'_, Result<(), Error>>;
+
+    /// The newest sequence number, which is above 1. On PostgreSQL it also follows other processes' commits.
+    fn sequence(&self) -> watch::Receiver<u64>;
+}
+
+/// Opens a database, and creates or migrates its schema.
+///
+/// # Errors
+/// [`Error::Version`] for a newer schema, [`Error::Config`] for what a person must change, else [`Error::Unavailable`].
+pub async fn open(config: &StorageConfig, env: clock::Env) -> Result<Arc<dyn Catalog>, Error> {
+    let timeout: Duration = config.query_timeout;
+    Ok(match &config.database {
+        Database::Sqlite(path) => Arc::new(sqlite::Sqlite::open(path, timeout, env).await?),
+        Database::Postgres(server) => {
+            Arc::new(Box::pin(postgres::Postgres::open(server, timeout, env)).await?)
+        }
+    })
+}
+
+/// Deletes every object of a stream and resets its cursor.
+async fn empty(catalog: &dyn Catalog, stream: &Stream) -> Result<(), Error> {
+    let mut after = None;
+    loop {
+        let keys = catalog.keys(stream, after.as_ref(), TRANSACTION_ROWS).await?;
+        after = keys.last().cloned();
+        if after.is_none() {
+            return Ok(());
+        }
+        let changes = keys
+            .into_iter()
+            .map(|(namespace, name)| Change::Delete { namespace, name })
+            .collect();
+        let cursor = Some(Cursor::default());
+        catalog
+            .write(Batch {
+                stream: stream.clone(),
+                kind: String::new(),
+                changes,
+                cursor,
+            })
+            .await?;
+    }
+}
+
+/// The migrations that a schema of this version lacks.
+fn pending(
+    migrations: &'static [&'static str; SCHEMA_VERSION],
+    found: i64,
+) -> Result<&'static [&'static str], Error> {
+    let pending = usize::try_from(found)
+        .ok()
+        .and_then(|found| migrations.get(found..));
+    pending.ok_or(Error::Version {
+        found,
+        supported: SCHEMA_VERSION,
+    })
+}
+
+/// A count or a sequence number as the databases hold it.
+fn signed(number: impl TryInto<i64>) -> i64 {
+    number.try_into().unwrap_or(i64::MAX)
+}

@@ -1,0 +1,160 @@
+//! Rows from either database to a [`Page`].
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use query::{Gvr, Key, Query};
+
+use crate::{Error, Page, Row, Stream, signed};
+
+/// A page, or a stretch of the journal, ends once it holds this much JSON.
+pub(crate) const MAX_BYTES: usize = 16 << 20;
+const MAX_ROWS: usize = 10_000;
+
+/// What a read transaction starts with.
+pub(crate) struct Snapshot {
+    /// The newest change.
+    pub(crate) sequence: i64,
+    /// The journal has every change after this one.
+    pub(crate) compacted: i64,
+    /// The resources by their numbers.
+    pub(crate) types: BTreeMap<i64, Gvr>,
+}
+
+impl Snapshot {
+    pub(crate) fn type_ids(&self, wanted: impl Fn(&Gvr) -> bool) -> Vec<i64> {
+        self.types
+            .iter()
+            .filter(|(_, gvr)| wanted(gvr))
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    /// The stream of a row, shared with the row before if that is of the same.
+    pub(crate) fn stream(
+        &self,
+        before: Option<&Arc<Stream>>,
+        cluster: &str,
+        type_id: i64,
+    ) -> Result<Arc<Stream>, Error> {
+        let gvr = self.types.get(&type_id);
+        let gvr = gvr.ok_or_else(|| Error::Unavailable(format!("search_types has no row {type_id}")))?;
+        let same = before
+            .filter(|stream| stream.cluster == cluster && stream.gvr == *gvr)
+            .cloned();
+        Ok(same.unwrap_or_else(|| {
+            Arc::new(Stream {
+                cluster: cluster.to_owned(),
+                gvr: gvr.clone(),
+            })
+        }))
+    }
+}
+
+/// The columns of a [`Stored`], in order.
+pub(crate) const COLUMNS: &str = "o.cluster, o.namespace, o.name, o.type, o.kind, o.sequence, o.object";
+
+pub(crate) struct Stored<'a> {
+    pub(crate) cluster: &'a str,
+    pub(crate) namespace: &'a str,
+    pub(crate) name: &'a str,
+    pub(crate) type_id: i64,
+    pub(crate) kind: &'a str,
+    pub(crate) sequence: i64,
+    pub(crate) json: &'a [u8],
+}
+
+/// How many rows to select: one more than a page holds, which shows whether another page follows.
+pub(crate) fn rows_to_select(query: &Query) -> usize {
+    query.limit.unwrap_or(MAX_ROWS).clamp(1, MAX_ROWS) + 1
+}
+
+pub(crate) struct PageBuilder<'a> {
+    query: &'a Query,
+    snapshot: &'a Snapshot,
+    rows: Vec<Row>,
+    bytes: usize,
+    /// The key of the last row that fits.
+    end: Option<Key>,
+    has_more: bool,
+}
+
+impl<'a> PageBuilder<'a> {
+    pub(crate) fn new(query: &'a Query, snapshot: &'a Snapshot) -> Self {
+        Self {
+            query,
+            snapshot,
+            rows: Vec::new(),
+            bytes: 0,
+            end: None,
+            has_more: false,
+        }
+    }
+
+    /// Takes the next row; false if the page was full.
+    pub(crate) fn push(&mut self, stored: &Stored<'_>) -> Result<bool, Error> {
+        if self.end.is_some() {
+            self.has_more = true;
+            return Ok(false);
+        }
+        let before = self.rows.last();
+        let stream = self
+            .snapshot
+            .stream(before.map(|row| &row.stream), stored.cluster, stored.type_id)?;
+        let kind = before
+            .map(|row| &row.kind)
+            .filter(|kind| ***kind == *stored.kind)
+            .cloned();
+        let kind = kind.unwrap_or_else(|| stored.kind.into());
+        self.rows.push(Row {
+            stream,
+            kind,
+            sequence: stored.sequence.cast_unsigned(),
+            json: Bytes::copy_from_slice(stored.json),
+        });
+        self.bytes += stored.json.len();
+        if self.bytes >= MAX_BYTES || self.rows.len() + 1 >= rows_to_select(self.query) {
+            self.end = Some(Key {
+                cluster: stored.cluster.to_owned(),
+                namespace: stored.namespace.to_owned(),
+                name: stored.name.to_owned(),
+                resource: stored.type_id,
+            });
+        }
+        Ok(true)
+    }
+
+    /// Whether the remaining count is wanted and does not follow from the rows.
+    pub(crate) fn needs_count(&self) -> bool {
+        self.query.with_remaining_count && (self.has_more || self.rows.is_empty())
+    }
+
+    /// `count` is that of the rows after the position's key, before any offset.
+    pub(crate) fn finish(self, count: Option<i64>) -> Page {
+        let query = self.query;
+        let sequence = query
+            .position
+            .sequence
+            .unwrap_or(self.snapshot.sequence.cast_unsigned());
+        let remaining = count.map_or(0, |count| count - signed(self.rows.len()) - skipped(query));
+        Page {
+            continue_token: self
+                .end
+                .filter(|_| self.has_more)
+                .map(|end| query.continue_token(self.rows.len(), &end, sequence)),
+            remaining: query.with_remaining_count.then_some(remaining),
+            rows: self.rows,
+            sequence,
+        }
+    }
+}
+
+/// The `OFFSET`.
+pub(crate) fn skipped(query: &Query) -> i64 {
+    if query.position.after.is_some() {
+        0
+    } else {
+        query.position.offset
+    }
+}

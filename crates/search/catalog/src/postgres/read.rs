@@ -1,0 +1,259 @@
+//! Reads. A list and a stretch of the journal each come from one snapshot.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use query::{Gvr, Query, ResourceFilter, Test};
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::Type;
+use tokio_postgres::{Client, IsolationLevel, Transaction};
+
+use super::{Params, stream_params};
+use crate::journal::{EventsBuilder, Version};
+use crate::page::{PageBuilder, Snapshot, Stored};
+use crate::sql::{self, Dialect, Param, Statement};
+use crate::{Cursor, Error, Events, Page, Row, Stream, signed};
+
+pub(super) async fn sequence(client: &Client) -> Result<u64, Error> {
+    Ok(client
+        .query_typed_one(sql::STATE, &[])
+        .await?
+        .try_get::<_, i64>(0)?
+        .cast_unsigned())
+}
+
+pub(super) async fn streams(
+    client: &Client,
+    cluster: Option<String>,
+) -> Result<Vec<(Stream, Cursor)>, Error> {
+    let text = format!(
+        "{} WHERE $1 IS NULL OR s.cluster = $1 ORDER BY 1, 2, 3, 4",
+        sql::STREAMS
+    );
+    let rows = client.query_typed(&text, &[(&cluster, Type::TEXT)]).await?;
+    let read = |row: &tokio_postgres::Row| {
+        let text = |column: usize| {
+            row.try_get(column)
+                .map(|bytes| String::from_utf8_lossy(bytes).into_owned())
+        };
+        let cursor = Cursor {
+            resource_version: text(4)?,
+            fingerprint: text(5)?,
+        };
+        Ok((
+            Stream {
+                cluster: row.try_get(0)?,
+                gvr: gvr(row)?,
+            },
+            cursor,
+        ))
+    };
+    rows.iter().map(read).collect()
+}
+
+pub(super) fn gvr(row: &tokio_postgres::Row) -> Result<Gvr, Error> {
+    Ok(Gvr {
+        group: row.try_get(1)?,
+        version: row.try_get(2)?,
+        resource: row.try_get(3)?,
+    })
+}
+
+pub(super) async fn keys(
+    client: &Client,
+    stream: Stream,
+    after: (String, String),
+    limit: usize,
+) -> Result<Vec<(String, String)>, Error> {
+    let limit = signed(limit);
+    let rest: Params<'_> = vec![
+        (&after.0, Type::TEXT),
+        (&after.1, Type::TEXT),
+        (&limit, Type::INT8),
+    ];
+    let rows = client
+        .query_typed(&sql::keys(), &[stream_params(&stream), rest].concat())
+        .await?;
+    rows.iter()
+        .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
+        .collect()
+}
+
+pub(super) async fn get(
+    client: &Client,
+    stream: Arc<Stream>,
+    namespace: String,
+    name: String,
+) -> Result<Option<Row>, Error> {
+    if [&stream.cluster, &namespace, &name]
+        .iter()
+        .any(|part| part.contains('\0'))
+    {
+        return Ok(None);
+    }
+    let rest: Params<'_> = vec![(&namespace, Type::TEXT), (&name, Type::TEXT)];
+    let Some(row) = client
+        .query_typed_opt(&sql::get(), &[stream_params(&stream), rest].concat())
+        .await?
+    else {
+        return Ok(None);
+    };
+    Ok(Some(Row {
+        stream,
+        kind: row.try_get::<_, &str>(0)?.into(),
+        sequence: row.try_get::<_, i64>(1)?.cast_unsigned(),
+        json: Bytes::copy_from_slice(row.try_get::<_, &str>(2)?.as_bytes()),
+    }))
+}
+
+pub(super) async fn list(client: &mut Client, query: Query, timeout: Duration) -> Result<Page, Error> {
+    // Without a label or an owner to start from, an index has the default order. Right after a first sync the planner
+    // has no statistics, and would sort a whole resource for each page.
+    let has_label = query
+        .filters
+        .iter()
+        .any(|filter| !filter.negated && matches!(filter.test, Test::Label(..)));
+    let is_plain = query.order.is_empty() && query.owner.is_none() && !has_label;
+    let has_one_resource = matches!(&query.resources[..], [one] if one.resource.is_some());
+    let settings = if is_plain && has_one_resource {
+        "SET LOCAL enable_sort = off"
+    } else {
+        ""
+    };
+    let (reader, snapshot) = Reader::begin(client, timeout, settings).await?;
+    let mut page = PageBuilder::new(&query, &snapshot);
+    let push = |row: &tokio_postgres::Row| {
+        page.push(&Stored {
+            cluster: row.try_get(0)?,
+            namespace: row.try_get(1)?,
+            name: row.try_get(2)?,
+            type_id: row.try_get(3)?,
+            kind: row.try_get(4)?,
+            sequence: row.try_get(5)?,
+            json: row.try_get::<_, &str>(6)?.as_bytes(),
+        })
+    };
+    reader
+        .each_row(sql::select(Dialect::Postgres, &snapshot, &query, None), push)
+        .await?;
+    let mut count = None;
+    if page.needs_count() {
+        let take = |row: &tokio_postgres::Row| {
+            count = row.try_get(0)?;
+            Ok(true)
+        };
+        reader
+            .each_row(sql::count(Dialect::Postgres, &snapshot, &query, None), take)
+            .await?;
+    }
+    Ok(page.finish(count))
+}
+
+pub(super) async fn events(
+    client: &mut Client,
+    resources: Vec<ResourceFilter>,
+    after: u64,
+    limit: usize,
+    timeout: Duration,
+) -> Result<Events, Error> {
+    let (reader, snapshot) = Reader::begin(client, timeout, "SET LOCAL enable_sort = off").await?;
+    let mut events = EventsBuilder::new(&snapshot, after, limit)?;
+    let statement = events.statement(Dialect::Postgres, &resources);
+    let push = |row: &tokio_postgres::Row| {
+        events.push(&Version {
+            sequence: row.try_get(0)?,
+            is_new: row.try_get(1)?,
+            cluster: row.try_get(2)?,
+            type_id: row.try_get(3)?,
+            json: row.try_get::<_, &str>(4)?.as_bytes(),
+        })
+    };
+    reader.each_row(statement, push).await?;
+    Ok(events.finish())
+}
+
+/// A read-only transaction; dropping it rolls it back without a wait.
+struct Reader<'a> {
+    transaction: Transaction<'a>,
+    timeout: Duration,
+}
+
+impl<'a> Reader<'a> {
+    async fn begin(
+        client: &'a mut Client,
+        timeout: Duration,
+        settings: &str,
+    ) -> Result<(Self, Snapshot), Error> {
+        let transaction = client
+            .build_transaction()
+            .isolation_level(IsolationLevel::RepeatableRead)
+            .read_only(true)
+            .start()
+            .await?;
+        // Compiling a query, or starting workers for it, takes longer than a page does.
+        let limits = format!(
+            "SET LOCAL statement_timeout = {}; SET LOCAL jit = off; SET LOCAL max_parallel_workers_per_gather = 0; {settings}",
+            timeout.as_millis()
+        );
+        let (state, types, ()) = futures::future::try_join3(
+            transaction.query_typed_one(sql::STATE, &[]),
+            transaction.query_typed(sql::TYPES, &[]),
+            transaction.batch_execute(&limits),
+        )
+        .await?;
+        let types = types
+            .iter()
+            .map(|row| Ok((row.try_get(0)?, gvr(row)?)))
+            .collect::<Result<_, Error>>()?;
+        let snapshot = Snapshot {
+            sequence: state.try_get(0)?,
+            compacted: state.try_get(1)?,
+            types,
+        };
+        Ok((Self { transaction, timeout }, snapshot))
+    }
+
+    /// Hands over rows until `take` answers false.
+    async fn each_row(
+        &self,
+        statement: Statement,
+        mut take: impl FnMut(&tokio_postgres::Row) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        let failed = |error: tokio_postgres::Error| match error.as_db_error() {
+            Some(error) if *error.code() == SqlState::QUERY_CANCELED => Error::Timeout(self.timeout),
+            // Class 54: the statement exceeds one of the server's limits.
+            Some(error) if error.code().code().starts_with("54") => Error::Query(
+                machinery::ApiError::bad_request(format!("the query is too complex: {}", error.message())),
+            ),
+            _ => error.into(),
+        };
+        let rows = self
+            .transaction
+            .query_typed_raw(&statement.text, params(&statement))
+            .await
+            .map_err(failed)?;
+        let mut rows = std::pin::pin!(rows);
+        while let Some(row) = rows.try_next().await.map_err(failed)? {
+            if !take(&row)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn params(statement: &Statement) -> Params<'_> {
+    let mut params = Params::new();
+    for param in &statement.params {
+        params.push(match param {
+            Param::Text(text) => (text, Type::TEXT),
+            Param::Integer(number) => (number, Type::INT8),
+            Param::Real(number) => (number, Type::FLOAT8),
+            Param::Texts(list) => (list, Type::TEXT_ARRAY),
+            Param::Integers(list) => (list, Type::INT8_ARRAY),
+        });
+    }
+    params
+}

@@ -1,0 +1,200 @@
+//! Where a PostgreSQL server is and how to connect to it, from libpq's connection strings.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use super::tls::{Tls, Verify};
+
+/// What the driver takes; any other parameter is a setting of the session, such as `search_path`.
+const DRIVER_KEYS: [&str; 19] = [
+    "host",
+    "hostaddr",
+    "port",
+    "user",
+    "password",
+    "dbname",
+    "options",
+    "application_name",
+    "sslmode",
+    "sslnegotiation",
+    "connect_timeout",
+    "tcp_user_timeout",
+    "keepalives",
+    "keepalives_idle",
+    "keepalives_interval",
+    "keepalives_retries",
+    "target_session_attrs",
+    "channel_binding",
+    "load_balance_hosts",
+];
+const MALFORMED: &str = "dsn is neither a postgres:// URL nor a list of key=value";
+
+type Fields = BTreeMap<String, String>;
+
+#[derive(Clone)]
+pub(crate) struct Server {
+    pub(super) config: tokio_postgres::Config,
+    pub(super) tls: Tls,
+    pub(super) max_connections: usize,
+}
+
+impl fmt::Debug for Server {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let config = &self.config;
+        let mut server = f.debug_struct("PostgreSQL");
+        server
+            .field("hosts", &config.get_hosts())
+            .field("ports", &config.get_ports());
+        server
+            .field("database", &config.get_dbname())
+            .field("user", &config.get_user())
+            .finish_non_exhaustive()
+    }
+}
+
+impl Server {
+    /// What the DSN says wins over the fields.
+    pub(crate) fn new(dsn: Option<&str>, mut fields: Fields, max_connections: usize) -> Result<Self, String> {
+        if let Some(dsn) = dsn {
+            let url = dsn
+                .strip_prefix("postgres://")
+                .or(dsn.strip_prefix("postgresql://"));
+            fields.extend(
+                url.map_or_else(|| keyword_fields(dsn), url_fields)
+                    .ok_or(MALFORMED)?,
+            );
+        }
+        let mut take = |key: &str| fields.remove(key);
+        let (root, certificate, key) = (take("sslrootcert"), take("sslcert"), take("sslkey"));
+        let (mode, verify) = match take("sslmode").as_deref().unwrap_or("prefer") {
+            "disable" | "false" => ("disable", Verify::Nothing),
+            "allow" | "prefer" => ("prefer", Verify::Nothing),
+            "require" if root.is_none() => ("require", Verify::Nothing),
+            "require" | "verify-ca" => ("require", Verify::Chain),
+            "verify-full" => ("require", Verify::ChainAndName),
+            other => {
+                return Err(format!(
+                    "sslMode {other:?} must be disable, allow, prefer, require, verify-ca or verify-full"
+                ));
+            }
+        };
+        if certificate.is_some() != key.is_some() {
+            return Err("sslCertFile and sslKeyFile must be given together".into());
+        }
+        fields.insert("sslmode".into(), mode.into());
+        if !fields.contains_key("hostaddr") {
+            fields.entry("host".into()).or_insert_with(|| "localhost".into());
+        }
+        let tls = Tls {
+            verify,
+            root,
+            identity: certificate.zip(key),
+        };
+        Ok(Self {
+            config: driver_config(fields)?,
+            tls,
+            max_connections,
+        })
+    }
+}
+
+fn driver_config(fields: Fields) -> Result<tokio_postgres::Config, String> {
+    let (mut known, settings): (Fields, Fields) = fields
+        .into_iter()
+        .partition(|(key, _)| DRIVER_KEYS.contains(&key.as_str()));
+    for (key, value) in settings {
+        let setting = format!("{key}={value}").replace('\\', "\\\\").replace(' ', "\\ ");
+        known
+            .entry("options".into())
+            .or_default()
+            .push_str(&format!(" -c {setting}"));
+    }
+    let quoted = |(key, value): (&String, &String)| {
+        format!("{key}='{}' ", value.replace('\\', "\\\\").replace('\'', "\\'"))
+    };
+    let text: String = known.iter().map(quoted).collect();
+    let mut config: tokio_postgres::Config = text.parse().map_err(|error| crate::error::chain(&error))?;
+    let unset = |key: &str| !known.contains_key(key);
+    if unset("application_name") {
+        config.application_name("tombolo");
+    }
+    if unset("connect_timeout") {
+        config.connect_timeout(Duration::from_secs(10));
+    }
+    if unset("keepalives_idle") {
+        config.keepalives_idle(Duration::from_secs(30));
+    }
+    Ok(config)
+}
+
+/// `host=db password='a b'`
+fn keyword_fields(dsn: &str) -> Option<Fields> {
+    let mut fields = Fields::new();
+    let mut rest = dsn.trim();
+    while !rest.is_empty() {
+        let (key, after) = rest.split_once('=')?;
+        let (key, after) = (key.trim_end(), after.trim_start());
+        let is_quoted = after.starts_with('\'');
+        let mut chars = after[usize::from(is_quoted)..].chars();
+        let mut value = String::new();
+        loop {
+            match chars.next() {
+                None if is_quoted => return None,
+                None => break,
+                Some('\'') if is_quoted => break,
+                Some(c) if c.is_whitespace() && !is_quoted => break,
+                Some('\\') => value.push(chars.next()?),
+                Some(c) => value.push(c),
+            }
+        }
+        if key.is_empty() || key.contains(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.') {
+            return None;
+        }
+        fields.insert(key.to_owned(), value);
+        rest = chars.as_str().trim_start();
+    }
+    Some(fields)
+}
+
+/// `user:password@host:5432,other/database?sslmode=require`
+fn url_fields(url: &str) -> Option<Fields> {
+    let (address, query) = url.split_once('?').unwrap_or((url, ""));
+    let (account, address) = address.rsplit_once('@').unwrap_or(("", address));
+    let (user, password) = account.split_once(':').unwrap_or((account, ""));
+    let (hosts, database) = address.split_once('/').unwrap_or((address, ""));
+    let endpoints = hosts.split_terminator(',').map(|host| {
+        host.rsplit_once(':')
+            .filter(|(_, port)| !port.ends_with(']'))
+            .unwrap_or((host, "5432"))
+    });
+    let (hosts, ports): (Vec<&str>, Vec<&str>) = endpoints
+        .map(|(host, port)| (host.trim_matches(['[', ']']), port))
+        .unzip();
+    let (hosts, ports) = (hosts.join(","), ports.join(","));
+    let mut pairs = vec![
+        ("user", user),
+        ("password", password),
+        ("host", &hosts),
+        ("port", &ports),
+        ("dbname", database),
+    ];
+    for pair in query.split_terminator('&') {
+        pairs.push(pair.split_once('=')?);
+    }
+    let given = pairs.into_iter().filter(|(_, value)| !value.is_empty());
+    given
+        .map(|(key, value)| Some((key.to_owned(), percent_decode(value)?)))
+        .collect()
+}
+
+fn percent_decode(text: &str) -> Option<String> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (hex, rest) = part.split_at_checked(2)?;
+        bytes.push(u8::from_str_radix(hex, 16).ok()?);
+        bytes.extend(rest.as_bytes());
+    }
+    String::from_utf8(bytes).ok()
+}

@@ -1,0 +1,162 @@
+//! An object as it is written: its JSON and the columns that are indexed.
+
+use std::fmt;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use query::{timestamp_micros, without_nul};
+use serde_json::Value;
+
+use crate::{Batch, Change, Error, Stream};
+
+/// Three such parts fit one entry of a PostgreSQL index.
+const MAX_KEY_BYTES: usize = 800;
+
+/// An object, ready to be stored.
+#[derive(Clone)]
+pub struct Record(pub(crate) Box<Columns>);
+
+#[derive(Clone)]
+pub(crate) struct Columns {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) uid: Option<String>,
+    pub(crate) owner_uid: Option<String>,
+    pub(crate) resource_version: String,
+    pub(crate) created_at: Option<i64>,
+    pub(crate) deleted_at: Option<i64>,
+    /// The [`label_term`] of each label.
+    pub(crate) labels: Vec<i64>,
+    /// One image a line.
+    pub(crate) images: Option<String>,
+    pub(crate) digest: i64,
+    pub(crate) json: String,
+    /// What searches read instead of `json`, if that holds a NUL.
+    pub(crate) searchable: Option<String>,
+}
+
+impl Record {
+    /// Serializes an object and extracts its indexed columns.
+    ///
+    /// # Errors
+    /// [`Error::Object`] without a name, or if the name, the namespace or a UID holds a NUL or exceeds 800 bytes.
+    pub fn new(object: &Value) -> Result<Self, Error> {
+        let metadata = &object["metadata"];
+        let name = metadata["name"].as_str().filter(|name| !name.is_empty());
+        let name = name.ok_or_else(|| Error::Object("an object without metadata.name".into()))?;
+        let key = |field: &str, value: &Value| {
+            let text = value.as_str().filter(|text| !text.is_empty());
+            let checked = text.map(|text| check_key(name, field, text).map(|()| text.to_owned()));
+            checked.transpose()
+        };
+        let mut owners = metadata["ownerReferences"].as_array().into_iter().flatten();
+        let owner = owners
+            .find(|owner| owner["controller"] == true)
+            .unwrap_or(&Value::Null);
+        let labels = metadata["labels"].as_object().into_iter().flatten();
+        let json =
+            serde_json::to_string(object).map_err(|error| Error::Object(format!("{name:?}: {error}")))?;
+        Ok(Self(Box::new(Columns {
+            name: key("metadata.name", &metadata["name"])?.unwrap_or_default(),
+            namespace: key("metadata.namespace", &metadata["namespace"])?.unwrap_or_default(),
+            uid: key("metadata.uid", &metadata["uid"])?,
+            owner_uid: key("the controller's uid", &owner["uid"])?,
+            resource_version: without_nul(metadata["resourceVersion"].as_str().unwrap_or_default()).into(),
+            created_at: timestamp_micros(&metadata["creationTimestamp"]),
+            deleted_at: timestamp_micros(&metadata["deletionTimestamp"]),
+            labels: labels
+                .filter_map(|(key, value)| Some(label_term(key, value.as_str()?)))
+                .collect(),
+            images: Some(query::images(object).join("\n")).filter(|images| !images.is_empty()),
+            digest: hash(&json),
+            searchable: json.contains("\\u0000").then(|| replace_nul(&json)),
+            json,
+        })))
+    }
+
+    /// The length of the JSON in bytes.
+    #[expect(clippy::len_without_is_empty, reason = "JSON is never empty")]
+    pub fn len(&self) -> usize {
+        self.0.json.len()
+    }
+}
+
+/// Shows no content: the object may be a Secret.
+impl fmt::Debug for Record {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "Record({}/{}, {} bytes)",
+            self.0.namespace,
+            self.0.name,
+            self.len()
+        )
+    }
+}
+
+impl Change {
+    /// The object's namespace and name.
+    pub(crate) fn key(&self) -> (&str, &str) {
+        match self {
+            Self::Put(record) => (&record.0.namespace, &record.0.name),
+            Self::Delete { namespace, name } => (namespace, name),
+        }
+    }
+}
+
+impl Stream {
+    fn check(&self) -> Result<(), Error> {
+        let gvr = &self.gvr;
+        let parts = [
+            ("cluster", &self.cluster),
+            ("group", &gvr.group),
+            ("version", &gvr.version),
+            ("resource", &gvr.resource),
+        ];
+        parts
+            .iter()
+            .try_for_each(|(field, text)| check_key(&gvr.resource, field, text))
+    }
+}
+
+impl Batch {
+    /// The batch without anything that a database would refuse, which would fail the batches that share its commit.
+    pub(crate) fn checked(mut self) -> Result<Self, Error> {
+        self.stream.check()?;
+        self.kind = without_nul(&self.kind).into();
+        self.changes
+            .retain(|change| !change.key().0.contains('\0') && !change.key().1.contains('\0'));
+        Ok(self)
+    }
+}
+
+fn check_key(object: &str, field: &str, text: &str) -> Result<(), Error> {
+    let problem = match text.len() {
+        length if length > MAX_KEY_BYTES => format!("has {length} bytes, the limit is {MAX_KEY_BYTES}"),
+        _ if text.contains('\0') => "holds a NUL character".into(),
+        _ => return Ok(()),
+    };
+    Err(Error::Object(format!(
+        "{:?}: {field} {problem}",
+        &object[..object.floor_char_boundary(253)]
+    )))
+}
+
+/// Replaces each escaped NUL in JSON text, and leaves an escaped backslash before `u0000` alone.
+fn replace_nul(json: &str) -> String {
+    let parts: Vec<String> = json
+        .split("\\\\")
+        .map(|part| part.replace("\\u0000", "\u{fffd}"))
+        .collect();
+    parts.join("\\\\")
+}
+
+/// 64 bits of SHA-256, which nobody can make collide with another's text. It is part of the stored format.
+pub(crate) fn hash(text: &str) -> i64 {
+    let sum = digest(&SHA256, text.as_bytes());
+    i64::from_be_bytes(*sum.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+}
+
+/// What the label index holds for a label. The length keeps keys and values apart.
+pub(crate) fn label_term(key: &str, value: &str) -> i64 {
+    hash(&format!("\0{}:{key}={value}", key.len()))
+}

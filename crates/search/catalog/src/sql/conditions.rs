@@ -1,0 +1,239 @@
+//! Filters and grants as SQL conditions. Each means what its counterpart in [`query::Query::matches`] means.
+
+use std::collections::BTreeMap;
+
+use query::{Condition, FieldPath, Filter, Grant, Pattern, ResourceFilter, Step, Test};
+use serde_json::{Value, json};
+
+use super::{Builder, Callback, Dialect, Grants, Param, Rule, all, any};
+use crate::record::label_term;
+
+/// The JSON text that searches read.
+pub(super) const DOCUMENT: &str = "coalesce(o.searchable, o.object)";
+
+/// Whether a test reads only cluster, type, namespace and name, which every index has.
+pub(super) fn is_on_key(test: &Test) -> bool {
+    matches!(
+        test,
+        Test::Cluster(_) | Test::Resource(_) | Test::Namespace(_) | Test::Name(_)
+    )
+}
+
+impl Builder<'_> {
+    /// `key` is the alias that has the key's columns; the others are those of `o`.
+    pub(super) fn filter(&mut self, filter: &Filter, key: &str) -> String {
+        let test = match &filter.test {
+            Test::Cluster(patterns) => self.glob(&format!("{key}.cluster"), patterns),
+            Test::Namespace(patterns) => self.glob(&format!("{key}.namespace"), patterns),
+            Test::Name(patterns) => self.glob(&format!("{key}.name"), patterns),
+            Test::Resource(resources) => {
+                let types = self.snapshot.type_ids(|gvr| ResourceFilter::any(resources, gvr));
+                self.integer_in(&format!("{key}.type"), types)
+            }
+            Test::Since(micros) => format!("o.created_at >= {}", self.bind(Param::Integer(*micros))),
+            Test::Before(micros) => format!("o.created_at < {}", self.bind(Param::Integer(*micros))),
+            Test::Label(key, values) => {
+                self.label(values.iter().map(|value| label_term(key, value)).collect())
+            }
+            Test::Image(patterns) => self.image(patterns),
+            Test::Field(path, condition) => self.field(path, condition),
+        };
+        if filter.negated {
+            format!("({test}) IS NOT TRUE")
+        } else {
+            test
+        }
+    }
+
+    fn glob(&mut self, text: &str, patterns: &[Pattern]) -> String {
+        match (Pattern::all_exact(patterns), self.dialect) {
+            (Some(values), _) => self.text_in(text, &values),
+            (None, Dialect::Sqlite) => self.callback(Callback::Glob(patterns.to_vec()), text),
+            (None, Dialect::Postgres) => {
+                let escape =
+                    |part: &String| part.replace('\\', "\\\\").replace('%', "\\%").replace('_', "\\_");
+                let like =
+                    |pattern: &Pattern| pattern.parts().iter().map(escape).collect::<Vec<_>>().join("%");
+                format!(
+                    "{text} LIKE ANY({})",
+                    self.bind(Param::Texts(patterns.iter().map(like).collect()))
+                )
+            }
+        }
+    }
+
+    fn label(&mut self, terms: Vec<i64>) -> String {
+        match self.dialect {
+            Dialect::Sqlite => self.callback(Callback::Labels(terms), "o.labels"),
+            Dialect::Postgres => format!("o.labels && {}", self.bind(Param::Integers(terms))),
+        }
+    }
+
+    fn image(&mut self, patterns: &[Pattern]) -> String {
+        match self.dialect {
+            Dialect::Sqlite => self.callback(Callback::AnyLine(patterns.to_vec()), "o.images"),
+            Dialect::Postgres => {
+                let matches = self.glob("image", patterns);
+                format!(
+                    "o.images IS NOT NULL AND EXISTS (SELECT FROM unnest(string_to_array(o.images, chr(10))) image WHERE {matches})"
+                )
+            }
+        }
+    }
+
+    fn field(&mut self, path: &FieldPath, condition: &Condition) -> String {
+        let exact = match self.dialect {
+            Dialect::Sqlite => self.callback(Callback::Field(path.clone(), condition.clone()), DOCUMENT),
+            Dialect::Postgres => self.jsonb_field(path, condition),
+        };
+        // Looking for a piece of text is much cheaper than parsing the JSON.
+        let function = if self.dialect == Dialect::Sqlite {
+            "instr"
+        } else {
+            "strpos"
+        };
+        let holds = |piece: &String| format!("{function}({DOCUMENT}, {}) > 0", self.text(piece));
+        let pieces: Vec<String> = required_pieces(path, condition).iter().map(holds).collect();
+        if pieces.is_empty() {
+            exact
+        } else {
+            format!("CASE WHEN {} THEN {exact} ELSE false END", any(&pieces))
+        }
+    }
+
+    fn jsonb_field(&mut self, path: &FieldPath, condition: &Condition) -> String {
+        const TEXT: &str = "(v #>> '{}')";
+        let scalar = |test: String| {
+            (
+                "[*]",
+                format!("jsonb_typeof(v) NOT IN ('object', 'array') AND {test}"),
+            )
+        };
+        let (suffix, test) = match condition {
+            Condition::Exists => ("", "jsonb_typeof(v) <> 'null'".to_owned()),
+            Condition::OneOf(patterns) => scalar(self.glob(TEXT, patterns)),
+            Condition::Greater(bound) => scalar(format!(
+                "{} > {}",
+                self.number(TEXT),
+                self.bind(Param::Real(*bound))
+            )),
+            Condition::Less(bound) => scalar(format!(
+                "{} < {}",
+                self.number(TEXT),
+                self.bind(Param::Real(*bound))
+            )),
+        };
+        let path = self.text(&(json_path(path) + suffix));
+        format!("EXISTS (SELECT FROM jsonb_path_query({DOCUMENT}::jsonb, {path}::jsonpath) v WHERE {test})")
+    }
+
+    /// [`query::number`] of a text.
+    pub(super) fn number(&mut self, text: &str) -> String {
+        match self.dialect {
+            Dialect::Sqlite => self.callback(Callback::Number, text),
+            Dialect::Postgres => {
+                format!("substring({text} from '^-?[0-9]{{1,30}}(?:[.][0-9]{{1,30}})?$')::float8")
+            }
+        }
+    }
+
+    pub(super) fn grants(&mut self, grants: &[Grant], key: &str) -> String {
+        let grants = self.arrange(grants);
+        if self.dialect == Dialect::Sqlite {
+            return self.callback(
+                Callback::Granted(grants),
+                &format!("{key}.cluster, {key}.type, {key}.namespace"),
+            );
+        }
+        let clusters: Vec<&str> = grants.clusters.keys().map(String::as_str).collect();
+        let mut conditions = vec![self.text_in(&format!("{key}.cluster"), &clusters)];
+        if grants
+            .rules
+            .iter()
+            .any(|rule| rule.types.is_some() || rule.namespaces.is_some())
+        {
+            let rules: Vec<Value> = grants
+                .rules
+                .iter()
+                .map(|rule| json!([rule.types, rule.namespaces]))
+                .collect();
+            let (clusters, rules) = (
+                self.text(&json!(grants.clusters).to_string()),
+                self.text(&json!(rules).to_string()),
+            );
+            let rule = format!("(SELECT {rules}::jsonb) -> slot::int");
+            conditions.push(format!(
+                "EXISTS (SELECT FROM jsonb_array_elements((SELECT {clusters}::jsonb) -> {key}.cluster) AS granted(slot), LATERAL (SELECT {rule} AS rule) r
+                 WHERE (rule -> 0 = 'null' OR rule -> 0 @> to_jsonb({key}.type)) AND (rule -> 1 = 'null' OR rule -> 1 ? {key}.namespace))"
+            ));
+        }
+        all(&conditions)
+    }
+
+    fn arrange(&self, grants: &[Grant]) -> Grants {
+        let mut arranged = Grants::default();
+        let mut positions = BTreeMap::new();
+        let storable = |name: &&String| !name.contains('\0');
+        for grant in grants {
+            let position = *positions
+                .entry((&grant.resources, &grant.namespaces))
+                .or_insert_with(|| {
+                    let types = || {
+                        self.snapshot
+                            .type_ids(|gvr| ResourceFilter::any(&grant.resources, gvr))
+                    };
+                    let mut namespaces: Option<Vec<String>> = grant
+                        .namespaces
+                        .as_ref()
+                        .map(|all| all.iter().filter(storable).cloned().collect());
+                    namespaces.iter_mut().for_each(|all| all.sort());
+                    arranged.rules.push(Rule {
+                        types: (!grant.resources.is_empty()).then(types),
+                        namespaces,
+                    });
+                    arranged.rules.len() - 1
+                });
+            for cluster in grant.clusters.iter().filter(storable) {
+                arranged
+                    .clusters
+                    .entry(cluster.clone())
+                    .or_default()
+                    .push(position);
+            }
+        }
+        arranged
+    }
+}
+
+/// A path in SQL/JSON's language, whose default mode is lax.
+pub(super) fn json_path(path: &FieldPath) -> String {
+    path.steps().iter().fold("$".to_owned(), |text, step| match step {
+        Step::Key(key) => format!("{text}.{}", json!(key)),
+        Step::Index(index) => format!("{text}[{index}]"),
+        Step::Each => format!("{text}[*]"),
+    })
+}
+
+/// Pieces of JSON text of which every matching object holds at least one; none if nothing is known.
+fn required_pieces(path: &FieldPath, condition: &Condition) -> Vec<String> {
+    // Digits may be spelt otherwise in a number with an exponent.
+    let piece = |pattern: &Pattern| {
+        let parts = pattern
+            .parts()
+            .iter()
+            .filter(|part| part.contains(|c: char| !c.is_ascii_digit() && c != '.' && c != '-'));
+        let quoted = json!(parts.max_by_key(|part| part.len())?).to_string();
+        Some(quoted[1..quoted.len() - 1].to_owned())
+    };
+    if let Condition::OneOf(patterns) = condition
+        && patterns.len() <= 4
+        && let Some(pieces) = patterns.iter().map(piece).collect()
+    {
+        return pieces;
+    }
+    if let Some(Step::Key(key)) = path.steps().last() {
+        vec![json!(key).to_string()]
+    } else {
+        Vec::new()
+    }
+}

@@ -1,0 +1,203 @@
+//! A [`query::Query`] as SQL for either database. Every value is a bound parameter.
+
+mod conditions;
+mod expression;
+mod select;
+
+use std::collections::BTreeMap;
+
+use query::{Condition, FieldPath, Pattern};
+
+pub(crate) use select::{Driver, count, select};
+
+use crate::page::Snapshot;
+
+pub(crate) const STATE: &str = "SELECT sequence, compacted FROM search_state";
+pub(crate) const TYPES: &str = r#"SELECT id, "group", version, resource FROM search_types"#;
+/// The number of the resource in the first three parameters. Both databases take `$1`; SQLite numbers such parameters
+/// in the order of their first use.
+pub(crate) const TYPE_ID: &str =
+    r#"(SELECT id FROM search_types WHERE "group" = $1 AND version = $2 AND resource = $3)"#;
+pub(crate) const STREAMS: &str = r#"SELECT s.cluster, t."group", t.version, t.resource, s.resource_version, s.fingerprint
+    FROM search_streams s JOIN search_types t ON t.id = s.type"#;
+
+/// Takes a resource, a cluster, a namespace and a name.
+pub(crate) fn get() -> String {
+    format!(
+        "SELECT kind, sequence, object FROM search_objects WHERE type = {TYPE_ID} AND cluster = $4 AND namespace = $5 AND name = $6"
+    )
+}
+
+/// Takes a resource, a cluster, the namespace and name to start after, and a limit.
+pub(crate) fn keys() -> String {
+    format!(
+        "SELECT namespace, name FROM search_objects WHERE type = {TYPE_ID} AND cluster = $4 AND (namespace, name) > ($5, $6)
+         ORDER BY namespace, name LIMIT $7"
+    )
+}
+
+/// Takes a resource and a cluster.
+pub(crate) fn delete_empty_stream() -> String {
+    format!(
+        "DELETE FROM search_streams WHERE type = {TYPE_ID} AND cluster = $4
+         AND NOT EXISTS (SELECT 1 FROM search_objects o WHERE o.type = {TYPE_ID} AND o.cluster = $4)"
+    )
+}
+
+/// Takes how many changes to keep.
+pub(crate) const RAISE_COMPACTED: &str =
+    "UPDATE search_state SET compacted = sequence - $1 WHERE compacted < sequence - $1";
+/// Takes the most rows to delete.
+pub(crate) const TRIM_JOURNAL: &str =
+    "DELETE FROM search_journal WHERE sequence IN (SELECT sequence FROM search_journal
+    WHERE sequence <= (SELECT compacted FROM search_state) ORDER BY sequence LIMIT $1)";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    Sqlite,
+    Postgres,
+}
+
+#[derive(Debug)]
+pub(crate) enum Param {
+    Text(String),
+    Integer(i64),
+    Real(f64),
+    /// An array on PostgreSQL, JSON on SQLite.
+    Texts(Vec<String>),
+    Integers(Vec<i64>),
+}
+
+/// What a grant allows within a cluster; `None` is anything. The lists are sorted.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Clone)]
+pub(crate) struct Rule {
+    pub(crate) types: Option<Vec<i64>>,
+    pub(crate) namespaces: Option<Vec<String>>,
+}
+
+/// Grants, arranged so that checking a row does not depend on how many there are.
+#[derive(Debug, Default)]
+pub(crate) struct Grants {
+    /// Positions in `rules`.
+    pub(crate) clusters: BTreeMap<String, Vec<usize>>,
+    pub(crate) rules: Vec<Rule>,
+}
+
+/// What SQLite leaves to Rust. The SQL says `callback(POSITION, ARGUMENT...)`.
+#[derive(Debug)]
+pub(crate) enum Callback {
+    /// Whether a text matches.
+    Glob(Vec<Pattern>),
+    /// Whether a line of a text matches.
+    AnyLine(Vec<Pattern>),
+    /// Whether the column `labels` holds one of these terms.
+    Labels(Vec<i64>),
+    /// Whether a condition holds in a JSON text.
+    Field(FieldPath, Condition),
+    /// The text of the first value at a path in a JSON text.
+    FieldText(FieldPath),
+    /// The number in a text.
+    Number,
+    /// Whether a cluster, a type and a namespace are granted.
+    Granted(Grants),
+}
+
+#[derive(Debug)]
+pub(crate) struct Statement {
+    pub(crate) text: String,
+    pub(crate) params: Vec<Param>,
+    pub(crate) callbacks: Vec<Callback>,
+}
+
+/// Collects the parameters of one statement while its text is put together.
+pub(crate) struct Builder<'a> {
+    dialect: Dialect,
+    snapshot: &'a Snapshot,
+    params: Vec<Param>,
+    callbacks: Vec<Callback>,
+}
+
+impl<'a> Builder<'a> {
+    pub(crate) fn new(dialect: Dialect, snapshot: &'a Snapshot) -> Self {
+        Self {
+            dialect,
+            snapshot,
+            params: Vec::new(),
+            callbacks: Vec::new(),
+        }
+    }
+
+    pub(crate) fn finish(self, text: String) -> Statement {
+        Statement {
+            text,
+            params: self.params,
+            callbacks: self.callbacks,
+        }
+    }
+
+    pub(crate) fn bind(&mut self, param: Param) -> String {
+        self.params.push(param);
+        match self.dialect {
+            Dialect::Sqlite => format!("?{}", self.params.len()),
+            Dialect::Postgres => format!("${}", self.params.len()),
+        }
+    }
+
+    fn text(&mut self, text: &str) -> String {
+        self.bind(Param::Text(text.to_owned()))
+    }
+
+    fn callback(&mut self, callback: Callback, arguments: &str) -> String {
+        self.callbacks.push(callback);
+        format!("callback({}, {arguments})", self.callbacks.len() - 1)
+    }
+
+    pub(crate) fn integer_in(&mut self, column: &str, values: Vec<i64>) -> String {
+        match values[..] {
+            [one] => format!("{column} = {}", self.bind(Param::Integer(one))),
+            _ => self.in_list(column, Param::Integers(values)),
+        }
+    }
+
+    fn text_in(&mut self, column: &str, values: &[&str]) -> String {
+        match values {
+            [one] => format!("{column} = {}", self.text(one)),
+            _ => self.in_list(
+                column,
+                Param::Texts(values.iter().copied().map(str::to_owned).collect()),
+            ),
+        }
+    }
+
+    fn in_list(&mut self, column: &str, list: Param) -> String {
+        let list = self.bind(list);
+        match self.dialect {
+            Dialect::Sqlite => format!("{column} IN (SELECT value FROM json_each({list}))"),
+            Dialect::Postgres => format!("{column} = ANY({list})"),
+        }
+    }
+}
+
+fn all(conditions: &[String]) -> String {
+    join(conditions, "AND", "true")
+}
+
+fn any(conditions: &[String]) -> String {
+    join(conditions, "OR", "false")
+}
+
+/// Joins as a balanced tree, because SQLite limits the depth of an expression.
+fn join(conditions: &[String], operator: &str, empty: &str) -> String {
+    match conditions {
+        [] => empty.to_owned(),
+        [one] => format!("({one})"),
+        _ => {
+            let (left, right) = conditions.split_at(conditions.len() / 2);
+            format!(
+                "({} {operator} {})",
+                join(left, operator, empty),
+                join(right, operator, empty)
+            )
+        }
+    }
+}

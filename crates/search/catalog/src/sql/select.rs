@@ -1,0 +1,222 @@
+//! The statements that select and count a query's objects. SQLite has no statistics here, so they name their index.
+
+use query::{Direction, Key, OwnerSearch, OwnerStart, Query, Test};
+
+use super::conditions::is_on_key;
+use super::{Builder, Dialect, Param, Statement, all};
+use crate::page::{self, Snapshot};
+use crate::signed;
+
+/// A filter that SQLite answers from `search_postings`, which lists each term's objects in the default order.
+pub(crate) struct Driver {
+    /// The filter's position in the query.
+    pub(crate) filter: usize,
+    /// No object has more than one of them.
+    pub(crate) terms: Vec<i64>,
+}
+
+/// Selects a page and one more row: [`page::COLUMNS`] on PostgreSQL; on SQLite only row ids, so that no sort holds JSON.
+pub(crate) fn select(
+    dialect: Dialect,
+    snapshot: &Snapshot,
+    query: &Query,
+    driver: Option<&Driver>,
+) -> Statement {
+    let mut sql = Builder::new(dialect, snapshot);
+    let (columns, key) = match (dialect, driver) {
+        (Dialect::Postgres, _) => (page::COLUMNS, "o"),
+        (Dialect::Sqlite, None) => ("o.id", "o"),
+        (Dialect::Sqlite, Some(_)) => ("p.object", "p"),
+    };
+    let source = sql.source(query, driver);
+    let mut order = String::new();
+    for key in &query.order {
+        order += &format!(
+            "{} {} NULLS LAST, ",
+            sql.operand(&key.by),
+            if key.descending { "DESC" } else { "ASC" }
+        );
+    }
+    let limit = sql.bind(Param::Integer(signed(page::rows_to_select(query))));
+    let offset = sql.bind(Param::Integer(page::skipped(query)));
+    let default = format!("{key}.cluster, {key}.namespace, {key}.name");
+    // With one type the key is total without it, and SQLite then sees that the index has this order.
+    let has_one_type = driver.is_none() && snapshot.type_ids(|gvr| query.includes_resource(gvr)).len() == 1;
+    let last = if has_one_type {
+        String::new()
+    } else {
+        format!(", {key}.type")
+    };
+    sql.finish(format!(
+        "SELECT {columns} {source} ORDER BY {order}{default}{last} LIMIT {limit} OFFSET {offset}"
+    ))
+}
+
+/// Counts the objects after the position's key.
+pub(crate) fn count(
+    dialect: Dialect,
+    snapshot: &Snapshot,
+    query: &Query,
+    driver: Option<&Driver>,
+) -> Statement {
+    let mut sql = Builder::new(dialect, snapshot);
+    let source = sql.source(query, driver);
+    sql.finish(format!("SELECT count(*) {source}"))
+}
+
+impl Builder<'_> {
+    /// `FROM` and `WHERE`.
+    fn source(&mut self, query: &Query, driver: Option<&Driver>) -> String {
+        let key = if driver.is_some() { "p" } else { "o" };
+        let mut on_key = self.key_conditions(query, key);
+        let mut on_row = Vec::new();
+        for (position, filter) in query.filters.iter().enumerate() {
+            if !is_on_key(&filter.test) && driver.is_none_or(|driver| driver.filter != position) {
+                on_row.push(self.filter(filter, key));
+            }
+        }
+        on_row.extend(query.owner.as_ref().map(|owner| self.owner(query, owner)));
+        on_row.extend(
+            query
+                .where_sql
+                .as_ref()
+                .map(|predicate| self.predicate(predicate)),
+        );
+        let Some(driver) = driver else {
+            let index = query
+                .owner
+                .as_ref()
+                .map_or("key", |owner| links(owner.direction).0);
+            return format!(
+                "FROM {} WHERE {} AND {}",
+                self.objects(index),
+                all(&on_key),
+                all(&on_row)
+            );
+        };
+        on_key.insert(0, self.integer_in("p.term", driver.terms.clone()));
+        let (on_key, has_row_conditions, on_row) = (all(&on_key), !on_row.is_empty(), all(&on_row));
+        if !query.order.is_empty() {
+            format!(
+                "FROM search_postings p CROSS JOIN search_objects o ON o.id = p.object WHERE {on_key} AND {on_row}"
+            )
+        } else if has_row_conditions {
+            // Unlike a join, a subquery lets SQLite leave a term once its postings fall behind the page.
+            format!(
+                "FROM search_postings p WHERE {on_key} AND (SELECT {on_row} FROM search_objects o WHERE o.id = p.object)"
+            )
+        } else {
+            format!("FROM search_postings p WHERE {on_key}")
+        }
+    }
+
+    fn objects(&self, index: &str) -> String {
+        match self.dialect {
+            Dialect::Sqlite => format!("search_objects o INDEXED BY search_objects_{index}"),
+            Dialect::Postgres => "search_objects o".into(),
+        }
+    }
+
+    fn key_conditions(&mut self, query: &Query, key: &str) -> Vec<String> {
+        let types = self.snapshot.type_ids(|gvr| query.includes_resource(gvr));
+        let mut conditions = vec![self.integer_in(&format!("{key}.type"), types)];
+        let (clusters, namespaces) = (query.confined_clusters(), query.named_namespaces());
+        let after = query.position.after.as_ref();
+        let fixed = after.map_or(0, |after| {
+            let is_only = |names: &Option<Vec<&str>>, name: &str| names.as_deref() == Some(&[name]);
+            let cluster = is_only(&clusters, &after.cluster);
+            usize::from(cluster) + usize::from(cluster && is_only(&namespaces, &after.namespace))
+        });
+        conditions.extend(after.map(|after| self.after(after, fixed, key)));
+        for filter in &query.filters {
+            // SQLite seeks by a list or by the position, not by both; a unary plus takes the list out of the choice.
+            let position = [
+                matches!(filter.test, Test::Cluster(_)),
+                matches!(filter.test, Test::Namespace(_)),
+            ];
+            let is_hidden =
+                self.dialect == Dialect::Sqlite && after.is_some() && !position[..fixed].contains(&true);
+            if is_on_key(&filter.test) && !matches!(filter.test, Test::Resource(_)) {
+                conditions.push(self.filter(filter, &format!("{}{key}", if is_hidden { "+" } else { "" })));
+            }
+        }
+        if self.dialect == Dialect::Sqlite {
+            match (clusters.as_deref(), after) {
+                (Some([.., last]), Some(_)) if fixed == 0 => {
+                    conditions.push(format!("{key}.cluster <= {}", self.text(last)))
+                }
+                // Naming every cluster lets the index skip to the namespaces in each.
+                (None, None) if namespaces.is_some() && key == "o" => {
+                    conditions.push("o.cluster IN (SELECT cluster FROM search_streams)".into())
+                }
+                _ => {}
+            }
+        }
+        conditions.extend(query.grants.as_ref().map(|grants| self.grants(grants, key)));
+        conditions
+    }
+
+    /// Rows after a key. Its first `fixed` parts are those of every row, and would keep an index from seeking.
+    fn after(&mut self, after: &Key, fixed: usize, key: &str) -> String {
+        let parts = [
+            ("cluster", &after.cluster),
+            ("namespace", &after.namespace),
+            ("name", &after.name),
+        ];
+        let columns: Vec<String> = parts[fixed..]
+            .iter()
+            .map(|(column, _)| format!("{key}.{column}"))
+            .collect();
+        let values: Vec<String> = parts[fixed..].iter().map(|(_, value)| self.text(value)).collect();
+        let (columns, values) = (columns.join(", "), values.join(", "));
+        let resource = self.bind(Param::Integer(after.resource));
+        format!("({columns}) >= ({values}) AND NOT (({columns}) = ({values}) AND {key}.type <= {resource})")
+    }
+
+    /// One subquery for each generation, each confined to the cluster and the grants.
+    fn owner(&mut self, query: &Query, owner: &OwnerSearch) -> String {
+        let (near, far) = links(owner.direction);
+        let mut scope = vec![format!("o.cluster = {}", self.text(&owner.cluster))];
+        scope.extend(query.grants.as_ref().map(|grants| self.grants(grants, "o")));
+        let scope = all(&scope);
+        let step = |table: String, condition: String| {
+            format!("o.{near} IN (SELECT o.{far} FROM {table} WHERE {scope} AND {condition})")
+        };
+        let mut condition = match (&owner.start, owner.direction) {
+            (OwnerStart::Uid(uid), Direction::Down) => format!("o.owner_uid = {}", self.text(uid)),
+            (OwnerStart::Uid(uid), Direction::Up) => {
+                step(self.objects("uid"), format!("o.uid = {}", self.text(uid)))
+            }
+            (OwnerStart::Name { name, resource }, _) => {
+                let types = self.snapshot.type_ids(|gvr| resource.matches(gvr));
+                let mut start = vec![
+                    self.integer_in("o.type", types),
+                    format!("o.name = {}", self.text(name)),
+                ];
+                let namespaces = query
+                    .named_namespaces()
+                    .map(|namespaces| [namespaces, vec![""]].concat());
+                start.extend(namespaces.map(|namespaces| self.text_in("o.namespace", &namespaces)));
+                step(self.objects("key"), all(&start))
+            }
+        };
+        for _ in 0..owner.seniority {
+            condition = step(
+                self.objects(near),
+                format!("o.{near} IS NOT NULL AND {condition}"),
+            );
+        }
+        format!(
+            "o.cluster = {} AND o.{near} IS NOT NULL AND {condition}",
+            self.text(&owner.cluster)
+        )
+    }
+}
+
+/// The column by which a step of an owner search reaches a row, and the one by which it goes on.
+fn links(direction: Direction) -> (&'static str, &'static str) {
+    match direction {
+        Direction::Down => ("owner_uid", "uid"),
+        Direction::Up => ("uid", "owner_uid"),
+    }
+}

@@ -1,0 +1,92 @@
+//! The SQL function `callback`, by which SQLite evaluates filters with the code that watches use.
+
+use std::collections::BTreeMap;
+
+use query::{FieldPath, Pattern, Step};
+use rusqlite::Connection;
+use rusqlite::functions::{Context, FunctionFlags};
+use rusqlite::types::Value as Sql;
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use crate::sql::{Callback, Grants};
+
+/// Defines the function for the next statement.
+pub(super) fn register(connection: &Connection, callbacks: Vec<Callback>) -> rusqlite::Result<()> {
+    let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DIRECTONLY;
+    connection.create_scalar_function("callback", -1, flags, move |context| {
+        let position: u32 = context.get(0)?;
+        call(&callbacks[position as usize], context)
+    })
+}
+
+/// The terms in the column `labels`.
+pub(super) fn terms_of(column: &[u8]) -> impl Iterator<Item = i64> {
+    column.as_chunks().0.iter().copied().map(i64::from_be_bytes)
+}
+
+fn call(callback: &Callback, context: &Context<'_>) -> rusqlite::Result<Sql> {
+    let argument = context.get_raw(1);
+    let text = || argument.as_str_or_null();
+    Ok(match callback {
+        Callback::Glob(patterns) => text()?.map(|text| Pattern::any(patterns, text)).into(),
+        Callback::AnyLine(patterns) => text()?
+            .map(|text| text.lines().any(|line| Pattern::any(patterns, line)))
+            .into(),
+        Callback::Labels(wanted) => terms_of(argument.as_blob()?)
+            .any(|term| wanted.contains(&term))
+            .into(),
+        Callback::Field(path, condition) => descend(argument.as_str()?, path)
+            .is_some_and(|(value, rest)| condition.holds(rest, &value))
+            .into(),
+        Callback::FieldText(path) => descend(argument.as_str()?, path)
+            .and_then(|(value, rest)| field_text(rest, &value))
+            .into(),
+        Callback::Number => text()?.and_then(query::number).into(),
+        Callback::Granted(grants) => is_granted(
+            grants,
+            argument.as_str()?,
+            context.get(2)?,
+            context.get_raw(3).as_str()?,
+        )
+        .into(),
+    })
+}
+
+/// Follows a path through objects without building their other members; gives the value reached and the steps left.
+fn descend<'a>(mut json: &str, path: &'a FieldPath) -> Option<(Value, &'a [Step])> {
+    let mut steps = path.steps();
+    while let [Step::Key(key), rest @ ..] = steps
+        && json.starts_with('{')
+    {
+        let mut members: BTreeMap<String, &RawValue> = serde_json::from_str(json).ok()?;
+        (json, steps) = (members.remove(key)?.get(), rest);
+    }
+    Some((serde_json::from_str(json).ok()?, steps))
+}
+
+fn field_text(steps: &[Step], root: &Value) -> Option<String> {
+    let value = query::select(steps, root)
+        .into_iter()
+        .next()
+        .filter(|value| !value.is_null())?;
+    Some(query::text_of(value).map_or_else(|| value.to_string(), Into::into))
+}
+
+fn is_granted(grants: &Grants, cluster: &str, type_id: i64, namespace: &str) -> bool {
+    let mut rules = grants
+        .clusters
+        .get(cluster)
+        .into_iter()
+        .flatten()
+        .map(|position| &grants.rules[*position]);
+    rules.any(|rule| {
+        rule.types
+            .as_ref()
+            .is_none_or(|types| types.binary_search(&type_id).is_ok())
+            && rule
+                .namespaces
+                .as_ref()
+                .is_none_or(|all| all.binary_search_by_key(&namespace, String::as_str).is_ok())
+    })
+}

@@ -1,0 +1,260 @@
+//! Reads. Each runs in one transaction, on a blocking thread.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use query::{Gvr, Pattern, Query, ResourceFilter, Test};
+use rusqlite::types::Value;
+use rusqlite::{Connection, OptionalExtension as _, params_from_iter};
+use serde_json::json;
+
+use super::callbacks;
+use crate::journal::{EventsBuilder, Version};
+use crate::page::{self, PageBuilder, Snapshot, Stored};
+use crate::record::label_term;
+use crate::sql::{self, Dialect, Driver, Param, Statement};
+use crate::{Cursor, Error, Events, Page, Row, Stream, signed};
+
+/// Postings are counted up to here to find the most selective filter.
+const SELECTIVITY_SAMPLE: i64 = 5_000;
+
+pub(super) fn streams(
+    connection: &Connection,
+    cluster: Option<String>,
+) -> Result<Vec<(Stream, Cursor)>, Error> {
+    let condition = if cluster.is_some() {
+        "WHERE s.cluster = ?"
+    } else {
+        ""
+    };
+    let mut statement = connection.prepare(&format!("{} {condition} ORDER BY 1, 2, 3, 4", sql::STREAMS))?;
+    let rows = statement.query_map(params_from_iter(cluster), |row| {
+        let cursor = Cursor {
+            resource_version: row.get(4)?,
+            fingerprint: row.get(5)?,
+        };
+        Ok((
+            Stream {
+                cluster: row.get(0)?,
+                gvr: gvr(row)?,
+            },
+            cursor,
+        ))
+    })?;
+    Ok(rows.collect::<Result<_, _>>()?)
+}
+
+fn gvr(row: &rusqlite::Row<'_>) -> rusqlite::Result<Gvr> {
+    Ok(Gvr {
+        group: row.get(1)?,
+        version: row.get(2)?,
+        resource: row.get(3)?,
+    })
+}
+
+pub(super) fn keys(
+    connection: &Connection,
+    stream: &Stream,
+    after: &(String, String),
+    limit: usize,
+) -> Result<Vec<(String, String)>, Error> {
+    let Stream { cluster, gvr } = stream;
+    let params = (
+        &gvr.group,
+        &gvr.version,
+        &gvr.resource,
+        cluster,
+        &after.0,
+        &after.1,
+        signed(limit),
+    );
+    let mut statement = connection.prepare(&sql::keys())?;
+    let rows = statement.query_map(params, |row| Ok((row.get(0)?, row.get(1)?)))?;
+    Ok(rows.collect::<Result<_, _>>()?)
+}
+
+pub(super) fn get(
+    connection: &Connection,
+    stream: &Arc<Stream>,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<Row>, Error> {
+    let gvr = &stream.gvr;
+    let params = (
+        &gvr.group,
+        &gvr.version,
+        &gvr.resource,
+        &stream.cluster,
+        namespace,
+        name,
+    );
+    let row = connection.query_row(&sql::get(), params, |row| {
+        Ok(Row {
+            stream: Arc::clone(stream),
+            kind: row.get_ref(0)?.as_str()?.into(),
+            sequence: row.get::<_, i64>(1)?.cast_unsigned(),
+            json: Bytes::copy_from_slice(row.get_ref(2)?.as_bytes()?),
+        })
+    });
+    Ok(row.optional()?)
+}
+
+fn snapshot(connection: &Connection) -> Result<Snapshot, Error> {
+    let (sequence, compacted) = connection.query_row(sql::STATE, [], |row| Ok((row.get(0)?, row.get(1)?)))?;
+    let mut statement = connection.prepare(sql::TYPES)?;
+    let types = statement
+        .query_map([], |row| Ok((row.get(0)?, gvr(row)?)))?
+        .collect::<Result<_, _>>()?;
+    Ok(Snapshot {
+        sequence,
+        compacted,
+        types,
+    })
+}
+
+pub(super) fn list(connection: &Connection, query: &Query) -> Result<Page, Error> {
+    let snapshot = snapshot(connection)?;
+    let driver = driver(connection, query)?;
+    let mut page = PageBuilder::new(query, &snapshot);
+    let mut fetch = connection.prepare(&format!(
+        "SELECT {} FROM search_objects o WHERE o.id = ?",
+        page::COLUMNS
+    ))?;
+    each_row(
+        connection,
+        sql::select(Dialect::Sqlite, &snapshot, query, driver.as_ref()),
+        |found| {
+            let mut rows = fetch.query([found.get::<_, i64>(0)?])?;
+            let row = rows.next()?.ok_or(rusqlite::Error::QueryReturnedNoRows)?;
+            page.push(&Stored {
+                cluster: row.get_ref(0)?.as_str()?,
+                namespace: row.get_ref(1)?.as_str()?,
+                name: row.get_ref(2)?.as_str()?,
+                type_id: row.get(3)?,
+                kind: row.get_ref(4)?.as_str()?,
+                sequence: row.get(5)?,
+                json: row.get_ref(6)?.as_bytes()?,
+            })
+        },
+    )?;
+    let mut count = None;
+    if page.needs_count() {
+        each_row(
+            connection,
+            sql::count(Dialect::Sqlite, &snapshot, query, driver.as_ref()),
+            |row| {
+                count = row.get(0)?;
+                Ok(false)
+            },
+        )?;
+    }
+    Ok(page.finish(count))
+}
+
+/// The label or image filter with the fewest objects, unless the query starts from an owner.
+fn driver(connection: &Connection, query: &Query) -> Result<Option<Driver>, Error> {
+    if query.owner.is_some() {
+        return Ok(None);
+    }
+    let mut drivers = Vec::new();
+    for (position, filter) in query
+        .filters
+        .iter()
+        .enumerate()
+        .filter(|(_, filter)| !filter.negated)
+    {
+        if let Test::Label(key, values) = &filter.test {
+            drivers.push(Driver {
+                filter: position,
+                terms: values.iter().map(|value| label_term(key, value)).collect(),
+            });
+        } else if let Test::Image(patterns) = &filter.test {
+            drivers.push(Driver {
+                filter: position,
+                terms: image_terms(connection, patterns)?,
+            });
+        }
+    }
+    if drivers.len() < 2 {
+        return Ok(drivers.pop());
+    }
+    let mut sample = connection.prepare("SELECT count(*) FROM (SELECT 1 FROM search_postings WHERE term IN (SELECT value FROM json_each(?)) LIMIT ?)")?;
+    let (mut best, mut fewest) = (None, SELECTIVITY_SAMPLE);
+    for driver in drivers {
+        let count: i64 = sample.query_row((json!(driver.terms).to_string(), fewest), |row| row.get(0))?;
+        if best.is_none() || count < fewest {
+            (best, fewest) = (Some(driver), count);
+        }
+    }
+    Ok(best)
+}
+
+fn image_terms(connection: &Connection, patterns: &[Pattern]) -> Result<Vec<i64>, Error> {
+    let mut statement = connection.prepare("SELECT term, images FROM search_images")?;
+    let (mut rows, mut terms) = (statement.query([])?, Vec::new());
+    while let Some(row) = rows.next()? {
+        if row
+            .get_ref(1)?
+            .as_str()?
+            .lines()
+            .any(|image| Pattern::any(patterns, image))
+        {
+            terms.push(row.get(0)?);
+        }
+    }
+    Ok(terms)
+}
+
+pub(super) fn events(
+    connection: &Connection,
+    resources: &[ResourceFilter],
+    after: u64,
+    limit: usize,
+) -> Result<Events, Error> {
+    let snapshot = snapshot(connection)?;
+    let mut events = EventsBuilder::new(&snapshot, after, limit)?;
+    each_row(connection, events.statement(Dialect::Sqlite, resources), |row| {
+        events.push(&Version {
+            sequence: row.get(0)?,
+            is_new: row.get(1)?,
+            cluster: row.get_ref(2)?.as_str()?,
+            type_id: row.get(3)?,
+            json: row.get_ref(4)?.as_bytes()?,
+        })
+    })?;
+    Ok(events.finish())
+}
+
+/// Hands over rows until `take` answers false.
+fn each_row(
+    connection: &Connection,
+    statement: Statement,
+    mut take: impl FnMut(&rusqlite::Row<'_>) -> Result<bool, Error>,
+) -> Result<(), Error> {
+    let (mut prepared, params) = prepare(connection, statement)?;
+    let mut rows = prepared.query(params_from_iter(params))?;
+    while let Some(row) = rows.next()?
+        && take(row)?
+    {}
+    Ok(())
+}
+
+fn prepare(
+    connection: &Connection,
+    statement: Statement,
+) -> rusqlite::Result<(rusqlite::Statement<'_>, Vec<Value>)> {
+    if !statement.callbacks.is_empty() {
+        callbacks::register(connection, statement.callbacks)?;
+    }
+    let value = |param| match param {
+        Param::Text(text) => Value::Text(text),
+        Param::Integer(number) => Value::Integer(number),
+        Param::Real(number) => Value::Real(number),
+        Param::Texts(list) => Value::Text(json!(list).to_string()),
+        Param::Integers(list) => Value::Text(json!(list).to_string()),
+    };
+    Ok((
+        connection.prepare(&statement.text)?,
+        statement.params.into_iter().map(value).collect(),
+    ))
+}

@@ -1,0 +1,284 @@
+//! The writer thread. Batches that wait while it commits share the next commit.
+
+use std::sync::mpsc;
+
+use rusqlite::types::Value;
+use rusqlite::{
+    Connection, OptionalExtension as _, Statement, TransactionBehavior, params, params_from_iter,
+};
+use tokio::sync::{oneshot, watch};
+
+use super::callbacks::terms_of;
+use crate::record::{Columns, hash};
+use crate::{Batch, Change, Error, TRANSACTION_ROWS, Written, sql};
+
+type Reply<T> = oneshot::Sender<Result<T, Error>>;
+
+pub(super) enum Job {
+    Write(Batch, Reply<Written>),
+    Execute(String, Vec<Value>, Reply<usize>),
+}
+
+/// Works until the catalog is dropped. A reply that cannot be sent is for a caller who no longer waits.
+pub(super) fn run(
+    mut connection: Connection,
+    queue: &mpsc::Receiver<Job>,
+    sequence: &watch::Sender<u64>,
+    env: &clock::Env,
+) {
+    while let Ok(first) = queue.recv() {
+        let (mut batches, mut replies, mut changes) = (Vec::new(), Vec::new(), 0);
+        for job in std::iter::once(first)
+            .chain(queue.try_iter())
+            .take(TRANSACTION_ROWS)
+        {
+            match job {
+                Job::Write(batch, reply) => {
+                    changes += batch.changes.len();
+                    batches.push(batch);
+                    replies.push(reply);
+                }
+                Job::Execute(text, params, reply) => {
+                    drop(
+                        reply.send(
+                            connection
+                                .execute(&text, params_from_iter(params))
+                                .map_err(Error::from),
+                        ),
+                    );
+                }
+            }
+            if changes >= TRANSACTION_ROWS {
+                break;
+            }
+        }
+        if batches.is_empty() {
+            continue;
+        }
+        let result = commit(&mut connection, &batches, env.now().as_microsecond()).map_err(Error::from);
+        if let Ok((_, newest)) = result {
+            sequence.send_if_modified(|known| std::mem::replace(known, newest) != newest);
+        }
+        for (at, reply) in replies.into_iter().enumerate() {
+            drop(
+                reply.send(
+                    result
+                        .as_ref()
+                        .map(|(written, _)| written[at])
+                        .map_err(Clone::clone),
+                ),
+            );
+        }
+    }
+}
+
+fn commit(connection: &mut Connection, batches: &[Batch], now: i64) -> rusqlite::Result<(Vec<Written>, u64)> {
+    let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+    let mut writer = Writer::new(&transaction, now)?;
+    let written = batches
+        .iter()
+        .map(|batch| writer.batch(batch))
+        .collect::<Result<_, _>>()?;
+    let sequence = writer.sequence;
+    drop(writer);
+    transaction.execute(
+        "UPDATE search_state SET sequence = ?1 WHERE sequence <> ?1",
+        [sequence],
+    )?;
+    transaction.commit()?;
+    Ok((written, sequence.cast_unsigned()))
+}
+
+/// A row's type, cluster, namespace and name.
+type Key<'a> = (i64, &'a str, &'a str, &'a str);
+
+struct Existing {
+    id: i64,
+    digest: i64,
+    labels: Vec<i64>,
+    images: Option<i64>,
+}
+
+struct Writer<'a> {
+    now: i64,
+    sequence: i64,
+    find_type: Statement<'a>,
+    add_type: Statement<'a>,
+    add_stream: Statement<'a>,
+    set_cursor: Statement<'a>,
+    find: Statement<'a>,
+    archive: Statement<'a>,
+    delete: Statement<'a>,
+    insert: Statement<'a>,
+    update: Statement<'a>,
+    add_posting: Statement<'a>,
+    delete_posting: Statement<'a>,
+    add_images: Statement<'a>,
+    delete_images: Statement<'a>,
+}
+
+impl<'a> Writer<'a> {
+    fn new(connection: &'a Connection, now: i64) -> rusqlite::Result<Self> {
+        const CONTENT: &str = "sequence, digest, kind, uid, owner_uid, resource_version, created_at, deleted_at, synced_at, labels, images, searchable, object";
+        const VALUES: &str = "?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?";
+        const KEY: &str = "type = ?1 AND cluster = ?2 AND namespace = ?3 AND name = ?4";
+        let prepare = |text: &str| connection.prepare(text);
+        Ok(Self {
+            now,
+            sequence: connection.query_row(sql::STATE, [], |row| row.get(0))?,
+            find_type: prepare(&format!("SELECT {}", sql::TYPE_ID))?,
+            add_type: prepare(r#"INSERT INTO search_types ("group", version, resource) VALUES (?, ?, ?)"#)?,
+            add_stream: prepare("INSERT OR IGNORE INTO search_streams (cluster, type) VALUES (?, ?)")?,
+            set_cursor: prepare("INSERT OR REPLACE INTO search_streams VALUES (?, ?, ?, ?)")?,
+            find: prepare(&format!(
+                "SELECT id, digest, labels, images FROM search_objects WHERE {KEY}"
+            ))?,
+            archive: prepare(
+                "INSERT INTO search_journal SELECT ?, sequence, type, cluster, object FROM search_objects WHERE id = ?",
+            )?,
+            delete: prepare("DELETE FROM search_objects WHERE id = ?")?,
+            insert: prepare(&format!(
+                "INSERT INTO search_objects ({CONTENT}, type, cluster, namespace, name) VALUES ({VALUES}, ?, ?, ?, ?)"
+            ))?,
+            update: prepare(&format!(
+                "UPDATE search_objects SET ({CONTENT}) = ({VALUES}) WHERE id = ?"
+            ))?,
+            add_posting: prepare(
+                "INSERT OR IGNORE INTO search_postings (type, cluster, namespace, name, term, object) VALUES (?, ?, ?, ?, ?, ?)",
+            )?,
+            delete_posting: prepare(&format!("DELETE FROM search_postings WHERE {KEY} AND term = ?5"))?,
+            add_images: prepare("INSERT OR IGNORE INTO search_images VALUES (?, ?)")?,
+            delete_images: prepare(
+                "DELETE FROM search_images WHERE term = ?1 AND NOT EXISTS (SELECT 1 FROM search_postings WHERE term = ?1)",
+            )?,
+        })
+    }
+
+    fn batch(&mut self, batch: &Batch) -> rusqlite::Result<Written> {
+        let (cluster, gvr) = (batch.stream.cluster.as_str(), &batch.stream.gvr);
+        let resource = [&gvr.group, &gvr.version, &gvr.resource];
+        let known: Option<i64> = self.find_type.query_row(resource, |row| row.get(0))?;
+        let type_id = known.map_or_else(|| self.add_type.insert(resource), Ok)?;
+        match &batch.cursor {
+            Some(cursor) => {
+                self.set_cursor
+                    .execute((cluster, type_id, &cursor.resource_version, &cursor.fingerprint))?
+            }
+            None => self.add_stream.execute((cluster, type_id))?,
+        };
+        let mut written = Written::default();
+        for change in &batch.changes {
+            let (namespace, name) = change.key();
+            let key = (type_id, cluster, namespace, name);
+            let existing = self.existing(key)?;
+            let (counter, new) = match (change, &existing) {
+                (Change::Delete { .. }, None) => continue,
+                (Change::Put(record), Some(existing)) if existing.digest == record.0.digest => continue,
+                (Change::Delete { .. }, Some(_)) => (&mut written.deleted, None),
+                (Change::Put(record), Some(_)) => (&mut written.updated, Some(&*record.0)),
+                (Change::Put(record), None) => (&mut written.added, Some(&*record.0)),
+            };
+            *counter += 1;
+            self.change(key, &batch.kind, existing.as_ref(), new)?;
+        }
+        Ok(written)
+    }
+
+    fn existing(&mut self, key: Key<'_>) -> rusqlite::Result<Option<Existing>> {
+        let read = |row: &rusqlite::Row<'_>| {
+            Ok(Existing {
+                id: row.get(0)?,
+                digest: row.get(1)?,
+                labels: terms_of(row.get_ref(2)?.as_blob()?).collect(),
+                images: row.get_ref(3)?.as_str_or_null()?.map(hash),
+            })
+        };
+        self.find.query_row(key, read).optional()
+    }
+
+    fn change(
+        &mut self,
+        key: Key<'_>,
+        kind: &str,
+        old: Option<&Existing>,
+        new: Option<&Columns>,
+    ) -> rusqlite::Result<()> {
+        self.sequence += 1;
+        if let Some(old) = old {
+            self.archive.execute([self.sequence, old.id])?;
+        }
+        let mut id = old.map_or(0, |old| old.id);
+        match new {
+            Some(new) => id = self.put(key, kind, old, new)?,
+            None => drop(self.delete.execute([id])?),
+        }
+        let images = new
+            .and_then(|new| new.images.as_deref())
+            .map(|images| (hash(images), images));
+        let sorted = |labels: &[i64], images: Option<i64>| {
+            labels
+                .iter()
+                .copied()
+                .chain(images)
+                .collect::<std::collections::BTreeSet<_>>()
+        };
+        let before = old.map(|old| sorted(&old.labels, old.images)).unwrap_or_default();
+        let after = new
+            .map(|new| sorted(&new.labels, images.map(|(term, _)| term)))
+            .unwrap_or_default();
+        let (type_id, cluster, namespace, name) = key;
+        for term in before.difference(&after) {
+            self.delete_posting
+                .execute((type_id, cluster, namespace, name, term))?;
+        }
+        for term in after.difference(&before) {
+            self.add_posting
+                .execute((type_id, cluster, namespace, name, term, id))?;
+        }
+        if let Some(term) = old
+            .and_then(|old| old.images)
+            .filter(|term| !after.contains(term))
+        {
+            self.delete_images.execute([term])?;
+        }
+        if let Some(images) = images.filter(|(term, _)| !before.contains(term)) {
+            self.add_images.execute(images)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the row and gives its id.
+    fn put(
+        &mut self,
+        key: Key<'_>,
+        kind: &str,
+        old: Option<&Existing>,
+        new: &Columns,
+    ) -> rusqlite::Result<i64> {
+        let labels: Vec<u8> = new.labels.iter().flat_map(|term| term.to_be_bytes()).collect();
+        let content = params![
+            self.sequence,
+            new.digest,
+            kind,
+            new.uid,
+            new.owner_uid,
+            new.resource_version,
+            new.created_at,
+            new.deleted_at,
+            self.now,
+            labels,
+            new.images,
+            new.searchable,
+            new.json
+        ];
+        match old {
+            Some(old) => self
+                .update
+                .execute(&*[content, params![old.id]].concat())
+                .map(|_| old.id),
+            None => self
+                .insert
+                .insert(&*[content, params![key.0, key.1, key.2, key.3]].concat()),
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Fuzz bodies: any URL query and any command line, and what must hold after them.
+
+use serde_json::json;
+
+use crate::{Context, FieldPath, Gvr, Query, ResourceFilter, any_collection, find_query};
+
+/// Parses lines of `name=value` with every gate open. A refusal is the caller's fault.
+pub fn parse_lines(bytes: &[u8]) -> Option<Query> {
+    let text = String::from_utf8_lossy(bytes);
+    let pairs = text.lines().filter_map(|line| line.split_once('='));
+    let parameters: Vec<_> = pairs
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
+    let context = Context {
+        now: jiff::Timestamp::UNIX_EPOCH,
+        cluster: None,
+        namespace: None,
+        raw_sql: true,
+        parameterized_sql: true,
+        remaining_count_by_default: false,
+        kinds: &|word| vec![ResourceFilter::of("", "", word)],
+    };
+    let check = |error: &machinery::ApiError| assert!(matches!(error.code, 400 | 422), "{error:?}");
+    any_collection(&parameters).err().iter().for_each(check);
+    Query::parse(&parameters, &context).inspect_err(check).ok()
+}
+
+/// A query: parsing never panics, and what it matches is of a cluster and a resource that it includes.
+pub fn fuzz_query(bytes: &[u8]) {
+    let gvr = Gvr {
+        group: String::new(),
+        version: "v1".into(),
+        resource: "pods".into(),
+    };
+    let pod = json!({"metadata": {"name": "web", "labels": {"app": "web"}}, "spec": {"containers": [{"image": "nginx"}]}});
+    if let Some(query) = parse_lines(bytes).filter(|query| query.matches("a", &gvr, &pod)) {
+        assert!(query.includes_cluster("a") && query.includes_resource(&gvr));
+    }
+}
+
+/// A field path prints as a text that parses to the same path; joining words never panics.
+pub fn fuzz_words(bytes: &[u8]) {
+    let words: Vec<String> = String::from_utf8_lossy(bytes)
+        .lines()
+        .map(str::to_owned)
+        .collect();
+    for path in words.iter().filter_map(|word| FieldPath::parse(word).ok()) {
+        assert_eq!(FieldPath::parse(&path.to_string()), Ok(path));
+    }
+    fuzz_query(format!("q={}", find_query(&words)).as_bytes());
+}

@@ -1,0 +1,208 @@
+//! A search over the fleet as a value: [`Query`], parsed from Clusterpedia's URL parameters and search labels and from
+//! the syntax of `tombolo find`, and evaluated against one object. It knows neither HTTP nor any database.
+
+mod expression;
+mod filter;
+mod find;
+pub mod fuzz;
+mod order;
+mod page;
+mod parameters;
+mod path;
+mod resource;
+mod selector;
+mod time;
+mod where_sql;
+
+use machinery::ApiError;
+use serde_json::Value;
+
+pub use expression::{Column, Operand, Predicate};
+pub use filter::{Condition, Filter, Pattern, Test, images, number, text_of, without_nul};
+pub use find::find_query;
+pub use order::Order;
+pub use page::{Key, Position};
+pub use parameters::Context;
+pub use path::{FieldPath, Step, select};
+pub use resource::{Grant, Gvr, ResourceFilter, any_collection};
+pub use time::timestamp_micros;
+
+/// Which objects are asked for, in which order, and from where on.
+#[derive(Debug, Default, Clone)]
+pub struct Query {
+    /// Alternatives; empty means any resource. The server sets it from the path.
+    pub resources: Vec<ResourceFilter>,
+    /// Alternatives of what the caller may read; `None` means everything. They also bind the objects that an owner
+    /// search passes through.
+    pub grants: Option<Vec<Grant>>,
+    /// The answer holds only metadata.
+    pub only_metadata: bool,
+    /// Continue tokens are decimal offsets, as Clusterpedia's are.
+    pub with_continue: bool,
+    /// The answer counts the objects after its page.
+    pub with_remaining_count: bool,
+    /// The answer's objects carry their Events.
+    pub inject_events: bool,
+    /// The most objects in a page; never 0.
+    pub limit: Option<usize>,
+    /// All of these must hold.
+    pub filters: Vec<Filter>,
+    /// A search along controller owner references.
+    pub owner: Option<OwnerSearch>,
+    /// `whereSQL`, parsed and type-checked.
+    pub where_sql: Option<Predicate>,
+    /// What comes before the default order, which is cluster, namespace, name and resource.
+    pub order: Vec<Order>,
+    /// Where the page starts.
+    pub position: Position,
+}
+
+/// A walk along controller owner references within one cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OwnerSearch {
+    /// The cluster.
+    pub cluster: String,
+    /// Where the walk starts.
+    pub start: OwnerStart,
+    /// Which way it goes.
+    pub direction: Direction,
+    /// How many generations it skips: 0 finds children or the owner.
+    pub seniority: u8,
+}
+
+/// The object that an owner search starts from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OwnerStart {
+    /// The one with this UID.
+    Uid(String),
+    /// Those of a name, among the query's namespaces and the cluster-scoped objects.
+    Name {
+        /// The name.
+        name: String,
+        /// Their resource.
+        resource: ResourceFilter,
+    },
+}
+
+/// The way of an owner search.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    /// To what the start owns.
+    Down,
+    /// To what owns the start.
+    Up,
+}
+
+impl Query {
+    /// The exact cluster names that the request asks for, sorted. Globs may select further clusters.
+    pub fn named_clusters(&self) -> Vec<&str> {
+        let mut names: Vec<&str> = self
+            .cluster_lists()
+            .flatten()
+            .filter_map(Pattern::as_exact)
+            .collect();
+        names.sort_unstable();
+        names.dedup();
+        names
+    }
+
+    /// The clusters, sorted, if the request is confined to exact names.
+    pub fn confined_clusters(&self) -> Option<Vec<&str>> {
+        intersection(self.cluster_lists())
+    }
+
+    /// The namespaces, sorted, if the request is confined to exact names.
+    pub fn named_namespaces(&self) -> Option<Vec<&str>> {
+        intersection(self.required().filter_map(|test| {
+            let Test::Namespace(patterns) = test else {
+                return None;
+            };
+            Some(patterns.as_slice())
+        }))
+    }
+
+    /// Whether an object of this cluster could be in the answer.
+    pub fn includes_cluster(&self, name: &str) -> bool {
+        let passes = |filter: &Filter| {
+            let Test::Cluster(patterns) = &filter.test else {
+                return true;
+            };
+            Pattern::any(patterns, name) != filter.negated
+        };
+        self.filters.iter().all(passes) && self.is_granted(|grant| grant.clusters.iter().any(|c| c == name))
+    }
+
+    /// Whether an object of this resource could be in the answer.
+    pub fn includes_resource(&self, gvr: &Gvr) -> bool {
+        let passes = |filter: &Filter| {
+            let Test::Resource(resources) = &filter.test else {
+                return true;
+            };
+            ResourceFilter::any(resources, gvr) != filter.negated
+        };
+        ResourceFilter::any(&self.resources, gvr)
+            && self.filters.iter().all(passes)
+            && self.is_granted(|grant| ResourceFilter::any(&grant.resources, gvr))
+    }
+
+    /// Checks that [`Query::matches`] decides the whole query.
+    ///
+    /// # Errors
+    /// 400 for an owner search and for `whereSQL`.
+    pub fn check_watchable(&self) -> Result<(), ApiError> {
+        let refused = match (&self.owner, &self.where_sql) {
+            (None, None) => return Ok(()),
+            (Some(_), _) => "an owner search (ownerUID, ownerName, ownerOfUID, ownerOfName)",
+            (None, Some(_)) => "whereSQL",
+        };
+        Err(ApiError::bad_request(format!(
+            "{refused} cannot be watched: list instead"
+        )))
+    }
+
+    /// Whether a list would hold this object, for a query that passes [`Query::check_watchable`].
+    pub fn matches(&self, cluster: &str, gvr: &Gvr, object: &Value) -> bool {
+        let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
+        ResourceFilter::any(&self.resources, gvr)
+            && self
+                .filters
+                .iter()
+                .all(|filter| filter.matches(cluster, gvr, object))
+            && self.is_granted(|grant| grant.allows(cluster, gvr, namespace))
+    }
+
+    fn is_granted(&self, allows: impl Fn(&Grant) -> bool) -> bool {
+        self.grants
+            .as_ref()
+            .is_none_or(|grants| grants.iter().any(allows))
+    }
+
+    fn required(&self) -> impl Iterator<Item = &Test> {
+        let positive = self.filters.iter().filter(|filter| !filter.negated);
+        positive.map(|filter| &filter.test)
+    }
+
+    fn cluster_lists(&self) -> impl Iterator<Item = &[Pattern]> {
+        self.required().filter_map(|test| {
+            let Test::Cluster(patterns) = test else {
+                return None;
+            };
+            Some(patterns.as_slice())
+        })
+    }
+}
+
+/// The names that are in every list without globs; `None` if there is no such list.
+fn intersection<'a>(lists: impl Iterator<Item = &'a [Pattern]>) -> Option<Vec<&'a str>> {
+    let sets = lists
+        .filter_map(Pattern::all_exact)
+        .map(std::collections::BTreeSet::from_iter);
+    Some(sets.reduce(|a, b| &a & &b)?.into_iter().collect())
+}
+
+/// 400 for a parameter's value, of which a long one is cut.
+fn bad(parameter: &str, value: &str, problem: impl std::fmt::Display) -> ApiError {
+    let shown = &value[..value.floor_char_boundary(200)];
+    let cut = if shown.len() < value.len() { "..." } else { "" };
+    ApiError::bad_request(format!("invalid {parameter} {shown:?}{cut}: {problem}"))
+}

@@ -1,0 +1,98 @@
+//! Where a page starts, and the continue tokens that say so.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use machinery::ApiError;
+use serde_json::json;
+
+use crate::{Query, bad};
+
+/// Starts every opaque token; a new format takes a new prefix.
+const PREFIX: &str = "v1.";
+
+/// An object's place in the default order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Key {
+    /// Its cluster.
+    pub cluster: String,
+    /// Its namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// The database's number for its resource.
+    pub resource: i64,
+}
+
+/// The start of a page.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct Position {
+    /// How many objects come before it. They are skipped unless `after` is set.
+    pub offset: i64,
+    /// The last object of the page before, in the default order.
+    pub after: Option<Key>,
+    /// The sequence number of the first page.
+    pub sequence: Option<u64>,
+}
+
+impl Query {
+    /// Moves to the page that a continue token names. As in Clusterpedia, a negative number or a word that is no token
+    /// of ours names the first page.
+    ///
+    /// # Errors
+    /// 400 for a damaged token, or one from a list in another order.
+    pub fn resume(&mut self, token: &str) -> Result<(), ApiError> {
+        let Some(encoded) = token.strip_prefix(PREFIX) else {
+            let offset = token.parse().unwrap_or(0).max(0);
+            self.position = Position {
+                offset,
+                ..Position::default()
+            };
+            return Ok(());
+        };
+        let position = decode(encoded).filter(|position| position.after.is_some() == self.order.is_empty());
+        let problem = "the token is damaged or belongs to a list in another order; list again without it";
+        self.position = position.ok_or_else(|| bad("continue", token, problem))?;
+        Ok(())
+    }
+
+    /// The token for what follows a page of `count` objects that ends with `last`, in a list that began at `sequence`.
+    pub fn continue_token(&self, count: usize, last: &Key, sequence: u64) -> String {
+        let offset = self
+            .position
+            .offset
+            .saturating_add(count.try_into().unwrap_or(i64::MAX));
+        if self.with_continue {
+            return offset.to_string();
+        }
+        let after =
+            self.order
+                .is_empty()
+                .then_some((&last.cluster, &last.namespace, &last.name, last.resource));
+        format!(
+            "{PREFIX}{}",
+            URL_SAFE_NO_PAD.encode(json!([sequence, offset, after]).to_string())
+        )
+    }
+}
+
+fn decode(encoded: &str) -> Option<Position> {
+    type Token = (u64, i64, Option<(String, String, String, i64)>);
+    let (sequence, offset, after): Token =
+        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()?;
+    let after = after.map(|(cluster, namespace, name, resource)| Key {
+        cluster,
+        namespace,
+        name,
+        resource,
+    });
+    let has_nul = |key: &Key| {
+        [&key.cluster, &key.namespace, &key.name]
+            .iter()
+            .any(|part| part.contains('\0'))
+    };
+    (offset >= 0 && !after.as_ref().is_some_and(has_nul)).then_some(Position {
+        offset,
+        after,
+        sequence: Some(sequence),
+    })
+}

@@ -1,0 +1,373 @@
+//! URL parameters and search labels to a [`Query`]. A parameter wins over the label of the same meaning.
+
+use machinery::ApiError;
+use machinery::selector::{LabelOp, LabelRequirement};
+
+use crate::selector::{self, Requirement};
+use crate::{
+    Condition, Direction, FieldPath, Filter, Order, OwnerSearch, OwnerStart, Pattern, Query, ResourceFilter,
+    Test, bad, find, order, time, where_sql,
+};
+
+const SEARCH_LABEL: &str = "search.clusterpedia.io/";
+const FUZZY_NAME: &str = "internalstorage.clusterpedia.io/fuzzy-name";
+const MAX_FILTERS: usize = 100;
+const MAX_FIELD_VALUES: usize = 1_000;
+const MAX_SENIORITY: u8 = 10;
+
+/// What the server knows of a request besides its URL query.
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    /// What `age:` counts from.
+    pub now: jiff::Timestamp,
+    /// The cluster in the path, which overrides `clusters`.
+    pub cluster: Option<&'a str>,
+    /// The namespace in the path, which overrides `namespaces`.
+    pub namespace: Option<&'a str>,
+    /// The gate `AllowRawSQLQuery`.
+    pub raw_sql: bool,
+    /// The gate `AllowParameterizedSQLQuery`.
+    pub parameterized_sql: bool,
+    /// The gate `RemainingItemCount`.
+    pub remaining_count_by_default: bool,
+    /// The resources that the word after `kind:` stands for; none for an unknown word.
+    pub kinds: &'a dyn Fn(&str) -> Vec<ResourceFilter>,
+}
+
+/// The first value of a parameter; later ones are ignored.
+pub(crate) fn first<'a>(parameters: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    parameters
+        .iter()
+        .find(|(key, _)| key == name)
+        .map(|(_, value)| value.as_str())
+}
+
+impl Query {
+    /// Parses a decoded URL query. Parameters that are not a search's, such as `watch`, are left to the caller.
+    ///
+    /// # Errors
+    /// 400 that names the parameter and its value; 422 for malformed parameters of `whereSQLStatement`.
+    pub fn parse(parameters: &[(String, String)], context: &Context<'_>) -> Result<Self, ApiError> {
+        let path = [("cluster", context.cluster), ("namespace", context.namespace)];
+        let path = path.into_iter().filter_map(|(name, value)| Some((name, value?)));
+        let all = parameters
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()));
+        if let Some((name, value)) = all.chain(path).find(|(_, value)| value.contains('\0')) {
+            return Err(bad(name, value, "it holds a NUL character"));
+        }
+        let selector = first(parameters, "labelSelector").unwrap_or_default();
+        let labels = selector::parse(selector).map_err(|problem| bad("labelSelector", selector, problem))?;
+        let options = Options {
+            parameters,
+            selector,
+            labels,
+        };
+        let remaining_count = options.flag("withRemainingCount", "with-remaining-count")?;
+        let mut query = Self {
+            only_metadata: first(parameters, "onlyMetadata").is_some_and(is_true),
+            with_continue: options.flag("withContinue", "with-continue")?.unwrap_or(false),
+            with_remaining_count: remaining_count.unwrap_or(context.remaining_count_by_default),
+            inject_events: options.flag("injectEvents", "inject-events")?.unwrap_or(false),
+            limit: options.limit()?,
+            filters: options.filters(context)?,
+            where_sql: where_sql::parse(parameters, context)?,
+            order: options.order()?,
+            ..Self::default()
+        };
+        query.owner = options.owner(query.confined_clusters())?;
+        if let Some(token) = options.single("continue", "offset")? {
+            query.resume(token.value)?;
+        }
+        Ok(query)
+    }
+}
+
+fn is_true(value: &str) -> bool {
+    value != "0" && !value.eq_ignore_ascii_case("false")
+}
+
+/// A value, and the parameter or label that gave it.
+#[derive(Clone, Copy)]
+struct Given<'a> {
+    name: &'a str,
+    value: &'a str,
+}
+
+impl Given<'_> {
+    fn bad(self, problem: impl std::fmt::Display) -> ApiError {
+        bad(self.name, self.value, problem)
+    }
+}
+
+struct Options<'a> {
+    parameters: &'a [(String, String)],
+    selector: &'a str,
+    labels: Vec<Requirement<'a>>,
+}
+
+impl<'a> Options<'a> {
+    fn parameter(&self, name: &'a str) -> Option<Given<'a>> {
+        let value = first(self.parameters, name)?.trim();
+        (!value.is_empty()).then_some(Given { name, value })
+    }
+
+    /// The requirements on a label that have values, in written order.
+    fn labelled(&self, key: &str) -> Result<Vec<&Requirement<'a>>, ApiError> {
+        let found: Vec<_> = self
+            .labels
+            .iter()
+            .filter(|label| label.key == key && !label.values.is_empty())
+            .collect();
+        if found
+            .iter()
+            .any(|label| matches!(label.op, LabelOp::GreaterThan | LabelOp::LessThan))
+        {
+            return Err(bad(
+                "labelSelector",
+                self.selector,
+                format!("{key} takes neither > nor <"),
+            ));
+        }
+        Ok(found)
+    }
+
+    /// The values of a search label that cannot be negated.
+    fn label_values(&self, label: &str) -> Result<Vec<Given<'a>>, ApiError> {
+        let mut values = Vec::new();
+        for found in self.labelled(&format!("{SEARCH_LABEL}{label}"))? {
+            if found.is_negated() {
+                return Err(bad(
+                    "labelSelector",
+                    self.selector,
+                    format!("{} takes neither != nor notin", found.key),
+                ));
+            }
+            values.extend(found.values.iter().map(|value| Given {
+                name: found.key,
+                value,
+            }));
+        }
+        Ok(values)
+    }
+
+    fn label(&self, label: &str) -> Result<Option<Given<'a>>, ApiError> {
+        match self.label_values(label)?[..] {
+            [] => Ok(None),
+            [one] => Ok(Some(one)),
+            [_, second, ..] => Err(second.bad("the label takes a single value")),
+        }
+    }
+
+    fn single(&self, name: &'a str, label: &str) -> Result<Option<Given<'a>>, ApiError> {
+        let label = self.label(label)?.filter(|given| !given.value.is_empty());
+        Ok(self.parameter(name).or(label))
+    }
+
+    fn flag(&self, name: &str, label: &str) -> Result<Option<bool>, ApiError> {
+        let label = self.label(label)?.map(|given| given.value);
+        Ok(first(self.parameters, name).or(label).map(is_true))
+    }
+
+    fn limit(&self) -> Result<Option<usize>, ApiError> {
+        for given in [self.parameter("limit"), self.label("limit")?, self.label("size")?]
+            .into_iter()
+            .flatten()
+        {
+            let limit: i64 = given
+                .value
+                .parse()
+                .map_err(|_| given.bad("expected an integer"))?;
+            if limit != 0 {
+                return Ok(usize::try_from(limit).ok());
+            }
+        }
+        Ok(None)
+    }
+
+    fn order(&self) -> Result<Vec<Order>, ApiError> {
+        if let Some(given) = self.parameter("orderby") {
+            return order::parse(&order::split(given.value)).map_err(|problem| given.bad(problem));
+        }
+        let entry = |given: Given<'a>| {
+            given
+                .value
+                .strip_suffix("_desc")
+                .map_or((given.value, false), |field| (field, true))
+        };
+        let entries: Vec<_> = self.label_values("orderby")?.into_iter().map(entry).collect();
+        order::parse(&entries).map_err(|problem| bad("labelSelector", self.selector, problem))
+    }
+
+    fn filters(&self, context: &Context<'_>) -> Result<Vec<Filter>, ApiError> {
+        let mut filters = self.names("clusters", context.cluster, Test::Cluster)?;
+        filters.extend(self.names("namespaces", context.namespace, Test::Namespace)?);
+        filters.extend(self.names("names", None, Test::Name)?);
+        for label in self.labelled(FUZZY_NAME)? {
+            let test = |pattern: &Pattern| Test::Name(vec![pattern.anywhere()]);
+            filters.extend(label.patterns().iter().map(|pattern| Filter {
+                negated: label.is_negated(),
+                test: test(pattern),
+            }));
+        }
+        filters.extend(self.times()?);
+        for label in self
+            .labels
+            .iter()
+            .filter(|label| !label.key.contains("clusterpedia.io"))
+        {
+            filters
+                .push(label_filter(label).map_err(|problem| bad("labelSelector", self.selector, problem))?);
+        }
+        if let Some(given) = self.parameter("fieldSelector") {
+            filters.extend(field_filters(given.value).map_err(|problem| given.bad(problem))?);
+        }
+        filters.extend(find::parse(
+            first(self.parameters, "q").unwrap_or_default(),
+            context,
+        )?);
+        check_size(&filters).map_err(|problem| {
+            ApiError::bad_request(format!("labelSelector, fieldSelector and q {problem}"))
+        })?;
+        Ok(filters)
+    }
+
+    /// The filters on clusters, namespaces or names. Exclusions by label always apply.
+    fn names(
+        &self,
+        name: &'a str,
+        path: Option<&str>,
+        test: fn(Vec<Pattern>) -> Test,
+    ) -> Result<Vec<Filter>, ApiError> {
+        let listed = self.parameter(name).map(|given| {
+            given
+                .value
+                .split(',')
+                .map(str::trim)
+                .map(Pattern::exact)
+                .collect()
+        });
+        let chosen = path
+            .filter(|one| !one.is_empty())
+            .map(|one| vec![Pattern::exact(one)])
+            .or(listed);
+        let labels = self.labelled(&format!("{SEARCH_LABEL}{name}"))?;
+        let labels = labels
+            .into_iter()
+            .filter(|label| label.is_negated() || chosen.is_none());
+        let mut filters: Vec<_> = labels
+            .map(|label| Filter {
+                negated: label.is_negated(),
+                test: test(label.patterns()),
+            })
+            .collect();
+        filters.extend(chosen.map(test).map(Filter::from));
+        Ok(filters)
+    }
+
+    fn times(&self) -> Result<Vec<Filter>, ApiError> {
+        let instant = |given: Given<'_>| time::instant(given.value).map_err(|problem| given.bad(problem));
+        let since = self.single("since", "since")?.map(instant).transpose()?;
+        let mut tests = Vec::from_iter(since.map(Test::Since));
+        if let Some(given) = self.single("before", "before")? {
+            let before = instant(given)?;
+            if since.is_some_and(|since| before < since) {
+                return Err(given.bad("it is earlier than since"));
+            }
+            tests.push(Test::Before(before));
+        }
+        Ok(tests.into_iter().map(Filter::from).collect())
+    }
+
+    fn owner(&self, clusters: Option<Vec<&str>>) -> Result<Option<OwnerSearch>, ApiError> {
+        let down = self.owner_start(["ownerUID", "ownerName", "ownerGR"], "owner")?;
+        let up = self.owner_start(["ownerOfUID", "ownerOfName", "ownerOfGR"], "owner-of")?;
+        let seniority = self.single("ownerSeniority", "owner-seniority")?.map(|given| {
+            let seniority = given
+                .value
+                .parse()
+                .ok()
+                .filter(|seniority| *seniority <= MAX_SENIORITY);
+            seniority.ok_or_else(|| given.bad(format!("expected an integer from 0 to {MAX_SENIORITY}")))
+        });
+        let seniority = seniority.transpose()?.unwrap_or(0);
+        let ((given, start), direction) = match (down, up) {
+            (None, None) => return Ok(None),
+            (Some(down), None) => (down, Direction::Down),
+            (None, Some(up)) => (up, Direction::Up),
+            (Some((down, _)), Some((up, _))) => {
+                return Err(up.bad(format!("it cannot be combined with {}", down.name)));
+            }
+        };
+        let Some([cluster]) = clusters.as_deref() else {
+            return Err(given.bad("an owner search needs exactly one cluster"));
+        };
+        Ok(Some(OwnerSearch {
+            cluster: (*cluster).to_owned(),
+            start,
+            direction,
+            seniority,
+        }))
+    }
+
+    fn owner_start(
+        &self,
+        [uid, name, group_resource]: [&'a str; 3],
+        label: &str,
+    ) -> Result<Option<(Given<'a>, OwnerStart)>, ApiError> {
+        if let Some(given) = self.single(uid, &format!("{label}-uid"))? {
+            return Ok(Some((given, OwnerStart::Uid(given.value.to_owned()))));
+        }
+        let resource = self.single(group_resource, &format!("{label}-gr"))?.map(|given| {
+            let (resource, group) = given.value.split_once('.').unwrap_or((given.value, ""));
+            ResourceFilter::of(group, "", resource)
+        });
+        let start = |given: Given<'_>| OwnerStart::Name {
+            name: given.value.to_owned(),
+            resource: resource.unwrap_or_default(),
+        };
+        Ok(self
+            .single(name, &format!("{label}-name"))?
+            .map(|given| (given, start(given))))
+    }
+}
+
+fn label_filter(label: &Requirement<'_>) -> Result<Filter, String> {
+    let values = label.values.iter().copied().map(str::to_owned);
+    LabelRequirement::new(label.key, label.op, values).map_err(|error| error.to_string())?;
+    Ok(Filter {
+        negated: label.is_negated(),
+        test: Test::label(label.key, label.condition()?),
+    })
+}
+
+fn field_filters(text: &str) -> Result<Vec<Filter>, String> {
+    let filter = |field: &Requirement<'_>| {
+        let test = Test::field(FieldPath::read(field.key)?, field.condition()?);
+        Ok(Filter {
+            negated: field.is_negated(),
+            test,
+        })
+    };
+    selector::parse(text)?.iter().map(filter).collect()
+}
+
+/// Keeps a query within what one SQL statement can hold.
+fn check_size(filters: &[Filter]) -> Result<(), String> {
+    let values = |filter: &Filter| {
+        if let Test::Field(_, Condition::OneOf(all)) = &filter.test {
+            all.len()
+        } else {
+            0
+        }
+    };
+    match (filters.len(), filters.iter().map(values).sum::<usize>()) {
+        (count, _) if count > MAX_FILTERS => {
+            Err(format!("hold {count} conditions, the limit is {MAX_FILTERS}"))
+        }
+        (_, count) if count > MAX_FIELD_VALUES => Err(format!(
+            "hold {count} field values, the limit is {MAX_FIELD_VALUES}"
+        )),
+        _ => Ok(()),
+    }
+}

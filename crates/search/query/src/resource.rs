@@ -1,0 +1,139 @@
+//! Resources, sets of them, and what a caller may read.
+
+use std::fmt;
+
+use machinery::ApiError;
+
+use crate::bad;
+use crate::parameters::first;
+
+/// A resource in one version.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Gvr {
+    /// The API group, empty for the core group.
+    pub group: String,
+    /// The version.
+    pub version: String,
+    /// The plural name.
+    pub resource: String,
+}
+
+impl fmt::Display for Gvr {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let slash = if self.group.is_empty() { "" } else { "/" };
+        write!(f, "{}{slash}{}/{}", self.group, self.version, self.resource)
+    }
+}
+
+/// A set of resources; a part that is `None` matches anything.
+#[derive(Debug, Default, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ResourceFilter {
+    /// The API group, empty for the core group.
+    pub group: Option<String>,
+    /// The version.
+    pub version: Option<String>,
+    /// The plural name.
+    pub resource: Option<String>,
+}
+
+impl ResourceFilter {
+    /// Whether the resource is in the set.
+    pub fn matches(&self, gvr: &Gvr) -> bool {
+        let fits =
+            |wanted: &Option<String>, part: &str| wanted.as_deref().is_none_or(|wanted| wanted == part);
+        fits(&self.resource, &gvr.resource)
+            && fits(&self.group, &gvr.group)
+            && fits(&self.version, &gvr.version)
+    }
+
+    /// Whether the resource is in one of the sets; no set at all stands for any resource.
+    pub fn any(filters: &[Self], gvr: &Gvr) -> bool {
+        filters.is_empty() || filters.iter().any(|filter| filter.matches(gvr))
+    }
+
+    pub(crate) fn of(group: &str, version: &str, resource: &str) -> Self {
+        let part = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+        Self {
+            group: Some(group.to_owned()),
+            version: part(version),
+            resource: part(resource),
+        }
+    }
+}
+
+impl From<&Gvr> for ResourceFilter {
+    fn from(gvr: &Gvr) -> Self {
+        Self {
+            group: Some(gvr.group.clone()),
+            version: Some(gvr.version.clone()),
+            resource: Some(gvr.resource.clone()),
+        }
+    }
+}
+
+/// Objects that a caller may read.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct Grant {
+    /// Exact names; empty means no cluster.
+    pub clusters: Vec<String>,
+    /// Empty means any resource.
+    pub resources: Vec<ResourceFilter>,
+    /// `None` means every namespace and the cluster-scoped objects, whose namespace is the empty string.
+    pub namespaces: Option<Vec<String>>,
+}
+
+impl Grant {
+    /// Whether it covers the objects of a resource in a cluster's namespace.
+    pub fn allows(&self, cluster: &str, gvr: &Gvr, namespace: &str) -> bool {
+        ResourceFilter::any(&self.resources, gvr)
+            && self
+                .namespaces
+                .as_ref()
+                .is_none_or(|all| all.iter().any(|one| one == namespace))
+            && self.clusters.iter().any(|one| one == cluster)
+    }
+}
+
+/// The resources of the collection `any`, from the parameters `groups` and `resources`.
+///
+/// # Errors
+/// 400 if both are missing, or for a malformed entry.
+pub fn any_collection(parameters: &[(String, String)]) -> Result<Vec<ResourceFilter>, ApiError> {
+    let entries = |name: &str| -> Vec<String> {
+        let list = first(parameters, name).unwrap_or_default().replace(' ', "");
+        list.split(',')
+            .filter(|entry| !entry.is_empty())
+            .map(str::to_owned)
+            .collect()
+    };
+    let mut filters = Vec::new();
+    for entry in entries("groups") {
+        filters.push(match entry.split('/').collect::<Vec<_>>()[..] {
+            ["*"] => ResourceFilter::default(),
+            [group] => ResourceFilter::of(group, "", ""),
+            [group, version] => ResourceFilter::of(group, version, ""),
+            _ => return Err(bad("groups", &entry, "expected GROUP, GROUP/VERSION or *")),
+        });
+    }
+    for entry in entries("resources") {
+        filters.push(match entry.split('/').collect::<Vec<_>>()[..] {
+            [group, resource] if !resource.is_empty() => ResourceFilter::of(group, "", resource),
+            [group, version, resource] if !resource.is_empty() => {
+                ResourceFilter::of(group, version, resource)
+            }
+            _ => {
+                return Err(bad(
+                    "resources",
+                    &entry,
+                    "expected GROUP/RESOURCE or GROUP/VERSION/RESOURCE",
+                ));
+            }
+        });
+    }
+    if filters.is_empty() {
+        return Err(ApiError::bad_request(
+            "url query - `groups` or `resources` is required",
+        ));
+    }
+    Ok(filters)
+}

@@ -1,0 +1,131 @@
+//! The grammar that label and field selectors share. Unlike Kubernetes' own parser it keeps the written order, which
+//! the search label `orderby` needs, and takes field paths as keys.
+
+use machinery::selector::LabelOp;
+
+use crate::{Condition, Pattern, number};
+
+pub(crate) struct Requirement<'a> {
+    pub(crate) key: &'a str,
+    pub(crate) op: LabelOp,
+    pub(crate) values: Vec<&'a str>,
+}
+
+impl Requirement<'_> {
+    pub(crate) fn is_negated(&self) -> bool {
+        matches!(
+            self.op,
+            LabelOp::NotEquals | LabelOp::NotIn | LabelOp::DoesNotExist
+        )
+    }
+
+    pub(crate) fn patterns(&self) -> Vec<Pattern> {
+        self.values.iter().copied().map(Pattern::exact).collect()
+    }
+
+    /// The condition without its negation.
+    pub(crate) fn condition(&self) -> Result<Condition, String> {
+        let bound = || {
+            let text = self.values.first().copied().unwrap_or_default();
+            number(text)
+                .ok_or_else(|| format!("{} is compared with {text:?}, which is not a number", self.key))
+        };
+        Ok(match self.op {
+            LabelOp::Exists | LabelOp::DoesNotExist => Condition::Exists,
+            LabelOp::GreaterThan => Condition::Greater(bound()?),
+            LabelOp::LessThan => Condition::Less(bound()?),
+            LabelOp::Equals | LabelOp::DoubleEquals | LabelOp::NotEquals | LabelOp::In | LabelOp::NotIn => {
+                Condition::OneOf(self.patterns())
+            }
+        })
+    }
+}
+
+const OPERATORS: [(&str, LabelOp); 7] = [
+    ("==", LabelOp::DoubleEquals),
+    ("=", LabelOp::Equals),
+    ("!=", LabelOp::NotEquals),
+    (">", LabelOp::GreaterThan),
+    ("<", LabelOp::LessThan),
+    ("in", LabelOp::In),
+    ("notin", LabelOp::NotIn),
+];
+
+pub(crate) fn parse(text: &str) -> Result<Vec<Requirement<'_>>, String> {
+    let mut input = Input(text.trim());
+    let mut requirements = Vec::new();
+    while !input.0.is_empty() {
+        if !requirements.is_empty() {
+            input.expect(",")?;
+        }
+        requirements.push(input.requirement()?);
+    }
+    Ok(requirements)
+}
+
+/// The text that is left, without leading blanks.
+struct Input<'a>(&'a str);
+
+impl<'a> Input<'a> {
+    fn requirement(&mut self) -> Result<Requirement<'a>, String> {
+        let absent = self.take("!");
+        let key = self.word();
+        if key.is_empty() {
+            return Err(self.expected("a key"));
+        }
+        if absent || self.0.is_empty() || self.0.starts_with(',') {
+            let op = if absent {
+                LabelOp::DoesNotExist
+            } else {
+                LabelOp::Exists
+            };
+            return Ok(Requirement {
+                key,
+                op,
+                values: Vec::new(),
+            });
+        }
+        let Some((_, op)) = OPERATORS.into_iter().find(|(token, _)| self.take(token)) else {
+            return Err(self.expected("one of =, ==, !=, >, <, in, notin"));
+        };
+        let is_list = matches!(op, LabelOp::In | LabelOp::NotIn);
+        if is_list {
+            self.expect("(")?;
+        }
+        let mut values = vec![self.word()];
+        while is_list && !self.take(")") {
+            self.expect(",")?;
+            values.push(self.word());
+        }
+        Ok(Requirement { key, op, values })
+    }
+
+    fn word(&mut self) -> &'a str {
+        let end = self.0.find(|c: char| c.is_whitespace() || "=!(),<>".contains(c));
+        let (word, rest) = self.0.split_at(end.unwrap_or(self.0.len()));
+        self.0 = rest.trim_start();
+        word
+    }
+
+    fn take(&mut self, token: &str) -> bool {
+        self.0
+            .strip_prefix(token)
+            .map(|rest| self.0 = rest.trim_start())
+            .is_some()
+    }
+
+    fn expect(&mut self, token: &str) -> Result<(), String> {
+        if self.take(token) {
+            Ok(())
+        } else {
+            Err(self.expected(&format!("{token:?}")))
+        }
+    }
+
+    fn expected(&self, what: &str) -> String {
+        match &self.0[..self.0.floor_char_boundary(40)] {
+            "" => format!("expected {what} at the end"),
+            rest => format!("expected {what} before {rest:?}"),
+        }
+    }
+}

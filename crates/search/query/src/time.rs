@@ -1,0 +1,44 @@
+//! Instants and ages as queries write them, in microseconds.
+
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use serde_json::Value;
+
+/// An object's RFC 3339 timestamp in microseconds since the epoch.
+pub fn timestamp_micros(value: &Value) -> Option<i64> {
+    value.as_str()?.parse().ok().map(Timestamp::as_microsecond)
+}
+
+/// An instant in one of Clusterpedia's forms. Those without an offset are in UTC.
+pub(crate) fn instant(text: &str) -> Result<i64, String> {
+    let civil = || TimeZone::UTC.to_timestamp(text.parse::<DateTime>().ok()?).ok();
+    let micros = match (text.bytes().all(|byte| byte.is_ascii_digit()), text.len()) {
+        (true, 10) => text.parse::<i64>().ok().map(|seconds| seconds * 1_000_000),
+        (true, 13) => text.parse::<i64>().ok().map(|millis| millis * 1_000),
+        (true, _) => None,
+        (false, _) => text.parse().ok().or_else(civil).map(Timestamp::as_microsecond),
+    };
+    micros.ok_or_else(|| {
+        "expected RFC 3339 (send + as %2B), YYYY-MM-DD, YYYY-MM-DD hh:mm:ss, or Unix time of 10 or 13 digits".into()
+    })
+}
+
+/// A duration such as `90s`, `1d` or `2h30m`.
+pub(crate) fn duration(text: &str) -> Option<i64> {
+    let mut parts = text.split_inclusive(|c: char| !c.is_ascii_digit());
+    let total = parts.try_fold(0_i64, |total, part| {
+        let (count, unit) = part.split_at_checked(part.len() - 1)?;
+        let seconds = match unit {
+            "s" => 1,
+            "m" => 60,
+            "h" => 3_600,
+            "d" => 86_400,
+            "w" => 7 * 86_400,
+            "y" => 365 * 86_400,
+            _ => return None,
+        };
+        total.checked_add(count.parse::<i64>().ok()?.checked_mul(seconds * 1_000_000)?)
+    });
+    total.filter(|_| !text.is_empty())
+}

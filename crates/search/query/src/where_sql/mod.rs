@@ -1,0 +1,78 @@
+//! The `whereSQL` parameters and their gates. The text is parsed here and never reaches a database.
+
+mod lexer;
+mod parser;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use machinery::{ApiError, Cause};
+use serde_json::Value;
+
+use crate::parameters::{Context, first};
+use crate::{Predicate, bad};
+
+pub(crate) use parser::operand;
+
+const RAW: &str = "whereSQL";
+const STATEMENT: &str = "whereSQLStatement";
+const PARAM: &str = "whereSQLParam";
+const JSON_PARAMS: &str = "whereSQLJSONParams";
+
+/// The condition that the parameters hold. Those behind a closed gate are ignored, as in Clusterpedia.
+pub(crate) fn parse(
+    parameters: &[(String, String)],
+    context: &Context<'_>,
+) -> Result<Option<Predicate>, ApiError> {
+    if !context.raw_sql && !context.parameterized_sql {
+        return Ok(None);
+    }
+    let given = |name| first(parameters, name).filter(|value| !value.is_empty());
+    let values = match given(JSON_PARAMS) {
+        Some(encoded) => decode(encoded)?,
+        None => parameters
+            .iter()
+            .filter(|(name, _)| name == PARAM)
+            .map(|(_, value)| value.as_str().into())
+            .collect(),
+    };
+    let (name, text) = match (given(STATEMENT), given(RAW)) {
+        (Some(statement), _) => (STATEMENT, statement),
+        (None, _) if !values.is_empty() => {
+            let message =
+                format!("Required value: required when either {PARAM} or {JSON_PARAMS} was provided");
+            return Err(invalid(STATEMENT, "FieldValueRequired", message));
+        }
+        (None, Some(raw)) if context.raw_sql => (RAW, raw),
+        (None, _) => return Ok(None),
+    };
+    parser::predicate(text, values)
+        .map(Some)
+        .map_err(|problem| bad(name, text, problem))
+}
+
+fn decode(encoded: &str) -> Result<Vec<Value>, ApiError> {
+    let refuse = |problem: String| {
+        invalid(
+            JSON_PARAMS,
+            "FieldValueInvalid",
+            format!("Invalid value: {encoded:?}: {problem}"),
+        )
+    };
+    let json = STANDARD
+        .decode(encoded)
+        .map_err(|error| refuse(format!("failed to decode base64 string: {error}")))?;
+    serde_json::from_slice(&json).map_err(|error| {
+        refuse(format!(
+            "failed to unmarshal decoded base64 string to JSON array: {error}"
+        ))
+    })
+}
+
+fn invalid(field: &str, reason: &str, message: String) -> ApiError {
+    let cause = Cause {
+        reason: reason.into(),
+        message,
+        field: field.into(),
+    };
+    ApiError::invalid("clusterpedia.io", "ListOptions", "urlQuery", vec![cause])
+}

@@ -1,0 +1,411 @@
+//! A recursive-descent parser for one boolean SQL expression over the columns of `resources`. It takes the JSON
+//! operators of PostgreSQL, MySQL and SQLite alike.
+
+use serde_json::Value;
+
+use super::lexer::{Token, tokens};
+use crate::expression::{Column, Operand, Predicate, Type, compare, unify};
+use crate::path::{self, FieldPath, Step};
+
+const MAX_DEPTH: usize = 24;
+const MAX_VALUES: usize = 5_000;
+const MAX_ARGUMENTS: usize = 16;
+const MAX_PATTERN_BYTES: usize = 4_096;
+const COMPARISONS: [(&str, &str); 8] = [
+    ("=", "="),
+    ("==", "="),
+    ("<>", "<>"),
+    ("!=", "<>"),
+    ("<", "<"),
+    ("<=", "<="),
+    (">", ">"),
+    (">=", ">="),
+];
+
+type Parsed<T> = Result<T, String>;
+
+/// Parses a condition whose `?` stand for the values, in order.
+pub(super) fn predicate(text: &str, values: Vec<Value>) -> Parsed<Predicate> {
+    whole(text, values)?.into_predicate()
+}
+
+/// Parses a value.
+pub(crate) fn operand(text: &str) -> Parsed<Operand> {
+    whole(text, Vec::new())?.into_operand()
+}
+
+fn whole(text: &str, values: Vec<Value>) -> Parsed<Node> {
+    let count: usize = values.iter().map(|value| path::elements(value).len()).sum();
+    if count > MAX_VALUES {
+        return Err(format!("{count} parameter values, the limit is {MAX_VALUES}"));
+    }
+    let mut parser = Parser {
+        tokens: tokens(text)?.into_iter().peekable(),
+        values: values.into_iter(),
+        depth: 0,
+    };
+    let node = parser.or()?;
+    match (parser.next(), parser.values.len()) {
+        (Token::End, 0) => Ok(node),
+        (Token::End, unused) => Err(format!("there are {unused} more parameters than ? placeholders")),
+        (token, _) => Err(format!("unexpected {}", token.describe())),
+    }
+}
+
+/// What parentheses may hold.
+enum Node {
+    Predicate(Predicate),
+    Operand(Operand),
+    Boolean(bool),
+    List(Vec<Operand>),
+}
+
+impl Node {
+    fn into_predicate(self) -> Parsed<Predicate> {
+        match self {
+            Self::Predicate(predicate) => Ok(predicate),
+            Self::Boolean(true) => Ok(Predicate::And(Vec::new())),
+            Self::Boolean(false) => Ok(Predicate::Or(Vec::new())),
+            Self::Operand(_) | Self::List(_) => Err("expected a condition, found a value".into()),
+        }
+    }
+
+    fn into_operand(self) -> Parsed<Operand> {
+        match self {
+            Self::Operand(operand) => Ok(operand),
+            Self::Boolean(flag) => Ok(Operand::Text(flag.to_string())),
+            Self::Predicate(_) => Err("expected a value, found a condition".into()),
+            Self::List(_) => Err("a list may only follow IN".into()),
+        }
+    }
+
+    fn of(value: Value) -> Parsed<Self> {
+        Ok(match value {
+            Value::Null => Self::Operand(Operand::Null),
+            Value::Bool(flag) => Self::Boolean(flag),
+            Value::Number(number) => Self::Operand(number.as_f64().map_or(Operand::Null, Operand::Number)),
+            Value::String(text) if text.contains('\0') => {
+                return Err("a parameter holds a NUL character".into());
+            }
+            Value::String(text) => Self::Operand(Operand::Text(text)),
+            Value::Array(all) => Self::List(
+                all.into_iter()
+                    .map(|one| Self::of(one)?.into_operand())
+                    .collect::<Parsed<_>>()?,
+            ),
+            Value::Object(_) => return Err("a parameter is a JSON object".into()),
+        })
+    }
+}
+
+struct Parser {
+    tokens: std::iter::Peekable<std::vec::IntoIter<Token>>,
+    values: std::vec::IntoIter<Value>,
+    depth: usize,
+}
+
+impl Parser {
+    fn or(&mut self) -> Parsed<Node> {
+        self.chain("or", Self::and, Predicate::Or)
+    }
+
+    fn and(&mut self) -> Parsed<Node> {
+        self.chain("and", Self::not, Predicate::And)
+    }
+
+    fn chain(
+        &mut self,
+        word: &str,
+        part: fn(&mut Self) -> Parsed<Node>,
+        join: fn(Vec<Predicate>) -> Predicate,
+    ) -> Parsed<Node> {
+        let first = part(self)?;
+        let mut rest = Vec::new();
+        while self.take(word) {
+            rest.push(part(self)?.into_predicate()?);
+        }
+        if rest.is_empty() {
+            return Ok(first);
+        }
+        rest.insert(0, first.into_predicate()?);
+        Ok(Node::Predicate(join(rest)))
+    }
+
+    /// Every recursion passes through here, so this bounds the depth.
+    fn not(&mut self) -> Parsed<Node> {
+        self.depth += 1;
+        if self.depth > MAX_DEPTH {
+            return Err(format!("the expression is nested more than {MAX_DEPTH} deep"));
+        }
+        let node = if self.take("not") {
+            Node::Predicate(negate(true, self.not()?.into_predicate()?))
+        } else {
+            self.comparison()?
+        };
+        self.depth -= 1;
+        Ok(node)
+    }
+
+    fn comparison(&mut self) -> Parsed<Node> {
+        let left = self.postfix()?;
+        if let Some((_, operator)) = COMPARISONS.into_iter().find(|(symbol, _)| self.take(symbol)) {
+            return compare(left.into_operand()?, operator, self.operand()?).map(Node::Predicate);
+        }
+        if self.take("is") {
+            let negated = self.take("not");
+            self.expect("null")?;
+            return Ok(Node::Predicate(negate(
+                negated,
+                Predicate::IsNull(left.into_operand()?),
+            )));
+        }
+        let negated = self.take("not");
+        let predicate = if self.take("in") {
+            self.one_of(left.into_operand()?)?
+        } else if self.take("like") {
+            Predicate::Like(left.into_operand()?.convert(Type::Text)?, self.pattern()?)
+        } else if self.take("ilike") {
+            Predicate::Like(
+                call("lower", vec![left.into_operand()?])?,
+                self.pattern()?.to_ascii_lowercase(),
+            )
+        } else if self.take("between") {
+            let (value, low) = (left.into_operand()?, self.operand()?);
+            self.expect("and")?;
+            Predicate::And(vec![
+                compare(value.clone(), ">=", low)?,
+                compare(value, "<=", self.operand()?)?,
+            ])
+        } else if negated {
+            return Err("expected IN, LIKE, ILIKE or BETWEEN after NOT".into());
+        } else {
+            return Ok(left);
+        };
+        Ok(Node::Predicate(negate(negated, predicate)))
+    }
+
+    fn one_of(&mut self, left: Operand) -> Parsed<Predicate> {
+        let mut all = match self.primary()? {
+            Node::List(all) => all,
+            one @ (Node::Predicate(_) | Node::Operand(_) | Node::Boolean(_)) => vec![one.into_operand()?],
+        };
+        if all.is_empty() {
+            return Ok(Predicate::Or(Vec::new()));
+        }
+        all.insert(0, left);
+        let mut all = unify(all)?;
+        Ok(Predicate::In(all.remove(0), all))
+    }
+
+    fn pattern(&mut self) -> Parsed<String> {
+        let Operand::Text(pattern) = self.operand()? else {
+            return Err("LIKE needs a string or a parameter as its pattern".into());
+        };
+        if (pattern.len() - pattern.trim_end_matches('\\').len()) % 2 == 1 {
+            return Err("a LIKE pattern ends with the escape character".into());
+        }
+        if pattern.len() > MAX_PATTERN_BYTES {
+            return Err(format!("a LIKE pattern is longer than {MAX_PATTERN_BYTES} bytes"));
+        }
+        Ok(pattern)
+    }
+
+    fn operand(&mut self) -> Parsed<Operand> {
+        self.postfix()?.into_operand()
+    }
+
+    fn postfix(&mut self) -> Parsed<Node> {
+        let mut node = self.primary()?;
+        loop {
+            node = Node::Operand(if self.take("->") || self.take("->>") {
+                descend(node.into_operand()?, member(self.primary()?.into_operand()?)?)?
+            } else if self.take("#>") || self.take("#>>") {
+                descend(node.into_operand()?, members(self.primary()?.into_operand()?)?)?
+            } else if self.take("::") {
+                self.cast(node.into_operand()?)?
+            } else {
+                return Ok(node);
+            });
+        }
+    }
+
+    fn cast(&mut self, operand: Operand) -> Parsed<Operand> {
+        let name = self.word()?;
+        operand.convert(match name.as_str() {
+            "text" | "varchar" | "char" | "json" | "jsonb" | "bool" | "boolean" => Type::Text,
+            "int" | "integer" | "bigint" | "signed" | "unsigned" | "decimal" | "numeric" | "real"
+            | "float" => Type::Number,
+            "timestamp" | "timestamptz" | "datetime" => Type::Time,
+            _ => {
+                return Err(format!(
+                    "a cast to {name:?} is not supported: use text, numeric or timestamp"
+                ));
+            }
+        })
+    }
+
+    fn primary(&mut self) -> Parsed<Node> {
+        match self.next() {
+            Token::Text(text) => Ok(Node::Operand(Operand::Text(text))),
+            Token::Number(number) => Ok(Node::Operand(Operand::Number(number))),
+            Token::Placeholder => Node::of(
+                self.values
+                    .next()
+                    .ok_or("there are more ? placeholders than parameters")?,
+            ),
+            Token::Symbol("(") => {
+                let first = self.or()?;
+                if self.take(")") {
+                    Ok(first)
+                } else {
+                    self.list(first).map(Node::List)
+                }
+            }
+            Token::Word(word) => self.named(word),
+            token @ (Token::Symbol(_) | Token::End) => {
+                Err(format!("expected a value, found {}", token.describe()))
+            }
+        }
+    }
+
+    /// The values up to a closing parenthesis.
+    fn list(&mut self, first: Node) -> Parsed<Vec<Operand>> {
+        let mut all = vec![first.into_operand()?];
+        while self.take(",") {
+            all.push(self.or()?.into_operand()?);
+        }
+        self.expect(")")?;
+        Ok(all)
+    }
+
+    fn named(&mut self, mut word: String) -> Parsed<Node> {
+        if word == "resources" && self.take(".") {
+            word = self.word()?;
+        }
+        Ok(Node::Operand(match word.as_str() {
+            "true" | "false" => return Ok(Node::Boolean(word == "true")),
+            "select" | "exists" | "with" => return Err("subqueries are not supported".into()),
+            "null" | "events" | "event_resource_versions" => Operand::Null,
+            "cast" => {
+                self.expect("(")?;
+                let operand = self.or()?.into_operand()?;
+                self.expect("as")?;
+                let operand = self.cast(operand)?;
+                self.expect(")")?;
+                operand
+            }
+            name if self.take("(") => {
+                let first = if self.take(")") { None } else { Some(self.or()?) };
+                call(name, first.map_or(Ok(Vec::new()), |first| self.list(first))?)?
+            }
+            name => Operand::Column(
+                Column::named(name)
+                    .ok_or_else(|| format!("unknown column {name:?}; the columns are {}", Column::names()))?,
+            ),
+        }))
+    }
+
+    fn next(&mut self) -> Token {
+        self.tokens.next().unwrap_or(Token::End)
+    }
+
+    fn word(&mut self) -> Parsed<String> {
+        let token = self.next();
+        if let Token::Word(word) = token {
+            Ok(word)
+        } else {
+            Err(format!("expected a name, found {}", token.describe()))
+        }
+    }
+
+    /// Consumes this keyword or symbol if it comes next.
+    fn take(&mut self, wanted: &str) -> bool {
+        let is_wanted = |token: &Token| match token {
+            Token::Word(word) => word == wanted,
+            Token::Symbol(symbol) => *symbol == wanted,
+            Token::Text(_) | Token::Number(_) | Token::Placeholder | Token::End => false,
+        };
+        self.tokens.next_if(is_wanted).is_some()
+    }
+
+    fn expect(&mut self, wanted: &str) -> Parsed<()> {
+        if self.take(wanted) {
+            Ok(())
+        } else {
+            Err(format!("expected {wanted:?}, found {}", self.next().describe()))
+        }
+    }
+}
+
+fn negate(negated: bool, predicate: Predicate) -> Predicate {
+    if negated {
+        Predicate::Not(Box::new(predicate))
+    } else {
+        predicate
+    }
+}
+
+/// The allowlist of functions.
+fn call(name: &str, arguments: Vec<Operand>) -> Parsed<Operand> {
+    let text = |operand: &Operand| operand.clone().convert(Type::Text).map(Box::new);
+    match (name, arguments.as_slice()) {
+        ("lower", [one]) => text(one).map(Operand::Lower),
+        ("upper", [one]) => text(one).map(Operand::Upper),
+        ("length", [one]) => text(one).map(Operand::Length),
+        ("json_unquote", [one]) => Ok(one.clone()),
+        ("json_extract", [json, path]) => descend(json.clone(), member(path.clone())?),
+        ("coalesce", [_, _, ..]) if arguments.len() <= MAX_ARGUMENTS => {
+            unify(arguments).map(Operand::Coalesce)
+        }
+        _ => Err(format!(
+            "function {name:?} with {} arguments is not supported; use lower(x), upper(x), length(x), coalesce(x, y), \
+             json_extract(x, path) or json_unquote(x)",
+            arguments.len()
+        )),
+    }
+}
+
+fn descend(json: Operand, steps: Vec<Step>) -> Parsed<Operand> {
+    if let Operand::Field(path) = &json {
+        FieldPath::of([path.steps(), &steps].concat()).map(Operand::Field)
+    } else if json == Operand::Column(Column::Object) {
+        FieldPath::of(steps).map(Operand::Field)
+    } else {
+        Err("JSON operators apply to the column object only".into())
+    }
+}
+
+/// The right side of `->`: a key, an index, or a path that starts with `$`.
+fn member(operand: Operand) -> Parsed<Vec<Step>> {
+    if let Operand::Number(number) = operand {
+        let index = number
+            .to_string()
+            .parse()
+            .map_err(|_| format!("{number} is not an index up to 65535"))?;
+        return Ok(vec![Step::Index(index)]);
+    }
+    let Operand::Text(text) = operand else {
+        return Err("a JSON key must be a string, a number or a parameter".into());
+    };
+    match text
+        .strip_prefix('$')
+        .filter(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+    {
+        Some(rest) => path::steps(rest),
+        None => Ok(vec![Step::Key(text)]),
+    }
+}
+
+/// The right side of `#>`: `{a,0,b}`.
+fn members(operand: Operand) -> Parsed<Vec<Step>> {
+    if let Operand::Text(text) = operand
+        && let Some(list) = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'))
+    {
+        let step = |part: &str| {
+            part.parse()
+                .map_or_else(|_| Step::Key(part.trim_matches('"').to_owned()), Step::Index)
+        };
+        return Ok(list.split_terminator(',').map(str::trim).map(step).collect());
+    }
+    Err("#> and #>> need a path such as '{spec,replicas}'".into())
+}
