@@ -15,7 +15,6 @@ mod sqlite;
 
 use std::fmt::Debug;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -28,7 +27,7 @@ pub use record::Record;
 
 use config::Database;
 
-/// The newest schema: the number of migrations of each database.
+/// The newest schema: the number of migrations of each database. Each sets `search_state.version` to its own number.
 pub const SCHEMA_VERSION: usize = 1;
 /// How many changes of waiting batches one commit takes up, and how many rows one transaction of a removal deletes.
 const TRANSACTION_ROWS: usize = 2_000;
@@ -186,7 +185,7 @@ pub trait Catalog: Send + Sync + Debug {
 /// # Errors
 /// [`Error::Version`] for a newer schema, [`Error::Config`] for what a person must change, else [`Error::Unavailable`].
 pub async fn open(config: &StorageConfig, env: clock::Env) -> Result<Arc<dyn Catalog>, Error> {
-    let timeout: Duration = config.query_timeout;
+    let timeout = config.query_timeout;
     Ok(match &config.database {
         Database::Sqlite(path) => Arc::new(sqlite::Sqlite::open(path, timeout, env).await?),
         Database::Postgres(server) => {

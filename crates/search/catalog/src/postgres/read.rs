@@ -116,8 +116,7 @@ pub(super) async fn list(client: &mut Client, query: Query, timeout: Duration) -
         .iter()
         .any(|filter| !filter.negated && matches!(filter.test, Test::Label(..)));
     let is_plain = query.order.is_empty() && query.owner.is_none() && !has_label;
-    let has_one_resource = matches!(&query.resources[..], [one] if one.resource.is_some());
-    let settings = if is_plain && has_one_resource {
+    let settings = if is_plain {
         "SET LOCAL enable_sort = off"
     } else {
         ""

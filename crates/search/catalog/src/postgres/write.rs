@@ -251,13 +251,7 @@ async fn archive(transaction: &Transaction<'_>, plan: &Plan<'_>) -> Result<(), E
     if plan.replaced.is_empty() {
         return Ok(());
     }
-    let (sequences, previous, types, clusters, objects): (
-        Vec<i64>,
-        Vec<i64>,
-        Vec<i64>,
-        Vec<&str>,
-        Vec<Option<&str>>,
-    ) = plan
+    let (sequences, previous, types, clusters, objects): (Vec<_>, Vec<_>, Vec<_>, Vec<_>, Vec<_>) = plan
         .replaced
         .iter()
         .map(|(sequence, key, old)| {

@@ -1,0 +1,2 @@
+type: sqlite
+dsn: file:search.db?cache=shared

@@ -1,0 +1,239 @@
+//! Databases, and short ways to write and to ask.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::{Command, Output};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use bytes::Bytes;
+use catalog::{Batch, Catalog, Change, Record, Row, StorageConfig, Stream};
+use query::{Context, Gvr, Query, ResourceFilter};
+use serde_json::{Value, json};
+
+pub(crate) async fn open(config: &StorageConfig) -> Arc<dyn Catalog> {
+    catalog::open(config, clock::Env::system()).await.unwrap()
+}
+
+/// A PostgreSQL server on loopback, which stops when this is dropped.
+pub(crate) struct Server {
+    folder: tempfile::TempDir,
+    pub(crate) port: u16,
+}
+
+fn script(arguments: &[&str]) -> Output {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/realkube/postgres.sh");
+    Command::new("bash").arg(script).args(arguments).output().unwrap()
+}
+
+impl Server {
+    /// The server of the tests that run just now.
+    pub(crate) fn shared() -> Option<Arc<Self>> {
+        static SHARED: Mutex<Weak<Server>> = Mutex::new(Weak::new());
+        let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
+        let server = shared.upgrade().or_else(|| Self::start(|_| ()).map(Arc::new))?;
+        *shared = Arc::downgrade(&server);
+        Some(server)
+    }
+
+    /// `None` where PostgreSQL is not installed, except in CI, which installs it.
+    #[expect(clippy::print_stderr, reason = "a skipped test must be seen")]
+    pub(crate) fn start(prepare: impl FnOnce(&Path)) -> Option<Self> {
+        if std::env::var_os("CI").is_some_and(|value| !value.is_empty()) {
+            let output = script(&["install"]);
+            assert!(output.status.success(), "cannot install PostgreSQL: {output:?}");
+        } else if !script(&["find"]).status.success() {
+            eprintln!("SKIPPED a test of PostgreSQL: run tests/realkube/postgres.sh install");
+            return None;
+        }
+        let mut server = Self {
+            folder: tempfile::tempdir().unwrap(),
+            port: 0,
+        };
+        prepare(server.folder.path());
+        // Another process may take the port before the server does.
+        for _ in 0..3 {
+            server.port = std::net::TcpListener::bind("127.0.0.1:0")
+                .unwrap()
+                .local_addr()
+                .unwrap()
+                .port();
+            if server.run("up").status.success() {
+                return Some(server);
+            }
+        }
+        panic!("PostgreSQL does not start: {:?}", server.run("up"));
+    }
+
+    pub(crate) fn run(&self, command: &str) -> Output {
+        script(&[
+            command,
+            &self.port.to_string(),
+            self.folder.path().to_str().unwrap(),
+        ])
+    }
+
+    /// A configuration in which `more` may override any key.
+    pub(crate) fn config(&self, database: &str, more: &Value) -> StorageConfig {
+        let mut file = json!({"type": "postgres", "host": "127.0.0.1", "port": self.port, "user": "postgres", "password": "postgres", "database": database});
+        file.as_object_mut()
+            .unwrap()
+            .extend(more.as_object().cloned().unwrap_or_default());
+        StorageConfig::parse(&file.to_string(), &|_| None).unwrap()
+    }
+
+    pub(crate) async fn database(&self, name: &str) -> StorageConfig {
+        self.client("postgres")
+            .await
+            .batch_execute(&format!("CREATE DATABASE {name} TEMPLATE template0"))
+            .await
+            .unwrap();
+        self.config(name, &Value::Null)
+    }
+
+    pub(crate) async fn client(&self, database: &str) -> tokio_postgres::Client {
+        let url = format!("postgres://postgres:postgres@127.0.0.1:{}/{database}", self.port);
+        let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls)
+            .await
+            .unwrap();
+        tokio::spawn(connection);
+        client
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.run("crash");
+    }
+}
+
+pub(crate) fn gvr(resource: &str) -> Gvr {
+    let group = if ["deployments", "replicasets"].contains(&resource) {
+        "apps"
+    } else {
+        ""
+    };
+    Gvr {
+        group: group.into(),
+        version: "v1".into(),
+        resource: resource.into(),
+    }
+}
+
+pub(crate) fn stream(cluster: &str, resource: &str) -> Stream {
+    Stream {
+        cluster: cluster.into(),
+        gvr: gvr(resource),
+    }
+}
+
+/// An object with a namespace, a name and whatever `rest` holds.
+pub(crate) fn object(namespace: &str, name: &str, mut rest: Value) -> Value {
+    rest["metadata"]["name"] = name.into();
+    if !namespace.is_empty() {
+        rest["metadata"]["namespace"] = namespace.into();
+    }
+    rest
+}
+
+pub(crate) fn put(object: &Value) -> Change {
+    Change::Put(Record::new(object).unwrap())
+}
+
+pub(crate) fn delete(namespace: &str, name: &str) -> Change {
+    Change::Delete {
+        namespace: namespace.into(),
+        name: name.into(),
+    }
+}
+
+pub(crate) fn batch(cluster: &str, resource: &str, changes: impl IntoIterator<Item = Change>) -> Batch {
+    let kind = resource.trim_end_matches('s').to_uppercase();
+    Batch {
+        stream: stream(cluster, resource),
+        kind,
+        changes: changes.into_iter().collect(),
+        cursor: None,
+    }
+}
+
+/// Parses `name=value&...`, without percent-encoding, at noon on 15 March 2022.
+pub(crate) fn query(url: &str) -> Query {
+    let pairs = url.split('&').filter_map(|pair| pair.split_once('='));
+    let parameters: Vec<_> = pairs
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
+    let context = Context {
+        now: "2022-03-15T12:00:00Z".parse().unwrap(),
+        cluster: None,
+        namespace: None,
+        raw_sql: true,
+        parameterized_sql: true,
+        remaining_count_by_default: false,
+        kinds: &|word| vec![ResourceFilter::from(&gvr(word))],
+    };
+    Query::parse(&parameters, &context).unwrap_or_else(|error| panic!("{url}: {}", error.message))
+}
+
+/// The rows of every page.
+pub(crate) async fn list_all(catalog: &dyn Catalog, mut query: Query) -> Vec<Row> {
+    let mut rows = Vec::new();
+    loop {
+        let page = catalog
+            .list(&query)
+            .await
+            .unwrap_or_else(|error| panic!("{error}: {query:?}"));
+        rows.extend(page.rows);
+        let Some(token) = page.continue_token else {
+            return rows;
+        };
+        query.resume(&token).unwrap();
+    }
+}
+
+/// The namespace and name in an object's JSON.
+pub(crate) fn key_of(json: &[u8]) -> (String, String) {
+    let object: Value = serde_json::from_slice(json).unwrap();
+    let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
+    (text("namespace"), text("name"))
+}
+
+pub(crate) fn names(rows: &[Row]) -> String {
+    rows.iter()
+        .map(|row| key_of(&row.json).1)
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+pub(crate) type Table = BTreeMap<(Stream, (String, String)), Bytes>;
+
+pub(crate) async fn table(catalog: &dyn Catalog) -> Table {
+    let rows = list_all(catalog, Query::default()).await;
+    rows.into_iter()
+        .map(|row| (((*row.stream).clone(), key_of(&row.json)), row.json))
+        .collect()
+}
+
+/// Applies the journal from `after` up to at least `until`, and checks that it has no gap and that each change starts
+/// from what the table holds. Gives the sequence number reached.
+pub(crate) async fn replay(catalog: &dyn Catalog, table: &mut Table, mut after: u64, until: u64) -> u64 {
+    while after < until {
+        catalog
+            .sequence()
+            .wait_for(|newest| *newest > after)
+            .await
+            .unwrap();
+        let events = catalog.events(&[], after, 37).await.unwrap();
+        for event in events.events {
+            after += 1;
+            assert_eq!(event.sequence, after);
+            let key = (
+                (*event.stream).clone(),
+                key_of(event.new.as_ref().or(event.old.as_ref()).unwrap()),
+            );
+            assert_eq!(table.remove(&key), event.old);
+            table.extend(event.new.map(|new| (key, new)));
+        }
+        assert_eq!(events.sequence, after);
+    }
+    after
+}

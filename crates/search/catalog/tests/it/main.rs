@@ -1,0 +1,54 @@
+//! One conformance suite for both databases, and what only one of them has.
+
+#![expect(clippy::unwrap_used, reason = "helpers of tests")]
+
+mod config;
+mod harness;
+mod lists;
+mod paging;
+mod postgres;
+mod properties;
+mod sqlite;
+mod writes;
+
+/// Runs each case on a new database of each kind. Those of PostgreSQL share a server.
+macro_rules! conformance {
+    ($($module:ident::$case:ident),* $(,)?) => {
+        mod on_sqlite {
+            $(#[tokio::test]
+            async fn $case() {
+                let folder = tempfile::tempdir().unwrap();
+                let config = catalog::StorageConfig::sqlite(folder.path().join("search.db"));
+                crate::$module::$case(&*crate::harness::open(&config).await).await;
+            })*
+        }
+        mod on_postgres {
+            $(#[tokio::test]
+            async fn $case() {
+                let Some(server) = crate::harness::Server::shared() else { return };
+                let config = server.database(stringify!($case)).await;
+                crate::$module::$case(&*crate::harness::open(&config).await).await;
+            })*
+        }
+    };
+}
+
+conformance!(
+    lists::filters_by_metadata,
+    lists::filters_by_labels_and_fields,
+    lists::finds,
+    lists::orders,
+    lists::searches_owners,
+    lists::evaluates_where_sql,
+    lists::grants_bind_everything,
+    paging::pages_by_offset,
+    paging::pages_through_concurrent_writes,
+    paging::ends_a_large_page_early,
+    properties::sql_agrees_with_matches,
+    properties::runs_whatever_parses,
+    writes::writes_gets_and_deletes,
+    writes::stores_any_string,
+    writes::replaying_the_journal_gives_the_table,
+    writes::compacts_the_journal,
+    writes::removes_a_stream,
+);

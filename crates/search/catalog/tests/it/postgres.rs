@@ -1,0 +1,222 @@
+//! What only a database server has: several writers, logins, TLS, outages.
+
+use catalog::{Batch, Error, SCHEMA_VERSION};
+use clock::SplitMix;
+use serde_json::{Value, json};
+
+use crate::harness::{Server, Table, batch, object, open, put, replay, table};
+use crate::writes::{cursor, random_batch};
+
+#[tokio::test]
+async fn a_watch_skips_nothing_of_concurrent_writers() {
+    let Some(server) = Server::shared() else { return };
+    let config = server.database("writers").await;
+    // They also race to create the schema.
+    let catalogs = futures::future::join_all([(); 4].map(|()| open(&config))).await;
+    let (watcher, writers) = catalogs.split_first().unwrap();
+    let start = *watcher.sequence().borrow();
+    let writing = writers.iter().zip(1..).map(async |(writer, seed)| {
+        let (mut random, mut changes) = (SplitMix::new(seed), 0);
+        for _ in 0..40 {
+            let written = writer.write(random_batch(&mut random)).await.unwrap();
+            changes += written.added + written.updated + written.deleted;
+        }
+        changes
+    });
+    let mut replayed = Table::new();
+    let watching = async {
+        let mut after = start;
+        while after < start + 200 {
+            after = replay(&**watcher, &mut replayed, after, after + 1).await;
+        }
+        after
+    };
+    let (changes, after) = tokio::join!(futures::future::join_all(writing), watching);
+    replay(
+        &**watcher,
+        &mut replayed,
+        after,
+        start + changes.iter().sum::<u64>(),
+    )
+    .await;
+    assert_eq!(replayed, table(&**watcher).await);
+}
+
+#[tokio::test]
+async fn a_crash_in_mid_batch_leaves_nothing_behind_and_the_catalog_recovers() {
+    let Some(server) = Server::start(|_| ()) else {
+        return;
+    };
+    let catalog = open(&server.database("crash").await).await;
+    let version = |n: u32| Batch {
+        cursor: Some(cursor(&n.to_string())),
+        ..batch(
+            "a",
+            "nodes",
+            ["a", "b"].map(|name| put(&object("", name, json!({"n": n})))),
+        )
+    };
+    catalog.write(version(1)).await.unwrap();
+    let (mut before, start) = (table(&*catalog).await, *catalog.sequence().borrow());
+
+    // The batch gets as far as the journal, after its cursor.
+    let direct = server.client("crash").await;
+    direct.batch_execute("BEGIN; LOCK search_journal").await.unwrap();
+    let crash = async {
+        while direct
+            .query("SELECT FROM pg_locks WHERE NOT granted", &[])
+            .await
+            .unwrap()
+            .is_empty()
+        {}
+        assert!(server.run("crash").status.success());
+    };
+    let (failed, ()) = tokio::join!(catalog.write(version(2)), crash);
+    assert!(matches!(failed, Err(Error::Unavailable(_))), "{failed:?}");
+    assert!(matches!(catalog.streams(None).await, Err(Error::Unavailable(_))));
+
+    assert!(server.run("up").status.success());
+    assert_eq!(table(&*catalog).await, before);
+    assert_eq!(catalog.streams(None).await.unwrap()[0].1, cursor("1"));
+    // One more attempt may fail on a connection of the old server.
+    let retried = match catalog.write(version(2)).await {
+        Err(_) => catalog.write(version(2)).await,
+        written => written,
+    };
+    assert_eq!(retried.unwrap().updated, 2);
+    replay(&*catalog, &mut before, start, start + 2).await;
+    assert_eq!(before, table(&*catalog).await);
+}
+
+#[tokio::test]
+async fn opens_version_1_and_refuses_a_newer_one() {
+    let Some(server) = Server::shared() else { return };
+    let config = server.database("fixture").await;
+    server
+        .client("fixture")
+        .await
+        .batch_execute(include_str!("../data/postgres-1.sql"))
+        .await
+        .unwrap();
+    let catalog = open(&config).await;
+    crate::sqlite::check_fixture(&*catalog).await;
+    let direct = server.client("fixture").await;
+    let view = "SELECT name FROM resources WHERE object @> '{\"metadata\":{\"labels\":{\"app\":\"web\"}}}' AND created_at = '2022-03-04Z'";
+    assert_eq!(
+        direct.query_one(view, &[]).await.unwrap().get::<_, &str>(0),
+        "web"
+    );
+    direct
+        .batch_execute("UPDATE search_state SET version = 99")
+        .await
+        .unwrap();
+    let newer = Error::Version {
+        found: 99,
+        supported: SCHEMA_VERSION,
+    };
+    assert_eq!(catalog.write(batch("a", "pods", [])).await.unwrap_err(), newer);
+    assert_eq!(
+        catalog::open(&config, clock::Env::system()).await.unwrap_err(),
+        newer
+    );
+}
+
+#[tokio::test]
+async fn leaves_clusterpedias_table_alone() {
+    let Some(server) = Server::shared() else { return };
+    let config = server.database("clusterpedia").await;
+    let direct = server.client("clusterpedia").await;
+    direct
+        .batch_execute("CREATE TABLE resources (name text); INSERT INTO resources VALUES ('theirs')")
+        .await
+        .unwrap();
+    crate::lists::evaluates_where_sql(&*open(&config).await).await;
+    assert_eq!(
+        direct
+            .query_one("SELECT name FROM resources", &[])
+            .await
+            .unwrap()
+            .get::<_, &str>(0),
+        "theirs"
+    );
+}
+
+#[tokio::test]
+async fn a_slow_query_times_out() {
+    let Some(server) = Server::shared() else { return };
+    server.database("slow").await;
+    crate::sqlite::check_timeout(&*open(&server.config("slow", &json!({"queryTimeout": "1ms"}))).await).await;
+}
+
+#[tokio::test]
+async fn checks_logins_and_certificates() {
+    let certificate = || rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let (own, files) = (certificate(), tempfile::tempdir().unwrap());
+    let (right, wrong) = (files.path().join("right.crt"), files.path().join("wrong.crt"));
+    std::fs::write(&right, own.cert.pem()).unwrap();
+    std::fs::write(&wrong, certificate().cert.pem()).unwrap();
+    let Some(server) = Server::start(|folder| {
+        std::fs::write(folder.join("server.crt"), own.cert.pem()).unwrap();
+        std::fs::write(folder.join("server.key"), own.signing_key.serialize_pem()).unwrap();
+    }) else {
+        return;
+    };
+    let cases: [(Value, &str); 9] = [
+        (json!({"sslMode": "require"}), "Ok"),
+        (json!({"sslMode": "verify-ca", "sslRootCertFile": right}), "Ok"),
+        (
+            json!({"sslMode": "verify-full", "sslRootCertFile": right, "host": "localhost"}),
+            "Ok",
+        ),
+        (
+            json!({"sslMode": "verify-full", "sslRootCertFile": right}),
+            "not valid for name",
+        ),
+        (
+            json!({"sslMode": "require", "sslRootCertFile": wrong}),
+            "invalid peer certificate",
+        ),
+        (
+            json!({"sslMode": "verify-ca", "sslRootCertFile": files.path().join("absent")}),
+            "Config(\"sslRootCertFile",
+        ),
+        (
+            json!({"password": "hunter2"}),
+            "Config(\"PostgreSQL answers: password authentication failed",
+        ),
+        (
+            json!({"database": "absent"}),
+            "Config(\"PostgreSQL answers: database",
+        ),
+        (
+            json!({"params": {"search_path": "absent"}}),
+            "Config(\"PostgreSQL answers: no schema",
+        ),
+    ];
+    for (more, expected) in cases {
+        let shown = format!(
+            "{:?}",
+            catalog::open(&server.config("postgres", &more), clock::Env::system()).await
+        );
+        assert!(
+            shown.contains(expected) && !shown.contains("hunter2"),
+            "{more}: {shown}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn waiting_batches_share_a_commit() {
+    let Some(server) = Server::shared() else { return };
+    let catalog = open(&server.database("shared").await).await;
+    let write = |n: u32| catalog.write(batch(&n.to_string(), "nodes", [put(&object("", "a", json!({})))]));
+    futures::future::try_join_all((0..20).map(write)).await.unwrap();
+    let counts = "SELECT count(*), count(DISTINCT xmin::text) FROM search_objects";
+    let row = server
+        .client("shared")
+        .await
+        .query_one(counts, &[])
+        .await
+        .unwrap();
+    assert_eq!((row.get::<_, i64>(0), row.get::<_, i64>(1)), (20, 1));
+}
