@@ -118,7 +118,16 @@ impl Hub {
         let kubeconfig = data.join("kubeconfig");
         let mut command = Command::new(servers::tombolo()?);
         command
-            .args(["up", "--members", "0", "--listen", LISTEN, "--data-dir"])
+            .args([
+                "up",
+                "--without",
+                "search",
+                "--members",
+                "0",
+                "--listen",
+                LISTEN,
+                "--data-dir",
+            ])
             .arg(&data);
         let process = Process::start(&mut command, scratch)?;
         let client = await_ready(&kubeconfig).await?;

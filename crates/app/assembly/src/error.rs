@@ -23,6 +23,9 @@ pub enum Error {
         /// Who holds its lock.
         holder: String,
     },
+    /// The search database cannot be opened.
+    #[error("the search database cannot be opened")]
+    Catalog(#[from] catalog::Error),
     /// A file cannot be used.
     #[error("the file {path:?} cannot be used")]
     File {

@@ -78,17 +78,20 @@ pub enum Role {
     Scheduler,
     /// The controllers.
     Controllers,
+    /// Search, with import.
+    Search,
 }
 
 impl Role {
     /// All of them.
-    pub const ALL: [Self; 2] = [Self::Scheduler, Self::Controllers];
+    pub const ALL: [Self; 3] = [Self::Scheduler, Self::Controllers, Self::Search];
 
     /// Its name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Scheduler => "scheduler",
             Self::Controllers => "controllers",
+            Self::Search => "search",
         }
     }
 }

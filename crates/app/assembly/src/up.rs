@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use crate::demo::{self, Watcher, shown};
 use crate::member::{MemberConfig, start_member};
 use crate::parent::Role;
+use crate::search::{self, SearchConfig};
 use crate::{DataDir, Error, HttpsParent, Plane, Settings, backup, data_dir, parent, plane};
 
 /// How long the roles may take to stop: they give back their leases.
@@ -26,6 +27,8 @@ const ROLES_DEADLINE: Duration = Duration::from_secs(4);
 const PLANES_DEADLINE: Duration = Duration::from_secs(5);
 /// How long `--exit-when-ready` waits.
 const READY_LIMIT: Duration = Duration::from_secs(60);
+/// How long the demo waits for search.
+const SEARCH_LIMIT: Duration = Duration::from_secs(30);
 /// How many nodes a simulated member has.
 const NODES: usize = 3;
 /// Marks the bootstrap token of the simulated members.
@@ -52,6 +55,8 @@ pub struct UpConfig {
     pub without: Vec<Role>,
     /// What is chosen about the hub's control plane.
     pub settings: Settings,
+    /// What is chosen about search.
+    pub search: SearchConfig,
 }
 
 /// Runs until the token is cancelled (or everything is ready, if that was asked for).
@@ -136,8 +141,7 @@ async fn start(
     ))?;
     backup::serve(&parent);
     let administrator = parent.administrator();
-    let prepared = parent::prepare(&administrator, parent::manifests, &mut tasks.roles).await?;
-    let hub = parent::start_roles(&parent, env, &config.without, &mut tasks.roles);
+    let (prepared, hub) = start_roles(config, &parent, folder, env, &mut tasks.roles).await?;
     // Not before: whoever finds it finds everything behind it.
     hand_out_kubeconfigs(folder, &parent, &mut tasks.roles)?;
     let (made, changed) = (prepared.created, prepared.changed);
@@ -211,9 +215,39 @@ async fn start(
         demo::print_rows(out, &watcher.rows()).map_err(Error::Output)?;
     }
     if config.demo {
-        print_next_steps(out, folder).map_err(Error::Output)?;
+        // A member may have opted out since the last start.
+        let is_searchable = !config.without.contains(&Role::Search)
+            && !config.search.skip_members
+            && tokio::time::timeout(
+                SEARCH_LIMIT,
+                search::members_searchable(&administrator, names.len()),
+            )
+            .await
+            .is_ok();
+        print_next_steps(out, folder, is_searchable).map_err(Error::Output)?;
     }
     Ok(())
+}
+
+async fn start_roles(
+    config: &UpConfig,
+    parent: &Plane,
+    folder: &DataDir,
+    env: &Env,
+    roles: &mut Supervisor,
+) -> Result<(crate::Ensured, hub::Hub), Error> {
+    let has_search = !config.without.contains(&Role::Search);
+    let manifests = if has_search {
+        || [parent::manifests(), search::manifests()].concat()
+    } else {
+        parent::manifests as fn() -> _
+    };
+    let prepared = parent::prepare(&parent.administrator(), manifests, roles).await?;
+    let hub = parent::start_roles(parent, env, &config.without, roles);
+    if has_search {
+        search::start(parent, &config.search, folder.root(), env, roles).await;
+    }
+    Ok((prepared, hub))
 }
 
 /// Replaces the keys that it is asked to, and says what follows from that.
@@ -280,7 +314,11 @@ fn hand_out_kubeconfigs(folder: &DataDir, parent: &Plane, roles: &mut Supervisor
     Ok(())
 }
 
-fn print_next_steps(out: &mut (dyn Write + Send), folder: &DataDir) -> std::io::Result<()> {
+fn print_next_steps(
+    out: &mut (dyn Write + Send),
+    folder: &DataDir,
+    is_searchable: bool,
+) -> std::io::Result<()> {
     let kubeconfig = folder.kubeconfig();
     let (kubeconfig, data_dir) = (kubeconfig.display(), folder.root().display());
     writeln!(out, "\nTry next, in another terminal:")?;
@@ -293,6 +331,16 @@ fn print_next_steps(out: &mut (dyn Write + Send), folder: &DataDir) -> std::io::
         out,
         "  tombolo kubeconfig member-1 --data-dir {data_dir} > m1 && kubectl --kubeconfig m1 get pods -A"
     )?;
+    if is_searchable {
+        writeln!(
+            out,
+            "  tombolo find kind:pod 'image:nginx*' --data-dir {data_dir}"
+        )?;
+        writeln!(
+            out,
+            "  tombolo kubeconfig --search --data-dir {data_dir} > s && kubectl --kubeconfig s get deployments -A"
+        )?;
+    }
     writeln!(out, "Ctrl-C stops everything; the next start finds it as it was.")
 }
 
@@ -341,9 +389,9 @@ mod tests {
     #[test]
     fn says_which_roles_run() {
         for (without, expected) in [
-            (&[] as &[Role], "hub, scheduler and controllers"),
-            (&[Role::Controllers], "hub and scheduler"),
-            (&[Role::Scheduler], "hub and controllers"),
+            (&[] as &[Role], "hub, scheduler, controllers and search"),
+            (&[Role::Controllers, Role::Search], "hub and scheduler"),
+            (&[Role::Scheduler], "hub, controllers and search"),
             (&Role::ALL, "hub"),
         ] {
             assert_eq!(running(without), expected);

@@ -60,6 +60,8 @@ pub struct Hub {
     pub client: Client,
     pub(crate) scope: Scope,
     pub(crate) door: Door,
+    /// The kubeconfig that it was reached with.
+    pub(crate) source: (Kubeconfig, Choice),
     pub(crate) validation: FieldValidation,
     warn: Option<Warnings>,
 }
@@ -107,6 +109,7 @@ impl Hub {
                 server: target.server.trim_end_matches('/').to_owned(),
                 authority: target.authority,
             },
+            source: (kubeconfig, place.choice.clone()),
             validation: FieldValidation::Warn,
             warn: None,
         })

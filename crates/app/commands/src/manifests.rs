@@ -14,20 +14,36 @@ pub(crate) fn print(out: &mut (dyn Write + Send), objects: &[Value]) -> Result<(
     Ok(())
 }
 
-/// Prints everything that a real parent needs, for `kubectl apply --server-side -f -`.
+/// Prints everything that a real cluster needs for the products with options, for `kubectl apply --server-side -f -`.
 ///
 /// # Errors
 /// [`Error::Output`].
-pub fn install(options: &ParentOptions, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-    print(out, &parent(options))
+pub fn install(
+    fleet: Option<&ParentOptions>,
+    search: Option<&search_api::install::Options>,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    print(out, &fleet.map(parent).unwrap_or_default())?;
+    print(
+        out,
+        &search.map(search_api::install::manifests).unwrap_or_default(),
+    )
 }
 
-/// Prints the custom resource definitions alone.
+/// Prints the fleet's CRDs.
 ///
 /// # Errors
 /// [`Error::Output`].
 pub fn crds(out: &mut (dyn Write + Send)) -> Result<(), Error> {
     print(out, &api::crds())
+}
+
+/// Prints the CRDs of search.
+///
+/// # Errors
+/// [`Error::Output`].
+pub fn search_crds(out: &mut (dyn Write + Send)) -> Result<(), Error> {
+    print(out, &search_api::crds())
 }
 
 /// Prints the namespace, identities and rights of an agent.

@@ -251,6 +251,41 @@ fn controllers_config(args: &ControllersArgs, env: &Env) -> anyhow::Result<::con
     Ok(config)
 }
 
+pub(crate) async fn search(
+    args: crate::cli::SearchRoleArgs,
+    shutdown: CancellationToken,
+) -> Result<(), Failure> {
+    let env = Env::system();
+    let config = search_config(&args, &env).map_err(Failure::usage)?;
+    let listener = listen(SocketAddr::from((args.bind_address, args.secure_port))).await?;
+    let client = client(&args.role.cluster).await?;
+    Ok(assembly::serve_search(config, &args.data_dir, client, listener, env, shutdown).await?)
+}
+
+/// The Leases have Clusterpedia's names, so that its managers and ours never work side by side.
+fn search_config(args: &crate::cli::SearchRoleArgs, env: &Env) -> anyhow::Result<assembly::SearchConfig> {
+    let mut config = args.search.config()?;
+    config.search.namespace.clone_from(&args.namespace);
+    config.search.sharding_name.clone_from(&args.sharding_name);
+    if args.page_size > 0 {
+        config.search.page_size = args.page_size;
+    }
+    config.without = args.without.iter().copied().map(Into::into).collect();
+    config.sync_election = election(&args.role, "clusterpedia-clustersynchro-manager", env)?;
+    config.import_election = config.sync_election.clone().map(|election| ElectorConfig {
+        name: "clusterpedia-controller-manager".to_owned(),
+        ..election
+    });
+    if let Some(election) = config
+        .sync_election
+        .as_mut()
+        .filter(|_| !args.sharding_name.is_empty())
+    {
+        election.name = format!("{}-{}", election.name, args.sharding_name);
+    }
+    Ok(config)
+}
+
 pub(crate) async fn agent(args: AgentArgs, shutdown: CancellationToken) -> Result<(), Failure> {
     let env = Env::system();
     let mut config = agent_config(&args, &env).map_err(Failure::usage)?;

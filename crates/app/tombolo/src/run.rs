@@ -21,7 +21,7 @@ use crate::cli::{
     WordsArgs,
 };
 use crate::out::{OnLoss, Out};
-use crate::{recovery, roles};
+use crate::{products, recovery, roles};
 
 /// What failed, and the exit code that says so.
 pub(crate) struct Failure {
@@ -121,7 +121,13 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
         Command::Up(args) => {
             // Its work is not its output.
             let mut out = Out::new(std::io::stdout(), OnLoss::GoOn);
-            let ended = assembly::up(up_config(*args), Env::system(), on_signal()?, &mut out).await;
+            let ended = assembly::up(
+                up_config(*args).map_err(Failure::usage)?,
+                Env::system(),
+                on_signal()?,
+                &mut out,
+            )
+            .await;
             out.end(ended.map_err(Failure::from))
         }
         Command::Sim(_) => unreachable!("it was run before there was a runtime"),
@@ -136,6 +142,7 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
                 RoleCommand::Hub(args) => roles::hub(args, shutdown).await,
                 RoleCommand::Scheduler(args) => roles::scheduler(args, shutdown).await,
                 RoleCommand::Controllers(args) => roles::controllers(args, shutdown).await,
+                RoleCommand::Search(args) => roles::search(*args, shutdown).await,
                 RoleCommand::Agent(args) => roles::agent(*args, shutdown).await,
             }
         }
@@ -152,7 +159,8 @@ fn on_loss(command: &PersonCommand) -> OnLoss {
         | PersonCommand::Explain(_)
         | PersonCommand::Kubeconfig(_)
         | PersonCommand::Install(_)
-        | PersonCommand::Crds => OnLoss::Stop,
+        | PersonCommand::Find(_)
+        | PersonCommand::Crds(_) => OnLoss::Stop,
         PersonCommand::Rollout(args) if args.action == RolloutAction::Status => OnLoss::Stop,
         PersonCommand::Join(args) if args.print_rights => OnLoss::Stop,
         PersonCommand::Join(_) => OnLoss::Fail,
@@ -259,9 +267,8 @@ async fn person(command: PersonCommand, out: &mut (dyn Write + Send)) -> Result<
         PersonCommand::Explain(args) => explain(args, out).await?,
         PersonCommand::Plan(args) => plan(args, out).await?,
         PersonCommand::Rollout(args) => rollout(args, out).await?,
-        PersonCommand::Kubeconfig(args) => {
-            commands::kubeconfig(&hub(&args.hub).await?, &args.cluster, out).await?;
-        }
+        PersonCommand::Kubeconfig(args) => products::kubeconfig(args, out).await?,
+        PersonCommand::Find(args) => products::find(args, out).await?,
         PersonCommand::Exec(args) => in_member("exec", args).await?,
         PersonCommand::Logs(args) => in_member("logs", args).await?,
         PersonCommand::PortForward(args) => in_member("port-forward", args).await?,
@@ -273,8 +280,8 @@ async fn person(command: PersonCommand, out: &mut (dyn Write + Send)) -> Result<
         PersonCommand::Backup(args) => recovery::backup(args, out).await?,
         PersonCommand::Restore(args) => recovery::restore(args, out).await?,
         PersonCommand::Import(args) => import_test(&args, out)?,
-        PersonCommand::Install(args) => commands::install(&args.into(), out)?,
-        PersonCommand::Crds => commands::crds(out)?,
+        PersonCommand::Install(args) => products::install(args, out)?,
+        PersonCommand::Crds(args) => products::crds(&args, out)?,
     }
     Ok(())
 }
@@ -479,8 +486,9 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
     Ok(writeln!(out, "{runs} seeds went well, from {first} on").map_err(anyhow::Error::from)?)
 }
 
-fn up_config(args: UpArgs) -> UpConfig {
-    UpConfig {
+fn up_config(args: UpArgs) -> anyhow::Result<UpConfig> {
+    Ok(UpConfig {
+        search: args.search.config()?,
         data_dir: args.data_dir,
         listen: args.listen,
         members: args.members.unwrap_or(if args.demo { 3 } else { 0 }),
@@ -490,7 +498,7 @@ fn up_config(args: UpArgs) -> UpConfig {
         replace_token_key: args.rotate_service_account_key,
         without: args.without.into_iter().map(Into::into).collect(),
         settings: args.plane.into(),
-    }
+    })
 }
 
 fn import_test(args: &ImportArgs, out: &mut dyn Write) -> Result<(), commands::Error> {

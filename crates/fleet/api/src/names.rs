@@ -20,6 +20,8 @@ pub const AGENT_KEY_SECRET: &str = "tombolo-agent-key";
 pub const CONTROLLERS_KEY_SECRET: &str = "tombolo-controllers-key";
 /// Service account in a child, in [`SYSTEM_NAMESPACE`], that the parent deploys as.
 pub const APP_DEPLOYER: &str = "clusternet-app-deployer";
+/// The read-only account in a child that search uses.
+pub const SEARCH_READER: &str = "tombolo-search-reader";
 /// Service account on the parent that proxied requests run as.
 pub const HUB_PROXY: &str = "clusternet-hub-proxy";
 /// Key in both secrets: where the API server is.

@@ -561,12 +561,25 @@ impl Client {
         options: &WatchOptions,
     ) -> Result<WatchStream, Error> {
         let path = path(resource, namespace, None, None) + options.query().as_str();
+        self.watch_path(&path, options.form, options.timeout).await
+    }
+
+    /// Starts a watch at any path, whose query asks for `timeout`; zero for none.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn watch_path(
+        &self,
+        path: &str,
+        form: crate::Form,
+        timeout: Duration,
+    ) -> Result<WatchStream, Error> {
         let what = format!("GET {path}");
-        let mut request = request(Method::GET, &path, None, "")?;
-        let accept = HeaderValue::from_static(options.form.accept());
+        let mut request = request(Method::GET, path, None, "")?;
+        let accept = HeaderValue::from_static(form.accept());
         request.headers_mut().insert(header::ACCEPT, accept);
         let response = self.answer(&what, request).await?;
-        let deadline = (!options.timeout.is_zero()).then(|| Instant::now() + options.timeout + WATCH_GRACE);
+        let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout + WATCH_GRACE);
         Ok(WatchStream::new(what, response.into_body(), deadline))
     }
 

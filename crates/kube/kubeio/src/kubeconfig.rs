@@ -119,6 +119,26 @@ impl Kubeconfig {
         })
     }
 
+    /// A kubeconfig of one context, `name`, with the user of a choice and a server that is a path below the choice's.
+    ///
+    /// # Errors
+    /// [`Error::Config`] if there is no such context or cluster.
+    pub fn below(&self, choice: &Choice, path: &str, name: &str) -> Result<serde_json::Value, Error> {
+        let context = self.context(choice)?;
+        let mut cluster = self.cluster(context)?.clone();
+        cluster.server = cluster
+            .server
+            .map(|server| format!("{}{path}", server.trim_end_matches('/')));
+        let user = choice.user.as_ref().or(context.user.as_ref());
+        let user = self.0.auth_infos.iter().find(|entry| Some(&entry.name) == user);
+        Ok(serde_json::json!({
+            "apiVersion": "v1", "kind": "Config", "current-context": name,
+            "clusters": [{"name": name, "cluster": cluster}],
+            "users": [{"name": name, "user": user.and_then(|entry| entry.auth_info.clone()).unwrap_or_default()}],
+            "contexts": [{"name": name, "context": {"cluster": name, "user": name, "namespace": context.namespace}}],
+        }))
+    }
+
     pub(crate) fn context(&self, choice: &Choice) -> Result<&Context, Error> {
         let known = || self.0.contexts.iter().map(|entry| entry.name.as_str());
         let chosen = choice.context.as_ref().or(self.0.current_context.as_ref());

@@ -36,7 +36,7 @@ pub use https::{Connection, Dialer, Trust};
 pub use key::ObjectKey;
 pub use kubeconfig::{Choice, Kubeconfig, Target};
 pub use mapper::{Discovered, Discovery, Mapper};
-pub use options::{DeleteOptions, DryRun, Form, ListOptions, Patch, Propagation, WatchOptions};
+pub use options::{DeleteOptions, DryRun, Form, ListOptions, Patch, Propagation, WatchOptions, query_string};
 pub use queue::{Outcome, Queue, QueueOptions};
 pub use rate::Rate;
 pub use recorder::{EventType, Recorder};

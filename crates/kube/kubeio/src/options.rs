@@ -218,6 +218,15 @@ impl Query {
     }
 }
 
+/// `?key=value&…` with the values escaped and the empty ones left out.
+pub fn query_string(parameters: &[(&str, &str)]) -> String {
+    let mut query = Query::default();
+    for (key, value) in parameters {
+        query.add(key, value);
+    }
+    query.0
+}
+
 /// A name as one segment of a path. Names are plain by rule; hostile ones must not leave their segment.
 pub(crate) fn segment(name: &str) -> String {
     let mut text = String::with_capacity(name.len());

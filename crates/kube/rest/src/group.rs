@@ -30,6 +30,11 @@ pub trait GroupHandler: Send + Sync {
         Box::pin(async { kinds::openapi(self.group(), self.version(), &[]) })
     }
 
+    /// Whether a `get` with `watch=true` is a watch in this group, as where a name leads to an API of its own.
+    fn watches_by_name(&self) -> bool {
+        false
+    }
+
     /// Answers a request below `/apis/GROUP/VERSION/`. Upgrades are in the request's extensions, as hyper puts them.
     fn handle(
         &self,

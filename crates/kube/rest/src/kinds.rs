@@ -31,6 +31,11 @@ impl Kind {
 
     /// A kind of which nothing but its names is known: it has a name and an age.
     pub fn plain(resource: &ApiResource) -> Self {
+        Self::with_columns(resource, Value::Null)
+    }
+
+    /// The same with `additionalPrinterColumns` in place of the age.
+    pub fn with_columns(resource: &ApiResource, columns: Value) -> Self {
         let names = json!({
             "plural": resource.plural, "kind": resource.kind, "singular": resource.kind.to_lowercase(),
             "listKind": format!("{}List", resource.kind),
@@ -42,7 +47,7 @@ impl Kind {
         };
         let definition = json!({
             "spec": {"group": resource.group, "scope": scope, "names": names, "versions": [
-                {"name": resource.version, "served": true, "storage": true},
+                {"name": resource.version, "served": true, "storage": true, "additionalPrinterColumns": columns},
             ]},
             "status": {"conditions": [{"type": "Established", "status": "True"}]},
         });

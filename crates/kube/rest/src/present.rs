@@ -14,6 +14,9 @@ use crate::resource::Descriptor;
 use crate::table::{self, IncludeObject, Subject};
 use crate::{respond, validation};
 
+/// Computes a cell from an object.
+pub type Cell = fn(&Value) -> Value;
+
 /// Writes the objects of one resource for one request.
 #[derive(Debug)]
 pub struct Presenter {
@@ -22,6 +25,7 @@ pub struct Presenter {
     accepted: Accepted,
     include: IncludeObject,
     env: Env,
+    first_column: Option<(&'static str, Cell)>,
     /// Only the first Table of a watch names its columns.
     sent_columns: AtomicBool,
 }
@@ -48,8 +52,17 @@ impl Presenter {
             accepted,
             include,
             env,
+            first_column: None,
             sent_columns: AtomicBool::new(false),
         })
+    }
+
+    /// With a column of text before those of the kind.
+    pub fn with_first_column(self, name: &'static str, cell: Cell) -> Self {
+        Self {
+            first_column: Some((name, cell)),
+            ..self
+        }
     }
 
     /// One object.
@@ -90,6 +103,21 @@ impl Presenter {
     }
 
     fn table(&self, items: Vec<Value>, metadata: Value) -> Value {
+        let Some((name, cell)) = self.first_column else {
+            return self.table_of_kind(items, metadata);
+        };
+        let cells: Vec<Value> = items.iter().map(cell).collect();
+        let mut table = self.table_of_kind(items, metadata);
+        let prepend = |list: &mut Value, value| list.as_array_mut().map(|list| list.insert(0, value));
+        let column = json!({"name": name, "type": "string", "format": "", "description": "", "priority": 0});
+        prepend(&mut table["columnDefinitions"], column);
+        for (row, cell) in table["rows"].as_array_mut().into_iter().flatten().zip(cells) {
+            prepend(&mut row["cells"], cell);
+        }
+        table
+    }
+
+    fn table_of_kind(&self, items: Vec<Value>, metadata: Value) -> Value {
         let (resource, include, now) = (&*self.resource, self.include, self.env.now());
         let with_columns = !self.sent_columns.swap(true, Ordering::Relaxed);
         match self.subject {

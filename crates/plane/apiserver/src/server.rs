@@ -203,9 +203,11 @@ impl ApiServer {
             .cloned()
     }
 
-    /// Adds a virtual API group.
+    /// Adds or replaces a virtual API group.
     pub fn add_group(&self, group: Arc<dyn GroupHandler>) {
-        self.groups.write().expect("no holder panics").push(group);
+        let mut groups = self.groups.write().expect("no holder panics");
+        groups.retain(|other| (other.group(), other.version()) != (group.group(), group.version()));
+        groups.push(group);
     }
 
     pub(crate) fn path(&self, path: &str) -> Option<PathHandler> {
@@ -254,7 +256,12 @@ impl ApiServer {
         let start = tokio::time::Instant::now();
         let accept = request.headers().get(http::header::ACCEPT).cloned();
         let query = Query::parse(request.uri().query().unwrap_or_default());
-        let info = RequestInfo::parse(request.method(), request.uri().path(), &query);
+        let mut info = RequestInfo::parse(request.method(), request.uri().path(), &query);
+        info.is_named_watch = info.verb == "get"
+            && query.is_on("watch")
+            && self
+                .group(&info.group, &info.version)
+                .is_some_and(|group| group.watches_by_name());
         let mut sorted = Sorted::default();
         let answer = AssertUnwindSafe(self.answer(&info, &query, request, caller, &mut sorted))
             .catch_unwind()

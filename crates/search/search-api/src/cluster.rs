@@ -161,6 +161,9 @@ pub struct PediaClusterStatus {
     /// The URL that the cluster is reached at.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub apiserver: String,
+    /// For a member of the fleet, its cluster ID.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub cluster_id: String,
     /// The cluster's Kubernetes version.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub version: String,

@@ -4,6 +4,7 @@
 mod cluster;
 mod condition;
 mod definitions;
+pub mod install;
 mod kubeconfig;
 mod policy;
 pub mod rbac;
@@ -16,6 +17,8 @@ pub use definitions::crds;
 pub use kubeconfig::{UnsafeKubeconfig, check_kubeconfig};
 pub use policy::*;
 
+/// The namespace that search runs in by default.
+pub const NAMESPACE: &str = "clusterpedia-system";
 /// The API group of clusters.
 pub const CLUSTER_GROUP: &str = "cluster.clusterpedia.io";
 /// The API group of import policies.

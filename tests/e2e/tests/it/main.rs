@@ -17,6 +17,7 @@ mod programs;
 mod real_kubernetes;
 mod recovery;
 mod rollouts;
+mod search;
 mod self_registered;
 mod serial;
 mod templates;

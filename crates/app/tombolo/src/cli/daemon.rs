@@ -170,6 +170,7 @@ pub(crate) struct Passed {
 /// name of Clusternet's is that role; words of other commands are left alone.
 pub(crate) fn read(words: Vec<OsString>) -> (Vec<OsString>, Vec<Passed>) {
     let mut words = named_by_program(words);
+    super::search::protect_terms(&mut words);
     let Some((index, role)) = role(&words) else {
         return (words, Vec::new());
     };

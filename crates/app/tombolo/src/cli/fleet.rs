@@ -341,7 +341,11 @@ pub(crate) struct BackupArgs {
 #[derive(Debug, Args)]
 pub(crate) struct KubeconfigArgs {
     /// The cluster: its name, NAMESPACE/NAME or id.
-    pub(crate) cluster: String,
+    #[arg(required_unless_present = "search")]
+    pub(crate) cluster: Option<String>,
+    /// For the search API: all clusters, or the PediaCluster that is named. It holds your own credential.
+    #[arg(long)]
+    pub(crate) search: bool,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
 }

@@ -49,6 +49,8 @@ pub(crate) struct UpArgs {
     pub(crate) without: Vec<RoleName>,
     #[command(flatten)]
     pub(crate) plane: PlaneArgs,
+    #[command(flatten, next_help_heading = "Search")]
+    pub(crate) search: super::search::SearchArgs,
 }
 
 /// What a hub lets its children do.
@@ -112,6 +114,8 @@ pub(crate) enum RoleName {
     Scheduler,
     /// Carries out what is decided.
     Controllers,
+    /// Synchronizes and searches the objects of all clusters.
+    Search,
 }
 
 impl From<RoleName> for assembly::Role {
@@ -119,6 +123,7 @@ impl From<RoleName> for assembly::Role {
         match name {
             RoleName::Scheduler => Self::Scheduler,
             RoleName::Controllers => Self::Controllers,
+            RoleName::Search => Self::Search,
         }
     }
 }
@@ -149,6 +154,14 @@ pub(crate) struct SimArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct InstallArgs {
+    #[command(flatten)]
+    pub(crate) products: super::ComponentArgs,
+    /// Search runs outside the cluster, at this DNS name, as with --hub-external-name.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) search_external_name: Option<String>,
+    /// The port of search outside the cluster.
+    #[arg(long, default_value_t = 443, requires = "search_external_name")]
+    pub(crate) search_port: u16,
     /// The hub runs outside the cluster, at this DNS name that the parent's API server can resolve. That server must not
     /// run with --enable-aggregator-routing=true, which takes no Services of type ExternalName.
     #[arg(long, value_name = "NAME")]

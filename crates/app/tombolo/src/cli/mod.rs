@@ -8,6 +8,7 @@ mod local;
 mod page;
 mod plane;
 mod roles;
+mod search;
 mod security;
 mod write;
 
@@ -25,6 +26,7 @@ pub(crate) use roles::{
     AgentArgs, ClusterArgs, ControllersArgs, HubRoleArgs, LeaseArgs, LogArgs, LoggingFormat, RoleArgs,
     SchedulerArgs, StatusArgs,
 };
+pub(crate) use search::{Component, ComponentArgs, FindArgs, SearchRoleArgs};
 pub(crate) use write::{ApplyArgs, CreateArgs, DeleteArgs};
 
 /// Joins Kubernetes clusters to one control plane, and distributes to them.
@@ -52,6 +54,7 @@ impl Cli {
             Command::Role(RoleCommand::Scheduler(args)) => Some(&args.role.log),
             Command::Role(RoleCommand::Controllers(args)) => Some(&args.role.log),
             Command::Role(RoleCommand::Agent(args)) => Some(&args.log),
+            Command::Role(RoleCommand::Search(args)) => Some(&args.role.log),
             Command::Up(_) | Command::Sim(_) | Command::Person(_) => None,
         };
         let by_level = match role.and_then(|role: &LogArgs| role.v) {
@@ -105,6 +108,8 @@ pub(crate) enum PersonCommand {
     Diff(FileArgs),
     /// Prints templates and the fleet's own objects.
     Get(GetArgs),
+    /// Searches the objects of all clusters: `find kind:pod image:nginx* -status.phase:Running`.
+    Find(FindArgs),
     /// Opens templates in an editor.
     Edit(EditArgs),
     /// Deletes templates or the fleet's own objects, and waits until they are gone.
@@ -127,7 +132,7 @@ pub(crate) enum PersonCommand {
     Plan(PlanArgs),
     /// Says how far a Rollout is, and stops, resumes, undoes and retries it.
     Rollout(RolloutArgs),
-    /// Prints a kubeconfig that reaches a cluster through the hub.
+    /// Prints a kubeconfig that reaches a cluster through the hub, or with --search the search API.
     Kubeconfig(KubeconfigArgs),
     /// Runs a command in a pod of a cluster: `exec --cluster NAME -n NAMESPACE POD -- COMMAND`.
     Exec(MemberArgs),
@@ -156,7 +161,7 @@ pub(crate) enum PersonCommand {
     /// Prints the manifests that prepare a real parent cluster.
     Install(InstallArgs),
     /// Prints the custom resource definitions alone.
-    Crds,
+    Crds(ComponentArgs),
 }
 
 /// One role, against a cluster. The command line of Clusternet's daemon of that role is taken too; of its flags that do
@@ -175,4 +180,7 @@ pub(crate) enum RoleCommand {
     /// Runs the agent in a child cluster.
     #[command(version)]
     Agent(Box<AgentArgs>),
+    /// Runs search on a host cluster: the search API, the synchronization and the import controllers.
+    #[command(version)]
+    Search(Box<SearchRoleArgs>),
 }

@@ -6,7 +6,7 @@ use super::{
     account_subject, binding, cluster_binding, cluster_role, named_rule, namespace, reviews, role, rule,
     service_account,
 };
-use crate::names::{AGENT, APP_DEPLOYER, SYSTEM_NAMESPACE};
+use crate::names::{AGENT, APP_DEPLOYER, SEARCH_READER, SYSTEM_NAMESPACE};
 
 const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["get", "list", "watch", "create", "update", "patch", "delete"];
@@ -119,6 +119,7 @@ pub fn child(options: &ChildOptions) -> Vec<Value> {
             vec![account_subject(AGENT)],
         ),
     ]);
+    manifests.extend(search_reader());
     manifests.extend(own_namespace());
     manifests
 }
@@ -202,6 +203,24 @@ fn visitor(allow: &[Kinds]) -> Value {
     cluster_role(VISITOR, rules)
 }
 
+/// The account that search reads with: what it synchronizes by default.
+fn search_reader() -> [Value; 3] {
+    let rules = vec![
+        rule(&[""], &["namespaces", "nodes", "pods", "services"], READ),
+        rule(
+            &["apps"],
+            &["daemonsets", "deployments", "replicasets", "statefulsets"],
+            READ,
+        ),
+        rule(&["batch"], &["cronjobs", "jobs"], READ),
+    ];
+    [
+        service_account(SEARCH_READER),
+        cluster_role(SEARCH_READER, rules),
+        cluster_binding(SEARCH_READER, SEARCH_READER, vec![account_subject(SEARCH_READER)]),
+    ]
+}
+
 /// What the agent keeps in its own namespace.
 fn own_namespace() -> Vec<Value> {
     vec![
@@ -214,14 +233,14 @@ fn own_namespace() -> Vec<Value> {
                 rule(&[""], &["serviceaccounts/token"], &["create"]),
             ],
         ),
-        // The parent may turn the account's lasting token into one that ends soon.
+        // The parent may exchange the published token for one that expires soon, or that only reads.
         role(
             "clusternet-app-deployer-token",
             SYSTEM_NAMESPACE,
             vec![named_rule(
                 &[""],
                 &["serviceaccounts/token"],
-                &[APP_DEPLOYER],
+                &[APP_DEPLOYER, SEARCH_READER],
                 &["create"],
             )],
         ),

@@ -112,9 +112,13 @@ fn of_version(definition: &Value, version: &Value) -> Descriptor {
         storage: source::Resource::new(group, plural),
         has_status,
         scale,
-        schema: Schema::from_openapi(openapi)
-            .inspect_err(|error| tracing::warn!(group, plural, %error, "a schema is not enforced"))
-            .ok()
+        schema: Some(openapi)
+            .filter(|openapi| !openapi.is_null())
+            .and_then(|openapi| {
+                Schema::from_openapi(openapi)
+                    .inspect_err(|error| tracing::warn!(group, plural, %error, "a schema is not enforced"))
+                    .ok()
+            })
             .map(|schema| SchemaRef::Shared(Arc::new(schema))),
         selectable,
         strategy: &CUSTOM,

@@ -1,0 +1,255 @@
+//! Search in one process: its API, the synchronization and the import controllers, inside `up` or beside a real cluster.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use catalog::{Catalog, StorageConfig};
+use clock::Env;
+use extension::delegated::{self, Delegated};
+use extension::{Registration, Serving};
+use kubeio::controller::{self, Manager};
+use kubeio::{Cache, CacheOptions, Client, ElectorConfig};
+use machinery::json::list;
+use prometheus_client::registry::Registry;
+use rest::listen::{self, Limits};
+use rest::pki::server_config;
+use rest::{GroupHandler, UserInfo};
+use runtime::{CancellationToken, Chain, Supervisor};
+use search_api::install::{self, API_SERVICE, NAME};
+use search_api::{NAMESPACE, PEDIA_CLUSTERS};
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+
+use crate::{Error, Plane};
+
+/// The SQLite database in a data folder.
+const DATABASE: &str = "search.db";
+/// Between two attempts to open the database.
+const RETRY: Duration = Duration::from_secs(5);
+/// kube-apiserver ends an aggregated request after 60 s unless its own URL rules make it a watch.
+const AGGREGATED_WATCH_LIMIT: Duration = Duration::from_secs(55);
+
+/// What is chosen about search.
+#[derive(Debug, Clone, Default)]
+pub struct SearchConfig {
+    /// The API and the synchronization.
+    pub search: search::Config,
+    /// The database; by default SQLite in the data folder.
+    pub storage: Option<StorageConfig>,
+    /// The parts that run elsewhere.
+    pub without: Vec<SearchPart>,
+    /// Whether members of the fleet stay out unless a policy imports them.
+    pub skip_members: bool,
+    /// The Lease of the synchronization, if replicas elect a leader.
+    pub sync_election: Option<ElectorConfig>,
+    /// The Lease of the import controllers.
+    pub import_election: Option<ElectorConfig>,
+}
+
+/// A part of search that can run in a process of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SearchPart {
+    /// The search API.
+    Api,
+    /// The synchronization.
+    Sync,
+    /// The import controllers.
+    Import,
+}
+
+/// Search with its database open.
+struct Search {
+    config: SearchConfig,
+    catalog: Arc<dyn Catalog>,
+    client: Client,
+    env: Env,
+}
+
+impl Search {
+    async fn open(
+        config: &SearchConfig,
+        folder: &Path,
+        client: &Client,
+        env: &Env,
+    ) -> Result<Self, catalog::Error> {
+        let storage = config
+            .storage
+            .clone()
+            .unwrap_or_else(|| StorageConfig::sqlite(folder.join(DATABASE)));
+        let catalog = catalog::open(&storage, env.clone()).await?;
+        Ok(Self {
+            config: config.clone(),
+            catalog,
+            client: client.clone(),
+            env: env.clone(),
+        })
+    }
+
+    fn api(&self, shutdown: &CancellationToken) -> Arc<dyn GroupHandler> {
+        let reviews = Arc::new(hub::reviews(self.client.clone()));
+        let (config, catalog, client) = (
+            self.config.search.clone(),
+            self.catalog.clone(),
+            self.client.clone(),
+        );
+        Arc::new(search::Api::new(
+            config,
+            catalog,
+            client,
+            reviews,
+            self.env.clone(),
+            shutdown.clone(),
+        ))
+    }
+
+    async fn control(self, metrics: rest::metrics::Metrics, shutdown: CancellationToken) {
+        let (config, counts, queues) = (
+            &self.config,
+            search::sync::Metrics::default(),
+            controller::Metrics::default(),
+        );
+        metrics.register(|registry: &mut Registry| counts.register(registry));
+        let manager = |election: &Option<ElectorConfig>| Manager {
+            election: election.clone(),
+            metrics: queues.clone(),
+            ..Manager::new(self.client.clone(), self.env.clone(), NAME)
+        };
+        let syncing = async {
+            if !config.without.contains(&SearchPart::Sync) {
+                let run = |context| {
+                    search::sync::run(
+                        config.search.clone(),
+                        self.catalog.clone(),
+                        counts.clone(),
+                        context,
+                    )
+                };
+                manager(&config.sync_election).run(&shutdown, run).await;
+            }
+        };
+        let importing = async {
+            if !config.without.contains(&SearchPart::Import) {
+                let settings = import::Config {
+                    allow_unsafe_kubeconfigs: config.search.allow_unsafe_kubeconfigs,
+                    import_members: !config.skip_members,
+                };
+                manager(&config.import_election)
+                    .run(&shutdown, |context| import::run(settings.clone(), context))
+                    .await;
+            }
+        };
+        tokio::join!(syncing, importing);
+    }
+}
+
+/// What the embedded control plane needs for search.
+pub(crate) fn manifests() -> Vec<Value> {
+    [search_api::crds(), install::roles(), install::read_any_source()].concat()
+}
+
+/// Starts search on the embedded control plane. The fleet does not wait for a database that cannot be opened.
+pub(crate) async fn start(
+    plane: &Plane,
+    config: &SearchConfig,
+    folder: &Path,
+    env: &Env,
+    tasks: &mut Supervisor,
+) {
+    let client = Client::from_service(
+        plane
+            .server
+            .client_service(UserInfo::service_account(NAMESPACE, NAME)),
+    )
+    .with_server(&plane.url);
+    let (server, shutdown) = (plane.server.clone(), tasks.shutdown().clone());
+    let (config, folder, env) = (config.clone(), folder.to_owned(), env.clone());
+    let (tried, first_attempt) = tokio::sync::oneshot::channel::<()>();
+    tasks.spawn("search", async move {
+        let mut tried = Some(tried);
+        let opening = async {
+            loop {
+                match Search::open(&config, &folder, &client, &env).await {
+                    Ok(search) => return search,
+                    Err(error) => {
+                        tracing::warn!(error = %Chain(&error), "the search database cannot be opened")
+                    }
+                }
+                tried = None;
+                tokio::time::sleep(RETRY).await;
+            }
+        };
+        if let Some(search) = shutdown.run_until_cancelled(opening).await {
+            server.add_group(search.api(&shutdown));
+            drop(tried);
+            search.control(server.metrics().clone(), shutdown).await;
+        }
+        Ok::<(), Error>(())
+    });
+    // Dropping the sender is the signal.
+    first_attempt.await.ok();
+}
+
+/// Waits until so many members of the fleet are synchronized.
+pub(crate) async fn members_searchable(administrator: &Client, members: usize) {
+    let clusters = Cache::start(administrator.clone(), PEDIA_CLUSTERS, CacheOptions::default());
+    let mut changes = clusters.subscribe();
+    let is_synced = |cluster: &&Arc<Value>| {
+        let mut conditions = list(&cluster["status"]["conditions"]).iter();
+        cluster["spec"]["managedCluster"].is_object()
+            && conditions.any(|it| it["type"] == "ResourcesSynced" && it["status"] == "True")
+    };
+    while clusters.list().iter().filter(is_synced).count() < members {
+        changes.next().await;
+    }
+}
+
+/// Serves search as an aggregated API of a real cluster, with its controllers, until `shutdown`.
+///
+/// # Errors
+/// [`Error`] if the database cannot be opened or no certificate can be issued.
+pub async fn serve_search(
+    mut config: SearchConfig,
+    folder: &Path,
+    client: Client,
+    listener: TcpListener,
+    env: Env,
+    shutdown: CancellationToken,
+) -> Result<(), Error> {
+    config.search.watch_limit = AGGREGATED_WATCH_LIMIT;
+    let search = Search::open(&config, folder, &client, &env).await?;
+    let has_api = !config.without.contains(&SearchPart::Api);
+    let registration = Registration {
+        namespace: config.search.namespace.clone(),
+        service: NAME.to_owned(),
+        secret: format!("{NAME}-serving"),
+        labels: json!({"app": NAME}),
+        api_services: Vec::from_iter(has_api.then(|| API_SERVICE.to_owned())),
+        names: Vec::new(),
+    };
+    let starting = Serving::start(registration, client.clone(), env.clone());
+    let Some(serving) = shutdown.run_until_cancelled(starting).await.transpose()? else {
+        return Ok(());
+    };
+    let reviews = Arc::new(hub::reviews(client));
+    let groups = Vec::from_iter(has_api.then(|| search.api(&shutdown)));
+    let server = Delegated::new(delegated::Config {
+        groups,
+        tokens: reviews.clone(),
+        access: reviews,
+        env,
+    });
+    let listening = listen::serve(
+        listener,
+        server_config(serving.certificate(), &[])?,
+        server.clone(),
+        Limits::default(),
+        shutdown.clone(),
+    );
+    tokio::join!(
+        listening,
+        search.control(server.metrics().clone(), shutdown.clone()),
+        shutdown.run_until_cancelled(serving.run(server.clone())),
+    );
+    Ok(())
+}

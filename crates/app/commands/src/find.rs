@@ -1,0 +1,281 @@
+//! `find`: searches the objects of every cluster; and the kubeconfig with which other tools do.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::time::Duration;
+
+use clock::Env;
+use kubeio::{WatchEvent, query_string};
+use machinery::meta;
+use machinery::table::age;
+use serde_json::Value;
+
+use crate::output::{Columns, plain, print_objects};
+use crate::{Error, Format, Hub};
+
+const API: &str = "/apis/clusterpedia.io/v1beta1";
+const CLUSTER_ANNOTATION: &str = "shadow.clusterpedia.io/cluster-name";
+const PAGE: &str = "500";
+/// How long one watch request lasts, and the pause before the next.
+const WATCH: (Duration, Duration) = (Duration::from_mins(5), Duration::from_secs(1));
+
+/// What `find` is asked.
+#[derive(Debug, Clone)]
+pub struct Find {
+    /// The terms of the query.
+    pub words: Vec<String>,
+    /// How objects are printed.
+    pub format: Format,
+    /// Whether changes are printed too, until the command is ended.
+    pub watch: bool,
+}
+
+/// Prints the objects that match.
+///
+/// # Errors
+/// [`Error::Usage`] for a query that the server refuses; [`Error`] if it does not answer.
+pub async fn find(hub: &Hub, asked: &Find, env: &Env, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+    let query = query::find_query(&asked.words);
+    let path = |more: &[(&str, &str)]| {
+        let parameters = [&[("groups", "*"), ("q", &query)], more].concat();
+        format!("{API}/collectionresources/any{}", query_string(&parameters))
+    };
+    let (mut objects, mut token, mut seen) = (Vec::new(), String::new(), BTreeSet::new());
+    let mut version = loop {
+        let mut page = hub
+            .client
+            .get_path(&path(&[("limit", PAGE), ("continue", &token)]))
+            .await
+            .map_err(failed)?;
+        // A custom resource may be stored in several versions.
+        let is_new = |object: &Value| {
+            seen.insert([cluster(object), meta::uid(object), meta::name(object)].map(str::to_owned))
+        };
+        objects.extend(
+            page["items"]
+                .as_array_mut()
+                .map(std::mem::take)
+                .into_iter()
+                .flatten()
+                .filter(is_new),
+        );
+        page["continue"]
+            .as_str()
+            .unwrap_or_default()
+            .clone_into(&mut token);
+        if token.is_empty() {
+            break meta::resource_version(&page).to_owned();
+        }
+    };
+    let mut printer = Printer {
+        asked,
+        env,
+        columns: None,
+    };
+    if objects.is_empty() && !asked.watch && matches!(asked.format, Format::Table | Format::Wide) {
+        return Ok(writeln!(
+            out,
+            "No objects found. `kubectl get pediaclusters` lists the clusters that are searched."
+        )?);
+    }
+    objects.sort_by_cached_key(|it| {
+        [cluster(it), meta::namespace(it), meta::kind(it), meta::name(it)].map(str::to_owned)
+    });
+    printer.print(out, "ADDED", objects)?;
+    while asked.watch {
+        out.flush()?;
+        let seconds = WATCH.0.as_secs().to_string();
+        let path = path(&[
+            ("watch", "true"),
+            ("allowWatchBookmarks", "true"),
+            ("timeoutSeconds", &seconds),
+            ("resourceVersion", &version),
+        ]);
+        match follow(hub, &path, &mut version, &mut printer, out).await? {
+            Some(error) if error.api().is_some_and(|error| error.code < 500) => return Err(failed(error)),
+            Some(_) => hub.warn("the connection to the hub was lost; the watch resumes when it is back"),
+            None => {}
+        }
+        tokio::time::sleep(WATCH.1).await;
+    }
+    Ok(())
+}
+
+/// Prints the events of one watch request; returns what it failed with.
+async fn follow(
+    hub: &Hub,
+    path: &str,
+    version: &mut String,
+    printer: &mut Printer<'_>,
+    out: &mut (dyn Write + Send),
+) -> Result<Option<kubeio::Error>, Error> {
+    let mut events = match hub.client.watch_path(path, kubeio::Form::Objects, WATCH.0).await {
+        Ok(events) => events,
+        Err(error) => return Ok(Some(error)),
+    };
+    loop {
+        let event = match events.next().await.transpose() {
+            Ok(Some(event)) => event,
+            ended => return Ok(ended.err()),
+        };
+        event.resource_version().clone_into(version);
+        match event {
+            WatchEvent::Added(object) => printer.print(out, "ADDED", vec![object])?,
+            WatchEvent::Modified(object) => printer.print(out, "MODIFIED", vec![object])?,
+            WatchEvent::Deleted(object) => printer.print(out, "DELETED", vec![object])?,
+            WatchEvent::Bookmark(_) => {}
+        }
+        out.flush()?;
+    }
+}
+
+fn failed(error: kubeio::Error) -> Error {
+    match error.api() {
+        Some(refusal) if refusal.code == 400 => Error::Usage(plain(&refusal.message).into_owned()),
+        Some(refusal) if refusal.code == 404 => Error::Missing(
+            "this hub does not serve search: start `tombolo up` with it, or see `tombolo install --components search`".to_owned(),
+        ),
+        Some(_) | None => Error::hub("the search failed")(error),
+    }
+}
+
+fn cluster(object: &Value) -> &str {
+    meta::annotation(object, CLUSTER_ANNOTATION).unwrap_or_default()
+}
+
+/// A phase, a waiting container's reason, ready replicas or the `Ready` condition, whichever an object has.
+fn status(object: &Value) -> String {
+    use machinery::json::list;
+    let status = &object["status"];
+    let waiting = list(&status["containerStatuses"])
+        .iter()
+        .find_map(|it| it["state"]["waiting"]["reason"].as_str());
+    let ready = list(&status["conditions"])
+        .iter()
+        .find(|condition| condition["type"] == "Ready");
+    let count = |field: &str| status[field].as_i64().unwrap_or(0);
+    if meta::is_deleting(object) {
+        "Terminating".to_owned()
+    } else if let Some(phase) = waiting.or(status["phase"].as_str()) {
+        phase.to_owned()
+    } else if let Some(replicas) = object["spec"]["replicas"].as_i64() {
+        format!("{}/{replicas} ready", count("readyReplicas"))
+    } else if let Some(desired) = status["desiredNumberScheduled"].as_i64() {
+        format!("{}/{desired} ready", count("numberReady"))
+    } else {
+        ready
+            .map_or("-", |ready| {
+                if ready["status"] == "True" {
+                    "Ready"
+                } else {
+                    "NotReady"
+                }
+            })
+            .to_owned()
+    }
+}
+
+struct Printer<'a> {
+    asked: &'a Find,
+    env: &'a Env,
+    /// `None` before the header is printed.
+    columns: Option<Columns>,
+}
+
+impl Printer<'_> {
+    fn print(&mut self, out: &mut dyn Write, event: &str, objects: Vec<Value>) -> Result<(), Error> {
+        let Find { format, watch, .. } = self.asked;
+        match format {
+            Format::Table | Format::Wide => {}
+            Format::Name => {
+                for object in &objects {
+                    let (kind, namespace) = (meta::kind(object).to_lowercase(), meta::namespace(object));
+                    let name = format!("{}/{namespace}/{kind}/{}", cluster(object), meta::name(object));
+                    writeln!(out, "{}", plain(&name))?;
+                }
+                return Ok(());
+            }
+            Format::Json | Format::Yaml | Format::JsonPath(_) | Format::Columns(_) if *watch => {
+                return objects.into_iter().try_for_each(|object| {
+                    write!(
+                        out,
+                        "{}",
+                        if matches!(format, Format::Yaml) {
+                            "---\n"
+                        } else {
+                            ""
+                        }
+                    )?;
+                    print_objects(out, format, vec![object], true)
+                });
+            }
+            Format::Json | Format::Yaml | Format::JsonPath(_) | Format::Columns(_) => {
+                return print_objects(out, format, objects, false);
+            }
+        }
+        let shown = usize::from(!watch)..if matches!(format, Format::Wide) { 8 } else { 7 };
+        let header = [
+            "EVENT",
+            "CLUSTER",
+            "NAMESPACE",
+            "KIND",
+            "NAME",
+            "STATUS",
+            "AGE",
+            "IMAGES",
+        ];
+        let mut rows = Vec::from_iter(
+            self.columns
+                .is_none()
+                .then(|| header.map(str::to_owned)[shown.clone()].to_vec()),
+        );
+        rows.extend(objects.iter().map(|object| {
+            let namespace = Some(meta::namespace(object))
+                .filter(|name| !name.is_empty())
+                .unwrap_or("-");
+            let (status, age) = (
+                status(object),
+                age(meta::creation_timestamp(object), self.env.now()),
+            );
+            let images = query::images(object).join(",");
+            let cells = [
+                event,
+                cluster(object),
+                namespace,
+                meta::kind(object),
+                meta::name(object),
+                &status,
+                &age,
+                &images,
+            ];
+            cells.map(str::to_owned)[shown.clone()].to_vec()
+        }));
+        self.columns.get_or_insert_default().print(out, &rows)
+    }
+}
+
+/// Prints a kubeconfig with the caller's own credential whose server is the search API, of one cluster or of all.
+///
+/// # Errors
+/// [`Error`] if the hub does not serve search, or does not know the cluster.
+pub async fn search_kubeconfig(
+    hub: &Hub,
+    cluster: Option<&str>,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let path = format!(
+        "{API}/resources{}",
+        cluster
+            .map(|name| format!("/clusters/{name}"))
+            .unwrap_or_default()
+    );
+    hub.client
+        .get_path(&format!("{path}/api"))
+        .await
+        .map_err(failed)?;
+    let (kubeconfig, choice) = &hub.source;
+    let document = kubeconfig
+        .below(choice, &path, cluster.unwrap_or("search"))
+        .map_err(Error::hub("the kubeconfig cannot be copied"))?;
+    Ok(write!(out, "{}", codec::yaml::to_string(&document))?)
+}

@@ -1,0 +1,182 @@
+//! The flags of search.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use assembly::{SearchConfig, SearchPart};
+use clap::{Args, ValueEnum};
+
+use super::fleet::{HubArgs, OutputArgs};
+use super::roles::RoleArgs;
+
+#[derive(Debug, Args)]
+pub(crate) struct FindArgs {
+    /// Terms that must all match: kind:pod, image:nginx*, cluster:edge-*, ns:web, name:api-*, label:app=web, age:<1d,
+    /// any field such as status.phase:Running, or a part of a name. A leading - negates a term.
+    #[arg(required = true, value_name = "TERM")]
+    pub(crate) terms: Vec<String>,
+    /// Keep running and print changes.
+    #[arg(short, long)]
+    pub(crate) watch: bool,
+    #[command(flatten)]
+    pub(crate) output: OutputArgs,
+    #[command(flatten)]
+    pub(crate) hub: HubArgs,
+}
+
+/// What `up` and `search` both take.
+#[derive(Debug, Args)]
+pub(crate) struct SearchArgs {
+    /// The search database, in Clusterpedia's format [default: SQLite in the data folder].
+    #[arg(long, value_name = "FILE", env = "TOMBOLO_STORAGE_CONFIG")]
+    storage_config: Option<PathBuf>,
+    /// Clusterpedia's feature gates, NAME=true|false separated by commas.
+    #[arg(long, default_value = "")]
+    feature_gates: String,
+    /// Accept kubeconfigs in objects that run programs or read files. Whoever writes one then controls this process.
+    #[arg(long)]
+    allow_unsafe_kubeconfigs: bool,
+    /// Authorize each query by cluster, namespace and resource (see docs/search.md).
+    #[arg(long)]
+    authorize_objects: bool,
+    /// Do not import the fleet's members automatically.
+    #[arg(long)]
+    no_member_import: bool,
+}
+
+impl SearchArgs {
+    pub(crate) fn config(&self) -> anyhow::Result<SearchConfig> {
+        let read = |path: &PathBuf| {
+            let storage = || {
+                Ok::<_, anyhow::Error>(catalog::StorageConfig::parse(
+                    &std::fs::read_to_string(path)?,
+                    &|name| std::env::var(name).ok(),
+                )?)
+            };
+            storage().with_context(|| format!("--storage-config {}", path.display()))
+        };
+        Ok(SearchConfig {
+            search: search::Config {
+                gates: search::Gates::parse(&self.feature_gates)?,
+                allow_unsafe_kubeconfigs: self.allow_unsafe_kubeconfigs,
+                authorize_objects: self.authorize_objects,
+                ..search::Config::default()
+            },
+            storage: self.storage_config.as_ref().map(read).transpose()?,
+            skip_members: self.no_member_import,
+            ..SearchConfig::default()
+        })
+    }
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum PartName {
+    /// The search API (Clusterpedia's apiserver).
+    Api,
+    /// The synchronization (clustersynchro-manager).
+    Sync,
+    /// The import controllers (controller-manager).
+    Import,
+}
+
+impl From<PartName> for SearchPart {
+    fn from(name: PartName) -> Self {
+        match name {
+            PartName::Api => Self::Api,
+            PartName::Sync => Self::Sync,
+            PartName::Import => Self::Import,
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(mut_arg("leader_elect_resource_namespace", |arg| arg.default_value(search_api::NAMESPACE)))]
+#[command(mut_arg("leader_elect_resource_name", |arg| arg.help("The Lease of the synchronization [default: clusterpedia-clustersynchro-manager]")))]
+pub(crate) struct SearchRoleArgs {
+    #[command(flatten)]
+    pub(crate) role: RoleArgs,
+    #[command(flatten)]
+    pub(crate) search: SearchArgs,
+    /// The folder of the SQLite database.
+    #[arg(
+        long,
+        default_value = ".tombolo",
+        value_name = "DIR",
+        env = "TOMBOLO_DATA_DIR"
+    )]
+    pub(crate) data_dir: PathBuf,
+    /// The port of the aggregated API, health checks and metrics.
+    #[arg(long, default_value_t = 443, env = "TOMBOLO_SECURE_PORT")]
+    pub(crate) secure_port: u16,
+    /// The address to listen on.
+    #[arg(long, default_value = "0.0.0.0", env = "TOMBOLO_BIND_ADDRESS")]
+    pub(crate) bind_address: IpAddr,
+    /// The namespace of the Secrets that PediaClusters refer to, and of the serving CA.
+    #[arg(long, default_value = search_api::NAMESPACE, env = "CLUSTERPEDIA_NAMESPACE")]
+    pub(crate) namespace: String,
+    /// Synchronize the PediaClusters with this spec.shardingName.
+    #[arg(long, default_value = "", value_name = "NAME")]
+    pub(crate) sharding_name: String,
+    /// Objects in one page of a list from a cluster; 0 means 500.
+    #[arg(long, default_value_t = 0, value_name = "N")]
+    pub(crate) page_size: u32,
+    /// Parts that run in other processes, on the same PostgreSQL database.
+    #[arg(long, value_name = "PART", value_enum, value_delimiter = ',')]
+    pub(crate) without: Vec<PartName>,
+}
+
+/// A product whose manifests are printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Component {
+    /// Hub, scheduler and controllers.
+    Fleet,
+    /// Search and import policies.
+    Search,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ComponentArgs {
+    /// The products to include.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "fleet")]
+    pub(crate) components: Vec<Component>,
+}
+
+/// Keeps the negated terms of `find`, such as `-status.phase:Running`, from being read as flags: a space goes before each.
+pub(super) fn protect_terms(words: &mut [std::ffi::OsString]) {
+    let mut rest = words.iter_mut().skip(1);
+    while let Some(word) = rest.next() {
+        match word.to_str() {
+            Some("find") => break,
+            Some("--log") => drop(rest.next()),
+            Some(flag) if flag.starts_with("--") => {}
+            Some(_) | None => return,
+        }
+    }
+    for word in rest {
+        let key = word
+            .to_str()
+            .and_then(|word| word.strip_prefix('-')?.split_once(':'));
+        if key.is_some_and(|(key, _)| !key.starts_with('-') && !key.contains('=')) {
+            *word = format!(" {}", word.display()).into();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use crate::cli::{Cli, Command, PersonCommand, read};
+
+    #[test]
+    fn negated_terms_and_flags_mix_in_any_order() {
+        let line = "tombolo --log info find -ns:a -w kind:pod -status.phase:Running -ocustom-columns=N:.metadata.name";
+        let (words, _) = read(line.split(' ').map(Into::into).collect());
+        let Command::Person(PersonCommand::Find(args)) = Cli::parse_from(words).command else {
+            panic!("another command");
+        };
+        assert!(args.watch);
+        assert_eq!(args.terms, [" -ns:a", "kind:pod", " -status.phase:Running"]);
+    }
+}

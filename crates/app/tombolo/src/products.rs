@@ -1,0 +1,52 @@
+//! Commands that serve search, or either product.
+
+use std::io::Write;
+
+use clock::Env;
+
+use crate::cli::{Component, ComponentArgs, FindArgs, InstallArgs, KubeconfigArgs};
+use crate::run::{Failure, hub};
+
+pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+    let asked = commands::Find {
+        words: args
+            .terms
+            .iter()
+            .map(|term| term.trim_start().to_owned())
+            .collect(),
+        format: args.output.output,
+        watch: args.watch,
+    };
+    Ok(commands::find(&hub(&args.hub).await?, &asked, &Env::system(), out).await?)
+}
+
+pub(crate) async fn kubeconfig(args: KubeconfigArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+    let hub = hub(&args.hub).await?;
+    Ok(match args.cluster.as_deref() {
+        Some(cluster) if !args.search => commands::kubeconfig(&hub, cluster, out).await,
+        cluster => commands::search_kubeconfig(&hub, cluster, out).await,
+    }?)
+}
+
+pub(crate) fn install(args: InstallArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+    let has = |component| args.products.components.contains(&component);
+    let search = has(Component::Search).then(|| search_api::install::Options {
+        image: args.image.clone(),
+        external: args
+            .search_external_name
+            .clone()
+            .map(|name| (name, args.search_port)),
+    });
+    let fleet = has(Component::Fleet).then(|| args.into());
+    Ok(commands::install(fleet.as_ref(), search.as_ref(), out)?)
+}
+
+pub(crate) fn crds(args: &ComponentArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+    for component in &args.components {
+        match component {
+            Component::Fleet => commands::crds(out)?,
+            Component::Search => commands::search_crds(out)?,
+        }
+    }
+    Ok(())
+}

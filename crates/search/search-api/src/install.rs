@@ -1,0 +1,174 @@
+//! The manifests of search on its host cluster.
+
+use serde_json::{Value, json};
+
+use crate::{CLUSTER_GROUP, MANAGED_CLUSTERS, NAMESPACE, crds, rbac};
+
+/// The name of the ServiceAccount, the Service and the Deployment.
+pub const NAME: &str = "tombolo-search";
+/// The APIService of the search API.
+pub const API_SERVICE: &str = "v1beta1.clusterpedia.io";
+/// The port that the search API is served on in its pod.
+pub const PORT: u16 = 8_443;
+
+const RBAC: &str = "rbac.authorization.k8s.io";
+
+/// How search is installed.
+#[derive(Debug, Clone, Default)]
+pub struct Options {
+    /// The image with this program. With it, a Deployment and its volume are among the manifests.
+    pub image: Option<String>,
+    /// Search runs outside the cluster, at this DNS name and port.
+    pub external: Option<(String, u16)>,
+}
+
+/// Everything that a real host cluster needs, in an order in which it can be created.
+pub fn manifests(options: &Options) -> Vec<Value> {
+    let mut objects = crds();
+    objects.extend(roles());
+    objects.push(binding(
+        "extension-apiserver-authentication-reader",
+        Some("kube-system"),
+    ));
+    let (spec, port) = match &options.external {
+        Some((name, port)) => (
+            json!({"type": "ExternalName", "externalName": name, "ports": [{"port": port}]}),
+            *port,
+        ),
+        None => (
+            json!({"selector": {"app": NAME}, "ports": [{"port": 443, "targetPort": PORT}]}),
+            443,
+        ),
+    };
+    objects.push(json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata(), "spec": spec}));
+    objects.push(json!({
+        "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", "metadata": {"name": API_SERVICE},
+        "spec": {
+            "group": "clusterpedia.io", "version": "v1beta1", "groupPriorityMinimum": 1_000, "versionPriority": 100,
+            "service": {"name": NAME, "namespace": NAMESPACE, "port": port},
+        },
+    }));
+    objects.extend(options.image.as_deref().map(workload).into_iter().flatten());
+    objects
+}
+
+/// The namespace, the ServiceAccount and its RBAC objects.
+pub fn roles() -> Vec<Value> {
+    let rule = |group: &str, resources: &[&str], verbs: &[&str]| json!({"apiGroups": [group], "resources": resources, "verbs": verbs});
+    let named = |group: &str, resource: &str, name: &str, verbs: &[&str]| json!({"apiGroups": [group], "resources": [resource], "resourceNames": [name], "verbs": verbs});
+    let mut rules = rbac::import_rules();
+    rules.extend([
+        rule(CLUSTER_GROUP, &["pediaclusters/status"], &["patch"]),
+        rule("authentication.k8s.io", &["tokenreviews"], &["create"]),
+        rule("authorization.k8s.io", &["subjectaccessreviews"], &["create"]),
+        named(
+            "apiregistration.k8s.io",
+            "apiservices",
+            API_SERVICE,
+            &["get", "patch"],
+        ),
+        // Members of the fleet are reached through the hub's proxy, with the token that their agents publish.
+        rule(&MANAGED_CLUSTERS.group, &["managedclusters"], &["get"]),
+        rule("", &["namespaces"], &["get"]),
+        named("", "secrets", "child-cluster-deployer", &["get"]),
+        named("", "users", "clusternet", &["impersonate"]),
+        rule(
+            "authentication.k8s.io",
+            &["userextras/clusternet-token"],
+            &["impersonate"],
+        ),
+    ]);
+    let own = [
+        rule("", &["secrets"], &["get", "list", "watch", "create"]),
+        rule(
+            "coordination.k8s.io",
+            &["leases"],
+            &["get", "list", "watch", "create", "update", "patch"],
+        ),
+    ];
+    vec![
+        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}),
+        json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata()}),
+        cluster_role(NAME, &rules),
+        binding(NAME, None),
+        json!({"apiVersion": format!("{RBAC}/v1"), "kind": "Role", "metadata": metadata(), "rules": own}),
+        binding(NAME, Some(NAMESPACE)),
+    ]
+}
+
+/// Lets import policies read any resource: for the embedded control plane, where search is in the same process as the data.
+pub fn read_any_source() -> Vec<Value> {
+    const SOURCES: &str = "tombolo-search-sources";
+    let rules = [json!({"apiGroups": ["*"], "resources": ["*"], "verbs": ["list", "watch"]})];
+    vec![cluster_role(SOURCES, &rules), binding(SOURCES, None)]
+}
+
+fn metadata() -> Value {
+    json!({"name": NAME, "namespace": NAMESPACE})
+}
+
+fn cluster_role(name: &str, rules: &[Value]) -> Value {
+    json!({"apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRole", "metadata": {"name": name}, "rules": rules})
+}
+
+/// Binds the ServiceAccount to a Role of a namespace, or to a ClusterRole.
+fn binding(role: &str, namespace: Option<&str>) -> Value {
+    let (kind, metadata) = match namespace {
+        Some(namespace) => ("Role", json!({"name": NAME, "namespace": namespace})),
+        None => ("ClusterRole", json!({"name": role})),
+    };
+    json!({
+        "apiVersion": format!("{RBAC}/v1"), "kind": format!("{kind}Binding"), "metadata": metadata,
+        "roleRef": {"apiGroup": RBAC, "kind": kind, "name": role},
+        "subjects": [{"kind": "ServiceAccount", "name": NAME, "namespace": NAMESPACE}],
+    })
+}
+
+/// One replica on SQLite.
+fn workload(image: &str) -> [Value; 2] {
+    let probe = |path: &str| json!({"httpGet": {"path": path, "port": PORT, "scheme": "HTTPS"}});
+    let claim = json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata(),
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}},
+    });
+    let container = json!({
+        "name": "tombolo", "image": image, "args": ["search", "--secure-port", PORT.to_string(), "--data-dir", "/data"],
+        "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}},
+        "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}},
+        "volumeMounts": [{"name": "data", "mountPath": "/data"}, {"name": "tmp", "mountPath": "/tmp"}],
+        "livenessProbe": probe("/livez"), "readinessProbe": probe("/readyz"),
+    });
+    let pod = json!({
+        "serviceAccountName": NAME, "containers": [container],
+        "securityContext": {"runAsNonRoot": true, "runAsUser": 65_532, "fsGroup": 65_532, "seccompProfile": {"type": "RuntimeDefault"}},
+        "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": NAME}}, {"name": "tmp", "emptyDir": {}}],
+    });
+    let deployment = json!({
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata(),
+        "spec": {
+            "replicas": 1, "strategy": {"type": "Recreate"}, "selector": {"matchLabels": {"app": NAME}},
+            "template": {"metadata": {"labels": {"app": NAME}}, "spec": pod},
+        },
+    });
+    [claim, deployment]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_rule_for_a_real_cluster_has_a_wildcard() {
+        let objects = manifests(&Options {
+            image: Some("tombolo".into()),
+            external: None,
+        });
+        let rules: Vec<String> = objects
+            .iter()
+            .filter_map(|object| object.get("rules"))
+            .map(Value::to_string)
+            .collect();
+        assert_eq!(rules.len(), 2);
+        assert!(rules.iter().all(|rules| !rules.contains("\"*\"")), "{rules:?}");
+    }
+}

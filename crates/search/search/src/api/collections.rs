@@ -1,0 +1,138 @@
+//! `collectionresources`: queries across several resources.
+
+use std::collections::BTreeSet;
+
+use http::Response;
+use machinery::table::human_duration;
+use machinery::{ApiError, meta};
+use query::ResourceFilter;
+use rest::Body;
+use rest::negotiate::{Accepted, Form};
+use rest::resource::builtin;
+use serde_json::{Value, json};
+
+use super::list::{Items, list_metadata, whole};
+use super::{API_VERSION, Call, GROUP};
+
+const NAMES: [&str; 3] = ["any", "workloads", "kuberesources"];
+
+/// The resources of a collection; `any` has none of its own.
+fn members(name: &str) -> Vec<ResourceFilter> {
+    let filter = |group: &str, resource: Option<&str>| ResourceFilter {
+        group: Some(group.to_owned()),
+        version: resource.map(|_| "v1".to_owned()),
+        resource: resource.map(str::to_owned),
+    };
+    match name {
+        "workloads" => ["deployments", "daemonsets", "statefulsets"]
+            .map(|resource| filter("apps", Some(resource)))
+            .into(),
+        "kuberesources" => {
+            let groups: BTreeSet<&str> = builtin::all().iter().map(|known| known.group.as_str()).collect();
+            groups.into_iter().map(|group| filter(group, None)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// What a request for a collection searches.
+pub(super) fn resources(
+    name: &str,
+    parameters: &[(String, String)],
+) -> Result<Vec<ResourceFilter>, ApiError> {
+    match name {
+        "any" => query::any_collection(parameters),
+        name if NAMES.contains(&name) => Ok(members(name)),
+        name => Err(ApiError::not_found(GROUP, "collectionresources", name)),
+    }
+}
+
+fn table(columns: &[&str], rows: Vec<Value>, metadata: &Value) -> Value {
+    let column =
+        |name: &&str| json!({"name": name, "type": "string", "format": "", "description": "", "priority": 0});
+    let columns: Vec<Value> = columns.iter().map(column).collect();
+    json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": metadata, "columnDefinitions": columns, "rows": rows})
+}
+
+/// The list of the collections themselves.
+pub(super) fn index(accepted: Accepted) -> Value {
+    let items = NAMES.map(|name| {
+        let types = members(name).into_iter().map(|filter| {
+            let [group, version, resource] = [filter.group, filter.version, filter.resource].map(Option::unwrap_or_default);
+            json!({"group": group, "version": version, "resource": resource})
+        });
+        let types: Vec<Value> = types.collect();
+        let types = Some(types).filter(|types| !types.is_empty());
+        json!({"kind": "CollectionResource", "apiVersion": API_VERSION, "metadata": {"name": name}, "resourceTypes": types})
+    });
+    if accepted.form != Form::Table {
+        return json!({"kind": "CollectionResourceList", "apiVersion": API_VERSION, "metadata": {}, "items": items});
+    }
+    let rows = NAMES.iter().zip(&items).map(|(name, item)| {
+        let named = |it: ResourceFilter| {
+            format!(
+                "{}.{}",
+                it.group.unwrap_or_default(),
+                it.resource.as_deref().unwrap_or("*")
+            )
+        };
+        let resources: Vec<String> = members(name).into_iter().map(named).collect();
+        let resources = if resources.is_empty() {
+            "*".to_owned()
+        } else {
+            resources.join(",")
+        };
+        json!({"cells": [name, resources], "object": rest::present::partial(item)})
+    });
+    table(&["Name", "Resources"], rows.collect(), &json!({}))
+}
+
+pub(super) async fn get(call: &Call, name: &str) -> Result<Response<Body>, ApiError> {
+    let page = whole(call).await?;
+    let items = Items::of(&call.query).values(&page.rows)?;
+    let metadata = list_metadata(&page);
+    if call.accepted.form == Form::Table {
+        let now = call.api.env.now();
+        let rows = page.rows.iter().zip(&items).map(|(row, item)| {
+            let created = meta::creation_timestamp(item).parse().ok();
+            let age = created.map_or_else(
+                || "<unknown>".to_owned(),
+                |created| human_duration(now.duration_since(created)),
+            );
+            let gvr = &row.stream.gvr;
+            let cells = json!([
+                row.stream.cluster,
+                gvr.group,
+                gvr.version,
+                *row.kind,
+                meta::namespace(item),
+                meta::name(item),
+                age
+            ]);
+            json!({"cells": cells, "object": rest::present::partial(item)})
+        });
+        let columns = ["Cluster", "Group", "Version", "Kind", "Namespace", "Name", "Age"];
+        return Ok(call.respond(&table(&columns, rows.collect(), &metadata)));
+    }
+    let types: BTreeSet<_> = page
+        .rows
+        .iter()
+        .map(|row| (&row.stream.gvr, &*row.kind))
+        .collect();
+    let types = types.into_iter().map(|(gvr, kind)| json!({"group": gvr.group, "version": gvr.version, "kind": kind, "resource": gvr.resource}));
+    let mut collection = json!({
+        "kind": "CollectionResource", "apiVersion": API_VERSION,
+        "metadata": {"name": name, "resourceVersion": metadata["resourceVersion"]},
+        "resourceTypes": Some(types.collect::<Vec<_>>()).filter(|types| !types.is_empty()),
+    });
+    for field in ["continue", "remainingItemCount"]
+        .into_iter()
+        .filter(|field| !metadata[field].is_null())
+    {
+        collection[field] = metadata[field].clone();
+    }
+    if !items.is_empty() {
+        collection["items"] = items.into();
+    }
+    Ok(call.respond(&collection))
+}

@@ -1,0 +1,241 @@
+//! Gets and lists of one resource.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use catalog::{Catalog, Page, Row, Stream};
+use futures::{Stream as AsyncStream, StreamExt as _, TryStreamExt as _, stream};
+use http::{Response, StatusCode};
+use machinery::{ApiError, meta};
+use query::{Gvr, Query, ResourceFilter};
+use rest::negotiate::{Encoding, Form};
+use rest::present::Presenter;
+use rest::{Body, BoxError, respond};
+use serde_json::{Value, json};
+
+use super::{Call, item, storage_error};
+
+/// Objects read at once for a request without a limit.
+pub(super) const PAGE: usize = 1_000;
+/// Bytes of objects in an answer that cannot be streamed: any but a JSON list.
+const BUFFERED_BYTES: usize = 128 << 20;
+const EVENTS_ANNOTATION: &str = "shadow.clusterpedia.io/events";
+
+/// The first page of a query, and those after it if the request has no limit.
+pub(super) async fn pages(
+    catalog: Arc<dyn Catalog>,
+    mut query: Query,
+) -> Result<
+    (
+        Page,
+        Option<impl AsyncStream<Item = Result<Vec<Row>, ApiError>> + Send + use<>>,
+    ),
+    ApiError,
+> {
+    let is_unlimited = query.limit.is_none();
+    query.limit.get_or_insert(PAGE);
+    let mut first = catalog.list(&query).await.map_err(storage_error)?;
+    if !is_unlimited {
+        return Ok((first, None));
+    }
+    first.remaining = first.remaining.map(|remaining| remaining.min(0));
+    query.with_remaining_count = false;
+    let token = first.continue_token.take();
+    let rest = token.map(|token| {
+        stream::try_unfold(
+            (catalog, query, Some(token)),
+            |(catalog, mut query, token)| async move {
+                let Some(token) = token else {
+                    return Ok(None);
+                };
+                query.resume(&token)?;
+                let page = catalog.list(&query).await.map_err(storage_error)?;
+                Ok(Some((page.rows, (catalog, query, page.continue_token))))
+            },
+        )
+    });
+    Ok((first, rest))
+}
+
+/// All that a request asks for, in memory.
+pub(super) async fn whole(call: &Call) -> Result<Page, ApiError> {
+    let (mut page, rest) = pages(call.api.catalog.clone(), call.query.clone()).await?;
+    let mut rest = std::pin::pin!(stream::iter(rest).flatten());
+    let mut bytes = 0;
+    while let Some(rows) = rest.try_next().await? {
+        bytes += rows.iter().map(|row| row.json.len()).sum::<usize>();
+        if bytes > BUFFERED_BYTES {
+            let limit = BUFFERED_BYTES >> 20;
+            return Err(ApiError::bad_request(format!(
+                "limit: required, as the result has more than {limit} MiB"
+            )));
+        }
+        page.rows.extend(rows);
+    }
+    Ok(page)
+}
+
+/// How rows become items.
+#[derive(Clone, Copy)]
+pub(super) struct Items {
+    /// A list of one cluster keeps that cluster's resourceVersions.
+    spans_clusters: bool,
+    only_metadata: bool,
+}
+
+impl Items {
+    pub(super) fn of(query: &Query) -> Self {
+        let spans_clusters = query
+            .confined_clusters()
+            .is_none_or(|clusters| clusters.len() != 1);
+        Self {
+            spans_clusters,
+            only_metadata: query.only_metadata,
+        }
+    }
+
+    pub(super) fn json(self, row: &Row) -> Bytes {
+        let json = if self.only_metadata {
+            item::only_metadata(&row.json)
+        } else {
+            row.json.clone()
+        };
+        if self.spans_clusters {
+            item::with_sequence(&json, row.sequence)
+        } else {
+            json
+        }
+    }
+
+    pub(super) fn values(self, rows: &[Row]) -> Result<Vec<Value>, ApiError> {
+        rows.iter().map(|row| item::parse(&self.json(row))).collect()
+    }
+}
+
+pub(super) fn list_metadata(page: &Page) -> Value {
+    let mut metadata = json!({"resourceVersion": page.sequence.to_string()});
+    if let Some(token) = &page.continue_token {
+        metadata["continue"] = json!(token);
+    }
+    if let Some(remaining) = page.remaining {
+        metadata["remainingItemCount"] = json!(remaining);
+    }
+    metadata
+}
+
+pub(super) async fn get(
+    call: &Call,
+    presenter: &Presenter,
+    stream: &Stream,
+    namespace: &str,
+    name: &str,
+) -> Result<Response<Body>, ApiError> {
+    let Gvr { group, resource, .. } = &stream.gvr;
+    let grants = call.query.grants.as_deref();
+    let is_granted = grants.is_none_or(|grants| {
+        grants
+            .iter()
+            .any(|grant| grant.allows(&stream.cluster, &stream.gvr, namespace))
+    });
+    let row = call
+        .api
+        .catalog
+        .get(stream, namespace, name)
+        .await
+        .map_err(storage_error)?;
+    let row = row
+        .filter(|_| is_granted)
+        .ok_or_else(|| ApiError::not_found(group, resource, name))?;
+    if (call.accepted.form, call.accepted.encoding) == (Form::Object, Encoding::Json) {
+        return Ok(respond::bytes(
+            StatusCode::OK,
+            Encoding::Json.content_type(),
+            row.json,
+        ));
+    }
+    Ok(call.respond(&presenter.object(item::parse(&row.json)?)))
+}
+
+pub(super) async fn list(call: &Call, presenter: &Presenter) -> Result<Response<Body>, ApiError> {
+    let items = Items::of(&call.query);
+    if (call.accepted.form, call.accepted.encoding) != (Form::Object, Encoding::Json)
+        || call.query.inject_events
+    {
+        let page = whole(call).await?;
+        let mut values = items.values(&page.rows)?;
+        if call.query.inject_events {
+            inject_events(call, &page.rows, &mut values).await?;
+        }
+        return Ok(call.respond(&presenter.list(values, list_metadata(&page))));
+    }
+    let (page, rest) = pages(call.api.catalog.clone(), call.query.clone()).await?;
+    let empty = presenter.list(Vec::new(), list_metadata(&page));
+    let head = format!(
+        r#"{{"kind":{},"apiVersion":{},"metadata":{},"items":["#,
+        empty["kind"], empty["apiVersion"], empty["metadata"]
+    );
+    let joined = move |rows: Vec<Row>| {
+        rows.into_iter()
+            .flat_map(move |row| [Bytes::from_static(b","), items.json(&row)])
+    };
+    let first = std::iter::once(Bytes::from(head)).chain(joined(page.rows).skip(1));
+    let end = Bytes::from_static(b"]}\n");
+    let Some(rest) = rest else {
+        return Ok(respond::parts(
+            Encoding::Json.content_type(),
+            first.chain([end]),
+            &call.headers,
+        ));
+    };
+    let rest = rest
+        .map_ok(move |rows| Bytes::from(joined(rows).collect::<Vec<_>>().concat()))
+        .map_err(BoxError::from);
+    let first = Bytes::from(first.collect::<Vec<_>>().concat());
+    let body = stream::iter([Ok(first)])
+        .chain(rest)
+        .chain(stream::iter([Ok(end)]));
+    Ok(
+        respond::bytes(StatusCode::OK, Encoding::Json.content_type(), Bytes::new())
+            .map(|_| Body::from_stream(body)),
+    )
+}
+
+/// Puts the synchronized Events about each object into an annotation.
+async fn inject_events(call: &Call, rows: &[Row], values: &mut [Value]) -> Result<(), ApiError> {
+    for (rows, values) in rows.chunks(PAGE).zip(values.chunks_mut(PAGE)) {
+        let is_plain =
+            |uid: &&str| !uid.is_empty() && uid.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+        let uids: Vec<&str> = values.iter().map(meta::uid).filter(is_plain).collect();
+        let parameters = [(
+            "fieldSelector".to_owned(),
+            format!("involvedObject.uid in ({})", uids.join(",")),
+        )];
+        let mut query = call.api.parse(&parameters, &call.directory, None, None)?;
+        query.resources = vec![ResourceFilter {
+            group: Some(String::new()),
+            version: None,
+            resource: Some("events".to_owned()),
+        }];
+        query.grants.clone_from(&call.query.grants);
+        query.limit = Some(10 * PAGE);
+        let mut events: BTreeMap<(String, String), Vec<Value>> = BTreeMap::new();
+        for row in call.api.catalog.list(&query).await.map_err(storage_error)?.rows {
+            let event = item::parse(&row.json)?;
+            let uid = event["involvedObject"]["uid"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned();
+            events
+                .entry((row.stream.cluster.clone(), uid))
+                .or_default()
+                .push(event);
+        }
+        for (row, value) in rows.iter().zip(values) {
+            if let Some(events) = events.remove(&(row.stream.cluster.clone(), meta::uid(value).to_owned())) {
+                meta::set_annotation(value, EVENTS_ANNOTATION, &Value::from(events).to_string());
+            }
+        }
+    }
+    Ok(())
+}

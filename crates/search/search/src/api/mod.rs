@@ -1,0 +1,438 @@
+//! `clusterpedia.io/v1beta1`: Kubernetes' read API across all clusters below `/resources`, and `collectionresources`.
+
+mod access;
+mod collections;
+mod directory;
+mod discovery;
+mod item;
+mod list;
+mod watch;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use catalog::{Catalog, Stream};
+use clock::Env;
+use extension::delegated::AccessReviewer;
+use futures::future::BoxFuture;
+use http::request::Parts;
+use http::{HeaderMap, Method, Request, Response};
+use kubeio::{Cache, CacheOptions, CancellationToken, Client};
+use machinery::{ApiError, ApiResource, Reason, meta};
+use query::{Grant, Gvr, Query, ResourceFilter};
+use rest::error::{no_such_path, no_such_verb};
+use rest::kinds::Kind;
+use rest::negotiate::{Accepted, Encoding, Form, Offer, negotiate};
+use rest::present::Presenter;
+use rest::table::Subject;
+use rest::{Body, GroupHandler, RequestInfo, UserInfo, respond};
+use search_api::PEDIA_CLUSTERS;
+use serde_json::{Value, json};
+
+use self::access::Access;
+use self::directory::{Cluster, Directory};
+use crate::{CLUSTER_ANNOTATION, Config};
+
+const GROUP: &str = "clusterpedia.io";
+const VERSION: &str = "v1beta1";
+const API_VERSION: &str = "clusterpedia.io/v1beta1";
+const COLLECTIONS: ApiResource =
+    ApiResource::cluster(GROUP, VERSION, "collectionresources", "CollectionResource");
+/// How long a request waits for the first list of PediaClusters.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The search API, as a group of an API server.
+#[derive(Clone)]
+pub struct Api(Arc<Server>);
+
+struct Server {
+    config: Config,
+    catalog: Arc<dyn Catalog>,
+    clusters: Cache<Cluster>,
+    access: Access,
+    env: Env,
+    shutdown: CancellationToken,
+}
+
+impl fmt::Debug for Api {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Api").finish_non_exhaustive()
+    }
+}
+
+/// One authorized query.
+struct Call {
+    api: Arc<Server>,
+    user: UserInfo,
+    directory: Directory,
+    query: Query,
+    accepted: Accepted,
+    headers: HeaderMap,
+}
+
+impl Api {
+    /// Answers from a catalog. `host` watches PediaClusters. Watches end with `shutdown`. Needs a Tokio runtime.
+    pub fn new(
+        config: Config,
+        catalog: Arc<dyn Catalog>,
+        host: Client,
+        reviewer: Arc<dyn AccessReviewer>,
+        env: Env,
+        shutdown: CancellationToken,
+    ) -> Self {
+        let clusters = Cache::start_reading(host, PEDIA_CLUSTERS, CacheOptions::default(), |object| {
+            Cluster::of(&object)
+        });
+        Self(Arc::new(Server {
+            config,
+            catalog,
+            clusters,
+            access: Access::new(reviewer),
+            env,
+            shutdown,
+        }))
+    }
+}
+
+impl GroupHandler for Api {
+    fn group(&self) -> &str {
+        GROUP
+    }
+
+    fn version(&self) -> &str {
+        VERSION
+    }
+
+    fn discovery(&self) -> Value {
+        json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": API_VERSION, "resources": [
+            {"name": "collectionresources", "singularName": "collectionresource", "namespaced": false, "kind": "CollectionResource", "verbs": ["get", "list"]},
+            {"name": "resources", "singularName": "", "namespaced": false, "kind": "Resources", "verbs": []},
+        ]})
+    }
+
+    fn watches_by_name(&self) -> bool {
+        true
+    }
+
+    fn handle(
+        &self,
+        info: RequestInfo,
+        user: UserInfo,
+        request: Request<Body>,
+    ) -> BoxFuture<'_, Response<Body>> {
+        let (parts, _) = request.into_parts();
+        Box::pin(async move {
+            let answer = self.0.answer(&info, user, parts).await;
+            answer.unwrap_or_else(|error| respond::error(&error, Encoding::Json))
+        })
+    }
+}
+
+/// Splits what follows `/resources` into the cluster that it names and a Kubernetes path.
+fn route(path: &str) -> Option<(Option<&str>, &str)> {
+    let (_, inner) = path.split_once("/resources")?;
+    let Some(named) = inner.strip_prefix("/clusters") else {
+        return Some((None, inner));
+    };
+    let named = named.strip_prefix('/')?;
+    let (cluster, inner) = named.split_at(named.find('/')?);
+    (!cluster.is_empty() && inner != "/").then_some((Some(cluster), inner))
+}
+
+fn unknown_cluster(name: &str) -> ApiError {
+    ApiError::bad_request(format!(
+        "the server could not find the requested cluster {name:?}"
+    ))
+}
+
+fn storage_error(error: catalog::Error) -> ApiError {
+    if let catalog::Error::Query(error) = error {
+        return error;
+    }
+    if matches!(error, catalog::Error::Expired { .. }) {
+        return ApiError::new(Reason::Expired, error.to_string());
+    }
+    tracing::warn!(error = %runtime::Chain(&error), "a search query failed");
+    ApiError::new(Reason::ServiceUnavailable, "the search database does not answer")
+}
+
+fn accepted(headers: &HeaderMap, protobuf: bool) -> Result<Accepted, ApiError> {
+    let accept = headers
+        .get(http::header::ACCEPT)
+        .and_then(|value| value.to_str().ok());
+    negotiate(
+        accept.unwrap_or_default(),
+        Offer {
+            protobuf,
+            forms: true,
+        },
+    )
+}
+
+fn cluster_of(object: &Value) -> Value {
+    meta::annotation(object, CLUSTER_ANNOTATION)
+        .unwrap_or_default()
+        .into()
+}
+
+/// JSON where an object has no form in the accepted encoding: every client reads it.
+fn encode(accepted: Accepted, value: &Value, headers: &HeaderMap) -> Response<Body> {
+    let value = &*accepted.in_version(value);
+    match respond::encode(accepted.encoding, value) {
+        Ok(body) => respond::large_bytes(accepted.encoding.content_type(), body, headers),
+        Err(_) => respond::large_bytes(Encoding::Json.content_type(), value.to_string().into(), headers),
+    }
+}
+
+impl Server {
+    async fn answer(
+        self: &Arc<Self>,
+        info: &RequestInfo,
+        user: UserInfo,
+        request: Parts,
+    ) -> Result<Response<Body>, ApiError> {
+        if request.method != Method::GET {
+            return Err(no_such_verb());
+        }
+        let starting = |_| {
+            ApiError::new(
+                Reason::ServiceUnavailable,
+                "search has not read the PediaClusters yet",
+            )
+        };
+        tokio::time::timeout(START_TIMEOUT, self.clusters.ready())
+            .await
+            .map_err(starting)?;
+        let parameters = rest::query::Query::parse(request.uri.query().unwrap_or_default());
+        match (info.resource.as_str(), info.name.as_str()) {
+            _ if !info.namespace.is_empty() => Err(no_such_path()),
+            ("resources", _) => {
+                self.resources(&info.path, &parameters, user, request.headers)
+                    .await
+            }
+            ("collectionresources", "") if info.verb == "watch" => Err(no_such_verb()),
+            ("collectionresources", "") => {
+                let accepted = accepted(&request.headers, false)?;
+                Ok(encode(accepted, &collections::index(accepted), &request.headers))
+            }
+            ("collectionresources", name) if info.subresource.is_empty() => {
+                self.collection(name, &parameters, user, request.headers).await
+            }
+            _ => Err(no_such_path()),
+        }
+    }
+
+    async fn resources(
+        self: &Arc<Self>,
+        path: &str,
+        parameters: &rest::query::Query,
+        user: UserInfo,
+        headers: HeaderMap,
+    ) -> Result<Response<Body>, ApiError> {
+        let (cluster, path) = route(path).ok_or_else(no_such_path)?;
+        let (mut directory, sees_all) = self.access.visible(&user, self.clusters.list()).await?;
+        if let Some(name) = cluster {
+            directory.0.retain(|cluster| cluster.name == name);
+            directory.0.first().ok_or_else(|| unknown_cluster(name))?;
+        }
+        let info = RequestInfo::parse(&Method::GET, path, parameters);
+        if !info.is_resource_request {
+            return discovery::answer(&directory, path, &headers);
+        }
+        let gvr = Gvr {
+            group: info.group.to_string(),
+            version: info.version.to_string(),
+            resource: info.resource.to_string(),
+        };
+        let namespace = Some(info.namespace.as_str())
+            .filter(|name| !name.is_empty() && (info.resource != "namespaces" || info.name.is_empty()));
+        let synced = directory
+            .find(&gvr)
+            .filter(|it| info.subresource.is_empty() && (it.namespaced || namespace.is_none()));
+        let kind = synced.ok_or_else(no_such_path)?.described();
+        let mut query = self.parse(parameters.pairs(), &directory, cluster, namespace)?;
+        query.resources = vec![ResourceFilter::from(&gvr)];
+        let accepted = accepted(&headers, kind.has_protobuf())?;
+        let presenter = Presenter::new(
+            kind.descriptor().clone(),
+            Subject::Objects,
+            accepted,
+            parameters,
+            self.env.clone(),
+        )?;
+        let presenter = presenter.with_first_column("Cluster", cluster_of);
+        let (call, warnings) = Call {
+            api: self.clone(),
+            user,
+            directory,
+            query,
+            accepted,
+            headers,
+        }
+        .authorize(sees_all)
+        .await?;
+        let mut response = match (info.name.as_str(), cluster) {
+            ("", _) if info.verb == "watch" => watch::watch(call, presenter, parameters).await?,
+            ("", _) => list::list(&call, &presenter).await?,
+            (_, None) => {
+                return Err(ApiError::bad_request(
+                    "please specify the cluster name when using the resource name to get a specific resource",
+                ));
+            }
+            (name, Some(cluster)) => {
+                let stream = Stream {
+                    cluster: cluster.to_owned(),
+                    gvr,
+                };
+                list::get(&call, &presenter, &stream, namespace.unwrap_or_default(), name).await?
+            }
+        };
+        respond::add_warnings(&mut response, &warnings);
+        Ok(response)
+    }
+
+    async fn collection(
+        self: &Arc<Self>,
+        name: &str,
+        parameters: &rest::query::Query,
+        user: UserInfo,
+        headers: HeaderMap,
+    ) -> Result<Response<Body>, ApiError> {
+        let resources = collections::resources(name, parameters.pairs())?;
+        let (directory, sees_all) = self.access.visible(&user, self.clusters.list()).await?;
+        let mut query = self.parse(parameters.pairs(), &directory, None, None)?;
+        let accepted = accepted(&headers, false)?;
+        query.resources = resources;
+        query.only_metadata |= accepted.form != Form::Object;
+        let (mut call, warnings) = Call {
+            api: self.clone(),
+            user,
+            directory,
+            query,
+            accepted,
+            headers,
+        }
+        .authorize(sees_all)
+        .await?;
+        let mut response = if parameters.is_on("watch") {
+            call.accepted = Accepted::default();
+            let resource = Kind::plain(&COLLECTIONS).descriptor().clone();
+            let presenter = Presenter::new(
+                resource,
+                Subject::Objects,
+                call.accepted,
+                parameters,
+                self.env.clone(),
+            )?;
+            watch::watch(call, presenter, parameters).await?
+        } else {
+            collections::get(&call, name).await?
+        };
+        respond::add_warnings(&mut response, &warnings);
+        Ok(response)
+    }
+
+    fn parse(
+        &self,
+        parameters: &[(String, String)],
+        directory: &Directory,
+        cluster: Option<&str>,
+        namespace: Option<&str>,
+    ) -> Result<Query, ApiError> {
+        let gates = self.config.gates;
+        let context = query::Context {
+            now: self.env.now(),
+            cluster,
+            namespace,
+            raw_sql: gates.allow_raw_sql_query,
+            parameterized_sql: gates.allow_parameterized_sql_query,
+            remaining_count_by_default: gates.remaining_item_count,
+            kinds: &|word| directory.kinds(word),
+        };
+        Query::parse(parameters, &context)
+    }
+}
+
+impl Call {
+    /// Confines the query to what the user may see; returns the warnings for its answer.
+    async fn authorize(mut self, sees_all: bool) -> Result<(Self, Vec<String>), ApiError> {
+        let named = self.query.named_clusters();
+        let unknown: Vec<&str> = named
+            .iter()
+            .copied()
+            .filter(|name| !self.directory.has(name))
+            .collect();
+        if let Some(name) = unknown.first().filter(|_| unknown.len() == named.len()) {
+            return Err(unknown_cluster(name));
+        }
+        let mut warnings: Vec<String> = unknown
+            .into_iter()
+            .map(|name| unknown_cluster(name).message)
+            .collect();
+        warnings.extend(self.directory.warnings(&self.query));
+        self.query.grants = self.grants(&self.directory, sees_all).await?;
+        Ok((self, warnings))
+    }
+
+    async fn grants(&self, directory: &Directory, sees_all: bool) -> Result<Option<Vec<Grant>>, ApiError> {
+        let mut query = self.query.clone();
+        query.grants = None;
+        if self.api.config.authorize_objects
+            && let Some(grants) = self.api.access.grants(&self.user, directory, &query).await?
+        {
+            return Ok(Some(grants));
+        }
+        let clusters = directory
+            .0
+            .iter()
+            .map(|cluster| cluster.name.clone())
+            .filter(|name| query.includes_cluster(name));
+        Ok((!sees_all).then(|| {
+            vec![Grant {
+                clusters: clusters.collect(),
+                ..Grant::default()
+            }]
+        }))
+    }
+
+    /// What the user would be granted now.
+    async fn current_grants(&self) -> Result<Option<Vec<Grant>>, ApiError> {
+        let (directory, sees_all) = self
+            .api
+            .access
+            .visible(&self.user, self.api.clusters.list())
+            .await?;
+        self.grants(&directory, sees_all).await
+    }
+
+    fn respond(&self, value: &Value) -> Response<Body> {
+        encode(self.accepted, value, &self.headers)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_name_a_cluster_or_none() {
+        for (rest, expected) in [
+            ("", Some((None, ""))),
+            ("/", Some((None, "/"))),
+            ("/apis/", Some((None, "/apis/"))),
+            ("/clusters/cluster-1/api", Some((Some("cluster-1"), "/api"))),
+            ("/clusters/resources/apis/", Some((Some("resources"), "/apis/"))),
+            ("/clusters", None),
+            ("/clusters/", None),
+            ("/clusters/cluster-1", None),
+            ("/clusters/cluster-1/", None),
+        ] {
+            assert_eq!(
+                route(&format!("/apis/{API_VERSION}/resources{rest}")),
+                expected,
+                "{rest}"
+            );
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Watches across the fleet, from the catalog's journal. Their resourceVersions are the journal's sequence numbers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use catalog::{Event, Row};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use http::Response;
+use machinery::{ApiError, Reason};
+use query::Query;
+use rest::negotiate::{Encoding, Form};
+use rest::present::{Presenter, json_frame};
+use rest::{Body, BoxError, respond};
+use tokio::sync::watch::Receiver;
+use tokio::time::Instant;
+
+use super::access::CACHE_PERIOD;
+use super::list::pages;
+use super::{Call, item, storage_error};
+
+/// Journal entries read at once.
+const BATCH: usize = 500;
+
+struct Watch {
+    call: Call,
+    presenter: Presenter,
+    bookmarks: bool,
+}
+
+struct Feed {
+    watch: Arc<Watch>,
+    /// The client has everything up to here.
+    after: u64,
+    newest: Receiver<u64>,
+    deadline: Instant,
+    /// When the next bookmark is due, and access is reviewed again.
+    tick: Instant,
+    is_over: bool,
+}
+
+pub(super) async fn watch(
+    mut call: Call,
+    presenter: Presenter,
+    parameters: &rest::query::Query,
+) -> Result<Response<Body>, ApiError> {
+    call.query.check_watchable()?;
+    call.query.limit = None;
+    let after = match parameters.get("resourceVersion").unwrap_or_default() {
+        "" | "0" => None,
+        text => Some(
+            text.parse()
+                .map_err(|_| ApiError::bad_request(format!("resourceVersion: {text:?} is not a number")))?,
+        ),
+    };
+    let seconds = parameters
+        .number("timeoutSeconds")?
+        .and_then(|seconds| u64::try_from(seconds).ok());
+    let limit = call.api.config.watch_limit;
+    let lifetime = seconds
+        .filter(|seconds| *seconds > 0)
+        .map_or(limit, |seconds| Duration::from_secs(seconds).min(limit));
+    let initial = parameters.flag("sendInitialEvents");
+    let (catalog, encoding) = (call.api.catalog.clone(), call.accepted.encoding);
+    let watch = Arc::new(Watch {
+        call,
+        presenter,
+        bookmarks: parameters.is_on("allowWatchBookmarks"),
+    });
+    let newest = catalog.sequence();
+    let (mut head, mut after) = (stream::empty().boxed(), after);
+    if initial.unwrap_or(after.is_none()) {
+        let (page, rest) = pages(catalog, watch.call.query.clone()).await?;
+        let (sequence, framer) = (page.sequence, watch.clone());
+        // These come in no order of time. From "0" a client that is cut off among them gets all of them again.
+        let added = move |rows: Vec<Row>| {
+            Bytes::from(
+                rows.iter()
+                    .map(|row| framer.frame("ADDED", &row.json, 0))
+                    .collect::<Vec<_>>()
+                    .concat(),
+            )
+        };
+        let end = watch.bookmarks.then(|| {
+            Ok(watch
+                .presenter
+                .bookmark(&sequence.to_string(), initial == Some(true)))
+        });
+        head = stream::iter([Ok(page.rows)])
+            .chain(stream::iter(rest).flatten())
+            .map_ok(added)
+            .chain(stream::iter(end))
+            .boxed();
+        after = Some(sequence);
+    }
+    let (now, current) = (Instant::now(), *newest.borrow());
+    let feed = Feed {
+        watch,
+        after: after.unwrap_or(current),
+        newest,
+        deadline: now + lifetime,
+        tick: now + CACHE_PERIOD,
+        is_over: false,
+    };
+    let tail = stream::unfold(feed, |mut feed| async move {
+        if feed.is_over {
+            return None;
+        }
+        let frames = feed.next().await.unwrap_or_else(|error| {
+            feed.is_over = true;
+            feed.watch.presenter.failure(&error)
+        });
+        Some((Ok(frames), feed))
+    });
+    let frames = head
+        .chain(tail)
+        .try_filter(|frames| std::future::ready(!frames.is_empty()));
+    Ok(respond::watch(
+        encoding,
+        Body::from_stream(frames.map_err(BoxError::from)),
+    ))
+}
+
+impl Feed {
+    /// The next frames; there may be none.
+    async fn next(&mut self) -> Result<Bytes, ApiError> {
+        let (watch, now) = (&self.watch, Instant::now());
+        let call = &watch.call;
+        self.is_over = now >= self.deadline || call.api.shutdown.is_cancelled();
+        if self.is_over || now >= self.tick {
+            self.tick = now + CACHE_PERIOD;
+            if !self.is_over && call.current_grants().await? != call.query.grants {
+                return Err(ApiError::new(
+                    Reason::Expired,
+                    "the clusters that this user may search have changed",
+                ));
+            }
+            return Ok(if watch.bookmarks {
+                watch.presenter.bookmark(&self.after.to_string(), false)
+            } else {
+                Bytes::new()
+            });
+        }
+        self.newest.mark_unchanged();
+        let read = call
+            .api
+            .catalog
+            .events(&call.query.resources, self.after, BATCH)
+            .await
+            .map_err(storage_error)?;
+        if read.sequence == self.after {
+            let changed = tokio::time::timeout_at(self.tick.min(self.deadline), self.newest.changed());
+            self.is_over = matches!(
+                call.api.shutdown.run_until_cancelled(changed).await,
+                Some(Ok(Err(_)))
+            );
+        }
+        self.after = read.sequence;
+        let frames = read.events.iter().filter_map(|event| {
+            let (event_type, json) = classify(&call.query, event)?;
+            Some(watch.frame(event_type, json, event.sequence))
+        });
+        Ok(frames.collect::<Vec<_>>().concat().into())
+    }
+}
+
+/// A change as a query sees it: an object that enters or leaves its result is added or deleted.
+fn classify<'a>(query: &Query, event: &'a Event) -> Option<(&'static str, &'a Bytes)> {
+    let (cluster, gvr) = (&event.stream.cluster, &event.stream.gvr);
+    if !query.includes_cluster(cluster) || !query.includes_resource(gvr) {
+        return None;
+    }
+    let matching = |json: &'a Option<Bytes>| {
+        json.as_ref()
+            .filter(|json| item::parse(json).is_ok_and(|object| query.matches(cluster, gvr, &object)))
+    };
+    match (matching(&event.old), matching(&event.new)) {
+        (None, Some(new)) => Some(("ADDED", new)),
+        (Some(_), Some(new)) => Some(("MODIFIED", new)),
+        (Some(old), None) => Some(("DELETED", old)),
+        (None, None) => None,
+    }
+}
+
+impl Watch {
+    fn frame(&self, event_type: &str, json: &Bytes, sequence: u64) -> Bytes {
+        let json = if self.call.query.only_metadata {
+            item::only_metadata(json)
+        } else {
+            json.clone()
+        };
+        let json = item::with_sequence(&json, sequence);
+        if (self.call.accepted.form, self.call.accepted.encoding) == (Form::Object, Encoding::Json) {
+            return json_frame(event_type, &json);
+        }
+        item::parse(&json).map_or_else(
+            |error| self.presenter.failure(&error),
+            |object| self.presenter.event(event_type, object),
+        )
+    }
+}

@@ -1,0 +1,347 @@
+//! The task of one cluster: connects, checks its health, discovers, and runs a [`Syncer`] for each resource.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use catalog::{Cursor, Stream};
+use clock::Backoff;
+use kubeio::{CancellationToken, Client, Discovery};
+use machinery::resource::split_api_version;
+use query::Gvr;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::endpoint::{self, Endpoint};
+use super::report::{Report, Resource, State};
+use super::select::{Selection, Wanted, gvr};
+use super::stream::{Syncer, fetch};
+use super::{Shared, describe, member};
+
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Health checks between two discoveries while new resources could be selected or one fails, and otherwise.
+const CHECKS_A_DISCOVERY: (u32, u32) = (5, 100);
+const RELIST_PERIOD: Duration = Duration::from_hours(24);
+/// Lists of one cluster at a time.
+const LISTS: usize = 2;
+
+pub(super) struct Connection {
+    pub(super) client: Client,
+    /// Its id in the fleet; empty for other clusters.
+    pub(super) cluster_id: String,
+    /// When its token must be replaced.
+    pub(super) renew_after: Option<Duration>,
+}
+
+/// The writing end of a cluster's report.
+#[derive(Clone)]
+pub(super) struct Reporter(pub(super) watch::Sender<Report>);
+
+impl Reporter {
+    fn update(&self, change: impl FnOnce(&mut Report)) {
+        self.0.send_if_modified(|report| {
+            let before = report.clone();
+            change(report);
+            *report != before
+        });
+    }
+
+    pub(super) fn set_state(&self, gvr: &Gvr, state: State) {
+        self.0.send_if_modified(|report| {
+            let resource = report.resources.as_mut().and_then(|all| all.get_mut(gvr));
+            resource
+                .filter(|resource| resource.state != state)
+                .map(|resource| resource.state = state)
+                .is_some()
+        });
+    }
+}
+
+pub(super) struct Cluster {
+    pub(super) shared: Arc<Shared>,
+    pub(super) name: String,
+    pub(super) endpoint: Endpoint,
+    pub(super) selection: Selection,
+    pub(super) reporter: Reporter,
+    /// The resources of its status when the task began.
+    pub(super) inherited: BTreeMap<Gvr, Resource>,
+    pub(super) stop: CancellationToken,
+}
+
+/// What runs on one connection.
+#[derive(Default)]
+struct Session {
+    syncers: BTreeMap<Gvr, (CancellationToken, JoinHandle<()>)>,
+    /// Stored resources that the last discovery did not have.
+    vanished: BTreeSet<Gvr>,
+}
+
+impl Session {
+    async fn stop(&mut self, keep: impl Fn(&Gvr) -> bool) {
+        let stopped: Vec<_> = self.syncers.extract_if(.., |gvr, _| !keep(gvr)).collect();
+        stopped.iter().for_each(|(_, (stop, _))| stop.cancel());
+        for (gvr, (_, task)) in stopped {
+            if let Err(error) = task.await {
+                tracing::error!(resource = gvr.resource, %error, "a synchronization task panicked");
+            }
+        }
+    }
+}
+
+impl Cluster {
+    /// Runs until it is stopped. Nothing is written after it has returned.
+    pub(super) async fn run(self) {
+        let period = self.shared.config.health_period;
+        let mut backoff = Backoff::new(period / 50, period * 3);
+        let mut relist_at = Instant::now() + self.jittered(self.shared.config.verify_after);
+        while !self.stop.is_cancelled() {
+            let mut session = Session::default();
+            let ended = self.session(&mut session, &mut relist_at, &mut backoff).await;
+            if ended.is_err() && !session.syncers.is_empty() {
+                relist_at = Instant::now();
+            }
+            session.stop(|_| false).await;
+            let Some(error) = ended.err().filter(|_| !self.stop.is_cancelled()) else {
+                continue;
+            };
+            self.reporter.update(|report| {
+                if report.health == Some(Ok(())) {
+                    tracing::warn!(cluster = self.name, error, "synchronization is paused");
+                }
+                report.health = Some(Err(error));
+                report
+                    .resources
+                    .iter_mut()
+                    .flatten()
+                    .for_each(|(_, resource)| resource.state = State::Paused);
+            });
+            self.stop
+                .run_until_cancelled(tokio::time::sleep(
+                    backoff.next_delay(self.shared.env.random_u64()),
+                ))
+                .await;
+        }
+    }
+
+    /// A period and up to half as much.
+    fn jittered(&self, period: Duration) -> Duration {
+        period.mul_f64(1.0 + (self.shared.env.random_u64() % 500) as f64 / 1_000.0)
+    }
+
+    async fn unless_stopped<T>(&self, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+        self.stop
+            .run_until_cancelled(work)
+            .await
+            .unwrap_or_else(|| Err("stopped".to_owned()))
+    }
+
+    /// Ends with `Ok` when the token is due for renewal, or everything is to be listed again. A cluster that was restored from
+    /// a backup while nobody watched may have passed the stored resourceVersions since, and only a list shows that.
+    async fn session(
+        &self,
+        session: &mut Session,
+        relist_at: &mut Instant,
+        backoff: &mut Backoff,
+    ) -> Result<(), String> {
+        let connection = self.unless_stopped(self.connect()).await?;
+        let (client, began) = (&connection.client, Instant::now());
+        let lists = Arc::new(Semaphore::new(LISTS));
+        self.unless_stopped(check(client)).await?;
+        let discovery = self.unless_stopped(self.discover(client)).await?;
+        let relist = Instant::now() >= *relist_at;
+        if relist {
+            *relist_at = Instant::now() + self.jittered(RELIST_PERIOD);
+        }
+        self.follow(session, &connection, &discovery, &lists, relist)
+            .await;
+        backoff.reset();
+        let (mut failures, mut checks) = (0, 0);
+        while Instant::now() < *relist_at
+            && connection.renew_after.is_none_or(|limit| began.elapsed() < limit)
+        {
+            let checked = self.unless_stopped(async {
+                tokio::time::sleep(self.jittered(self.shared.config.health_period)).await;
+                check(client).await
+            });
+            if let Err(error) = checked.await {
+                failures += 1;
+                if failures == 2 {
+                    return Err(error);
+                }
+                continue;
+            }
+            (failures, checks) = (0, checks + 1);
+            let (often, seldom) = CHECKS_A_DISCOVERY;
+            if checks >= if self.is_unsettled(session) { often } else { seldom } {
+                checks = 0;
+                // Where discovery fails, everything stays as it is.
+                if let Ok(discovery) = self.unless_stopped(self.discover(client)).await {
+                    self.follow(session, &connection, &discovery, &lists, false).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_unsettled(&self, session: &Session) -> bool {
+        let report = self.reporter.0.borrow();
+        let is_failing = report
+            .resources
+            .iter()
+            .flatten()
+            .any(|(_, it)| it.state != State::Watching);
+        is_failing
+            || self.selection.has_wildcards()
+            || !report.missing.is_empty()
+            || !session.vanished.is_empty()
+    }
+
+    async fn connect(&self) -> Result<Connection, String> {
+        let connection = match &self.endpoint {
+            Endpoint::Member(member) => member::connect(&self.shared.host, member).await?,
+            Endpoint::Kubeconfig(kubeconfig) => {
+                let client = endpoint::client(kubeconfig).await.map_err(describe)?;
+                Connection {
+                    client,
+                    cluster_id: String::new(),
+                    renew_after: None,
+                }
+            }
+        };
+        self.reporter.update(|report| {
+            connection.client.server().clone_into(&mut report.apiserver);
+            report.cluster_id.clone_from(&connection.cluster_id);
+        });
+        Ok(connection)
+    }
+
+    async fn discover(&self, client: &Client) -> Result<Discovery, String> {
+        let discovery = client.discover().await.map_err(describe)?;
+        let version = client.get_path("/version").await.unwrap_or_default();
+        let version = version["gitVersion"]
+            .as_str()
+            .unwrap_or_default()
+            .chars()
+            .take(64)
+            .collect();
+        self.reporter.update(|report| report.version = version);
+        Ok(discovery)
+    }
+
+    /// Starts, stops and purges resources as a discovery asks. A group whose discovery failed stays as it is, and a
+    /// resource that the cluster no longer serves is purged when a second discovery confirms it.
+    async fn follow(
+        &self,
+        session: &mut Session,
+        connection: &Connection,
+        discovery: &Discovery,
+        lists: &Arc<Semaphore>,
+        relist: bool,
+    ) {
+        let selected = self.selection.select(&discovery.resources);
+        let served: BTreeSet<Gvr> = discovery
+            .resources
+            .iter()
+            .map(|found| gvr(&found.resource))
+            .collect();
+        let stored = self.shared.catalog.streams(Some(&self.name)).await.inspect_err(|error| {
+            tracing::warn!(cluster = self.name, error = %runtime::Chain(error), "the stored resources cannot be read");
+        });
+        let mut cursors: BTreeMap<Gvr, Cursor> = stored
+            .unwrap_or_default()
+            .into_iter()
+            .map(|(stream, cursor)| (stream.gvr, cursor))
+            .collect();
+        let is_unknown = |gvr: &Gvr| {
+            discovery
+                .failed
+                .iter()
+                .any(|failed| split_api_version(failed).0 == gvr.group)
+        };
+        let unwanted = cursors
+            .keys()
+            .chain(session.syncers.keys())
+            .filter(|gvr| !selected.wanted.contains_key(gvr));
+        let (purged, kept): (BTreeSet<Gvr>, BTreeSet<Gvr>) = unwanted
+            .cloned()
+            .partition(|gvr| !is_unknown(gvr) && (served.contains(gvr) || session.vanished.contains(gvr)));
+        session.stop(|gvr| !purged.contains(gvr)).await;
+        self.reporter.update(|report| {
+            let mut resources = report.resources.take().unwrap_or_else(|| self.inherited.clone());
+            resources.retain(|gvr, _| kept.contains(gvr) || selected.wanted.contains_key(gvr));
+            for (gvr, Wanted { resource, .. }) in &selected.wanted {
+                let pending = || Resource {
+                    kind: resource.kind.to_string(),
+                    namespaced: resource.namespaced,
+                    state: State::Pending,
+                };
+                resources.entry(gvr.clone()).or_insert_with(pending);
+            }
+            (report.resources, report.missing, report.health) =
+                (Some(resources), selected.missing, Some(Ok(())));
+        });
+        session.vanished = kept.into_iter().filter(|gvr| !is_unknown(gvr)).collect();
+        for (gvr, wanted) in selected.wanted {
+            if session.syncers.contains_key(&gvr) {
+                continue;
+            }
+            let place = if connection.cluster_id.is_empty() {
+                connection.client.server()
+            } else {
+                &connection.cluster_id
+            };
+            let fingerprint = rest::document::etag(&format!("{place} {:?}", wanted.filter));
+            let cursor = cursors
+                .remove(&gvr)
+                .filter(|cursor| !relist && cursor.fingerprint == fingerprint);
+            let stop = self.stop.child_token();
+            let syncer = Syncer {
+                shared: self.shared.clone(),
+                reporter: self.reporter.clone(),
+                client: connection.client.clone(),
+                stream: Stream {
+                    cluster: self.name.clone(),
+                    gvr: gvr.clone(),
+                },
+                wanted,
+                cursor: cursor.unwrap_or(Cursor {
+                    resource_version: String::new(),
+                    fingerprint,
+                }),
+                page_size: self.shared.config.page_size,
+                lists: lists.clone(),
+                stop: stop.clone(),
+            };
+            session.syncers.insert(gvr, (stop, tokio::spawn(syncer.run())));
+        }
+        for gvr in purged {
+            // The next discovery finds it stored and tries again.
+            if let Err(error) = self
+                .shared
+                .catalog
+                .remove(&Stream {
+                    cluster: self.name.clone(),
+                    gvr,
+                })
+                .await
+            {
+                tracing::warn!(cluster = self.name, error = %runtime::Chain(&error), "a resource was not purged");
+            }
+        }
+    }
+}
+
+/// `/readyz`, or `/healthz` on a server that is older.
+async fn check(client: &Client) -> Result<(), String> {
+    let checked = tokio::time::timeout(HEALTH_TIMEOUT, async {
+        match fetch(client, "/readyz").await {
+            Err(error) if error.is_not_found() => fetch(client, "/healthz").await,
+            answer => answer,
+        }
+    });
+    let answer = checked
+        .await
+        .map_err(|_| format!("no answer to the health check within {HEALTH_TIMEOUT:?}"))?;
+    answer.map(drop).map_err(describe)
+}

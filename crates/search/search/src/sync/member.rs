@@ -1,0 +1,110 @@
+//! Connects to a member of the fleet, through the hub where it keeps a tunnel.
+//!
+//! The token that its agent publishes may write. It is exchanged for one of the read-only account that `join` adds; a
+//! member without that account is read with the published token.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use kubeio::Client;
+use machinery::{ApiResource, meta};
+use search_api::{MANAGED_CLUSTERS, ManagedClusterRef, PediaClusterSpec};
+use serde_json::json;
+
+use super::cluster::Connection;
+use super::{SECRETS, describe, endpoint};
+
+const NAMESPACES: ApiResource = ApiResource::cluster("", "v1", "namespaces", "Namespace");
+const SERVICE_ACCOUNTS: ApiResource = ApiResource::namespaced("", "v1", "serviceaccounts", "ServiceAccount");
+const CLUSTER_ID_LABEL: &str = "clusters.clusternet.io/cluster-id";
+const PUBLISHED_SECRET: &str = "child-cluster-deployer";
+const READER_NAMESPACE: &str = "clusternet-system";
+const READER: &str = "tombolo-search-reader";
+const TOKEN_SECONDS: u64 = 3_600;
+/// The agent replaces its published token, and the read-only account may be added.
+const PUBLISHED_RENEWAL: Duration = Duration::from_mins(10);
+
+pub(super) async fn connect(host: &Client, member: &ManagedClusterRef) -> Result<Connection, String> {
+    let namespace = Some(member.namespace.as_str());
+    let cluster = host
+        .get(&MANAGED_CLUSTERS, namespace, &member.name)
+        .await
+        .map_err(describe)?;
+    // A member can write its ManagedCluster, and not its namespace.
+    let owner = host
+        .get(&NAMESPACES, None, &member.namespace)
+        .await
+        .map_err(describe)?;
+    let id = meta::label(&owner, CLUSTER_ID_LABEL).filter(|id| cluster["spec"]["clusterId"] == *id);
+    let id = id.ok_or_else(|| {
+        format!("spec.clusterId of the ManagedCluster differs from its namespace's label {CLUSTER_ID_LABEL}")
+    })?;
+    let secret = host
+        .get(&SECRETS, namespace, PUBLISHED_SECRET)
+        .await
+        .map_err(describe)?;
+    let data = |key: &str| {
+        let value = secret["data"][key].as_str().filter(|value| !value.is_empty());
+        value.ok_or_else(|| format!("the Secret {}/{PUBLISHED_SECRET} has no {key}", member.namespace))
+    };
+    let client = async |token: &str| {
+        if cluster["status"]["useSocket"] == true {
+            return through_hub(host, id, token);
+        }
+        let kubeconfig = endpoint::from_fields(&PediaClusterSpec {
+            apiserver: endpoint::decode("apiserver-advertise-url", data("apiserver-advertise-url")?)?,
+            ca_data: data("ca.crt")?.to_owned(),
+            token_data: STANDARD.encode(token),
+            ..PediaClusterSpec::default()
+        })?;
+        endpoint::client(&kubeconfig).await.map_err(describe)
+    };
+    let published = client(endpoint::decode("token", data("token")?)?.trim()).await?;
+    let request = json!({
+        "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": TOKEN_SECONDS},
+    });
+    let issued = published
+        .create_subresource(
+            &SERVICE_ACCOUNTS,
+            Some(READER_NAMESPACE),
+            READER,
+            "token",
+            &request,
+        )
+        .await;
+    let (client, renew_after) = match issued {
+        Ok(issued) => {
+            let token = issued["status"]["token"].as_str().unwrap_or_default();
+            (client(token).await?, Duration::from_secs(TOKEN_SECONDS * 3 / 4))
+        }
+        Err(error) if error.is_forbidden() || error.is_not_found() => (published, PUBLISHED_RENEWAL),
+        Err(error) => return Err(describe(error)),
+    };
+    Ok(Connection {
+        client,
+        cluster_id: id.to_owned(),
+        renew_after: Some(renew_after),
+    })
+}
+
+fn through_hub(host: &Client, id: &str, token: &str) -> Result<Client, String> {
+    let mut token =
+        HeaderValue::try_from(token).map_err(|_| "the member's token is not valid in a header")?;
+    token.set_sensitive(true);
+    let headers = HeaderMap::from_iter([
+        (
+            HeaderName::from_static("impersonate-user"),
+            HeaderValue::from_static("clusternet"),
+        ),
+        (
+            HeaderName::from_static("impersonate-extra-clusternet-token"),
+            token,
+        ),
+    ]);
+    Ok(host.through(
+        &format!("/apis/proxies.clusternet.io/v1alpha1/sockets/{id}/proxy/direct"),
+        headers,
+    ))
+}

@@ -1,0 +1,72 @@
+//! The synchronization's metrics, under Clusterpedia's names.
+
+use std::time::Duration;
+
+use catalog::Written;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::histogram::Histogram;
+use prometheus_client::registry::Registry;
+
+/// What the synchronization counts. Clones share it.
+#[derive(Debug, Clone)]
+pub struct Metrics {
+    added: Counter,
+    updated: Counter,
+    deleted: Counter,
+    pub(super) failed: Counter,
+    pub(super) dropped: Counter,
+    durations: Histogram,
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        Self {
+            added: Counter::default(),
+            updated: Counter::default(),
+            deleted: Counter::default(),
+            failed: Counter::default(),
+            dropped: Counter::default(),
+            durations: Histogram::new([0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 1.0, 1.5, 3.0, 5.0, 8.0, 15.0]),
+        }
+    }
+}
+
+impl Metrics {
+    pub(super) fn count(&self, written: &Written, elapsed: Duration) {
+        self.added.inc_by(written.added);
+        self.updated.inc_by(written.updated);
+        self.deleted.inc_by(written.deleted);
+        self.durations.observe(elapsed.as_secs_f64());
+    }
+
+    /// Adds them to a registry.
+    pub fn register(&self, registry: &mut Registry) {
+        let registry = registry.sub_registry_with_prefix("clustersynchro_resourcesynchro");
+        registry.register("resource_added", "Objects added to storage", self.added.clone());
+        registry.register(
+            "resource_updated",
+            "Objects updated in storage",
+            self.updated.clone(),
+        );
+        registry.register(
+            "resource_deleted",
+            "Objects deleted from storage",
+            self.deleted.clone(),
+        );
+        registry.register(
+            "resource_failed",
+            "Storage operations that failed and are retried",
+            self.failed.clone(),
+        );
+        registry.register(
+            "failed_resource",
+            "Objects that cannot be stored",
+            self.dropped.clone(),
+        );
+        registry.register(
+            "storage_duration_seconds",
+            "How long a batch took to commit",
+            self.durations.clone(),
+        );
+    }
+}

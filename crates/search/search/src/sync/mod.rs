@@ -1,0 +1,347 @@
+//! The controller of PediaClusters: runs a task for each cluster of its shard, writes its status, and purges what it
+//! stored when it is deleted. The entry point is [`run`].
+
+mod cluster;
+mod endpoint;
+mod filter;
+mod member;
+mod metrics;
+pub(crate) mod report;
+pub(crate) mod select;
+mod stream;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use catalog::Catalog;
+use clock::Env;
+use futures::future::BoxFuture;
+use kubeio::controller::{Action, Context, Controller, Handle, Index, Next, Plan};
+use kubeio::{Cache, CacheOptions, CancellationToken, Client, ObjectKey};
+use machinery::{ApiResource, meta};
+use search_api::{CLUSTER_SYNC_RESOURCES, PEDIA_CLUSTERS, PediaClusterSpec, SyncResources};
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinHandle;
+
+use self::cluster::{Cluster, Reporter};
+use self::endpoint::Endpoint;
+use self::report::{Report, Validation};
+use self::select::Selection;
+use crate::Config;
+
+pub use metrics::Metrics;
+
+const FINALIZER: &str = "clusterpedia.io/cluster-synchro-controller";
+const SECRETS: ApiResource = ApiResource::namespaced("", "v1", "secrets", "Secret");
+/// Lists of all clusters at a time, each with a page in memory.
+const LISTS: usize = 32;
+/// Changes of a report within this time make one status write.
+const REPORT_DELAY: Duration = Duration::from_millis(100);
+/// Between two compactions of the journal. Every tenth also purges clusters that are gone.
+const UPKEEP_PERIOD: Duration = Duration::from_mins(1);
+
+/// What the tasks of all clusters use.
+struct Shared {
+    config: Config,
+    catalog: Arc<dyn Catalog>,
+    host: Client,
+    env: Env,
+    metrics: Metrics,
+    lists: Semaphore,
+}
+
+fn describe(error: impl std::error::Error + 'static) -> String {
+    runtime::Chain(&error).to_string()
+}
+
+struct Running {
+    desired: (Endpoint, Selection),
+    report: watch::Receiver<Report>,
+    stop: CancellationToken,
+    task: JoinHandle<()>,
+}
+
+struct Manager {
+    shared: Arc<Shared>,
+    clusters: Cache,
+    references: Cache,
+    secrets: Cache,
+    running: Mutex<BTreeMap<String, Running>>,
+    queue: Arc<Handle>,
+    stop: CancellationToken,
+}
+
+/// Synchronizes until the context is stopped.
+pub fn run(
+    config: Config,
+    catalog: Arc<dyn Catalog>,
+    metrics: Metrics,
+    context: Context,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let clusters = context.informer(PEDIA_CLUSTERS, CacheOptions::default());
+        let references = context.informer(CLUSTER_SYNC_RESOURCES, CacheOptions::default());
+        let secrets = context.informer(SECRETS, CacheOptions::namespace(&config.namespace));
+        let (by_reference, by_secret) = (
+            Index::new(&clusters, reference_of),
+            Index::new(&clusters, secrets_of),
+        );
+        let users = |index: &Index<String>, object: &Value| {
+            Vec::from_iter(index.keys(&[meta::name(object).to_owned()]))
+        };
+        let controller = Controller::new("pediacluster", &context)
+            .workers(5)
+            .reconciles(&clusters)
+            .watches(&references, |object| users(&by_reference, object))
+            .watches(&secrets, |object| users(&by_secret, object));
+        let (host, env) = (context.client().clone(), context.env().clone());
+        let manager = Manager {
+            shared: Arc::new(Shared {
+                config,
+                catalog,
+                host,
+                env,
+                metrics,
+                lists: Semaphore::new(LISTS),
+            }),
+            clusters: clusters.clone(),
+            references: references.clone(),
+            secrets: secrets.clone(),
+            running: Mutex::default(),
+            queue: Arc::new(controller.handle()),
+            stop: context.stop().child_token(),
+        };
+        let _stop = manager.stop.clone().drop_guard();
+        let manager = &manager;
+        tokio::join!(
+            controller.run(|key| async move { Ok(manager.reconcile(&key.name).await) }),
+            manager.stop.run_until_cancelled(manager.upkeep()),
+        );
+        let names: Vec<String> = manager.running().keys().cloned().collect();
+        for name in names {
+            manager.halt(&name).await;
+        }
+    })
+}
+
+fn reference_of(cluster: &Value) -> Vec<String> {
+    Vec::from_iter(
+        cluster["spec"]["syncResourcesRefName"]
+            .as_str()
+            .map(str::to_owned),
+    )
+}
+
+fn secrets_of(cluster: &Value) -> Vec<String> {
+    let keys = cluster["spec"]["authenticationFrom"]
+        .as_object()
+        .into_iter()
+        .flatten();
+    keys.filter_map(|(_, key)| key["name"].as_str().map(str::to_owned))
+        .collect()
+}
+
+impl Manager {
+    fn running(&self) -> MutexGuard<'_, BTreeMap<String, Running>> {
+        self.running.lock().expect("no holder panics")
+    }
+
+    async fn reconcile(&self, name: &str) -> Plan {
+        let Some(cluster) = self.clusters.get(None, name) else {
+            self.halt(name).await;
+            return Plan::default();
+        };
+        let shard = self.shared.config.sharding_name.as_str();
+        let wanted_by = cluster["spec"]["shardingName"].as_str().unwrap_or_default();
+        if cluster["status"]["shardingName"].as_str().unwrap_or(wanted_by) != shard {
+            self.halt(name).await;
+            return Plan::default();
+        }
+        if meta::is_deleting(&cluster) {
+            self.halt(name).await;
+            return match self.purge(name).await {
+                Ok(()) => Plan::from_iter(Action::remove_finalizer(&PEDIA_CLUSTERS, &cluster, FINALIZER)),
+                Err(error) => {
+                    tracing::warn!(
+                        cluster = name,
+                        error = describe(error),
+                        "a deleted cluster was not purged"
+                    );
+                    Plan {
+                        actions: Vec::new(),
+                        next: Next::Again(Duration::from_secs(5)),
+                    }
+                }
+            };
+        }
+        if wanted_by != shard {
+            self.halt(name).await;
+            return Plan::from_iter([Action::patch_status(
+                &PEDIA_CLUSTERS,
+                &cluster,
+                json!({"shardingName": null}),
+            )]);
+        }
+        if let Some(add) = Action::add_finalizer(&PEDIA_CLUSTERS, &cluster, FINALIZER) {
+            return Plan::from_iter([add]);
+        }
+        let (validation, report): (Validation, _) = match self.validate(&cluster).await {
+            Ok((desired, warning)) => (Ok(warning), Some(self.keep_running(&cluster, desired).await)),
+            Err(invalid) => {
+                self.halt(name).await;
+                (Err(invalid), None)
+            }
+        };
+        let status = report::status(
+            &cluster,
+            shard,
+            &validation,
+            report.as_ref(),
+            self.shared.env.now(),
+        );
+        Plan::from_iter(
+            (cluster["status"] != status).then(|| Action::patch_status(&PEDIA_CLUSTERS, &cluster, status)),
+        )
+    }
+
+    async fn validate(
+        &self,
+        cluster: &Value,
+    ) -> Result<((Endpoint, Selection), String), (&'static str, String)> {
+        let config = &self.shared.config;
+        let invalid = |problem: String| ("InvalidConfig", format!("invalid cluster config: {problem}"));
+        let spec = PediaClusterSpec::deserialize(&cluster["spec"])
+            .map_err(|_| invalid("spec.syncResources is required".to_owned()))?;
+        let endpoint = Endpoint::of(
+            &spec,
+            &|name| self.secrets.get(Some(&config.namespace), name),
+            config,
+        )
+        .map_err(invalid)?;
+        if let Endpoint::Kubeconfig(kubeconfig) = &endpoint
+            && self
+                .running()
+                .get(meta::name(cluster))
+                .is_none_or(|running| running.desired.0 != endpoint)
+        {
+            endpoint::client(kubeconfig)
+                .await
+                .map_err(|error| invalid(describe(error)))?;
+        }
+        let name = &spec.sync_resources_ref_name;
+        let (referred, warning) = match self.references.get(None, name) {
+            Some(found) => (
+                Vec::<SyncResources>::deserialize(&found["spec"]["syncResources"]).unwrap_or_default(),
+                String::new(),
+            ),
+            None if name.is_empty() => (Vec::new(), String::new()),
+            None => (
+                Vec::new(),
+                format!("Warning: the ClusterSyncResources {name:?} is not found"),
+            ),
+        };
+        let selection = Selection::new(&spec, &referred, config.gates)
+            .map_err(|problem| ("InvalidSyncResources", problem))?;
+        Ok(((endpoint, selection), warning))
+    }
+
+    /// Starts the cluster's task unless it runs as desired. A restart is cheap: every resource resumes from its cursor.
+    async fn keep_running(&self, cluster: &Value, desired: (Endpoint, Selection)) -> Report {
+        let name = meta::name(cluster);
+        if let Some(running) = self
+            .running()
+            .get(name)
+            .filter(|running| running.desired == desired)
+        {
+            return running.report.borrow().clone();
+        }
+        let before = self.halt(name).await.unwrap_or_default();
+        let (sender, report) = watch::channel(before.clone());
+        let stop = self.stop.child_token();
+        let work = Cluster {
+            shared: self.shared.clone(),
+            name: name.to_owned(),
+            endpoint: desired.0.clone(),
+            selection: desired.1.clone(),
+            reporter: Reporter(sender),
+            inherited: report::paused(&cluster["status"]),
+            stop: stop.clone(),
+        };
+        let (mut changes, queue, key) = (report.clone(), self.queue.clone(), ObjectKey::of(cluster));
+        tokio::spawn(async move {
+            while changes.changed().await.is_ok() {
+                tokio::time::sleep(REPORT_DELAY).await;
+                changes.mark_unchanged();
+                queue.add(key.clone());
+            }
+        });
+        let task = tokio::spawn(work.run());
+        self.running().insert(
+            name.to_owned(),
+            Running {
+                desired,
+                report,
+                stop,
+                task,
+            },
+        );
+        before
+    }
+
+    /// Stops a cluster's task and waits for its last write.
+    async fn halt(&self, name: &str) -> Option<Report> {
+        let running = self.running().remove(name)?;
+        running.stop.cancel();
+        if let Err(error) = running.task.await {
+            tracing::error!(cluster = name, %error, "a synchronization task panicked");
+        }
+        let report = running.report.borrow().clone();
+        Some(report)
+    }
+
+    async fn purge(&self, name: &str) -> Result<(), catalog::Error> {
+        for (stream, _) in self.shared.catalog.streams(Some(name)).await? {
+            self.shared.catalog.remove(&stream).await?;
+        }
+        Ok(())
+    }
+
+    async fn upkeep(&self) {
+        self.clusters.ready().await;
+        for round in 0_u64.. {
+            let mut done = self
+                .shared
+                .catalog
+                .compact(self.shared.config.journal_length)
+                .await;
+            if done.is_ok() && round.is_multiple_of(10) {
+                done = self.purge_orphans().await;
+            }
+            if let Err(error) = done {
+                tracing::warn!(error = describe(error), "the search database was not cleaned up");
+            }
+            tokio::time::sleep(UPKEEP_PERIOD).await;
+        }
+    }
+
+    /// Purges clusters whose finalizer was removed by hand.
+    async fn purge_orphans(&self) -> Result<(), catalog::Error> {
+        let stored = self.shared.catalog.streams(None).await?;
+        let names: BTreeSet<String> = stored.into_iter().map(|(stream, _)| stream.cluster).collect();
+        for name in names
+            .iter()
+            .filter(|name| self.clusters.get(None, name).is_none())
+        {
+            if matches!(
+                self.shared.host.get_opt(&PEDIA_CLUSTERS, None, name).await,
+                Ok(None)
+            ) {
+                self.purge(name).await?;
+            }
+        }
+        Ok(())
+    }
+}

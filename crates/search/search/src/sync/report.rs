@@ -1,0 +1,346 @@
+//! What a cluster's task has found, and the PediaCluster status that says so. Pure.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use machinery::conditions;
+use query::Gvr;
+use serde_json::{Value, json};
+
+use super::select::qualified;
+
+/// A member's error text is cut to so many characters.
+const MESSAGE_LIMIT: usize = 512;
+/// `ResourcesSynced` names so many resources.
+const NAMED_LIMIT: usize = 10;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Report {
+    pub(super) apiserver: String,
+    pub(super) cluster_id: String,
+    pub(super) version: String,
+    /// `None` before the first check.
+    pub(super) health: Option<Result<(), String>>,
+    /// `None` before the first discovery.
+    pub(super) resources: Option<BTreeMap<Gvr, Resource>>,
+    pub(super) missing: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Resource {
+    pub(super) kind: String,
+    pub(super) namespaced: bool,
+    pub(super) state: State,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum State {
+    Pending,
+    Listing,
+    Watching,
+    /// The cluster is unhealthy.
+    Paused,
+    Failed(String),
+    StorageFailed(String),
+}
+
+impl State {
+    /// Status, reason and message, in Clusterpedia's spelling.
+    fn words(&self) -> (&'static str, &'static str, &str) {
+        match self {
+            Self::Pending => ("Pending", "", ""),
+            Self::Listing | Self::Watching => ("Syncing", "", ""),
+            Self::Paused => ("Stop", "Pause", ""),
+            Self::Failed(message) => ("Error", "ResourceWatchFailed", message),
+            Self::StorageFailed(message) => ("Stop", "StorageExpection", message),
+        }
+    }
+}
+
+/// The verdict on a spec: a warning that may be empty, or a reason and a message.
+pub(super) type Validation = Result<String, (&'static str, String)>;
+
+/// The status of a PediaCluster. Without a report, nothing runs for it.
+pub(super) fn status(
+    cluster: &Value,
+    shard: &str,
+    validation: &Validation,
+    report: Option<&Report>,
+    now: Timestamp,
+) -> Value {
+    let old = &cluster["status"];
+    let mut status = if old.is_object() { old.clone() } else { json!({}) };
+    status["shardingName"] = json!(shard);
+    let idle = Report::default();
+    let found = report.unwrap_or(&idle);
+    for (field, value) in [
+        ("apiserver", &found.apiserver),
+        ("clusterId", &found.cluster_id),
+        ("version", &found.version),
+    ] {
+        if !value.is_empty() {
+            status[field] = json!(value);
+        }
+    }
+    // What is stored stays searchable while the cluster is unreachable.
+    let resources = found.resources.clone().unwrap_or_else(|| paused(old));
+    status["syncResources"] = groups(&resources, old, now);
+    let mut merged = old["conditions"].as_array().cloned().unwrap_or_default();
+    merged.retain(|condition| condition["type"] != "ClusterSynchroInitialized");
+    for (kind, holds, reason, message) in verdicts(validation, report, &resources) {
+        let condition = json!({
+            "type": kind, "status": holds, "reason": reason, "message": cut(&message),
+            "lastTransitionTime": conditions::time(now),
+        });
+        merged = conditions::merge(&merged, condition);
+    }
+    status["conditions"] = merged.into();
+    status
+}
+
+fn cut(message: &str) -> String {
+    message.chars().take(MESSAGE_LIMIT).collect()
+}
+
+type Verdict = (&'static str, &'static str, &'static str, String);
+
+fn verdicts(
+    validation: &Validation,
+    report: Option<&Report>,
+    resources: &BTreeMap<Gvr, Resource>,
+) -> [Verdict; 5] {
+    let validated = match validation {
+        Ok(warning) => ("Validated", "True", "Validated", warning.clone()),
+        Err((reason, message)) => ("Validated", "False", *reason, message.clone()),
+    };
+    let health = report.and_then(|report| report.health.as_ref());
+    let running = match (report.map(|report| report.resources.is_some()), health) {
+        (None, _) => ("SynchroRunning", "False", validated.2, validated.3.clone()),
+        (Some(true), _) => ("SynchroRunning", "True", "Running", String::new()),
+        (Some(false), Some(Err(error))) => ("SynchroRunning", "False", "InitialFailed", error.clone()),
+        (Some(false), _) => ("SynchroRunning", "False", "WaitInit", String::new()),
+    };
+    let healthy = match health {
+        None => ("ClusterHealthy", "Unknown", "MonitorStop", String::new()),
+        Some(Ok(())) => (
+            "ClusterHealthy",
+            "True",
+            "Healthy",
+            "cluster health responded with ok".to_owned(),
+        ),
+        Some(Err(error)) => ("ClusterHealthy", "False", "NotReachable", error.clone()),
+    };
+    let ready = match [&validated, &running, &healthy]
+        .into_iter()
+        .find(|verdict| verdict.1 != "True")
+    {
+        None => ("Ready", "True", "Ready", String::new()),
+        Some((kind, holds, reason, _)) => (
+            "Ready",
+            "False",
+            "NotReady",
+            format!("{kind} condition is {holds}, reason is {reason}"),
+        ),
+    };
+    let synced = match report.filter(|_| ready.1 == "True") {
+        Some(report) => synced(resources, &report.missing),
+        None => ("ResourcesSynced", "False", "NotReady", String::new()),
+    };
+    [validated, running, healthy, synced, ready]
+}
+
+fn synced(resources: &BTreeMap<Gvr, Resource>, missing: &[String]) -> Verdict {
+    let named = |names: &[String]| names[..names.len().min(NAMED_LIMIT)].join(", ");
+    let failed = resources
+        .iter()
+        .filter(|(_, it)| matches!(it.state, State::Failed(_) | State::StorageFailed(_)));
+    let names: Vec<String> = failed
+        .clone()
+        .map(|(gvr, _)| qualified(&gvr.resource, &gvr.group))
+        .collect();
+    let (holds, reason, message) = match failed.map(|(_, it)| it.state.words()).next() {
+        Some((_, reason, message)) => (
+            "False",
+            reason,
+            format!("not synchronized: {}; the first: {message}", named(&names)),
+        ),
+        None if resources.values().any(|it| it.state != State::Watching) => {
+            ("False", "Listing", String::new())
+        }
+        None if missing.is_empty() => ("True", "Synced", String::new()),
+        None => (
+            "True",
+            "Synced",
+            format!("not served by the cluster: {}", named(missing)),
+        ),
+    };
+    ("ResourcesSynced", holds, reason, message)
+}
+
+/// The resources of a status, each with its sync condition.
+pub(crate) fn entries(status: &Value) -> impl Iterator<Item = (Gvr, &Value, &Value)> {
+    use machinery::json::list;
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    list(&status["syncResources"]).iter().flat_map(move |group| {
+        list(&group["resources"]).iter().flat_map(move |resource| {
+            list(&resource["syncConditions"]).iter().map(move |condition| {
+                let gvr = Gvr {
+                    group: text(&group["group"]),
+                    version: text(&condition["version"]),
+                    resource: text(&resource["name"]),
+                };
+                (gvr, resource, condition)
+            })
+        })
+    })
+}
+
+pub(super) fn paused(status: &Value) -> BTreeMap<Gvr, Resource> {
+    let paused = |resource: &Value| Resource {
+        kind: resource["kind"].as_str().unwrap_or_default().to_owned(),
+        namespaced: resource["namespaced"] == true,
+        state: State::Paused,
+    };
+    entries(status)
+        .map(|(gvr, resource, _)| (gvr, paused(resource)))
+        .collect()
+}
+
+fn groups(resources: &BTreeMap<Gvr, Resource>, old: &Value, now: Timestamp) -> Value {
+    let old: BTreeMap<Gvr, &Value> = entries(old).map(|(gvr, _, condition)| (gvr, condition)).collect();
+    let mut groups: BTreeMap<&str, BTreeMap<&str, (&Resource, Vec<Value>)>> = BTreeMap::new();
+    for (gvr, resource) in resources {
+        let (status, reason, message) = resource.state.words();
+        let since = old
+            .get(gvr)
+            .filter(|old| old["status"] == status)
+            .map(|old| old["lastTransitionTime"].clone());
+        let mut condition = json!({
+            "version": gvr.version, "storageVersion": gvr.version, "status": status,
+            "lastTransitionTime": since.unwrap_or_else(|| conditions::time(now).into()),
+        });
+        if !reason.is_empty() {
+            (condition["reason"], condition["message"]) = (json!(reason), json!(cut(message)));
+        }
+        if resource.state == State::Listing {
+            condition["initialListPhase"] = json!(true);
+        }
+        let group = groups.entry(&gvr.group).or_default();
+        group
+            .entry(&gvr.resource)
+            .or_insert((resource, Vec::new()))
+            .1
+            .push(condition);
+    }
+    let resource = |(name, (resource, conditions)): (&str, (&Resource, Vec<Value>))| json!({"name": name, "kind": resource.kind, "namespaced": resource.namespaced, "syncConditions": conditions});
+    groups.into_iter().map(|(group, all)| json!({"group": group, "resources": all.into_iter().map(resource).collect::<Value>()})).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(health: Result<(), &str>, state: Option<State>) -> Report {
+        let pods = Gvr {
+            group: String::new(),
+            version: "v1".into(),
+            resource: "pods".into(),
+        };
+        let resource = |state| Resource {
+            kind: "Pod".into(),
+            namespaced: true,
+            state,
+        };
+        let resources = state.map(|state| [(pods, resource(state))].into());
+        Report {
+            health: Some(health.map_err(str::to_owned)),
+            resources,
+            ..Report::default()
+        }
+    }
+
+    fn reasons(status: &Value) -> String {
+        let conditions = status["conditions"].as_array().unwrap().iter();
+        conditions
+            .map(|it| it["reason"].as_str().unwrap())
+            .collect::<Vec<_>>()
+            .join(" ")
+    }
+
+    #[test]
+    fn conditions_follow_the_report_and_a_second_plan_changes_nothing() {
+        let invalid = Err(("InvalidConfig", "bad".to_owned()));
+        for (report, expected) in [
+            (None, "InvalidConfig InvalidConfig MonitorStop NotReady NotReady"),
+            (
+                Some(Report::default()),
+                "Validated WaitInit MonitorStop NotReady NotReady",
+            ),
+            (
+                Some(report(Err("down"), None)),
+                "Validated InitialFailed NotReachable NotReady NotReady",
+            ),
+            (
+                Some(report(Err("down"), Some(State::Paused))),
+                "Validated Running NotReachable NotReady NotReady",
+            ),
+            (
+                Some(report(Ok(()), Some(State::Listing))),
+                "Validated Running Healthy Listing Ready",
+            ),
+            (
+                Some(report(Ok(()), Some(State::Failed("403".into())))),
+                "Validated Running Healthy ResourceWatchFailed Ready",
+            ),
+            (
+                Some(report(Ok(()), Some(State::Watching))),
+                "Validated Running Healthy Synced Ready",
+            ),
+        ] {
+            let validation = if report.is_some() {
+                Ok(String::new())
+            } else {
+                invalid.clone()
+            };
+            let first = status(
+                &json!({}),
+                "",
+                &validation,
+                report.as_ref(),
+                Timestamp::UNIX_EPOCH,
+            );
+            assert_eq!(reasons(&first), expected);
+            assert_eq!(
+                status(
+                    &json!({"status": first}),
+                    "",
+                    &validation,
+                    report.as_ref(),
+                    Timestamp::MAX
+                ),
+                first
+            );
+        }
+    }
+
+    #[test]
+    fn resources_stay_listed_after_a_restart_without_the_cluster() {
+        let plan = |old, report: Report| {
+            status(
+                &json!({"status": old}),
+                "",
+                &Ok(String::new()),
+                Some(&report),
+                Timestamp::UNIX_EPOCH,
+            )
+        };
+        let status = plan(
+            plan(Value::Null, report(Ok(()), Some(State::Watching))),
+            report(Err("down"), None),
+        );
+        let found: Vec<_> = entries(&status)
+            .map(|(gvr, _, condition)| (gvr.resource, condition["reason"].clone()))
+            .collect();
+        assert_eq!(found, [("pods".to_owned(), json!("Pause"))]);
+    }
+}

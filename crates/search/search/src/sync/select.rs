@@ -1,0 +1,314 @@
+//! Which resources of a cluster are synchronized, in which versions. Pure.
+
+use std::collections::BTreeMap;
+
+use kubeio::Discovered;
+use machinery::ApiResource;
+use query::Gvr;
+use rest::resource::builtin;
+use search_api::{PediaClusterSpec, SyncResources};
+
+use super::filter::Filter;
+use crate::Gates;
+
+/// Versions of a custom resource that are synchronized if none is named.
+const DEFAULT_VERSIONS: usize = 3;
+
+/// A PediaCluster's `syncResources` with those that it refers to, validated.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Selection {
+    entries: Vec<(SyncResources, Filter)>,
+    /// The rules for every custom resource that no entry names.
+    custom: Option<Filter>,
+    ignore_leases: bool,
+}
+
+/// One resource to synchronize.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Wanted {
+    pub(super) resource: ApiResource,
+    pub(super) filter: Filter,
+}
+
+/// What a selection means in one cluster.
+#[derive(Debug, Default)]
+pub(super) struct Selected {
+    pub(super) wanted: BTreeMap<Gvr, Wanted>,
+    /// What is named and not served, as `resource.group`.
+    pub(super) missing: Vec<String>,
+}
+
+impl Selection {
+    /// The error names the entry and the field that is invalid.
+    pub(super) fn new(
+        spec: &PediaClusterSpec,
+        referred: &[SyncResources],
+        gates: Gates,
+    ) -> Result<Self, String> {
+        let mut entries = Vec::new();
+        for (list, path) in [
+            (&spec.sync_resources[..], "spec.syncResources"),
+            (referred, "ClusterSyncResources spec.syncResources"),
+        ] {
+            for (index, entry) in list.iter().enumerate() {
+                if entry.group == "*" && !gates.allow_sync_all_resources {
+                    return Err(format!(
+                        "{path}[{index}].group \"*\" needs the feature gate AllowSyncAllResources"
+                    ));
+                }
+                let filter = Filter::new(entry, spec.sync_secret_values, gates);
+                entries.push((
+                    entry.clone(),
+                    filter.map_err(|problem| format!("{path}[{index}].{problem}"))?,
+                ));
+            }
+        }
+        let plain = Filter::new(&SyncResources::default(), spec.sync_secret_values, gates)?;
+        if entries
+            .iter()
+            .any(|(entry, _)| !entry.events_involved_resources.is_empty())
+        {
+            let events = SyncResources {
+                resources: vec!["events".to_owned()],
+                ..SyncResources::default()
+            };
+            entries.push((events, plain.clone()));
+        }
+        Ok(Self {
+            entries,
+            custom: (spec.sync_all_custom_resources && gates.allow_sync_all_custom_resources)
+                .then_some(plain),
+            ignore_leases: gates.ignore_sync_lease,
+        })
+    }
+
+    /// Whether new resources in the cluster can change what is selected.
+    pub(super) fn has_wildcards(&self) -> bool {
+        let is_open = |(entry, _): &(SyncResources, Filter)| {
+            entry.group == "*" || entry.resources.iter().any(|name| name == "*")
+        };
+        self.custom.is_some() || self.entries.iter().any(is_open)
+    }
+
+    /// Selects among what a cluster serves, preferred versions first. The first entry that matches a resource decides.
+    pub(super) fn select(&self, served: &[Discovered]) -> Selected {
+        let mut resources: BTreeMap<(&str, &str), Vec<&ApiResource>> = BTreeMap::new();
+        for found in served {
+            let key = (&*found.resource.group, &*found.resource.plural);
+            let is_watchable = ["list", "watch"]
+                .iter()
+                .all(|verb| found.verbs.iter().any(|it| it == verb));
+            if is_watchable && !(self.ignore_leases && key == ("coordination.k8s.io", "leases")) {
+                resources.entry(key).or_default().push(&found.resource);
+            }
+        }
+        let mut selected = Selected::default();
+        let all = ["*".to_owned()];
+        for offered in resources.values() {
+            let mut chosen = Vec::new();
+            for (entry, filter) in self
+                .entries
+                .iter()
+                .filter(|(entry, _)| includes(entry, offered[0]))
+            {
+                let named = if entry.group == "*" {
+                    &all[..]
+                } else {
+                    &entry.versions
+                };
+                chosen.extend(
+                    versions(offered, named)
+                        .into_iter()
+                        .map(|resource| (resource, filter)),
+                );
+            }
+            if let Some(filter) = self
+                .custom
+                .as_ref()
+                .filter(|_| !is_built_in_group(&offered[0].group))
+            {
+                chosen.extend(offered.iter().map(|resource| (*resource, filter)));
+            }
+            for (resource, filter) in chosen {
+                let wanted = || Wanted {
+                    resource: resource.clone(),
+                    filter: filter.clone(),
+                };
+                selected.wanted.entry(gvr(resource)).or_insert_with(wanted);
+            }
+        }
+        for (entry, _) in self.entries.iter().filter(|(entry, _)| entry.group != "*") {
+            let is_found = |name: &str| {
+                let mut wanted = selected.wanted.values();
+                wanted.any(|it| it.resource.group == entry.group && is_named(&it.resource, name))
+            };
+            let missing = entry.resources.iter().filter(|name| !is_found(name));
+            let missing: Vec<String> = missing.map(|name| qualified(name, &entry.group)).collect();
+            selected.missing.extend(missing);
+        }
+        selected
+    }
+}
+
+pub(super) fn gvr(resource: &ApiResource) -> Gvr {
+    Gvr {
+        group: resource.group.to_string(),
+        version: resource.version.to_string(),
+        resource: resource.plural.to_string(),
+    }
+}
+
+/// `deployments.apps`, or `pods`.
+pub(crate) fn qualified(resource: &str, group: &str) -> String {
+    if group.is_empty() {
+        resource.to_owned()
+    } else {
+        format!("{resource}.{group}")
+    }
+}
+
+fn is_named(resource: &ApiResource, name: &str) -> bool {
+    name == "*" || name.eq_ignore_ascii_case(&resource.plural) || name.eq_ignore_ascii_case(&resource.kind)
+}
+
+fn includes(entry: &SyncResources, resource: &ApiResource) -> bool {
+    let is_excluded =
+        |name: &String| is_named(resource, name) || *name == qualified(&resource.plural, &resource.group);
+    let is_listed =
+        || entry.group == resource.group && entry.resources.iter().any(|name| is_named(resource, name));
+    (entry.group == "*" || is_listed()) && !entry.exclude_resources.iter().any(is_excluded)
+}
+
+fn is_built_in_group(group: &str) -> bool {
+    builtin::all().iter().any(|known| known.group == group)
+}
+
+/// A built-in kind is synchronized in the first version that is known, stable or beta; any other as named.
+fn versions<'a>(offered: &[&'a ApiResource], named: &[String]) -> Vec<&'a ApiResource> {
+    let first = offered[0];
+    let known = || {
+        builtin::all()
+            .iter()
+            .filter(|known| known.group == *first.group && known.plural == *first.plural)
+    };
+    let offered = offered.iter().copied();
+    if known().next().is_some() {
+        let is_known = |resource: &&ApiResource| {
+            let stable = resource.version.split("beta").next().unwrap_or_default();
+            known().any(|known| known.version == stable)
+        };
+        return offered.filter(is_known).take(1).collect();
+    }
+    if named.is_empty() {
+        return offered.take(DEFAULT_VERSIONS).collect();
+    }
+    offered
+        .filter(|resource| named.iter().any(|name| name == "*" || *name == resource.version))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn served(
+        group: &'static str,
+        plural: &'static str,
+        kind: &'static str,
+        versions: &'static str,
+    ) -> Vec<Discovered> {
+        let found = |version| Discovered {
+            resource: ApiResource::namespaced(group, version, plural, kind),
+            verbs: vec!["list".into(), "watch".into()],
+            short_names: Vec::new(),
+            categories: Vec::new(),
+            subresources: Vec::new(),
+        };
+        versions.split(',').map(found).collect()
+    }
+
+    fn select(spec: Value, gates: &str, served: &[Discovered]) -> Result<Selected, String> {
+        let selection = Selection::new(
+            &serde_json::from_value(spec).unwrap(),
+            &[],
+            Gates::parse(gates).unwrap(),
+        )?;
+        Ok(selection.select(served))
+    }
+
+    #[test]
+    fn chooses_versions_as_clusterpedia_does() {
+        const FIVE: &str = "v1,v1beta2,v1beta1,v1alpha2,v1alpha1";
+        for (group, named, offered, expected) in [
+            ("apps", "v1", "v1", "v1"),
+            ("apps", "v1beta1", "v1,v1beta2,v1beta1", "v1"),
+            ("apps", "v1alpha1", "v1beta2,v1beta1", "v1beta2"),
+            ("apps", "", "v2,v1,v1beta2", "v1"),
+            ("apps", "", "v2,v1beta2", "v1beta2"),
+            ("apps", "", "v2", ""),
+            ("apps", "", "v2,v1alpha2", ""),
+            ("test.io", "", "v1beta2,v1beta1", "v1beta1,v1beta2"),
+            ("test.io", "", FIVE, "v1,v1beta1,v1beta2"),
+            ("test.io", "v1beta2", FIVE, "v1beta2"),
+            ("test.io", "v1beta2,v1alpha2", FIVE, "v1alpha2,v1beta2"),
+            ("test.io", "v2beta1,v1alpha2", FIVE, "v1alpha2"),
+            ("test.io", "v2beta1", FIVE, ""),
+        ] {
+            let named: Vec<&str> = named.split_terminator(',').collect();
+            let spec =
+                json!({"syncResources": [{"group": group, "resources": ["Deployment"], "versions": named}]});
+            let selected = select(spec, "", &served(group, "deployments", "Deployment", offered)).unwrap();
+            let versions: Vec<&str> = selected.wanted.keys().map(|gvr| gvr.version.as_str()).collect();
+            assert_eq!(versions.join(","), expected, "{group} {named:?} of {offered}");
+            assert_eq!(selected.missing.is_empty(), !expected.is_empty());
+        }
+    }
+
+    #[test]
+    fn expands_wildcards_behind_their_gates() {
+        let all = [
+            served("", "pods", "Pod", "v1"),
+            served("", "events", "Event", "v1"),
+            served("coordination.k8s.io", "leases", "Lease", "v1"),
+            served("test.io", "widgets", "Widget", "v1"),
+        ]
+        .concat();
+        let everything = json!({"syncResources": [{"group": "*", "resources": ["*"]}]});
+        let custom = json!({"syncResources": [], "syncAllCustomResources": true});
+        for (spec, gates, expected) in [
+            (
+                json!({"syncResources": [{"group": "", "resources": ["*"], "excludeResources": ["events"]}]}),
+                "",
+                "pods",
+            ),
+            (
+                json!({"syncResources": [{"group": "", "resources": ["pods"], "eventsInvolvedResources": ["*"]}]}),
+                "",
+                "events pods",
+            ),
+            (
+                everything.clone(),
+                "AllowSyncAllResources=true",
+                "events pods leases widgets",
+            ),
+            (
+                everything.clone(),
+                "AllowSyncAllResources=true,IgnoreSyncLease=true",
+                "events pods widgets",
+            ),
+            (custom.clone(), "", ""),
+            (custom, "AllowSyncAllCustomResources=true", "widgets"),
+        ] {
+            let selected = select(spec.clone(), gates, &all).unwrap();
+            let names: Vec<&str> = selected.wanted.keys().map(|gvr| gvr.resource.as_str()).collect();
+            assert_eq!(names.join(" "), expected, "{spec} {gates}");
+        }
+        assert!(
+            select(everything, "", &all)
+                .unwrap_err()
+                .contains("AllowSyncAllResources")
+        );
+    }
+}

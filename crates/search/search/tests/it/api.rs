@@ -1,0 +1,227 @@
+//! URL forms, answers and errors.
+
+use machinery::{ApiResource, meta};
+use search::VERSION_ANNOTATION;
+use search_api::PEDIA_CLUSTERS;
+use serde_json::{Value, json};
+
+use crate::fleet::{CONFIG_MAPS, ask, two_members};
+
+const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
+
+#[tokio::test]
+async fn every_url_form_selects_its_objects() {
+    let (host, ..) = two_members().await;
+    for (path, expected) in [
+        ("resources/api/v1/configmaps", "a/db/only a/web/same b/web/same"),
+        (
+            "resources/api/v1/namespaces/web/configmaps",
+            "a/web/same b/web/same",
+        ),
+        ("resources/clusters/b/api/v1/configmaps?clusters=a", "b/web/same"),
+        (
+            "resources/api/v1/configmaps?labelSelector=tier%3Dback",
+            "a/db/only b/web/same",
+        ),
+        (
+            "resources/api/v1/configmaps?orderby=cluster+desc,name&limit=2",
+            "b/web/same a/db/only",
+        ),
+        ("resources/api/v1/namespaces?names=db", "a//db b//db"),
+        (
+            "collectionresources/any?groups=*&q=kind:cm+-cluster:b",
+            "a/db/only a/web/same",
+        ),
+        (
+            "collectionresources/any?resources=/configmaps&onlyMetadata=true&namespaces=db",
+            "a/db/only",
+        ),
+        ("collectionresources/kuberesources?names=only", "a/db/only"),
+        ("collectionresources/workloads", ""),
+    ] {
+        let answer = host.get(path).await;
+        assert_eq!(
+            (answer.code, answer.names().as_str()),
+            (200, expected),
+            "{path}: {answer:?}"
+        );
+    }
+    let namespace = host.get("resources/clusters/a/api/v1/namespaces/web").await;
+    assert_eq!(meta::name(&namespace.body), "web");
+}
+
+#[tokio::test]
+async fn errors_name_what_is_wrong() {
+    let (host, ..) = two_members().await;
+    for (path, code, text) in [
+        (
+            "resources/clusters/ghost/api/v1/configmaps",
+            400,
+            "cluster \"ghost\"",
+        ),
+        (
+            "resources/api/v1/configmaps?clusters=ghost",
+            400,
+            "cluster \"ghost\"",
+        ),
+        (
+            "resources/api/v1/namespaces/web/configmaps/same",
+            400,
+            "specify the cluster name",
+        ),
+        ("resources/api/v1/configmaps?since=yesterday", 400, "since"),
+        (
+            "resources/api/v1/configmaps?watch=1&resourceVersion=x",
+            400,
+            "resourceVersion",
+        ),
+        ("resources/api/v1/pods", 404, "could not find"),
+        (
+            "resources/api/v1/namespaces/web/namespaces",
+            404,
+            "could not find",
+        ),
+        (
+            "resources/clusters/b/api/v1/namespaces/db/configmaps/only",
+            404,
+            "\"only\" not found",
+        ),
+        ("collectionresources/any", 400, "`groups` or `resources`"),
+        ("collectionresources/other", 404, "\"other\" not found"),
+    ] {
+        let answer = host.get(path).await;
+        assert!(
+            answer.code == code && answer.body["message"].as_str().unwrap().contains(text),
+            "{path}: {answer:?}"
+        );
+    }
+    let partial = host.get("resources/api/v1/configmaps?clusters=b,ghost").await;
+    assert_eq!(partial.names(), "b/web/same");
+    assert_eq!(
+        partial.warnings,
+        ["the server could not find the requested cluster \"ghost\""]
+    );
+}
+
+#[tokio::test]
+async fn only_answers_across_clusters_replace_the_resource_version() {
+    let (host, _, b) = two_members().await;
+    let live = b.plane().get(&CONFIG_MAPS, Some("web"), "same").await;
+    let own = meta::resource_version(&live);
+    let got = host
+        .get("resources/clusters/b/api/v1/namespaces/web/configmaps/same")
+        .await
+        .body;
+    let of_one = host.get("resources/clusters/b/api/v1/configmaps").await.body;
+    assert_eq!(
+        [
+            meta::resource_version(&got),
+            meta::resource_version(&of_one["items"][0])
+        ],
+        [own, own]
+    );
+    let across = host.get("resources/api/v1/configmaps").await.body;
+    assert_eq!(
+        meta::annotation(&across["items"][2], VERSION_ANNOTATION),
+        Some(own)
+    );
+    let number = |object: &Value| meta::resource_version(object).parse::<u64>().unwrap();
+    assert!(number(&across["items"][2]) <= number(&across));
+}
+
+#[tokio::test]
+async fn tables_begin_with_the_cluster_and_discovery_is_read_only() {
+    let (host, ..) = two_members().await;
+    let table = ask(
+        &host.plane.client,
+        "resources/api/v1/namespaces/web/configmaps",
+        TABLE,
+    )
+    .await
+    .body;
+    assert_eq!(
+        [
+            &table["columnDefinitions"][0]["name"],
+            &table["columnDefinitions"][1]["name"]
+        ],
+        ["Cluster", "Name"]
+    );
+    assert_eq!(
+        table["rows"][1]["cells"].as_array().unwrap()[..3],
+        [json!("b"), json!("same"), json!(0)]
+    );
+    let table = ask(&host.plane.client, "collectionresources", TABLE).await.body;
+    assert_eq!(
+        table["rows"][1]["cells"],
+        json!(["workloads", "apps.deployments,apps.daemonsets,apps.statefulsets"])
+    );
+    let served = host.get("resources/api/v1").await.body;
+    let first = &served["resources"][0];
+    assert_eq!(
+        json!([first["name"], first["shortNames"], first["verbs"]]),
+        json!(["configmaps", ["cm"], ["get", "list", "watch"]])
+    );
+}
+
+#[tokio::test]
+async fn a_list_without_a_limit_is_whole_and_pages_add_up_to_it() {
+    let (mut host, a, _) = two_members().await;
+    host.stop_sync().await;
+    for index in 0..1_100 {
+        a.put("db", &format!("bulk-{index:04}"), "bulk").await;
+    }
+    host.start_sync();
+    host.await_names("resources/api/v1/configmaps?names=bulk-1099", "a/db/bulk-1099")
+        .await;
+    let whole = host.get("resources/api/v1/configmaps").await;
+    assert_eq!(
+        (whole.contents().len(), &whole.body["metadata"]["continue"]),
+        (1_103, &Value::Null)
+    );
+    let (mut pages, mut token) = (Vec::new(), String::new());
+    loop {
+        let query = kubeio::query_string(&[("limit", "500"), ("continue", &token)]);
+        let page = host.get(&format!("resources/api/v1/configmaps{query}")).await;
+        pages.push(page.names());
+        let Some(next) = page.body["metadata"]["continue"].as_str() else {
+            break;
+        };
+        token = next.to_owned();
+    }
+    assert_eq!((pages.len(), pages.join(" ")), (3, whole.names()));
+}
+
+#[tokio::test]
+async fn events_are_injected_on_request() {
+    let (host, a, _) = two_members().await;
+    let about = a.plane().get(&CONFIG_MAPS, Some("db"), "only").await;
+    let involved = json!({"kind": "ConfigMap", "namespace": "db", "name": "only", "uid": meta::uid(&about)});
+    let events = ApiResource::namespaced("", "v1", "events", "Event");
+    a.plane()
+        .create(
+            &events,
+            Some("db"),
+            &json!({"metadata": {"name": "e"}, "involvedObject": involved, "reason": "Seen"}),
+        )
+        .await;
+    let entry = json!({"group": "", "resources": ["configmaps"], "eventsInvolvedResources": ["configmaps"]});
+    host.plane
+        .change(
+            &PEDIA_CLUSTERS,
+            None,
+            "a",
+            &json!({"spec": {"syncResources": [entry]}}),
+        )
+        .await;
+    host.await_names("resources/api/v1/events", "a/db/e").await;
+    let listed = host
+        .get("resources/api/v1/configmaps?injectEvents=true")
+        .await
+        .body;
+    let injected = |index: usize| meta::annotation(&listed["items"][index], "shadow.clusterpedia.io/events");
+    assert_eq!(
+        serde_json::from_str::<Value>(injected(0).unwrap()).unwrap()[0]["reason"],
+        "Seen"
+    );
+    assert_eq!(injected(1), None);
+}

@@ -1,0 +1,395 @@
+//! A host with search on it, and members that can fail.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use catalog::{Catalog, StorageConfig};
+use clock::Env;
+use extension::delegated::AccessReviewer;
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, stream};
+use http::{Request, Response};
+use http_body_util::BodyExt as _;
+use kubeio::controller::Manager;
+use kubeio::{CancellationToken, Client};
+use machinery::{ApiError, ApiResource, Reason, meta};
+use rest::authz::{Attributes, Decision, Target};
+use rest::pki::{Pki, ServingCertificate, server_config};
+use rest::{Body, BoxError, Caller, Peer, UserInfo};
+use search::{Api, CLUSTER_ANNOTATION, Config};
+use search_api::PEDIA_CLUSTERS;
+use serde_json::{Value, json};
+use testplane::Plane;
+use tokio::task::JoinHandle;
+
+pub(crate) const CONFIG_MAPS: ApiResource = ApiResource::namespaced("", "v1", "configmaps", "ConfigMap");
+pub(crate) const CRDS: ApiResource = ApiResource::cluster(
+    "apiextensions.k8s.io",
+    "v1",
+    "customresourcedefinitions",
+    "CustomResourceDefinition",
+);
+pub(crate) const API: &str = "/apis/clusterpedia.io/v1beta1";
+
+/// Polls until `ask` gives `Ok`; panics with its last error after a minute.
+pub(crate) async fn eventually<T>(mut ask: impl AsyncFnMut() -> Result<T, String>) -> T {
+    let deadline = tokio::time::Instant::now() + Duration::from_mins(1);
+    loop {
+        match ask().await {
+            Ok(found) => return found,
+            Err(last) => assert!(tokio::time::Instant::now() < deadline, "{last}"),
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fault {
+    None,
+    Down,
+    /// Discovery lists `example.io/v1` as stale.
+    StaleGroup,
+}
+
+pub(crate) struct Member {
+    url: String,
+    ca: String,
+    state: Mutex<(Plane, Fault, CancellationToken)>,
+    /// The URI of every request.
+    pub(crate) requests: Mutex<Vec<String>>,
+}
+
+impl Member {
+    pub(crate) async fn start() -> Arc<Self> {
+        let pki = Pki::ephemeral(&[], &Env::system()).unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let member = Arc::new(Self {
+            url: format!("https://{}", listener.local_addr().unwrap()),
+            ca: pki.trusted_pem.clone(),
+            state: Mutex::new((empty_plane().await, Fault::None, CancellationToken::new())),
+            requests: Mutex::default(),
+        });
+        let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[]).unwrap();
+        tokio::spawn(rest::listen::serve(
+            listener,
+            tls,
+            member.clone(),
+            rest::listen::Limits::default(),
+            CancellationToken::new(),
+        ));
+        member
+    }
+
+    pub(crate) fn plane(&self) -> Plane {
+        self.state.lock().unwrap().0.clone()
+    }
+
+    /// Changes what answers, and breaks every open response.
+    pub(crate) fn switch_to(&self, plane: Plane, fault: Fault) {
+        let old = std::mem::replace(
+            &mut *self.state.lock().unwrap(),
+            (plane, fault, CancellationToken::new()),
+        );
+        old.2.cancel();
+    }
+
+    /// Creates or replaces a ConfigMap with one label.
+    pub(crate) async fn put(&self, namespace: &str, name: &str, tier: &str) {
+        let (plane, object) = (
+            self.plane(),
+            json!({"metadata": {"name": name, "labels": {"tier": tier}}}),
+        );
+        if plane
+            .client
+            .create(&CONFIG_MAPS, Some(namespace), &object)
+            .await
+            .is_err()
+        {
+            plane.change(&CONFIG_MAPS, Some(namespace), name, &object).await;
+        }
+    }
+}
+
+pub(crate) async fn empty_plane() -> Plane {
+    let plane = Plane::start(&Env::system()).await;
+    plane.create_namespaces(&["web", "db"]).await;
+    plane
+}
+
+impl rest::listen::Handle for Member {
+    fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
+        self.requests.lock().unwrap().push(request.uri().to_string());
+        let (plane, fault, cut) = self.state.lock().unwrap().clone();
+        Box::pin(async move {
+            if fault == Fault::Down {
+                return rest::respond::error(
+                    &ApiError::new(Reason::ServiceUnavailable, "down"),
+                    rest::negotiate::Encoding::Json,
+                );
+            }
+            if fault == Fault::StaleGroup && request.uri().path() == "/apis" {
+                let stale = json!({"metadata": {"name": "example.io"}, "versions": [{"version": "v1", "freshness": "Stale"}]});
+                return rest::respond::json(
+                    http::StatusCode::OK,
+                    &json!({"kind": "APIGroupDiscoveryList", "items": [stale]}),
+                );
+            }
+            let response =
+                apiserver::ApiServer::handle(&plane.server, request, Caller::User(UserInfo::loopback()))
+                    .await;
+            let broken = stream::iter([cut.clone()])
+                .filter_map(async |cut| cut.is_cancelled().then(|| Err(BoxError::from("cut"))));
+            response.map(|body| {
+                Body::from_stream(
+                    body.into_data_stream()
+                        .take_until(cut.cancelled_owned())
+                        .chain(broken),
+                )
+            })
+        })
+    }
+}
+
+/// Allows what is listed as `user verb resource/subresource namespace name`; an empty name or namespace allows any.
+pub(crate) struct Rules(pub(crate) Vec<[&'static str; 5]>);
+
+impl AccessReviewer for Rules {
+    fn review<'a>(
+        &'a self,
+        user: &'a UserInfo,
+        attributes: &'a Attributes,
+    ) -> BoxFuture<'a, Result<Decision, ApiError>> {
+        let Target::Resource {
+            resource,
+            subresource,
+            namespace,
+            name,
+            ..
+        } = &attributes.target
+        else {
+            panic!("{attributes:?}");
+        };
+        let resource = format!("{resource}/{subresource}");
+        let asked = [
+            &*user.name,
+            &attributes.verb,
+            resource.trim_end_matches('/'),
+            namespace,
+            name,
+        ];
+        let allowed = self.0.iter().any(|rule| {
+            rule.iter()
+                .zip(asked)
+                .all(|(rule, asked)| rule.is_empty() || *rule == asked)
+        });
+        Box::pin(async move {
+            Ok(if allowed {
+                Decision::allowed("")
+            } else {
+                Decision::no_opinion()
+            })
+        })
+    }
+}
+
+pub(crate) struct Host {
+    pub(crate) plane: Plane,
+    pub(crate) config: Config,
+    pub(crate) catalog: Arc<dyn Catalog>,
+    running: Option<(CancellationToken, JoinHandle<()>)>,
+    _folder: tempfile::TempDir,
+}
+
+impl Host {
+    pub(crate) async fn start() -> Self {
+        let (plane, folder) = (Plane::start(&Env::system()).await, tempfile::tempdir().unwrap());
+        for crd in search_api::crds() {
+            plane.create(&CRDS, None, &crd).await;
+        }
+        let catalog = catalog::open(&StorageConfig::sqlite(folder.path().join("db")), Env::system())
+            .await
+            .unwrap();
+        let config = Config {
+            health_period: Duration::from_millis(50),
+            page_size: 3,
+            ..Config::default()
+        };
+        let mut host = Self {
+            plane,
+            config,
+            catalog,
+            running: None,
+            _folder: folder,
+        };
+        host.serve(Rules(Vec::new()));
+        host.start_sync();
+        host
+    }
+
+    /// Replaces the API by a new one with the present configuration.
+    pub(crate) fn serve(&self, rules: Rules) {
+        let (config, catalog, client) = (
+            self.config.clone(),
+            self.catalog.clone(),
+            self.plane.client.clone(),
+        );
+        let api = Api::new(
+            config,
+            catalog,
+            client,
+            Arc::new(rules),
+            Env::system(),
+            CancellationToken::new(),
+        );
+        self.plane.server.add_group(Arc::new(api));
+    }
+
+    pub(crate) fn spawn_sync(&self, config: Config) -> (CancellationToken, JoinHandle<()>) {
+        let (stop, catalog) = (CancellationToken::new(), self.catalog.clone());
+        let (manager, shutdown) = (
+            Manager::new(self.plane.client.clone(), Env::system(), "test"),
+            stop.clone(),
+        );
+        let task = tokio::spawn(async move {
+            let run = |context| {
+                search::sync::run(
+                    config.clone(),
+                    catalog.clone(),
+                    search::sync::Metrics::default(),
+                    context,
+                )
+            };
+            manager.run(&shutdown, run).await;
+        });
+        (stop, task)
+    }
+
+    pub(crate) fn start_sync(&mut self) {
+        if self.running.is_none() {
+            self.running = Some(self.spawn_sync(self.config.clone()));
+        }
+    }
+
+    pub(crate) async fn stop_sync(&mut self) {
+        if let Some((stop, task)) = self.running.take() {
+            stop.cancel();
+            task.await.unwrap();
+        }
+    }
+
+    /// Imports a member with its ConfigMaps and Namespaces, and waits until they are stored.
+    pub(crate) async fn import(&self, name: &str, member: &Member) {
+        let spec = json!({
+            "apiserver": member.url, "caData": STANDARD.encode(&member.ca), "tokenData": STANDARD.encode("token"),
+            "syncResources": [{"group": "", "resources": ["configmaps", "namespaces"]}],
+        });
+        let object = json!({"apiVersion": PEDIA_CLUSTERS.api_version(), "kind": "PediaCluster", "metadata": {"name": name}, "spec": spec});
+        self.plane.create(&PEDIA_CLUSTERS, None, &object).await;
+        self.await_reason(name, "ResourcesSynced", "Synced").await;
+        self.await_warnings(&format!("resources/clusters/{name}/api/v1/configmaps"), &[])
+            .await;
+        self.await_warnings(&format!("resources/clusters/{name}/api/v1/namespaces"), &[])
+            .await;
+    }
+
+    pub(crate) async fn await_reason(&self, name: &str, condition: &str, reason: &str) -> Value {
+        eventually(async || {
+            let cluster = self.plane.get(&PEDIA_CLUSTERS, None, name).await;
+            let mut conditions = machinery::json::list(&cluster["status"]["conditions"]).iter();
+            let holds = conditions.any(|it| it["type"] == condition && it["reason"] == reason);
+            holds
+                .then(|| cluster.clone())
+                .ok_or_else(|| cluster["status"].to_string())
+        })
+        .await
+    }
+
+    pub(crate) async fn await_warnings(&self, path: &str, expected: &[&str]) {
+        eventually(async || {
+            let answer = self.get(path).await;
+            (answer.code == 200 && answer.warnings == expected)
+                .then_some(())
+                .ok_or_else(|| format!("{answer:?}"))
+        })
+        .await;
+    }
+
+    pub(crate) async fn await_names(&self, path: &str, expected: &str) {
+        eventually(async || {
+            let answer = self.get(path).await;
+            (answer.names() == expected)
+                .then_some(())
+                .ok_or_else(|| format!("{answer:?}"))
+        })
+        .await;
+    }
+
+    pub(crate) async fn get(&self, path: &str) -> Answer {
+        ask(&self.plane.client, path, "application/json").await
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Answer {
+    pub(crate) code: u16,
+    pub(crate) body: Value,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Answer {
+    /// `cluster/namespace/name` of each item, separated by spaces.
+    pub(crate) fn names(&self) -> String {
+        machinery::json::list(&self.body["items"])
+            .iter()
+            .map(key)
+            .collect::<Vec<_>>()
+            .join(" ")
+    }
+
+    /// The uid and the labels of each item.
+    pub(crate) fn contents(&self) -> BTreeMap<String, String> {
+        machinery::json::list(&self.body["items"])
+            .iter()
+            .map(|item| (key(item), content(item)))
+            .collect()
+    }
+}
+
+pub(crate) fn content(object: &Value) -> String {
+    format!("{} {}", meta::uid(object), object["metadata"]["labels"])
+}
+
+pub(crate) fn key(object: &Value) -> String {
+    let cluster = meta::annotation(object, CLUSTER_ANNOTATION).unwrap_or_default();
+    format!("{cluster}/{}/{}", meta::namespace(object), meta::name(object))
+}
+
+pub(crate) async fn ask(client: &Client, path: &str, accept: &str) -> Answer {
+    let request = Request::get(format!("{API}/{path}"))
+        .header("accept", accept)
+        .body(Vec::new())
+        .unwrap();
+    let response = client.request(request).await.unwrap();
+    let warnings = response.headers().get_all("warning").iter();
+    let warnings =
+        warnings.map(|value| serde_json::from_str(&value.to_str().unwrap()["299 - ".len()..]).unwrap());
+    Answer {
+        code: response.status().as_u16(),
+        body: serde_json::from_slice(response.body()).unwrap(),
+        warnings: warnings.collect(),
+    }
+}
+
+/// Members `a` and `b`, each with `web/same`, and `a` with `db/only`.
+pub(crate) async fn two_members() -> (Host, Arc<Member>, Arc<Member>) {
+    let (host, a, b) = (Host::start().await, Member::start().await, Member::start().await);
+    a.put("web", "same", "front").await;
+    a.put("db", "only", "back").await;
+    b.put("web", "same", "back").await;
+    host.import("a", &a).await;
+    host.import("b", &b).await;
+    (host, a, b)
+}

@@ -1,0 +1,9 @@
+//! The integration tests of `search`: members over HTTPS, a SQLite catalog, and the API as clients see it.
+
+#![allow(clippy::unwrap_used, reason = "test helpers may panic")]
+
+mod access;
+mod api;
+mod fleet;
+mod sync;
+mod watch;

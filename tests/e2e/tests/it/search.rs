@@ -1,0 +1,219 @@
+//! Search as its users meet it: in the demo, and as an aggregated API over real clusters.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use e2e::{Bench, ControlPlane, Kubectl, Process, Up, contains, free_ports, tombolo, wait_for};
+use serde_json::json;
+
+const LIMIT: Duration = Duration::from_mins(2);
+
+/// The words of each line, joined by single spaces and cut to so many.
+fn columns(text: &str, count: usize) -> Vec<String> {
+    text.lines()
+        .map(|line| line.split_whitespace().take(count).collect::<Vec<_>>().join(" "))
+        .collect()
+}
+
+fn await_rows(kubectl: &Kubectl, line: &str, expected: &[&str]) {
+    let count = expected.first().map_or(1, |row| row.split(' ').count());
+    wait_for(line, LIMIT, || {
+        let text = kubectl.try_run(&format!("{line} --no-headers"))?;
+        (columns(&text, count) == expected).then_some(()).ok_or(text)
+    });
+}
+
+#[test]
+fn the_demo_is_searchable_at_once_with_a_read_only_account() {
+    let Some(bench) = Bench::find("the_demo_is_searchable_at_once_with_a_read_only_account") else {
+        return;
+    };
+    let up = Up::start(&bench, &["--demo"]);
+    wait_for("the demo's last lines", LIMIT, || {
+        let said = up.process.output();
+        said.contains("tombolo find").then_some(()).ok_or(said)
+    });
+    let mut found = columns(
+        &up.ours(&["find", "kind:pod", "image:nginx*", "-cluster:member-2"]),
+        3,
+    );
+    found.dedup();
+    assert_eq!(
+        found,
+        ["CLUSTER NAMESPACE KIND", "member-1 web Pod", "member-3 web Pod"]
+    );
+    contains(&up.try_ours(&["find", "kind:pood"]).unwrap_err(), &["pood"]);
+
+    let file = up.folder.path().join("search.kubeconfig");
+    std::fs::write(&file, up.ours(&["kubeconfig", "--search"])).unwrap();
+    let search = bench.kubectl(file);
+    let rows = [
+        "NAMESPACE CLUSTER NAME",
+        "web member-1 nginx",
+        "web member-2 nginx",
+        "web member-3 nginx",
+    ];
+    assert_eq!(columns(&search.run("get deployments -A"), 3), rows);
+
+    let mut watch = search.start("get deployments -A --watch-only -o jsonpath={.spec.replicas}{\"\\n\"}");
+    let mut replicas = 3..;
+    let seen = std::thread::spawn(move || watch.line());
+    wait_for("a change to reach the watch", LIMIT, || {
+        up.ours(&[
+            "scale",
+            "deployment/nginx",
+            "-n",
+            "web",
+            "--replicas",
+            &replicas.next().unwrap().to_string(),
+        ]);
+        seen.is_finished().then_some(()).ok_or_else(String::new)
+    });
+    assert!(seen.join().unwrap().trim().parse::<u32>().is_ok());
+
+    // The deployer's account may read ConfigMaps, and the account that search uses may not.
+    let more = json!({"spec": {"syncResources": [{"group": "", "resources": ["pods", "configmaps"]}]}});
+    up.kubectl()
+        .run(&format!("patch pediacluster member-1 --type merge -p {more}"));
+    wait_for("the condition that names the kind", LIMIT, || {
+        let status = up.kubectl().json("pediacluster member-1")?["status"]["conditions"].to_string();
+        (status.contains("not synchronized: configmaps") && status.contains("tombolo-search-reader"))
+            .then_some(())
+            .ok_or(status)
+    });
+}
+
+/// A PostgreSQL server of this test.
+struct Postgres(Command);
+
+impl Postgres {
+    fn start(folder: &Path) -> (Self, String) {
+        let port = free_ports().to_string();
+        let script = |verb: &str| {
+            let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../realkube/postgres.sh"));
+            command.args([verb, &port]).arg(folder);
+            command
+        };
+        let stop = Self(script("down"));
+        let started = script("up").output().unwrap();
+        assert!(started.status.success(), "{started:?}");
+        (stop, String::from_utf8(started.stdout).unwrap().trim().to_owned())
+    }
+}
+
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        self.0.status().ok();
+    }
+}
+
+#[test]
+fn real_clusters_are_searched_through_a_real_host_on_both_databases() {
+    let Some(bench) = Bench::find("real_clusters_are_searched_through_a_real_host_on_both_databases") else {
+        return;
+    };
+    let folder = tempfile::tempdir().unwrap();
+    // The host is a member too.
+    let planes = ["search-host", "search-member"].map(|name| ControlPlane::start(&bench, name, "api"));
+    let [host, member] = planes.each_ref().map(ControlPlane::kubectl);
+    let port = free_ports().to_string();
+    let install = [
+        "install",
+        "--components",
+        "search",
+        "--search-external-name",
+        "localhost",
+        "--search-port",
+        &port,
+    ];
+    host.with_input(
+        "apply --server-side -f -",
+        &String::from_utf8(tombolo(&bench, &install).output().unwrap().stdout).unwrap(),
+    );
+    host.wait_until_served(&["pediaclusters"]);
+    for (name, plane) in ["host", "member"].into_iter().zip(&planes) {
+        let kubectl = plane.kubectl();
+        kubectl.run("create namespace web");
+        kubectl.run("create configmap same -n web");
+        kubectl.run("create secret generic login -n web --from-literal=password=hunter2");
+        let spec = json!({
+            "kubeconfig": STANDARD.encode(kubectl.run("config view --raw --flatten")),
+            "syncResources": [{"group": "", "resources": ["configmaps", "secrets"]}, {"group": "apps", "resources": ["*"]}],
+        });
+        let cluster = json!({"apiVersion": "cluster.clusterpedia.io/v1alpha2", "kind": "PediaCluster", "metadata": {"name": name}, "spec": spec});
+        host.with_input("create -f -", &cluster.to_string());
+    }
+    let account =
+        planes[0].service_account_kubeconfig("clusterpedia-system", "tombolo-search", folder.path());
+    let database = tempfile::tempdir().unwrap();
+    let (_postgres, dsn) = Postgres::start(database.path());
+    let storage = folder.path().join("storage.yaml");
+    std::fs::write(&storage, json!({"type": "postgres", "dsn": dsn}).to_string()).unwrap();
+
+    for (flag, value) in [
+        ("--data-dir", folder.path().join("data")),
+        ("--storage-config", storage),
+    ] {
+        let start = || {
+            let mut command = tombolo(
+                &bench,
+                &[
+                    "search",
+                    "--bind-address=127.0.0.1",
+                    "--leader-elect=false",
+                    "--secure-port",
+                    &port,
+                ],
+            );
+            Process::start(
+                "search",
+                command.arg("--kubeconfig").arg(&account).arg(flag).arg(&value),
+                folder.path(),
+            )
+        };
+        let mut process = start();
+        let file = folder.path().join("search.kubeconfig");
+        wait_for("the search API", LIMIT, || {
+            let printed = tombolo(&bench, &["kubeconfig", "--search", "--kubeconfig"])
+                .arg(planes[0].kubeconfig())
+                .output()
+                .unwrap();
+            std::fs::write(&file, &printed.stdout).unwrap();
+            printed
+                .status
+                .success()
+                .then_some(())
+                .ok_or_else(|| format!("{printed:?}\n{}", process.output()))
+        });
+        let search = bench.kubectl(file);
+        await_rows(
+            &search,
+            "get configmaps -n web --chunk-size=1",
+            &["host same", "member same"],
+        );
+        await_rows(&search, "get secrets -n web", &["host login", "member login"]);
+        assert!(
+            !search
+                .run("get secrets -n web -o yaml")
+                .contains(&STANDARD.encode("hunter2"))
+        );
+
+        // What changes while search is killed is caught up with.
+        process.kill();
+        member.run("delete configmap same -n web");
+        member.run("create deployment api -n web --image=nginx:1.27");
+        let _process = start();
+        await_rows(&search, "get configmaps -n web", &["host same"]);
+        await_rows(
+            &search,
+            "get deployments -n web --field-selector spec.template.spec.containers[].image=nginx:1.27",
+            &["member api"],
+        );
+        member.run("create configmap same -n web");
+        member.run("delete deployment api -n web");
+        await_rows(&search, "get configmaps -n web", &["host same", "member same"]);
+    }
+}
