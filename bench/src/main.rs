@@ -1,5 +1,5 @@
 //! Measures the embedded control plane against etcd (with fsync) + kube-apiserver and against a null server that
-//! answers canned bytes: same client, same TLS, one machine, one run; and the scheduler against upstream's over a fleet
+//! answers canned bytes: same client, same TLS, one machine, one run; and the scheduler against Clusternet's over a fleet
 //! (`fleet`). `cargo xtask bench` builds all it needs.
 //!
 //! What the null server reaches is what the client and TLS leave: nothing measured here can be faster.

@@ -2,7 +2,7 @@
 //! takes.
 //!
 //! On a real parent (etcd, with its sync, and kube-apiserver) ours and, if `TOMBOLO_CLUSTERNET_BIN` names the folder with
-//! it, upstream's `clusternet-scheduler` with its client's limits lifted; each finds the same objects on a parent of its
+//! it, Clusternet's `clusternet-scheduler` with its client's limits lifted; each finds the same objects on a parent of its
 //! own. On the embedded parent its own scheduler.
 
 mod binding;
@@ -26,31 +26,31 @@ enum Part {
     Embedded,
     /// Ours on a real parent.
     Real,
-    /// Upstream's on a real parent.
-    Upstream,
+    /// Clusternet's on a real parent.
+    Clusternet,
 }
 
 impl Part {
-    const ALL: [Self; 4] = [Self::Placement, Self::Embedded, Self::Real, Self::Upstream];
+    const ALL: [Self; 4] = [Self::Placement, Self::Embedded, Self::Real, Self::Clusternet];
 
     fn parse(name: &str) -> anyhow::Result<Self> {
         let found = Self::ALL
             .into_iter()
             .find(|part| format!("{part:?}").eq_ignore_ascii_case(name));
-        found.with_context(|| format!("unknown part \"{name}\": placement, embedded, real or upstream"))
+        found.with_context(|| format!("unknown part \"{name}\": placement, embedded, real or clusternet"))
     }
 }
 
 /// Measures the named parts, all of them without names, and prints the table.
 pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
-    let upstream = std::env::var_os("TOMBOLO_CLUSTERNET_BIN").map(PathBuf::from);
+    let clusternet = std::env::var_os("TOMBOLO_CLUSTERNET_BIN").map(PathBuf::from);
     let mut parts = names
         .iter()
         .map(|name| Part::parse(name))
         .collect::<Result<Vec<_>, _>>()?;
     if parts.is_empty() {
         parts = Part::ALL.to_vec();
-        parts.retain(|part| *part != Part::Upstream || upstream.is_some());
+        parts.retain(|part| *part != Part::Clusternet || clusternet.is_some());
     }
     let mut table = Table::default();
     for part in parts {
@@ -69,8 +69,8 @@ pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyh
                 table.add(Figure::ProcessorSeconds, Kind::Tombolo, found.processor_seconds);
                 table.add(Figure::PeakMb, Kind::Tombolo, found.peak_mb);
             }
-            Part::Upstream => {
-                let Some(folder) = &upstream else {
+            Part::Clusternet => {
+                let Some(folder) = &clusternet else {
                     bail!("TOMBOLO_CLUSTERNET_BIN is not set");
                 };
                 let program = folder.join("clusternet-scheduler");
@@ -83,7 +83,7 @@ pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyh
                 .map(str::to_owned);
                 let found = real(realkube, scratch, &program, &arguments)
                     .await
-                    .context("upstream's")?;
+                    .context("Clusternet's")?;
                 table.add(Figure::Seconds, Kind::Kubernetes, found.seconds);
                 // What the embedded parent is held against.
                 table.add(Figure::EmbeddedSeconds, Kind::Kubernetes, found.seconds);

@@ -72,7 +72,7 @@ impl Figure {
     }
 }
 
-/// Figures of ours and of upstream's, which is listed under the parent that it needs.
+/// Figures of ours and of Clusternet's, which is listed under the parent that it needs.
 #[derive(Debug, Default)]
 pub(super) struct Table(BTreeMap<(Figure, Kind), f64>);
 
@@ -82,7 +82,7 @@ impl Table {
         let whose = if kind == Kind::Tombolo {
             "tombolo"
         } else {
-            "upstream"
+            "clusternet"
         };
         eprintln!("{whose}: {}: {value:.2}", figure.title().trim());
         self.0.insert((figure, kind), value);
@@ -95,7 +95,7 @@ impl Table {
         );
         println!(
             "{:40} {:>10} {:>10} {:>9}   {:8}",
-            "", "tombolo", "upstream", "x theirs", "goal"
+            "", "tombolo", "clusternet", "x theirs", "goal"
         );
         for figure in Figure::ALL {
             let of = |kind: Kind| self.0.get(&(figure, kind)).copied();

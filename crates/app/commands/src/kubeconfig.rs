@@ -1,8 +1,7 @@
 //! `kubeconfig CLUSTER`: a kubeconfig that reaches a member through the hub.
 //!
 //! It holds the hub's certificate authority, an hour's token of the account that may do nothing but knock at the
-//! proxy's door, and an hour's token of the member's own account, in the form that existing kubeconfigs have
-//! (`spec/clusternet.md` 7.7).
+//! proxy's door, and an hour's token of the member's own account, in the form that Clusternet's kubeconfigs have.
 
 use std::io::Write;
 

@@ -284,7 +284,6 @@ mod tests {
         Timestamp::from_second(second).unwrap()
     }
 
-    /// O11.
     #[test]
     fn only_a_change_of_our_fields_is_drift() {
         let record = Record::new(&desired(), &view(live()), Vec::new(), at(0));

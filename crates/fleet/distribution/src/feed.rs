@@ -20,7 +20,7 @@ pub(crate) struct Trouble {
 
 /// Whether a feed's template can go out, and if not, why.
 ///
-/// Charts are verified by an upstream controller, where there is one; of one that nobody looked for, its agent will say
+/// Charts are verified by a Clusternet controller, where there is one; of one that nobody looked for, its agent will say
 /// more.
 pub(crate) fn trouble(feed: &Feed, template: Option<&Value>) -> Option<Trouble> {
     // One that is deleted while it is in use stays in force until it goes.

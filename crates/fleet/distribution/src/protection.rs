@@ -2,7 +2,7 @@
 //! Subscriptions.
 //!
 //! The labels are all written at once, for there is one of each Base: written one by one, they cost the square of the
-//! clusters. They are for people and for upstream's controllers, and there is room for so many only; what is decided here
+//! clusters. They are for people and for Clusternet's controllers, and there is room for so many only; what is decided here
 //! looks at the users themselves.
 
 use std::collections::BTreeMap;

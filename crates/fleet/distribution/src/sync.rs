@@ -62,7 +62,7 @@ pub fn deployer_of(cluster: &Value) -> Deployer {
 }
 
 /// Whether the parent takes out of a child what its Descriptions ask for no longer, though the agent applies: agents of
-/// upstream never do that themselves. Ours say who they are.
+/// Clusternet never do that themselves. Ours say who they are.
 pub fn parent_prunes(cluster: &Value) -> bool {
     let agent = cluster["status"]["agentVersion"].as_str().unwrap_or_default();
     deployer_of(cluster) == Deployer::Agent && !agent.is_empty() && !agent.starts_with(names::OWN_AGENT)

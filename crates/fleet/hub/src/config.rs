@@ -9,9 +9,9 @@ use tunnel::Limits;
 pub struct Config {
     /// Namespace of the Manifests. Default `clusternet-reserved`.
     pub reserved_namespace: String,
-    /// Whether tunnels and the cluster proxy are on (upstream's gate `SocketConnection`). Default on.
+    /// Whether tunnels and the cluster proxy are on (Clusternet's gate `SocketConnection`). Default on.
     pub socket_connection: bool,
-    /// Whether the shadow API is on (upstream's gate `ShadowAPI`). Default on.
+    /// Whether the shadow API is on (Clusternet's gate `ShadowAPI`). Default on.
     pub shadow_api: bool,
     /// Bounds of each tunnel.
     pub tunnel: Limits,

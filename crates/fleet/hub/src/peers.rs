@@ -369,7 +369,6 @@ fn others<'a>(leases: impl Iterator<Item = &'a Value>, own: &str, now: Timestamp
 mod tests {
     use super::*;
 
-    /// U18.
     #[test]
     fn a_holder_says_where_a_hub_is_or_what_is_missing() {
         let address = PeerAddress {

@@ -92,7 +92,7 @@ fn replicated(now: &[&str], clusters: &[&str]) -> (String, String) {
     (names(binding.clusters().to_vec()), kept)
 }
 
-/// The sizes at which upstream cuts a fleet into chunks of 3, 2 and 1 for its workers. Here it is one piece: what can be seen of
+/// The sizes at which Clusternet cuts a fleet into chunks of 3, 2 and 1 for its workers. Here it is one piece: what can be seen of
 /// either is that each cluster is judged once.
 #[test]
 fn each_cluster_is_judged_once_however_many_there_are() {

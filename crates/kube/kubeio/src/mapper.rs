@@ -418,9 +418,8 @@ mod tests {
         assert_eq!(discovery.resources[0].resource.plural, "pods");
     }
 
-    /// D3.
     #[test]
-    fn d3_what_has_only_subresources_is_a_resource_that_can_do_nothing() {
+    fn what_has_only_subresources_is_a_resource_that_can_do_nothing() {
         let resource =
             |name: &str| json!({"name": name, "kind": "Machine", "namespaced": true, "verbs": ["update"]});
         let list = json!({"kind": "APIResourceList", "groupVersion": "subresources.example.io/v1", "resources":

@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn q11_closing_ends_the_waiting() {
+    async fn closing_ends_the_waiting() {
         let queue: Queue<&str> = Queue::default();
         let closer = queue.clone();
         tokio::spawn(async move { closer.close() });

@@ -44,7 +44,7 @@ mod tests {
         assert_eq!(merge(&[about(1, "then")], about(2, "now")), [about(2, "then")]);
     }
 
-    /// O12, without the original's fault of a new time at every heartbeat.
+    /// A heartbeat does not change the transition time.
     #[test]
     fn the_time_changes_only_with_the_status() {
         let ready = |status: &str, message: &str, since: &str| json!({"type": "Ready", "status": status, "reason": "R", "message": message, "lastTransitionTime": since});

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn u14_keys_of_extra_headers() {
+    fn keys_of_extra_headers() {
         for (suffix, key) in [
             ("Foo", "foo"),
             ("a%20b", "a b"),

@@ -539,7 +539,7 @@ mod tests {
 
     /// Before 1.24 a parent makes a token Secret for each account by itself, and names it there. Nobody asks for the version.
     #[test]
-    fn v1_a_cluster_gets_a_token_whether_or_not_the_parent_makes_one_by_itself() {
+    fn a_cluster_gets_a_token_whether_or_not_the_parent_makes_one_by_itself() {
         for made in [Value::Null, json!([{"name": "made-by-the-parent"}])] {
             let mut view = approved();
             view.request = request();

@@ -20,7 +20,7 @@ pub fn cluster_rules(cluster_id: &str) -> Value {
     ])
 }
 
-/// What a child may do in its dedicated namespace: exactly what an agent, ours or upstream's, does there, and renew the
+/// What a child may do in its dedicated namespace: exactly what an agent, ours or Clusternet's, does there, and renew the
 /// token of its account.
 pub fn namespace_rules(account: &str) -> Value {
     let all = ["create", "delete", "get", "list", "patch", "update", "watch"];
@@ -29,7 +29,7 @@ pub fn namespace_rules(account: &str) -> Value {
     json!([
         {"apiGroups": ["apps.clusternet.io"], "resources": ["descriptions", "helmreleases"], "verbs": change},
         {"apiGroups": ["apps.clusternet.io"], "resources": ["descriptions/status", "helmreleases/status"], "verbs": status},
-        // Upstream's agents do nothing before they have seen them all, though there are none.
+        // Clusternet's agents do nothing before they have seen them all, though there are none.
         {"apiGroups": ["apps.clusternet.io"], "resources": ["helmcharts"], "verbs": ["get", "list", "watch"]},
         // Not to delete it: registered anew, it would be without the taints and labels that people gave it.
         {"apiGroups": ["clusters.clusternet.io"], "resources": ["managedclusters"], "verbs": change},
@@ -37,7 +37,7 @@ pub fn namespace_rules(account: &str) -> Value {
         {"apiGroups": [""], "resources": ["secrets"], "verbs": all},
         {"apiGroups": ["", "events.k8s.io"], "resources": ["events"], "verbs": ["create", "patch", "update"]},
         {"apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "verbs": all},
-        // Upstream's agents take an export back by its label.
+        // Clusternet's agents take an export back by its label.
         {"apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "verbs": ["deletecollection"]},
         {"apiGroups": [""], "resources": ["serviceaccounts/token"], "resourceNames": [account], "verbs": ["create"]},
     ])
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn grants_what_agents_do_in_their_namespace() {
-        // By hand from what upstream's agent asks for (seen against a real API server), and ours.
+        // By hand from what Clusternet's agent asks for (seen against a real API server), and ours.
         let asked = [
             (
                 "apps.clusternet.io",

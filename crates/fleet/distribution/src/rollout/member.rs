@@ -111,7 +111,7 @@ impl Member {
                 return Stage::Coming("its Description is of another version".to_owned());
             }
             let status = &description["status"];
-            // An upstream agent does not say which generation it speaks of.
+            // A Clusternet agent does not say which generation it speaks of.
             let seen = &status["observedGeneration"];
             let is_current = seen.is_null() || seen.as_i64() == Some(meta::generation(description));
             if status["phase"] != "Success" || !is_current {

@@ -104,7 +104,7 @@ impl Report {
         }
         let generic = || own.iter().filter(|it| it["spec"]["deployer"] != "Helm");
         let count = |it: &&Arc<Value>| it["spec"]["raw"].as_array().map_or(0, Vec::len);
-        // Agents of ours report each object. Upstream's, which write no conditions, report some or none.
+        // Agents of ours report each object. Clusternet's, which write no conditions, report some or none.
         let unlisted = generic()
             .any(|it| !it["status"]["conditions"].is_array())
             .then(|| generic().map(count).sum());

@@ -39,7 +39,7 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Reads extras, whatever the case of their keys (servers lower them; upstream forgets that for the last kind):
+    /// Reads extras, whatever the case of their keys (servers lower them; Clusternet forgets that for the last kind):
     /// `clusternet-token`, `clusternet-certificate` with `clusternet-privatekey`, and any other `clusternet-NAME`,
     /// which becomes the header `NAME`.
     ///
@@ -148,7 +148,7 @@ mod tests {
         );
     }
 
-    /// clusternet#488: upstream compares these with their case and never passes them on.
+    /// clusternet#488: Clusternet compares these with their case and never passes them on.
     #[test]
     fn other_extras_are_passed_on_without_their_prefix() {
         let credentials = read(&[

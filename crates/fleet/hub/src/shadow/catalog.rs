@@ -312,7 +312,6 @@ mod tests {
         list(&discovery["resources"]).iter().map(line).collect()
     }
 
-    /// U17.
     #[test]
     fn serves_preferred_versions_and_qualifies_shared_plurals() {
         assert_eq!(
@@ -349,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn d3_a_group_with_only_subresources_does_no_harm() {
+    fn a_group_with_only_subresources_does_no_harm() {
         let mut lone = found("subresources.example.io", "v1", "machines", "");
         lone.verbs.clear();
         let resources = [lone, found("example.io", "v1", "machines", "Machine")];

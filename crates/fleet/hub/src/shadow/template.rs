@@ -192,7 +192,7 @@ mod tests {
         }, "spec": {}, "status": {}})
     }
 
-    /// U8, and what upstream refuses.
+    /// What Clusternet refuses.
     #[test]
     fn names_of_manifests() {
         assert_eq!(

@@ -142,9 +142,8 @@ impl FrontProxy {
 mod tests {
     use super::*;
 
-    /// U14.
     #[test]
-    fn u14_extra_headers() {
+    fn extra_headers() {
         let names = FrontProxyHeaders {
             extra_prefix: vec!["X-Remote-Extra-".to_owned(), "X-Other-".to_owned()],
             ..FrontProxyHeaders::default()
