@@ -27,6 +27,8 @@ use crate::{Error, Plane};
 const DATABASE: &str = "search.db";
 /// Between two attempts to open the database.
 const RETRY: Duration = Duration::from_secs(5);
+/// How long the synchronization waits for simulated members.
+const MEMBERS_LIMIT: Duration = Duration::from_secs(5);
 /// kube-apiserver ends an aggregated request after 60 s unless its own URL rules make it a watch.
 const AGGREGATED_WATCH_LIMIT: Duration = Duration::from_secs(55);
 
@@ -135,7 +137,7 @@ impl Search {
                     import_members: !config.skip_members,
                 };
                 manager(&config.import_election)
-                    .run(&shutdown, |context| import::run(settings.clone(), context))
+                    .run(&shutdown, |context| import::run(settings, context))
                     .await;
             }
         };
@@ -154,6 +156,7 @@ pub(crate) async fn start(
     config: &SearchConfig,
     folder: &Path,
     env: &Env,
+    members_ready: CancellationToken,
     tasks: &mut Supervisor,
 ) {
     let client = Client::from_service(
@@ -182,6 +185,10 @@ pub(crate) async fn start(
         if let Some(search) = shutdown.run_until_cancelled(opening).await {
             server.add_group(search.api(&shutdown));
             drop(tried);
+            // A simulated member has another address at each start, which its agent publishes.
+            shutdown
+                .run_until_cancelled(tokio::time::timeout(MEMBERS_LIMIT, members_ready.cancelled()))
+                .await;
             search.control(server.metrics().clone(), shutdown).await;
         }
         Ok::<(), Error>(())

@@ -141,7 +141,8 @@ async fn start(
     ))?;
     backup::serve(&parent);
     let administrator = parent.administrator();
-    let (prepared, hub) = start_roles(config, &parent, folder, env, &mut tasks.roles).await?;
+    let members_ready = CancellationToken::new();
+    let (prepared, hub) = start_roles(config, &parent, folder, env, &members_ready, &mut tasks.roles).await?;
     // Not before: whoever finds it finds everything behind it.
     hand_out_kubeconfigs(folder, &parent, &mut tasks.roles)?;
     let (made, changed) = (prepared.created, prepared.changed);
@@ -151,14 +152,65 @@ async fn start(
         running(&config.without)
     ))?;
     if config.members == 0 {
+        members_ready.cancel();
         say(format!("kubeconfig: {}", folder.kubeconfig().display()))?;
         return Ok(());
     }
 
+    let names = start_members(config, &parent, folder, env, tasks).await?;
+    say(format!(
+        "{:>8}  {} simulated members started",
+        shown(begin.elapsed()),
+        names.len()
+    ))?;
+    let mut watcher = Watcher::start(&administrator, hub, names.clone()).await;
+    let mut distributes = config.demo;
+    if config.demo {
+        let sample = demo::distribute(&administrator).await?;
+        say(format!("{:>8}  {sample}", shown(begin.elapsed())))?;
+        distributes = sample.deleted.is_empty();
+        watcher.expect(sample.objects);
+    }
+    let deadline = config.exit_when_ready.then(|| begin + READY_LIMIT);
+    let not_ready = |missing: Vec<String>| Error::NotReady {
+        seconds: READY_LIMIT.as_secs(),
+        missing: missing.join(", "),
+    };
+    watcher.clusters_ready(deadline).await.map_err(not_ready)?;
+    members_ready.cancel();
+    say(format!(
+        "{:>8}  {} clusters, all ready",
+        shown(begin.elapsed()),
+        names.len()
+    ))?;
+    if distributes {
+        watcher.distributed(deadline).await.map_err(not_ready)?;
+        say(format!(
+            "{:>8}  nginx runs in all of them",
+            shown(begin.elapsed())
+        ))?;
+        say(String::new())?;
+        demo::print_rows(out, &watcher.rows()).map_err(Error::Output)?;
+    }
+    if config.demo {
+        let is_searchable = is_searchable(config, &administrator).await;
+        print_next_steps(out, folder, is_searchable).map_err(Error::Output)?;
+    }
+    Ok(())
+}
+
+/// Starts the simulated members, and returns their names.
+async fn start_members(
+    config: &UpConfig,
+    parent: &Plane,
+    folder: &DataDir,
+    env: &Env,
+    tasks: &mut Tasks,
+) -> Result<Vec<String>, Error> {
     let names: Vec<String> = (1..=config.members)
         .map(|index| format!("member-{index}"))
         .collect();
-    let token = bootstrap_token(&administrator, env).await?;
+    let token = bootstrap_token(&parent.administrator(), env).await?;
     for name in &names {
         let member = MemberConfig {
             name: name.clone(),
@@ -181,52 +233,15 @@ async fn start(
         )
         .await?;
     }
-    say(format!(
-        "{:>8}  {} simulated members started",
-        shown(begin.elapsed()),
-        names.len()
-    ))?;
-    let mut watcher = Watcher::start(&administrator, hub, names.clone()).await;
-    let mut distributes = config.demo;
-    if config.demo {
-        let sample = demo::distribute(&administrator).await?;
-        say(format!("{:>8}  {sample}", shown(begin.elapsed())))?;
-        distributes = sample.deleted.is_empty();
-        watcher.expect(sample.objects);
-    }
-    let deadline = config.exit_when_ready.then(|| begin + READY_LIMIT);
-    let not_ready = |missing: Vec<String>| Error::NotReady {
-        seconds: READY_LIMIT.as_secs(),
-        missing: missing.join(", "),
-    };
-    watcher.clusters_ready(deadline).await.map_err(not_ready)?;
-    say(format!(
-        "{:>8}  {} clusters, all ready",
-        shown(begin.elapsed()),
-        names.len()
-    ))?;
-    if distributes {
-        watcher.distributed(deadline).await.map_err(not_ready)?;
-        say(format!(
-            "{:>8}  nginx runs in all of them",
-            shown(begin.elapsed())
-        ))?;
-        say(String::new())?;
-        demo::print_rows(out, &watcher.rows()).map_err(Error::Output)?;
-    }
-    if config.demo {
-        // A member may have opted out since the last start.
-        let is_searchable = !config.without.contains(&Role::Search)
-            && !config.search.skip_members
-            && tokio::time::timeout(
-                SEARCH_LIMIT,
-                search::members_searchable(&administrator, names.len()),
-            )
-            .await
-            .is_ok();
-        print_next_steps(out, folder, is_searchable).map_err(Error::Output)?;
-    }
-    Ok(())
+    Ok(names)
+}
+
+/// Waits for search to have the members, though not for ever: one may have opted out since the last start.
+async fn is_searchable(config: &UpConfig, administrator: &Client) -> bool {
+    let synchronized = search::members_searchable(administrator, config.members);
+    !config.without.contains(&Role::Search)
+        && !config.search.skip_members
+        && tokio::time::timeout(SEARCH_LIMIT, synchronized).await.is_ok()
 }
 
 async fn start_roles(
@@ -234,6 +249,7 @@ async fn start_roles(
     parent: &Plane,
     folder: &DataDir,
     env: &Env,
+    members_ready: &CancellationToken,
     roles: &mut Supervisor,
 ) -> Result<(crate::Ensured, hub::Hub), Error> {
     let has_search = !config.without.contains(&Role::Search);
@@ -245,7 +261,15 @@ async fn start_roles(
     let prepared = parent::prepare(&parent.administrator(), manifests, roles).await?;
     let hub = parent::start_roles(parent, env, &config.without, roles);
     if has_search {
-        search::start(parent, &config.search, folder.root(), env, roles).await;
+        search::start(
+            parent,
+            &config.search,
+            folder.root(),
+            env,
+            members_ready.clone(),
+            roles,
+        )
+        .await;
     }
     Ok((prepared, hub))
 }

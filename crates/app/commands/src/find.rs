@@ -82,7 +82,10 @@ pub async fn find(hub: &Hub, asked: &Find, env: &Env, out: &mut (dyn Write + Sen
         [cluster(it), meta::namespace(it), meta::kind(it), meta::name(it)].map(str::to_owned)
     });
     printer.print(out, "ADDED", objects)?;
-    while asked.watch {
+    if !asked.watch {
+        return Ok(());
+    }
+    loop {
         out.flush()?;
         let seconds = WATCH.0.as_secs().to_string();
         let path = path(&[
@@ -98,7 +101,6 @@ pub async fn find(hub: &Hub, asked: &Find, env: &Env, out: &mut (dyn Write + Sen
         }
         tokio::time::sleep(WATCH.1).await;
     }
-    Ok(())
 }
 
 /// Prints the events of one watch request; returns what it failed with.

@@ -271,6 +271,12 @@ fn search_config(args: &crate::cli::SearchRoleArgs, env: &Env) -> anyhow::Result
         config.search.page_size = args.page_size;
     }
     config.without = args.without.iter().copied().map(Into::into).collect();
+    let runs = |part| !config.without.contains(&part);
+    if config.storage.is_none() && runs(assembly::SearchPart::Api) != runs(assembly::SearchPart::Sync) {
+        bail!(
+            "--without: the API and the synchronization can be apart only on PostgreSQL; name it with --storage-config"
+        );
+    }
     config.sync_election = election(&args.role, "clusterpedia-clustersynchro-manager", env)?;
     config.import_election = config.sync_election.clone().map(|election| ElectorConfig {
         name: "clusterpedia-controller-manager".to_owned(),

@@ -632,6 +632,23 @@ impl Client {
         Ok(Response::from_parts(parts, bytes))
     }
 
+    /// Sends a proxy's request once, on an HTTP/1.1 connection of its own, which may be upgraded. The body of the answer
+    /// is not read.
+    ///
+    /// # Errors
+    /// [`Error::Transport`] or [`Error::Timeout`].
+    pub async fn forward(&self, request: Request<Bytes>) -> Result<Response<Body>, Error> {
+        let what = format!("{} {}", request.method(), request.uri().path());
+        let mut request = request.map(Full::new);
+        request.extensions_mut().insert(crate::https::Dedicated);
+        let sent = tokio::time::timeout(REQUEST_TIMEOUT, self.transport.send(request)).await;
+        sent.map_err(|_| timeout(&what, REQUEST_TIMEOUT))?
+            .map_err(|source| Error::Transport {
+                request: what,
+                source,
+            })
+    }
+
     async fn value(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, Error> {
         self.send_value(method, path, body, "application/json").await
     }

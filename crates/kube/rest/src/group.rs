@@ -30,8 +30,8 @@ pub trait GroupHandler: Send + Sync {
         Box::pin(async { kinds::openapi(self.group(), self.version(), &[]) })
     }
 
-    /// Whether a `get` with `watch=true` is a watch in this group, as where a name leads to an API of its own.
-    fn watches_by_name(&self) -> bool {
+    /// Whether a request is meant to stay open although its path does not say so, as where a name leads to an API of its own.
+    fn is_long_running(&self, _info: &RequestInfo, _query: &crate::query::Query) -> bool {
         false
     }
 

@@ -39,8 +39,8 @@ pub struct RequestInfo {
     pub selected_node: SmolStr,
     /// What follows the subresource, for proxies: decoded path segments joined by `/`, without a leading one.
     pub rest: String,
-    /// Whether its group handler answers this `get` with a watch. Set by the server, which knows the handlers.
-    pub is_named_watch: bool,
+    /// Whether its group handler keeps it open. Set by the server, which knows the handlers.
+    pub stays_open: bool,
 }
 
 impl RequestInfo {
@@ -115,7 +115,7 @@ impl RequestInfo {
     /// Whether it is meant to stay open: a watch, or a connection to something else.
     pub fn is_long_running(&self) -> bool {
         (self.is_resource_request && self.verb == "watch")
-            || self.is_named_watch
+            || self.stays_open
             || matches!(
                 self.subresource.as_str(),
                 "exec" | "attach" | "portforward" | "log" | "proxy"

@@ -257,11 +257,8 @@ impl ApiServer {
         let accept = request.headers().get(http::header::ACCEPT).cloned();
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let mut info = RequestInfo::parse(request.method(), request.uri().path(), &query);
-        info.is_named_watch = info.verb == "get"
-            && query.is_on("watch")
-            && self
-                .group(&info.group, &info.version)
-                .is_some_and(|group| group.watches_by_name());
+        let handler = self.group(&info.group, &info.version);
+        info.stays_open = handler.is_some_and(|group| group.is_long_running(&info, &query));
         let mut sorted = Sorted::default();
         let answer = AssertUnwindSafe(self.answer(&info, &query, request, caller, &mut sorted))
             .catch_unwind()
@@ -291,7 +288,8 @@ impl ApiServer {
             response = response.map(|body| reader.count(body));
         }
         let status = response.status();
-        if is_bad_input(status) {
+        // What a proxy answers is about the other end.
+        if is_bad_input(status) && info.subresource != "proxy" {
             // No word of the body: it may be a secret.
             let path = info.path.chars().take(200).collect::<String>();
             self.refused.about(

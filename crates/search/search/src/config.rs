@@ -9,6 +9,8 @@ use search_api::NAMESPACE;
 pub struct Config {
     /// Clusterpedia's feature gates.
     pub gates: Gates,
+    /// Which requests are passed on to clusters, behind the gate `AllowProxyRequestToClusters`.
+    pub forwarding: Forwarding,
     /// The namespace of the Secrets that `authenticationFrom` names.
     pub namespace: String,
     /// The shard whose clusters are synchronized; empty by default.
@@ -33,6 +35,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             gates: Gates::default(),
+            forwarding: Forwarding::default(),
             namespace: NAMESPACE.to_owned(),
             sharding_name: String::new(),
             page_size: 500,
@@ -46,6 +49,77 @@ impl Default for Config {
     }
 }
 
+impl Config {
+    /// Checks that the settings go together.
+    ///
+    /// # Errors
+    /// [`FlagError::Needed`] for forwarding without its gate.
+    pub fn check(self) -> Result<Self, FlagError> {
+        let Forwarding {
+            subresources,
+            proxy_path,
+            unsynced,
+            cluster_credential: _,
+        } = &self.forwarding;
+        let forwards = !subresources.is_empty() || *proxy_path || *unsynced;
+        if forwards && !self.gates.allow_proxy_request_to_clusters {
+            return Err(FlagError::Needed);
+        }
+        Ok(self)
+    }
+}
+
+/// The subresources that can be forwarded.
+const SUBRESOURCES: [&str; 7] = [
+    "pods/proxy",
+    "pods/log",
+    "pods/exec",
+    "pods/attach",
+    "pods/portforward",
+    "nodes/proxy",
+    "services/proxy",
+];
+
+/// Which requests are passed on to clusters.
+#[derive(Debug, Clone, Default)]
+pub struct Forwarding {
+    /// Subresources that are always forwarded, such as `pods/log`.
+    pub subresources: Vec<&'static str>,
+    /// Whether `/clusters/NAME/proxy/…` forwards.
+    pub proxy_path: bool,
+    /// Whether requests about resources that are not synchronized are forwarded.
+    pub unsynced: bool,
+    /// Whether a request without a credential gets the PediaCluster's.
+    pub cluster_credential: bool,
+}
+
+impl Forwarding {
+    /// With subresources, each `RESOURCE/SUBRESOURCE` or `SUBRESOURCE`.
+    ///
+    /// # Errors
+    /// [`FlagError::Subresource`].
+    pub fn with_subresources(mut self, words: &[String]) -> Result<Self, FlagError> {
+        for word in words {
+            // Clusterpedia once spelled it so.
+            let name = word.trim().replace("portfowrd", "portforward");
+            let is_named = |known: &&str| {
+                *known == name || known.split_once('/').is_some_and(|(_, known)| known == name)
+            };
+            let before = self.subresources.len();
+            self.subresources
+                .extend(SUBRESOURCES.into_iter().filter(is_named));
+            if self.subresources.len() == before {
+                return Err(FlagError::Subresource(word.clone()));
+            }
+        }
+        Ok(self)
+    }
+
+    pub(crate) fn allows(&self, info: &rest::RequestInfo) -> bool {
+        info.group.is_empty() && self.subresources.contains(&info.qualified_resource().as_str())
+    }
+}
+
 /// Clusterpedia's feature gates, each a field of its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gates {
@@ -55,6 +129,7 @@ pub struct Gates {
     pub(crate) allow_sync_all_resources: bool,
     pub(crate) ignore_sync_lease: bool,
     pub(crate) cluster_authentication_from_secret: bool,
+    pub(crate) allow_proxy_request_to_clusters: bool,
     pub(crate) allow_raw_sql_query: bool,
     pub(crate) allow_parameterized_sql_query: bool,
     pub(crate) remaining_item_count: bool,
@@ -69,6 +144,7 @@ impl Default for Gates {
             allow_sync_all_resources: false,
             ignore_sync_lease: false,
             cluster_authentication_from_secret: true,
+            allow_proxy_request_to_clusters: false,
             allow_raw_sql_query: false,
             allow_parameterized_sql_query: false,
             remaining_item_count: false,
@@ -84,26 +160,32 @@ const WITHOUT_EFFECT: [&str; 4] = [
     "StreamHandlePaginatedListForResourceSync",
 ];
 
-/// A `--feature-gates` value that cannot be used.
+/// A flag that cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum GateError {
+pub enum FlagError {
     /// It is not `NAME=true` or `NAME=false`.
     #[error("--feature-gates: {0:?} is not NAME=true or NAME=false")]
     Syntax(String),
     /// There is no such gate.
     #[error("--feature-gates: unknown gate {0:?}; docs/search.md lists them")]
     Unknown(String),
+    /// A flag of forwarding is set without its gate.
+    #[error("the flags of forwarding need --feature-gates=AllowProxyRequestToClusters=true")]
+    Needed,
+    /// There is no such subresource.
+    #[error("--allowed-proxy-subresources: {0:?} is not one of {known}", known = SUBRESOURCES.join(", "))]
+    Subresource(String),
 }
 
 impl Gates {
     /// The defaults, changed by `NAME=true|false` separated by commas.
     ///
     /// # Errors
-    /// See [`GateError`].
-    pub fn parse(text: &str) -> Result<Self, GateError> {
+    /// See [`FlagError`].
+    pub fn parse(text: &str) -> Result<Self, FlagError> {
         let mut gates = Self::default();
         for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
-            let syntax = || GateError::Syntax(pair.to_owned());
+            let syntax = || FlagError::Syntax(pair.to_owned());
             let (name, value) = pair.split_once('=').ok_or_else(syntax)?;
             let value = value.trim().to_ascii_lowercase().parse().map_err(|_| syntax())?;
             *match name.trim() {
@@ -113,11 +195,12 @@ impl Gates {
                 "AllowSyncAllResources" => &mut gates.allow_sync_all_resources,
                 "IgnoreSyncLease" => &mut gates.ignore_sync_lease,
                 "ClusterAuthenticationFromSecret" => &mut gates.cluster_authentication_from_secret,
+                "AllowProxyRequestToClusters" => &mut gates.allow_proxy_request_to_clusters,
                 "AllowRawSQLQuery" => &mut gates.allow_raw_sql_query,
                 "AllowParameterizedSQLQuery" => &mut gates.allow_parameterized_sql_query,
                 "RemainingItemCount" => &mut gates.remaining_item_count,
                 name if WITHOUT_EFFECT.contains(&name) => continue,
-                name => return Err(GateError::Unknown(name.to_owned())),
+                name => return Err(FlagError::Unknown(name.to_owned())),
             } = value;
         }
         Ok(gates)
@@ -129,6 +212,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn subresources_are_read_or_refused_by_name() {
+        let read = |word: &str| {
+            Forwarding::default()
+                .with_subresources(&[word.to_owned()])
+                .map(|it| it.subresources)
+        };
+        for word in ["pods/portforward", "pods/portfowrd", "portforward"] {
+            assert_eq!(read(word), Ok(vec!["pods/portforward"]));
+        }
+        for word in ["pods/trace", "foo/portforward", "pods/log/extra"] {
+            assert_eq!(read(word), Err(FlagError::Subresource(word.to_owned())));
+        }
+    }
+
+    #[test]
     fn gates_are_read_or_refused_by_name() {
         let gates =
             Gates::parse("AllowRawSQLQuery=true, PruneManagedFields=False,NotConvertToMemoryVersion=true");
@@ -138,10 +236,10 @@ mod tests {
             ..Gates::default()
         };
         assert_eq!(gates, Ok(expected));
-        assert_eq!(Gates::parse("Nope=true"), Err(GateError::Unknown("Nope".into())));
+        assert_eq!(Gates::parse("Nope=true"), Err(FlagError::Unknown("Nope".into())));
         assert_eq!(
             Gates::parse("IgnoreSyncLease"),
-            Err(GateError::Syntax("IgnoreSyncLease".into()))
+            Err(FlagError::Syntax("IgnoreSyncLease".into()))
         );
     }
 }

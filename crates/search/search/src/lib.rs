@@ -7,7 +7,7 @@ mod config;
 pub mod sync;
 
 pub use api::Api;
-pub use config::{Config, GateError, Gates};
+pub use config::{Config, FlagError, Forwarding, Gates};
 
 /// The annotation that names an object's cluster.
 pub const CLUSTER_ANNOTATION: &str = "shadow.clusterpedia.io/cluster-name";

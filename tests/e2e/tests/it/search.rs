@@ -31,7 +31,15 @@ fn the_demo_is_searchable_at_once_with_a_read_only_account() {
     let Some(bench) = Bench::find("the_demo_is_searchable_at_once_with_a_read_only_account") else {
         return;
     };
-    let up = Up::start(&bench, &["--demo"]);
+    let up = Up::start(
+        &bench,
+        &[
+            "--demo",
+            "--feature-gates=AllowProxyRequestToClusters=true",
+            "--allowed-proxy-subresources=exec",
+            "--allow-pediacluster-config-for-proxy-request",
+        ],
+    );
     wait_for("the demo's last lines", LIMIT, || {
         let said = up.process.output();
         said.contains("tombolo find").then_some(()).ok_or(said)
@@ -74,6 +82,8 @@ fn the_demo_is_searchable_at_once_with_a_read_only_account() {
     });
     assert!(seen.join().unwrap().trim().parse::<u32>().is_ok());
 
+    exec_is_forwarded(&up);
+
     // The deployer's account may read ConfigMaps, and the account that search uses may not.
     let more = json!({"spec": {"syncResources": [{"group": "", "resources": ["pods", "configmaps"]}]}});
     up.kubectl()
@@ -84,6 +94,37 @@ fn the_demo_is_searchable_at_once_with_a_read_only_account() {
             .then_some(())
             .ok_or(status)
     });
+}
+
+/// Once the account of search may, an upgraded connection reaches a pod through the tunnel.
+fn exec_is_forwarded(up: &Up) {
+    let namespace = up
+        .kubectl()
+        .run("get pediacluster member-1 -o jsonpath={.spec.managedCluster.namespace}");
+    let published = up
+        .kubectl()
+        .json(&format!("secret child-cluster-deployer -n {namespace}"))
+        .unwrap();
+    let server = STANDARD
+        .decode(published["data"]["apiserver-advertise-url"].as_str().unwrap())
+        .unwrap();
+    let keys = up.data().join("members/member-1/pki");
+    let administrator = json!({
+        "current-context": "m", "contexts": [{"name": "m", "context": {"cluster": "m", "user": "m"}}],
+        "clusters": [{"name": "m", "cluster": {"server": String::from_utf8(server).unwrap(), "certificate-authority": keys.join("ca.crt")}}],
+        "users": [{"name": "m", "user": {"client-certificate": keys.join("admin.crt"), "client-key": keys.join("admin.key")}}],
+    });
+    let kubectl = |name: &str, text: String| {
+        std::fs::write(up.folder.path().join(name), text).unwrap();
+        up.bench.kubectl(up.folder.path().join(name))
+    };
+    let member = kubectl("administrator", administrator.to_string());
+    let search = kubectl("one-cluster", up.ours(&["kubeconfig", "--search", "member-1"]));
+    let exec = "exec -n web deployment/nginx -- echo hello";
+    contains(&search.try_run(exec).unwrap_err(), &["tombolo-search-reader"]);
+    member.run("create clusterrole exec --verb=get,create --resource=pods/exec");
+    member.run("create clusterrolebinding exec --clusterrole=exec --serviceaccount=clusternet-system:tombolo-search-reader");
+    assert_eq!(wait_for("exec", LIMIT, || search.try_run(exec)).trim(), "hello");
 }
 
 /// A PostgreSQL server of this test.
@@ -110,16 +151,7 @@ impl Drop for Postgres {
     }
 }
 
-#[test]
-fn real_clusters_are_searched_through_a_real_host_on_both_databases() {
-    let Some(bench) = Bench::find("real_clusters_are_searched_through_a_real_host_on_both_databases") else {
-        return;
-    };
-    let folder = tempfile::tempdir().unwrap();
-    // The host is a member too.
-    let planes = ["search-host", "search-member"].map(|name| ControlPlane::start(&bench, name, "api"));
-    let [host, member] = planes.each_ref().map(ControlPlane::kubectl);
-    let port = free_ports().to_string();
+fn install(bench: &Bench, host: &Kubectl, port: &str) {
     let install = [
         "install",
         "--components",
@@ -127,14 +159,18 @@ fn real_clusters_are_searched_through_a_real_host_on_both_databases() {
         "--search-external-name",
         "localhost",
         "--search-port",
-        &port,
+        port,
     ];
     host.with_input(
         "apply --server-side -f -",
-        &String::from_utf8(tombolo(&bench, &install).output().unwrap().stdout).unwrap(),
+        &String::from_utf8(tombolo(bench, &install).output().unwrap().stdout).unwrap(),
     );
-    host.wait_until_served(&["pediaclusters"]);
-    for (name, plane) in ["host", "member"].into_iter().zip(&planes) {
+    host.wait_until_served(&["pediaclusters.cluster.clusterpedia.io"]);
+}
+
+/// Gives each cluster a ConfigMap and a Secret, and a PediaCluster on the host.
+fn import(host: &Kubectl, planes: &[ControlPlane]) {
+    for (name, plane) in ["host", "member"].into_iter().zip(planes) {
         let kubectl = plane.kubectl();
         kubectl.run("create namespace web");
         kubectl.run("create configmap same -n web");
@@ -146,6 +182,20 @@ fn real_clusters_are_searched_through_a_real_host_on_both_databases() {
         let cluster = json!({"apiVersion": "cluster.clusterpedia.io/v1alpha2", "kind": "PediaCluster", "metadata": {"name": name}, "spec": spec});
         host.with_input("create -f -", &cluster.to_string());
     }
+}
+
+#[test]
+fn real_clusters_are_searched_through_a_real_host_on_both_databases() {
+    let Some(bench) = Bench::find("real_clusters_are_searched_through_a_real_host_on_both_databases") else {
+        return;
+    };
+    let folder = tempfile::tempdir().unwrap();
+    // The host is a member too.
+    let planes = ["search-host", "search-member"].map(|name| ControlPlane::start(&bench, name, "api"));
+    let [host, member] = planes.each_ref().map(ControlPlane::kubectl);
+    let port = free_ports().to_string();
+    install(&bench, &host, &port);
+    import(&host, &planes);
     let account =
         planes[0].service_account_kubeconfig("clusterpedia-system", "tombolo-search", folder.path());
     let database = tempfile::tempdir().unwrap();
@@ -188,7 +238,7 @@ fn real_clusters_are_searched_through_a_real_host_on_both_databases() {
                 .then_some(())
                 .ok_or_else(|| format!("{printed:?}\n{}", process.output()))
         });
-        let search = bench.kubectl(file);
+        let search = bench.kubectl(&file);
         await_rows(
             &search,
             "get configmaps -n web --chunk-size=1",
@@ -201,6 +251,23 @@ fn real_clusters_are_searched_through_a_real_host_on_both_databases() {
                 .contains(&STANDARD.encode("hunter2"))
         );
 
+        let mut command = Command::new(bench.realkube.join("bin/informer"));
+        let reflector = Process::start(
+            "reflector",
+            command.arg(&file).args(["web", "fleet"]),
+            folder.path(),
+        );
+        let await_held = |expected: &str| {
+            wait_for("the Reflector", LIMIT, || {
+                let said = reflector.output();
+                let last = said.lines().rfind(|line| line.starts_with("holds:"));
+                (last == Some(&format!("holds: {expected}")))
+                    .then_some(())
+                    .ok_or(said)
+            });
+        };
+        await_held("host/same member/same");
+
         // What changes while search is killed is caught up with.
         process.kill();
         member.run("delete configmap same -n web");
@@ -212,7 +279,9 @@ fn real_clusters_are_searched_through_a_real_host_on_both_databases() {
             "get deployments -n web --field-selector spec.template.spec.containers[].image=nginx:1.27",
             &["member api"],
         );
+        await_held("host/same");
         member.run("create configmap same -n web");
+        await_held("host/same member/same");
         member.run("delete deployment api -n web");
         await_rows(&search, "get configmaps -n web", &["host same", "member same"]);
     }

@@ -54,6 +54,7 @@ impl Hub {
     async fn start(folder: &Path, listen: &str, replace_authority: bool) -> Self {
         let kubeconfig = folder.join("kubeconfig");
         let config = UpConfig {
+            search: assembly::SearchConfig::default(),
             data_dir: folder.to_owned(),
             listen: listen.parse().unwrap(),
             members: 0,

@@ -5,11 +5,12 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 /// Our commands, and what Clusternet calls the programs.
-const ROLES: [(&str, &str); 4] = [
+const ROLES: [(&str, &str); 5] = [
     ("agent", "clusternet-agent"),
     ("controllers", "clusternet-controller-manager"),
     ("hub", "clusternet-hub"),
     ("scheduler", "clusternet-scheduler"),
+    ("search", "binding-apiserver"),
 ];
 
 /// Whether a flag stands alone, or has a value that may be the next word.
@@ -36,7 +37,7 @@ const fn everywhere(flags: &'static [(&'static str, Takes)], why: &'static str) 
     }
 }
 
-pub(super) const IDLE: [Idle; 15] = [
+pub(super) const IDLE: [Idle; 18] = [
     everywhere(
         &[
             ("cert-dir", Value),
@@ -89,7 +90,7 @@ pub(super) const IDLE: [Idle; 15] = [
     ),
     Idle {
         flags: &[("kube-api-burst", Value), ("kube-api-qps", Value)],
-        roles: &["controllers", "hub", "scheduler"],
+        roles: &["controllers", "hub", "scheduler", "search"],
         why: "how many requests it may send is the API server's to say (API Priority and Fairness)",
     },
     Idle {
@@ -127,7 +128,7 @@ pub(super) const IDLE: [Idle; 15] = [
             ("requestheader-uid-headers", Value),
             ("requestheader-username-headers", Value),
         ],
-        roles: &["hub"],
+        roles: &["hub", "search"],
         why: "who callers are and what they may do is asked of the parent that --kubeconfig names",
     },
     Idle {
@@ -142,7 +143,7 @@ pub(super) const IDLE: [Idle; 15] = [
             ("debug-socket-path", Value),
             ("enable-priority-and-fairness", Nothing),
         ],
-        roles: &["hub"],
+        roles: &["hub", "search"],
         why: "it writes no audit log of its own; the parent's has every request",
     },
     Idle {
@@ -154,6 +155,32 @@ pub(super) const IDLE: [Idle; 15] = [
         flags: &[("anonymous-auth-supported", Nothing)],
         roles: &["controllers"],
         why: "they come to the hub's proxy with their own account",
+    },
+    Idle {
+        flags: &[("storage-name", Value)],
+        roles: &["search"],
+        why: "storage is always SQL, and serves watches too",
+    },
+    Idle {
+        flags: &[
+            ("kube-api-content-type", Value),
+            ("max-mutating-requests-inflight", Value),
+            ("max-requests-inflight", Value),
+            ("worker-number", Value),
+        ],
+        roles: &["search"],
+        why: "concurrency and encoding are fixed",
+    },
+    Idle {
+        flags: &[
+            ("metrics-disable-gzip-encoding", Nothing),
+            ("metrics-host", Value),
+            ("metrics-port", Value),
+            ("metrics-tls-config", Value),
+            ("resource-synchro-metrics-labels", Value),
+        ],
+        roles: &["search"],
+        why: "metrics are served on --secure-port, without labels for clusters and resources",
     },
 ];
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use assembly::{SearchConfig, SearchPart};
+use clap::ArgAction::Set;
 use clap::{Args, ValueEnum};
 
 use super::fleet::{HubArgs, OutputArgs};
@@ -43,6 +44,18 @@ pub(crate) struct SearchArgs {
     /// Do not import the fleet's members automatically.
     #[arg(long)]
     no_member_import: bool,
+    /// Subresources that are forwarded to clusters, such as pods/log or exec.
+    #[arg(long, value_name = "LIST", value_delimiter = ',')]
+    allowed_proxy_subresources: Vec<String>,
+    /// Forward what follows /clusters/NAME/proxy in a URL.
+    #[arg(long, default_value_t = false, action = Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    enable_proxy_path_for_forward_request: bool,
+    /// Also forward requests about resources that are not synchronized.
+    #[arg(long, default_value_t = false, action = Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    allow_forward_unsync_resource_request: bool,
+    /// Give forwarded requests without a credential the PediaCluster's own.
+    #[arg(long, default_value_t = false, action = Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    allow_pediacluster_config_for_proxy_request: bool,
 }
 
 impl SearchArgs {
@@ -56,13 +69,21 @@ impl SearchArgs {
             };
             storage().with_context(|| format!("--storage-config {}", path.display()))
         };
+        let forwarding = search::Forwarding {
+            subresources: Vec::new(),
+            proxy_path: self.enable_proxy_path_for_forward_request,
+            unsynced: self.allow_forward_unsync_resource_request,
+            cluster_credential: self.allow_pediacluster_config_for_proxy_request,
+        };
         Ok(SearchConfig {
             search: search::Config {
                 gates: search::Gates::parse(&self.feature_gates)?,
                 allow_unsafe_kubeconfigs: self.allow_unsafe_kubeconfigs,
                 authorize_objects: self.authorize_objects,
+                forwarding: forwarding.with_subresources(&self.allowed_proxy_subresources)?,
                 ..search::Config::default()
-            },
+            }
+            .check()?,
             storage: self.storage_config.as_ref().map(read).transpose()?,
             skip_members: self.no_member_import,
             ..SearchConfig::default()

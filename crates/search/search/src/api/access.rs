@@ -98,6 +98,11 @@ impl Access {
         Ok((Directory(self.filter(user, asked.collect()).await?), false))
     }
 
+    pub(super) async fn lists_everything(&self, user: &UserInfo) -> Result<bool, ApiError> {
+        self.allows(user, Attributes::resource("list", GROUP, "*", "", ""))
+            .await
+    }
+
     /// The objects of a query that a user may list; `None` for all in the directory.
     ///
     /// # Errors
@@ -111,7 +116,7 @@ impl Access {
         let list = |resource: &str, namespace: &str, cluster: &str| {
             Attributes::resource("list", GROUP, resource, namespace, cluster)
         };
-        if self.allows(user, list("*", "", "")).await? {
+        if self.lists_everything(user).await? {
             return Ok(None);
         }
         let clusters: Vec<_> = directory

@@ -34,6 +34,7 @@ pub(super) async fn pages(
     ApiError,
 > {
     let is_unlimited = query.limit.is_none();
+    query.with_continue &= !is_unlimited;
     query.limit.get_or_insert(PAGE);
     let mut first = catalog.list(&query).await.map_err(storage_error)?;
     if !is_unlimited {

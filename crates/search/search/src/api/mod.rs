@@ -4,6 +4,7 @@ mod access;
 mod collections;
 mod directory;
 mod discovery;
+mod forward;
 mod item;
 mod list;
 mod watch;
@@ -50,6 +51,7 @@ struct Server {
     config: Config,
     catalog: Arc<dyn Catalog>,
     clusters: Cache<Cluster>,
+    host: Client,
     access: Access,
     env: Env,
     shutdown: CancellationToken,
@@ -81,13 +83,15 @@ impl Api {
         env: Env,
         shutdown: CancellationToken,
     ) -> Self {
-        let clusters = Cache::start_reading(host, PEDIA_CLUSTERS, CacheOptions::default(), |object| {
-            Cluster::of(&object)
-        });
+        let clusters =
+            Cache::start_reading(host.clone(), PEDIA_CLUSTERS, CacheOptions::default(), |object| {
+                Cluster::of(&object)
+            });
         Self(Arc::new(Server {
             config,
             catalog,
             clusters,
+            host,
             access: Access::new(reviewer),
             env,
             shutdown,
@@ -111,8 +115,10 @@ impl GroupHandler for Api {
         ]})
     }
 
-    fn watches_by_name(&self) -> bool {
-        true
+    fn is_long_running(&self, info: &RequestInfo, query: &rest::query::Query) -> bool {
+        let inner = route(&info.path).map(|(_, path)| path.strip_prefix("/proxy").unwrap_or(path));
+        query.is_on("watch")
+            || inner.is_some_and(|path| RequestInfo::parse(&Method::GET, path, query).is_long_running())
     }
 
     fn handle(
@@ -121,9 +127,9 @@ impl GroupHandler for Api {
         user: UserInfo,
         request: Request<Body>,
     ) -> BoxFuture<'_, Response<Body>> {
-        let (parts, _) = request.into_parts();
+        let (parts, body) = request.into_parts();
         Box::pin(async move {
-            let answer = self.0.answer(&info, user, parts).await;
+            let answer = self.0.answer(&info, user, parts, body).await;
             answer.unwrap_or_else(|error| respond::error(&error, Encoding::Json))
         })
     }
@@ -191,9 +197,10 @@ impl Server {
         info: &RequestInfo,
         user: UserInfo,
         request: Parts,
+        body: Body,
     ) -> Result<Response<Body>, ApiError> {
-        if request.method != Method::GET {
-            return Err(no_such_verb());
+        if !info.namespace.is_empty() {
+            return Err(no_such_path());
         }
         let starting = |_| {
             ApiError::new(
@@ -204,9 +211,16 @@ impl Server {
         tokio::time::timeout(START_TIMEOUT, self.clusters.ready())
             .await
             .map_err(starting)?;
+        if let Some((Some(cluster), path)) = route(&info.path).filter(|_| info.resource == "resources")
+            && let Some(target) = forward::target(&request, path, &self.config.forwarding)
+        {
+            return self.forward(cluster, &target, &user, request, body).await;
+        }
+        if request.method != Method::GET {
+            return Err(no_such_verb());
+        }
         let parameters = rest::query::Query::parse(request.uri.query().unwrap_or_default());
         match (info.resource.as_str(), info.name.as_str()) {
-            _ if !info.namespace.is_empty() => Err(no_such_path()),
             ("resources", _) => {
                 self.resources(&info.path, &parameters, user, request.headers)
                     .await

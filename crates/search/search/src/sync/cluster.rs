@@ -26,8 +26,8 @@ const RELIST_PERIOD: Duration = Duration::from_hours(24);
 /// Lists of one cluster at a time.
 const LISTS: usize = 2;
 
-pub(super) struct Connection {
-    pub(super) client: Client,
+pub(crate) struct Connection {
+    pub(crate) client: Client,
     /// Its id in the fleet; empty for other clusters.
     pub(super) cluster_id: String,
     /// When its token must be replaced.
@@ -199,7 +199,7 @@ impl Cluster {
 
     async fn connect(&self) -> Result<Connection, String> {
         let connection = match &self.endpoint {
-            Endpoint::Member(member) => member::connect(&self.shared.host, member).await?,
+            Endpoint::Member(member) => member::connect(&self.shared.host, member, None).await?,
             Endpoint::Kubeconfig(kubeconfig) => {
                 let client = endpoint::client(kubeconfig).await.map_err(describe)?;
                 Connection {

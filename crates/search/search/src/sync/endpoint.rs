@@ -13,7 +13,7 @@ use crate::Config;
 
 /// Where a cluster is, with its credential.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) enum Endpoint {
+pub(crate) enum Endpoint {
     /// A parsed kubeconfig.
     Kubeconfig(Value),
     /// A member of this fleet.
@@ -28,7 +28,7 @@ impl fmt::Debug for Endpoint {
 
 impl Endpoint {
     /// Chooses among a spec's credentials in Clusterpedia's order. The error names a field and never holds its value.
-    pub(super) fn of(
+    pub(crate) fn of(
         spec: &PediaClusterSpec,
         secret: &dyn Fn(&str) -> Option<Arc<Value>>,
         config: &Config,
@@ -125,7 +125,7 @@ pub(super) fn from_fields(spec: &PediaClusterSpec) -> Result<Value, String> {
 }
 
 /// A client of a kubeconfig's current context.
-pub(super) async fn client(kubeconfig: &Value) -> Result<Client, kubeio::Error> {
+pub(crate) async fn client(kubeconfig: &Value) -> Result<Client, kubeio::Error> {
     let kubeconfig = Kubeconfig::from_value(kubeconfig.clone());
     // The parser's message may quote a credential.
     let kubeconfig = kubeconfig

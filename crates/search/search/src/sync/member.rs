@@ -26,7 +26,12 @@ const TOKEN_SECONDS: u64 = 3_600;
 /// The agent replaces its published token, and the read-only account may be added.
 const PUBLISHED_RENEWAL: Duration = Duration::from_mins(10);
 
-pub(super) async fn connect(host: &Client, member: &ManagedClusterRef) -> Result<Connection, String> {
+/// Connects with `token` if there is one; an empty one is anonymous.
+pub(crate) async fn connect(
+    host: &Client,
+    member: &ManagedClusterRef,
+    token: Option<&str>,
+) -> Result<Connection, String> {
     let namespace = Some(member.namespace.as_str());
     let cluster = host
         .get(&MANAGED_CLUSTERS, namespace, &member.name)
@@ -61,6 +66,14 @@ pub(super) async fn connect(host: &Client, member: &ManagedClusterRef) -> Result
         })?;
         endpoint::client(&kubeconfig).await.map_err(describe)
     };
+    let connection = |client, renew_after| Connection {
+        client,
+        cluster_id: id.to_owned(),
+        renew_after,
+    };
+    if let Some(token) = token {
+        return Ok(connection(client(token).await?, None));
+    }
     let published = client(endpoint::decode("token", data("token")?)?.trim()).await?;
     let request = json!({
         "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": TOKEN_SECONDS},
@@ -82,11 +95,7 @@ pub(super) async fn connect(host: &Client, member: &ManagedClusterRef) -> Result
         Err(error) if error.is_forbidden() || error.is_not_found() => (published, PUBLISHED_RENEWAL),
         Err(error) => return Err(describe(error)),
     };
-    Ok(Connection {
-        client,
-        cluster_id: id.to_owned(),
-        renew_after: Some(renew_after),
-    })
+    Ok(connection(client, Some(renew_after)))
 }
 
 fn through_hub(host: &Client, id: &str, token: &str) -> Result<Client, String> {

@@ -2,9 +2,9 @@
 //! stored when it is deleted. The entry point is [`run`].
 
 mod cluster;
-mod endpoint;
+pub(crate) mod endpoint;
 mod filter;
-mod member;
+pub(crate) mod member;
 mod metrics;
 pub(crate) mod report;
 pub(crate) mod select;
@@ -35,7 +35,7 @@ use crate::Config;
 pub use metrics::Metrics;
 
 const FINALIZER: &str = "clusterpedia.io/cluster-synchro-controller";
-const SECRETS: ApiResource = ApiResource::namespaced("", "v1", "secrets", "Secret");
+pub(crate) const SECRETS: ApiResource = ApiResource::namespaced("", "v1", "secrets", "Secret");
 /// Lists of all clusters at a time, each with a page in memory.
 const LISTS: usize = 32;
 /// Changes of a report within this time make one status write.
@@ -53,7 +53,7 @@ struct Shared {
     lists: Semaphore,
 }
 
-fn describe(error: impl std::error::Error + 'static) -> String {
+pub(crate) fn describe(error: impl std::error::Error + 'static) -> String {
     runtime::Chain(&error).to_string()
 }
 
@@ -135,7 +135,7 @@ fn reference_of(cluster: &Value) -> Vec<String> {
     )
 }
 
-fn secrets_of(cluster: &Value) -> Vec<String> {
+pub(crate) fn secrets_of(cluster: &Value) -> Vec<String> {
     let keys = cluster["spec"]["authenticationFrom"]
         .as_object()
         .into_iter()

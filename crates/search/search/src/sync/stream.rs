@@ -34,8 +34,8 @@ const SWEEP: usize = 2_000;
 const WATCH_SECONDS: u64 = 900;
 /// Bookmarks alone move the cursor this seldom.
 const BOOKMARK_PERIOD: Duration = Duration::from_mins(5);
-/// A failure after so long without one starts the backoff anew.
-const STABLE: Duration = Duration::from_mins(2);
+/// A failure after so many health periods without one starts the backoff anew.
+const STABLE: u32 = 24;
 
 enum Failure {
     Stopped,
@@ -74,11 +74,12 @@ struct Page<'a> {
 
 impl Syncer {
     pub(super) async fn run(mut self) {
-        let mut backoff = Backoff::new(Duration::from_millis(800), Duration::from_secs(30));
+        let period = self.shared.config.health_period;
+        let mut backoff = Backoff::new(period / 6, period * 6);
         loop {
             let began = Instant::now();
             match self.synchronize().await {
-                Ok(()) if began.elapsed() > Duration::from_secs(1) => continue,
+                Ok(()) if began.elapsed() > period / 5 => continue,
                 Ok(()) => {}
                 Err(Failure::Stopped) => return,
                 Err(Failure::Storage(error)) => {
@@ -97,7 +98,7 @@ impl Syncer {
                     });
                 }
             }
-            if began.elapsed() > STABLE {
+            if began.elapsed() > period * STABLE {
                 backoff.reset();
             }
             let pause = tokio::time::sleep(backoff.next_delay(self.shared.env.random_u64()));

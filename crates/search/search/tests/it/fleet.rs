@@ -60,6 +60,8 @@ pub(crate) struct Member {
     state: Mutex<(Plane, Fault, CancellationToken)>,
     /// The URI of every request.
     pub(crate) requests: Mutex<Vec<String>>,
+    /// The `Authorization` header of the last request.
+    pub(crate) credential: Mutex<String>,
 }
 
 impl Member {
@@ -71,6 +73,7 @@ impl Member {
             ca: pki.trusted_pem.clone(),
             state: Mutex::new((empty_plane().await, Fault::None, CancellationToken::new())),
             requests: Mutex::default(),
+            credential: Mutex::default(),
         });
         let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[]).unwrap();
         tokio::spawn(rest::listen::serve(
@@ -122,6 +125,13 @@ pub(crate) async fn empty_plane() -> Plane {
 impl rest::listen::Handle for Member {
     fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
         self.requests.lock().unwrap().push(request.uri().to_string());
+        let credential = request
+            .headers()
+            .get("authorization")
+            .map(|value| value.to_str().unwrap());
+        credential
+            .unwrap_or_default()
+            .clone_into(&mut self.credential.lock().unwrap());
         let (plane, fault, cut) = self.state.lock().unwrap().clone();
         Box::pin(async move {
             if fault == Fault::Down {

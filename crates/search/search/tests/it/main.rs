@@ -5,5 +5,6 @@
 mod access;
 mod api;
 mod fleet;
+mod forward;
 mod sync;
 mod watch;

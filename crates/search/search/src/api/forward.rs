@@ -1,0 +1,280 @@
+//! Passes a request on to one cluster instead of answering it from the catalog.
+//!
+//! The cluster decides what the caller may do there, by the credential in the `X-Clusterpedia-Proxy-*` headers. Without
+//! one the request is anonymous, or has the PediaCluster's own credential if the operator allows that.
+
+use std::sync::Arc;
+
+use http::request::Parts;
+use http::{HeaderMap, Request, Response, StatusCode, header};
+use hyper::upgrade::OnUpgrade;
+use machinery::selector::take_label;
+use machinery::{ApiError, Reason};
+use query::Gvr;
+use rest::error::no_such_path;
+use rest::query::{Query, decode};
+use rest::{Body, RequestInfo, UserInfo, relay};
+use search_api::{PEDIA_CLUSTERS, PediaClusterSpec};
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use super::{Server, unknown_cluster};
+use crate::Forwarding;
+use crate::sync::endpoint::{self, Endpoint};
+use crate::sync::{SECRETS, describe, member, secrets_of};
+
+const LABEL: &str = "search.clusterpedia.io/forward";
+const HEADER_PREFIX: &str = "x-clusterpedia-";
+
+/// The path and query to send to the cluster, if a request is one to forward. `path` follows the cluster's name.
+pub(super) fn target(request: &Parts, path: &str, options: &Forwarding) -> Option<String> {
+    let query = request.uri.query().unwrap_or_default();
+    let info = RequestInfo::parse(&request.method, path, &Query::parse(query));
+    let mut is_labelled = false;
+    let parameters = query
+        .split('&')
+        .map(|pair| match pair.strip_prefix("labelSelector=") {
+            Some(selector) if matches!(info.verb.as_str(), "list" | "watch") => {
+                let (rest, found) = take_label(&decode(selector, true), LABEL);
+                is_labelled |= found;
+                kubeio::query_string(&[("labelSelector", &rest)]).replace('?', "")
+            }
+            Some(_) | None => pair.to_owned(),
+        });
+    let query = parameters
+        .filter(|pair| !pair.is_empty())
+        .collect::<Vec<_>>()
+        .join("&");
+    let proxied = path
+        .strip_prefix("/proxy")
+        .filter(|rest| options.proxy_path && rest.starts_with('/'));
+    let has_header = request
+        .headers
+        .get("x-clusterpedia-forward")
+        .is_some_and(|value| value == "true");
+    let is_asked = proxied.is_some() || has_header || is_labelled || options.allows(&info);
+    is_asked.then(|| {
+        format!(
+            "{}{}{query}",
+            proxied.unwrap_or(path),
+            if query.is_empty() { "" } else { "?" }
+        )
+    })
+}
+
+/// The `user` of a kubeconfig that the headers describe, and the CA that they name.
+fn credential(headers: &HeaderMap) -> (Option<Value>, Option<&str>) {
+    let text = |name: &str| {
+        headers
+            .get(format!("{HEADER_PREFIX}proxy-{name}"))
+            .and_then(|value| value.to_str().ok())
+    };
+    let fields = [
+        ("token", "token"),
+        ("client-certificate-data", "client-cert"),
+        ("client-key-data", "client-key"),
+    ];
+    let user: Value = fields
+        .into_iter()
+        .filter_map(|(field, name)| Some((field, text(name)?)))
+        .collect();
+    let ca = text("ca");
+    ((user != json!({}) || ca.is_some()).then_some(user), ca)
+}
+
+fn unavailable(cluster: &str, problem: &str) -> ApiError {
+    ApiError::new(
+        Reason::ServiceUnavailable,
+        format!("cannot forward to the cluster {cluster:?}: {problem}"),
+    )
+}
+
+impl Server {
+    pub(super) async fn forward(
+        &self,
+        cluster: &str,
+        target: &str,
+        user: &UserInfo,
+        mut request: Parts,
+        body: Body,
+    ) -> Result<Response<Body>, ApiError> {
+        self.check_forward(cluster, target, user, &request).await?;
+        let (given, ca) = credential(&request.headers);
+        // The PediaCluster's credential reads more than a user with restricted queries may.
+        let may_borrow = self.config.forwarding.cluster_credential
+            && (!self.config.authorize_objects || self.access.lists_everything(user).await?);
+        let given = given.or_else(|| (!may_borrow).then(|| json!({})));
+        let client = self
+            .client_of(cluster, given, ca)
+            .await
+            .map_err(|problem| unavailable(cluster, &problem))?;
+        let body = rest::read_body(body, &user.name).await?;
+        let caller = request
+            .extensions
+            .remove::<OnUpgrade>()
+            .filter(|_| relay::upgrade(&request.headers).is_some());
+        relay::for_backend(&mut request.headers, &[HEADER_PREFIX]);
+        let mut forwarded = Request::new(body);
+        *forwarded.uri_mut() = target.parse().map_err(|_| no_such_path())?;
+        (*forwarded.method_mut(), *forwarded.headers_mut()) = (request.method, request.headers);
+        // A hub in this process takes the connection over itself.
+        caller
+            .clone()
+            .map(|caller| forwarded.extensions_mut().insert(caller));
+        let mut response = client
+            .forward(forwarded)
+            .await
+            .map_err(|error| unavailable(cluster, &describe(error)))?;
+        // A client that follows would take its credential for the host wherever the cluster says.
+        if response.status().is_redirection() && response.headers().contains_key(header::LOCATION) {
+            return Err(unavailable(
+                cluster,
+                "it attempted to redirect this request, which is not permitted",
+            ));
+        }
+        let backend = response.extensions_mut().remove::<OnUpgrade>();
+        if let Some((caller, backend)) = caller
+            .zip(backend)
+            .filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
+        {
+            tokio::spawn(relay::carry(caller, backend));
+        }
+        relay::for_caller(&mut response);
+        Ok(response.map(Body::new))
+    }
+
+    async fn check_forward(
+        &self,
+        cluster: &str,
+        target: &str,
+        user: &UserInfo,
+        request: &Parts,
+    ) -> Result<(), ApiError> {
+        if !self.config.gates.allow_proxy_request_to_clusters {
+            let text =
+                "requests are not forwarded to clusters without the feature gate AllowProxyRequestToClusters";
+            return Err(ApiError::new(Reason::Forbidden, text));
+        }
+        let (directory, _) = self
+            .access
+            .visible(user, Vec::from_iter(self.clusters.get(None, cluster)))
+            .await?;
+        directory.0.first().ok_or_else(|| unknown_cluster(cluster))?;
+        let path = target.split('?').next().unwrap_or_default();
+        // The cluster must not read the path otherwise than it is checked here.
+        if decode(path, false).split('/').any(|segment| segment == "..")
+            || path.to_ascii_lowercase().contains("%2f")
+        {
+            return Err(ApiError::bad_request(format!(
+                "the path {path:?} has an escaped slash or a \"..\""
+            )));
+        }
+        let (info, options) = (
+            RequestInfo::parse(&request.method, path, &Query::default()),
+            &self.config.forwarding,
+        );
+        let gvr = Gvr {
+            group: info.group.to_string(),
+            version: info.version.to_string(),
+            resource: info.resource.to_string(),
+        };
+        let is_synced =
+            directory.find(&gvr).is_some() && (info.subresource.is_empty() || options.allows(&info));
+        let is_discovery =
+            !info.is_resource_request && matches!(path.split('/').nth(1), Some("api" | "apis" | "version"));
+        (options.unsynced || is_synced || is_discovery)
+            .then_some(())
+            .ok_or_else(no_such_path)
+    }
+
+    /// A client of a cluster with a kubeconfig's `user`, or without one with the PediaCluster's credential.
+    async fn client_of(
+        &self,
+        name: &str,
+        user: Option<Value>,
+        ca: Option<&str>,
+    ) -> Result<kubeio::Client, String> {
+        let cluster = self
+            .host
+            .get(&PEDIA_CLUSTERS, None, name)
+            .await
+            .map_err(describe)?;
+        let spec = PediaClusterSpec::deserialize(&cluster["spec"]).map_err(|_| "its spec is invalid")?;
+        let mut secrets = std::collections::BTreeMap::new();
+        for name in secrets_of(&cluster) {
+            let secret = self
+                .host
+                .get_opt(&SECRETS, Some(&self.config.namespace), &name)
+                .await
+                .map_err(describe)?;
+            secrets.insert(name, secret.map(Arc::new));
+        }
+        let mut kubeconfig = match Endpoint::of(&spec, &|name| secrets.get(name)?.clone(), &self.config)? {
+            Endpoint::Kubeconfig(kubeconfig) => kubeconfig,
+            Endpoint::Member(reference) => {
+                let token = user
+                    .as_ref()
+                    .map(|user| user["token"].as_str().unwrap_or_default());
+                return Ok(member::connect(&self.host, &reference, token).await?.client);
+            }
+        };
+        if let Some(user) = user {
+            let users = kubeconfig["users"].as_array_mut().into_iter().flatten();
+            users
+                .filter_map(Value::as_object_mut)
+                .for_each(|entry| drop(entry.insert("user".to_owned(), user.clone())));
+        }
+        if let Some(ca) = ca {
+            let clusters = kubeconfig["clusters"].as_array_mut().into_iter().flatten();
+            for cluster in clusters.filter_map(|entry| entry.get_mut("cluster")?.as_object_mut()) {
+                cluster.remove("insecure-skip-tls-verify");
+                cluster.insert("certificate-authority-data".to_owned(), ca.into());
+            }
+        }
+        endpoint::client(&kubeconfig).await.map_err(describe)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_a_header_a_label_or_a_subresource_asks_for_forwarding() {
+        let options = Forwarding {
+            proxy_path: true,
+            ..Forwarding::default()
+        }
+        .with_subresources(&["log".to_owned()])
+        .unwrap();
+        let labelled = format!("/api/v1/pods?limit=5&labelSelector=b%3D1,{LABEL},a");
+        for (uri, header, expected) in [
+            ("/api/v1/pods?limit=5", "false", None),
+            ("/api/v1/pods?limit=5", "true", Some("/api/v1/pods?limit=5")),
+            ("/proxy/version", "", Some("/version")),
+            ("/proxyx/version", "", None),
+            (
+                &labelled,
+                "",
+                Some("/api/v1/pods?limit=5&labelSelector=a%2Cb%3D1"),
+            ),
+            (
+                "/api/v1/namespaces/n/pods/p/log?follow=1",
+                "",
+                Some("/api/v1/namespaces/n/pods/p/log?follow=1"),
+            ),
+            ("/api/v1/namespaces/n/pods/p/exec", "", None),
+        ] {
+            let (request, ()) = Request::get(uri)
+                .header("x-clusterpedia-forward", header)
+                .body(())
+                .unwrap()
+                .into_parts();
+            assert_eq!(
+                target(&request, request.uri.path(), &options).as_deref(),
+                expected,
+                "{uri}"
+            );
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Requests that are passed on to a cluster.
+
+use http::Request;
+use search::{Forwarding, Gates};
+
+use crate::fleet::{API, Host, Member, Rules};
+
+#[tokio::test]
+async fn forwarding_needs_its_gate_and_lends_no_credential_unasked() {
+    let (mut host, member) = (Host::start().await, Member::start().await);
+    host.import("a", &member).await;
+    host.stop_sync().await;
+    member.put("web", "live", "front").await;
+    let ask = async |host: &Host, path: &str, token: Option<&str>| {
+        let mut request = Request::get(format!("{API}/resources/clusters/a{path}"))
+            .header("x-clusterpedia-forward", "true");
+        if let Some(token) = token {
+            request = request.header("x-clusterpedia-proxy-token", token);
+        }
+        let status = host
+            .plane
+            .client
+            .request(request.body(Vec::new()).unwrap())
+            .await
+            .unwrap()
+            .status();
+        (
+            status.as_u16(),
+            std::mem::take(&mut *member.credential.lock().unwrap()),
+        )
+    };
+    let (live, unsynced) = ("/api/v1/namespaces/web/configmaps/live", "/api/v1/secrets");
+    assert_eq!(ask(&host, live, None).await.0, 403);
+
+    host.config.gates = Gates::parse("AllowProxyRequestToClusters=true").unwrap();
+    host.serve(Rules(Vec::new()));
+    assert_eq!(ask(&host, live, None).await, (200, String::new()));
+    assert_eq!(
+        ask(&host, live, Some("mine")).await,
+        (200, "Bearer mine".to_owned())
+    );
+    assert_eq!(ask(&host, unsynced, None).await.0, 404);
+    assert_eq!(
+        ask(&host, "/api/v1/namespaces/web/configmaps/..%2Fsecrets", None)
+            .await
+            .0,
+        400
+    );
+
+    host.config.forwarding = Forwarding {
+        cluster_credential: true,
+        unsynced: true,
+        ..Forwarding::default()
+    };
+    host.serve(Rules(Vec::new()));
+    assert_eq!(ask(&host, unsynced, None).await, (200, "Bearer token".to_owned()));
+    assert_eq!(
+        ask(&host, unsynced, Some("mine")).await,
+        (200, "Bearer mine".to_owned())
+    );
+}
