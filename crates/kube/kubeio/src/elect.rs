@@ -125,7 +125,7 @@ impl Elector {
                     return Some(ended);
                 }
                 () = self.renew(lease) => {
-                    tracing::warn!(lease = %self.config.name, "leadership lost");
+                    tracing::warn!(lease = %self.config.name, "leadership lost: the Lease was taken, or the API server did not renew it in time");
                     lost.cancel();
                     work.await;
                 }

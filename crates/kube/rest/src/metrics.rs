@@ -1,6 +1,7 @@
 //! `/metrics`: what the server counts, under the names that dashboards for Kubernetes know, and what others add.
 //! Labels are bounded: a resource that is not served is counted under no name.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -8,8 +9,8 @@ use std::sync::PoisonError;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::Duration;
 
-use http::header::{CONTENT_TYPE, HeaderValue};
-use http::{Response, StatusCode};
+use http::header::ACCEPT;
+use http::{HeaderMap, Response, StatusCode};
 use prometheus_client::encoding::text::encode_registry;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
@@ -207,16 +208,40 @@ impl Metrics {
         text
     }
 
-    /// The answer to `/metrics`.
-    pub fn answer(&self) -> Response<Body> {
-        let mut response = Response::new(Body::from(self.to_text()));
-        *response.status_mut() = StatusCode::OK;
-        response.headers_mut().insert(
-            CONTENT_TYPE,
-            HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8"),
-        );
-        response
+    /// The answer to `/metrics`: OpenMetrics for a client that asks for it, else Prometheus' text format.
+    pub fn answer(&self, request: &HeaderMap) -> Response<Body> {
+        let accept = request.get(ACCEPT).and_then(|value| value.to_str().ok());
+        let (content_type, text) =
+            if accept.is_some_and(|accept| accept.contains("application/openmetrics-text")) {
+                (
+                    "application/openmetrics-text; version=1.0.0; charset=utf-8",
+                    self.to_text(),
+                )
+            } else {
+                (
+                    "text/plain; version=0.0.4; charset=utf-8",
+                    to_prometheus_text(&self.to_text()),
+                )
+            };
+        crate::respond::bytes(StatusCode::OK, content_type, text.into())
     }
+}
+
+/// In the older format a counter's family has the `_total` of its samples, and there is no end mark.
+fn to_prometheus_text(open_metrics: &str) -> String {
+    let counters: BTreeSet<&str> = open_metrics
+        .lines()
+        .filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"))
+        .collect();
+    let convert = |line: &str| match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
+        ["#", keyword, name, rest] if counters.contains(name) => format!("# {keyword} {name}_total {rest}\n"),
+        _ => format!("{line}\n"),
+    };
+    open_metrics
+        .lines()
+        .filter(|line| *line != "# EOF")
+        .map(convert)
+        .collect()
 }
 
 /// A registry in the OpenMetrics text format, without the end mark.
@@ -277,6 +302,30 @@ mod tests {
 
     use super::*;
     use crate::query::Query;
+
+    #[test]
+    fn the_format_follows_the_accept_header() {
+        let accept = |value: &str| HeaderMap::from_iter([(ACCEPT, value.parse().unwrap())]);
+        for (headers, expected) in [
+            (HeaderMap::new(), "text/plain"),
+            (accept("*/*"), "text/plain"),
+            (
+                accept("application/openmetrics-text;version=1.0.0,text/plain;q=0.5"),
+                "application/openmetrics-text",
+            ),
+        ] {
+            let response = Metrics::new().answer(&headers);
+            assert!(
+                response.headers()["content-type"]
+                    .to_str()
+                    .unwrap()
+                    .starts_with(expected)
+            );
+        }
+        let open = "# HELP a Two words.\n# TYPE a counter\na_total 1\n# TYPE b gauge\nb 2\n# EOF\n";
+        let older = "# HELP a_total Two words.\n# TYPE a_total counter\na_total 1\n# TYPE b gauge\nb 2\n";
+        assert_eq!(to_prometheus_text(open), older);
+    }
 
     #[test]
     fn counts_under_bounded_names() {

@@ -35,7 +35,7 @@ pub(crate) async fn answer(
         return Ok(response);
     }
     if info.path == "/metrics" {
-        return Ok(server.metrics().answer());
+        return Ok(server.metrics().answer(&request.headers));
     }
     if info.path == "/metrics/slis" {
         return Ok(server.health().indicators().await);

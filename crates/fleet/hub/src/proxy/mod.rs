@@ -240,8 +240,8 @@ fn socket(id: &str) -> Value {
 /// 400, as existing clients expect it.
 pub(crate) fn not_connected(id: &str) -> ApiError {
     ApiError::bad_request(format!(
-        "cluster {id:?} is not connected: its agent has no tunnel to this hub or another; check that the agent runs and may \
-         reach the hub"
+        "cluster {id:?} is not connected: its agent has no tunnel to this hub or another; check that the agent runs, can \
+         reach the hub, and can reach its own API server, where it holds a Lease"
     ))
     .about(api::proxies::GROUP, "sockets", id)
 }

@@ -276,7 +276,7 @@ impl Delegated {
                 .resources(group, version)
                 .ok_or_else(error::no_such_path)?,
             ["version"] => document::version(),
-            ["metrics"] => return Ok(self.metrics.answer()),
+            ["metrics"] => return Ok(self.metrics.answer(headers)),
             ["openapi", "v2"] => json!({
                 "swagger": "2.0", "info": {"title": "Tombolo", "version": document::GIT_VERSION}, "paths": {},
             }),

@@ -192,7 +192,11 @@ async fn handshake(
                 let basic = format!("Basic {}", STANDARD.encode(format!("{user}:{password}")));
                 tunnel = tunnel.with_auth(HeaderValue::try_from(basic)?);
             }
-            Ok(tunnel.call(server).await?)
+            // hyper-util does not say which status it was.
+            tunnel.call(server).await.map_err(|error| match error.to_string().ends_with("unsuccessful") {
+                true => "the HTTP proxy refused CONNECT: check its user name and password, and that it allows this host and port".into(),
+                false => error.into(),
+            })
         }
         Protocol::Socks5 => {
             let mut socks = SocksV5::new(proxy.address, connector);

@@ -78,6 +78,10 @@ async fn relay(
         while !head.ends_with("\r\n\r\n") {
             head.push(stream.read_u8().await?.into());
         }
+        // `denied:denied`
+        if head.contains("ZGVuaWVkOmRlbmllZA==") {
+            return stream.write_all(b"HTTP/1.1 403 Forbidden\r\n\r\n").await;
+        }
         if !head.contains(BASIC) {
             return stream
                 .write_all(b"HTTP/1.1 407 Proxy Authentication Required\r\n\r\n")
@@ -130,14 +134,21 @@ async fn proxy_url_is_used_for_shared_and_dedicated_connections() {
 async fn a_refusing_proxy_is_named_without_its_password() {
     let server = Server::echoing().await;
     let proxy = Proxy::start("http", server.address).await;
-    let cluster = server.cluster(json!({"proxy-url": format!("http://user:wrong@{}", proxy.address)}));
-    let client = client(cluster, json!({})).await.unwrap();
-    let error = chain(client.get_path("/").await.unwrap_err());
-    let expected = format!(
-        "the proxy {}: tunnel error: proxy authorization required",
-        proxy.address
-    );
-    assert!(error.contains(&expected) && !error.contains("wrong"), "{error}");
+    for (user, password, cause) in [
+        ("user", "wrong", "tunnel error: proxy authorization required"),
+        (
+            "denied",
+            "denied",
+            "the HTTP proxy refused CONNECT: check its user name and password",
+        ),
+    ] {
+        let cluster =
+            server.cluster(json!({"proxy-url": format!("http://{user}:{password}@{}", proxy.address)}));
+        let client = client(cluster, json!({})).await.unwrap();
+        let error = chain(client.get_path("/").await.unwrap_err());
+        let expected = format!("the proxy {}: {cause}", proxy.address);
+        assert!(error.contains(&expected) && !error.contains(password), "{error}");
+    }
 }
 
 #[tokio::test]
