@@ -96,6 +96,59 @@ fn the_demo_is_searchable_at_once_with_a_read_only_account() {
     });
 }
 
+#[test]
+fn a_policy_creates_updates_and_deletes_a_cluster_in_up() {
+    const OBJECTS: &str = r#"
+apiVersion: policy.clusterpedia.io/v1alpha1
+kind: ClusterImportPolicy
+metadata: {name: karmada}
+spec:
+  source: {group: cluster.karmada.io, resource: clusters}
+  references: [{key: secret, group: "", resource: secrets, namespaceTemplate: default, nameTemplate: "{{ .source.spec.secret }}"}]
+  nameTemplate: "karmada-{{ .source.metadata.name }}"
+  template: 'spec: {apiserver: "{{ .source.spec.endpoint }}", tokenData: "{{ .references.secret.data.token }}", syncResources: []}'
+  creationCondition: "{{ .source.spec.ready }}"
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: clusters.cluster.karmada.io}
+spec:
+  group: cluster.karmada.io
+  scope: Cluster
+  names: {plural: clusters, kind: Cluster}
+  versions: [{name: v1alpha1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]
+"#;
+    let Some(bench) = Bench::find("a_policy_creates_updates_and_deletes_a_cluster_in_up") else {
+        return;
+    };
+    let up = Up::start(&bench, &["--members", "0"]);
+    let kubectl = up.kubectl();
+    kubectl.with_input("create -f -", OBJECTS);
+    kubectl.wait_until_served(&["clusters.cluster.karmada.io"]);
+    kubectl.run("create secret generic one --from-literal=token=first");
+    let spec =
+        json!({"secret": "one", "endpoint": format!("https://127.0.0.1:{}", free_ports()), "ready": true});
+    let source = json!({"apiVersion": "cluster.karmada.io/v1alpha1", "kind": "Cluster", "metadata": {"name": "one"}, "spec": spec});
+    kubectl.with_input("create -f -", &source.to_string());
+    let tokens = "get pediaclusters -o custom-columns=N:.metadata.name,T:.spec.tokenData";
+    await_rows(
+        &kubectl,
+        tokens,
+        &[&format!("karmada-one {}", STANDARD.encode("first"))],
+    );
+    kubectl.run(&format!(
+        "patch secret one -p {}",
+        json!({"stringData": {"token": "second"}})
+    ));
+    await_rows(
+        &kubectl,
+        tokens,
+        &[&format!("karmada-one {}", STANDARD.encode("second"))],
+    );
+    kubectl.run("delete clusters.cluster.karmada.io one");
+    await_rows(&kubectl, tokens, &[]);
+}
+
 /// Once the account of search may, an upgraded connection reaches a pod through the tunnel.
 fn exec_is_forwarded(up: &Up) {
     let namespace = up
@@ -131,17 +184,30 @@ fn exec_is_forwarded(up: &Up) {
 struct Postgres(Command);
 
 impl Postgres {
-    fn start(folder: &Path) -> (Self, String) {
+    /// With its URL. CI installs PostgreSQL; elsewhere a machine without it gives `None`.
+    #[expect(clippy::print_stderr, reason = "a skipped test must be seen")]
+    fn start(folder: &Path) -> Option<(Self, String)> {
+        const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../realkube/postgres.sh");
+        let is_ci = std::env::var_os("CI").is_some();
+        let found = Command::new(SCRIPT)
+            .arg(if is_ci { "install" } else { "find" })
+            .output()
+            .unwrap();
+        if !found.status.success() {
+            assert!(!is_ci, "{found:?}");
+            eprintln!("SKIPPED search on PostgreSQL: run tests/realkube/postgres.sh install");
+            return None;
+        }
         let port = free_ports().to_string();
         let script = |verb: &str| {
-            let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../realkube/postgres.sh"));
+            let mut command = Command::new(SCRIPT);
             command.args([verb, &port]).arg(folder);
             command
         };
         let stop = Self(script("down"));
         let started = script("up").output().unwrap();
         assert!(started.status.success(), "{started:?}");
-        (stop, String::from_utf8(started.stdout).unwrap().trim().to_owned())
+        Some((stop, String::from_utf8(started.stdout).unwrap().trim().to_owned()))
     }
 }
 
@@ -199,14 +265,17 @@ fn real_clusters_are_searched_through_a_real_host_on_both_databases() {
     let account =
         planes[0].service_account_kubeconfig("clusterpedia-system", "tombolo-search", folder.path());
     let database = tempfile::tempdir().unwrap();
-    let (_postgres, dsn) = Postgres::start(database.path());
-    let storage = folder.path().join("storage.yaml");
-    std::fs::write(&storage, json!({"type": "postgres", "dsn": dsn}).to_string()).unwrap();
+    let postgres = Postgres::start(database.path());
+    let storage = postgres.as_ref().map(|(_, dsn)| {
+        let file = folder.path().join("storage.yaml");
+        std::fs::write(&file, json!({"type": "postgres", "dsn": dsn}).to_string()).unwrap();
+        ("--storage-config", file)
+    });
 
-    for (flag, value) in [
-        ("--data-dir", folder.path().join("data")),
-        ("--storage-config", storage),
-    ] {
+    for (flag, value) in [("--data-dir", folder.path().join("data"))]
+        .into_iter()
+        .chain(storage)
+    {
         let start = || {
             let mut command = tombolo(
                 &bench,

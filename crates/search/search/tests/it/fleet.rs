@@ -52,6 +52,10 @@ pub(crate) enum Fault {
     Down,
     /// Discovery lists `example.io/v1` as stale.
     StaleGroup,
+    /// Requests are never answered.
+    Stalled,
+    /// A list of ConfigMaps never ends.
+    Endless,
 }
 
 pub(crate) struct Member {
@@ -134,6 +138,13 @@ impl rest::listen::Handle for Member {
             .clone_into(&mut self.credential.lock().unwrap());
         let (plane, fault, cut) = self.state.lock().unwrap().clone();
         Box::pin(async move {
+            if fault == Fault::Stalled {
+                return std::future::pending().await;
+            }
+            if fault == Fault::Endless && request.uri().path().ends_with("/configmaps") {
+                let chunk = bytes::Bytes::from(vec![b' '; 1 << 20]);
+                return Response::new(Body::from_stream(stream::repeat(chunk).map(Ok::<_, BoxError>)));
+            }
             if fault == Fault::Down {
                 return rest::respond::error(
                     &ApiError::new(Reason::ServiceUnavailable, "down"),

@@ -128,6 +128,26 @@ async fn an_unreachable_cluster_stays_searchable_with_a_warning() {
 }
 
 #[tokio::test]
+async fn a_member_that_stalls_or_floods_holds_up_nobody_and_can_be_deleted() {
+    for fault in [Fault::Stalled, Fault::Endless] {
+        let (host, a, b) = two_members().await;
+        b.switch_to(b.plane(), fault);
+        a.put("db", "later", "back").await;
+        host.await_names(ALL, "a/db/later a/db/only a/web/same b/web/same")
+            .await;
+        if fault == Fault::Endless {
+            eventually(async || {
+                let status = host.plane.get(&PEDIA_CLUSTERS, None, "b").await["status"].to_string();
+                status.contains("is too large").then_some(()).ok_or(status)
+            })
+            .await;
+        }
+        host.plane.delete(&PEDIA_CLUSTERS, None, "b").await;
+        host.await_names(ALL, "a/db/later a/db/only a/web/same").await;
+    }
+}
+
+#[tokio::test]
 async fn what_is_no_longer_wanted_is_purged() {
     let (host, ..) = two_members().await;
     let entry = json!({"group": "", "resources": ["ConfigMap"], "excludeNamespaces": ["db"]});
