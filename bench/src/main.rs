@@ -15,6 +15,7 @@ mod phases;
 mod plane;
 mod report;
 mod scale;
+mod search;
 mod servers;
 mod tunnels;
 
@@ -53,8 +54,9 @@ fn main() -> ExitCode {
             Err(_) => Err(anyhow::anyhow!("{count:?} is no number of agents")),
         },
         ["fleet", parts @ ..] => runtime.block_on(the_fleet(parts)),
+        ["search", parts @ ..] => runtime.block_on(the_search(parts)),
         _ => Err(anyhow::anyhow!(
-            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], tunnels [CLUSTERS], hop"
+            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], search [PART…], tunnels [CLUSTERS], hop"
         )),
     };
     match outcome {
@@ -84,6 +86,11 @@ fn folders() -> anyhow::Result<(PathBuf, PathBuf)> {
 async fn the_fleet(parts: &[&str]) -> anyhow::Result<()> {
     let (realkube, scratch) = folders()?;
     fleet::run(parts, &realkube, &scratch).await
+}
+
+async fn the_search(parts: &[&str]) -> anyhow::Result<()> {
+    let (realkube, scratch) = folders()?;
+    search::run(parts, &realkube, &scratch).await
 }
 
 async fn the_tunnels(count: usize) -> anyhow::Result<()> {

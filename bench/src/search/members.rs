@@ -1,0 +1,207 @@
+//! Any number of clusters behind one port, each at `/NUMBER`, whose pods are generated when they are listed. They cost
+//! little processor time and no memory, so what is measured is the reader.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, stream};
+use http::{Request, Response, StatusCode};
+use kubeio::CancellationToken;
+use rest::negotiate::Encoding;
+use rest::pki::{Pki, ServingCertificate, server_config};
+use rest::query::Query;
+use rest::{Body, BoxError, Peer, respond};
+use serde_json::{Value, json};
+use tokio::sync::broadcast;
+
+/// The size of a pod's JSON.
+const POD_BYTES: usize = 2_048;
+/// The annotation of a changed pod with the microseconds since [`Members::start`].
+pub(super) const SENT: &str = "bench/sent";
+
+pub(super) struct Members {
+    url: String,
+    ca: String,
+    /// Pods in each cluster.
+    pods: usize,
+    pub(super) began: Instant,
+    /// Watch events of cluster 0.
+    changes: broadcast::Sender<Bytes>,
+    pub(super) stop: CancellationToken,
+}
+
+impl Members {
+    pub(super) async fn start(pods: usize) -> anyhow::Result<Arc<Self>> {
+        let pki = Pki::ephemeral(&[], &clock::Env::system())?;
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+        let members = Arc::new(Self {
+            url: format!("https://{}", listener.local_addr()?),
+            ca: pki.trusted_pem.clone(),
+            pods,
+            began: Instant::now(),
+            changes: broadcast::channel(4_096).0,
+            stop: CancellationToken::new(),
+        });
+        let tls = server_config(ServingCertificate::new(&pki.serving)?, &[])?;
+        let limits = rest::listen::Limits::default();
+        tokio::spawn(rest::listen::serve(
+            listener,
+            tls,
+            members.clone(),
+            limits,
+            members.stop.clone(),
+        ));
+        Ok(members)
+    }
+
+    /// The PediaCluster of one of them.
+    pub(super) fn cluster(&self, number: usize) -> Value {
+        json!({
+            "apiVersion": "cluster.clusterpedia.io/v1alpha2", "kind": "PediaCluster", "metadata": {"name": format!("c{number}")},
+            "spec": {
+                "apiserver": format!("{}/{number}", self.url), "caData": STANDARD.encode(&self.ca), "tokenData": STANDARD.encode("any"),
+                "syncResources": [{"group": "", "resources": ["pods"]}],
+            },
+        })
+    }
+
+    /// Changes `count` pods of cluster 0, at `rate` a second.
+    pub(super) async fn change(&self, count: usize, rate: usize) {
+        let (mut tick, step) = (tokio::time::interval(Duration::from_millis(10)), rate / 100);
+        for first in (0..count).step_by(step) {
+            tick.tick().await;
+            let sent = self.began.elapsed().as_micros();
+            let event = |serial| {
+                format!(
+                    "{{\"type\":\"MODIFIED\",\"object\":{}}}\n",
+                    pod(0, serial % self.pods, self.pods + 1 + serial, sent)
+                )
+            };
+            // Without a watch the changes never arrive, which the caller reports.
+            self.changes
+                .send((first..first + step).map(event).collect::<String>().into())
+                .ok();
+        }
+    }
+
+    fn pods(&self, cluster: usize, query: &Query) -> Response<Body> {
+        let number = |name| {
+            query
+                .get(name)
+                .and_then(|text| text.parse::<usize>().ok())
+                .filter(|number| *number > 0)
+        };
+        let first = number("continue").unwrap_or(0);
+        let end = number("limit").map_or(self.pods, |limit| self.pods.min(first + limit));
+        let token = if end < self.pods {
+            end.to_string()
+        } else {
+            String::new()
+        };
+        let metadata = json!({"resourceVersion": self.pods.to_string(), "continue": token});
+        let items: Vec<String> = (first..end)
+            .map(|index| pod(cluster, index, index + 1, 0))
+            .collect();
+        let list = format!(
+            r#"{{"kind":"PodList","apiVersion":"v1","metadata":{metadata},"items":[{}]}}"#,
+            items.join(",")
+        );
+        respond::bytes(StatusCode::OK, "application/json", list.into())
+    }
+}
+
+/// One in 100 pods has a given `app` label, and one in 1,000 a log4j image.
+fn pod(cluster: usize, index: usize, version: usize, sent: u128) -> String {
+    let (namespace, app) = (index % 20, index % 100);
+    let image = if index % 1_000 == 7 {
+        "log4j-app".to_owned()
+    } else {
+        format!("app-{app}")
+    };
+    let mut pod = format!(
+        r#"{{"kind":"Pod","apiVersion":"v1","metadata":{{"name":"pod-{index}","namespace":"ns-{namespace}",
+        "uid":"{cluster:08x}-0000-4000-8000-{index:012x}","resourceVersion":"{version}","creationTimestamp":"2026-01-01T00:00:00Z",
+        "labels":{{"app":"app-{app}","tier":"web","pod-template-hash":"{app:010x}"}},"annotations":{{"{SENT}":"{sent}"}},
+        "ownerReferences":[{{"apiVersion":"apps/v1","kind":"ReplicaSet","name":"app-{app}","controller":true,
+        "uid":"{cluster:08x}-1111-4000-8000-{app:012x}"}}]}},"status":{{"phase":"Running","podIP":"10.0.0.1"}},
+        "spec":{{"nodeName":"node-{namespace}","containers":[{{"name":"main","image":"registry.example/{image}:1.0","env":["#
+    )
+    .replace("\n        ", "");
+    let mut variable = 0_usize;
+    while pod.len() < POD_BYTES - 80 {
+        let value = (index * 31 + variable).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        pod.push_str(&format!(
+            r#"{{"name":"SETTING_{variable}","value":"{value:016x}"}},"#
+        ));
+        variable += 1;
+    }
+    pod + r#"{"name":"LAST","value":"1"}]}]}}"#
+}
+
+/// What Clusterpedia reads before it synchronizes anything.
+fn discovery(path: &str) -> Option<Value> {
+    const GROUPS: [(&str, &str, &str); 2] = [
+        (
+            "apiextensions.k8s.io",
+            "customresourcedefinitions",
+            "CustomResourceDefinition",
+        ),
+        ("apiregistration.k8s.io", "apiservices", "APIService"),
+    ];
+    let resources = |version: &str, plural: &str, kind: &str| {
+        let resource = json!({"name": plural, "singularName": kind.to_lowercase(), "kind": kind, "namespaced": kind == "Pod", "verbs": ["get", "list", "watch"]});
+        json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": version, "resources": [resource]})
+    };
+    let segments: Vec<&str> = path.split('/').collect();
+    Some(match segments[..] {
+        ["version"] => rest::document::version(),
+        ["api"] => json!({"kind": "APIVersions", "versions": ["v1"]}),
+        ["api", "v1"] => resources("v1", "pods", "Pod"),
+        ["apis"] => {
+            let groups = GROUPS.map(|(name, ..)| {
+                let version = json!({"groupVersion": format!("{name}/v1"), "version": "v1"});
+                json!({"name": name, "versions": [version], "preferredVersion": version})
+            });
+            json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
+        }
+        ["apis", group, "v1", ref rest @ ..] => {
+            let (_, plural, kind) = GROUPS.into_iter().find(|(name, ..)| *name == group)?;
+            let core = json!({"metadata": {"name": "v1.", "resourceVersion": "1"}, "spec": {"version": "v1", "groupPriorityMinimum": 18_000, "versionPriority": 1}});
+            let items = Vec::from_iter((kind == "APIService").then_some(core));
+            let list = json!({"kind": format!("{kind}List"), "apiVersion": format!("{group}/v1"), "metadata": {"resourceVersion": "1"}, "items": items});
+            if rest.is_empty() {
+                resources(&format!("{group}/v1"), plural, kind)
+            } else {
+                list
+            }
+        }
+        _ => return None,
+    })
+}
+
+impl rest::listen::Handle for Members {
+    fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
+        let query = Query::parse(request.uri().query().unwrap_or_default());
+        let (cluster, path) = request.uri().path()[1..].split_once('/').unwrap_or_default();
+        let (cluster, is_pods) = (cluster.parse().unwrap_or(0), path == "api/v1/pods");
+        let response = if query.is_on("watch") {
+            let changes = stream::unfold(self.changes.subscribe(), async |mut changes| {
+                Some((changes.recv().await.ok()?, changes))
+            });
+            let changes = changes.filter(move |_| std::future::ready(is_pods && cluster == 0));
+            respond::watch(Encoding::Json, Body::from_stream(changes.map(Ok::<_, BoxError>)))
+        } else if is_pods {
+            self.pods(cluster, &query)
+        } else if path == "readyz" {
+            respond::bytes(StatusCode::OK, "text/plain", "ok".into())
+        } else {
+            let missing = || respond::error(&rest::error::no_such_path(), Encoding::Json);
+            discovery(path).map_or_else(missing, |document| respond::json(StatusCode::OK, &document))
+        };
+        Box::pin(async { response })
+    }
+}
