@@ -8,7 +8,7 @@ use api::clusters::MANAGED_CLUSTERS;
 use api::install::{BOOTSTRAP_SECRET, ChildOptions, child as child_objects};
 use api::kubernetes as k8s;
 use api::labels::{CLUSTER_ID, CLUSTER_NAME};
-use api::names::{AGENT, APP_DEPLOYER, PARENT_CLUSTER_SECRET, SYSTEM_NAMESPACE};
+use api::names::{AGENT, APP_DEPLOYER, PARENT_CLUSTER_SECRET, SEARCH_READER, SYSTEM_NAMESPACE};
 use kubeio::{Client, DeleteOptions, ListOptions};
 use machinery::{ApiResource, meta};
 use serde_json::Value;
@@ -302,7 +302,7 @@ async fn is_shared(child: &Client) -> Result<bool, Error> {
         .items
         .iter()
         .map(meta::name)
-        .any(|name| !["default", AGENT, APP_DEPLOYER].contains(&name)))
+        .any(|name| !["default", AGENT, APP_DEPLOYER, SEARCH_READER].contains(&name)))
 }
 
 #[cfg(test)]

@@ -506,7 +506,10 @@ fn leave(fleet: &Fleet, child: &ControlPlane) {
         Duration::from_secs(60),
         || {
             let roles = kubectl.try_run("get clusterroles,clusterrolebindings,ns -o name")?;
-            let left: Vec<&str> = roles.lines().filter(|line| line.contains("clusternet")).collect();
+            let left: Vec<&str> = roles
+                .lines()
+                .filter(|line| line.contains("clusternet") || line.contains("tombolo"))
+                .collect();
             if left.is_empty() {
                 Ok(())
             } else {

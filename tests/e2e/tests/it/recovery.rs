@@ -100,7 +100,7 @@ fn refuses_what_is_no_backup_or_no_place_for_one(bench: &Bench, folder: &Path, b
     let line = ["restore", text(backup), "--data-dir", text(&data)];
     contains(
         &complaint(bench, &line),
-        &["is not empty", "kubeconfig, lock, members, pki, store"],
+        &["is not empty", "kubeconfig, lock, members, pki", "store"],
     );
     let line = ["backup", text(&cut), "--data-dir", text(&nowhere)];
     contains(&complaint(bench, &line), &["there is no hub in"]);

@@ -143,7 +143,8 @@ fn a_bad_version_is_seen_by_its_canary_alone() {
             vec!["nginx:1.28", "nginx:1.29", "nginx:bad"],
             vec!["nginx:1.28", "nginx:1.29"],
             vec!["nginx:1.28", "nginx:1.29"],
-        ]
+        ],
+        "{back}"
     );
     let complaint = up
         .try_ours(&["rollout", "status", "shop"])
