@@ -10,10 +10,10 @@ use crate::{Bench, Kubectl, Process, Suite, free_ports, tombolo, wait_for};
 pub struct Up {
     /// Where its program and kubectl are.
     pub bench: Bench,
+    /// The process. It is dropped before the folder, which holds its log.
+    pub process: Process,
     /// Its folder, with room for the test's own files.
     pub folder: tempfile::TempDir,
-    /// The process.
-    pub process: Process,
     flags: Vec<String>,
     /// Without one, every start takes a new address.
     listen: Option<String>,

@@ -456,6 +456,14 @@ impl Deployer {
             return;
         };
         self.queue.add(Job::Rollout(ObjectKey::new(namespace, name)));
+        // A Base can be seen at its new version before the version's Secrets are.
+        let subscription = self.shared.cache(&apps::SUBSCRIPTIONS).get(Some(namespace), name);
+        if let Some(subscription) = subscription.filter(|_| change.new.is_some()) {
+            let uid = Tie::Uid(meta::uid(&subscription).to_owned());
+            for key in self.indexes().bases.keys(&[uid]) {
+                self.queue.add(Job::Base(key));
+            }
+        }
     }
 
     /// Looks at the Rollouts of those of these Subscriptions that have any, or have something kept for them.

@@ -7,6 +7,8 @@ use std::time::Duration;
 use api::{apps, clusters, finalizers, kubernetes, labels};
 use apiserver::ApiServer;
 use clock::{Clock, Env};
+use futures::{FutureExt as _, StreamExt as _};
+use http_body_util::BodyExt as _;
 use kubeio::{Client, DeleteOptions, ListOptions, Patch};
 use machinery::{ApiResource, meta};
 use rest::UserInfo;
@@ -39,6 +41,8 @@ pub(crate) struct Fleet {
     /// Whether somebody fills token Secrets.
     pub(crate) fills_tokens: Arc<AtomicBool>,
     pub(crate) config: controllers::Config,
+    /// The resource whose watch events reach the controllers three seconds late, from their next start.
+    pub(crate) lagging: Option<&'static str>,
     server: Arc<ApiServer>,
     stop: CancellationToken,
     tasks: Vec<JoinHandle<()>>,
@@ -86,12 +90,34 @@ impl Fleet {
             env: wall,
             fills_tokens: Arc::new(AtomicBool::new(true)),
             config: controlling,
+            lagging: None,
             server,
             stop: CancellationToken::new(),
             tasks: Vec::new(),
         };
         fleet.run();
         fleet
+    }
+
+    fn client_with_lag(&self, plural: &'static str) -> Client {
+        let server = self.server.clone();
+        Client::from_service(tower::service_fn(
+            move |request: http::Request<http_body_util::Full<bytes::Bytes>>| {
+                let uri = request.uri().to_string();
+                let lags = uri.contains(&format!("/{plural}?")) && uri.contains("watch=");
+                let answer = server.handle(
+                    request.map(rest::Body::new),
+                    rest::Caller::User(UserInfo::loopback()),
+                );
+                async move {
+                    let late = move |chunk| {
+                        tokio::time::sleep(Duration::from_secs(3 * u64::from(lags))).map(|()| chunk)
+                    };
+                    let body = |body: rest::Body| rest::Body::from_stream(body.into_data_stream().then(late));
+                    Ok::<_, std::convert::Infallible>(answer.await.map(body))
+                }
+            },
+        ))
     }
 
     /// Starts the controllers (again).
@@ -101,7 +127,10 @@ impl Fleet {
             clock: self.env.clone(),
             ..Env::system()
         };
-        let (client, stop) = (self.client.clone(), self.stop.clone());
+        let client = self
+            .lagging
+            .map_or_else(|| self.client.clone(), |plural| self.client_with_lag(plural));
+        let stop = self.stop.clone();
         let run = controllers::run(self.config.clone(), client, env, stop);
         let tokens = fill_tokens(self.client.clone(), self.fills_tokens.clone(), self.stop.clone());
         let controllers = async move { run.await.unwrap() };

@@ -136,6 +136,44 @@ async fn goes_wave_by_wave_and_back_whoever_carries_it_on() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_version_goes_out_whichever_watch_lags() {
+    for plural in [
+        "secrets",
+        "bases",
+        "descriptions",
+        "rollouts",
+        "manifests",
+        "subscriptions",
+    ] {
+        let mut fleet = Fleet::start().await;
+        let home = fleet.join("canary").await;
+        fleet.heartbeat(&home, "canary").await;
+        fleet.manifest("v1", "ConfigMap", "foo", "settings").await;
+        write(&fleet, "one").await;
+        let rollout = json!({"metadata": {"name": "careful"}, "spec": {"subscription": "app"}});
+        fleet.create(&rollouts::ROLLOUTS, Some("default"), &rollout).await;
+        fleet.stop().await;
+        fleet.lagging = Some(plural);
+        fleet.run();
+        fleet.subscribe(&[]).await;
+        let bound = json!({"status": {"bindingClusters": [format!("{home}/canary")]}});
+        fleet
+            .change(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &bound)
+            .await;
+        let versions = async {
+            take_in(&fleet, &home, "one", "Success").await;
+            await_phase(&fleet, "Complete").await;
+            write(&fleet, "two").await;
+            take_in(&fleet, &home, "two", "Success").await;
+        };
+        // On paused time, and less than any periodic resync.
+        let done = tokio::time::timeout(std::time::Duration::from_secs(55), versions).await;
+        assert!(done.is_ok(), "the rollout stalls when {plural} lag");
+        fleet.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_parent_without_rollouts_is_served_as_ever() {
     let mut fleet = Fleet::start().await;
     fleet.stop().await;
