@@ -234,7 +234,7 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
         }
     }
 
-    /// What came before the answer to one's own write, which was [put in](Cache::put), changes nothing any more: else
+    /// What came before the answer to one's own write, which was [put in](super::Cache::put), changes nothing any more: else
     /// who wrote would see an older state after a newer one, and take their own write for undone.
     fn take(&self, event: WatchEvent) -> Result<(), Error> {
         match event {
