@@ -121,7 +121,7 @@ spec:
     let Some(bench) = Bench::find("a_policy_creates_updates_and_deletes_a_cluster_in_up") else {
         return;
     };
-    let up = Up::start(&bench, &["--members", "0"]);
+    let up = Up::start(&bench, &[]);
     let kubectl = up.kubectl();
     kubectl.with_input("create -f -", OBJECTS);
     kubectl.wait_until_served(&["clusters.cluster.karmada.io"]);
