@@ -1,0 +1,1 @@
+//! What the edge proxy decides: how a request is served, and what filters change in a response.

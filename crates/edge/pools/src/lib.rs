@@ -1,0 +1,1 @@
+//! Runs the node pool controllers and their webhooks.
