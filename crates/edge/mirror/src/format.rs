@@ -1,0 +1,268 @@
+//! The payloads of the log's frames. Numbers are LEB128; a string is its length and its UTF-8.
+
+use jiff::Timestamp;
+
+use crate::cipher::Cipher;
+use crate::object::Key;
+use crate::state::{Cursor, TableId};
+use crate::{Integrity, Object, StreamKey, frame};
+
+pub(crate) const LOG: &str = "mirror.log";
+/// The log while it is rewritten.
+pub(crate) const NEW_LOG: &str = "mirror.new";
+
+/// The format that this release writes, and the newest that it reads.
+pub(crate) const VERSION: u32 = 1;
+const MAGIC: &[u8; 8] = b"tombolo\xfa";
+/// Bytes of the header frame: magic, version, salt. Every later format must begin the same way.
+pub(crate) const HEADER: usize = frame::FRAME + 16;
+
+/// The first byte of each kind of payload.
+const PLAIN_BLOB: u8 = 1;
+const ENCRYPTED_BLOB: u8 = 2;
+const COMMIT: u8 = 3;
+const REMOVAL: u8 = 4;
+
+const INTEGRITIES: [Integrity; 4] = [
+    Integrity::Synced,
+    Integrity::Stale,
+    Integrity::Incomplete,
+    Integrity::Imported,
+];
+
+/// An atomic change of one table.
+#[derive(Debug)]
+pub(crate) struct Commit {
+    pub(crate) table: TableId,
+    /// The offset at which its batch begins.
+    pub(crate) id: u64,
+    /// The commit that this one builds on; 0 if it replaces the whole table.
+    pub(crate) previous: u64,
+    pub(crate) cursor: Cursor,
+    /// The offset of each name's blob; 0 deletes the name.
+    pub(crate) entries: Vec<(Key, u64)>,
+}
+
+/// What a frame holds.
+#[derive(Debug)]
+pub(crate) enum Entry {
+    /// Decoded by [`read_blob`], if a table still refers to it.
+    Blob,
+    Commit(Commit),
+    Removal(StreamKey),
+}
+
+pub(crate) fn put_header(out: &mut Vec<u8>, salt: u32) {
+    out.extend_from_slice(MAGIC);
+    out.extend_from_slice(&VERSION.to_le_bytes());
+    out.extend_from_slice(&salt.to_le_bytes());
+}
+
+/// The version and the salt, from either copy of the header.
+pub(crate) fn read_header(file: &[u8]) -> Option<(u32, u32)> {
+    let payload = frame::read(file, 0, 0).or_else(|| frame::read(file, HEADER, 0))?;
+    let (version, rest) = payload.strip_prefix(MAGIC)?.split_first_chunk()?;
+    Some((
+        u32::from_le_bytes(*version),
+        u32::from_le_bytes(*rest.first_chunk()?),
+    ))
+}
+
+/// Where a blob is. Encryption binds it to this place.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Place {
+    pub(crate) salt: u32,
+    pub(crate) offset: u64,
+}
+
+pub(crate) fn put_blob(out: &mut Vec<u8>, object: &Object, place: Place, cipher: Option<&Cipher>) {
+    out.push(if cipher.is_some() {
+        ENCRYPTED_BLOB
+    } else {
+        PLAIN_BLOB
+    });
+    put_string(out, &object.uid);
+    put_string(out, &object.resource_version);
+    match cipher {
+        None => out.extend_from_slice(&object.bytes),
+        Some(cipher) => {
+            let mut bytes = object.bytes.to_vec();
+            cipher.encrypt(place.offset, &place.salt.to_le_bytes(), &mut bytes);
+            out.append(&mut bytes);
+        }
+    }
+}
+
+/// `None` if the payload is not a blob, or was encrypted with another key.
+pub(crate) fn read_blob(payload: &[u8], key: &Key, place: Place, cipher: &Cipher) -> Option<Object> {
+    let mut input = Input(payload);
+    let (tag, uid, resource_version) = (input.byte()?, input.string()?, input.string()?);
+    let object = |bytes: &[u8]| Object::new(&key.0, &key.1, uid, resource_version, bytes);
+    match tag {
+        PLAIN_BLOB => Some(object(input.0)),
+        ENCRYPTED_BLOB => Some(object(&cipher.decrypt(
+            place.offset,
+            &place.salt.to_le_bytes(),
+            input.0,
+        )?)),
+        _ => None,
+    }
+}
+
+pub(crate) fn put_commit(out: &mut Vec<u8>, commit: &Commit) {
+    let Commit {
+        table,
+        id,
+        previous,
+        cursor,
+        entries,
+    } = commit;
+    out.push(COMMIT);
+    match table {
+        TableId::Stream(key) => {
+            out.push(0);
+            put_stream_key(out, key);
+        }
+        TableId::Records => out.push(1),
+        TableId::Queue => out.push(2),
+    }
+    put_number(out, *id);
+    put_number(out, *previous);
+    let Cursor {
+        resource_version,
+        integrity,
+        updated,
+        used,
+    } = cursor;
+    put_string(out, resource_version);
+    let integrity = INTEGRITIES.iter().position(|known| known == integrity);
+    put_number(out, integrity.expect("every variant is listed") as u64);
+    for time in [updated, used] {
+        put_number(out, time.as_second().cast_unsigned());
+    }
+    for ((namespace, name), blob) in entries {
+        put_string(out, namespace);
+        put_string(out, name);
+        put_number(out, *blob);
+    }
+}
+
+pub(crate) fn put_removal(out: &mut Vec<u8>, key: &StreamKey) {
+    out.push(REMOVAL);
+    put_stream_key(out, key);
+}
+
+pub(crate) fn read_entry(payload: &[u8]) -> Option<Entry> {
+    let mut input = Input(payload);
+    match input.byte()? {
+        PLAIN_BLOB | ENCRYPTED_BLOB => Some(Entry::Blob),
+        COMMIT => input.commit().map(Entry::Commit),
+        REMOVAL => input.stream_key().map(Entry::Removal),
+        _ => None,
+    }
+}
+
+fn put_stream_key(out: &mut Vec<u8>, key: &StreamKey) {
+    let StreamKey {
+        class,
+        group,
+        version,
+        resource,
+        namespace,
+        label_selector,
+        field_selector,
+    } = key;
+    for part in [
+        class,
+        group,
+        version,
+        resource,
+        namespace,
+        label_selector,
+        field_selector,
+    ] {
+        put_string(out, part);
+    }
+}
+
+fn put_number(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+fn put_string(out: &mut Vec<u8>, text: &str) {
+    put_number(out, text.len() as u64);
+    out.extend_from_slice(text.as_bytes());
+}
+
+/// The unread rest of a payload.
+struct Input<'a>(&'a [u8]);
+
+impl<'a> Input<'a> {
+    fn byte(&mut self) -> Option<u8> {
+        self.0.split_off_first().copied()
+    }
+
+    fn number(&mut self) -> Option<u64> {
+        let mut number = 0;
+        for shift in (0..64).step_by(7) {
+            let byte = self.byte()?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Some(number);
+            }
+        }
+        None
+    }
+
+    fn string(&mut self) -> Option<&'a str> {
+        let length = usize::try_from(self.number()?).ok()?;
+        str::from_utf8(self.0.split_off(..length)?).ok()
+    }
+
+    fn time(&mut self) -> Option<Timestamp> {
+        Timestamp::from_second(self.number()?.cast_signed()).ok()
+    }
+
+    fn stream_key(&mut self) -> Option<StreamKey> {
+        Some(StreamKey {
+            class: self.string()?.into(),
+            group: self.string()?.into(),
+            version: self.string()?.into(),
+            resource: self.string()?.into(),
+            namespace: self.string()?.into(),
+            label_selector: self.string()?.into(),
+            field_selector: self.string()?.into(),
+        })
+    }
+
+    fn commit(&mut self) -> Option<Commit> {
+        let table = match self.byte()? {
+            0 => TableId::Stream(self.stream_key()?),
+            1 => TableId::Records,
+            2 => TableId::Queue,
+            _ => return None,
+        };
+        let (id, previous) = (self.number()?, self.number()?);
+        let cursor = Cursor {
+            resource_version: self.string()?.into(),
+            integrity: *INTEGRITIES.get(usize::from(self.byte()?))?,
+            updated: self.time()?,
+            used: self.time()?,
+        };
+        let mut entries = Vec::new();
+        while !self.0.is_empty() {
+            entries.push(((self.string()?.into(), self.string()?.into()), self.number()?));
+        }
+        Some(Commit {
+            table,
+            id,
+            previous,
+            cursor,
+            entries,
+        })
+    }
+}

@@ -1,0 +1,422 @@
+//! The public handle: the state behind a lock, and the writer beside it.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use std::{fmt, io};
+
+use aws_lc_rs::hmac;
+use bytes::Bytes;
+use clock::Env;
+use clock::disk::{Disk, SystemDisk};
+use smol_str::SmolStr;
+use tokio::sync::Notify;
+
+use crate::cipher::Cipher;
+use crate::recover::{Recovered, recover};
+use crate::state::{Cursor, State, Table, sequence};
+use crate::writer::Writer;
+use crate::{
+    Change, Event, ImportError, Imported, Integrity, Object, OpenError, QueueFull, Snapshot, StreamInfo,
+    StreamKey, WriteError, format, key_file, yurthub,
+};
+
+/// How long changes are collected before they are written.
+const DEBOUNCE: Duration = Duration::from_millis(100);
+/// How long a bookmark may stay unwritten. Edge nodes often have flash storage that wears out.
+const LAZY_WRITE: Duration = Duration::from_secs(60);
+/// The pause after a failed write.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// Streams, records and queued writes. Cheap to clone.
+///
+/// Only the constructors, [`Self::flush`] and [`Self::import_yurthub`] block on the disk.
+#[derive(Clone)]
+pub struct Mirror(Arc<Shared>);
+
+struct Shared {
+    state: Mutex<State>,
+    /// Locked before `state`. `None` for a mirror in memory.
+    writer: Option<Mutex<Writer>>,
+    /// The log's size, and why the last write failed.
+    written: Mutex<(u64, Option<String>)>,
+    changed: Notify,
+    damaged_at_open: usize,
+    secret: hmac::Key,
+    env: Env,
+}
+
+/// A write that waits for the cloud.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QueuedWrite {
+    /// A later write with the same key replaces this one.
+    pub key: SmolStr,
+    /// Grows with each write that is queued.
+    pub sequence: u64,
+    /// The write, as the caller encoded it.
+    pub value: Bytes,
+}
+
+/// Figures for status and metrics.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Stats {
+    /// How many streams there are.
+    pub streams: usize,
+    /// The objects of all streams. A shared one counts once in each.
+    pub objects: usize,
+    /// How many records there are.
+    pub records: usize,
+    /// How many writes are queued.
+    pub queued: usize,
+    /// The size of the log.
+    pub log_bytes: u64,
+    /// How many objects or commits were found lost when the mirror was opened.
+    pub damaged_at_open: usize,
+    /// Why the last write to the disk failed, until one succeeds.
+    pub write_error: Option<String>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Mirror {
+    /// Opens the mirror in a directory, which it locks. The directory and the key file are created if needed.
+    ///
+    /// # Errors
+    /// See [`OpenError`].
+    pub fn open_directory(directory: &Path, key_file: &Path, env: &Env) -> Result<Self, OpenError> {
+        let at = |path: &Path, source| OpenError::Path {
+            path: path.to_owned(),
+            source,
+        };
+        let disk = SystemDisk::open(directory).map_err(|error| at(directory, error))?;
+        let secret = key_file::read_or_create(key_file, env).map_err(|error| at(key_file, error))?;
+        Self::open(Arc::new(disk), &secret, env)
+    }
+
+    /// Opens the mirror on a disk, without writing to it. What another `secret` encrypted counts as lost.
+    ///
+    /// # Errors
+    /// [`OpenError::Read`], [`OpenError::NewerFormat`].
+    pub fn open(disk: Arc<dyn Disk>, secret: &[u8], env: &Env) -> Result<Self, OpenError> {
+        let cipher = Cipher::new(secret);
+        let Recovered {
+            state,
+            layout,
+            losses,
+        } = match disk.read(format::LOG) {
+            Ok(file) => recover(&file, &cipher)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Recovered::default(),
+            Err(error) => return Err(OpenError::Read(error)),
+        };
+        if losses > 0 {
+            tracing::warn!(losses, "the mirror's log is damaged or its key has changed");
+        }
+        let writer = Writer::new(disk, cipher, env.clone(), layout);
+        Ok(Self::new(state, Some(writer), losses, secret, env))
+    }
+
+    /// A mirror without a disk.
+    pub fn in_memory(env: &Env) -> Self {
+        Self::new(State::default(), None, 0, &key_file::random_secret(env), env)
+    }
+
+    fn new(state: State, writer: Option<Writer>, damaged_at_open: usize, secret: &[u8], env: &Env) -> Self {
+        Self(Arc::new(Shared {
+            state: Mutex::new(state),
+            written: Mutex::new((writer.as_ref().map_or(0, Writer::log_bytes), None)),
+            writer: writer.map(Mutex::new),
+            changed: Notify::new(),
+            damaged_at_open,
+            secret: hmac::Key::new(hmac::HMAC_SHA256, secret),
+            env: env.clone(),
+        }))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.0.state)
+    }
+
+    /// Changes the state and wakes the writer.
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let result = change(&mut self.state());
+        self.0.changed.notify_one();
+        result
+    }
+
+    /// Writes changes to the disk shortly after they are made, and retries after failures. Never returns.
+    pub async fn run(&self) {
+        loop {
+            tokio::select! {
+                () = self.0.changed.notified() => tokio::time::sleep(DEBOUNCE).await,
+                () = tokio::time::sleep(LAZY_WRITE) => {}
+            }
+            while self.sync().await.is_err() {
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    }
+
+    /// Makes all changes so far durable.
+    ///
+    /// # Errors
+    /// If the disk is full or fails. The changes stay in memory and go with the next write.
+    pub async fn sync(&self) -> Result<(), WriteError> {
+        let mirror = self.clone();
+        let flushed = tokio::task::spawn_blocking(move || mirror.flush()).await;
+        flushed.map_err(io::Error::other)?
+    }
+
+    /// [`Self::sync`], blocking.
+    ///
+    /// # Errors
+    /// As [`Self::sync`].
+    pub fn flush(&self) -> Result<(), WriteError> {
+        let Some(mut writer) = self.0.writer.as_ref().map(lock) else {
+            self.state().take_changes();
+            return Ok(());
+        };
+        let (changes, everything) = {
+            let mut state = self.state();
+            (
+                state.take_changes(),
+                writer.wants_rewrite().then(|| state.everything()),
+            )
+        };
+        let result = writer.write(&changes, everything);
+        if result.is_err() {
+            self.state().restore(changes);
+        }
+        let error = result.as_ref().err().map(io::Error::to_string);
+        let mut written = lock(&self.0.written);
+        match (&written.1, &error) {
+            (None, Some(error)) => {
+                tracing::error!(%error, "cannot write the mirror; changes are kept in memory")
+            }
+            (Some(_), None) => tracing::info!("the mirror is written again"),
+            (None, None) | (Some(_), Some(_)) => {}
+        }
+        *written = (writer.log_bytes(), error);
+        Ok(result?)
+    }
+
+    /// Figures for status and metrics.
+    pub fn stats(&self) -> Stats {
+        let (log_bytes, write_error) = lock(&self.0.written).clone();
+        let state = self.state();
+        Stats {
+            streams: state.streams.len(),
+            objects: state.streams.values().map(|table| table.objects().len()).sum(),
+            records: state.records.objects().len(),
+            queued: state.queue.objects().len(),
+            log_bytes,
+            damaged_at_open: self.0.damaged_at_open,
+            write_error,
+        }
+    }
+
+    /// A secret for one purpose, which stays the same as long as the key file does.
+    pub fn derive_key(&self, purpose: &str) -> [u8; 32] {
+        let tag = hmac::sign(&self.0.secret, purpose.as_bytes());
+        tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
+    }
+
+    /// Imports what YurtHub cached with the node's identity, as one [`Integrity::Imported`] stream per resource.
+    /// Returns `None` unless this mirror has never been written. YurtHub's files are left as they are.
+    ///
+    /// # Errors
+    /// If a directory cannot be listed. Unreadable files are skipped and counted.
+    pub fn import_yurthub(&self, folder: &Path) -> Result<Option<Imported>, ImportError> {
+        if self.stats() != Stats::default() {
+            return Ok(None);
+        }
+        let (lists, imported) = yurthub::read(folder)?;
+        self.change(|state| {
+            for (key, objects) in lists {
+                let newest = objects.iter().map(yurthub::revision).max().unwrap_or(0);
+                state.replace(
+                    &key,
+                    objects,
+                    self.cursor(&newest.to_string(), Integrity::Imported),
+                );
+            }
+        });
+        // A failure is logged and retried. Until then there is no log, so a restart imports again.
+        drop(self.flush());
+        Ok(Some(imported))
+    }
+
+    fn cursor(&self, resource_version: &str, integrity: Integrity) -> Cursor {
+        let now = self.0.env.now();
+        Cursor {
+            resource_version: resource_version.into(),
+            integrity,
+            updated: now,
+            used: now,
+        }
+    }
+}
+
+/// Streams.
+impl Mirror {
+    /// Sets a stream to a complete list, creating it if needed, and returns the difference. An object that was
+    /// recreated under the same name is reported as deleted and added.
+    pub fn replace(&self, key: &StreamKey, objects: Vec<Object>, resource_version: &str) -> Vec<Event> {
+        self.change(|state| state.replace(key, objects, self.cursor(resource_version, Integrity::Synced)))
+    }
+
+    /// Applies one watch event and moves the cursor. Returns `None` if no object changed or there is no such stream.
+    pub fn apply(&self, key: &StreamKey, change: Change, resource_version: &str) -> Option<Event> {
+        self.change(|state| state.apply(key, change, resource_version, self.0.env.now()))
+    }
+
+    /// Moves a stream's cursor.
+    pub fn bookmark(&self, key: &StreamKey, resource_version: &str) {
+        if let Some(table) = self.state().streams.get_mut(key) {
+            table.advance(resource_version, self.0.env.now());
+        }
+    }
+
+    /// Notes that a client used a stream.
+    pub fn touch(&self, key: &StreamKey) {
+        let now = self.0.env.now();
+        if let Some(table) = self.state().streams.get_mut(key) {
+            if now.as_second() / 3600 != table.cursor.used.as_second() / 3600 {
+                table.mark_cursor();
+            }
+            table.cursor.used = now;
+        }
+    }
+
+    /// Removes a stream and returns whether it existed.
+    pub fn remove_stream(&self, key: &StreamKey) -> bool {
+        self.change(|state| state.remove_stream(key))
+    }
+
+    /// A stream's objects.
+    pub fn snapshot(&self, key: &StreamKey) -> Option<Snapshot> {
+        self.state().streams.get(key).map(|table| Snapshot {
+            resource_version: table.cursor.resource_version.clone(),
+            integrity: table.cursor.integrity,
+            objects: table.objects().values().cloned().collect(),
+        })
+    }
+
+    /// One object of a stream.
+    pub fn get(&self, key: &StreamKey, namespace: &str, name: &str) -> Option<Arc<Object>> {
+        self.state().streams.get(key)?.get(namespace, name).cloned()
+    }
+
+    /// One stream without its objects.
+    pub fn stream(&self, key: &StreamKey) -> Option<StreamInfo> {
+        self.state().streams.get_key_value(key).map(stream_info)
+    }
+
+    /// All streams, sorted by key.
+    pub fn streams(&self) -> Vec<StreamInfo> {
+        self.state().streams.iter().map(stream_info).collect()
+    }
+}
+
+fn stream_info((key, table): (&StreamKey, &Table)) -> StreamInfo {
+    let Cursor {
+        resource_version,
+        integrity,
+        updated,
+        used,
+    } = table.cursor.clone();
+    StreamInfo {
+        key: key.clone(),
+        resource_version,
+        integrity,
+        objects: table.objects().len(),
+        updated,
+        used,
+    }
+}
+
+/// Records. Values are encrypted on disk; keys are not.
+impl Mirror {
+    /// Stores a value. Beyond 20,000 records or 32 MiB the least recently used are evicted; a value above 16 MiB is
+    /// not stored.
+    pub fn put_record(&self, key: &str, value: &[u8]) {
+        if self.state().put_record(key, value) {
+            self.0.changed.notify_one();
+        }
+    }
+
+    /// A record's value. Reading it counts as a use.
+    pub fn record(&self, key: &str) -> Option<Bytes> {
+        self.state().use_record(key).map(|record| record.bytes.clone())
+    }
+
+    /// The records whose keys begin with `prefix`, sorted by key.
+    pub fn records(&self, prefix: &str) -> Vec<(SmolStr, Bytes)> {
+        let state = self.state();
+        let from = state
+            .records
+            .objects()
+            .range((SmolStr::default(), SmolStr::new(prefix))..);
+        from.take_while(|(_, record)| record.name.starts_with(prefix))
+            .map(|(_, record)| (record.name.clone(), record.bytes.clone()))
+            .collect()
+    }
+
+    /// Removes a record and returns whether it existed.
+    pub fn remove_record(&self, key: &str) -> bool {
+        self.change(|state| state.remove_record(key))
+    }
+}
+
+/// The queue of offline writes. Values are encrypted on disk; keys are not.
+impl Mirror {
+    /// Puts a write at the end of the queue, replacing an earlier one with the same key, and returns its sequence
+    /// number. It is durable after [`Self::sync`].
+    ///
+    /// # Errors
+    /// If the queue would exceed 10,000 writes or 16 MiB. It is then unchanged.
+    pub fn enqueue(&self, key: &str, value: &[u8]) -> Result<u64, QueueFull> {
+        self.change(|state| state.enqueue(key, value))
+    }
+
+    /// The queue, oldest first.
+    pub fn queued(&self) -> Vec<QueuedWrite> {
+        let mut writes: Vec<_> = self.state().queue.objects().values().map(queued_write).collect();
+        writes.sort_by_key(|write| write.sequence);
+        writes
+    }
+
+    /// The queued write with this key.
+    pub fn queued_write(&self, key: &str) -> Option<QueuedWrite> {
+        self.state().queue.get("", key).map(queued_write)
+    }
+
+    /// Removes a write that was replayed. Returns `false` if it is gone or a later write has replaced it.
+    pub fn dequeue(&self, key: &str, replayed: u64) -> bool {
+        self.change(|state| {
+            let write = state
+                .queue
+                .get("", key)
+                .filter(|write| sequence(write) == replayed);
+            write
+                .map(|write| write.key())
+                .and_then(|key| state.queue.remove(key))
+                .is_some()
+        })
+    }
+}
+
+fn queued_write(write: &Arc<Object>) -> QueuedWrite {
+    QueuedWrite {
+        key: write.name.clone(),
+        sequence: sequence(write),
+        value: write.bytes.clone(),
+    }
+}
+
+impl fmt::Debug for Mirror {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Mirror").finish_non_exhaustive()
+    }
+}

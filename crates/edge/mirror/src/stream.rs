@@ -1,0 +1,72 @@
+//! What identifies a stream, and what a reader sees of one.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use smol_str::SmolStr;
+
+use crate::Object;
+
+/// The credential class of the node's own identity.
+pub const NODE_CLASS: &str = "node";
+
+/// Identifies one list-and-watch on the cloud. Keys are stored unencrypted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StreamKey {
+    /// Whose credential reads it: [`NODE_CLASS`], or a name for one user.
+    pub class: String,
+    /// Empty for the core group.
+    pub group: String,
+    /// The API version within the group.
+    pub version: String,
+    /// The plural resource name.
+    pub resource: String,
+    /// Empty for all namespaces.
+    pub namespace: String,
+    /// Empty for none.
+    pub label_selector: String,
+    /// Empty for none.
+    pub field_selector: String,
+}
+
+/// How far a stream's content can be trusted. Only a `Synced` stream may resume its watch; the others need a list.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Integrity {
+    /// Complete at its resourceVersion.
+    #[default]
+    Synced,
+    /// The log was damaged. Every object is present, but some in an earlier version.
+    Stale,
+    /// The log was damaged or its key is lost. Objects may be missing.
+    Incomplete,
+    /// Read from YurtHub's cache, which does not record the selectors that it was listed with.
+    Imported,
+}
+
+/// A stream without its objects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StreamInfo {
+    /// Which stream.
+    pub key: StreamKey,
+    /// Where its watch resumes.
+    pub resource_version: SmolStr,
+    /// How far it can be trusted.
+    pub integrity: Integrity,
+    /// How many objects it has.
+    pub objects: usize,
+    /// When the last list, event or bookmark arrived.
+    pub updated: Timestamp,
+    /// When it was created or last touched. Up to an hour too early after a restart.
+    pub used: Timestamp,
+}
+
+/// A stream's objects at one resourceVersion.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Snapshot {
+    /// The resourceVersion of the list.
+    pub resource_version: SmolStr,
+    /// How far it can be trusted.
+    pub integrity: Integrity,
+    /// Sorted by namespace, then name.
+    pub objects: Vec<Arc<Object>>,
+}

@@ -1,0 +1,268 @@
+//! Writes the log: appends batches, and rewrites it when it has doubled. After any failure it can be called again.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::sync::Arc;
+
+use clock::Env;
+use clock::disk::{Disk, DiskFile};
+
+use crate::cipher::Cipher;
+use crate::format::{self, Commit, LOG, NEW_LOG, Place};
+use crate::frame;
+use crate::state::{Batch, TableId};
+
+/// Growth in bytes that never causes a compaction.
+const SLACK: u64 = 256 << 10;
+/// Frames are written in chunks of about this many bytes.
+const CHUNK: usize = 128 << 10;
+
+/// What is where in a log.
+#[derive(Debug)]
+pub(crate) struct Layout {
+    salt: u32,
+    /// The end of the valid part.
+    end: u64,
+    compact_at: u64,
+    /// The last commits of a log that was just read. They are written once more, because they may have come from a
+    /// page cache that a failed sync left behind.
+    pub(crate) tail: Vec<u8>,
+    /// The offset of each written object, by its serial.
+    pub(crate) blobs: HashMap<u64, u64>,
+    /// The ID of each table's last commit.
+    pub(crate) commits: BTreeMap<TableId, u64>,
+}
+
+impl Layout {
+    pub(crate) fn new(salt: u32, end: u64) -> Self {
+        Self {
+            salt,
+            end,
+            compact_at: 0,
+            tail: Vec::new(),
+            blobs: HashMap::new(),
+            commits: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn plan_compaction(&mut self, live_bytes: u64) {
+        self.compact_at = 2 * live_bytes + SLACK;
+    }
+
+    /// Appends a batch durably. The layout changes only if all of it was written.
+    fn append(&mut self, file: &mut dyn DiskFile, batch: &Batch, cipher: &Cipher) -> io::Result<()> {
+        let mut out = Appender::new(file, self.salt, self.end);
+        let mut written = HashMap::new();
+        let mut commits = Vec::new();
+        for update in &batch.updates {
+            let cipher = is_encrypted(&update.table).then_some(cipher);
+            let mut entries = Vec::with_capacity(update.entries.len());
+            for (key, object) in &update.entries {
+                let mut offset = 0;
+                if let Some(object) = object {
+                    let known = self.blobs.get(&object.serial).or(written.get(&object.serial));
+                    offset = known.copied().unwrap_or(out.end());
+                    if known.is_none() {
+                        let place = Place {
+                            salt: self.salt,
+                            offset,
+                        };
+                        out.frame(|payload| format::put_blob(payload, object, place, cipher))?;
+                        written.insert(object.serial, offset);
+                    }
+                }
+                entries.push((key.clone(), offset));
+            }
+            let previous = self.commits.get(&update.table).filter(|_| !update.whole);
+            commits.push(Commit {
+                table: update.table.clone(),
+                id: self.end,
+                previous: previous.copied().unwrap_or(0),
+                cursor: update.cursor.clone(),
+                entries,
+            });
+        }
+        if !written.is_empty() {
+            out.sync()?;
+        }
+        for _copy in 0..2 {
+            for commit in &commits {
+                out.frame(|payload| format::put_commit(payload, commit))?;
+            }
+            for key in &batch.removed {
+                out.frame(|payload| format::put_removal(payload, key))?;
+            }
+        }
+        out.sync()?;
+        self.end = out.end();
+        self.blobs.extend(written);
+        self.commits
+            .extend(commits.into_iter().map(|commit| (commit.table, commit.id)));
+        for key in &batch.removed {
+            self.commits.remove(&TableId::Stream(key.clone()));
+        }
+        Ok(())
+    }
+}
+
+fn is_encrypted(table: &TableId) -> bool {
+    match table {
+        TableId::Stream(key) => key.group.is_empty() && key.resource == "secrets",
+        TableId::Records | TableId::Queue => true,
+    }
+}
+
+/// The only one who writes to a mirror's directory.
+#[derive(Debug)]
+pub(crate) struct Writer {
+    disk: Arc<dyn Disk>,
+    cipher: Cipher,
+    env: Env,
+    /// `None` until there is a log.
+    layout: Option<Layout>,
+    /// `Some` while the log is known to be durable and to stop at the layout's end.
+    file: Option<Box<dyn DiskFile>>,
+}
+
+impl Writer {
+    pub(crate) fn new(disk: Arc<dyn Disk>, cipher: Cipher, env: Env, layout: Option<Layout>) -> Self {
+        Self {
+            disk,
+            cipher,
+            env,
+            layout,
+            file: None,
+        }
+    }
+
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.layout.as_ref().map_or(0, |layout| layout.end)
+    }
+
+    pub(crate) fn wants_rewrite(&self) -> bool {
+        self.layout
+            .as_ref()
+            .is_none_or(|layout| layout.end > layout.compact_at)
+    }
+
+    /// Makes `changes` durable: by a new log if `everything` is given and fits on the disk, else by appending.
+    pub(crate) fn write(&mut self, changes: &Batch, everything: Option<Batch>) -> io::Result<()> {
+        if let Some(everything) = everything {
+            match (self.rewrite(&everything), &mut self.layout) {
+                (Ok(()), _) => return self.append(&Batch::default()),
+                (Err(error), None) => return Err(error),
+                (Err(error), Some(layout)) => {
+                    tracing::warn!(%error, "cannot compact the mirror's log");
+                    layout.compact_at = layout.end + layout.end / 8 + SLACK;
+                }
+            }
+        }
+        self.append(changes)
+    }
+
+    fn append(&mut self, batch: &Batch) -> io::Result<()> {
+        let layout = self
+            .layout
+            .as_mut()
+            .expect("a writer without a log rewrites first");
+        let mut file = match self.file.take() {
+            Some(file) => file,
+            None => reopen(&*self.disk, layout)?,
+        };
+        if (!batch.updates.is_empty() || !batch.removed.is_empty())
+            && let Err(error) = layout.append(&mut *file, batch, &self.cipher)
+        {
+            // Gives the space back at once. If this fails too, the next call tries again.
+            self.file = reopen(&*self.disk, layout).ok();
+            return Err(error);
+        }
+        self.file = Some(file);
+        Ok(())
+    }
+
+    /// Replaces the log. The new name is not durable before the next append.
+    fn rewrite(&mut self, everything: &Batch) -> io::Result<()> {
+        let salt = self.env.random_u64() as u32;
+        let written = self.disk.create(NEW_LOG).and_then(|mut file| {
+            let mut out = Appender::new(&mut *file, 0, 0);
+            for _copy in 0..2 {
+                out.frame(|payload| format::put_header(payload, salt))?;
+            }
+            out.write()?;
+            let mut layout = Layout::new(salt, out.end());
+            layout.append(&mut *file, everything, &self.cipher)?;
+            layout.plan_compaction(layout.end);
+            self.disk.rename(NEW_LOG, LOG)?;
+            Ok(layout)
+        });
+        if written.is_err() {
+            // The first error is the one to report, and `reopen` removes the file too.
+            drop(self.disk.remove(NEW_LOG));
+        }
+        self.layout = Some(written?);
+        self.file = None;
+        Ok(())
+    }
+}
+
+/// Opens the log, discards what a crash or a failed write left beside it or after its end, and makes that durable.
+fn reopen(disk: &dyn Disk, layout: &mut Layout) -> io::Result<Box<dyn DiskFile>> {
+    if disk.list()?.iter().any(|name| name == NEW_LOG) {
+        disk.remove(NEW_LOG)?;
+    }
+    let mut file = disk.open(LOG)?;
+    file.truncate(layout.end)?;
+    file.write_at(layout.end - layout.tail.len() as u64, &layout.tail)?;
+    file.sync()?;
+    layout.tail = Vec::new();
+    disk.sync_directory()?;
+    Ok(file)
+}
+
+/// Buffers frames for the end of a file.
+struct Appender<'a> {
+    file: &'a mut dyn DiskFile,
+    salt: u32,
+    /// Where `buffer` goes.
+    offset: u64,
+    buffer: Vec<u8>,
+}
+
+impl<'a> Appender<'a> {
+    fn new(file: &'a mut dyn DiskFile, salt: u32, offset: u64) -> Self {
+        Self {
+            file,
+            salt,
+            offset,
+            buffer: Vec::new(),
+        }
+    }
+
+    fn end(&self) -> u64 {
+        self.offset + self.buffer.len() as u64
+    }
+
+    fn frame(&mut self, put_payload: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
+        let start = self.buffer.len();
+        self.buffer.resize(start + frame::FRAME, 0);
+        put_payload(&mut self.buffer);
+        frame::end(&mut self.buffer[start..], self.salt);
+        if self.buffer.len() >= CHUNK {
+            self.write()
+        } else {
+            Ok(())
+        }
+    }
+
+    fn write(&mut self) -> io::Result<()> {
+        self.file.write_at(self.offset, &self.buffer)?;
+        self.offset = self.end();
+        self.buffer.clear();
+        Ok(())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.write()?;
+        self.file.sync()
+    }
+}

@@ -1,0 +1,184 @@
+//! Reads YurtHub's cache folder: `<component>/<resource>.<version>.<group>/[<namespace>/]<name>`, one JSON file per
+//! object. Older releases name the second level `<resource>`. Nothing here writes.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use serde::Deserialize;
+
+use crate::object::Key;
+use crate::{ImportError, NODE_CLASS, Object, StreamKey};
+
+/// Several times the largest object that an API server accepts.
+const MAX_FILE_BYTES: u64 = 16 << 20;
+
+/// What an import found.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Imported {
+    /// How many resources became streams.
+    pub streams: usize,
+    /// How many objects they hold.
+    pub objects: usize,
+    /// How many files were not a readable object.
+    pub skipped: usize,
+}
+
+type Resources = BTreeMap<StreamKey, BTreeMap<Key, Object>>;
+
+/// The resourceVersion as a number, which is how YurtHub orders versions.
+pub(crate) fn revision(object: &Object) -> u64 {
+    object.resource_version.parse().unwrap_or(0)
+}
+
+/// Reads the components that used the node's identity. The others used tokens whose access cannot be checked offline.
+pub(crate) fn read(folder: &Path) -> Result<(BTreeMap<StreamKey, Vec<Object>>, Imported), ImportError> {
+    let (mut own, mut multiplexed) = (Resources::new(), Resources::new());
+    let mut skipped = 0;
+    for (component, entry) in entries(folder)? {
+        let resources = match component.as_str() {
+            "kubelet" | "yurthub" => &mut own,
+            name if name.starts_with("multiplexer-proxy-") => &mut multiplexed,
+            _ => continue,
+        };
+        let Entry::Directory(path) = entry else { continue };
+        for (name, entry) in entries(&path)? {
+            if let Entry::Directory(path) = entry {
+                skipped += read_resource(&name, &path, resources)?;
+            }
+        }
+    }
+    // The multiplexer's lists are complete. Other copies of its resources are left over from older releases.
+    own.append(&mut multiplexed);
+    let objects = own.values().map(BTreeMap::len).sum();
+    let imported = Imported {
+        streams: own.len(),
+        objects,
+        skipped,
+    };
+    let lists = own
+        .into_iter()
+        .map(|(key, objects)| (key, objects.into_values().collect()));
+    Ok((lists.collect(), imported))
+}
+
+/// Returns how many files were skipped.
+fn read_resource(directory_name: &str, path: &Path, resources: &mut Resources) -> Result<usize, ImportError> {
+    let mut parts = directory_name.splitn(3, '.');
+    let resource = parts.next().unwrap_or_default();
+    if matches!(
+        resource,
+        "events" | "partialobjectmetadata" | "partialobjectmetadatas"
+    ) {
+        return Ok(0);
+    }
+    let key = |group: &str, version: &str| StreamKey {
+        class: NODE_CLASS.into(),
+        group: group.into(),
+        version: version.into(),
+        resource: resource.into(),
+        ..StreamKey::default()
+    };
+    // An empty directory is an empty list, which the kubelet needs to sync its informers.
+    let listed = match (resource, parts.next(), parts.next()) {
+        // An empty list of pods would make the kubelet stop them all.
+        ("pods", ..) => None,
+        (_, Some(version), Some("core")) => Some(key("", version)),
+        (_, Some(version), Some(group)) => Some(key(group, version)),
+        ("csidrivers", ..) => Some(key("storage.k8s.io", "v1")),
+        ("runtimeclasses", ..) => Some(key("node.k8s.io", "v1")),
+        _ => None,
+    };
+    if let Some(key) = listed {
+        resources.entry(key).or_default();
+    }
+    let mut skipped = 0;
+    for file in object_files(path)? {
+        let (api_version, object) = match read_object(&file) {
+            Ok(read) => read,
+            Err(error) => {
+                // Only the kind: a parser's message may quote a Secret.
+                tracing::warn!(path = %file.display(), error = %error.kind(), "skipping a file of YurtHub's cache");
+                skipped += 1;
+                continue;
+            }
+        };
+        let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
+        let objects = resources.entry(key(group, version)).or_default();
+        if objects
+            .get(&object.key())
+            .is_none_or(|known| revision(known) < revision(&object))
+        {
+            objects.insert(object.key(), object);
+        }
+    }
+    Ok(skipped)
+}
+
+/// The files in a resource's directory and in its namespaces' directories.
+fn object_files(path: &Path) -> Result<Vec<PathBuf>, ImportError> {
+    let mut found = Vec::new();
+    for entry in entries(path)?.into_values() {
+        match entry {
+            Entry::File(_) => found.push(entry),
+            Entry::Directory(namespace) => found.extend(entries(&namespace)?.into_values()),
+        }
+    }
+    let files = found.into_iter().filter_map(|entry| match entry {
+        Entry::File(path) => Some(path),
+        Entry::Directory(_) => None,
+    });
+    Ok(files.collect())
+}
+
+/// An object and its `apiVersion`.
+fn read_object(path: &Path) -> io::Result<(String, Object)> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct TypeMeta {
+        api_version: String,
+    }
+    if fs::metadata(path)?.len() > MAX_FILE_BYTES {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    let bytes = fs::read(path)?;
+    // The file ends with a newline, which would split an event of a JSON watch.
+    let json = bytes.trim_ascii();
+    let TypeMeta { api_version } = serde_json::from_slice(json)?;
+    Ok((api_version, Object::from_json(json)?))
+}
+
+enum Entry {
+    File(PathBuf),
+    Directory(PathBuf),
+}
+
+/// A directory's files and directories by name, without symbolic links. YurtHub renames `x` to `tmp_x` while it writes
+/// a new `x`, so after a crash `tmp_x` is the complete one and takes the place of `x`.
+fn entries(path: &Path) -> Result<BTreeMap<String, Entry>, ImportError> {
+    let list = || {
+        let (mut current, mut backups) = (BTreeMap::new(), BTreeMap::new());
+        for entry in fs::read_dir(path)? {
+            let entry = entry?;
+            let found = match entry.file_type()? {
+                kind if kind.is_dir() => Entry::Directory(entry.path()),
+                kind if kind.is_file() => Entry::File(entry.path()),
+                _ => continue,
+            };
+            let name = entry.file_name().to_string_lossy().into_owned();
+            match name.strip_prefix("tmp_") {
+                Some(original) => backups.insert(original.to_owned(), found),
+                None => current.insert(name, found),
+            };
+        }
+        current.append(&mut backups);
+        io::Result::Ok(current)
+    };
+    match list() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
+        listed => listed.map_err(|source| ImportError {
+            path: path.to_owned(),
+            source,
+        }),
+    }
+}

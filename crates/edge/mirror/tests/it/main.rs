@@ -1,0 +1,91 @@
+//! The mirror through its public API, on a simulated disk and on a real one.
+#![allow(clippy::unwrap_used, reason = "helpers of tests")]
+
+mod faults;
+mod files;
+mod memory;
+mod yurthub;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use clock::disk::SimDisk;
+use clock::{Env, SeededRandom};
+use mirror::{Integrity, Mirror, Object, StreamKey};
+
+const LOG: &str = "mirror.log";
+
+fn env() -> Env {
+    Env {
+        random: Arc::new(SeededRandom::named(1, "mirror")),
+        ..Env::standing_at(1_700_000_000).0
+    }
+}
+
+fn open(disk: &SimDisk) -> Mirror {
+    Mirror::open(Arc::new(disk.clone()), b"secret", &env()).unwrap()
+}
+
+fn key(class: &str, resource: &str) -> StreamKey {
+    StreamKey {
+        class: class.into(),
+        version: "v1".into(),
+        resource: resource.into(),
+        ..StreamKey::default()
+    }
+}
+
+/// An object whose bytes follow from its name and version.
+fn object(name: &str, version: u64, size: usize) -> Object {
+    let bytes = format!("content of {name} at {version}{}", ".".repeat(size));
+    Object::new(
+        "default",
+        name,
+        &format!("uid-{name}"),
+        &version.to_string(),
+        bytes.as_bytes(),
+    )
+}
+
+/// One table as a reader sees it.
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Table {
+    resource_version: String,
+    integrity: Integrity,
+    objects: Vec<Arc<Object>>,
+}
+
+/// Every table by name. Records and queued writes appear as objects.
+fn content(mirror: &Mirror) -> BTreeMap<String, Table> {
+    let mut tables = BTreeMap::new();
+    for info in mirror.streams() {
+        let snapshot = mirror.snapshot(&info.key).unwrap();
+        let table = Table {
+            resource_version: snapshot.resource_version.into(),
+            integrity: snapshot.integrity,
+            objects: snapshot.objects,
+        };
+        tables.insert(format!("{}/{}", info.key.class, info.key.resource), table);
+    }
+    let records = mirror
+        .records("")
+        .into_iter()
+        .map(|(key, value)| Object::new("", &key, "", "", &value));
+    let queue = mirror
+        .queued()
+        .into_iter()
+        .map(|write| Object::new("", &write.key, "", "", &write.value));
+    for (name, objects) in [
+        ("records", records.map(Arc::new).collect()),
+        ("queue", queue.map(Arc::new).collect()),
+    ] {
+        tables.insert(
+            name.into(),
+            Table {
+                objects,
+                ..Table::default()
+            },
+        );
+    }
+    tables
+}
