@@ -1,1 +1,3 @@
 //! What the edge proxy decides: how a request is served, and what filters change in a response.
+
+pub mod filter;

@@ -1,0 +1,255 @@
+//! Response filters: what one client of an edge node sees in place of the cloud's object.
+//!
+//! [`Selection`] says which filters a request gets, and [`FilterSet::apply`] runs them on one object's JSON. Objects
+//! are edited as untyped JSON, so fields newer than this release survive. Nothing here changes what is stored.
+
+mod rules;
+mod selection;
+mod topology;
+
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
+
+use rules::Effect;
+pub use selection::Selection;
+pub use topology::{Topology, service_of};
+
+/// One filter. They run in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Filter {
+    /// Keeps a Service's endpoints on this node or in its pool.
+    ServiceTopology,
+    /// Points the `kubernetes` Service at the proxy.
+    MasterService,
+    /// Hides Services that are only of use in the cloud.
+    DiscardCloudService,
+    /// Makes kube-proxy use the in-cluster configuration.
+    InClusterConfig,
+    /// Hides NodePort and LoadBalancer Services from pools that should not listen for them.
+    NodePortIsolation,
+    /// Points the `kubernetes` EndpointSlice at the proxy.
+    ForwardKubeSvcTraffic,
+    /// Points a pod's own `KUBERNETES_SERVICE_HOST` and `KUBERNETES_SERVICE_PORT` at the proxy.
+    ServiceEnvUpdater,
+}
+
+impl Filter {
+    const ALL: [Self; 7] = [
+        Self::ServiceTopology,
+        Self::MasterService,
+        Self::DiscardCloudService,
+        Self::InClusterConfig,
+        Self::NodePortIsolation,
+        Self::ForwardKubeSvcTraffic,
+        Self::ServiceEnvUpdater,
+    ];
+
+    /// Its name in `--disabled-resource-filters` and in the ConfigMap.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::ServiceTopology => "servicetopology",
+            Self::MasterService => "masterservice",
+            Self::DiscardCloudService => "discardcloudservice",
+            Self::InClusterConfig => "inclusterconfig",
+            Self::NodePortIsolation => "nodeportisolation",
+            Self::ForwardKubeSvcTraffic => "forwardkubesvctraffic",
+            Self::ServiceEnvUpdater => "serviceenvupdater",
+        }
+    }
+
+    const fn bit(self) -> u8 {
+        1 << self as u8
+    }
+}
+
+/// A name that no filter has.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("unknown filter {0:?}; the filters are {names}", names = Filter::ALL.map(Filter::name).join(", "))]
+pub struct UnknownFilter(pub String);
+
+/// The node that the filters run on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Node {
+    /// The Node's name.
+    pub name: String,
+    /// Its NodePool; empty for none.
+    pub pool: String,
+    /// The address at which pods reach the proxy.
+    pub proxy_ip: IpAddr,
+    /// The proxy's HTTPS port.
+    pub proxy_port: u16,
+}
+
+/// What a client sees of an object.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// The object as it is.
+    Unchanged,
+    /// This JSON instead.
+    Changed(Vec<u8>),
+    /// Nothing: a list leaves it out, and a watch sends `DELETED` with the unfiltered object.
+    Hidden,
+}
+
+/// A set of filters.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct FilterSet(u8);
+
+impl FilterSet {
+    /// No filter.
+    pub const EMPTY: Self = Self(0);
+    /// Every filter.
+    pub const ALL: Self = Self((1 << Filter::ALL.len()) - 1);
+    /// The filters that are off in cloud mode.
+    pub const EDGE_ONLY: Self = Self(
+        Filter::DiscardCloudService.bit()
+            | Filter::ForwardKubeSvcTraffic.bit()
+            | Filter::ServiceEnvUpdater.bit(),
+    );
+
+    /// The filters with these names; `*` is all of them. Blank names are ignored.
+    ///
+    /// # Errors
+    /// For the first unknown name.
+    pub fn parse<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<Self, UnknownFilter> {
+        names
+            .into_iter()
+            .try_fold(Self::EMPTY, |set, name| match name.trim() {
+                "" => Ok(set),
+                "*" => Ok(Self::ALL),
+                name => {
+                    let filter = Self::ALL
+                        .iter()
+                        .find(|filter| filter.name().eq_ignore_ascii_case(name));
+                    Ok(Self(
+                        set.0 | filter.ok_or_else(|| UnknownFilter(name.to_owned()))?.bit(),
+                    ))
+                }
+            })
+    }
+
+    /// Whether it has no filter.
+    pub fn is_empty(self) -> bool {
+        self == Self::EMPTY
+    }
+
+    /// Whether it has this filter.
+    pub fn contains(self, filter: Filter) -> bool {
+        self.0 & filter.bit() != 0
+    }
+
+    /// The filters of both.
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    /// Its filters in the order in which they run.
+    pub fn iter(self) -> impl Iterator<Item = Filter> {
+        Filter::ALL
+            .into_iter()
+            .filter(move |filter| self.contains(*filter))
+    }
+
+    /// Filters one object of the resource that the set was selected for. JSON that is not such an object is unchanged.
+    pub fn apply(
+        self,
+        node: &Node,
+        topology: &Topology,
+        namespace: &str,
+        name: &str,
+        json: &[u8],
+    ) -> Outcome {
+        let mut parsed = None;
+        let mut changed = false;
+        for filter in self.iter() {
+            if !rules::may_match(filter, topology, namespace, name, json) {
+                continue;
+            }
+            let object =
+                parsed.get_or_insert_with(|| serde_json::from_slice::<Value>(json).unwrap_or_default());
+            match rules::apply(filter, node, topology, object) {
+                Effect::None => {}
+                Effect::Changed => changed = true,
+                Effect::Hidden => return Outcome::Hidden,
+            }
+        }
+        match parsed {
+            Some(object) if changed => Outcome::Changed(object.to_string().into_bytes()),
+            Some(_) | None => Outcome::Unchanged,
+        }
+    }
+
+    /// Filters a response that is one object or a list; `None` if it is unchanged. A single object is never hidden.
+    pub fn apply_to_body(self, node: &Node, topology: &Topology, json: &[u8]) -> Option<Vec<u8>> {
+        let apply = |json: &[u8]| match Head::of(json) {
+            Some(Head { metadata, .. }) => {
+                self.apply(node, topology, &metadata.namespace, &metadata.name, json)
+            }
+            None => Outcome::Unchanged,
+        };
+        if self.is_empty() {
+            return None;
+        }
+        let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(json).ok()?;
+        let Some(items) = fields.get("items") else {
+            return match apply(json) {
+                Outcome::Changed(json) => Some(json),
+                Outcome::Unchanged | Outcome::Hidden => None,
+            };
+        };
+        let mut kept = Vec::new();
+        let mut changed = false;
+        for item in serde_json::from_str::<Vec<&RawValue>>(items.get()).ok()? {
+            let outcome = apply(item.get().as_bytes());
+            changed |= outcome != Outcome::Unchanged;
+            match outcome {
+                Outcome::Unchanged => kept.push(Cow::Borrowed(item)),
+                Outcome::Changed(json) => kept.push(Cow::Owned(serde_json::from_slice(&json).ok()?)),
+                Outcome::Hidden => {}
+            }
+        }
+        let items = to_raw_value(&changed.then_some(kept)?).ok()?;
+        let mut fields = fields;
+        fields.insert("items".into(), &items);
+        serde_json::to_vec(&fields).ok()
+    }
+}
+
+impl FromIterator<Filter> for FilterSet {
+    fn from_iter<T: IntoIterator<Item = Filter>>(filters: T) -> Self {
+        Self(filters.into_iter().fold(0, |bits, filter| bits | filter.bit()))
+    }
+}
+
+/// The few fields by which filters recognize an object. Reading them allocates nothing for the rest.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Head {
+    metadata: Metadata,
+    /// Set in an EndpointSlice.
+    address_type: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Metadata {
+    namespace: String,
+    name: String,
+    labels: Value,
+    annotations: Value,
+}
+
+impl Head {
+    fn of(json: &[u8]) -> Option<Self> {
+        serde_json::from_slice(json).ok()
+    }
+}

@@ -1,0 +1,468 @@
+use serde_json::json;
+
+use super::Filter::*;
+use super::*;
+
+const SLICES: (&str, &str) = ("discovery.k8s.io", "endpointslices");
+const SERVICES: (&str, &str) = ("", "services");
+
+fn node(pool: &str) -> Node {
+    Node {
+        name: "node1".into(),
+        pool: pool.into(),
+        proxy_ip: [169, 254, 2, 1].into(),
+        proxy_port: 10268,
+    }
+}
+
+fn bytes(value: &Value) -> Vec<u8> {
+    value.to_string().into_bytes()
+}
+
+/// What a client sees; `null` if the object is hidden.
+fn seen(filters: &[Filter], node: &Node, topology: &Topology, object: &Value) -> Value {
+    let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
+    let set: FilterSet = filters.iter().copied().collect();
+    match set.apply(node, topology, text("namespace"), text("name"), &bytes(object)) {
+        Outcome::Unchanged => object.clone(),
+        Outcome::Changed(json) => serde_json::from_slice(&json).unwrap(),
+        Outcome::Hidden => Value::Null,
+    }
+}
+
+fn seen_with(filter: Filter, object: &Value) -> Value {
+    seen(&[filter], &node("foo"), &Topology::default(), object)
+}
+
+fn selected(selection: &Selection, agent: &str, verb: &str, (group, resource): (&str, &str)) -> Vec<Filter> {
+    selection.filters(agent, verb, group, resource).iter().collect()
+}
+
+fn service(namespace: &str, name: &str, kind: &str, annotations: Value) -> Value {
+    json!({
+        "metadata": {"namespace": namespace, "name": name, "annotations": annotations},
+        "spec": {"type": kind, "clusterIP": "10.96.0.1", "future": {"big": 9_007_199_254_740_993_i64},
+            "ports": [{"name": "https", "port": 443, "targetPort": 6443, "future": 1}, {"name": "other", "port": 80}]},
+    })
+}
+
+#[test]
+fn components_get_their_default_filters() {
+    let selection = Selection::new(FilterSet::EMPTY);
+    let cases: [(_, _, _, &[Filter]); 16] = [
+        (
+            "kubelet/v1.34.0 (linux/amd64)",
+            "list",
+            SERVICES,
+            &[MasterService],
+        ),
+        ("Kubelet", "watch", SERVICES, &[MasterService]),
+        ("kubelet", "get", SERVICES, &[]),
+        ("kubelet", "list", ("serving.knative.dev", "services"), &[]),
+        ("kubelet", "get", ("", "configmaps"), &[InClusterConfig]),
+        ("kubelet", "patch", ("", "pods"), &[ServiceEnvUpdater]),
+        ("kubelet", "update", ("", "pods"), &[]),
+        ("kubelet-test", "list", SERVICES, &[]),
+        (
+            "kube-proxy/v1",
+            "watch",
+            SERVICES,
+            &[DiscardCloudService, NodePortIsolation],
+        ),
+        (
+            "kube-proxy/v1",
+            "list",
+            SLICES,
+            &[ServiceTopology, ForwardKubeSvcTraffic],
+        ),
+        ("CoreDNS/1.12", "watch", SLICES, &[ServiceTopology]),
+        ("coredns", "watch", SERVICES, &[]),
+        (
+            "nginx-ingress-controller/v1",
+            "list",
+            ("", "endpoints"),
+            &[ServiceTopology],
+        ),
+        ("", "list", SERVICES, &[]),
+        ("yurthub/v1.7.0", "list", SERVICES, &[]),
+        ("unknown-agent", "get", ("", "configmaps"), &[]),
+    ];
+    for (agent, verb, resource, expected) in cases {
+        assert_eq!(
+            selected(&selection, agent, verb, resource),
+            expected,
+            "{agent} {verb} {resource:?}"
+        );
+    }
+}
+
+#[test]
+fn the_config_map_adds_components_until_it_is_deleted() {
+    let mut selection = Selection::new(FilterSet::EMPTY);
+    let config = bytes(&json!({"data": {
+        "servicetopology": "foo, Cilium-Agent/1.16 ,,yurthub\nmultiplexer-proxy-b\n",
+        "nodeportisolation": "zag", "discardcloudservice": "zag", "masterservice": "", "cache_agents": "*",
+    }}));
+    assert!(selection.configure(Some(&config)));
+    assert!(!selection.configure(Some(&config)));
+    for agent in ["foo", "cilium-agent/v1.17", "coredns"] {
+        assert_eq!(
+            selected(&selection, agent, "watch", SLICES),
+            [ServiceTopology],
+            "{agent}"
+        );
+    }
+    for agent in ["", "yurthub", "multiplexer-proxy-b", "zag"] {
+        assert_eq!(selected(&selection, agent, "watch", SLICES), [], "{agent}");
+    }
+    assert_eq!(
+        selected(&selection, "zag", "list", SERVICES),
+        [DiscardCloudService, NodePortIsolation]
+    );
+    assert_eq!(selected(&selection, "kubelet", "list", SERVICES), [MasterService]);
+    assert!(selection.configure(None));
+    assert_eq!(selection, Selection::new(FilterSet::EMPTY));
+}
+
+#[test]
+fn disabled_filters_are_never_selected() {
+    let of_kube_proxy = |disabled| {
+        let mut selection = Selection::new(disabled);
+        selection.configure(Some(br#"{"data":{"discardcloudservice":"kube-proxy"}}"#));
+        selected(&selection, "kube-proxy", "list", SERVICES)
+    };
+    assert_eq!(of_kube_proxy(FilterSet::parse(["*"]).unwrap()), []);
+    assert_eq!(
+        of_kube_proxy(FilterSet::parse([" nodeportisolation", ""]).unwrap()),
+        [DiscardCloudService]
+    );
+    assert_eq!(of_kube_proxy(FilterSet::EDGE_ONLY), [NodePortIsolation]);
+    let error = FilterSet::parse(["masterservice", "topology"])
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.starts_with(r#"unknown filter "topology"; the filters are servicetopology, "#),
+        "{error}"
+    );
+}
+
+#[test]
+fn only_the_kubernetes_service_points_at_the_proxy() {
+    let kubernetes = service("default", "kubernetes", "ClusterIP", json!({}));
+    let mut expected = kubernetes.clone();
+    expected["spec"]["clusterIP"] = json!("169.254.2.1");
+    expected["spec"]["clusterIPs"] = json!(["169.254.2.1"]);
+    expected["spec"]["ports"][0]["port"] = json!(10268);
+    assert_eq!(seen_with(MasterService, &kubernetes), expected);
+    for (namespace, name) in [("default", "other"), ("other", "kubernetes")] {
+        let other = service(namespace, name, "ClusterIP", json!({}));
+        assert_eq!(seen_with(MasterService, &other), other);
+    }
+}
+
+#[test]
+fn cloud_services_are_hidden() {
+    for (namespace, name, kind, discard, hidden) in [
+        ("default", "a", "LoadBalancer", json!("true"), true),
+        ("default", "a", "LoadBalancer", json!("false"), false),
+        ("default", "a", "LoadBalancer", json!(null), false),
+        ("default", "a", "NodePort", json!("true"), false),
+        (
+            "kube-system",
+            "x-tunnel-server-internal-svc",
+            "ClusterIP",
+            json!(null),
+            true,
+        ),
+        (
+            "default",
+            "x-tunnel-server-internal-svc",
+            "ClusterIP",
+            json!(null),
+            false,
+        ),
+    ] {
+        let service = service(namespace, name, kind, json!({"svc.openyurt.io/discard": discard}));
+        assert_eq!(
+            seen_with(DiscardCloudService, &service).is_null(),
+            hidden,
+            "{service}"
+        );
+    }
+}
+
+#[test]
+fn node_ports_are_open_in_the_listed_pools() {
+    for (kind, rule, pool, kept) in [
+        ("NodePort", "-foo", "foo", false),
+        ("NodePort", "foo", "bar", false),
+        ("LoadBalancer", "foo", "bar", false),
+        ("NodePort", "bar, foo", "foo", true),
+        ("NodePort", "*", "foo", true),
+        ("NodePort", "foo,-foo", "foo", true),
+        ("NodePort", "-foo,foo", "foo", false),
+        ("NodePort", "*,-foo", "foo", false),
+        ("NodePort", "-foo,*", "bar", true),
+        ("NodePort", "-*,*", "bar", false),
+        ("NodePort", "-foo,*", "", true),
+        ("NodePort", "", "foo", false),
+        ("NodePort", " ,-", "foo", false),
+        ("ClusterIP", "-foo", "foo", true),
+    ] {
+        let service = service("default", "a", kind, json!({"nodeport.openyurt.io/listen": rule}));
+        let seen = seen(&[NodePortIsolation], &node(pool), &Topology::default(), &service);
+        assert_eq!(seen == service, kept, "{kind} {rule:?} in {pool:?}");
+        assert_eq!(seen.is_null(), !kept);
+    }
+    let plain = service("default", "a", "NodePort", json!(null));
+    assert_eq!(seen_with(NodePortIsolation, &plain), plain);
+}
+
+#[test]
+fn kube_proxy_loses_its_kubeconfig_line_and_nothing_else() {
+    let config_map = |name: &str, config: &str| json!({"metadata": {"namespace": "kube-system", "name": name}, "data": {"config.conf": config, "kubeconfig.conf": "kubeconfig: x"}});
+    for end in ["\n", "\r\n"] {
+        let before = format!(
+            "clientConnection:{end}      kubeconfig: /var/lib/kube-proxy/kubeconfig.conf{end}  qps: 0"
+        );
+        let after = before.replace("  kubeconfig:", "  #kubeconfig:");
+        for config in [&before, &after] {
+            assert_eq!(
+                seen_with(InClusterConfig, &config_map("kube-proxy", config)),
+                config_map("kube-proxy", &after)
+            );
+        }
+        assert_eq!(
+            seen_with(InClusterConfig, &config_map("other", &before)),
+            config_map("other", &before)
+        );
+    }
+}
+
+#[test]
+fn the_kubernetes_slice_of_the_proxys_family_points_at_it() {
+    let slice = |name: &str, family: &str| {
+        json!({
+            "metadata": {"namespace": "default", "name": name}, "addressType": family, "future": true,
+            "endpoints": [{"addresses": ["172.16.0.14"]}, {"addresses": ["172.16.0.15"]}],
+            "ports": [{"name": "https", "port": 6443, "protocol": "TCP"}],
+        })
+    };
+    for (ip, family, other) in [("169.254.2.1", "IPv4", "IPv6"), ("fd00::2:1", "IPv6", "IPv4")] {
+        let node = Node {
+            proxy_ip: ip.parse().unwrap(),
+            ..node("foo")
+        };
+        let seen = |slice: &Value| seen(&[ForwardKubeSvcTraffic], &node, &Topology::default(), slice);
+        let mut expected = slice("kubernetes", family);
+        expected["endpoints"] = json!([{"addresses": [ip], "conditions": {"ready": true}}]);
+        expected["ports"][0]["port"] = json!(10268);
+        assert_eq!(seen(&slice("kubernetes", family)), expected);
+        for unchanged in [slice("kubernetes", other), slice("foo", family)] {
+            assert_eq!(seen(&unchanged), unchanged);
+        }
+    }
+}
+
+#[test]
+fn service_variables_are_replaced_but_never_added() {
+    let env = |host: &str, port: &str| {
+        json!([
+            {"name": "KUBERNETES_SERVICE_HOST", "value": host}, {"name": "OTHER", "value": "x"},
+            {"name": "KUBERNETES_SERVICE_PORT", "value": port, "future": 1},
+        ])
+    };
+    let pod = |host, port| {
+        json!({"metadata": {"name": "p"}, "spec": {
+            "initContainers": [{"env": env("some-host", "1234")}],
+            "containers": [{"name": "without"}, {"env": [{"name": "OTHER"}]}, {"env": env(host, port)}],
+        }})
+    };
+    assert_eq!(
+        seen_with(ServiceEnvUpdater, &pod("some-host", "1234")),
+        pod("169.254.2.1", "10268")
+    );
+}
+
+fn topology(key: &str, pool: &[Value]) -> Topology {
+    let mut topology = Topology::default();
+    let service = service(
+        "default",
+        "web",
+        "ClusterIP",
+        json!({"openyurt.io/topologyKeys": key}),
+    );
+    topology.set_service("default", "web", Some(&bytes(&service)));
+    let pool: Vec<_> = pool.iter().map(bytes).collect();
+    topology.set_pool(pool.iter().map(Vec::as_slice));
+    topology
+}
+
+/// An EndpointSlice v1, one of v1beta1 and an Endpoints object, with those of five endpoints whose indexes are given.
+fn endpoint_objects(indexes: &[usize]) -> [Value; 3] {
+    let nodes = [Some("node1"), Some("node2"), Some("node1"), Some("node3"), None];
+    let list = |endpoint: fn(usize, Option<&str>) -> Value| -> Vec<_> {
+        indexes.iter().map(|&i| endpoint(i, nodes[i])).collect()
+    };
+    let slice = |endpoints| {
+        json!({
+            "metadata": {"namespace": "default", "name": "web-abc", "labels": {"kubernetes.io/service-name": "web"}},
+            "addressType": "IPv4", "endpoints": endpoints, "future": [1],
+        })
+    };
+    let addresses = list(|i, node| json!({"ip": i, "nodeName": node}));
+    let subset = json!({"addresses": addresses, "notReadyAddresses": addresses, "ports": [{"port": 80}]});
+    [
+        slice(list(
+            |i, node| json!({"addresses": [i], "nodeName": node, "future": "x"}),
+        )),
+        slice(list(
+            |i, node| json!({"addresses": [i], "topology": {"kubernetes.io/hostname": node}}),
+        )),
+        json!({"metadata": {"namespace": "default", "name": "web"}, "subsets": Vec::from_iter((!indexes.is_empty()).then_some(subset))}),
+    ]
+}
+
+#[test]
+fn endpoints_stay_on_the_node_or_in_the_pool() {
+    const ALL: &[usize] = &[0, 1, 2, 3, 4];
+    let pool = |nodes: &[&str]| vec![json!({"status": {"nodes": nodes}})];
+    let buckets = vec![
+        json!({"nodes": [{"name": "node2"}]}),
+        json!({"nodes": [{"name": "node3"}]}),
+    ];
+    let cases: [(_, _, _, &[usize]); 9] = [
+        ("kubernetes.io/hostname", "a", pool(&["node1", "node3"]), &[0, 2]),
+        ("openyurt.io/nodepool", "a", pool(&["node1", "node3"]), &[0, 2, 3]),
+        ("kubernetes.io/zone", "a", pool(&["node1", "node3"]), &[0, 2, 3]),
+        ("openyurt.io/nodepool", "a", buckets, &[1, 3]),
+        ("openyurt.io/nodepool", "", vec![], &[0, 2]),
+        ("openyurt.io/nodepool", "a", pool(&["node9"]), &[]),
+        ("openyurt.io/nodepool", "a", vec![json!({"status": {}})], &[]),
+        ("openyurt.io/nodepool", "a", vec![], ALL),
+        ("something/else", "a", pool(&["node1"]), ALL),
+    ];
+    for (key, pool_name, pool, kept) in cases {
+        let topology = topology(key, &pool);
+        let seen = endpoint_objects(ALL)
+            .map(|object| seen(&[ServiceTopology], &node(pool_name), &topology, &object));
+        assert_eq!(seen, endpoint_objects(kept), "{key} {pool:?}");
+    }
+}
+
+#[test]
+fn topology_reports_the_changes_that_alter_endpoints() {
+    let mut topology = topology("kubernetes.io/hostname", &[]);
+    let [mut slice, _, endpoints] = endpoint_objects(&[1]);
+    for object in [&slice, &endpoints] {
+        assert_eq!(service_of(&bytes(object)).as_deref(), Some("web"));
+        assert!(topology.affects(&bytes(object)));
+    }
+    slice["metadata"]["namespace"] = json!("other");
+    assert_eq!(seen(&[ServiceTopology], &node("a"), &topology, &slice), slice);
+    slice["metadata"] = json!({"namespace": "default", "name": "web"});
+    assert_eq!(service_of(&bytes(&slice)), None);
+    assert_eq!(seen(&[ServiceTopology], &node("a"), &topology, &slice), slice);
+
+    let annotated = |key| {
+        bytes(&service(
+            "default",
+            "web",
+            "NodePort",
+            json!({"openyurt.io/topologyKeys": key}),
+        ))
+    };
+    assert!(!topology.set_service("default", "web", Some(&annotated("kubernetes.io/hostname"))));
+    assert!(topology.set_service("default", "web", Some(&annotated("openyurt.io/nodepool"))));
+    assert!(topology.set_service("default", "web", None));
+    assert!(!topology.set_service("default", "web", Some(&annotated(""))));
+    let pool: &[u8] = br#"{"status":{"nodes":["a"]}}"#;
+    assert_eq!(
+        [
+            topology.set_pool([pool]),
+            topology.set_pool([pool]),
+            topology.set_pool([])
+        ],
+        [true, false, true]
+    );
+    assert_eq!(topology, Topology::default());
+}
+
+#[test]
+fn lists_lose_hidden_items_and_single_objects_do_not() {
+    let set = FilterSet::from_iter([MasterService, DiscardCloudService]);
+    let body = |value: &Value| {
+        let filtered = set.apply_to_body(&node("a"), &Topology::default(), &bytes(value));
+        filtered.map(|json| serde_json::from_slice::<Value>(&json).unwrap())
+    };
+    let list =
+        |items: &[&Value]| json!({"kind": "ServiceList", "metadata": {"continue": "x"}, "items": items});
+    let plain = service("default", "a", "ClusterIP", json!({}));
+    let hidden = service(
+        "default",
+        "b",
+        "LoadBalancer",
+        json!({"svc.openyurt.io/discard": "true"}),
+    );
+    let kubernetes = service("default", "kubernetes", "ClusterIP", json!({}));
+    let redirected = seen_with(MasterService, &kubernetes);
+    assert_eq!(
+        body(&list(&[&plain, &hidden, &kubernetes])),
+        Some(list(&[&plain, &redirected]))
+    );
+    assert_eq!(body(&kubernetes), Some(redirected));
+    for unchanged in [
+        list(&[&plain]),
+        list(&[]),
+        json!({"items": null}),
+        hidden,
+        json!({"kind": "Status"}),
+        json!([1]),
+    ] {
+        assert_eq!(body(&unchanged), None, "{unchanged}");
+    }
+}
+
+/// Replaces each value of each object by each wrong type in turn.
+#[test]
+fn malformed_objects_never_cause_a_panic_or_invalid_json() {
+    fn pointers(value: &Value, at: String, found: &mut Vec<String>) {
+        for (key, child) in value.as_object().into_iter().flatten() {
+            pointers(child, format!("{at}/{}", key.replace('/', "~1")), found);
+        }
+        for (index, child) in value.as_array().into_iter().flatten().enumerate() {
+            pointers(child, format!("{at}/{index}"), found);
+        }
+        found.push(at);
+    }
+    let topology = topology("kubernetes.io/hostname", &[]);
+    let mut objects = endpoint_objects(&[0, 1]).to_vec();
+    objects.push(service(
+        "default",
+        "a",
+        "NodePort",
+        json!({"nodeport.openyurt.io/listen": "*"}),
+    ));
+    objects.push(json!({"spec": {"containers": [{"env": [{"name": "KUBERNETES_SERVICE_HOST"}, {}]}]}, "data": {"config.conf": "kubeconfig: x"}}));
+    for object in objects {
+        let mut all = Vec::new();
+        pointers(&object, String::new(), &mut all);
+        for pointer in all {
+            for wrong in [json!(null), json!(1), json!("x"), json!([1]), json!({})] {
+                let mut object = object.clone();
+                *object.pointer_mut(&pointer).unwrap() = wrong;
+                for (namespace, name) in [("default", "kubernetes"), ("kube-system", "kube-proxy")] {
+                    if let Outcome::Changed(json) =
+                        FilterSet::ALL.apply(&node("a"), &topology, namespace, name, &bytes(&object))
+                    {
+                        assert!(serde_json::from_slice::<Value>(&json).unwrap().is_object());
+                    }
+                }
+            }
+        }
+    }
+    assert_eq!(
+        FilterSet::ALL.apply(&node("a"), &topology, "default", "kubernetes", b"k8s\0"),
+        Outcome::Unchanged
+    );
+}

@@ -1,0 +1,149 @@
+//! Service topology: which Services keep their traffic on the node or in the pool, and which nodes the pool has.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::rules::elements;
+use super::{Head, Node};
+
+const TOPOLOGY_ANNOTATION: &str = "openyurt.io/topologyKeys";
+const HOSTNAME: &str = "kubernetes.io/hostname";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Node,
+    Pool,
+}
+
+/// What [`super::Filter::ServiceTopology`] needs to know besides the object that it filters.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Topology {
+    /// The annotated Services, by namespace and name.
+    services: BTreeMap<String, BTreeMap<String, Scope>>,
+    /// `None` while the pool is unknown, which leaves endpoints as they are.
+    pool_nodes: Option<BTreeSet<String>>,
+}
+
+impl Topology {
+    /// Takes a Service's JSON, or `None` if it was deleted. Returns whether its endpoints now filter differently.
+    pub fn set_service(&mut self, namespace: &str, name: &str, json: Option<&[u8]>) -> bool {
+        let scope = json.and_then(Head::of).and_then(|service| {
+            match service.metadata.annotations[TOPOLOGY_ANNOTATION].as_str()? {
+                HOSTNAME => Some(Scope::Node),
+                "openyurt.io/nodepool" | "kubernetes.io/zone" => Some(Scope::Pool),
+                _ => None,
+            }
+        });
+        if scope == self.scope(namespace, name) {
+            return false;
+        }
+        let services = self.services.entry(namespace.to_owned()).or_default();
+        match scope {
+            Some(scope) => services.insert(name.to_owned(), scope),
+            None => services.remove(name),
+        };
+        if services.is_empty() {
+            self.services.remove(namespace);
+        }
+        true
+    }
+
+    /// Takes the JSON of the node's NodePool, or of all its NodeBuckets. Returns whether the members changed.
+    pub fn set_pool<'a>(&mut self, objects: impl IntoIterator<Item = &'a [u8]>) -> bool {
+        let mut nodes: Option<BTreeSet<String>> = None;
+        for object in objects
+            .into_iter()
+            .filter_map(|json| serde_json::from_slice::<Value>(json).ok())
+        {
+            let of_pool = object["status"]["nodes"].as_array().into_iter().flatten();
+            let of_bucket = object["nodes"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .map(|node| &node["name"]);
+            let names = of_pool.chain(of_bucket).filter_map(Value::as_str);
+            nodes.get_or_insert_default().extend(names.map(str::to_owned));
+        }
+        let changed = nodes != self.pool_nodes;
+        self.pool_nodes = nodes;
+        changed
+    }
+
+    /// Whether an EndpointSlice or Endpoints object belongs to a Service with a topology.
+    pub fn affects(&self, json: &[u8]) -> bool {
+        let head = Head::of(json);
+        head.is_some_and(|head| {
+            self.scope(&head.metadata.namespace, service_name(&head))
+                .is_some()
+        })
+    }
+
+    pub(super) fn has_services_in(&self, namespace: &str) -> bool {
+        self.services.contains_key(namespace)
+    }
+
+    fn scope(&self, namespace: &str, name: &str) -> Option<Scope> {
+        self.services.get(namespace)?.get(name).copied()
+    }
+
+    /// Removes the endpoints that are out of scope or on no known node. Returns whether there were any.
+    pub(super) fn restrict(&self, node: &Node, object: &mut Value) -> bool {
+        let Ok(head) = <Head as serde::Deserialize>::deserialize(&*object) else {
+            return false;
+        };
+        let pool = match (
+            self.scope(&head.metadata.namespace, service_name(&head)),
+            &self.pool_nodes,
+        ) {
+            (Some(Scope::Node), _) => None,
+            (Some(Scope::Pool), _) if node.pool.is_empty() => None,
+            (Some(Scope::Pool), Some(nodes)) => Some(nodes),
+            (Some(Scope::Pool), None) | (None, _) => return false,
+        };
+        let in_scope = |endpoint: &Value| {
+            // discovery.k8s.io/v1beta1 has the node in `topology`.
+            let name = endpoint["nodeName"]
+                .as_str()
+                .or(endpoint["topology"][HOSTNAME].as_str());
+            name.is_some_and(|name| pool.map_or(name == node.name, |nodes| nodes.contains(name)))
+        };
+        let mut changed = retain(object, "endpoints", in_scope);
+        let lists = ["addresses", "notReadyAddresses"];
+        for subset in elements(object, "/subsets") {
+            for list in lists {
+                changed |= retain(subset, list, in_scope);
+            }
+        }
+        changed
+            | retain(object, "subsets", |subset| {
+                lists.iter().any(|list| !subset[list][0].is_null())
+            })
+    }
+}
+
+/// Returns whether an element was removed from the array field.
+fn retain(object: &mut Value, field: &str, keep: impl Fn(&Value) -> bool) -> bool {
+    object
+        .get_mut(field)
+        .and_then(Value::as_array_mut)
+        .is_some_and(|elements| {
+            let before = elements.len();
+            elements.retain(keep);
+            elements.len() < before
+        })
+}
+
+fn service_name(head: &Head) -> &str {
+    match head.address_type {
+        Some(_) => head.metadata.labels["kubernetes.io/service-name"]
+            .as_str()
+            .unwrap_or_default(),
+        None => &head.metadata.name,
+    }
+}
+
+/// The name of the Service that an EndpointSlice or Endpoints object belongs to.
+pub fn service_of(json: &[u8]) -> Option<String> {
+    Some(service_name(&Head::of(json)?).to_owned()).filter(|name| !name.is_empty())
+}
