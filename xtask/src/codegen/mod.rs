@@ -36,9 +36,10 @@ const TABLES: [Table; 3] = [
 ];
 
 /// Pages and tables that a crate's own test writes when it is asked to: name, variable, package.
-const BY_TEST: [(&str, &str, &str); 3] = [
+const BY_TEST: [(&str, &str, &str); 4] = [
     ("crds", "UPDATE_FACTS", "api"),
     ("search-crds", "UPDATE_FACTS", "search-api"),
+    ("edge-crds", "UPDATE_FACTS", "edge-api"),
     ("cli", "UPDATE_DOCS", "tombolo"),
 ];
 

@@ -1,1 +1,9 @@
-//! Runs the node pool controllers and their webhooks.
+//! The node pool controllers and their webhooks, in place of Yurt-Manager: the shell around `pooling`'s plans. The
+//! entry point is [`run`]. It does not know the node proxy.
+
+mod config;
+mod controllers;
+pub mod install;
+
+pub use config::{Config, ConfigError};
+pub use controllers::{CONTROLLERS, Registration, run};

@@ -1,0 +1,70 @@
+//! Well-known labels, annotations, finalizers and condition types. OpenYurt's components depend on their spelling.
+
+/// On a Node: its pool.
+pub const NODE_POOL_LABEL: &str = "apps.openyurt.io/nodepool";
+/// On a Node without a pool: the pool to join.
+pub const DESIRED_NODE_POOL_LABEL: &str = "apps.openyurt.io/desired-nodepool";
+/// On a Node: `true` if it is an edge node.
+pub const EDGE_WORKER_LABEL: &str = "openyurt.io/is-edge-worker";
+/// On a Node: the labels, annotations and taints that it has from its pool, as JSON.
+pub const PREVIOUS_ATTRIBUTES_ANNOTATION: &str = "nodepool.openyurt.io/previous-attributes";
+/// On a Node: `true` in a host-network pool. Also an annotation of NodePools before v1beta2.
+pub const HOST_NETWORK_LABEL: &str = "nodepool.openyurt.io/hostnetwork";
+/// On a NodePool: `edge` or `cloud`.
+pub const POOL_TYPE_LABEL: &str = "nodepool.openyurt.io/type";
+/// On a Pod: `true` keeps it off host-network pools.
+pub const EXCLUDE_HOST_NETWORK_POOL_ANNOTATION: &str = "apps.openyurt.io/exclude-host-network-pool";
+/// On a ConfigMap that the edge proxy reads: its name.
+pub const CONFIG_MAP_NAME_LABEL: &str = "openyurt.io/configmap-name";
+/// On a NodeBucket or a PoolService: its pool.
+pub const OWNING_POOL_LABEL: &str = "openyurt.io/pool-name";
+/// On an object of a kind with several versions: the fields that its version lacks, as JSON.
+pub const CONVERSION_ANNOTATION: &str = "edge.tombolo.io/conversion-data";
+/// On a workload or a ControllerRevision: its YurtAppSet.
+pub const APP_SET_LABEL: &str = "apps.openyurt.io/ref-yurtappset";
+/// On a workload and its Pods: the name of their ControllerRevision.
+pub const REVISION_HASH_LABEL: &str = "apps.openyurt.io/controller-revision-hash";
+/// On a workload and its Pods: their pool.
+pub const POOL_NAME_LABEL: &str = "apps.openyurt.io/pool-name";
+/// On a workload: its pool.
+pub const REF_NODE_POOL_ANNOTATION: &str = "apps.openyurt.io/ref-nodepool";
+/// On a static Pod, its upgrade worker and its ConfigMap: the hash of the template.
+pub const STATIC_POD_HASH_ANNOTATION: &str = "openyurt.io/static-pod-hash";
+/// On a DaemonSet: `OTA` or `AdvancedRollingUpdate`, in any case.
+pub const UPDATE_STRATEGY_ANNOTATION: &str = "apps.openyurt.io/update-strategy";
+/// On a DaemonSet: a number or a percentage of Pods.
+pub const MAX_UNAVAILABLE_ANNOTATION: &str = "apps.openyurt.io/max-unavailable";
+/// Of a Pod: a newer template waits for an over-the-air upgrade.
+pub const POD_NEED_UPGRADE_CONDITION: &str = "PodNeedUpgrade";
+/// Of a Pod: the images of its next version are on its node.
+pub const POD_IMAGE_READY_CONDITION: &str = "PodImageReady";
+/// On a Node: `true` makes it autonomous without a limit. Deprecated.
+pub const AUTONOMY_ANNOTATION: &str = "node.beta.openyurt.io/autonomy";
+/// On a Node: `true` binds its Pods to it. Deprecated.
+pub const BINDING_ANNOTATION: &str = "apps.openyurt.io/binding";
+/// On a Node: how long it is autonomous, as a Go duration; zero or less is unlimited.
+pub const AUTONOMY_DURATION_ANNOTATION: &str = "node.openyurt.io/autonomy-duration";
+/// On a Pod: its own `tolerationSeconds` for a node that is not ready.
+pub const ORIGINAL_NOT_READY_TOLERATION_ANNOTATION: &str =
+    "apps.openyurt.io/original-not-ready-toleration-duration";
+/// On a Pod: its own `tolerationSeconds` for an unreachable node.
+pub const ORIGINAL_UNREACHABLE_TOLERATION_ANNOTATION: &str =
+    "apps.openyurt.io/original-unreachable-toleration-duration";
+/// On a Service: `kubernetes.io/hostname`, `kubernetes.io/zone` or `openyurt.io/nodepool`.
+pub const TOPOLOGY_KEYS_ANNOTATION: &str = "openyurt.io/topologyKeys";
+/// On Endpoints and EndpointSlices: Unix seconds, written to cause a watch event.
+pub const UPDATE_TRIGGER_ANNOTATION: &str = "openyurt.io/update-trigger";
+/// On a PoolService: its Service.
+pub const SERVICE_NAME_LABEL: &str = "openyurt.io/service-name";
+/// On a Service: the pools that get a load balancer, as a label selector.
+pub const NODE_POOL_SELECTOR_ANNOTATION: &str = "service.openyurt.io/nodepool-labelselector";
+/// On a PoolService: the controller that owns it.
+pub const POOL_SERVICE_MANAGED_BY_LABEL: &str = "poolservice.openyurt.io/managed-by";
+/// On a Service with PoolServices.
+pub const POOL_SERVICE_FINALIZER: &str = "poolservice.openyurt.io/resources";
+/// On a Job: the node that it converts.
+pub const CONVERSION_NODE_LABEL: &str = "openyurt.io/conversion-node";
+/// On a conversion Job.
+pub const NODE_CONVERSION_FINALIZER: &str = "openyurt.io/node-conversion";
+/// Of a Node: the state of its conversion.
+pub const NODE_CONVERSION_FAILED_CONDITION: &str = "YurtNodeConversionFailed";

@@ -1,0 +1,206 @@
+//! NodePool in its three versions: a group of nodes, usually one site.
+
+use std::collections::BTreeMap;
+
+use crd::{Column, Crd, Scope, Version};
+use k8s_openapi::api::core::v1::Taint;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::APPS_GROUP;
+
+crd::kind! {
+    /// A group of nodes, usually one site.
+    NodePool {
+        /// What the pool is, and what its nodes get.
+        spec: Option<Spec>,
+        /// Its nodes and leaders.
+        status: Option<Status>,
+    }
+}
+
+crd::kind! {
+    /// A group of nodes, usually one site.
+    NodePoolV1beta1 {
+        /// What the pool is, and what its nodes get.
+        spec: Option<SpecV1beta1>,
+        /// Its nodes.
+        status: Option<Members>,
+    }
+}
+
+crd::kind! {
+    /// A group of nodes, usually one site.
+    NodePoolV1alpha1 {
+        /// What the pool is, and what its nodes get.
+        spec: Option<SpecV1alpha1>,
+        /// Its nodes.
+        status: Option<Members>,
+    }
+}
+
+/// The fields that the spec has in every version.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct CommonSpec {
+    /// `Edge` (the default) or `Cloud`. Immutable.
+    pub r#type: Option<String>,
+    /// Labels for every node of the pool.
+    pub labels: Option<BTreeMap<String, String>>,
+    /// Annotations for every node of the pool.
+    pub annotations: Option<BTreeMap<String, String>>,
+    /// Taints for every node of the pool.
+    pub taints: Option<Vec<Taint>>,
+}
+
+/// The spec of v1alpha1.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct SpecV1alpha1 {
+    /// The fields of every version.
+    #[serde(flatten)]
+    pub common: CommonSpec,
+    /// Has no effect: nodes join a pool by their label `apps.openyurt.io/nodepool`.
+    pub selector: Option<LabelSelector>,
+}
+
+/// The spec of v1beta1.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SpecV1beta1 {
+    /// The fields of every version.
+    #[serde(flatten)]
+    pub common: CommonSpec,
+    /// The nodes have no pod network. Only for Edge pools. Immutable.
+    pub host_network: Option<bool>,
+}
+
+/// The spec of v1beta2.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Spec {
+    /// The fields of v1beta1.
+    #[serde(flatten)]
+    pub v1beta1: SpecV1beta1,
+    /// The nodes reach each other directly. Immutable.
+    pub inter_connectivity: Option<bool>,
+    /// Elect leaders, whose edge proxies serve the pool-scope resources to the other nodes.
+    pub enable_leader_election: Option<bool>,
+    /// `random` (the default): any ready node may lead. `mark`: only those that `leaderNodeLabelSelector` selects.
+    pub leader_election_strategy: Option<String>,
+    /// The labels of the nodes that may lead, under the strategy `mark`.
+    pub leader_node_label_selector: Option<BTreeMap<String, String>>,
+    /// How many leaders to elect. Default 1.
+    pub leader_replicas: Option<i32>,
+    /// The resources that the leaders watch for the whole pool. A new pool always has Services and EndpointSlices.
+    pub pool_scope_metadata: Option<Vec<Resource>>,
+}
+
+/// A resource of the API.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Resource {
+    /// The API group; empty for the core group.
+    pub group: String,
+    /// The version.
+    pub version: String,
+    /// The lower-case plural.
+    pub resource: String,
+}
+
+/// The status before v1beta2.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Members {
+    /// The names of the pool's nodes, sorted.
+    pub nodes: Option<Vec<String>>,
+    /// How many of them are ready.
+    pub ready_node_num: Option<i32>,
+    /// How many are not.
+    pub unready_node_num: Option<i32>,
+}
+
+/// The status of v1beta2.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Status {
+    /// The pool's nodes.
+    #[serde(flatten)]
+    pub members: Members,
+    /// `LeaderReady`, while leader election is enabled.
+    pub conditions: Option<Vec<Condition>>,
+    /// The leaders.
+    pub leader_endpoints: Option<Vec<Leader>>,
+    /// When the leaders last changed.
+    pub leader_last_elected_time: Option<Time>,
+    /// How many leaders there are.
+    pub leader_num: Option<i32>,
+}
+
+/// A leader of a pool.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Leader {
+    /// The name of its Node.
+    pub node_name: String,
+    /// Its InternalIP.
+    pub address: String,
+}
+
+/// A condition of a pool.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Condition {
+    /// What the condition is about.
+    pub r#type: Option<String>,
+    /// `True` or `False`.
+    pub status: Option<String>,
+    /// One CamelCase word for programs.
+    pub reason: Option<String>,
+    /// Details for people.
+    pub message: Option<String>,
+    /// When the status last changed.
+    pub last_transition_time: Option<Time>,
+    /// The generation of the pool that this was computed from.
+    pub observed_generation: Option<i64>,
+}
+
+const TYPE: Column = Column::text("Type", ".spec.type");
+const READY: Column = Column::new("ReadyNodes", ".status.readyNodeNum", "integer");
+const NOT_READY: Column = Column::new("NotReadyNodes", ".status.unreadyNodeNum", "integer");
+const LEADERS: Column = Column::new("LeaderNodes", ".status.leaderNum", "integer");
+const ELECTED: Column = Column::new("LeaderElectionAge", ".status.leaderLastElectedTime", "date");
+const AGE: Column = Column::age("Age");
+
+pub(crate) fn crd() -> Value {
+    let crd = Crd {
+        group: APPS_GROUP,
+        kind: "NodePool",
+        plural: "nodepools",
+        scope: Scope::Cluster,
+        short_names: &["np"],
+        categories: &["yurt"],
+        versions: &[
+            Version {
+                deprecated: Some(
+                    "apps.openyurt.io/v1alpha1 NodePool is deprecated; use apps.openyurt.io/v1beta2",
+                ),
+                status: true,
+                columns: &[TYPE, READY, NOT_READY, AGE],
+                ..Version::new("v1alpha1", NodePoolV1alpha1::json_schema)
+            },
+            Version {
+                status: true,
+                columns: &[TYPE, READY, NOT_READY, AGE],
+                ..Version::new("v1beta1", NodePoolV1beta1::json_schema)
+            },
+            Version {
+                storage: true,
+                status: true,
+                columns: &[TYPE, READY, NOT_READY, LEADERS, ELECTED, AGE],
+                ..Version::new("v1beta2", NodePool::json_schema)
+            },
+        ],
+        conversion: crate::WEBHOOK_CONVERSION,
+    };
+    crd.generate().expect("v1beta2 is the one storage version")
+}

@@ -1,0 +1,59 @@
+//! An RBAC rule as a constant, so that a controller or a webhook declares what it uses beside its code.
+
+use serde_json::{Value, json};
+
+/// A PolicyRule for one API group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rule {
+    group: &'static str,
+    resources: &'static [&'static str],
+    verbs: &'static [&'static str],
+    names: &'static [&'static str],
+    namespaced: bool,
+}
+
+impl Rule {
+    /// For all objects of the resources, in every namespace.
+    pub const fn new(
+        group: &'static str,
+        resources: &'static [&'static str],
+        verbs: &'static [&'static str],
+    ) -> Self {
+        Self {
+            group,
+            resources,
+            verbs,
+            names: &[],
+            namespaced: false,
+        }
+    }
+
+    /// Only for the objects of these names.
+    #[must_use]
+    pub const fn named(self, names: &'static [&'static str]) -> Self {
+        Self { names, ..self }
+    }
+
+    /// Only in the working namespace.
+    #[must_use]
+    pub const fn in_working_namespace(self) -> Self {
+        Self {
+            namespaced: true,
+            ..self
+        }
+    }
+
+    /// Whether it belongs in a Role rather than in a ClusterRole.
+    pub fn is_namespaced(&self) -> bool {
+        self.namespaced
+    }
+
+    /// The entry of `rules`.
+    pub fn to_value(&self) -> Value {
+        let mut rule = json!({"apiGroups": [self.group], "resources": self.resources, "verbs": self.verbs});
+        if !self.names.is_empty() {
+            rule["resourceNames"] = json!(self.names);
+        }
+        rule
+    }
+}

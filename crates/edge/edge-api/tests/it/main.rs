@@ -1,0 +1,55 @@
+//! Our CRDs against the facts of OpenYurt's.
+
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the facts are files, and written when a variable asks for it"
+)]
+
+use std::path::{Path, PathBuf};
+
+use machinery::meta;
+use serde_json::Value;
+
+fn facts_file(crd: &Value) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("facts/{}.tsv", meta::name(crd)))
+}
+
+#[test]
+fn crds_hold_every_fact_of_openyurts() {
+    let crds = edge_api::crds();
+    for crd in &crds {
+        let theirs = std::fs::read_to_string(facts_file(crd)).unwrap();
+        let missing = crd::facts::missing(&theirs, &crd::facts::derive(crd));
+        assert_eq!(missing, Vec::<String>::new(), "{}", meta::name(crd));
+    }
+}
+
+#[test]
+#[allow(clippy::print_stderr, reason = "a test that is skipped says so")]
+fn tables_are_current() {
+    let shared = std::env::var_os("TOMBOLO_SHARED").map_or_else(
+        || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../../shared"),
+        PathBuf::from,
+    );
+    let folder = shared.join("compat/crds/openyurt");
+    if !folder.is_dir() {
+        eprintln!("SKIPPED: tables_are_current: {} is missing", folder.display());
+        return;
+    }
+    for crd in edge_api::crds() {
+        let (plural, group) = meta::name(&crd).split_once('.').unwrap();
+        let text = std::fs::read_to_string(folder.join(format!("{group}_{plural}.yaml"))).unwrap();
+        let table = crd::facts::derive(&codec::yaml::parse(&text).unwrap()[0]);
+        let path = facts_file(&crd);
+        if std::env::var_os("UPDATE_FACTS").is_some() {
+            std::fs::write(&path, &table).unwrap();
+        }
+        let committed = std::fs::read_to_string(&path).unwrap();
+        assert_eq!(
+            committed,
+            table,
+            "{} is stale: run `cargo xtask codegen edge-crds`",
+            path.display()
+        );
+    }
+}

@@ -1,0 +1,198 @@
+//! The admission webhooks. One table, [`WEBHOOKS`], gives their URL paths, their entries in the webhook configurations,
+//! their RBAC rules and their handlers, so these cannot disagree.
+
+mod lookups;
+mod review;
+
+use edge_api::Rule;
+use machinery::{ApiError, ApiResource, Cause, meta};
+use serde_json::{Value, json};
+
+pub use lookups::{By, Lookup, Lookups};
+pub use review::respond;
+
+use crate::node_pool;
+
+/// Every admission webhook.
+pub static WEBHOOKS: &[Webhook] = &[
+    node_pool::webhooks::MUTATE_POOL,
+    node_pool::webhooks::VALIDATE_POOL,
+    node_pool::node_webhooks::MUTATE_NODE,
+    node_pool::node_webhooks::VALIDATE_NODE,
+    node_pool::node_webhooks::MUTATE_POD,
+];
+
+/// An admission webhook for one resource.
+#[derive(Debug)]
+pub struct Webhook {
+    /// Its name in the webhook configuration.
+    pub name: &'static str,
+    /// The resource, in the version that the handler takes. The API server converts other versions.
+    pub resource: ApiResource,
+    /// When it is called.
+    pub operations: &'static [Operation],
+    /// What happens while it does not answer.
+    pub failure: Failure,
+    /// The flag that turns it off.
+    pub switch: Switch,
+    /// A CEL expression without which it is not called. Kubernetes before 1.28 calls it anyway.
+    pub match_condition: Option<&'static str>,
+    /// The RBAC rules for its [`Lookups`].
+    pub rules: &'static [Rule],
+    /// What it does.
+    pub handler: Handler,
+}
+
+/// The kind of a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Operation {
+    /// A new object.
+    Create,
+    /// An update or a patch.
+    Update,
+    /// A deletion.
+    Delete,
+}
+
+impl Operation {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Create => "CREATE",
+            Self::Update => "UPDATE",
+            Self::Delete => "DELETE",
+        }
+    }
+}
+
+/// A `failurePolicy`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Failure {
+    /// The write is rejected. Only for our own kinds.
+    Fail,
+    /// The write is admitted: a cluster must work without the webhook server.
+    Ignore,
+}
+
+/// What turns a webhook off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Switch {
+    /// `--controllers` without this alias.
+    Controller(&'static str),
+    /// `--disable-independent-webhooks` with this name.
+    Independent(&'static str),
+}
+
+/// A webhook's logic. An error is the `Status` that the client gets.
+#[derive(Debug, Clone, Copy)]
+pub enum Handler {
+    /// Changes a copy of the request's object.
+    Mutate(fn(&Request, &Lookups, &mut Value) -> Result<(), ApiError>),
+    /// Admits or rejects.
+    Validate(fn(&Request, &Lookups) -> Result<(), ApiError>),
+}
+
+/// A write to admit.
+#[derive(Debug, Clone)]
+pub struct Request {
+    /// Its kind.
+    pub operation: Operation,
+    /// The name of the user who writes.
+    pub user: String,
+    /// The new object; null for a deletion.
+    pub object: Value,
+    /// The stored object; null for a creation.
+    pub old_object: Value,
+    /// The namespace of the controllers and their ServiceAccount.
+    pub working_namespace: String,
+}
+
+impl Webhook {
+    /// Whether it belongs in the MutatingWebhookConfiguration.
+    pub fn is_mutating(&self) -> bool {
+        matches!(self.handler, Handler::Mutate(_))
+    }
+
+    /// Its URL path, which is Yurt-Manager's.
+    pub fn path(&self) -> String {
+        let verb = if self.is_mutating() { "mutate" } else { "validate" };
+        let group = match &*self.resource.group {
+            "" => "core-openyurt-io".to_owned(),
+            group => group.replace('.', "-"),
+        };
+        format!(
+            "/{verb}-{group}-{}-{}",
+            self.resource.version,
+            self.resource.kind.to_lowercase()
+        )
+    }
+
+    /// Its entry in a webhook configuration. The defaults are spelled out, so that it equals the stored entry.
+    pub fn entry(&self, client_config: Value) -> Value {
+        let (policy, timeout) = match self.failure {
+            Failure::Fail => ("Fail", 10),
+            // Every matching write waits this long for a server that hangs.
+            Failure::Ignore => ("Ignore", 3),
+        };
+        let operations: Vec<&str> = self.operations.iter().map(|it| it.as_str()).collect();
+        let resource = &self.resource;
+        let mut entry = json!({
+            "name": self.name, "clientConfig": client_config, "admissionReviewVersions": ["v1"], "sideEffects": "None",
+            "failurePolicy": policy, "timeoutSeconds": timeout, "matchPolicy": "Equivalent",
+            "namespaceSelector": {}, "objectSelector": {},
+            "rules": [{
+                "apiGroups": [resource.group], "apiVersions": [resource.version], "resources": [resource.plural],
+                "operations": operations, "scope": "*",
+            }],
+        });
+        if self.is_mutating() {
+            entry["reinvocationPolicy"] = json!("Never");
+        }
+        if let Some(expression) = self.match_condition {
+            entry["matchConditions"] = json!([{"name": "relevant", "expression": expression}]);
+        }
+        entry
+    }
+
+    /// Runs the handler, and returns the object as it leaves it. The result counts only if `lookups` has no misses.
+    ///
+    /// # Errors
+    /// The handler's; 400 for an object of another kind or version.
+    pub fn admit(&self, request: &Request, lookups: &Lookups) -> Result<Value, ApiError> {
+        let subject = match request.operation {
+            Operation::Create | Operation::Update => &request.object,
+            Operation::Delete => &request.old_object,
+        };
+        let (expected, found) = (
+            (&*self.resource.api_version(), &*self.resource.kind),
+            (meta::api_version(subject), meta::kind(subject)),
+        );
+        if found != expected {
+            return Err(ApiError::bad_request(format!(
+                "webhook {} expects a {} {}, but got {:?} {:?}",
+                self.name, expected.0, expected.1, found.0, found.1
+            )));
+        }
+        let mut object = request.object.clone();
+        match self.handler {
+            Handler::Mutate(mutate) => mutate(request, lookups, &mut object)?,
+            Handler::Validate(validate) => validate(request, lookups)?,
+        }
+        Ok(object)
+    }
+}
+
+/// Rejects an object if there are causes.
+///
+/// # Errors
+/// 422 with the causes.
+pub fn invalid(resource: &ApiResource, object: &Value, causes: Vec<Cause>) -> Result<(), ApiError> {
+    if causes.is_empty() {
+        return Ok(());
+    }
+    Err(ApiError::invalid(
+        &resource.group,
+        &resource.kind,
+        meta::name(object),
+        causes,
+    ))
+}

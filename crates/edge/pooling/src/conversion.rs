@@ -1,0 +1,74 @@
+//! The conversion webhook: the table of kinds with several versions, and the annotation that keeps what a version lacks.
+
+use edge_api::APPS_GROUP;
+use edge_api::keys::CONVERSION_ANNOTATION;
+use machinery::json::items;
+use machinery::meta;
+use machinery::resource::split_api_version;
+use serde_json::{Value, json};
+
+/// Converts an object to another version of its kind, such as `v1beta1`, but for its `apiVersion`.
+type Convert = fn(Value, &str) -> Result<Value, String>;
+
+const CONVERSIONS: &[(&str, Convert)] = &[
+    // By kind.
+    ("NodePool", crate::node_pool::convert),
+];
+
+/// Converts an object to `api_version`.
+///
+/// # Errors
+/// If the kind or one of the two versions is unknown, or the object cannot be expressed in that version.
+pub fn convert(object: Value, api_version: &str) -> Result<Value, String> {
+    if meta::api_version(&object) == api_version {
+        return Ok(object);
+    }
+    let (group, version) = split_api_version(api_version);
+    let kind = meta::kind(&object);
+    let about = format!(
+        "{kind} {:?} cannot be converted to {api_version}",
+        meta::name(&object)
+    );
+    let found = CONVERSIONS
+        .iter()
+        .find(|(its, _)| *its == kind && group == APPS_GROUP);
+    let (_, convert) = found.ok_or_else(|| format!("{about}: unknown kind"))?;
+    let mut converted = convert(object, version).map_err(|why| format!("{about}: {why}"))?;
+    converted["apiVersion"] = json!(api_version);
+    Ok(converted)
+}
+
+/// The `response` of a ConversionReview for its `request`.
+pub fn respond(mut request: Value) -> Value {
+    let objects = request.get_mut("objects").map(Value::take).unwrap_or_default();
+    let api_version = request["desiredAPIVersion"].as_str().unwrap_or_default();
+    let converted = items(&objects).map(|object| convert(object.clone(), api_version));
+    match converted.collect::<Result<Vec<_>, _>>() {
+        Ok(objects) => {
+            json!({"uid": request["uid"], "convertedObjects": objects, "result": {"status": "Success"}})
+        }
+        Err(message) => json!({"uid": request["uid"], "result": {"status": "Failure", "message": message}}),
+    }
+}
+
+/// Keeps data in an object's annotation, for the conversion back.
+pub fn stash(object: &mut Value, data: Value) {
+    meta::set_annotation(object, CONVERSION_ANNOTATION, &data.to_string());
+}
+
+/// Removes the annotation of [`stash`], and returns its data if that is JSON. Clients can edit it: check what it holds.
+pub fn take_stash(object: &mut Value) -> Option<Value> {
+    let text = remove_annotation(object, CONVERSION_ANNOTATION)?;
+    serde_json::from_str(text.as_str()?).ok()
+}
+
+/// Removes an annotation, and the map of annotations if that was its last entry.
+pub(crate) fn remove_annotation(object: &mut Value, key: &str) -> Option<Value> {
+    let metadata = object.get_mut("metadata")?.as_object_mut()?;
+    let annotations = metadata.get_mut("annotations")?.as_object_mut()?;
+    let removed = annotations.remove(key)?;
+    if annotations.is_empty() {
+        metadata.remove("annotations");
+    }
+    Some(removed)
+}

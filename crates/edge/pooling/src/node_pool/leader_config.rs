@@ -1,0 +1,110 @@
+//! What edge proxies need of their pool's leaders: the ConfigMap `leader-hub-POOL`, and the leaders' ClusterRole.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use edge_api::builtin::{CLUSTER_ROLES, CONFIG_MAPS};
+use edge_api::keys::CONFIG_MAP_NAME_LABEL;
+use machinery::json::{items, list};
+use machinery::meta;
+use machinery::patch::merge_diff;
+use reconcile::{Action, Plan};
+use serde_json::{Value, json};
+
+use super::{is_owned_by, owned_by};
+
+/// What the name of a pool's ConfigMap begins with.
+pub const CONFIG_MAP_PREFIX: &str = "leader-hub-";
+/// The ClusterRole that lets leaders list and watch the pool-scope resources.
+pub const MULTIPLEXER_ROLE: &str = "yurt-hub-multiplexer";
+
+/// Keeps a pool's ConfigMap, which is `stored` in `namespace`, in step with the pool.
+pub fn config_map(pool: &Value, stored: Option<&Value>, namespace: &str) -> Plan {
+    if meta::is_deleting(pool) {
+        return Plan::default();
+    }
+    let spec = &pool["spec"];
+    let name = format!("{CONFIG_MAP_PREFIX}{}", meta::name(pool));
+    let label = name[..name.floor_char_boundary(63)].trim_end_matches(['-', '.']);
+    let data = json!({
+        "leaders": joined(&pool["status"]["leaderEndpoints"], &["nodeName", "address"]),
+        "pool-scoped-metadata": joined(&spec["poolScopeMetadata"], &["group", "version", "resource"]),
+        "interconnectivity": (spec["interConnectivity"] == true).to_string(),
+        "enable-leader-election": (spec["enableLeaderElection"] == true).to_string(),
+    });
+    let mut object = json!({
+        "apiVersion": "v1", "kind": "ConfigMap", "data": data,
+        "metadata": {
+            "namespace": namespace, "name": name, "labels": {CONFIG_MAP_NAME_LABEL: label},
+            "ownerReferences": owned_by(pool),
+        },
+    });
+    Plan::from_iter(match stored {
+        None => Some(Action::Apply {
+            resource: CONFIG_MAPS,
+            object,
+        }),
+        Some(stored) => {
+            let is_current = stored["data"] == data
+                && meta::label(stored, CONFIG_MAP_NAME_LABEL) == Some(label)
+                && is_owned_by(stored, pool);
+            object["data"] = merge_diff(&stored["data"], &data);
+            (!is_current).then(|| Action::patch(&CONFIG_MAPS, stored, object))
+        }
+    })
+}
+
+/// `a/b,a/b`, sorted.
+fn joined(entries: &Value, fields: &[&str]) -> String {
+    let line = |entry: &Value| {
+        fields
+            .iter()
+            .map(|field| text(&entry[field]))
+            .collect::<Vec<_>>()
+            .join("/")
+    };
+    Vec::from_iter(items(entries).map(line).collect::<BTreeSet<_>>()).join(",")
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// Keeps the leaders' ClusterRole at the pool-scope resources of all pools. A wildcard is never granted.
+pub fn cluster_role(pools: &[Arc<Value>], stored: Option<&Value>) -> Plan {
+    let mut groups: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for entry in pools
+        .iter()
+        .flat_map(|pool| items(&pool["spec"]["poolScopeMetadata"]))
+    {
+        let (group, resource) = (text(&entry["group"]), text(&entry["resource"]));
+        if !resource.is_empty() && !group.contains('*') && !resource.contains('*') {
+            groups.entry(group).or_default().insert(resource);
+        }
+    }
+    let rule = |(group, resources)| json!({"apiGroups": [group], "resources": resources, "verbs": ["list", "watch"]});
+    let rules: Vec<Value> = groups.iter().map(rule).collect();
+    if stored.is_some_and(|stored| normalized(list(&stored["rules"])) == normalized(&rules)) {
+        return Plan::default();
+    }
+    let object = json!({
+        "apiVersion": CLUSTER_ROLES.api_version(), "kind": CLUSTER_ROLES.kind,
+        "metadata": {"name": MULTIPLEXER_ROLE}, "rules": rules,
+    });
+    Plan::from_iter([Action::Apply {
+        resource: CLUSTER_ROLES,
+        object,
+    }])
+}
+
+/// Rules without the order of their lists.
+fn normalized(rules: &[Value]) -> BTreeSet<BTreeMap<&str, BTreeSet<&str>>> {
+    let fields = rules.iter().filter_map(Value::as_object);
+    fields
+        .map(|rule| {
+            rule.iter()
+                .map(|(field, values)| (field.as_str(), items(values).map(text).collect()))
+                .collect()
+        })
+        .collect()
+}

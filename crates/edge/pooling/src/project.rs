@@ -1,0 +1,38 @@
+//! What the shared informers keep of an object. A plan sees no more than this.
+
+use edge_api::keys::NODE_CONVERSION_FAILED_CONDITION;
+use machinery::meta;
+use serde_json::{Value, json};
+
+/// Any object, without its managed fields.
+pub fn object(mut object: Value) -> Value {
+    meta::ensure_metadata(&mut object).remove("managedFields");
+    object
+}
+
+/// A Node's metadata, taints and cordon, its InternalIPs, and the conditions `Ready` and `YurtNodeConversionFailed`.
+pub fn node(mut node: Value) -> Value {
+    keep(&mut node["spec"], &["taints", "unschedulable"]);
+    let status = &mut node["status"];
+    keep(status, &["addresses", "conditions"]);
+    for (list, types) in [
+        ("addresses", &["InternalIP"][..]),
+        ("conditions", &["Ready", NODE_CONVERSION_FAILED_CONDITION]),
+    ] {
+        if let Some(Value::Array(entries)) = status.get_mut(list) {
+            entries.retain(|entry| types.iter().any(|kept| entry["type"] == *kept));
+            entries.shrink_to_fit();
+        }
+    }
+    object(node)
+}
+
+/// Removes all but some fields of an object.
+fn keep(value: &mut Value, fields: &[&str]) {
+    match value {
+        Value::Object(map) => map.retain(|field, _| fields.contains(&field.as_str())),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
+            *value = json!({})
+        }
+    }
+}

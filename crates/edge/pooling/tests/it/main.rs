@@ -1,0 +1,6 @@
+//! The plans and the webhooks, as tables and as properties.
+
+#![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
+
+mod node_pools;
+mod objects;

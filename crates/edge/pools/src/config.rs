@@ -1,0 +1,197 @@
+//! What can be chosen about the controllers and their webhooks.
+
+use std::collections::BTreeMap;
+
+use pooling::admission::{Switch, Webhook};
+
+use crate::{CONTROLLERS, Registration};
+
+/// Yurt-Manager's controllers that are not built here, by alias and name. `--controllers` may name them.
+const ABSENT: &[(&str, &str)] = &[
+    ("delegatelease", "delegate-lease-controller"),
+    ("gatewaydns", "gateway-dns-controller"),
+    ("gatewayinternalservice", "gateway-internal-service-controller"),
+    ("gatewaypickup", "gateway-pickup-controller"),
+    ("gatewaypublicservice", "gateway-public-service-controller"),
+    ("platformadmin", "platform-admin-controller"),
+];
+/// The names that `--disable-independent-webhooks` takes.
+const INDEPENDENT_WEBHOOKS: [&str; 5] = ["*", "node", "pod", "endpoints", "endpointslice"];
+
+/// The configuration of the controllers and their webhooks.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// Where the ServiceAccount, the Lease and the ConfigMaps of the edge proxies are. Default `kube-system`.
+    pub working_namespace: String,
+    /// `NAME` enables a controller, `-NAME` disables it, and the first that names it wins; `*` enables the others.
+    /// Default `*`.
+    pub controllers: Vec<String>,
+    /// How many objects a controller reconciles at a time, by its alias. Default 3.
+    pub workers: BTreeMap<&'static str, usize>,
+    /// The webhooks for built-in kinds that are off: `node`, `pod`, `endpoints`, `endpointslice` or `*`.
+    pub disabled_webhooks: Vec<String>,
+    /// Whether nodes get the labels, annotations and taints of their pool. Default true.
+    pub sync_node_attributes: bool,
+    /// How many nodes a NodeBucket lists at most; at least 1. Default 100.
+    pub max_nodes_per_bucket: usize,
+    /// Tombolo's own image, for the Pods that upgrade static Pods and convert nodes. Default none.
+    pub image: Option<String>,
+    /// OpenYurt's node-servant image, which those Pods then run instead. Default none.
+    pub node_servant_image: Option<String>,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            working_namespace: edge_api::NAMESPACE.to_owned(),
+            controllers: vec!["*".to_owned()],
+            workers: BTreeMap::new(),
+            disabled_webhooks: Vec::new(),
+            sync_node_attributes: true,
+            max_nodes_per_bucket: 100,
+            image: None,
+            node_servant_image: None,
+        }
+    }
+}
+
+/// What is wrong with a [`Config`].
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// `controllers` has an unknown name.
+    #[error("--controllers: unknown controller {0:?}; choose from {known}", known = aliases())]
+    Controller(String),
+    /// `disabled_webhooks` has an unknown name.
+    #[error("--disable-independent-webhooks: unknown webhook {0:?}; choose from {known}", known = INDEPENDENT_WEBHOOKS.join(", "))]
+    Webhook(String),
+}
+
+fn aliases() -> String {
+    CONTROLLERS
+        .iter()
+        .map(|it| it.alias)
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+impl Config {
+    /// Checks the names of controllers and webhooks.
+    ///
+    /// # Errors
+    /// The first unknown name.
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        for item in self.controllers.iter().filter(|item| *item != "*") {
+            let wanted = item.strip_prefix('-').unwrap_or(item);
+            let mut known = CONTROLLERS
+                .iter()
+                .map(|it| (it.alias, it.name))
+                .chain(ABSENT.iter().copied());
+            if !known.any(|(alias, name)| wanted == alias || wanted == name) {
+                return Err(ConfigError::Controller(wanted.to_owned()));
+            }
+        }
+        let unknown = self
+            .disabled_webhooks
+            .iter()
+            .find(|name| !INDEPENDENT_WEBHOOKS.contains(&name.as_str()));
+        unknown.map_or(Ok(()), |name| Err(ConfigError::Webhook(name.clone())))
+    }
+
+    /// The controllers that run.
+    pub fn enabled_controllers(&self) -> impl Iterator<Item = &'static Registration> {
+        CONTROLLERS.iter().filter(|it| self.enables(it.alias, it.name))
+    }
+
+    /// The controllers of Yurt-Manager that are asked for by name, and that do not exist here.
+    pub fn absent_controllers(&self) -> impl Iterator<Item = &str> {
+        let named = self.controllers.iter().map(String::as_str);
+        named.filter(|item| ABSENT.iter().any(|(alias, name)| item == alias || item == name))
+    }
+
+    /// The admission webhooks that are served.
+    pub fn enabled_webhooks(&self) -> impl Iterator<Item = &'static Webhook> {
+        pooling::admission::WEBHOOKS
+            .iter()
+            .filter(|webhook| match webhook.switch {
+                Switch::Controller(alias) => self.enabled_controllers().any(|it| it.alias == alias),
+                Switch::Independent(name) => !self.disabled_webhooks.iter().any(|it| it == name || it == "*"),
+            })
+    }
+
+    fn enables(&self, alias: &str, name: &str) -> bool {
+        let named = self
+            .controllers
+            .iter()
+            .find(|item| [alias, name].contains(&item.strip_prefix('-').unwrap_or(item)));
+        named.map_or_else(
+            || self.controllers.iter().any(|item| item == "*"),
+            |item| !item.starts_with('-'),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config(controllers: &str) -> Config {
+        Config {
+            controllers: controllers.split(',').map(str::to_owned).collect(),
+            ..Config::default()
+        }
+    }
+
+    #[test]
+    fn the_first_item_that_names_a_controller_decides() {
+        for (controllers, runs) in [
+            ("*", true),
+            ("nodepool", true),
+            ("nodepool-controller", true),
+            ("nodebucket", false),
+            ("-nodepool,*", false),
+            ("*,-nodepool-controller", false),
+            ("nodepool,-nodepool", true),
+            ("-platformadmin,*", true),
+        ] {
+            let config = config(controllers);
+            config.validate().unwrap();
+            assert_eq!(
+                config.enabled_controllers().any(|it| it.alias == "nodepool"),
+                runs,
+                "{controllers}"
+            );
+            assert_eq!(
+                config
+                    .enabled_webhooks()
+                    .any(|it| it.resource == edge_api::NODE_POOLS),
+                runs,
+                "{controllers}"
+            );
+        }
+    }
+
+    #[test]
+    fn unknown_names_are_errors() {
+        let error = config("*,-nodepools").validate().unwrap_err().to_string();
+        assert!(
+            error.starts_with("--controllers: unknown controller \"nodepools\"; choose from "),
+            "{error}"
+        );
+        let webhooks = Config {
+            disabled_webhooks: vec!["nodes".to_owned()],
+            ..Config::default()
+        };
+        assert!(matches!(webhooks.validate(), Err(ConfigError::Webhook(name)) if name == "nodes"));
+    }
+
+    #[test]
+    fn every_webhook_has_a_switch() {
+        for webhook in pooling::admission::WEBHOOKS {
+            let exists = match webhook.switch {
+                Switch::Controller(alias) => CONTROLLERS.iter().any(|it| it.alias == alias),
+                Switch::Independent(name) => INDEPENDENT_WEBHOOKS.contains(&name),
+            };
+            assert!(exists, "{}", webhook.name);
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! The three controllers of pool leaders: their election, their ConfigMaps and their ClusterRole.
+
+use edge_api::Rule;
+use edge_api::builtin::{CLUSTER_ROLES, CONFIG_MAPS};
+use edge_api::keys::CONFIG_MAP_NAME_LABEL;
+use kubeio::controller::Index;
+use kubeio::{CacheOptions, ObjectKey};
+use machinery::meta;
+use pooling::node_pool::leader_config::{self, CONFIG_MAP_PREFIX, MULTIPLEXER_ROLE};
+use pooling::node_pool::leaders;
+use pooling::project;
+
+use super::node_pool::{PATCH_POOL_STATUS, WATCH_NODES, WATCH_POOLS, affected_pools, matters, pool_of};
+use super::{Host, Registration};
+
+pub(super) const ELECTION: Registration = Registration {
+    alias: "hubleader",
+    name: "hubleader-controller",
+    rules: &[WATCH_POOLS, WATCH_NODES, PATCH_POOL_STATUS],
+    run: |host| Box::pin(elect(host)),
+};
+
+pub(super) const CONFIG: Registration = Registration {
+    alias: "hubleaderconfig",
+    name: "hubleaderconfig-controller",
+    rules: &[
+        WATCH_POOLS,
+        Rule::new("", &["configmaps"], &["list", "watch", "create", "patch"]).in_working_namespace(),
+    ],
+    run: |host| Box::pin(config_maps(host)),
+};
+
+pub(super) const RBAC: Registration = Registration {
+    alias: "hubleaderrbac",
+    name: "hubleaderrbac-controller",
+    rules: &[
+        WATCH_POOLS,
+        Rule::new(
+            "rbac.authorization.k8s.io",
+            &["clusterroles"],
+            &["list", "watch", "create", "patch", "escalate"],
+        )
+        .named(&[MULTIPLEXER_ROLE]),
+    ],
+    run: |host| Box::pin(cluster_role(host)),
+};
+
+async fn elect(host: Host) {
+    let (pools, nodes) = (host.pools(), host.nodes());
+    let members = Index::new(&nodes, pool_of);
+    host.controller()
+        .reconciles(&pools)
+        .watches_changes(&nodes, |change| {
+            affected_pools(&members, change, leaders::differs)
+        })
+        .run(|key| {
+            let now = host.context.env().now();
+            let plan = pools
+                .get_key(&key)
+                .map(|pool| leaders::plan(&pool, &members.find(&key), now));
+            async { Ok(plan.unwrap_or_default()) }
+        })
+        .await;
+}
+
+async fn config_maps(host: Host) {
+    let (pools, namespace) = (host.pools(), host.config.working_namespace.as_str());
+    let options = CacheOptions {
+        label_selector: CONFIG_MAP_NAME_LABEL.to_owned(),
+        project: project::object,
+        ..CacheOptions::namespace(namespace)
+    };
+    let config_maps = host.context.informer(CONFIG_MAPS, options);
+    host.controller()
+        .reconciles(&pools)
+        .watches(&config_maps, |map| {
+            Vec::from_iter(
+                meta::name(map)
+                    .strip_prefix(CONFIG_MAP_PREFIX)
+                    .map(|pool| ObjectKey::new("", pool)),
+            )
+        })
+        .run(|key| {
+            let stored = config_maps.get(Some(namespace), &format!("{CONFIG_MAP_PREFIX}{}", key.name));
+            let plan = pools
+                .get_key(&key)
+                .map(|pool| leader_config::config_map(&pool, stored.as_deref(), namespace));
+            async { Ok(plan.unwrap_or_default()) }
+        })
+        .await;
+}
+
+async fn cluster_role(host: Host) {
+    let options = CacheOptions {
+        field_selector: format!("metadata.name={MULTIPLEXER_ROLE}"),
+        ..CacheOptions::default()
+    };
+    let (pools, roles) = (host.pools(), host.context.informer(CLUSTER_ROLES, options));
+    host.controller()
+        .watches_changes(&pools, |change| {
+            Vec::from_iter(matters(change, |old, new| old["spec"] != new["spec"]).then_some(MULTIPLEXER_ROLE))
+        })
+        .watches(&roles, |_| vec![MULTIPLEXER_ROLE])
+        .run(|name| {
+            let plan = leader_config::cluster_role(&pools.list(), roles.get(None, name).as_deref());
+            async { Ok(plan) }
+        })
+        .await;
+}

@@ -1,0 +1,99 @@
+//! The table of controllers, and what they share.
+
+mod hub_leader;
+mod node_bucket;
+mod node_pool;
+
+use std::sync::Arc;
+
+use edge_api::builtin::NODES;
+use edge_api::{NODE_POOLS, Rule};
+use futures::future::{BoxFuture, join_all};
+use kubeio::controller::{Context, Controller};
+use kubeio::{Cache, CacheOptions};
+use machinery::ApiResource;
+use pooling::project;
+use serde_json::Value;
+
+use crate::Config;
+
+/// Every controller.
+pub static CONTROLLERS: &[Registration] = &[
+    node_pool::REGISTRATION,
+    node_bucket::REGISTRATION,
+    hub_leader::ELECTION,
+    hub_leader::CONFIG,
+    hub_leader::RBAC,
+];
+
+const DEFAULT_WORKERS: usize = 3;
+
+/// A controller under Yurt-Manager's names, with all RBAC rules that it needs but those for events.
+#[derive(Debug)]
+pub struct Registration {
+    /// Its short name in `--controllers`.
+    pub alias: &'static str,
+    /// Its name in logs and metrics, which `--controllers` takes too.
+    pub name: &'static str,
+    pub(crate) rules: &'static [Rule],
+    run: fn(Host) -> BoxFuture<'static, ()>,
+}
+
+/// Runs the enabled controllers until the context is stopped. One whose CRD is missing waits for it.
+pub fn run(config: Arc<Config>, context: Context) -> BoxFuture<'static, ()> {
+    let start = |it: &Registration| {
+        let workers = config
+            .workers
+            .get(it.alias)
+            .copied()
+            .unwrap_or(DEFAULT_WORKERS)
+            .max(1);
+        (it.run)(Host {
+            context: context.clone(),
+            config: config.clone(),
+            name: it.name,
+            workers,
+        })
+    };
+    let all: Vec<_> = config.enabled_controllers().map(start).collect();
+    Box::pin(async move {
+        join_all(all).await;
+    })
+}
+
+/// What a controller is started with. Equal informers are shared among all controllers.
+struct Host {
+    context: Context,
+    config: Arc<Config>,
+    name: &'static str,
+    workers: usize,
+}
+
+impl Host {
+    /// A controller with the registered name and the configured workers.
+    fn controller<'a, K: Ord + Clone + std::fmt::Debug + Send + Sync + 'static>(&self) -> Controller<'a, K> {
+        Controller::new(self.name, &self.context).workers(self.workers)
+    }
+
+    fn informer(&self, resource: ApiResource) -> Cache {
+        self.projected(resource, project::object)
+    }
+
+    fn pools(&self) -> Cache {
+        self.informer(NODE_POOLS)
+    }
+
+    fn nodes(&self) -> Cache {
+        self.projected(NODES, project::node)
+    }
+
+    fn projected(&self, resource: ApiResource, project: fn(Value) -> Value) -> Cache {
+        self.context.informer(
+            resource,
+            CacheOptions {
+                project,
+                ..CacheOptions::default()
+            },
+        )
+    }
+}

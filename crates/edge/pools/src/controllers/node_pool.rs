@@ -1,0 +1,109 @@
+//! The `nodepool` controller: one queue for the status of pools, and one for the attributes of nodes.
+
+use edge_api::{APPS_GROUP, Rule};
+use kubeio::controller::{Controller, Index};
+use kubeio::{Change, ObjectKey};
+use pooling::node;
+use pooling::node_pool::{self, attributes};
+use serde_json::Value;
+
+use super::{Host, Registration};
+
+pub(super) const WATCH_POOLS: Rule = Rule::new(APPS_GROUP, &["nodepools"], &["list", "watch"]);
+pub(super) const WATCH_NODES: Rule = Rule::new("", &["nodes"], &["list", "watch"]);
+pub(super) const PATCH_POOL_STATUS: Rule = Rule::new(APPS_GROUP, &["nodepools/status"], &["patch"]);
+
+pub(super) const REGISTRATION: Registration = Registration {
+    alias: "nodepool",
+    name: "nodepool-controller",
+    rules: &[
+        WATCH_POOLS,
+        WATCH_NODES,
+        PATCH_POOL_STATUS,
+        Rule::new("", &["nodes"], &["patch"]),
+    ],
+    run: |host| {
+        Box::pin(async move {
+            tokio::join!(status(&host), node_attributes(&host));
+        })
+    },
+};
+
+/// The key of a node's pool.
+pub(super) fn pool_of(node: &Value) -> Vec<ObjectKey> {
+    Vec::from_iter(node::pool(node).map(|name| ObjectKey::new("", name)))
+}
+
+/// Whether an object appeared, went, or `differs`.
+pub(super) fn matters(change: &Change, differs: impl Fn(&Value, &Value) -> bool) -> bool {
+    change
+        .old
+        .as_ref()
+        .zip(change.new.as_ref())
+        .is_none_or(|(old, new)| differs(old, new))
+}
+
+/// The pools that a node was and is in, unless its change is one such as a heartbeat.
+pub(super) fn affected_pools(
+    members: &Index<ObjectKey>,
+    change: &Change,
+    differs: fn(&Value, &Value) -> bool,
+) -> Vec<ObjectKey> {
+    members.catch_up();
+    if !matters(change, |old, new| {
+        node::pool(old) != node::pool(new) || differs(old, new)
+    }) {
+        return Vec::new();
+    }
+    change.states().flat_map(pool_of).collect()
+}
+
+async fn status(host: &Host) {
+    let (pools, nodes) = (host.pools(), host.nodes());
+    let members = Index::new(&nodes, pool_of);
+    host.controller()
+        .reconciles(&pools)
+        .watches_changes(&nodes, |change| {
+            affected_pools(&members, change, |old, new| {
+                node::is_ready(old) != node::is_ready(new)
+            })
+        })
+        .run(|key| {
+            let plan = pools
+                .get_key(&key)
+                .map(|pool| node_pool::status(&pool, &members.find(&key)));
+            async { Ok(plan.unwrap_or_default()) }
+        })
+        .await;
+}
+
+async fn node_attributes(host: &Host) {
+    if !host.config.sync_node_attributes {
+        return;
+    }
+    let (pools, nodes) = (host.pools(), host.nodes());
+    let by_pool = Index::keeping(&nodes, pool_of, |_| ());
+    Controller::new("nodepool-attributes-controller", &host.context)
+        .workers(host.workers)
+        .watches_changes(&nodes, |change| {
+            by_pool.catch_up();
+            Vec::from_iter(matters(change, attributes::differs).then(|| change.key.clone()))
+        })
+        .watches_changes(&pools, |change| {
+            let changed = matters(change, |old, new| old["spec"] != new["spec"]);
+            Vec::from_iter(
+                changed
+                    .then(|| by_pool.keys(std::slice::from_ref(&change.key)))
+                    .into_iter()
+                    .flatten(),
+            )
+        })
+        .run(|key| {
+            let plan = nodes.get_key(&key).map(|node| {
+                let pool = attributes::wanted_pool(&node).and_then(|name| pools.get(None, name));
+                attributes::plan(&node, pool.as_deref())
+            });
+            async { Ok(plan.unwrap_or_default()) }
+        })
+        .await;
+}

@@ -1,0 +1,6 @@
+//! The controllers on an embedded control plane, with the RBAC rules that are shipped.
+
+#![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
+
+mod node_pools;
+mod world;

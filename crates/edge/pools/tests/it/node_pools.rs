@@ -1,0 +1,170 @@
+//! Membership, attributes, buckets and leaders.
+
+use edge_api::builtin::{CLUSTER_ROLES, CONFIG_MAPS, NODES};
+use edge_api::keys::{HOST_NETWORK_LABEL, NODE_POOL_LABEL};
+use edge_api::{NAMESPACE, NODE_BUCKETS, NODE_POOLS};
+use machinery::{conditions, meta};
+use serde_json::{Value, json};
+
+use crate::world::World;
+
+async fn members(world: &World, pool: &str, names: &[&str]) {
+    world
+        .await_object(&NODE_POOLS, None, pool, |it| {
+            it["status"]["nodes"] == json!(names)
+        })
+        .await;
+}
+
+async fn set_ready(world: &World, node: &str, status: &str) {
+    let ready =
+        json!({"type": "Ready", "status": status, "lastTransitionTime": conditions::time(world.env.now())});
+    world
+        .change_status(&NODES, None, node, &json!({"conditions": [ready]}))
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_moves_changes_both_pools_their_buckets_and_its_attributes() {
+    let world = World::start(&["nodepool", "nodebucket"]).await;
+    let taints = json!([{"key": "site", "value": "a", "effect": "NoSchedule"}]);
+    world
+        .add_pool(
+            "a",
+            json!({"labels": {"only-a": "1", "site": "a"}, "taints": taints, "hostNetwork": true}),
+        )
+        .await;
+    world.add_pool("b", json!({"labels": {"site": "b"}})).await;
+    world.add_node("n1", "a", "10.0.0.1").await;
+    members(&world, "a", &["n1"]).await;
+    let node = world
+        .await_object(&NODES, None, "n1", |it| meta::label(it, "site") == Some("a"))
+        .await;
+    assert_eq!(meta::label(&node, HOST_NETWORK_LABEL), Some("true"));
+    assert!(node["spec"]["taints"].as_array().unwrap().contains(&taints[0]));
+
+    let label = |pool: Value| json!({"metadata": {"labels": {NODE_POOL_LABEL: pool}}});
+    world.change(&NODES, None, "n1", &label(json!("b"))).await;
+    members(&world, "a", &[]).await;
+    members(&world, "b", &["n1"]).await;
+    let node = world
+        .await_object(&NODES, None, "n1", |it| meta::label(it, "site") == Some("b"))
+        .await;
+    assert_eq!(
+        [
+            meta::label(&node, "only-a"),
+            meta::label(&node, HOST_NETWORK_LABEL)
+        ],
+        [None; 2]
+    );
+    assert!(!node["spec"]["taints"].to_string().contains("site"));
+    world.assert_quiet().await;
+    let buckets = world.list(&NODE_BUCKETS, None).await;
+    let listed: Vec<_> = buckets
+        .iter()
+        .map(|it| (meta::label(it, "openyurt.io/pool-name"), &it["nodes"]))
+        .collect();
+    assert_eq!(listed, [(Some("b"), &json!([{"name": "n1"}]))]);
+
+    world
+        .change(
+            &NODE_POOLS,
+            None,
+            "b",
+            &json!({"spec": {"labels": {"site": "c"}}}),
+        )
+        .await;
+    world
+        .await_object(&NODES, None, "n1", |it| meta::label(it, "site") == Some("c"))
+        .await;
+    world.change(&NODES, None, "n1", &label(Value::Null)).await;
+    members(&world, "b", &[]).await;
+    let node = world
+        .await_object(&NODES, None, "n1", |it| meta::label(it, "site").is_none())
+        .await;
+    assert!(meta::annotations(&node).is_none_or(|it| it.is_empty()), "{node}");
+    world
+        .await_gone(&NODE_BUCKETS, None, meta::name(&buckets[0]))
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_outlasts_an_outage_of_its_pool_and_is_replaced_after_its_own() {
+    let world = World::start(&["nodepool", "hubleader", "hubleaderconfig", "hubleaderrbac"]).await;
+    let services = json!([{"group": "", "version": "v1", "resource": "services"}]);
+    world
+        .add_pool(
+            "a",
+            json!({"enableLeaderElection": true, "poolScopeMetadata": services}),
+        )
+        .await;
+    let config = async |key: &str, value: &str| {
+        world
+            .await_object(&CONFIG_MAPS, Some(NAMESPACE), "leader-hub-a", |it| {
+                it["data"][key] == value
+            })
+            .await
+    };
+    world.add_node("n1", "a", "10.0.0.1").await;
+    config("leaders", "n1/10.0.0.1").await;
+    world.add_node("n2", "a", "10.0.0.2").await;
+    let role = world
+        .await_object(&CLUSTER_ROLES, None, "yurt-hub-multiplexer", |it| {
+            it["rules"][0].is_object()
+        })
+        .await;
+    assert_eq!(
+        role["rules"],
+        json!([{"apiGroups": [""], "resources": ["services"], "verbs": ["list", "watch"]}])
+    );
+
+    let reason = async |reason: &str| {
+        let pool = world
+            .await_object(&NODE_POOLS, None, "a", |it| {
+                it["status"]["conditions"][0]["reason"] == reason
+            })
+            .await;
+        pool["status"]["leaderEndpoints"][0]["nodeName"].clone()
+    };
+    set_ready(&world, "n2", "Unknown").await;
+    set_ready(&world, "n1", "Unknown").await;
+    assert_eq!(reason("LeaderNotReady").await, "n1");
+    set_ready(&world, "n2", "True").await;
+    world
+        .await_object(&NODE_POOLS, None, "a", |it| it["status"]["readyNodeNum"] == 1)
+        .await;
+    set_ready(&world, "n1", "True").await;
+    assert_eq!(reason("LeaderElected").await, "n1");
+    // n2 has only just returned: nothing but the passing of time elects it.
+    set_ready(&world, "n1", "Unknown").await;
+    config("leaders", "n2/10.0.0.2").await;
+    world.assert_quiet().await;
+
+    world.delete(&CONFIG_MAPS, Some(NAMESPACE), "leader-hub-a").await;
+    world.delete(&CLUSTER_ROLES, None, "yurt-hub-multiplexer").await;
+    config("leaders", "n2/10.0.0.2").await;
+    world
+        .await_object(&CLUSTER_ROLES, None, "yurt-hub-multiplexer", |it| {
+            it["rules"] == role["rules"]
+        })
+        .await;
+    world
+        .change(
+            &NODE_POOLS,
+            None,
+            "a",
+            &json!({"spec": {"enableLeaderElection": false}}),
+        )
+        .await;
+    config("enable-leader-election", "false").await;
+    config("leaders", "").await;
+    world.delete(&NODE_POOLS, None, "a").await;
+    world
+        .await_gone(&CONFIG_MAPS, Some(NAMESPACE), "leader-hub-a")
+        .await;
+    world
+        .await_object(&CLUSTER_ROLES, None, "yurt-hub-multiplexer", |it| {
+            it["rules"][0].is_null()
+        })
+        .await;
+}

@@ -1,0 +1,140 @@
+//! A control plane with RBAC and garbage collection, on which some controllers run with exactly their shipped rules.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use apiserver::ApiServer;
+use apiserver::authz::Rbac;
+use clock::Env;
+use edge_api::builtin::{CLUSTER_ROLES, CRDS, NODES};
+use edge_api::keys::{EDGE_WORKER_LABEL, NODE_POOL_LABEL};
+use edge_api::{NAMESPACE, NODE_POOLS, SERVICE_ACCOUNT};
+use kubeio::controller::Manager;
+use kubeio::{CancellationToken, Client, ListOptions, ObjectKey};
+use machinery::{ApiResource, meta};
+use pools::Config;
+use rest::UserInfo;
+use serde_json::{Value, json};
+use testplane::Plane;
+
+const RBAC: &str = "rbac.authorization.k8s.io";
+const INSTALLED: [ApiResource; 5] = [
+    ApiResource::namespaced("", "v1", "serviceaccounts", "ServiceAccount"),
+    CLUSTER_ROLES,
+    ApiResource::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding"),
+    ApiResource::namespaced(RBAC, "v1", "roles", "Role"),
+    ApiResource::namespaced(RBAC, "v1", "rolebindings", "RoleBinding"),
+];
+
+pub(crate) struct World {
+    plane: Plane,
+    pub(crate) env: Env,
+}
+
+impl Deref for World {
+    type Target = Plane;
+
+    fn deref(&self) -> &Plane {
+        &self.plane
+    }
+}
+
+impl World {
+    /// Runs the controllers of these aliases, without webhooks. For a runtime with paused time.
+    pub(crate) async fn start(controllers: &[&str]) -> Self {
+        let controllers = controllers.iter().map(|alias| (*alias).to_owned()).collect();
+        Self::start_with(Config {
+            controllers,
+            ..Config::default()
+        })
+        .await
+    }
+
+    pub(crate) async fn start_with(config: Config) -> Self {
+        let world = Self::install(&config, testplane::paused_env()).await;
+        let (manager, config) = (
+            Manager::new(world.account(), world.env.clone(), SERVICE_ACCOUNT),
+            Arc::new(config),
+        );
+        tokio::spawn(async move {
+            manager
+                .run(&CancellationToken::new(), |context| {
+                    pools::run(config.clone(), context)
+                })
+                .await;
+        });
+        world
+    }
+
+    /// The CRDs and the RBAC objects; nothing runs.
+    pub(crate) async fn install(config: &Config, env: Env) -> Self {
+        config.validate().unwrap();
+        let disk = Arc::new(clock::disk::SimDisk::new(1));
+        let store = store::Store::open(disk, store::Options::new(env.clone()), store::Mode::Inline).unwrap();
+        let server = ApiServer::start(apiserver::Config::new(
+            store.clone(),
+            env.clone(),
+            Arc::new(Rbac::new(store)),
+        ))
+        .await
+        .unwrap();
+        let client = Client::from_service(server.client_service(UserInfo::loopback()));
+        let plane = Plane { server, client };
+        plane.govern(&CancellationToken::new()).await;
+        for crd in edge_api::crds() {
+            plane.create(&CRDS, None, &crd).await;
+        }
+        for object in pools::install::controller_roles(config) {
+            let resource = INSTALLED
+                .into_iter()
+                .find(|it| it.kind == meta::kind(&object))
+                .unwrap();
+            plane
+                .create(&resource, ObjectKey::of(&object).namespace(), &object)
+                .await;
+        }
+        Self { plane, env }
+    }
+
+    /// A client with the identity of the controllers.
+    pub(crate) fn account(&self) -> Client {
+        Client::from_service(
+            self.server
+                .client_service(UserInfo::service_account(NAMESPACE, SERVICE_ACCOUNT)),
+        )
+    }
+
+    pub(crate) async fn add_pool(&self, name: &str, spec: Value) {
+        self.create(
+            &NODE_POOLS,
+            None,
+            &json!({"metadata": {"name": name}, "spec": spec}),
+        )
+        .await;
+    }
+
+    /// A ready edge node.
+    pub(crate) async fn add_node(&self, name: &str, pool: &str, address: &str) {
+        let node = json!({
+            "metadata": {"name": name, "labels": {NODE_POOL_LABEL: pool, EDGE_WORKER_LABEL: "true"}},
+            "status": {"addresses": [{"type": "InternalIP", "address": address}], "conditions": [{"type": "Ready", "status": "True"}]},
+        });
+        self.create(&NODES, None, &node).await;
+    }
+
+    /// Lets the controllers settle, and then asserts that nothing is written for five minutes.
+    pub(crate) async fn assert_quiet(&self) {
+        let revision = async || {
+            self.client
+                .list_all(&NODES, None, &ListOptions::default())
+                .await
+                .unwrap()
+                .resource_version
+        };
+        tokio::time::sleep(Duration::from_mins(1)).await;
+        let before = revision().await;
+        tokio::time::sleep(Duration::from_mins(5)).await;
+        assert_eq!(revision().await, before, "{:#?}", self.events().await);
+    }
+}
