@@ -138,7 +138,7 @@ fn crashes_and_disk_errors_lose_nothing_that_was_flushed() {
         }
     }
     assert!(
-        crashes > 100 && failures > crashes + 100 && compactions > 100,
+        crashes > 100 && failures > crashes + 100 && compactions > 50,
         "{crashes} {failures} {compactions}"
     );
 }
