@@ -1,1 +1,25 @@
 //! The edge proxy: serves a node's Kubernetes clients whether or not the cloud is reachable.
+//!
+//! [`run`] starts it. [`cloud`] is the way to the API servers, and [`proxy`] answers requests.
+
+mod admin;
+mod autonomy;
+mod certs;
+pub mod cloud;
+pub mod config;
+#[cfg(target_os = "linux")]
+mod dummy;
+mod files;
+mod heartbeat;
+pub mod listen;
+mod metrics;
+mod node;
+pub mod proxy;
+pub mod status;
+
+pub use certs::csr;
+pub use config::Config;
+pub use node::{Error, run};
+
+/// What the proxy calls itself in requests of its own.
+const USER_AGENT: &str = "tombolo-edge";

@@ -1,0 +1,153 @@
+//! The proxy's own server (port 10267): health, metrics, status, the node's pods, upgrades and the bootstrap token.
+//!
+//! It has no authentication, so all but health and metrics is for loopback only.
+
+mod upgrade;
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use http::{Request, Response, StatusCode};
+use prometheus_client::registry::Registry;
+use rest::body::ReadError;
+use rest::listen::Handle;
+use rest::{Body, Peer, respond};
+use serde_json::{Value, json};
+
+use self::upgrade::failed;
+use crate::config::is_bootstrap_token;
+use crate::listen::OverLoopback;
+use crate::node::Node;
+use crate::status::Status;
+
+/// Bytes of a request's body.
+const BODY_LIMIT: usize = 4_096;
+
+/// A status code, and a sentence that says why.
+type Refusal = (StatusCode, String);
+
+pub(crate) struct Admin {
+    pub(crate) node: Arc<Node>,
+    /// The data path's metrics.
+    pub(crate) registry: Registry,
+}
+
+impl Handle for Admin {
+    fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
+        Box::pin(async move {
+            self.answer(request)
+                .await
+                .unwrap_or_else(|(code, why)| text(code, why + "\n"))
+        })
+    }
+}
+
+impl Admin {
+    async fn answer(&self, request: Request<Body>) -> Result<Response<Body>, Refusal> {
+        let (parts, body) = request.into_parts();
+        let segments: Vec<&str> = parts.uri.path().split('/').skip(1).collect();
+        let Node { config, cloud, .. } = &*self.node;
+        let message = match (parts.method.as_str(), &segments[..]) {
+            ("GET" | "HEAD", ["v1", "healthz"]) => "OK".to_owned(),
+            ("GET" | "HEAD", ["v1", "readyz"]) => {
+                self.ready()
+                    .map_err(|why| (StatusCode::INTERNAL_SERVER_ERROR, why))?;
+                "OK".to_owned()
+            }
+            ("GET", ["metrics"]) => {
+                let text =
+                    self.node.metrics.to_text(&cloud.servers()) + &rest::metrics::to_text(&self.registry);
+                let content_type = "text/plain; version=0.0.4; charset=utf-8";
+                return Ok(respond::bytes(StatusCode::OK, content_type, text.into()));
+            }
+            _ if parts.extensions.get::<OverLoopback>().is_none() => {
+                let why = "only health and metrics are served to other addresses than loopback";
+                return Err((StatusCode::FORBIDDEN, why.to_owned()));
+            }
+            ("GET", ["v1", "status"]) => return Ok(respond::json(StatusCode::OK, &json!(self.status()))),
+            ("GET", ["pods"]) => {
+                let node = &config.node_name;
+                let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}&resourceVersion=0");
+                let pods = self.node.local_client().get_path(&path).await.map_err(failed)?;
+                return Ok(respond::json(StatusCode::OK, &pods));
+            }
+            ("POST" | "PUT", ["v1", "token"]) => self.set_token(body).await?,
+            (
+                "POST",
+                [
+                    "openyurt.io",
+                    "v1",
+                    "namespaces",
+                    namespace,
+                    "pods",
+                    name,
+                    action @ ("upgrade" | "imagepull"),
+                ],
+            ) => {
+                for name in [namespace, name] {
+                    let checked = machinery::names::is_dns1123_subdomain(name);
+                    checked.map_err(|problem| (StatusCode::BAD_REQUEST, format!("{name:?}: {problem}")))?;
+                }
+                if !cloud.is_online() {
+                    return Err((
+                        StatusCode::SERVICE_UNAVAILABLE,
+                        "no API server is reachable".to_owned(),
+                    ));
+                }
+                match *action {
+                    "upgrade" => upgrade::upgrade(config, &cloud.client(), namespace, name).await?,
+                    _ => upgrade::pull_image(config, &cloud.client(), namespace, name).await?,
+                }
+            }
+            _ => return Err((StatusCode::NOT_FOUND, "no such method or path".to_owned())),
+        };
+        Ok(text(StatusCode::OK, message))
+    }
+
+    fn ready(&self) -> Result<(), String> {
+        self.node.proxy.ready().and_then(|()| self.node.serving.ready())
+    }
+
+    fn status(&self) -> Status {
+        let Node {
+            config, cloud, proxy, ..
+        } = &*self.node;
+        let link = cloud.link().borrow().clone();
+        Status {
+            node: config.node_name.clone(),
+            pool: config.pool_name.clone(),
+            online: link.online,
+            since: format!("{:.0}", link.since),
+            not_ready: self.ready().err(),
+            servers: cloud.servers(),
+            proxy: proxy.status(),
+        }
+    }
+
+    async fn set_token(&self, body: Body) -> Result<String, Refusal> {
+        let body = body.read(BODY_LIMIT).await.map_err(|error| match error {
+            ReadError::TooLarge(_) => (
+                StatusCode::PAYLOAD_TOO_LARGE,
+                format!("the body is too large: {error}"),
+            ),
+            ReadError::Broken(_) => (StatusCode::BAD_REQUEST, error.to_string()),
+        })?;
+        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let Some(token) = body["jointoken"]
+            .as_str()
+            .filter(|token| is_bootstrap_token(token))
+        else {
+            let why = r#"the body must be of the form {"jointoken": "abcdef.0123456789abcdef"}"#;
+            return Err((StatusCode::BAD_REQUEST, why.to_owned()));
+        };
+        self.node
+            .credentials
+            .set_token(token, &self.node.cloud)
+            .map_err(failed)?;
+        Ok("OK".to_owned())
+    }
+}
+
+fn text(code: StatusCode, message: String) -> Response<Body> {
+    respond::bytes(code, "text/plain; charset=utf-8", message.into())
+}

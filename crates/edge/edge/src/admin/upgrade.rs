@@ -1,0 +1,238 @@
+//! Upgrades of pods that are started on the node itself (OTA), and pulling their next image beforehand.
+
+use http::StatusCode;
+use kubeio::{Client, DeleteOptions, Patch};
+use machinery::{ApiResource, meta};
+use serde_json::{Value, json};
+
+use super::Refusal;
+use crate::config::Config;
+use crate::files;
+
+static PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
+const CONFIG_MAPS: ApiResource = ApiResource::namespaced("", "v1", "configmaps", "ConfigMap");
+const IMAGE_READY: &str = "PodImageReady";
+const REVISION_PREFIX: &str = "controllerrevision: ";
+
+/// How a pod is upgraded.
+#[derive(Debug, PartialEq, Eq)]
+enum Upgrade<'a> {
+    /// Its DaemonSet then creates the new one.
+    Delete,
+    /// With the manifest of the YurtStaticSet of this name.
+    ReplaceManifest(&'a str),
+}
+
+pub(super) async fn upgrade(
+    config: &Config,
+    client: &Client,
+    namespace: &str,
+    name: &str,
+) -> Result<String, Refusal> {
+    let pod = client.get(&PODS, Some(namespace), name).await.map_err(failed)?;
+    match plan(&pod, &config.node_name)? {
+        Upgrade::Delete => {
+            let options = DeleteOptions {
+                uid: Some(meta::uid(&pod).to_owned()),
+                ..DeleteOptions::default()
+            };
+            client
+                .delete(&PODS, Some(namespace), name, &options)
+                .await
+                .map_err(failed)?;
+        }
+        Upgrade::ReplaceManifest(set) => {
+            let source = format!("yurt-static-set-{set}");
+            let found = client
+                .get_opt(&CONFIG_MAPS, Some(namespace), &source)
+                .await
+                .map_err(failed)?;
+            let found =
+                found.ok_or_else(|| forbidden(format!("ConfigMap {namespace}/{source} does not exist")))?;
+            replace_manifest(config, &found)?;
+        }
+    }
+    Ok(format!("the upgrade of pod {namespace}/{name} has started"))
+}
+
+/// Marks the pod; a controller in the cloud then pulls the image with a Job.
+pub(super) async fn pull_image(
+    config: &Config,
+    client: &Client,
+    namespace: &str,
+    name: &str,
+) -> Result<String, Refusal> {
+    let pod = client.get(&PODS, Some(namespace), name).await.map_err(failed)?;
+    let message = format!("{REVISION_PREFIX}{}", next_revision(&pod, &config.node_name)?);
+    let condition = json!({"type": IMAGE_READY, "status": "False", "reason": null, "message": message});
+    let patch = json!({"status": {"conditions": [condition]}});
+    let patched = client.patch(
+        &PODS,
+        Some(namespace),
+        name,
+        Some("status"),
+        Patch::Strategic,
+        &patch,
+    );
+    patched.await.map_err(failed)?;
+    Ok(format!("the image of pod {namespace}/{name} will be pulled"))
+}
+
+fn plan<'a>(pod: &'a Value, node: &str) -> Result<Upgrade<'a>, Refusal> {
+    let next = next_revision(pod, node)?;
+    if condition(pod, IMAGE_READY).is_some_and(|image| image["status"] != "True" || revision(image) != next) {
+        return Err(forbidden(
+            "the image of the pod's next revision is not yet pulled",
+        ));
+    }
+    match pod["metadata"]["ownerReferences"][0]["kind"].as_str() {
+        Some("DaemonSet") => Ok(Upgrade::Delete),
+        Some("Node") => meta::name(pod)
+            .strip_suffix(&format!("-{node}"))
+            .map(Upgrade::ReplaceManifest)
+            .ok_or_else(|| forbidden(format!("the name of a static pod must end in -{node}"))),
+        _ => Err((
+            StatusCode::BAD_REQUEST,
+            "the pod is neither a DaemonSet's nor a static pod".to_owned(),
+        )),
+    }
+}
+
+fn next_revision<'a>(pod: &'a Value, node: &str) -> Result<&'a str, Refusal> {
+    if meta::is_deleting(pod) {
+        return Err(forbidden("the pod is being deleted"));
+    }
+    if pod["spec"]["nodeName"] != node {
+        return Err(forbidden(format!("the pod does not run on node {node}")));
+    }
+    let waiting = condition(pod, "PodNeedUpgrade").filter(|it| it["status"] == "True");
+    waiting
+        .map(revision)
+        .ok_or_else(|| forbidden("the pod needs no upgrade"))
+}
+
+fn condition<'a>(pod: &'a Value, kind: &str) -> Option<&'a Value> {
+    pod["status"]["conditions"]
+        .as_array()?
+        .iter()
+        .find(|it| it["type"] == kind)
+}
+
+fn revision(condition: &Value) -> &str {
+    let message = condition["message"].as_str().unwrap_or_default();
+    message.strip_prefix(REVISION_PREFIX).unwrap_or(message)
+}
+
+/// The ConfigMap's one key is the stem of the file. The old manifest is kept below the root directory.
+fn replace_manifest(config: &Config, config_map: &Value) -> Result<(), Refusal> {
+    let entries: Vec<_> = config_map["data"].as_object().into_iter().flatten().collect();
+    let (stem, manifest) = match entries[..] {
+        [(stem, Value::String(manifest))] if machinery::names::config_key_problems(stem).is_empty() => {
+            (stem, manifest)
+        }
+        _ => {
+            let why = format!(
+                "ConfigMap {} must have one key, the manifest's name",
+                meta::name(config_map)
+            );
+            return Err((StatusCode::INTERNAL_SERVER_ERROR, why));
+        }
+    };
+    let path = config.static_pod_dir.join(format!("{stem}.yaml"));
+    let old = files::read(&path).map_err(failed)?;
+    if old != *manifest {
+        let backup = config.root_dir.join(format!("manifests/{stem}.bak"));
+        files::write(&backup, old.as_bytes()).map_err(failed)?;
+        files::write(&path, manifest.as_bytes()).map_err(failed)?;
+    }
+    Ok(())
+}
+
+fn forbidden(why: impl Into<String>) -> Refusal {
+    (StatusCode::FORBIDDEN, why.into())
+}
+
+pub(super) fn failed(error: impl std::error::Error + 'static) -> Refusal {
+    (
+        StatusCode::INTERNAL_SERVER_ERROR,
+        runtime::Chain(&error).to_string(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_pod_of_this_node_that_waits_for_it_is_upgraded() {
+        let need = json!({"type": "PodNeedUpgrade", "status": "True", "message": "r2"});
+        let image = |status: &str, revision: &str| {
+            let image = json!({"type": IMAGE_READY, "status": status, "message": format!("{REVISION_PREFIX}{revision}")});
+            json!([need, image])
+        };
+        for (pointer, value, expected) in [
+            ("/spec/nodeName", json!("n1"), Ok(Upgrade::Delete)),
+            ("/spec/nodeName", json!("n2"), Err(403)),
+            (
+                "/metadata/deletionTimestamp",
+                json!("2026-01-01T00:00:00Z"),
+                Err(403),
+            ),
+            ("/status/conditions/0/status", json!("False"), Err(403)),
+            ("/status/conditions", json!([]), Err(403)),
+            ("/status/conditions", image("True", "r2"), Ok(Upgrade::Delete)),
+            ("/status/conditions", image("True", "r1"), Err(403)),
+            ("/status/conditions", image("False", "r2"), Err(403)),
+            ("/metadata/ownerReferences", json!([]), Err(400)),
+            ("/metadata/ownerReferences/0/kind", json!("ReplicaSet"), Err(400)),
+            (
+                "/metadata/ownerReferences/0/kind",
+                json!("Node"),
+                Ok(Upgrade::ReplaceManifest("web")),
+            ),
+        ] {
+            let mut pod = json!({
+                "metadata": {"name": "web-n1", "deletionTimestamp": null, "ownerReferences": [{"kind": "DaemonSet"}]},
+                "spec": {"nodeName": "n1"},
+                "status": {"conditions": [need]},
+            });
+            *pod.pointer_mut(pointer).unwrap() = value;
+            assert_eq!(
+                plan(&pod, "n1").map_err(|(code, _)| code.as_u16()),
+                expected,
+                "{pod}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_an_existing_manifest_is_replaced_and_the_old_one_is_kept() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut config = Config::for_node("n1", "a");
+        (config.root_dir, config.static_pod_dir) = (folder.path().join("root"), folder.path().join("pods"));
+        let (manifest, outside) = (
+            config.static_pod_dir.join("web.yaml"),
+            folder.path().join("outside.yaml"),
+        );
+        for file in [&manifest, &outside] {
+            files::write(file, b"old").unwrap();
+        }
+        for data in [
+            json!({}),
+            json!({"other": "x"}),
+            json!({"web": "x", "b": "x"}),
+            json!({"../outside": "x"}),
+        ] {
+            replace_manifest(&config, &json!({"data": data})).unwrap_err();
+        }
+        for _ in 0..2 {
+            replace_manifest(&config, &json!({"data": {"web": "new"}})).unwrap();
+        }
+        let backup = config.root_dir.join("manifests/web.bak");
+        assert_eq!(
+            [manifest, backup, outside].map(|file| files::read(&file).unwrap()),
+            ["new", "old", "old"]
+        );
+        assert_eq!(std::fs::read_dir(&config.static_pod_dir).unwrap().count(), 1);
+    }
+}

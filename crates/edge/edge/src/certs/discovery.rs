@@ -1,0 +1,118 @@
+//! Finds the cluster CA with a bootstrap token, as `kubeadm join` does
+//! (<https://kubernetes.io/docs/reference/access-authn-authz/bootstrap-tokens/#configmap-signing>).
+
+use aws_lc_rs::{digest, hmac};
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use kubeio::{Bounds, BoxError, Client, Connection, Trust};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use serde_json::Value;
+
+/// Reads `kube-public/cluster-info` from a server that is not yet trusted, which therefore is not sent the token.
+pub(super) async fn discover(server: &str, token: &str) -> Result<String, BoxError> {
+    let client = Client::from_token(&Connection {
+        server: server.to_owned(),
+        trust: Trust::Anything,
+        token: String::new(),
+    })?;
+    let client = client.bounded(Bounds {
+        answer: 2 << 20,
+        ..Bounds::default()
+    });
+    let info = client.get_path("/api/v1/namespaces/kube-public/configmaps/cluster-info");
+    signed_ca(&info.await?, token)
+}
+
+/// The CA of a cluster-info that is signed with the token.
+fn signed_ca(info: &Value, token: &str) -> Result<String, BoxError> {
+    let (id, secret) = token.split_once('.').unwrap_or_default();
+    let kubeconfig = info["data"]["kubeconfig"].as_str().unwrap_or_default();
+    let jws = info["data"][format!("jws-kubeconfig-{id}")].as_str();
+    let (header, signature) = jws.and_then(|jws| jws.split_once("..")).ok_or_else(|| {
+        format!(
+            "cluster-info is not signed for the token {id}: it has expired, or lacks usage-bootstrap-signing"
+        )
+    })?;
+    let signed = format!("{header}.{}", URL_SAFE_NO_PAD.encode(kubeconfig));
+    let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
+    hmac::verify(&key, signed.as_bytes(), &URL_SAFE_NO_PAD.decode(signature)?)
+        .map_err(|_| format!("the signature of cluster-info does not match the token {id}"))?;
+    let kubeconfig = codec::yaml::parse_one(kubeconfig)?;
+    let ca = kubeconfig["clusters"][0]["cluster"]["certificate-authority-data"].as_str();
+    Ok(String::from_utf8(
+        STANDARD.decode(ca.ok_or("cluster-info names no CA")?)?,
+    )?)
+}
+
+/// The CAs of a bundle whose public key has one of the hashes; all of them if there are no hashes.
+pub(super) fn pinned(bundle: &str, hashes: &[String]) -> Result<String, BoxError> {
+    let (mut kept, mut found) = (String::new(), Vec::new());
+    for der in CertificateDer::pem_slice_iter(bundle.as_bytes()) {
+        let der = der?;
+        let (_, parsed) = x509_parser::parse_x509_certificate(&der)?;
+        let hash = digest::digest(&digest::SHA256, parsed.public_key().raw);
+        let digits: Vec<String> = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash = format!("sha256:{}", digits.concat());
+        if hashes.is_empty() || hashes.iter().any(|pin| pin.eq_ignore_ascii_case(&hash)) {
+            kept.push_str(&super::csr::pem("CERTIFICATE", &der));
+        }
+        found.push(hash);
+    }
+    if kept.is_empty() {
+        return Err(
+            format!("no CA matches --discovery-token-ca-cert-hash: the cluster has {found:?}").into(),
+        );
+    }
+    Ok(kept)
+}
+
+#[cfg(test)]
+mod tests {
+    use clock::Env;
+    use rest::pki::Authority;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_cluster_info_that_is_signed_with_the_token_is_believed() {
+        let kubeconfig = "clusters: [{cluster: {certificate-authority-data: Y2E=}}]";
+        let key = hmac::Key::new(hmac::HMAC_SHA256, b"0123456789abcdef");
+        let signature = hmac::sign(
+            &key,
+            format!("e30.{}", URL_SAFE_NO_PAD.encode(kubeconfig)).as_bytes(),
+        );
+        let jws = format!("e30..{}", URL_SAFE_NO_PAD.encode(signature));
+        let info =
+            |kubeconfig: &str| json!({"data": {"kubeconfig": kubeconfig, "jws-kubeconfig-abcdef": jws}});
+        assert_eq!(
+            signed_ca(&info(kubeconfig), "abcdef.0123456789abcdef").unwrap(),
+            "ca"
+        );
+        for (kubeconfig, token, expected) in [
+            (kubeconfig, "abcdef.0000000000000000", "does not match"),
+            (kubeconfig, "other1.0123456789abcdef", "not signed"),
+            (
+                &kubeconfig.replace("Y2E=", "eHg="),
+                "abcdef.0123456789abcdef",
+                "does not match",
+            ),
+        ] {
+            let error = signed_ca(&info(kubeconfig), token).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_ca_beside_the_pinned_one_is_not_trusted() {
+        let env = Env::system();
+        let [ours, other] = ["ours", "other"].map(|name| Authority::create(name, env.now(), &env).unwrap());
+        let (ours, other) = (ours.certificate_pem(), other.certificate_pem());
+        let refusal = pinned(ours, &["sha256:00".to_owned()]).unwrap_err().to_string();
+        let hash = refusal.split('"').nth(1).unwrap().to_uppercase();
+        let bundle = format!("{other}{ours}");
+        assert_eq!(pinned(&bundle, &[hash]).unwrap(), ours);
+        assert_eq!(pinned(&bundle, &[]).unwrap(), bundle);
+    }
+}

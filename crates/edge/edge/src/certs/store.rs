@@ -1,0 +1,145 @@
+//! A certificate and its key on disk, laid out as client-go does it, so that YurtHub can take the folder back.
+
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clock::Env;
+use jiff::Timestamp;
+use kubeio::BoxError;
+use rest::pki::{Identity, Secret, ServingCertificate};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use x509_parser::prelude::GeneralName;
+
+use crate::files;
+
+/// A usable certificate with its key.
+#[derive(Debug, Clone)]
+pub(super) struct Certificate {
+    /// Both, in one PEM text.
+    pub(super) pem: Secret,
+    pub(super) not_after: Timestamp,
+    not_before: Timestamp,
+    common_name: String,
+    addresses: Vec<IpAddr>,
+}
+
+impl Certificate {
+    pub(super) fn of(identity: &Identity) -> Result<Self, BoxError> {
+        Self::parse(format!(
+            "{}\n{}",
+            identity.certificate_pem.trim(),
+            identity.key_pem.expose()
+        ))
+    }
+
+    fn parse(pem: String) -> Result<Self, BoxError> {
+        let der = CertificateDer::from_pem_slice(pem.as_bytes())?;
+        let (_, parsed) = x509_parser::parse_x509_certificate(&der)?;
+        let names = parsed.subject_alternative_name()?;
+        let addresses = names
+            .iter()
+            .flat_map(|it| &it.value.general_names)
+            .filter_map(|name| {
+                let GeneralName::IPAddress(bytes) = name else {
+                    return None;
+                };
+                let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+                v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from))
+                    .ok()
+            });
+        let common_name = parsed
+            .subject()
+            .iter_common_name()
+            .find_map(|name| name.as_str().ok());
+        let certificate = Self {
+            not_before: Timestamp::from_second(parsed.validity().not_before.timestamp())?,
+            not_after: Timestamp::from_second(parsed.validity().not_after.timestamp())
+                .unwrap_or(Timestamp::MAX),
+            common_name: common_name.unwrap_or_default().to_owned(),
+            addresses: addresses.collect(),
+            pem: Secret::new(pem),
+        };
+        // Checks the key.
+        ServingCertificate::new(&certificate.identity())?;
+        Ok(certificate)
+    }
+
+    pub(super) fn identity(&self) -> Identity {
+        Identity {
+            certificate_pem: self.pem.expose().to_owned(),
+            key_pem: self.pem.clone(),
+        }
+    }
+
+    pub(super) fn covers(&self, addresses: &[IpAddr]) -> bool {
+        addresses.iter().all(|address| self.addresses.contains(address))
+    }
+
+    /// Returns at a random point between 70 % and 90 % of its life.
+    pub(super) async fn rotation_is_due(&self, env: &Env) {
+        let life = self.not_after.as_second() - self.not_before.as_second();
+        let share = 700 + i64::from(env.random_u64() as u16 % 200);
+        let due = self.not_before.as_second() + life * share / 1_000;
+        // In steps, because the wall clock of a node may jump.
+        while let Ok(left @ 1..) = u64::try_from(due - env.now().as_second()) {
+            tokio::time::sleep(Duration::from_secs(left.min(60))).await;
+        }
+    }
+}
+
+/// `PREFIX-current.pem`, a link to `PREFIX-TIME.pem`.
+#[derive(Debug)]
+pub(super) struct Store {
+    directory: PathBuf,
+    prefix: &'static str,
+}
+
+impl Store {
+    pub(super) fn new(root_dir: &Path, prefix: &'static str) -> Self {
+        let directory = root_dir.join("pki");
+        Self { directory, prefix }
+    }
+
+    pub(super) fn current(&self) -> PathBuf {
+        self.directory.join(format!("{}-current.pem", self.prefix))
+    }
+
+    /// A damaged certificate, or another node's, counts as none.
+    pub(super) fn load(&self, node: &str) -> Option<Certificate> {
+        let path = self.current();
+        let loaded = Certificate::parse(files::read(&path).ok()?);
+        let loaded = loaded.inspect_err(|error| tracing::warn!(?path, %error, "the certificate is damaged"));
+        loaded
+            .ok()
+            .filter(|it| it.common_name.strip_prefix("system:node:") == Some(node))
+    }
+
+    /// A certificate that cannot be saved is still good until the process ends, so this only warns.
+    pub(super) fn save(&self, certificate: &Certificate, now: Timestamp) {
+        if let Err(error) = self.try_save(certificate, now) {
+            tracing::warn!(%error, "cannot save the certificate");
+        }
+    }
+
+    fn try_save(&self, certificate: &Certificate, now: Timestamp) -> io::Result<()> {
+        let name = PathBuf::from(format!(
+            "{}-{}.pem",
+            self.prefix,
+            now.strftime("%Y-%m-%d-%H-%M-%S")
+        ));
+        let previous = std::fs::read_link(self.current()).ok();
+        files::write(&self.directory.join(&name), certificate.pem.expose().as_bytes())?;
+        files::link(&self.current(), &name)?;
+        if let Some(previous) = previous
+            .as_deref()
+            .and_then(Path::file_name)
+            .filter(|old| *old != name)
+        {
+            let _gone_already = std::fs::remove_file(self.directory.join(previous));
+        }
+        Ok(())
+    }
+}

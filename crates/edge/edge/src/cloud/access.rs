@@ -1,0 +1,127 @@
+//! The CA and the node's credential as one comparable value, and clients that are made of it.
+
+use std::fmt;
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kubeio::{BoxError, Choice, Client, Kubeconfig};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use serde_json::{Value, json};
+
+/// The fields of a kubeconfig's user that name a file; with `-data` they hold its content.
+const CERTIFICATE_FIELDS: [&str; 2] = ["client-certificate", "client-key"];
+
+/// How the API servers are trusted and reached, and who the node is to them.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Access {
+    /// The cluster CA, PEM.
+    pub(crate) ca_pem: String,
+    /// A kubeconfig's user, with its certificate and key inline.
+    pub(crate) user: Value,
+    tls_server_name: Option<String>,
+    proxy_url: Option<String>,
+}
+
+impl fmt::Debug for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Access")
+    }
+}
+
+impl Access {
+    /// With a PEM text that holds both a client certificate and its key.
+    pub(crate) fn with_certificate(ca_pem: &str, pem: &str) -> Self {
+        let data = STANDARD.encode(pem);
+        Self {
+            ca_pem: ca_pem.to_owned(),
+            user: json!({"client-certificate-data": data, "client-key-data": data}),
+            ..Self::default()
+        }
+    }
+
+    /// With a bearer token.
+    pub(crate) fn with_token(ca_pem: &str, token: &str) -> Self {
+        Self {
+            ca_pem: ca_pem.to_owned(),
+            user: json!({"token": token}),
+            ..Self::default()
+        }
+    }
+
+    /// What the current context of a kubeconfig says, and its server. The CA is empty if it names none.
+    pub(crate) fn from_kubeconfig(path: &Path) -> Result<(Self, String), BoxError> {
+        let mut config = Kubeconfig::read(&[path.to_owned()])?.below(&Choice::default(), "", "node")?;
+        let mut cluster = config["clusters"][0]["cluster"].take();
+        let mut user = config["users"][0]["user"].take();
+        inline(&mut cluster, "certificate-authority")?;
+        for field in CERTIFICATE_FIELDS {
+            inline(&mut user, field)?;
+        }
+        let text = |field: &str| cluster[field].as_str().map(str::to_owned);
+        let ca = text("certificate-authority-data").unwrap_or_default();
+        let ca = STANDARD.decode(ca.replace(['\r', '\n'], ""));
+        let ca = ca.map_err(|_| "certificate-authority-data is not base64")?;
+        let access = Self {
+            ca_pem: String::from_utf8_lossy(&ca).into_owned(),
+            user,
+            tls_server_name: text("tls-server-name"),
+            proxy_url: text("proxy-url"),
+        };
+        Ok((access, text("server").unwrap_or_default()))
+    }
+
+    /// A client of an API server with the node's credential.
+    pub(crate) fn client(&self, server: &str) -> Result<Client, BoxError> {
+        let mut config = kube::Config::new(server.parse()?);
+        let cas =
+            CertificateDer::pem_slice_iter(self.ca_pem.as_bytes()).map(|der| der.map(|der| der.to_vec()));
+        let cas = cas
+            .collect::<Result<Vec<_>, _>>()
+            .ok()
+            .filter(|cas| !cas.is_empty());
+        config.root_cert = Some(cas.ok_or("the cluster CA is missing or not a PEM certificate")?);
+        if !self.user.is_null() {
+            // The error of serde may quote a secret.
+            let user = serde_json::from_value(self.user.clone());
+            config.auth_info = user.map_err(|_| "the kubeconfig's user cannot be read")?;
+        }
+        config.tls_server_name.clone_from(&self.tls_server_name);
+        config.proxy_url = self.proxy_url.as_deref().map(str::parse).transpose()?;
+        config.disable_compression = true;
+        Ok(Client::from_config(config)?)
+    }
+
+    /// The same without a credential.
+    pub(super) fn anonymous(&self) -> Self {
+        Self {
+            user: Value::Null,
+            ..self.clone()
+        }
+    }
+
+    /// For another node: only the certificate, because whoever receives a token can use it.
+    pub(super) fn for_peer(&self) -> Self {
+        let fields = CERTIFICATE_FIELDS.map(|field| format!("{field}-data"));
+        let fields = fields.map(|field| (field.clone(), self.user[&field].clone()));
+        Self {
+            ca_pem: self.ca_pem.clone(),
+            user: Value::from_iter(fields.into_iter().filter(|(_, value)| !value.is_null())),
+            ..Self::default()
+        }
+    }
+}
+
+/// Replaces a field that names a file with its `-data` twin, so that a rotated file makes another value.
+fn inline(entry: &mut Value, field: &str) -> Result<(), String> {
+    let data_field = format!("{field}-data");
+    let file = entry.as_object_mut().and_then(|entry| entry.remove(field));
+    if let Some(Value::String(file)) = file
+        && entry[&data_field].is_null()
+    {
+        let bytes = std::fs::read(&file).map_err(|error| format!("{field} {file}: {error}"))?;
+        entry[&data_field] = STANDARD.encode(bytes).into();
+    }
+    Ok(())
+}

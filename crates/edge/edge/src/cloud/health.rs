@@ -1,0 +1,91 @@
+//! Probes each API server by reading the node's Lease. The kubelet's state plays no part in it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, StatusCode, header};
+use runtime::Chain;
+use tokio::time::{sleep, timeout};
+
+use super::server::Server;
+use super::{Cloud, Identity, connect};
+use crate::config::Probing;
+
+/// Between two probes of an unhealthy server, unless the interval is shorter.
+const RECOVERY_PERIOD: Duration = Duration::from_secs(2);
+/// The least pause between two attempts, however many requests fail meanwhile.
+const PAUSE: Duration = Duration::from_millis(200);
+
+impl Cloud {
+    /// Probes all servers side by side, for ever. `path` is the node's Lease.
+    pub(crate) async fn probe(&self, path: &str, probing: Probing) {
+        let servers = self.0.servers.iter();
+        futures::future::join_all(servers.map(|server| self.follow(server, path, probing))).await;
+    }
+
+    async fn follow(&self, server: &Arc<Server>, path: &str, probing: Probing) {
+        // One failure is enough at the start: a node that boots offline should not wait for more.
+        let (mut failures, mut successes) = (probing.attempts.saturating_sub(1), 0_u32);
+        loop {
+            let outcome = attempt(server, path, probing.timeout).await;
+            (failures, successes) = match outcome {
+                Ok(()) => (0, successes.saturating_add(1)),
+                Err(_) => (failures.saturating_add(1), 0),
+            };
+            let was_healthy = server.is_healthy();
+            match outcome {
+                Ok(()) if !was_healthy && successes >= probing.healthy_threshold => {
+                    tracing::info!(server = server.url, "the API server is reachable again");
+                    server.set_problem(None);
+                }
+                Err(problem) if !was_healthy => server.set_problem(Some(problem)),
+                Err(problem) if failures >= probing.attempts => {
+                    tracing::warn!(server = server.url, problem, "the API server is unreachable");
+                    server.set_problem(Some(problem));
+                    self.drop_connections(server);
+                }
+                Ok(()) | Err(_) => {}
+            }
+            self.publish_link();
+            let period = match (server.is_healthy(), successes > 0) {
+                (true, true) => probing.interval,
+                (false, false) => probing.interval.min(RECOVERY_PERIOD),
+                // The state is about to change.
+                (true, false) | (false, true) => PAUSE,
+            };
+            sleep(PAUSE).await;
+            let _period_is_over = timeout(period.saturating_sub(PAUSE), server.suspected.notified()).await;
+        }
+    }
+
+    /// Connections that went silent would hold up the requests after the outage.
+    fn drop_connections(&self, server: &Server) {
+        if self.0.fake.is_none()
+            && let Ok(carrier) = connect(&self.access(), &server.url)
+        {
+            server.set_carrier(carrier);
+        }
+    }
+}
+
+/// A server is healthy if it knows the node and is not failing; the Lease need not exist.
+async fn attempt(server: &Server, path: &str, limit: Duration) -> Result<(), String> {
+    let request = Request::get(path).header(header::USER_AGENT, crate::USER_AGENT);
+    let request = request.body(Bytes::new()).map_err(|error| error.to_string())?;
+    let (carrier, received) = (server.carrier(), server.received());
+    let reading = async {
+        let (parts, body) = carrier(Identity::Node, request).await?.into_parts();
+        body.read(1 << 20).await?;
+        Ok::<_, rest::BoxError>(parts.status)
+    };
+    match timeout(limit, reading).await {
+        Ok(Ok(StatusCode::UNAUTHORIZED)) => Err("it rejects the node's credential (401)".to_owned()),
+        Ok(Ok(status)) if status.is_server_error() => Err(format!("it answers {status}")),
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(Chain(&*error).to_string()),
+        // A large list can fill a slow link. Cutting it would only make it start again.
+        Err(_) if server.received() != received => Ok(()),
+        Err(_) => Err(format!("no response within {limit:?}")),
+    }
+}

@@ -1,0 +1,335 @@
+//! The way to the API servers: which are healthy, which one gets a request, and under whose identity.
+//!
+//! It does not know what requests mean. The entry type is [`Cloud`].
+
+mod access;
+mod health;
+mod server;
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use clock::Env;
+use futures::future::BoxFuture;
+use http::{Method, Request, Response, Uri, header};
+use http_body_util::{BodyExt as _, Full};
+use jiff::Timestamp;
+use kubeio::Client;
+use rest::{Body, BoxError};
+use tokio::sync::watch;
+
+pub(crate) use self::access::Access;
+use self::server::Server;
+use crate::config::Balance;
+use crate::status::ServerStatus;
+
+/// Sends a request to one server.
+type Carrier = Arc<
+    dyn Fn(Identity, Request<Bytes>) -> BoxFuture<'static, Result<Response<Body>, BoxError>> + Send + Sync,
+>;
+
+/// Whose credential a request carries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Identity {
+    /// The node's, in place of any `Authorization` header.
+    Node,
+    /// Only the request's own `Authorization` header.
+    Caller,
+}
+
+/// Why a request brought no response.
+#[derive(Debug, thiserror::Error)]
+pub enum CloudError {
+    /// No API server is healthy; nothing was sent.
+    #[error("no API server is reachable")]
+    Offline,
+    /// The request may have been sent.
+    #[error("the request to the API server failed")]
+    Failed(#[source] BoxError),
+}
+
+/// Whether the cloud is reachable.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Link {
+    /// Whether an API server is healthy.
+    pub online: bool,
+    /// When that last changed, or the proxy started.
+    pub since: Timestamp,
+}
+
+/// The API servers. Cheap to clone.
+#[derive(Clone)]
+pub struct Cloud(Arc<Inner>);
+
+struct Inner {
+    env: Env,
+    servers: Vec<Arc<Server>>,
+    balance: Balance,
+    /// Where the round robin goes on.
+    next: AtomicUsize,
+    link: watch::Sender<Link>,
+    access: Mutex<Arc<Access>>,
+    /// Stands in for the network.
+    fake: Option<Carrier>,
+}
+
+impl fmt::Debug for Cloud {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Cloud").field(&self.servers()).finish()
+    }
+}
+
+impl Cloud {
+    /// Nothing is dialled yet.
+    pub(crate) fn new(urls: &[String], balance: Balance, access: Access, env: Env) -> Result<Self, BoxError> {
+        let server = |url: &String| Ok(Server::new(url.clone(), connect(&access, url)?));
+        let servers = urls.iter().map(server).collect::<Result<_, BoxError>>()?;
+        Ok(Self::of(servers, balance, access, None, env))
+    }
+
+    /// One server that is a function, for tests. It also gets what is sent to peers, with their authority in the URI.
+    pub fn from_fn(
+        env: Env,
+        ca_pem: String,
+        send: impl Fn(Identity, Request<Bytes>) -> BoxFuture<'static, Result<Response<Body>, BoxError>>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Self {
+        let send: Carrier = Arc::new(send);
+        let servers = vec![Server::new("https://cloud.invalid".to_owned(), Arc::clone(&send))];
+        let mut access = Access::default();
+        access.ca_pem = ca_pem;
+        Self::of(servers, Balance::Priority, access, Some(send), env)
+    }
+
+    fn of(
+        servers: Vec<Arc<Server>>,
+        balance: Balance,
+        access: Access,
+        fake: Option<Carrier>,
+        env: Env,
+    ) -> Self {
+        let link = Link {
+            online: true,
+            since: env.now(),
+        };
+        Self(Arc::new(Inner {
+            env,
+            servers,
+            balance,
+            next: AtomicUsize::new(0),
+            link: watch::Sender::new(link),
+            access: Mutex::new(Arc::new(access)),
+            fake,
+        }))
+    }
+
+    /// Sends a request, whose URI is a path and a query, to a healthy server. A `GET` that fails is tried on the other
+    /// healthy ones. The call, and the body of the response, fail when that server turns unhealthy.
+    ///
+    /// # Errors
+    /// See [`CloudError`]. Any HTTP status is a response.
+    pub async fn send(&self, who: Identity, request: Request<Bytes>) -> Result<Response<Body>, CloudError> {
+        let mut candidates = self.candidates();
+        let mut server = candidates.next().ok_or(CloudError::Offline)?;
+        if request.method() == Method::GET {
+            for other in candidates {
+                match server.send(who, request.clone()).await {
+                    Ok(response) => return Ok(response),
+                    Err(_) => server = other,
+                }
+            }
+        }
+        server.send(who, request).await.map_err(CloudError::Failed)
+    }
+
+    /// The healthy servers, the one whose turn it is first.
+    fn candidates(&self) -> impl Iterator<Item = &Arc<Server>> {
+        let Inner { servers, next, .. } = &*self.0;
+        let start = match self.0.balance {
+            Balance::RoundRobin => next.load(Ordering::Relaxed),
+            Balance::Priority => 0,
+        };
+        let order = (0..servers.len()).map(move |step| (start + step) % servers.len());
+        let mut healthy = order.filter(move |index| servers[*index].is_healthy()).peekable();
+        if let Some(first) = healthy.peek() {
+            next.store(first + 1, Ordering::Relaxed);
+        }
+        healthy.map(move |index| &servers[index])
+    }
+
+    /// A JSON client with the node's identity.
+    pub fn client(&self) -> Client {
+        let cloud = self.clone();
+        let service = tower::service_fn(move |request: Request<Full<Bytes>>| {
+            let cloud = cloud.clone();
+            async move {
+                let (parts, body) = request.into_parts();
+                let Ok(body) = body.collect().await;
+                let request = Request::from_parts(parts, body.to_bytes());
+                cloud.send(Identity::Node, request).await
+            }
+        });
+        Client::from_service(service).with_user_agent(crate::USER_AGENT)
+    }
+
+    /// Whether an API server is healthy. It is, from the start until a probe fails.
+    pub fn is_online(&self) -> bool {
+        self.0.link.borrow().online
+    }
+
+    /// Changes whenever the proxy goes online or offline.
+    pub fn link(&self) -> watch::Receiver<Link> {
+        self.0.link.subscribe()
+    }
+
+    /// Returns when an API server is healthy.
+    pub async fn online(&self) {
+        // The sender lives as long as `self`.
+        drop(self.link().wait_for(|link| link.online).await);
+    }
+
+    /// Declares all servers healthy or unhealthy, until a probe finds otherwise.
+    pub fn set_online(&self, online: bool) {
+        for server in &self.0.servers {
+            server.set_problem((!online).then(|| "declared unreachable".to_owned()));
+        }
+        self.publish_link();
+    }
+
+    fn publish_link(&self) {
+        self.0.link.send_if_modified(|link| {
+            let online = self.0.servers.iter().any(|server| server.is_healthy());
+            let changed = link.online != online;
+            if changed {
+                let since = self.0.env.now();
+                *link = Link { online, since };
+            }
+            changed
+        });
+    }
+
+    /// The state of each server.
+    pub fn servers(&self) -> Vec<ServerStatus> {
+        let status = |server: &Arc<Server>| ServerStatus {
+            url: server.url.clone(),
+            problem: server.problem(),
+        };
+        self.0.servers.iter().map(status).collect()
+    }
+
+    /// The cluster CA, PEM.
+    pub fn ca_pem(&self) -> String {
+        self.access().ca_pem.clone()
+    }
+
+    pub(crate) fn access(&self) -> Arc<Access> {
+        Arc::clone(&lock(&self.0.access))
+    }
+
+    /// New requests use another credential or CA; running ones go on. One that cannot be used changes nothing.
+    pub(crate) fn set_access(&self, access: Access) -> Result<(), BoxError> {
+        let carriers = self.0.servers.iter().map(|server| connect(&access, &server.url));
+        let carriers = carriers.collect::<Result<Vec<_>, _>>()?;
+        *lock(&self.0.access) = Arc::new(access);
+        for (server, carrier) in self.0.servers.iter().zip(carriers) {
+            server.set_carrier(carrier);
+            server.suspected.notify_one();
+        }
+        Ok(())
+    }
+
+    /// The proxy of another node. It is verified by the cluster CA, and shown the node's certificate.
+    ///
+    /// # Errors
+    /// If the CA or the certificate cannot be used.
+    pub fn peer(&self, address: SocketAddr) -> Result<Remote, BoxError> {
+        let remote = Remote {
+            cloud: self.clone(),
+            url: format!("https://{address}"),
+            connections: Arc::default(),
+        };
+        remote.carrier()?;
+        Ok(remote)
+    }
+}
+
+/// The proxy of another node. Clones share their connections.
+#[derive(Clone)]
+pub struct Remote {
+    cloud: Cloud,
+    url: String,
+    connections: Arc<Mutex<Option<Connections>>>,
+}
+
+/// Connections, and the credential that they were made with.
+struct Connections {
+    access: Arc<Access>,
+    carrier: Carrier,
+}
+
+impl fmt::Debug for Remote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Remote").field(&self.url).finish()
+    }
+}
+
+impl Remote {
+    /// Sends a request whose URI is a path and a query.
+    ///
+    /// # Errors
+    /// [`CloudError::Failed`] if there is no response.
+    pub async fn send(&self, mut request: Request<Bytes>) -> Result<Response<Body>, CloudError> {
+        let sending = async {
+            if self.cloud.0.fake.is_some() {
+                *request.uri_mut() = Uri::try_from(format!("{}{}", self.url, request.uri()))?;
+            }
+            self.carrier()?(Identity::Node, request).await
+        };
+        sending.await.map_err(CloudError::Failed)
+    }
+
+    fn carrier(&self) -> Result<Carrier, BoxError> {
+        if let Some(fake) = &self.cloud.0.fake {
+            return Ok(Arc::clone(fake));
+        }
+        let (access, mut connections) = (self.cloud.access(), lock(&self.connections));
+        let current = connections.take().filter(|old| Arc::ptr_eq(&old.access, &access));
+        let carrier = match current {
+            Some(current) => current.carrier,
+            None => connect(&access.for_peer(), &self.url)?,
+        };
+        Ok(Arc::clone(
+            &connections.insert(Connections { access, carrier }).carrier,
+        ))
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Two sets of connections, because a client certificate would win over a caller's token.
+fn connect(access: &Access, url: &str) -> Result<Carrier, BoxError> {
+    let clients = Arc::new((access.client(url)?, access.anonymous().client(url)?));
+    Ok(Arc::new(move |who, mut request| {
+        let clients = Arc::clone(&clients);
+        Box::pin(async move {
+            let client = match who {
+                Identity::Node => {
+                    request.headers_mut().remove(header::AUTHORIZATION);
+                    &clients.0
+                }
+                Identity::Caller => &clients.1,
+            };
+            Ok(client.forward(request).await?.map(Body::new))
+        })
+    }))
+}
+
+#[cfg(test)]
+mod tests;

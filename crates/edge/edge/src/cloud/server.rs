@@ -1,0 +1,143 @@
+//! One API server: its connections, whether it is healthy, and ending what runs on it when it no longer is.
+
+use std::future::Future as _;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body::{Frame, SizeHint};
+use rest::{Body, BoxError};
+use tokio::sync::Notify;
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+
+use super::{Carrier, Identity};
+
+const CUT: &str = "the API server became unreachable";
+
+pub(super) struct Server {
+    pub(super) url: String,
+    /// Asks for a probe at once.
+    pub(super) suspected: Notify,
+    /// Counts the body frames that came from it.
+    received: AtomicU64,
+    state: Mutex<State>,
+}
+
+struct State {
+    carrier: Carrier,
+    /// Why it is unhealthy.
+    problem: Option<String>,
+    /// Cancelled while it is unhealthy.
+    cut: CancellationToken,
+}
+
+impl Server {
+    /// A server counts as healthy until a probe says otherwise, so that a start does not wait for one.
+    pub(super) fn new(url: String, carrier: Carrier) -> Arc<Self> {
+        Arc::new(Self {
+            url,
+            suspected: Notify::new(),
+            received: AtomicU64::new(0),
+            state: Mutex::new(State {
+                carrier,
+                problem: None,
+                cut: CancellationToken::new(),
+            }),
+        })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn carrier(&self) -> Carrier {
+        Arc::clone(&self.state().carrier)
+    }
+
+    /// Requests under way finish on the old connections.
+    pub(super) fn set_carrier(&self, carrier: Carrier) {
+        self.state().carrier = carrier;
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        self.state().problem.clone()
+    }
+
+    pub(super) fn is_healthy(&self) -> bool {
+        self.state().problem.is_none()
+    }
+
+    /// With a problem, everything that runs on the server ends.
+    pub(super) fn set_problem(&self, problem: Option<String>) {
+        let mut state = self.state();
+        if problem.is_some() {
+            state.cut.cancel();
+        } else if state.problem.is_some() {
+            state.cut = CancellationToken::new();
+        }
+        state.problem = problem;
+    }
+
+    pub(super) fn received(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
+    }
+
+    pub(super) async fn send(
+        self: &Arc<Self>,
+        who: Identity,
+        request: Request<Bytes>,
+    ) -> Result<Response<Body>, BoxError> {
+        let (carrier, cut) = {
+            let state = self.state();
+            (Arc::clone(&state.carrier), state.cut.clone())
+        };
+        let response = cut.run_until_cancelled(carrier(who, request)).await.ok_or(CUT)?;
+        let response = response.inspect_err(|_| self.suspected.notify_one())?;
+        Ok(response.map(|body| {
+            Body::new(Cuttable {
+                body,
+                cut: Box::pin(cut.cancelled_owned()),
+                server: Arc::clone(self),
+            })
+        }))
+    }
+}
+
+/// A response body that fails when its server turns unhealthy.
+struct Cuttable {
+    body: Body,
+    cut: Pin<Box<WaitForCancellationFutureOwned>>,
+    server: Arc<Server>,
+}
+
+impl http_body::Body for Cuttable {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
+            ready!(self.cut.as_mut().poll(context));
+            return Poll::Ready(Some(Err(CUT.into())));
+        };
+        match &frame {
+            Some(Ok(_)) => drop(self.server.received.fetch_add(1, Ordering::Relaxed)),
+            Some(Err(_)) => self.server.suspected.notify_one(),
+            None => {}
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

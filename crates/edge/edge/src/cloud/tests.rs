@@ -1,0 +1,186 @@
+use std::sync::atomic::AtomicU16;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use tokio::time::{Instant, sleep};
+
+use super::*;
+use crate::config::Probing;
+
+/// What a fake server does: an HTTP status, or one of these.
+const REFUSES: u16 = 0;
+const SILENT: u16 = 1;
+
+/// Servers that answer with their index in a header. `/watch` never ends; `/list` sends a byte each second.
+fn cloud(count: usize, balance: Balance) -> (Cloud, Vec<Arc<AtomicU16>>) {
+    let states: Vec<_> = (0..count).map(|_| Arc::new(AtomicU16::new(200))).collect();
+    let server = |(index, state): (usize, &Arc<AtomicU16>)| {
+        let state = Arc::clone(state);
+        let carrier: Carrier = Arc::new(move |_, request| {
+            let state = state.load(Ordering::Relaxed);
+            Box::pin(async move {
+                let body = match (state, request.uri().path()) {
+                    (REFUSES, _) => return Err("connection refused".into()),
+                    (SILENT, _) => std::future::pending().await,
+                    (_, "/watch") => Body::from_stream(futures::stream::pending()),
+                    (_, "/list") => Body::from_stream(futures::stream::iter(0..60).then(|_| async {
+                        sleep(Duration::from_secs(1)).await;
+                        Ok(Bytes::from("x"))
+                    })),
+                    _ => Body::empty(),
+                };
+                Ok(Response::builder()
+                    .status(state)
+                    .header("index", index)
+                    .body(body)?)
+            })
+        });
+        Server::new(index.to_string(), carrier)
+    };
+    let servers: Vec<_> = states.iter().enumerate().map(server).collect();
+    let fake = Some(servers[0].carrier());
+    (
+        Cloud::of(servers, balance, Access::default(), fake, Env::system()),
+        states,
+    )
+}
+
+async fn send(cloud: &Cloud, method: Method, path: &str) -> Result<Response<Body>, CloudError> {
+    let request = Request::builder().method(method).uri(path).body(Bytes::new());
+    cloud.send(Identity::Node, request.unwrap()).await
+}
+
+async fn probed(states: &[u16]) -> (Cloud, Vec<Arc<AtomicU16>>) {
+    let (cloud, switches) = cloud(states.len(), Balance::Priority);
+    for (switch, state) in switches.iter().zip(states) {
+        switch.store(*state, Ordering::Relaxed);
+    }
+    let probed = cloud.clone();
+    tokio::spawn(async move { probed.probe("/lease", Probing::default()).await });
+    sleep(Duration::from_secs(3)).await;
+    (cloud, switches)
+}
+
+async fn time_until(cloud: &Cloud, online: bool) -> Duration {
+    let (start, mut link) = (Instant::now(), cloud.link());
+    let changed = link.wait_for(|link| link.online == online);
+    drop(
+        tokio::time::timeout(Duration::from_mins(5), changed)
+            .await
+            .unwrap(),
+    );
+    start.elapsed()
+}
+
+#[tokio::test]
+async fn picks_among_the_healthy_servers() {
+    for (balance, count, down, expected) in [
+        (Balance::RoundRobin, 4, &[0_usize; 0][..], "01230"),
+        (Balance::RoundRobin, 3, &[1], "02020"),
+        (Balance::RoundRobin, 2, &[0, 1], "-----"),
+        (Balance::Priority, 4, &[0, 1], "22222"),
+        (Balance::Priority, 1, &[0], "-----"),
+    ] {
+        let (cloud, _) = cloud(count, balance);
+        for index in down {
+            let server: &Server = &cloud.0.servers[*index];
+            server.set_problem(Some("down".to_owned()));
+        }
+        let mut picks = String::new();
+        for _ in 0..5 {
+            match send(&cloud, Method::GET, "/").await {
+                Ok(response) => picks.push_str(response.headers()["index"].to_str().unwrap()),
+                Err(CloudError::Offline) => picks.push('-'),
+                Err(error) => panic!("{error}"),
+            }
+        }
+        assert_eq!(picks, expected, "{balance:?} without {down:?}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_read_is_tried_on_another_server() {
+    let (cloud, states) = cloud(2, Balance::Priority);
+    states[0].store(REFUSES, Ordering::Relaxed);
+    assert_eq!(
+        send(&cloud, Method::GET, "/").await.unwrap().headers()["index"],
+        "1"
+    );
+    assert!(matches!(
+        send(&cloud, Method::POST, "/").await,
+        Err(CloudError::Failed(_))
+    ));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_probe_decides_for_each_server() {
+    let states = [200, 404, 403, 429, 401, 500, 503, REFUSES, SILENT];
+    let (cloud, _) = probed(&states).await;
+    let healthy: Vec<bool> = cloud.servers().iter().map(|it| it.problem.is_none()).collect();
+    assert_eq!(
+        healthy,
+        [true, true, true, true, false, false, false, false, false]
+    );
+    assert!(cloud.is_online());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_link_ends_watches_and_is_used_again_soon_after_it_returns() {
+    let (cloud, states) = probed(&[200]).await;
+    let watch = send(&cloud, Method::GET, "/watch").await.unwrap();
+    states[0].store(SILENT, Ordering::Relaxed);
+    let noticed = time_until(&cloud, false).await;
+    assert!((6..=17).contains(&noticed.as_secs()), "{noticed:?}");
+    assert!(watch.into_body().read(1).await.is_err());
+    assert!(matches!(
+        send(&cloud, Method::GET, "/").await,
+        Err(CloudError::Offline)
+    ));
+
+    states[0].store(200, Ordering::Relaxed);
+    assert!(time_until(&cloud, true).await < Duration::from_secs(5));
+    let watch = send(&cloud, Method::GET, "/watch").await.unwrap().into_body();
+    assert!(
+        tokio::time::timeout(Duration::from_mins(1), watch.read(1))
+            .await
+            .is_err()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_request_is_probed_at_once() {
+    let (cloud, states) = probed(&[200]).await;
+    states[0].store(REFUSES, Ordering::Relaxed);
+    send(&cloud, Method::GET, "/").await.unwrap_err();
+    assert!(time_until(&cloud, false).await < Duration::from_secs(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_good_probe_is_not_enough_to_go_online() {
+    let (cloud, states) = probed(&[REFUSES]).await;
+    let link = cloud.link();
+    states[0].store(200, Ordering::Relaxed);
+    // The next probe is due at 4 s, and the one that would confirm it at 4.2 s.
+    sleep(Duration::from_millis(1_100)).await;
+    states[0].store(REFUSES, Ordering::Relaxed);
+    sleep(Duration::from_secs(30)).await;
+    assert!(!link.has_changed().unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_link_that_is_full_but_delivers_stays_online() {
+    let (cloud, states) = probed(&[200]).await;
+    let list = send(&cloud, Method::GET, "/list").await.unwrap();
+    states[0].store(SILENT, Ordering::Relaxed);
+    assert_eq!(list.into_body().read(100).await.unwrap().len(), 60);
+}
+
+#[test]
+fn a_peer_is_never_shown_a_token() {
+    assert_eq!(
+        Access::with_token("ca", "secret").for_peer().user,
+        serde_json::json!({})
+    );
+    let certified = Access::with_certificate("ca", "pem");
+    assert_eq!(certified.for_peer(), certified);
+}

@@ -1,0 +1,341 @@
+//! The proxy's configuration as plain values. [`Config::check`] reports every value that cannot be used.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use edge_policy::filter::FilterSet;
+use rest::pki::Secret;
+
+/// The prefix of the certificate organization that names a tenant's namespace.
+const TENANT_PREFIX: &str = "openyurt:tenant:";
+
+/// What kind of node the proxy runs on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// The cloud may become unreachable: what is read is kept on disk.
+    Edge,
+    /// A node beside the control plane: filters and shared watches only.
+    Cloud,
+}
+
+/// How an API server is chosen among the healthy ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Balance {
+    /// Each in turn.
+    RoundRobin,
+    /// The first.
+    Priority,
+}
+
+/// Where the node's credential comes from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Bootstrap {
+    /// A kubeconfig, read again when it changes.
+    Kubeconfig(PathBuf),
+    /// The kubelet's own files, read again when they change.
+    KubeletCertificate {
+        /// The cluster CA, PEM.
+        ca_file: PathBuf,
+        /// The client certificate and its key, PEM.
+        certificate_file: PathBuf,
+    },
+    /// A certificate of the proxy's own, first requested with a bootstrap token and then rotated.
+    Token(TokenBootstrap),
+}
+
+/// How the first certificate is requested.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TokenBootstrap {
+    /// A kubeconfig with a bootstrap token.
+    pub file: Option<PathBuf>,
+    /// A bootstrap token; the CA is then discovered from `kube-public/cluster-info`.
+    pub join_token: Option<Secret>,
+    /// `sha256:HEX` of the public key of each CA that is accepted.
+    pub ca_hashes: Vec<String>,
+    /// Accept a discovered CA on the token's signature alone.
+    pub skip_ca_verification: bool,
+}
+
+/// The interface that holds the address at which pods reach the proxy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Dummy {
+    /// Its name, at most 15 bytes.
+    pub name: String,
+    /// Its address.
+    pub ip: IpAddr,
+}
+
+impl Dummy {
+    /// The default address, in the family of `bind_address`.
+    pub fn default_ip(bind_address: IpAddr) -> IpAddr {
+        match bind_address {
+            IpAddr::V4(_) => Ipv4Addr::new(169, 254, 2, 1).into(),
+            IpAddr::V6(_) => Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 2, 1).into(),
+        }
+    }
+}
+
+/// How API servers are probed and the node's Lease is renewed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Probing {
+    /// Between two probes of a healthy server, and between two renewals. Default 10 s.
+    pub interval: Duration,
+    /// For one attempt. Default 2 s.
+    pub timeout: Duration,
+    /// Failed attempts in a row that make a server unhealthy. Default 3.
+    pub attempts: u32,
+    /// Good probes in a row that make it healthy again. Default 2.
+    pub healthy_threshold: u32,
+    /// How long the Lease is renewed after the kubelet last wrote it. Default 40 s.
+    pub kubelet_grace: Duration,
+}
+
+impl Default for Probing {
+    fn default() -> Self {
+        Self {
+            interval: Duration::from_secs(10),
+            timeout: Duration::from_secs(2),
+            attempts: 3,
+            healthy_threshold: 2,
+            kubelet_grace: Duration::from_secs(40),
+        }
+    }
+}
+
+/// Everything that the proxy is told.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The node's name.
+    pub node_name: String,
+    /// The name of its NodePool.
+    pub pool_name: String,
+    /// Its address; by default the one that leads to the API server.
+    pub node_ip: Option<IpAddr>,
+    /// The namespace of `yurt-hub-cfg` and of the pool leaders' ConfigMap.
+    pub namespace: String,
+    /// What kind of node it is.
+    pub mode: Mode,
+    /// The API servers, as [`server_url`] gives them. Empty: the one of the kubeconfig.
+    pub servers: Vec<String>,
+    /// How one of them is chosen.
+    pub balance: Balance,
+    /// How they are probed.
+    pub probing: Probing,
+    /// Where the node's credential comes from.
+    pub bootstrap: Bootstrap,
+    /// Further organizations of the client certificate.
+    pub organizations: Vec<String>,
+    /// Certificates and keys.
+    pub root_dir: PathBuf,
+    /// The mirror, and YurtHub's cache if there is one.
+    pub cache_dir: PathBuf,
+    /// The kubelet's static pod manifests.
+    pub static_pod_dir: PathBuf,
+    /// Health, metrics, status and upgrades.
+    pub admin_address: SocketAddr,
+    /// The proxy without TLS.
+    pub proxy_address: SocketAddr,
+    /// The port of the proxy with TLS, for pods.
+    pub secure_port: u16,
+    /// The port at which pool leaders serve their followers.
+    pub multiplexer_port: u16,
+    /// The dummy interface, if there is to be one.
+    pub dummy: Option<Dummy>,
+    /// The shortest life of a watch that names no timeout.
+    pub min_request_timeout: Duration,
+    /// Between two garbage collections of the mirror.
+    pub gc_period: Duration,
+    /// Group, version and resource of what is read through the pool leader.
+    pub pool_scope: Vec<(String, String, String)>,
+    /// Names of filters that are off; `*` for all.
+    pub disabled_filters: Vec<String>,
+    /// Service topology reads a pool's nodes from its NodePool.
+    pub node_pool_topology: bool,
+    /// Service topology reads them from NodeBuckets; wins over the former.
+    pub node_bucket_topology: bool,
+}
+
+impl Config {
+    /// The defaults for a node of a pool.
+    pub fn for_node(node_name: &str, pool_name: &str) -> Self {
+        let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
+        let scope = |group: &str, resource: &str| (group.to_owned(), "v1".to_owned(), resource.to_owned());
+        Self {
+            node_name: node_name.to_owned(),
+            pool_name: pool_name.to_owned(),
+            node_ip: None,
+            namespace: "kube-system".to_owned(),
+            mode: Mode::Edge,
+            servers: Vec::new(),
+            balance: Balance::RoundRobin,
+            probing: Probing::default(),
+            bootstrap: Bootstrap::Token(TokenBootstrap::default()),
+            organizations: Vec::new(),
+            root_dir: "/var/lib/yurthub".into(),
+            cache_dir: "/etc/kubernetes/cache".into(),
+            static_pod_dir: "/etc/kubernetes/manifests".into(),
+            admin_address: (loopback, 10_267).into(),
+            proxy_address: (loopback, 10_261).into(),
+            secure_port: 10_268,
+            multiplexer_port: 10_269,
+            dummy: Some(Dummy {
+                name: "hub-dummy0".to_owned(),
+                ip: Dummy::default_ip(loopback),
+            }),
+            min_request_timeout: Duration::from_mins(30),
+            gc_period: Duration::from_mins(120),
+            pool_scope: vec![scope("", "services"), scope("discovery.k8s.io", "endpointslices")],
+            disabled_filters: Vec::new(),
+            node_pool_topology: true,
+            node_bucket_topology: false,
+        }
+    }
+
+    /// Where pods reach the proxy over TLS.
+    pub fn advertised(&self) -> SocketAddr {
+        let dummy = self.dummy.as_ref().map(|dummy| dummy.ip);
+        (dummy.unwrap_or(self.proxy_address.ip()), self.secure_port).into()
+    }
+
+    /// The tenant's namespace, if the node belongs to one.
+    pub fn tenant(&self) -> Option<&str> {
+        let mut organizations = self.organizations.iter();
+        organizations.find_map(|name| name.strip_prefix(TENANT_PREFIX))
+    }
+
+    /// Checks the values.
+    ///
+    /// # Errors
+    /// Every problem, each beginning with its flag.
+    pub fn check(&self) -> Result<(), Vec<String>> {
+        let mut problems = Vec::new();
+        for (flag, name) in [
+            ("--node-name", &self.node_name),
+            ("--nodepool-name", &self.pool_name),
+            ("--namespace", &self.namespace),
+        ] {
+            if let Err(problem) = machinery::names::is_dns1123_subdomain(name) {
+                problems.push(format!("{flag} {name:?}: {problem}"));
+            }
+        }
+        if self.servers.is_empty() && !matches!(self.bootstrap, Bootstrap::Kubeconfig(_)) {
+            problems.push("--server-addr: name an API server, or use --kubeconfig".to_owned());
+        }
+        if let Bootstrap::Token(token) = &self.bootstrap {
+            problems.extend(token.problems());
+        }
+        if let Err(error) = FilterSet::parse(self.disabled_filters.iter().map(String::as_str)) {
+            problems.push(format!("--disabled-resource-filters: {error}"));
+        }
+        problems.extend(self.dummy.iter().flat_map(Dummy::problems));
+        for (flag, is_zero) in [
+            ("--heartbeat-interval-seconds", self.probing.interval.is_zero()),
+            ("--heartbeat-timeout-seconds", self.probing.timeout.is_zero()),
+            ("--heartbeat-failed-retry", self.probing.attempts == 0),
+            ("--min-request-timeout", self.min_request_timeout.is_zero()),
+        ] {
+            problems.extend(is_zero.then(|| format!("{flag} must be more than 0")));
+        }
+        if problems.is_empty() {
+            Ok(())
+        } else {
+            Err(problems)
+        }
+    }
+}
+
+impl TokenBootstrap {
+    fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        match (&self.file, &self.join_token) {
+            (None, None) => problems.push(
+                "--bootstrap-mode token needs --bootstrap-file or --join-token; or use --kubeconfig, or \
+                 --bootstrap-mode kubeletcertificate"
+                    .to_owned(),
+            ),
+            (None, Some(_)) if self.ca_hashes.is_empty() && !self.skip_ca_verification => problems.push(
+                "--join-token needs --discovery-token-ca-cert-hash, or \
+                 --discovery-token-unsafe-skip-ca-verification"
+                    .to_owned(),
+            ),
+            _ => {}
+        }
+        if let Some(token) = &self.join_token
+            && !is_bootstrap_token(token.expose())
+        {
+            problems.push("--join-token is not of the form abcdef.0123456789abcdef".to_owned());
+        }
+        for hash in &self.ca_hashes {
+            let digits = hash.strip_prefix("sha256:").unwrap_or_default();
+            if digits.len() != 64 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+                problems.push(format!(
+                    "--discovery-token-ca-cert-hash {hash:?} is not sha256: and 64 hexadecimal digits"
+                ));
+            }
+        }
+        problems
+    }
+}
+
+impl Dummy {
+    fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        let is_odd = |letter: char| !letter.is_ascii_graphic() || "/:".contains(letter);
+        if !(1..=15).contains(&self.name.len()) || self.name.contains(is_odd) {
+            problems.push(format!(
+                "--dummy-if-name {:?} is not an interface name of 1 to 15 characters",
+                self.name
+            ));
+        }
+        // Calico's gateway is 169.254.1.1.
+        if let IpAddr::V4(ip) = self.ip
+            && (!ip.is_link_local() || matches!(ip.octets(), [_, _, 31, _] | [_, _, 1, 1]))
+        {
+            problems.push(format!(
+                "--dummy-if-ip {ip} must be in 169.254.0.0/16, and neither 169.254.1.1 nor in 169.254.31.0/24"
+            ));
+        }
+        problems
+    }
+}
+
+/// Whether a text has the form of a Kubernetes bootstrap token.
+pub(crate) fn is_bootstrap_token(text: &str) -> bool {
+    let fits = |part: &str, length| {
+        part.len() == length && part.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9'))
+    };
+    text.split_once('.')
+        .is_some_and(|(id, secret)| fits(id, 6) && fits(secret, 16))
+}
+
+/// An API server's URL without a final slash. A missing scheme is `https`.
+///
+/// # Errors
+/// For another scheme, or no host.
+pub fn server_url(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let rest = text.strip_prefix("https://").unwrap_or(text);
+    let url = format!("https://{}", rest.trim_end_matches('/'));
+    let parsed = url.parse::<http::Uri>().ok();
+    let has_host = parsed.is_some_and(|url| url.host().is_some_and(|host| !host.is_empty()));
+    if rest.contains("://") || !has_host {
+        return Err(format!("{text:?} is not of the form https://HOST:PORT"));
+    }
+    Ok(url)
+}
+
+/// Reads `GROUP/VERSION/RESOURCE`; the core group is empty.
+///
+/// # Errors
+/// For any other form.
+pub fn pool_scope_resource(text: &str) -> Result<(String, String, String), String> {
+    match text.trim().split('/').collect::<Vec<_>>()[..] {
+        [group, version, resource] if !version.is_empty() && !resource.is_empty() => {
+            Ok((group.to_owned(), version.to_owned(), resource.to_owned()))
+        }
+        _ => Err(format!(
+            "{text:?} is not GROUP/VERSION/RESOURCE, such as /v1/services"
+        )),
+    }
+}

@@ -1,0 +1,252 @@
+//! The node's Lease: the kubelet writes it to the proxy, which renews it in the cloud for as long as the kubelet does so.
+//!
+//! The kubelet is known by what it writes, not by its User-Agent.
+
+use std::time::Duration;
+
+use clock::Env;
+use http::{Method, Request, Response, StatusCode, header};
+use kubeio::{Client, Patch};
+use machinery::{ApiError, ApiResource, meta};
+use rest::decode::BodyFormat;
+use rest::negotiate::{Encoding, Offer, negotiate};
+use rest::{Body, respond};
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use crate::cloud::Cloud;
+use crate::config::Config;
+
+static LEASES: ApiResource = ApiResource::namespaced("coordination.k8s.io", "v1", "leases", "Lease");
+const NAMESPACE: &str = "kube-node-lease";
+/// Says that another node renews the Lease.
+const DELEGATED: &str = "openyurt.io/delegate-heartbeat";
+/// After a renewal that failed, and the least time between two.
+const RETRY_PERIOD: Duration = Duration::from_secs(1);
+
+/// The path of a node's Lease.
+pub(crate) fn lease_path(node: &str) -> String {
+    LEASES.path(Some(NAMESPACE), Some(node))
+}
+
+/// What the kubelet wrote last, and when.
+#[derive(Debug, Clone)]
+struct Written {
+    lease: Value,
+    at: Instant,
+}
+
+#[derive(Debug)]
+pub(crate) struct Heartbeat {
+    node: String,
+    path: String,
+    interval: Duration,
+    grace: Duration,
+    cloud: Cloud,
+    written: watch::Sender<Option<Written>>,
+}
+
+impl Heartbeat {
+    pub(crate) fn new(config: &Config, cloud: Cloud) -> Self {
+        Self {
+            node: config.node_name.clone(),
+            path: lease_path(&config.node_name),
+            interval: config.probing.interval,
+            grace: config.probing.kubelet_grace,
+            cloud,
+            written: watch::Sender::new(None),
+        }
+    }
+
+    /// Whether a request with the node's identity is answered by [`Heartbeat::answer`].
+    pub(crate) fn takes<B>(&self, request: &Request<B>) -> bool {
+        let rest = self.path.strip_prefix(request.uri().path());
+        let is_dry_run = request
+            .uri()
+            .query()
+            .is_some_and(|query| query.contains("dryRun="));
+        match (request.method(), rest) {
+            // Until the kubelet has written it, the cloud knows better.
+            (&Method::GET, Some("")) => self.written.borrow().is_some() || !self.cloud.is_online(),
+            (&Method::PUT, Some("")) => !is_dry_run,
+            (&Method::POST, Some(rest)) => rest.strip_prefix('/') == Some(&self.node) && !is_dry_run,
+            _ => false,
+        }
+    }
+
+    pub(crate) async fn answer(&self, request: Request<Body>) -> Response<Body> {
+        let answered = self.try_answer(request).await;
+        answered.unwrap_or_else(|error| respond::error(&error, Encoding::Json))
+    }
+
+    async fn try_answer(&self, request: Request<Body>) -> Result<Response<Body>, ApiError> {
+        let (parts, body) = request.into_parts();
+        let header = |name| parts.headers.get(name).and_then(|value| value.to_str().ok());
+        let offer = Offer {
+            protobuf: true,
+            forms: false,
+        };
+        let encoding = negotiate(header(header::ACCEPT).unwrap_or_default(), offer)?.encoding;
+        if parts.method != Method::GET {
+            let format = BodyFormat::from_content_type(header(header::CONTENT_TYPE).unwrap_or_default())?;
+            let (mut lease, _) = rest::decode::decode(format, &rest::read_body(body, &self.node).await?)?;
+            if meta::name(&lease) != self.node {
+                return Err(ApiError::bad_request(format!(
+                    "metadata.name: {:?} is not this node, {:?}",
+                    meta::name(&lease),
+                    self.node
+                )));
+            }
+            (lease["apiVersion"], lease["kind"]) = (LEASES.api_version().into(), "Lease".into());
+            let at = Instant::now();
+            self.written.send_replace(Some(Written { lease, at }));
+        }
+        let written = self.written.borrow().clone();
+        let written = written.ok_or_else(|| ApiError::not_found(&LEASES.group, "leases", &self.node))?;
+        let status = match parts.method {
+            Method::POST => StatusCode::CREATED,
+            _ => StatusCode::OK,
+        };
+        let body = respond::encode(encoding, &written.lease)?;
+        Ok(respond::bytes(status, encoding.content_type(), body))
+    }
+
+    /// Renews the Lease in the cloud, for ever.
+    pub(crate) async fn run(&self, env: &Env) {
+        let (client, mut written) = (self.cloud.client(), self.written.subscribe());
+        let complaint = rest::complaint::Complaint::default();
+        loop {
+            self.cloud.online().await;
+            let latest = written.borrow_and_update().clone();
+            let Some(Written { lease, .. }) = latest.filter(|it| it.at.elapsed() <= self.grace) else {
+                // The sender lives as long as `self`.
+                drop(written.changed().await);
+                continue;
+            };
+            // As often as the kubelet would, if its Lease is short.
+            let seconds = lease["spec"]["leaseDurationSeconds"].as_u64().unwrap_or(40);
+            let period = self
+                .interval
+                .min(Duration::from_secs(seconds) / 4)
+                .max(RETRY_PERIOD);
+            let (started, mut link) = (Instant::now(), self.cloud.link());
+            let next = match timeout(period, self.renew(&client, &lease, env)).await {
+                Ok(Ok(())) => started + period,
+                Ok(Err(error)) => {
+                    complaint.about("cannot renew the node's Lease", &runtime::Chain(&error));
+                    started + RETRY_PERIOD
+                }
+                Err(_) => started,
+            };
+            let _period_is_over = tokio::time::timeout_at(next, link.changed()).await;
+        }
+    }
+
+    /// A patch, so that there is no resourceVersion to conflict.
+    async fn renew(&self, client: &Client, lease: &Value, env: &Env) -> Result<(), kubeio::Error> {
+        let mut renewed = json!({
+            "apiVersion": LEASES.api_version(),
+            "kind": "Lease",
+            "metadata": {"name": self.node},
+            "spec": {
+                "holderIdentity": self.node,
+                "leaseDurationSeconds": lease["spec"]["leaseDurationSeconds"],
+                "renewTime": format!("{:.6}", env.now()),
+            },
+        });
+        if let Some(owners) = lease["metadata"].get("ownerReferences") {
+            renewed["metadata"]["ownerReferences"] = owners.clone();
+        }
+        let mut patch = renewed.clone();
+        patch["metadata"]["annotations"] = json!({DELEGATED: null});
+        let patched = client.patch(&LEASES, Some(NAMESPACE), &self.node, None, Patch::Merge, &patch);
+        match patched.await {
+            Err(error) if error.is_not_found() => client.create(&LEASES, Some(NAMESPACE), &renewed).await,
+            outcome => outcome,
+        }
+        .map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use tokio::time::sleep;
+
+    use super::*;
+
+    type Seen = Arc<Mutex<Vec<(Method, Value)>>>;
+
+    /// A heartbeat, and the method and body of each request that reached a cloud without a Lease at first.
+    fn start() -> (Arc<Heartbeat>, Seen) {
+        let seen = Arc::new(Mutex::new(Vec::new()));
+        let log = Arc::clone(&seen);
+        let cloud = Cloud::from_fn(Env::system(), String::new(), move |_, request| {
+            let mut log = log.lock().unwrap();
+            let status = if log.is_empty() { 404 } else { 200 };
+            log.push((
+                request.method().clone(),
+                serde_json::from_slice(request.body()).unwrap(),
+            ));
+            Box::pin(async move { Ok(Response::builder().status(status).body("{}".into())?) })
+        });
+        let heartbeat = Arc::new(Heartbeat::new(&Config::for_node("n1", "a"), cloud));
+        let running = Arc::clone(&heartbeat);
+        tokio::spawn(async move { running.run(&Env::system()).await });
+        (heartbeat, seen)
+    }
+
+    fn request(method: Method, path: &str, name: &str) -> Request<Body> {
+        let lease = json!({"metadata": {"name": name}, "spec": {"leaseDurationSeconds": 40}});
+        let request = Request::builder().method(method).uri(path);
+        request.body(lease.to_string().into()).unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_lease_is_renewed_only_while_the_kubelet_writes_it() {
+        let (heartbeat, seen) = start();
+        sleep(Duration::from_secs(60)).await;
+        assert!(seen.lock().unwrap().is_empty());
+
+        let answer = heartbeat
+            .answer(request(Method::PUT, &lease_path("n1"), "n1"))
+            .await;
+        assert_eq!(answer.status(), 200);
+        sleep(Duration::from_secs(300)).await;
+        let seen = seen.lock().unwrap();
+        let methods: Vec<&str> = seen.iter().map(|(method, _)| method.as_str()).collect();
+        assert_eq!(methods, ["PATCH", "POST", "PATCH", "PATCH", "PATCH", "PATCH"]);
+        assert_eq!(seen[1].1["spec"]["holderIdentity"], "n1");
+        assert!(heartbeat.cloud.is_online());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn offline_the_kubelet_is_answered_and_the_lease_is_renewed_at_once_afterwards() {
+        let (heartbeat, seen) = start();
+        heartbeat.cloud.set_online(false);
+        let path = lease_path("n1");
+        for (method, path, name, status) in [
+            (Method::GET, &*path, "", 404),
+            (Method::POST, path.trim_end_matches("/n1"), "n2", 400),
+            (Method::POST, path.trim_end_matches("/n1"), "n1", 201),
+            (Method::PUT, &path, "n1", 200),
+            (Method::GET, &path, "", 200),
+        ] {
+            let request = request(method, path, name);
+            assert!(heartbeat.takes(&request), "{request:?}");
+            assert_eq!(heartbeat.answer(request).await.status(), status);
+        }
+        for other in [lease_path("n"), lease_path("n11"), "/".to_owned()] {
+            for method in [Method::GET, Method::PUT, Method::POST] {
+                assert!(!heartbeat.takes(&request(method, &other, "n1")), "{other}");
+            }
+        }
+        sleep(Duration::from_secs(3)).await;
+        assert!(seen.lock().unwrap().is_empty());
+        heartbeat.cloud.set_online(true);
+        sleep(Duration::from_millis(1)).await;
+        assert_eq!(seen.lock().unwrap().len(), 2);
+    }
+}

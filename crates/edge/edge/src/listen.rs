@@ -1,0 +1,99 @@
+//! The proxy's listeners. Those with TLS are `rest`'s; plain HTTP is served here.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Request;
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use rest::complaint::Complaint;
+use rest::listen::{Handle, Limits};
+use rest::{Body, Peer};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+
+/// Where a request came in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Listener {
+    /// Plain HTTP between two loopback addresses: the only one that lends the node's identity.
+    Loopback,
+    /// Plain HTTP on any other address.
+    Plain,
+    /// TLS, for pods.
+    Secure,
+    /// TLS, for the other nodes of the pool.
+    Pool,
+}
+
+/// The limits of a listener that pods or other hosts reach. Each has a share of the descriptors, so that the kubelet
+/// can always connect.
+pub(crate) fn shared_limits() -> Limits {
+    let all = Limits::default();
+    Limits {
+        connections: all.connections / 4,
+        handshakes: all.handshakes / 4,
+        // Watches never end by themselves.
+        drain: Duration::from_millis(200),
+        ..all
+    }
+}
+
+/// Serves HTTP/1.1 until the future is dropped, which closes its connections.
+pub(crate) async fn serve_plain(listener: TcpListener, handler: Arc<dyn Handle>, limits: Limits) {
+    let (mut connections, complaint) = (JoinSet::new(), Complaint::default());
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            Some(_) = connections.join_next() => continue,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok((_, address)) if connections.len() >= limits.connections => {
+                complaint.about("too many connections are open: a new one is closed", &address);
+            }
+            Ok((stream, address)) => {
+                let address = SocketAddr::new(address.ip().to_canonical(), address.port());
+                connections.spawn(serve_connection(stream, address, Arc::clone(&handler), limits));
+            }
+            Err(error) => {
+                complaint.about("connections cannot be accepted", &error);
+                // Most often descriptors ran out, and others must close theirs first.
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
+    }
+}
+
+/// A request extension: both ends of the connection are loopback addresses.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OverLoopback;
+
+async fn serve_connection(stream: TcpStream, address: SocketAddr, handler: Arc<dyn Handle>, limits: Limits) {
+    if let Err(error) = stream.set_nodelay(true) {
+        tracing::debug!(%error, "cannot set TCP_NODELAY");
+    }
+    let local = stream.local_addr().map(|local| local.ip().to_canonical());
+    let over_loopback = address.ip().is_loopback() && local.is_ok_and(|ip| ip.is_loopback());
+    let peer = Peer {
+        address: Some(address),
+        ..Peer::default()
+    };
+    let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
+        if over_loopback {
+            request.extensions_mut().insert(OverLoopback);
+        }
+        let response = Arc::clone(&handler).handle(request.map(Body::new), peer.clone());
+        async { Ok::<_, Infallible>(response.await) }
+    });
+    let mut builder = hyper::server::conn::http1::Builder::new();
+    builder
+        .timer(TokioTimer::new())
+        .header_read_timeout(limits.header_timeout)
+        .max_buf_size(limits.header_bytes as usize);
+    let connection = builder.serve_connection(TokioIo::new(stream), service);
+    if let Err(error) = connection.with_upgrades().await {
+        tracing::debug!(%error, peer = %address, "a connection ended early");
+    }
+}

@@ -1,0 +1,194 @@
+//! Requests in flight, bytes served and server health, under YurtHub's names.
+//!
+//! The text is written here, because `prometheus_client` would add `_total` to the name of the counter.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http::{Request, header};
+use http_body::{Frame, SizeHint};
+use rest::query::Query;
+use rest::{Body, BoxError, RequestInfo};
+
+use crate::status::ServerStatus;
+
+/// Clients choose the labels, so further combinations are counted together.
+const MOST_SERIES: usize = 500;
+const LONGEST_LABEL: usize = 63;
+
+#[derive(Debug, Default)]
+pub(crate) struct Metrics(Mutex<BTreeMap<String, Arc<Series>>>);
+
+#[derive(Debug, Default)]
+struct Series {
+    in_flight: AtomicU64,
+    bytes: AtomicU64,
+}
+
+impl Metrics {
+    /// Counts a request until the value, or the body that it is put around, is dropped.
+    pub(crate) fn begin<B>(&self, request: &Request<B>) -> InFlight {
+        let query = Query::parse(request.uri().query().unwrap_or_default());
+        let info = RequestInfo::parse(request.method(), request.uri().path(), &query);
+        let agent = request
+            .headers()
+            .get(header::USER_AGENT)
+            .and_then(|value| value.to_str().ok());
+        let client = agent.unwrap_or_default().split('/').next().unwrap_or_default();
+        let mut labels = labels([client, &info.resource, &info.subresource, &info.verb]);
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if all.len() >= MOST_SERIES && !all.contains_key(&labels) {
+            labels = self::labels(["other"; 4]);
+        }
+        let series = Arc::clone(all.entry(labels).or_default());
+        series.in_flight.fetch_add(1, Ordering::Relaxed);
+        InFlight(series)
+    }
+
+    pub(crate) fn to_text(&self, servers: &[ServerStatus]) -> String {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let each = |value: fn(&Series) -> &AtomicU64| -> Vec<(String, u64)> {
+            let sample = |(labels, series): (&String, &Arc<Series>)| {
+                (labels.clone(), value(series).load(Ordering::Relaxed))
+            };
+            all.iter().map(sample).collect()
+        };
+        let in_flight = each(|series| &series.in_flight);
+        let total = vec![(String::new(), in_flight.iter().map(|(_, count)| count).sum())];
+        let health = |it: &ServerStatus| {
+            (
+                format!("{{server={:?}}}", it.url),
+                u64::from(it.problem.is_none()),
+            )
+        };
+        let mut text = String::new();
+        for (name, kind, samples) in [
+            (
+                "server_healthy_status",
+                "gauge",
+                servers.iter().map(health).collect(),
+            ),
+            ("in_flight_requests_collector", "gauge", in_flight),
+            ("in_flight_requests_total", "gauge", total),
+            ("proxy_traffic_collector", "counter", each(|series| &series.bytes)),
+        ] {
+            let _infallible = writeln!(text, "# TYPE node_yurthub_{name} {kind}");
+            for (labels, value) in samples {
+                let _infallible = writeln!(text, "node_yurthub_{name}{labels} {value}");
+            }
+        }
+        text
+    }
+}
+
+fn labels(values: [&str; 4]) -> String {
+    let mut text = String::with_capacity(96);
+    for (name, value) in ["{client=\"", "\",resource=\"", "\",subresources=\"", "\",verb=\""]
+        .iter()
+        .zip(values)
+    {
+        text.push_str(name);
+        let plain = value
+            .chars()
+            .filter(|letter| letter.is_ascii_alphanumeric() || "-._".contains(*letter));
+        text.extend(
+            plain
+                .take(LONGEST_LABEL)
+                .map(|letter| letter.to_ascii_lowercase()),
+        );
+    }
+    text + "\"}"
+}
+
+/// One request that is being answered.
+pub(crate) struct InFlight(Arc<Series>);
+
+impl InFlight {
+    /// The same body, whose bytes are counted.
+    pub(crate) fn around(self, body: Body) -> Body {
+        Body::new(Counted { body, request: self })
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+struct Counted {
+    body: Body,
+    request: InFlight,
+}
+
+impl http_body::Body for Counted {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        if let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
+            self.request
+                .0
+                .bytes
+                .fetch_add(data.len() as u64, Ordering::Relaxed);
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(agent: &str) -> Request<()> {
+        Request::get("/api/v1/pods?watch=true")
+            .header("user-agent", agent)
+            .body(())
+            .unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_request_is_in_flight_until_its_body_ends() {
+        let metrics = Metrics::default();
+        let body = metrics
+            .begin(&request("Kube\"let/v1.34.0 (linux)"))
+            .around("12345".into());
+        let labels = r#"{client="kubelet",resource="pods",subresources="",verb="watch"}"#;
+        assert!(
+            metrics
+                .to_text(&[])
+                .contains(&format!("in_flight_requests_collector{labels} 1\n"))
+        );
+        body.read(10).await.unwrap();
+        let text = metrics.to_text(&[]);
+        assert!(text.contains("in_flight_requests_total 0\n"), "{text}");
+        assert!(
+            text.contains(&format!("proxy_traffic_collector{labels} 5\n")),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn clients_cannot_add_series_without_end() {
+        let metrics = Metrics::default();
+        (0..2 * MOST_SERIES).for_each(|index| drop(metrics.begin(&request(&index.to_string()))));
+        assert_eq!(metrics.0.lock().unwrap().len(), MOST_SERIES + 1);
+    }
+}

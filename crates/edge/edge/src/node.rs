@@ -1,0 +1,329 @@
+//! Start-up: puts the parts together, binds the listeners and runs it all until shutdown.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clock::Env;
+use futures::future::BoxFuture;
+use http::{Request, Response, header};
+use http_body_util::Full;
+use kubeio::Client;
+use prometheus_client::registry::Registry;
+use rest::complaint::Complaint;
+use rest::listen::{Handle, Limits};
+use rest::{Body, BoxError, Peer};
+use runtime::{CancellationToken, Supervisor};
+use tokio::net::TcpListener;
+
+use crate::admin::Admin;
+use crate::certs::{Credentials, Serving};
+use crate::cloud::Cloud;
+use crate::config::{Config, Mode};
+use crate::heartbeat::{Heartbeat, lease_path};
+use crate::listen::{Listener, OverLoopback, serve_plain, shared_limits};
+use crate::metrics::Metrics;
+use crate::proxy::Proxy;
+
+/// How long the mirror may take to be written at shutdown.
+const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(10);
+/// Between two attempts to find or bind the node's address.
+const ADDRESS_PERIOD: Duration = Duration::from_secs(2);
+
+/// Why the proxy did not start, or stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The node's credential or the CA cannot be read or used.
+    #[error("cannot use the node's credential")]
+    Credential(#[source] BoxError),
+    /// The dummy interface cannot be set up.
+    #[error(
+        "cannot set up the interface {0}, which needs CAP_NET_ADMIN; --enable-dummy-if=false does without"
+    )]
+    Interface(String, #[source] io::Error),
+    /// An address cannot be bound.
+    #[error("{0}: cannot listen on {1}")]
+    Listen(&'static str, SocketAddr, #[source] io::Error),
+    /// The mirror cannot be opened.
+    #[error("cannot start the proxy")]
+    Start(#[source] BoxError),
+    /// A part failed while it ran.
+    #[error(transparent)]
+    Task(#[from] runtime::TaskError),
+}
+
+/// The parts of a running proxy.
+pub(crate) struct Node {
+    pub(crate) config: Arc<Config>,
+    pub(crate) cloud: Cloud,
+    pub(crate) credentials: Credentials,
+    pub(crate) serving: Serving,
+    pub(crate) proxy: Arc<Proxy>,
+    pub(crate) metrics: Metrics,
+    heartbeat: Heartbeat,
+    env: Env,
+}
+
+/// Runs the proxy until `shutdown`. `config` has passed [`Config::check`].
+pub fn run(config: Config, env: Env, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(async move {
+        // Its own, so that a start that fails stops what it has started.
+        let shutdown = shutdown.child_token();
+        let _stop = shutdown.clone().drop_guard();
+        let mut supervisor = Supervisor::new(shutdown.clone());
+        let starting = start(Arc::new(config), env, &mut supervisor);
+        shutdown.run_until_cancelled(starting).await.transpose()?;
+        Ok(supervisor.run(SHUTDOWN_DEADLINE).await?)
+    })
+}
+
+async fn start(config: Arc<Config>, env: Env, tasks: &mut Supervisor) -> Result<(), Error> {
+    let connected = Credentials::connect(Arc::clone(&config), &env).await;
+    let (credentials, cloud) = connected.map_err(Error::Credential)?;
+    let admin = bind("--bind-address, --serve-port", config.admin_address).await?;
+    let kubelet = bind("--bind-proxy-address, --proxy-port", config.proxy_address).await?;
+    let mut pods = None;
+    if let Some(dummy) = &config.dummy {
+        keep_interface(dummy, tasks).map_err(|error| Error::Interface(dummy.name.clone(), error))?;
+        if !config.proxy_address.ip().is_unspecified() && config.proxy_address.ip() != dummy.ip {
+            pods = Some(
+                bind(
+                    "--dummy-if-ip, --proxy-port",
+                    (dummy.ip, config.proxy_address.port()).into(),
+                )
+                .await?,
+            );
+        }
+    }
+    let secure = bind("--proxy-secure-port", config.advertised()).await?;
+
+    let (probed, path, probing) = (cloud.clone(), lease_path(&config.node_name), config.probing);
+    spawn(tasks, "probes", async move { probed.probe(&path, probing).await });
+    let mut registry = Registry::with_prefix("node_yurthub");
+    let proxy = Proxy::start(
+        Arc::clone(&config),
+        cloud.clone(),
+        env.clone(),
+        &mut registry,
+        tasks,
+    )
+    .await;
+    let node = Arc::new(Node {
+        proxy: proxy.map_err(Error::Start)?,
+        serving: Serving::open(Arc::clone(&config)),
+        heartbeat: Heartbeat::new(&config, cloud.clone()),
+        metrics: Metrics::default(),
+        config,
+        cloud,
+        credentials,
+        env,
+    });
+
+    let plain = node.handler(Listener::Plain);
+    spawn(
+        tasks,
+        "proxy",
+        serve_plain(kubelet, Arc::clone(&plain), Limits::default()),
+    );
+    if let Some(pods) = pods {
+        spawn(tasks, "proxy for pods", serve_plain(pods, plain, shared_limits()));
+    }
+    let serving = Arc::clone(&node).serve_tls(secure, Listener::Secure, tasks.shutdown().clone());
+    tasks.spawn("proxy with TLS", serving);
+    tasks.spawn(
+        "proxy for the pool",
+        Arc::clone(&node).serve_pool(tasks.shutdown().clone()),
+    );
+    spawn(tasks, "upkeep", Arc::clone(&node).upkeep());
+    tracing::info!(address = %node.config.proxy_address, "serving");
+    spawn(
+        tasks,
+        "admin",
+        serve_plain(admin, Arc::new(Admin { node, registry }), shared_limits()),
+    );
+    Ok(())
+}
+
+/// Starts a task that is dropped at shutdown.
+fn spawn(tasks: &mut Supervisor, name: &str, task: impl Future<Output = ()> + Send + 'static) {
+    let shutdown = tasks.shutdown().clone();
+    tasks.spawn(name, async move {
+        shutdown.run_until_cancelled(task).await;
+        Ok::<(), Infallible>(())
+    });
+}
+
+async fn bind(flags: &'static str, address: SocketAddr) -> Result<TcpListener, Error> {
+    let bound = rest::listen::bind(address).await;
+    bound.map_err(|error| Error::Listen(flags, address, error))
+}
+
+#[cfg(target_os = "linux")]
+fn keep_interface(dummy: &crate::config::Dummy, tasks: &mut Supervisor) -> io::Result<()> {
+    let mut interface = crate::dummy::Interface::open(dummy)?;
+    spawn(tasks, "dummy interface", async move {
+        loop {
+            tokio::time::sleep(Duration::from_mins(1)).await;
+            if let Err(error) = interface.ensure() {
+                tracing::warn!(%error, "cannot restore the dummy interface");
+            }
+        }
+    });
+    Ok(())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn keep_interface(_: &crate::config::Dummy, _: &mut Supervisor) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+impl Node {
+    fn handler(self: &Arc<Self>, listener: Listener) -> Arc<dyn Handle> {
+        let node = Arc::clone(self);
+        Arc::new(Entrance { node, listener })
+    }
+
+    /// A client that reads through the mirror with the node's identity.
+    pub(crate) fn local_client(&self) -> Client {
+        let proxy = Arc::clone(&self.proxy);
+        let service = tower::service_fn(move |request: Request<Full<Bytes>>| {
+            let response =
+                Arc::clone(&proxy).handle(request.map(Body::new), Peer::default(), Listener::Loopback);
+            async { Ok::<_, Infallible>(response.await) }
+        });
+        Client::from_service(service).with_user_agent(crate::USER_AGENT)
+    }
+
+    /// Certificates, the Lease and the Autonomy condition.
+    async fn upkeep(self: Arc<Self>) {
+        let Self {
+            config, cloud, env, ..
+        } = &*self;
+        let serving = async { self.serving.run(self.address().await, cloud, env).await };
+        let autonomy = async {
+            if config.mode == Mode::Edge {
+                let (name, period) = (&config.node_name, config.probing.interval);
+                let storage_error = || self.proxy.status().storage_error;
+                crate::autonomy::run(name, period, self.local_client(), cloud, storage_error, env).await;
+            }
+        };
+        tokio::join!(
+            self.credentials.run(cloud),
+            serving,
+            self.heartbeat.run(env),
+            autonomy
+        );
+    }
+
+    /// Connections are closed until there is a serving certificate.
+    async fn serve_tls(
+        self: Arc<Self>,
+        socket: TcpListener,
+        listener: Listener,
+        shutdown: CancellationToken,
+    ) -> Result<(), BoxError> {
+        let certificate = loop {
+            tokio::select! {
+                biased;
+                () = shutdown.cancelled() => return Ok(()),
+                certificate = self.serving.certificate() => break certificate,
+                Ok(_) = socket.accept() => {}
+            }
+        };
+        let tls = rest::pki::server_config(certificate, &[&self.cloud.ca_pem()])?;
+        rest::listen::serve(socket, tls, self.handler(listener), shared_limits(), shutdown).await;
+        Ok(())
+    }
+
+    /// A node that boots offline may get its address late, and must serve its kubelet meanwhile.
+    async fn serve_pool(self: Arc<Self>, shutdown: CancellationToken) -> Result<(), BoxError> {
+        let binding = async {
+            let (address, complaint) = (self.address().await, Complaint::default());
+            loop {
+                match bind(
+                    "--node-ip, --multiplexer-port",
+                    (address, self.config.multiplexer_port).into(),
+                )
+                .await
+                {
+                    Ok(socket) => return socket,
+                    Err(error) => complaint.about("cannot serve the pool", &runtime::Chain(&error)),
+                }
+                tokio::time::sleep(ADDRESS_PERIOD).await;
+            }
+        };
+        match shutdown.run_until_cancelled(binding).await {
+            Some(socket) => self.serve_tls(socket, Listener::Pool, shutdown).await,
+            None => Ok(()),
+        }
+    }
+
+    /// `--node-ip`, else the address that leads to an API server, as soon as there is one.
+    async fn address(&self) -> IpAddr {
+        if let Some(address) = self.config.node_ip {
+            return address;
+        }
+        loop {
+            for server in self.cloud.servers() {
+                if let Some(address) = source_address(&server.url).await {
+                    return address;
+                }
+            }
+            tokio::time::sleep(ADDRESS_PERIOD).await;
+        }
+    }
+}
+
+/// Asks the routing table; nothing is sent to the server.
+async fn source_address(url: &str) -> Option<IpAddr> {
+    let url: http::Uri = url.parse().ok()?;
+    let host = url.host()?.trim_matches(['[', ']']);
+    let mut targets = tokio::net::lookup_host((host, url.port_u16().unwrap_or(443)))
+        .await
+        .ok()?;
+    targets.find_map(|target| {
+        let any = match target {
+            SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
+            SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
+        };
+        let socket = UdpSocket::bind((any, 0)).ok()?;
+        socket.connect(target).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    })
+}
+
+/// Counts the requests of one listener, and hands them to the heartbeat or to the data path.
+struct Entrance {
+    node: Arc<Node>,
+    listener: Listener,
+}
+
+impl Handle for Entrance {
+    fn handle(self: Arc<Self>, request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>> {
+        Box::pin(async move {
+            let Node {
+                config,
+                heartbeat,
+                proxy,
+                metrics,
+                ..
+            } = &*self.node;
+            let listener = match request.extensions().get::<OverLoopback>() {
+                Some(_) => Listener::Loopback,
+                None => self.listener,
+            };
+            let in_flight = metrics.begin(&request);
+            let is_node =
+                listener == Listener::Loopback && !request.headers().contains_key(header::AUTHORIZATION);
+            let response = if is_node && config.mode == Mode::Edge && heartbeat.takes(&request) {
+                heartbeat.answer(request).await
+            } else {
+                Arc::clone(proxy).handle(request, peer, listener).await
+            };
+            response.map(|body| in_flight.around(body))
+        })
+    }
+}

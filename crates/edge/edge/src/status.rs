@@ -1,0 +1,70 @@
+//! What the proxy reports about itself at `/v1/status`, and `tombolo edge status` prints.
+
+use serde::{Deserialize, Serialize};
+
+/// The whole report.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Status {
+    /// The node's name.
+    pub node: String,
+    /// Its pool.
+    pub pool: String,
+    /// Whether an API server is healthy.
+    pub online: bool,
+    /// When that last changed, or the proxy started (RFC 3339).
+    pub since: String,
+    /// Why the proxy is not ready, if it is not.
+    pub not_ready: Option<String>,
+    /// Each API server.
+    pub servers: Vec<ServerStatus>,
+    /// The data path.
+    #[serde(flatten)]
+    pub proxy: ProxyStatus,
+}
+
+/// One API server.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ServerStatus {
+    /// Its URL.
+    pub url: String,
+    /// Why it is unhealthy, if it is.
+    pub problem: Option<String>,
+}
+
+/// The data path.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ProxyStatus {
+    /// What is mirrored.
+    pub streams: Vec<StreamStatus>,
+    /// Offline writes that the cloud has not yet accepted.
+    pub queued_writes: usize,
+    /// The pool leader in use; the node's own name if it leads.
+    pub leader: Option<String>,
+    /// Why the mirror cannot be written, if it cannot.
+    pub storage_error: Option<String>,
+}
+
+/// One mirrored list.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StreamStatus {
+    /// The resource, with its group.
+    pub resource: String,
+    /// The namespace; empty for all.
+    pub namespace: String,
+    /// The label and field selectors.
+    pub selector: String,
+    /// Whose credential reads it.
+    pub user: String,
+    /// `cloud`, `leader` or `disk`.
+    pub source: String,
+    /// How many objects it has.
+    pub objects: usize,
+    /// How many clients watch it.
+    pub watchers: usize,
+    /// Since it last heard from its source.
+    pub age_seconds: u64,
+}
