@@ -1,0 +1,136 @@
+//! The text of the files that a conversion writes or edits. No I/O.
+
+const KUBEADM_ARGS: &str = "KUBELET_KUBEADM_ARGS=";
+
+/// kubeadm's unit passes these after its own `--kubeconfig`, so they win.
+fn redirection(kubeconfig: &str) -> String {
+    format!(" --kubeconfig={kubeconfig} --bootstrap-kubeconfig=")
+}
+
+/// `kubeadm-flags.env` with the kubelet pointed at another kubeconfig. All other bytes stay.
+pub(crate) fn redirect(flags: &str, kubeconfig: &str) -> Result<String, &'static str> {
+    let mut text = restore(flags, kubeconfig)?;
+    let (mut offset, mut last) = (0, None);
+    for line in text.split_inclusive('\n') {
+        if let Some(value) = line.trim_start().strip_prefix(KUBEADM_ARGS) {
+            last = Some((offset + line.trim_end().len(), value.trim()));
+        }
+        offset += line.len();
+    }
+    let (end, value) = last.ok_or("it does not set KUBELET_KUBEADM_ARGS")?;
+    let at = match value.chars().next() {
+        Some(quote @ ('"' | '\'')) if value.len() > 1 && value.ends_with(quote) => end - 1,
+        first if matches!(first, Some('"' | '\'')) || value.ends_with('\\') => {
+            return Err("the value of KUBELET_KUBEADM_ARGS must be on one line, with nothing after it");
+        }
+        _ => end,
+    };
+    text.insert_str(at, &redirection(kubeconfig));
+    Ok(text)
+}
+
+/// `kubeadm-flags.env` without what [`redirect`] added. Edits that were made since then stay.
+pub(crate) fn restore(flags: &str, kubeconfig: &str) -> Result<String, &'static str> {
+    let text = flags.replace(&redirection(kubeconfig), "");
+    let mut settings = text
+        .lines()
+        .filter(|line| !line.trim_start().starts_with(['#', ';']));
+    if settings.any(|line| line.contains(kubeconfig)) {
+        return Err("its --kubeconfig flag for the edge proxy was edited; remove that flag");
+    }
+    Ok(text)
+}
+
+/// The kubelet's kubeconfig. It has no credential: on loopback the proxy supplies the node's.
+pub(crate) fn kubelet_kubeconfig(proxy_port: u16) -> String {
+    codec::yaml::to_string(&serde_json::json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": "edge",
+        "clusters": [{"name": "edge", "cluster": {"server": format!("http://127.0.0.1:{proxy_port}")}}],
+        "contexts": [{"name": "edge", "context": {"cluster": "edge"}}],
+    }))
+}
+
+/// The systemd unit that runs a command line.
+pub(crate) fn unit(command: &[String]) -> String {
+    let words: Vec<String> = command.iter().map(|word| quote(word)).collect();
+    format!(
+        "# Written by `tombolo join --edge`, and removed by `tombolo leave --edge`.
+[Unit]
+Description=Tombolo edge proxy
+After=network.target
+Before=kubelet.service
+StartLimitIntervalSec=0
+
+[Service]
+ExecStart={}
+Restart=always
+RestartSec=1
+
+[Install]
+WantedBy=multi-user.target
+",
+        words.join(" ")
+    )
+}
+
+/// One word of a command line, by systemd.service(5), "Command lines".
+fn quote(word: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-_=/.:,@[]".contains(c);
+    if !word.is_empty() && word.chars().all(plain) {
+        return word.to_owned();
+    }
+    let escaped = word.chars().map(|c| match c {
+        '%' | '$' => format!("{c}{c}"),
+        '"' | '\\' => format!("\\{c}"),
+        c if c.is_ascii_control() => format!("\\x{:02x}", u32::from(c)),
+        c => c.to_string(),
+    });
+    format!("\"{}\"", escaped.collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn redirecting_is_idempotent_and_restoring_gives_the_same_bytes() {
+        for marked in [
+            "KUBELET_KUBEADM_ARGS=\"--a=1 --b=2^\"\n",
+            "KUBELET_KUBEADM_ARGS=\"^\"",
+            "KUBELET_KUBEADM_ARGS=^\n",
+            "KUBELET_KUBEADM_ARGS='--a=1 ^' \r\nOTHER=1\r\n",
+            "# KUBELET_KUBEADM_ARGS=\"old\"\n  KUBELET_KUBEADM_ARGS=--a=1 --b=2^\n\n",
+            "KUBELET_KUBEADM_ARGS=\"--a=1\"\nKUBELET_KUBEADM_ARGS=\"--a=ü^\"\n",
+        ] {
+            let original = marked.replace('^', "");
+            let redirected = redirect(&original, "/k.conf").unwrap();
+            assert_eq!(
+                redirected,
+                marked.replace('^', " --kubeconfig=/k.conf --bootstrap-kubeconfig=")
+            );
+            assert_eq!(redirect(&redirected, "/k.conf").unwrap(), redirected);
+            assert_eq!(restore(&redirected, "/k.conf").unwrap(), original);
+        }
+    }
+
+    #[test]
+    fn refuses_files_that_it_cannot_edit_safely() {
+        for text in [
+            "",
+            "# KUBELET_KUBEADM_ARGS=\"\"\n",
+            "KUBELET_KUBEADM_ARGS=\"--a=1\n --b=2\"\n",
+            "KUBELET_KUBEADM_ARGS=--a=1 \\\n --b=2\n",
+            "KUBELET_KUBEADM_ARGS=\"\n",
+            "KUBELET_KUBEADM_ARGS=\"--kubeconfig /k.conf\"\n",
+        ] {
+            assert!(redirect(text, "/k.conf").is_err(), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn arguments_stay_text_in_the_unit() {
+        let words = ["/bin/x", "--a=b c", "50%$HOME", "\"\\", "x\nUser=y", ";", ""].map(String::from);
+        let line = r#"ExecStart=/bin/x "--a=b c" "50%%$$HOME" "\"\\" "x\x0aUser=y" ";" """#;
+        assert!(unit(&words).lines().any(|it| it == line), "{}", unit(&words));
+    }
+}

@@ -1,0 +1,16 @@
+//! Converts the kubeadm node that it runs on into an edge node ([`join`]), and back ([`leave`]).
+//!
+//! It installs the edge proxy as a systemd service and points the kubelet at it. It does not link the proxy, and does
+//! not know the controller that runs it in a Job. Both commands can be repeated after an interruption.
+
+mod args;
+mod cluster;
+mod error;
+mod files;
+mod health;
+mod host;
+mod steps;
+
+pub use args::{HostArgs, JoinArgs};
+pub use error::Error;
+pub use steps::{join, leave};

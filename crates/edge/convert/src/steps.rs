@@ -1,0 +1,308 @@
+//! The steps of a conversion and of its reversal, in order.
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::Write;
+use std::path::Path;
+use std::sync::Mutex;
+
+use edge_api::keys::NODE_POOL_LABEL;
+use machinery::json::items;
+use machinery::{meta, names};
+use runtime::Chain;
+use serde_json::Value;
+
+use crate::cluster::Cluster;
+use crate::host::{self, Host};
+use crate::{Error, HostArgs, JoinArgs, files, health};
+
+const KUBELET: &str = "kubelet.service";
+const KUBELET_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
+const KUBELET_CONFIG: &str = "/var/lib/kubelet/config.yaml";
+const KUBELET_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
+const KUBELET_HEALTH_PORT: u16 = 10248;
+
+const PROXY: &str = "tombolo-edge.service";
+const PROXY_UNIT: &str = "/etc/systemd/system/tombolo-edge.service";
+const PROXY_PROGRAM: &str = "/usr/local/bin/tombolo-edge";
+const PROXY_DATA: &str = "/var/lib/yurthub";
+const PROXY_CACHE: &str = "/etc/kubernetes/cache";
+const REDIRECT_DIRECTORY: &str = "/var/lib/openyurt";
+const REDIRECT_KUBECONFIG: &str = "/var/lib/openyurt/kubelet.conf";
+/// What a conversion creates. The unit is last, because while it exists there is something to revert.
+const CREATED: [&str; 5] = [
+    REDIRECT_KUBECONFIG,
+    PROXY_CACHE,
+    PROXY_DATA,
+    PROXY_PROGRAM,
+    PROXY_UNIT,
+];
+
+const YURTHUB: &str = "yurthub.service";
+const YURTHUB_UNIT: &str = "/etc/systemd/system/yurthub.service";
+const YURTHUB_FILES: [&str; 3] = [
+    "/usr/local/bin/yurthub",
+    "/etc/systemd/system/yurthub.service.d",
+    YURTHUB_UNIT,
+];
+
+/// Installs `program` as the edge proxy, points the kubelet at it, and labels the Node. Progress goes to `out`.
+///
+/// # Errors
+/// If a step fails on a node that was not converted before, the earlier steps are undone.
+pub async fn join(args: &JoinArgs, program: &Path, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+    let pool = args.nodepool_name.as_deref().unwrap_or_default();
+    let invalid = |problem| Error::Refused(format!("--nodepool-name {pool:?}: {problem}"));
+    names::is_dns1123_subdomain(pool)
+        .and(names::validate_label_value(pool))
+        .map_err(invalid)?;
+    // Opened first: it is not visible after a chroot.
+    let program = File::open(program).map_err(Error::file("read", program))?;
+    let node = Node::open(&args.host, out).await?;
+    let redirected = node.edited_flags(files::redirect)?;
+    node.check_join(pool).await?;
+
+    let was_converted = node.is_redirected()?;
+    let created: Vec<&str> = CREATED
+        .into_iter()
+        .filter(|path| !node.host.exists(path))
+        .collect();
+    if let Err(error) = node.convert(args, pool, program, &redirected).await {
+        if !was_converted {
+            node.say("The conversion failed; undoing it");
+            if let Err(error) = node.undo(&created).await {
+                node.say(format!("Warning: {}; run `tombolo leave --edge`", Chain(&error)));
+            }
+        }
+        return Err(error);
+    }
+    node.restart_containers().await;
+    node.say(format!(
+        "Node {:?} is an edge node of pool {pool:?}",
+        node.cluster.name()
+    ));
+    Ok(())
+}
+
+/// Points the kubelet back at the API server, removes the proxy (or YurtHub) with its data, and unlabels the Node.
+///
+/// # Errors
+/// The proxy is removed only after the kubelet is healthy without it.
+pub async fn leave(args: &HostArgs, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+    let node = Node::open(args, out).await?;
+    if !args.keep_labels {
+        node.cluster.check_pool(None).await?;
+    }
+    if node.is_redirected()? || node.host.exists(PROXY_UNIT) || node.host.exists(YURTHUB_UNIT) {
+        node.restart_kubelet(&node.edited_flags(files::restore)?).await?;
+        node.say("The kubelet uses the API server directly");
+        node.restart_containers().await;
+        node.stop_proxy()?;
+        node.uninstall(&[&YURTHUB_FILES[..], &CREATED].concat())?;
+    }
+    if !args.keep_labels {
+        node.cluster.set_pool(None).await?;
+    }
+    node.say(format!("Node {:?} is not an edge node", node.cluster.name()));
+    Ok(())
+}
+
+struct Node<'a> {
+    args: &'a HostArgs,
+    host: Host,
+    cluster: Cluster,
+    /// In a lock, so that the future is `Send`.
+    out: Mutex<&'a mut (dyn Write + Send)>,
+}
+
+impl<'a> Node<'a> {
+    async fn open(args: &'a HostArgs, out: &'a mut (dyn Write + Send)) -> Result<Self, Error> {
+        let host = Host::enter(args)?;
+        if let Some(missing) = [KUBELET_FLAGS, KUBELET_KUBECONFIG]
+            .iter()
+            .find(|path| !host.exists(path))
+        {
+            return Err(Error::Refused(format!(
+                "{} does not exist: run this as root on a node that `kubeadm join` has set up",
+                host.path(missing)
+            )));
+        }
+        let cluster = Cluster::connect(&host.path(KUBELET_KUBECONFIG), args.node_name.as_deref()).await?;
+        Ok(Self {
+            args,
+            host,
+            cluster,
+            out: Mutex::new(out),
+        })
+    }
+
+    fn say(&self, line: impl Display) {
+        // A closed terminal must not stop a conversion halfway.
+        let mut out = self.out.lock().expect("no holder panics");
+        let _unread = writeln!(out, "{line}").and_then(|()| out.flush());
+    }
+
+    fn flags(&self) -> Result<String, Error> {
+        Ok(self.host.read(KUBELET_FLAGS)?.unwrap_or_default())
+    }
+
+    fn edited_flags(&self, edit: fn(&str, &str) -> Result<String, &'static str>) -> Result<String, Error> {
+        edit(&self.flags()?, &self.host.path(REDIRECT_KUBECONFIG)).map_err(|problem| {
+            Error::Refused(format!(
+                "cannot edit {}: {problem}",
+                self.host.path(KUBELET_FLAGS)
+            ))
+        })
+    }
+
+    fn is_redirected(&self) -> Result<bool, Error> {
+        Ok(self.edited_flags(files::restore)? != self.flags()?)
+    }
+
+    async fn check_join(&self, pool: &str) -> Result<(), Error> {
+        let name = self.cluster.name();
+        if self.host.exists(YURTHUB_UNIT) {
+            return Err(Error::Refused(format!(
+                "{YURTHUB} is installed on Node {name:?}; remove it first with `tombolo leave --edge`"
+            )));
+        }
+        if let Some(other) = meta::label(&self.cluster.node, NODE_POOL_LABEL).filter(|other| *other != pool) {
+            return Err(Error::Refused(format!(
+                "Node {name:?} is in pool {other:?}, not {pool:?}; run `tombolo leave --edge` first"
+            )));
+        }
+        if !self.args.keep_labels {
+            self.cluster.check_pool(Some(pool)).await?;
+        }
+        Ok(())
+    }
+
+    async fn convert(&self, args: &JoinArgs, pool: &str, program: File, flags: &str) -> Result<(), Error> {
+        let host = &self.host;
+        host.write(PROXY_PROGRAM, 0o755, program)?;
+        // A program from a container image may not run with the libraries of the host.
+        host::run(Path::new(&host.path(PROXY_PROGRAM)), &["--version"])?;
+        host.write(
+            PROXY_UNIT,
+            0o644,
+            files::unit(&self.proxy_command(args, pool)).as_bytes(),
+        )?;
+        host.systemctl(&["daemon-reload"])?;
+        host.systemctl(&["enable", PROXY])?;
+        host.systemctl(&["restart", PROXY])?;
+        self.say(format!("Started {PROXY}; waiting until it is ready"));
+        health::wait(PROXY, args.serve_port, "/v1/readyz", self.args.timeout).await?;
+
+        let kubeconfig = files::kubelet_kubeconfig(args.proxy_port);
+        self.host
+            .write(REDIRECT_KUBECONFIG, 0o600, kubeconfig.as_bytes())?;
+        self.restart_kubelet(flags).await?;
+        self.say("The kubelet uses the edge proxy");
+        if !self.args.keep_labels {
+            self.cluster.set_pool(Some(pool)).await?;
+        }
+        Ok(())
+    }
+
+    fn proxy_command(&self, args: &JoinArgs, pool: &str) -> Vec<String> {
+        let host = &self.host;
+        let credential = if host.has_prefix() {
+            format!("--kubeconfig={}", host.path(KUBELET_KUBECONFIG))
+        } else {
+            "--bootstrap-mode=kubeletcertificate".to_owned()
+        };
+        let mut command = vec![
+            host.path(PROXY_PROGRAM),
+            "edge".to_owned(),
+            credential,
+            format!("--node-name={}", self.cluster.name()),
+            format!("--nodepool-name={pool}"),
+            format!("--namespace={}", args.namespace),
+            format!("--proxy-port={}", args.proxy_port),
+            format!("--serve-port={}", args.serve_port),
+        ];
+        let defaults = [
+            ("--server-addr", self.cluster.server.clone()),
+            ("--root-dir", host.path(PROXY_DATA)),
+            ("--disk-cache-path", host.path(PROXY_CACHE)),
+        ];
+        for (flag, value) in defaults {
+            if !args
+                .edge_arg
+                .iter()
+                .any(|given| given.split('=').next() == Some(flag))
+            {
+                command.push(format!("{flag}={value}"));
+            }
+        }
+        command.extend_from_slice(&args.edge_arg);
+        command
+    }
+
+    async fn restart_kubelet(&self, flags: &str) -> Result<(), Error> {
+        let config = self.host.read(KUBELET_CONFIG)?.unwrap_or_default();
+        let port = codec::yaml::parse_one(&config).unwrap_or_default()["healthzPort"].as_u64();
+        let port = port
+            .and_then(|port| u16::try_from(port).ok())
+            .unwrap_or(KUBELET_HEALTH_PORT);
+        self.host.write(KUBELET_FLAGS, 0o644, flags.as_bytes())?;
+        self.host.systemctl(&["restart", KUBELET])?;
+        if port != 0 {
+            health::wait(KUBELET, port, "/healthz", self.args.timeout).await?;
+        }
+        self.host.systemctl(&["is-active", KUBELET])
+    }
+
+    async fn undo(&self, created: &[&str]) -> Result<(), Error> {
+        if self.is_redirected()? {
+            self.restart_kubelet(&self.edited_flags(files::restore)?).await?;
+        }
+        // The files go even if systemctl does not work at all.
+        self.stop_proxy().and(self.uninstall(created))
+    }
+
+    fn stop_proxy(&self) -> Result<(), Error> {
+        let services = [(PROXY, PROXY_UNIT), (YURTHUB, YURTHUB_UNIT)].into_iter();
+        let mut installed = services.filter(|(_, unit)| self.host.exists(unit));
+        installed.try_for_each(|(service, _)| self.host.systemctl(&["disable", "--now", service]))
+    }
+
+    fn uninstall(&self, paths: &[&str]) -> Result<(), Error> {
+        paths.iter().try_for_each(|path| self.host.remove(path))?;
+        self.host.remove_if_empty(REDIRECT_DIRECTORY)?;
+        self.host.systemctl(&["daemon-reload"])
+    }
+
+    /// A container gets the address of the API server in its environment, when it starts.
+    async fn restart_containers(&self) {
+        if self.args.keep_containers {
+            return;
+        }
+        match self.stop_containers().await {
+            Ok(count) => self.say(format!("Containers restarted: {count}")),
+            Err(error) => self.say(format!(
+                "Warning: containers were not restarted: {}; restart the pods on this node that use the API server",
+                Chain(&error)
+            )),
+        }
+    }
+
+    async fn stop_containers(&self) -> Result<usize, Error> {
+        let pods = self.cluster.restartable_pods().await?;
+        let listed = self.host.crictl(&["ps", "--output=json"])?;
+        let listed: Value = serde_json::from_slice(&listed).map_err(|error| Error::Command {
+            command: "crictl ps --output=json".to_owned(),
+            output: error.to_string(),
+        })?;
+        let of_pods = items(&listed["containers"]).filter(|container| {
+            let uid = container["labels"]["io.kubernetes.pod.uid"].as_str();
+            uid.is_some_and(|uid| pods.contains(uid))
+        });
+        let ids: Vec<&str> = of_pods.filter_map(|container| container["id"].as_str()).collect();
+        if !ids.is_empty() {
+            self.host
+                .crictl(&[&["stop", "--timeout=30"], &ids[..]].concat())?;
+        }
+        Ok(ids.len())
+    }
+}

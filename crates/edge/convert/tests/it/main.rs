@@ -1,0 +1,207 @@
+//! Conversions of a temporary tree, with an embedded API server and scripts in place of systemctl and crictl.
+
+#![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
+
+mod machine;
+
+use edge_api::builtin::{NODES, PODS};
+use edge_api::keys::{EDGE_WORKER_LABEL, NODE_POOL_LABEL};
+use machinery::meta;
+use serde_json::json;
+
+use machine::{FLAGS, Machine};
+
+#[tokio::test]
+async fn leaving_gives_back_the_tree_and_the_labels() {
+    let machine = Machine::start().await;
+    let before = machine.tree();
+    machine
+        .join("site", &["--edge-arg=--server-addr=https://a,https://b"])
+        .await
+        .unwrap();
+    assert_eq!(
+        machine.calls(),
+        [
+            "daemon-reload",
+            "enable tombolo-edge.service",
+            "restart tombolo-edge.service",
+            "restart kubelet.service",
+            "is-active kubelet.service",
+        ]
+    );
+    assert_eq!(
+        machine.labels().await,
+        json!({NODE_POOL_LABEL: "site", EDGE_WORKER_LABEL: "true"})
+    );
+    assert!(
+        machine
+            .read(FLAGS)
+            .contains("/var/lib/openyurt/kubelet.conf --bootstrap-kubeconfig=\"")
+    );
+    assert!(
+        machine
+            .read("var/lib/openyurt/kubelet.conf")
+            .contains("server: http://127.0.0.1:10261")
+    );
+    let unit = machine.read("etc/systemd/system/tombolo-edge.service");
+    assert!(unit.contains(" --node-name=n1 --nodepool-name=site "), "{unit}");
+    assert_eq!(unit.matches("--server-addr").count(), 1, "{unit}");
+
+    let joined = machine.tree();
+    machine
+        .join("site", &["--edge-arg=--server-addr=https://a,https://b"])
+        .await
+        .unwrap();
+    assert_eq!(machine.tree(), joined);
+    let error = machine.join("other", &[]).await.unwrap_err();
+    assert!(
+        error.contains("Node \"n1\" is in pool \"site\", not \"other\""),
+        "{error}"
+    );
+
+    machine.write("var/lib/yurthub/pki/key", "secret");
+    machine.write("etc/kubernetes/cache/pods", "pods");
+    machine.calls();
+    machine.leave(&[]).await.unwrap();
+    assert_eq!(
+        machine.calls(),
+        [
+            "restart kubelet.service",
+            "is-active kubelet.service",
+            "disable --now tombolo-edge.service",
+            "daemon-reload",
+        ]
+    );
+    assert_eq!(machine.tree(), before);
+    assert_eq!(machine.labels().await, json!({}));
+    machine.leave(&[]).await.unwrap();
+    assert_eq!(machine.calls(), [""; 0]);
+}
+
+#[tokio::test]
+async fn a_failure_at_any_step_is_undone() {
+    for step in 1..=5 {
+        let machine = Machine::start().await;
+        machine.write("etc/kubernetes/cache/from-before", "kept");
+        let before = machine.tree();
+        machine.fail_call(step);
+        let error = machine.join("site", &[]).await.unwrap_err();
+        assert!(error.contains("failed: injected"), "{error}");
+        assert_eq!(machine.tree(), before, "step {step}");
+        assert_eq!(machine.labels().await, json!({}));
+    }
+}
+
+#[tokio::test]
+async fn an_interrupted_leave_can_be_repeated() {
+    for step in 1..=4 {
+        let machine = Machine::start().await;
+        let before = machine.tree();
+        machine.join("site", &[]).await.unwrap();
+        machine.calls();
+        machine.fail_call(step);
+        machine.leave(&[]).await.unwrap_err();
+        machine.leave(&[]).await.unwrap();
+        assert!(
+            machine.calls()[step - 1..].len() > 1 || step == 4,
+            "step {step} is not repeated"
+        );
+        assert_eq!(machine.tree(), before, "step {step}");
+    }
+}
+
+#[tokio::test]
+async fn the_kubelet_is_not_touched_unless_the_proxy_becomes_ready() {
+    let machine = Machine::start().await;
+    let before = machine.tree();
+    machine.set_proxy_unready();
+    let error = machine.join("site", &["--timeout=0s"]).await.unwrap_err();
+    assert!(
+        error.contains("status 500: no certificate; see `journalctl -u tombolo-edge.service`"),
+        "{error}"
+    );
+    assert!(!machine.calls().iter().any(|call| call.contains("kubelet")));
+    assert_eq!(machine.tree(), before);
+}
+
+#[tokio::test]
+async fn bad_input_changes_nothing() {
+    for (pool, flag, file, expected) in [
+        ("Site A", "--keep-containers", None, "--nodepool-name \"Site A\""),
+        ("site", "--node-name=ghost", None, "cannot get Node \"ghost\""),
+        (
+            "site",
+            "--keep-containers",
+            Some(FLAGS),
+            "does not set KUBELET_KUBEADM_ARGS",
+        ),
+        (
+            "site",
+            "--keep-containers",
+            Some("etc/systemd/system/yurthub.service"),
+            "yurthub.service is installed",
+        ),
+    ] {
+        let machine = Machine::start().await;
+        if let Some(file) = file {
+            machine.write(file, "");
+        }
+        let before = machine.tree();
+        let error = machine.join(pool, &[flag]).await.unwrap_err();
+        assert!(error.contains(expected), "{error}");
+        assert_eq!((machine.tree(), machine.calls()), (before, Vec::new()));
+    }
+}
+
+#[tokio::test]
+async fn leaving_removes_yurthub() {
+    let machine = Machine::start().await;
+    let before = machine.tree();
+    let redirected = format!(
+        " --kubeconfig={}/var/lib/openyurt/kubelet.conf --bootstrap-kubeconfig=\"\n",
+        machine.root().display()
+    );
+    machine.write(FLAGS, &machine.read(FLAGS).replace("\"\n", &redirected));
+    for file in [
+        "var/lib/openyurt/kubelet.conf",
+        "usr/local/bin/yurthub",
+        "etc/systemd/system/yurthub.service",
+        "etc/systemd/system/yurthub.service.d/10-yurthub.conf",
+    ] {
+        machine.write(file, "");
+    }
+    let labels = json!({NODE_POOL_LABEL: "site"});
+    machine
+        .plane
+        .change(&NODES, None, "n1", &json!({"metadata": {"labels": labels}}))
+        .await;
+    machine.leave(&["--keep-labels"]).await.unwrap();
+    assert!(
+        machine
+            .calls()
+            .contains(&"disable --now yurthub.service".to_owned())
+    );
+    assert_eq!((machine.tree(), machine.labels().await), (before, labels));
+}
+
+#[tokio::test]
+async fn only_containers_that_always_restart_are_stopped() {
+    let machine = Machine::start().await;
+    let mut containers = vec![json!({"id": "static", "labels": {"io.kubernetes.pod.uid": "hash"}})];
+    for policy in ["Always", "OnFailure", "Never"] {
+        let spec =
+            json!({"nodeName": "n1", "restartPolicy": policy, "containers": [{"name": "c", "image": "i"}]});
+        let pod = json!({"metadata": {"name": policy.to_lowercase()}, "spec": spec});
+        let pod = machine.plane.create(&PODS, Some("default"), &pod).await;
+        containers.push(json!({"id": policy, "labels": {"io.kubernetes.pod.uid": meta::uid(&pod)}}));
+    }
+    let output = machine.join("site", &[]).await.unwrap();
+    assert!(
+        output.contains("Warning: containers were not restarted"),
+        "{output}"
+    );
+    let crictl = machine.crictl(&json!({"containers": containers}));
+    let output = machine.leave(&[&crictl]).await.unwrap();
+    assert!(output.contains("Containers restarted: 1"), "{output}");
+    assert!(machine.calls().contains(&"stop --timeout=30 Always".to_owned()));
+}
