@@ -68,3 +68,7 @@ pub const CONVERSION_NODE_LABEL: &str = "openyurt.io/conversion-node";
 pub const NODE_CONVERSION_FINALIZER: &str = "openyurt.io/node-conversion";
 /// Of a Node: the state of its conversion.
 pub const NODE_CONVERSION_FAILED_CONDITION: &str = "YurtNodeConversionFailed";
+/// On Endpoints and EndpointSlices: the topology of their Service when they were last written for it.
+pub const APPLIED_TOPOLOGY_ANNOTATION: &str = "edge.tombolo.io/topology-keys";
+/// On a Node during its conversion: it was cordoned before, and stays so afterwards.
+pub const WAS_CORDONED_ANNOTATION: &str = "edge.tombolo.io/cordoned-before-conversion";

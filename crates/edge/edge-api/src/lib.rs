@@ -5,6 +5,7 @@ pub mod builtin;
 pub mod keys;
 mod node_bucket;
 pub mod node_pool;
+mod pool_service;
 mod rbac;
 
 use crd::Conversion;
@@ -53,6 +54,8 @@ const WEBHOOK_CONVERSION: Conversion<'static> = Conversion::Webhook {
 /// The CustomResourceDefinitions of the edge.
 pub fn crds() -> Vec<Value> {
     let kinds: &[fn() -> Value] = &[
+        // Traffic.
+        pool_service::crd,
         // Pools and their members.
         node_pool::crd,
         node_bucket::crd,

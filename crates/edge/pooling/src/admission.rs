@@ -11,10 +11,13 @@ use serde_json::{Value, json};
 pub use lookups::{By, Lookup, Lookups};
 pub use review::respond;
 
+use crate::autonomy::endpoints;
 use crate::node_pool;
 
 /// Every admission webhook.
 pub static WEBHOOKS: &[Webhook] = &[
+    endpoints::MUTATE_ENDPOINTS,
+    endpoints::MUTATE_SLICE,
     node_pool::webhooks::MUTATE_POOL,
     node_pool::webhooks::VALIDATE_POOL,
     node_pool::node_webhooks::MUTATE_NODE,

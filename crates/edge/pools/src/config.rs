@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pooling::admission::{Switch, Webhook};
+use pooling::autonomy::monitor;
 
 use crate::{CONTROLLERS, Registration};
 
@@ -32,6 +33,8 @@ pub struct Config {
     pub disabled_webhooks: Vec<String>,
     /// Whether nodes get the labels, annotations and taints of their pool. Default true.
     pub sync_node_attributes: bool,
+    /// The grace periods and eviction rates of the node lifecycle controller.
+    pub node_lifecycle: monitor::Settings,
     /// How many nodes a NodeBucket lists at most; at least 1. Default 100.
     pub max_nodes_per_bucket: usize,
     /// Tombolo's own image, for the Pods that upgrade static Pods and convert nodes. Default none.
@@ -48,6 +51,7 @@ impl Default for Config {
             workers: BTreeMap::new(),
             disabled_webhooks: Vec::new(),
             sync_node_attributes: true,
+            node_lifecycle: monitor::Settings::default(),
             max_nodes_per_bucket: 100,
             image: None,
             node_servant_image: None,

@@ -2,5 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
+mod autonomy;
+mod certificates;
+mod node_conversion;
 mod node_pools;
 mod objects;
+mod traffic;

@@ -1,8 +1,12 @@
 //! The table of controllers, and what they share.
 
+mod autonomy;
+mod csr;
 mod hub_leader;
 mod node_bucket;
+mod node_conversion;
 mod node_pool;
+mod traffic;
 
 use std::sync::Arc;
 
@@ -19,6 +23,13 @@ use crate::Config;
 
 /// Every controller.
 pub static CONTROLLERS: &[Registration] = &[
+    autonomy::POD_BINDING,
+    autonomy::NODE_LIFECYCLE,
+    csr::REGISTRATION,
+    node_conversion::REGISTRATION,
+    traffic::ENDPOINTS_TOPOLOGY,
+    traffic::SLICE_TOPOLOGY,
+    traffic::LOAD_BALANCER_SET,
     node_pool::REGISTRATION,
     node_bucket::REGISTRATION,
     hub_leader::ELECTION,

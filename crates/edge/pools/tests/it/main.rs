@@ -3,4 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
 mod node_pools;
+mod nodes;
+mod traffic;
 mod world;

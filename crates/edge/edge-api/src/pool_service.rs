@@ -1,0 +1,128 @@
+//! PoolService: the load balancer of one Service in one pool. The controller of its class fills in the status.
+
+#![allow(unreachable_pub, reason = "`kind!` declares public types")]
+
+use std::collections::BTreeMap;
+
+use crd::{Column, Conversion, Crd, Scope, Version};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::NETWORK_GROUP;
+
+crd::kind! {
+    /// The load balancer of one Service in one pool.
+    PoolService {
+        /// Which controller provides it.
+        spec: Option<Spec>,
+        /// What that controller reports.
+        status: Option<Status>,
+    }
+}
+
+/// Which controller provides the load balancer.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Spec {
+    /// A copy of the Service's.
+    load_balancer_class: Option<String>,
+}
+
+/// What the controller of the class reports.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Status {
+    /// Values for the Service's annotations `aggregated.KEY`.
+    aggregate_to_annotations: Option<BTreeMap<String, String>>,
+    /// Values for the Service's labels `aggregated.KEY`.
+    aggregate_to_labels: Option<BTreeMap<String, String>>,
+    /// The state of the load balancer.
+    conditions: Option<Vec<Condition>>,
+    /// Its addresses.
+    load_balancer: Option<LoadBalancer>,
+}
+
+/// The addresses of a load balancer.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct LoadBalancer {
+    /// They are copied into the status of the Service.
+    #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
+    ingress: Option<Vec<Ingress>>,
+}
+
+/// One address of a load balancer.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Ingress {
+    /// A DNS name.
+    hostname: Option<String>,
+    /// An IP address.
+    ip: Option<String>,
+    /// `VIP` or `Proxy`, as in a Service.
+    ip_mode: Option<String>,
+    /// The state of each port.
+    #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
+    ports: Option<Vec<Port>>,
+}
+
+/// The state of one port.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Port {
+    /// What is wrong with it, in CamelCase with an optional DNS prefix.
+    #[schemars(extend("maxLength" = 316, "pattern" = QUALIFIED_NAME))]
+    error: String,
+    /// The port number.
+    port: i32,
+    /// `TCP`, `UDP` or `SCTP`.
+    protocol: String,
+}
+
+/// A condition of a load balancer.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Condition {
+    /// What it is about.
+    #[schemars(extend("maxLength" = 316, "pattern" = QUALIFIED_NAME))]
+    r#type: String,
+    /// Whether it holds.
+    #[schemars(extend("enum" = ["True", "False", "Unknown"]))]
+    status: String,
+    /// The generation that it was computed from.
+    #[schemars(extend("minimum" = 0))]
+    observed_generation: Option<i64>,
+    /// When the status last changed.
+    last_transition_time: Time,
+    /// One CamelCase word for programs.
+    #[schemars(extend("maxLength" = 1024, "minLength" = 1, "pattern" = "^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$"))]
+    reason: String,
+    /// Details for people.
+    #[schemars(extend("maxLength" = 32768))]
+    message: String,
+}
+
+const QUALIFIED_NAME: &str = r"^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$";
+
+pub(crate) fn crd() -> Value {
+    let crd = Crd {
+        group: NETWORK_GROUP,
+        kind: "PoolService",
+        plural: "poolservices",
+        scope: Scope::Namespaced,
+        short_names: &["ps"],
+        categories: &["yurt"],
+        versions: &[Version {
+            storage: true,
+            status: true,
+            columns: &[
+                Column::age("AGE"),
+                Column::text("CLASS", ".spec.loadBalancerClass"),
+                Column::text("ADDRESS", ".status.loadBalancer.ingress[0].ip"),
+            ],
+            ..Version::new("v1alpha1", PoolService::json_schema)
+        }],
+        conversion: Conversion::None,
+    };
+    crd.generate().expect("its only version is the storage version")
+}

@@ -1,0 +1,203 @@
+//! Which nodes have stopped their heartbeats, and which of them may get a `NoExecute` taint now. The entry type is
+//! [`Monitor`]. The rules are Kubernetes': <https://kubernetes.io/docs/concepts/architecture/nodes/#node-controller>.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use machinery::json::items;
+use machinery::meta;
+use serde_json::Value;
+
+use super::lifecycle::is_eviction_taint;
+use crate::node::{is_ready, ready_condition};
+
+/// How often [`Monitor::observe`] is called.
+pub const PERIOD: Duration = Duration::from_secs(5);
+const EXCLUDE_DISRUPTION_LABEL: &str = "node.kubernetes.io/exclude-disruption";
+
+/// The settings of kube-controller-manager's node lifecycle controller.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Settings {
+    /// How long a node that has never reported may be silent. Default 60 s.
+    pub startup_grace: Duration,
+    /// How long any other node may be silent. Default 40 s.
+    pub monitor_grace: Duration,
+    /// Nodes tainted each second in a zone. Default 0.1.
+    pub eviction_rate: f64,
+    /// The same in a large, unhealthy zone. Default 0.01.
+    pub secondary_eviction_rate: f64,
+    /// A zone with more nodes is large. In an unhealthy zone that is not, no node is tainted. Default 50.
+    pub large_zone: usize,
+    /// A zone is unhealthy when this share of its nodes, and at least three, are not ready. Default 0.55.
+    pub unhealthy_share: f64,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            startup_grace: Duration::from_secs(60),
+            monitor_grace: Duration::from_secs(40),
+            eviction_rate: 0.1,
+            secondary_eviction_rate: 0.01,
+            large_zone: 50,
+            unhealthy_share: 0.55,
+        }
+    }
+}
+
+/// Whether a node that is not ready has a `NoExecute` taint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Eviction {
+    /// It keeps one that it has, and otherwise waits for its turn.
+    #[default]
+    Waiting,
+    /// It gets one.
+    Allowed,
+    /// It loses it: no node at all is ready, so the fault is probably the control plane's.
+    Suspended,
+}
+
+/// What the monitor has found about a node.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Verdict {
+    /// Its last [`heartbeat`], if that is older than the grace period.
+    pub silent_after: Option<String>,
+    /// Whether it is tainted for eviction.
+    pub eviction: Eviction,
+}
+
+#[derive(Debug, Default)]
+struct Tracked {
+    heartbeat: String,
+    /// When that was first seen. The clocks of nodes are not trusted.
+    seen: Duration,
+    verdict: Verdict,
+}
+
+/// The heartbeats of all nodes.
+#[derive(Debug, Default)]
+pub struct Monitor {
+    nodes: BTreeMap<String, Tracked>,
+    /// How many nodes each zone may taint now.
+    tokens: BTreeMap<Zone, f64>,
+    is_suspended: bool,
+}
+
+/// Region and zone.
+type Zone = (String, String);
+
+/// A text that changes whenever a node reports its status or renews its Lease.
+pub fn heartbeat(node: &Value, lease: Option<&Value>) -> String {
+    let renewed = lease.and_then(|lease| lease["spec"]["renewTime"].as_str());
+    let reported = ready_condition(node)["lastHeartbeatTime"].as_str();
+    format!("{} {}", reported.unwrap_or_default(), renewed.unwrap_or_default())
+}
+
+impl Monitor {
+    /// What was found about a node at the last call of [`Monitor::observe`].
+    pub fn verdict(&self, name: &str) -> Verdict {
+        self.nodes
+            .get(name)
+            .map(|it| it.verdict.clone())
+            .unwrap_or_default()
+    }
+
+    /// Takes in all Nodes with their [`heartbeat`]s, and returns the names of those whose verdict has changed. `now`
+    /// is monotonic.
+    pub fn observe(&mut self, settings: &Settings, now: Duration, nodes: &[(&Value, String)]) -> Vec<String> {
+        let mut zones: BTreeMap<Zone, Health> = BTreeMap::new();
+        for (node, _) in nodes {
+            let health = zones.entry(zone(node)).or_default();
+            if meta::label(node, EXCLUDE_DISRUPTION_LABEL).is_none() {
+                health.size += 1;
+                health.not_ready += usize::from(!is_ready(node));
+            }
+        }
+        let is_suspended =
+            zones.values().all(|it| it.not_ready == it.size) && zones.values().any(|it| it.size > 0);
+        // When the first node is back, the others get a whole grace period to follow.
+        let is_resuming = std::mem::replace(&mut self.is_suspended, is_suspended) && !is_suspended;
+        self.refill(settings, &zones);
+
+        let (mut before, mut changed) = (std::mem::take(&mut self.nodes), Vec::new());
+        for (node, heartbeat) in nodes {
+            let name = meta::name(node);
+            let mut tracked = before.remove(name).unwrap_or_default();
+            if tracked.heartbeat != *heartbeat || is_resuming {
+                (tracked.heartbeat, tracked.seen) = (heartbeat.clone(), now);
+            }
+            let ready = ready_condition(node);
+            let grace = if ready.is_null() {
+                settings.startup_grace
+            } else {
+                settings.monitor_grace
+            };
+            let is_silent = now.saturating_sub(tracked.seen) > grace;
+            let is_down = ready["status"] == "False" || (is_silent && ready["status"] == "Unknown");
+            let is_tainted = items(&node["spec"]["taints"]).any(is_eviction_taint);
+            let eviction = if is_suspended {
+                Eviction::Suspended
+            } else if is_down
+                && !is_tainted
+                && (tracked.verdict.eviction == Eviction::Allowed || self.take_token(node))
+            {
+                Eviction::Allowed
+            } else {
+                Eviction::Waiting
+            };
+            let verdict = Verdict {
+                silent_after: is_silent.then(|| heartbeat.clone()),
+                eviction,
+            };
+            if verdict != tracked.verdict {
+                changed.push(name.to_owned());
+            }
+            self.nodes.insert(name.to_owned(), Tracked { verdict, ..tracked });
+        }
+        changed
+    }
+
+    fn refill(&mut self, settings: &Settings, zones: &BTreeMap<Zone, Health>) {
+        let refilled = zones.iter().map(|(zone, health)| {
+            let earned = health.rate(settings) * PERIOD.as_secs_f64();
+            let most = if earned > 0.0 { earned.ceil() } else { 0.0 };
+            let tokens = self
+                .tokens
+                .get(zone)
+                .map_or(most, |left| (left + earned).min(most));
+            (zone.clone(), tokens)
+        });
+        self.tokens = refilled.collect();
+    }
+
+    fn take_token(&mut self, node: &Value) -> bool {
+        let tokens = self.tokens.get_mut(&zone(node)).filter(|tokens| **tokens >= 1.0);
+        tokens.map(|tokens| *tokens -= 1.0).is_some()
+    }
+}
+
+#[derive(Default)]
+struct Health {
+    size: usize,
+    not_ready: usize,
+}
+
+impl Health {
+    fn rate(&self, settings: &Settings) -> f64 {
+        let is_partly_down = (3..self.size).contains(&self.not_ready)
+            && self.not_ready as f64 / self.size as f64 >= settings.unhealthy_share;
+        match (is_partly_down, self.size > settings.large_zone) {
+            (false, _) => settings.eviction_rate,
+            (true, true) => settings.secondary_eviction_rate,
+            (true, false) => 0.0,
+        }
+    }
+}
+
+fn zone(node: &Value) -> Zone {
+    let label = |key| meta::label(node, key).unwrap_or_default().to_owned();
+    (
+        label("topology.kubernetes.io/region"),
+        label("topology.kubernetes.io/zone"),
+    )
+}

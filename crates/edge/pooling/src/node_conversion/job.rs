@@ -1,0 +1,101 @@
+//! The Job that runs `join --edge` or `leave --edge` on a node. A Job that Yurt-Manager has started is understood too.
+
+use edge_api::keys::{CONVERSION_NODE_LABEL, NODE_CONVERSION_FINALIZER};
+use machinery::json::items;
+use machinery::meta;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::{Direction, Stage};
+use crate::node::pool;
+
+const HOST_ROOT: &str = "/openyurt";
+/// The limit of a label's value, and so of a Job's name.
+const MAX_NAME: usize = 63;
+
+/// The name of the node that a Job converts.
+pub fn node_of(job: &Value) -> Option<&str> {
+    job["spec"]["template"]["spec"]["nodeName"].as_str()
+}
+
+pub(super) fn new(direction: Direction, node: &Value, namespace: &str, image: &str) -> Value {
+    let name = meta::name(node);
+    let own = match direction {
+        Direction::Convert => vec![
+            "join".to_owned(),
+            format!("--nodepool-name={}", pool(node).unwrap_or_default()),
+            format!("--namespace={namespace}"),
+        ],
+        Direction::Revert => vec!["leave".to_owned()],
+    };
+    let common = [
+        "--edge",
+        "--keep-labels",
+        &format!("--node-name={name}"),
+        &format!("--chroot={HOST_ROOT}"),
+    ]
+    .map(str::to_owned);
+    let container = json!({
+        "name": "convert", "image": image, "imagePullPolicy": "IfNotPresent", "args": ([&own[..], &common].concat()),
+        "securityContext": {"privileged": true, "runAsUser": 0}, "terminationMessagePolicy": "FallbackToLogsOnError",
+        "volumeMounts": [{"name": "host", "mountPath": HOST_ROOT}],
+    });
+    json!({
+        "apiVersion": "batch/v1", "kind": "Job",
+        "metadata": {
+            "namespace": namespace, "name": shortened(&format!("node-servant-conversion-{name}")),
+            "labels": {CONVERSION_NODE_LABEL: shortened(name)}, "finalizers": [NODE_CONVERSION_FINALIZER],
+        },
+        "spec": {
+            "backoffLimit": 3, "activeDeadlineSeconds": 3600, "ttlSecondsAfterFinished": 7200,
+            "template": {"spec": {
+                "nodeName": name, "hostPID": true, "hostNetwork": true, "restartPolicy": "Never",
+                "automountServiceAccountToken": false, "tolerations": [{"operator": "Exists"}],
+                "containers": [container], "volumes": [{"name": "host", "hostPath": {"path": "/", "type": "Directory"}}],
+            }},
+        },
+    })
+}
+
+/// A name as it is if it fits, else its start and a hash.
+fn shortened(name: &str) -> String {
+    if name.len() <= MAX_NAME {
+        return name.to_owned();
+    }
+    let hash: String = Sha256::digest(name)[..5]
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    let start: String = name.chars().take(MAX_NAME - hash.len() - 1).collect();
+    format!("{}-{hash}", start.trim_end_matches('.'))
+}
+
+pub(super) fn direction(job: &Value) -> Option<Direction> {
+    let first = job["spec"]["template"]["spec"]["containers"][0]["args"][0].as_str()?;
+    first.split_whitespace().find_map(|word| match word {
+        "join" | "convert" => Some(Direction::Convert),
+        "leave" | "revert" => Some(Direction::Revert),
+        _ => None,
+    })
+}
+
+fn condition<'a>(job: &'a Value, r#type: &str) -> Option<&'a Value> {
+    items(&job["status"]["conditions"]).find(|it| it["type"] == r#type && it["status"] == "True")
+}
+
+pub(super) fn stage(job: &Value) -> Stage {
+    if condition(job, "Complete").is_some() {
+        Stage::Succeeded
+    } else if condition(job, "Failed").is_some() {
+        Stage::Failed
+    } else {
+        Stage::Running
+    }
+}
+
+/// Why a Job has failed.
+pub(super) fn failure(job: &Value) -> &str {
+    condition(job, "Failed")
+        .and_then(|it| it["reason"].as_str())
+        .unwrap_or("no reason given")
+}

@@ -1,0 +1,190 @@
+//! The pod binding and node lifecycle controllers.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+
+use edge_api::Rule;
+use edge_api::builtin::{LEASES, NODES, PODS};
+use kubeio::controller::{Handle, Index, Plan};
+use kubeio::{Cache, CacheOptions, Change, Error, ListOptions, ObjectKey};
+use machinery::meta;
+use pooling::autonomy::monitor::{self, Monitor};
+use pooling::autonomy::{Autonomy, binding, lifecycle};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{Host, Registration};
+
+const NODE_LEASES: &str = "kube-node-lease";
+
+pub(super) const POD_BINDING: Registration = Registration {
+    alias: "podbinding",
+    name: "pod-binding-controller",
+    rules: &[
+        Rule::new("", &["nodes"], &["list", "watch"]),
+        Rule::new("", &["pods"], &["list", "watch", "patch"]),
+    ],
+    run: |host| Box::pin(bind_pods(host)),
+};
+
+pub(super) const NODE_LIFECYCLE: Registration = Registration {
+    alias: "nodelifecycle",
+    name: "node-life-cycle-controller",
+    rules: &[
+        Rule::new("", &["nodes"], &["list", "watch", "patch"]),
+        Rule::new("", &["pods"], &["list"]),
+        Rule::new("", &["nodes/status", "pods/status"], &["patch"]),
+        Rule::new("coordination.k8s.io", &["leases"], &["get", "list", "watch"]),
+    ],
+    run: |host| Box::pin(run_lifecycle(host)),
+};
+
+fn node_of(pod: &Value) -> Vec<ObjectKey> {
+    Vec::from_iter(
+        pod["spec"]["nodeName"]
+            .as_str()
+            .map(|name| ObjectKey::new("", name)),
+    )
+}
+
+async fn bind_pods(host: Host) {
+    let (nodes, pods) = (host.nodes(), host.projected(PODS, binding::project));
+    let by_node = Index::new(&pods, node_of);
+    let autonomy_changes = |change: &Change| {
+        let [old, new] = [&change.old, &change.new].map(|node| node.as_deref().map(Autonomy::of));
+        Vec::from_iter((old != new).then(|| change.key.clone()))
+    };
+    host.controller()
+        .watches_changes(&nodes, autonomy_changes)
+        .watches_changes(&pods, |change| {
+            by_node.catch_up();
+            let [old, new] = [&change.old, &change.new].map(|pod| {
+                pod.as_deref()
+                    .map(|pod| (&pod["spec"], &pod["metadata"]["uid"], meta::annotations(pod)))
+            });
+            change
+                .new
+                .iter()
+                .filter(|_| old != new)
+                .flat_map(|pod| node_of(pod))
+                .collect()
+        })
+        .run(|key| {
+            let pods = by_node.find(&key);
+            let plan = nodes
+                .get_key(&key)
+                .map(|node| binding::plan(&node, pods.iter().map(|pod| &**pod)));
+            let context = &host.context;
+            async move {
+                // A Pod that cannot be patched must not leave the others on its node unprotected.
+                let mut result = Ok(Plan::default());
+                for action in plan.unwrap_or_default().actions {
+                    result = context.execute(Plan::from_iter([action])).await.and(result);
+                }
+                result
+            }
+        })
+        .await;
+}
+
+struct Lifecycle {
+    host: Host,
+    nodes: Cache,
+    leases: Cache,
+    monitor: Mutex<Monitor>,
+    /// By node, the outage for which its Pods have been marked.
+    marked: Mutex<BTreeMap<String, String>>,
+}
+
+async fn run_lifecycle(host: Host) {
+    let options = CacheOptions {
+        project: |lease| {
+            let metadata = json!({"namespace": NODE_LEASES, "name": meta::name(&lease)});
+            json!({"metadata": metadata, "spec": {"renewTime": lease["spec"]["renewTime"]}})
+        },
+        ..CacheOptions::namespace(NODE_LEASES)
+    };
+    let controller = host.controller();
+    let lifecycle = Lifecycle {
+        nodes: host.projected(NODES, lifecycle::project),
+        leases: host.context.informer(LEASES, options),
+        monitor: Mutex::default(),
+        marked: Mutex::default(),
+        host,
+    };
+    let queue = controller.handle();
+    tokio::select! {
+        biased;
+        () = controller.reconciles(&lifecycle.nodes).run(|key| lifecycle.reconcile(key)) => {}
+        () = lifecycle.monitor(&queue) => {}
+    }
+}
+
+impl Lifecycle {
+    async fn monitor(&self, queue: &Handle) {
+        let started = Instant::now();
+        loop {
+            self.observe(started, queue);
+            tokio::time::sleep(monitor::PERIOD).await;
+        }
+    }
+
+    fn observe(&self, started: Instant, queue: &Handle) {
+        // While the informers are behind, silence says nothing about the nodes.
+        if !self.nodes.is_ready() || !self.leases.is_ready() {
+            *lock(&self.monitor) = Monitor::default();
+            return;
+        }
+        let nodes = self.nodes.list();
+        let heartbeat = |node| {
+            monitor::heartbeat(
+                node,
+                self.leases.get(Some(NODE_LEASES), meta::name(node)).as_deref(),
+            )
+        };
+        let nodes: Vec<(&Value, String)> = nodes.iter().map(|node| (&**node, heartbeat(node))).collect();
+        for name in lock(&self.monitor).observe(&self.host.config.node_lifecycle, started.elapsed(), &nodes) {
+            queue.add(ObjectKey::new("", name));
+        }
+    }
+
+    async fn reconcile(&self, key: ObjectKey) -> Result<Plan, Error> {
+        let (context, name) = (&self.host.context, key.name.as_str());
+        let Some(node) = self.nodes.get_key(&key) else {
+            lock(&self.marked).remove(name);
+            return Ok(Plan::default());
+        };
+        let mut verdict = lock(&self.monitor).verdict(name);
+        if verdict.silent_after.is_some() {
+            // The verdict is a few seconds old, and the informer may lag.
+            let lease = context.client().get_opt(&LEASES, Some(NODE_LEASES), name).await?;
+            verdict
+                .silent_after
+                .take_if(|last| *last != monitor::heartbeat(&node, lease.as_ref()));
+        }
+        context
+            .execute(lifecycle::plan(&node, &verdict, context.env().now()))
+            .await?;
+
+        let Some(outage) = lifecycle::outage(&node) else {
+            lock(&self.marked).remove(name);
+            return Ok(Plan::default());
+        };
+        if lock(&self.marked).get(name) != Some(&outage) {
+            let options = ListOptions {
+                field_selector: format!("spec.nodeName={name}"),
+                ..ListOptions::default()
+            };
+            let pods = context.client().list_all(&PODS, None, &options).await?;
+            context
+                .execute(lifecycle::plan_pods(&pods.items, context.env().now()))
+                .await?;
+            lock(&self.marked).insert(key.name, outage);
+        }
+        Ok(Plan::default())
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no holder panics")
+}

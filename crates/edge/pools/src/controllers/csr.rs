@@ -1,0 +1,66 @@
+//! The controller that approves the certificate requests of edge components.
+
+use edge_api::Rule;
+use edge_api::builtin::{CSRS, NODES, SERVICES};
+use kubeio::controller::{Index, Plan};
+use kubeio::{Change, Error, ObjectKey};
+use pooling::csr::{self, CLIENT_SIGNER, SERVING_SIGNER, Snapshot};
+use serde_json::Value;
+
+use super::{Host, Registration};
+
+const GROUP: &str = "certificates.k8s.io";
+
+pub(super) const REGISTRATION: Registration = Registration {
+    alias: "csrapprover",
+    name: "csr-approver-controller",
+    rules: &[
+        Rule::new(GROUP, &["certificatesigningrequests"], &["list", "watch"]),
+        Rule::new(GROUP, &["certificatesigningrequests/approval"], &["patch"]),
+        Rule::new(GROUP, &["signers"], &["approve"]).named(&[CLIENT_SIGNER, SERVING_SIGNER]),
+        Rule::new("", &["nodes"], &["get", "list", "watch"]),
+        Rule::new("", &["services"], &["get"]).named(&["kubernetes"]),
+    ],
+    run: |host| Box::pin(run(host)),
+};
+
+async fn run(host: Host) {
+    let (requests, nodes) = (host.projected(CSRS, csr::project), host.nodes());
+    let by_node = Index::new(&requests, |it| {
+        Vec::from_iter(csr::requesting_node(it).map(str::to_owned))
+    });
+    let address_changes = |change: &Change| {
+        let [old, new] =
+            [&change.old, &change.new].map(|node| node.as_deref().map(|it| &it["status"]["addresses"]));
+        if old == new {
+            return Vec::new();
+        }
+        Vec::from_iter(by_node.keys(std::slice::from_ref(&change.key.name)))
+    };
+    let plan = async |key: ObjectKey| -> Result<Plan, Error> {
+        by_node.catch_up();
+        let Some(request) = requests.get_key(&key).filter(|it| csr::is_pending(it)) else {
+            return Ok(Plan::default());
+        };
+        let client = host.context.client();
+        // The informer has only the internal addresses.
+        let node: Option<Value> = match csr::requesting_node(&request) {
+            Some(name) => client.get_opt(&NODES, None, name).await?,
+            None => None,
+        };
+        let api_service = client.get_opt(&SERVICES, Some("default"), "kubernetes").await?;
+        let snapshot = Snapshot {
+            node: node.as_ref(),
+            nodes: &nodes.list(),
+            api_service: api_service.as_ref(),
+            working_namespace: &host.config.working_namespace,
+            now: host.context.env().now(),
+        };
+        Ok(csr::plan(&request, &snapshot))
+    };
+    host.controller()
+        .reconciles(&requests)
+        .watches_changes(&nodes, address_changes)
+        .run(plan)
+        .await;
+}

@@ -1,0 +1,84 @@
+//! The controller that converts nodes into edge nodes, and back, by their labels.
+
+use edge_api::builtin::{JOBS, NODES};
+use edge_api::keys::CONVERSION_NODE_LABEL;
+use edge_api::{APPS_GROUP, Rule};
+use kubeio::controller::{Index, Plan};
+use kubeio::{CacheOptions, Change, Error, ObjectKey};
+use pooling::node_conversion::{self, Snapshot};
+use pooling::{node, project};
+use serde_json::Value;
+
+use super::{Host, Registration};
+
+pub(super) const REGISTRATION: Registration = Registration {
+    alias: "yurtnodeconversion",
+    name: "yurt-node-conversion-controller",
+    rules: &[
+        Rule::new("", &["nodes"], &["get", "list", "watch", "patch"]),
+        Rule::new("", &["nodes/status"], &["patch"]),
+        Rule::new(APPS_GROUP, &["nodepools"], &["list", "watch"]),
+        Rule::new(
+            "batch",
+            &["jobs"],
+            &["list", "watch", "create", "patch", "delete"],
+        )
+        .in_working_namespace(),
+    ],
+    run: |host| Box::pin(run(host)),
+};
+
+fn node_of(job: &Value) -> Vec<ObjectKey> {
+    Vec::from_iter(node_conversion::node_of(job).map(|name| ObjectKey::new("", name)))
+}
+
+async fn run(host: Host) {
+    let (nodes, pools, config) = (host.nodes(), host.pools(), &host.config);
+    let options = CacheOptions {
+        label_selector: CONVERSION_NODE_LABEL.to_owned(),
+        project: project::object,
+        ..CacheOptions::namespace(&config.working_namespace)
+    };
+    let jobs = host.context.informer(JOBS, options);
+    let by_node = Index::new(&jobs, node_of);
+    let members_of_new_pool = |change: &Change| {
+        if change.old.is_some() {
+            return Vec::new();
+        }
+        let members = nodes
+            .list()
+            .into_iter()
+            .filter(|it| node::pool(it) == Some(&change.key.name));
+        members.map(|it| ObjectKey::of(&it)).collect()
+    };
+    let plan = async |key: ObjectKey| -> Result<Plan, Error> {
+        let (cached, job) = (nodes.get_key(&key), by_node.find(&key).pop());
+        if job.is_none() && !cached.as_deref().is_some_and(node_conversion::is_concerned) {
+            return Ok(Plan::default());
+        }
+        let snapshot = Snapshot {
+            node: cached.as_deref(),
+            job: job.as_deref(),
+            pools: &pools.list(),
+            namespace: &config.working_namespace,
+            image: config.image.as_deref(),
+            now: host.context.env().now(),
+        };
+        let plan = node_conversion::plan(&snapshot);
+        if !plan.writes() {
+            return Ok(plan);
+        }
+        // The informer lacks most conditions, and a patch replaces their whole list.
+        let node = host.context.client().get_opt(&NODES, None, &key.name).await?;
+        Ok(node_conversion::plan(&Snapshot {
+            node: node.as_ref(),
+            ..snapshot
+        }))
+    };
+    host.controller()
+        .reconciles(&nodes)
+        .watches(&jobs, node_of)
+        .watches_changes(&pools, members_of_new_pool)
+        .run(plan)
+        .await;
+}

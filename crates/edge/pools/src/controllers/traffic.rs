@@ -1,0 +1,129 @@
+//! The controllers of service topology and of load balancers in several pools.
+
+use edge_api::builtin::{ENDPOINT_SLICES, ENDPOINTS, SERVICES};
+use edge_api::{APPS_GROUP, NETWORK_GROUP, POOL_SERVICES, Rule};
+use kubeio::controller::Index;
+use kubeio::{Cache, Change, ObjectKey};
+use machinery::{ApiResource, meta};
+use pooling::{load_balancer, topology};
+use serde_json::Value;
+
+use super::{Host, Registration};
+
+const READ_SERVICES: Rule = Rule::new("", &["services"], &["list", "watch"]);
+
+pub(super) const ENDPOINTS_TOPOLOGY: Registration = Registration {
+    alias: "servicetopologyendpoints",
+    name: "service-topology-endpoints-controller",
+    rules: &[
+        READ_SERVICES,
+        Rule::new("", &["endpoints"], &["list", "watch", "patch"]),
+    ],
+    run: |host| Box::pin(run_topology(host, ENDPOINTS, topology::project_endpoints)),
+};
+
+pub(super) const SLICE_TOPOLOGY: Registration = Registration {
+    alias: "servicetopologyendpointslices",
+    name: "service-topology-endpointslice-controller",
+    rules: &[
+        READ_SERVICES,
+        Rule::new(
+            "discovery.k8s.io",
+            &["endpointslices"],
+            &["list", "watch", "patch"],
+        ),
+    ],
+    run: |host| Box::pin(run_topology(host, ENDPOINT_SLICES, topology::project_slice)),
+};
+
+pub(super) const LOAD_BALANCER_SET: Registration = Registration {
+    alias: "loadbalancerset",
+    name: "load-balancer-set-controller",
+    rules: &[
+        READ_SERVICES,
+        Rule::new("", &["services", "services/status"], &["patch"]),
+        Rule::new(APPS_GROUP, &["nodepools"], &["list", "watch"]),
+        Rule::new(
+            NETWORK_GROUP,
+            &["poolservices"],
+            &["list", "watch", "create", "patch", "delete"],
+        ),
+        // Owner references with `blockOwnerDeletion` need these.
+        Rule::new("", &["services/finalizers"], &["update"]),
+        Rule::new(APPS_GROUP, &["nodepools/finalizers"], &["update"]),
+    ],
+    run: |host| Box::pin(run_load_balancers(host)),
+};
+
+fn services(host: &Host) -> Cache {
+    host.projected(SERVICES, load_balancer::project)
+}
+
+fn service_of(object: &Value) -> Option<ObjectKey> {
+    object["service"]
+        .as_str()
+        .map(|name| ObjectKey::new(meta::namespace(object), name))
+}
+
+async fn run_topology(host: Host, resource: ApiResource, project: fn(Value) -> Value) {
+    let (services, objects) = (services(&host), host.projected(resource.clone(), project));
+    let by_service = Index::new(&objects, |object| Vec::from_iter(service_of(object)));
+    host.controller()
+        .reconciles(&objects)
+        .watches_changes(&services, |change| {
+            Vec::from_iter(by_service.keys(std::slice::from_ref(&change.key)))
+        })
+        .run(|key| {
+            by_service.catch_up();
+            let plan = objects.get_key(&key).and_then(|object| {
+                let service = services.get_key(&service_of(&object)?)?;
+                Some(topology::plan(
+                    &resource,
+                    &object,
+                    &service,
+                    host.context.env().now(),
+                ))
+            });
+            async { Ok(plan.unwrap_or_default()) }
+        })
+        .await;
+}
+
+fn possible_services(pool_service: &Value) -> Vec<ObjectKey> {
+    let names = load_balancer::possible_services(pool_service);
+    names
+        .map(|name| ObjectKey::new(meta::namespace(pool_service), name))
+        .collect()
+}
+
+async fn run_load_balancers(host: Host) {
+    let (services, pools, pool_services) = (services(&host), host.pools(), host.informer(POOL_SERVICES));
+    let by_service = Index::new(&pool_services, possible_services);
+    let selecting = Index::new(&services, |service| {
+        Vec::from_iter(load_balancer::selector(service).map(drop))
+    });
+    let selection_changes = |change: &Change| {
+        let [old, new] = [&change.old, &change.new].map(|pool| {
+            pool.as_deref()
+                .map(|it| (meta::uid(it), meta::labels(it), meta::is_deleting(it)))
+        });
+        if old == new {
+            Vec::new()
+        } else {
+            Vec::from_iter(selecting.keys(&[()]))
+        }
+    };
+    host.controller()
+        .reconciles(&services)
+        .watches(&pool_services, possible_services)
+        .watches_changes(&pools, selection_changes)
+        .run(|key| {
+            selecting.catch_up();
+            let named = by_service.find(&key);
+            let plan = services
+                .get_key(&key)
+                .map(|service| load_balancer::plan(&service, &pools.list(), &named));
+            async { Ok(plan.unwrap_or_default()) }
+        })
+        .await;
+}

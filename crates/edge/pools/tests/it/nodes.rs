@@ -1,0 +1,147 @@
+//! Autonomy, the node lifecycle and node conversion.
+
+use std::time::Duration;
+
+use edge_api::builtin::{JOBS, LEASES, NODES, PODS};
+use edge_api::keys::{AUTONOMY_DURATION_ANNOTATION, EDGE_WORKER_LABEL, NODE_POOL_LABEL};
+use edge_api::{NAMESPACE, NODE_POOLS};
+use machinery::json::items;
+use machinery::meta;
+use pools::Config;
+use serde_json::{Value, json};
+
+use crate::world::World;
+
+const DEFAULT: Option<&str> = Some("default");
+
+async fn add_ready_pod(world: &World, node: &str) {
+    let tolerations = ["not-ready", "unreachable"].map(|taint| {
+        json!({"key": format!("node.kubernetes.io/{taint}"), "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300})
+    });
+    let spec =
+        json!({"nodeName": node, "containers": [{"name": "c", "image": "i"}], "tolerations": tolerations});
+    world
+        .create(&PODS, DEFAULT, &json!({"metadata": {"name": node}, "spec": spec}))
+        .await;
+    world
+        .change_status(
+            &PODS,
+            DEFAULT,
+            node,
+            &json!({"conditions": [{"type": "Ready", "status": "True"}]}),
+        )
+        .await;
+}
+
+fn reason<'a>(object: &'a Value, r#type: &str) -> Option<&'a str> {
+    items(&object["status"]["conditions"]).find(|it| it["type"] == r#type)?["reason"].as_str()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pools_annotation_binds_the_pods_of_its_nodes() {
+    let world = World::start(&["podbinding", "nodepool"]).await;
+    world
+        .add_pool(
+            "site",
+            json!({"annotations": {AUTONOMY_DURATION_ANNOTATION: "2h"}}),
+        )
+        .await;
+    world.add_node("n", "site", "10.0.0.1").await;
+    add_ready_pod(&world, "n").await;
+    let tolerates = |seconds: i64| {
+        move |pod: &Value| items(&pod["spec"]["tolerations"]).all(|it| it["tolerationSeconds"] == seconds)
+    };
+    world.await_object(&PODS, DEFAULT, "n", tolerates(7200)).await;
+    world
+        .change(&NODE_POOLS, None, "site", &json!({"spec": {"annotations": null}}))
+        .await;
+    world.await_object(&PODS, DEFAULT, "n", tolerates(300)).await;
+    world.assert_quiet().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_pods_of_an_autonomous_node_stay_ready_when_it_goes_silent() {
+    let world = World::start(&["nodelifecycle"]).await;
+    let leases = Some("kube-node-lease");
+    for name in ["alive", "autonomous", "plain"] {
+        world.add_node(name, "site", "10.0.0.1").await;
+        add_ready_pod(&world, name).await;
+    }
+    let autonomy = json!({"metadata": {"annotations": {AUTONOMY_DURATION_ANNOTATION: "0"}}});
+    world.change(&NODES, None, "autonomous", &autonomy).await;
+    world
+        .create(&LEASES, leases, &json!({"metadata": {"name": "alive"}}))
+        .await;
+    for _ in 0..9 {
+        let renewed = json!({"spec": {"renewTime": format!("{:.6}", world.env.now())}});
+        world.change(&LEASES, leases, "alive", &renewed).await;
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    }
+    for (name, is_tainted, ready) in [
+        ("alive", false, "True"),
+        ("autonomous", true, "True"),
+        ("plain", true, "False"),
+    ] {
+        let (node, pod) = (
+            world.get(&NODES, None, name).await,
+            world.get(&PODS, DEFAULT, name).await,
+        );
+        assert_eq!(
+            items(&node["spec"]["taints"]).any(|it| it["effect"] == "NoExecute"),
+            is_tainted,
+            "{node}"
+        );
+        assert_eq!(pod["status"]["conditions"][0]["status"], ready, "{name}");
+    }
+    world.assert_quiet().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_is_converted_and_reverted_and_keeps_its_other_conditions() {
+    let config = Config {
+        controllers: vec!["yurtnodeconversion".to_owned()],
+        image: Some("tombolo:1".to_owned()),
+        ..Config::default()
+    };
+    let world = World::start_with(config).await;
+    let status = json!({"conditions": [{"type": "DiskPressure", "status": "False", "reason": "Kept"}]});
+    world
+        .create(
+            &NODES,
+            None,
+            &json!({"metadata": {"name": "n"}, "status": status}),
+        )
+        .await;
+    let name = "node-servant-conversion-n";
+    for (pool, command, done) in [(Some("site"), "join", "Converted"), (None, "leave", "Reverted")] {
+        world
+            .change(
+                &NODES,
+                None,
+                "n",
+                &json!({"metadata": {"labels": {NODE_POOL_LABEL: pool}}}),
+            )
+            .await;
+        if pool.is_some() {
+            world.assert_quiet().await;
+            world.add_pool("site", json!({"type": "Edge"})).await;
+        }
+        let runs = |job: &Value| job["spec"]["template"]["spec"]["containers"][0]["args"][0] == command;
+        world.await_object(&JOBS, Some(NAMESPACE), name, runs).await;
+        assert_eq!(world.get(&NODES, None, "n").await["spec"]["unschedulable"], true);
+        let complete = json!({
+            "conditions": (["SuccessCriteriaMet", "Complete"].map(|it| json!({"type": it, "status": "True"}))),
+            "startTime": "2026-01-01T00:00:00Z", "completionTime": "2026-01-01T00:01:00Z",
+        });
+        world.change_status(&JOBS, Some(NAMESPACE), name, &complete).await;
+        let node = world
+            .await_object(&NODES, None, "n", |node| {
+                reason(node, "YurtNodeConversionFailed") == Some(done)
+            })
+            .await;
+        assert_eq!(meta::label(&node, EDGE_WORKER_LABEL), pool.map(|_| "true"));
+        assert_ne!(node["spec"]["unschedulable"], true);
+        assert_eq!(reason(&node, "DiskPressure"), Some("Kept"));
+        world.assert_quiet().await;
+    }
+}
