@@ -19,8 +19,6 @@ const SELF_REVIEWS: ApiResource = ApiResource::cluster(
 
 pub(crate) struct Cluster {
     client: Client,
-    /// The API server's URL.
-    pub(crate) server: String,
     pub(crate) node: Value,
 }
 
@@ -41,7 +39,6 @@ impl Cluster {
         Ok(Self {
             node: node.map_err(Error::api(format!("get Node {name:?} from {}", target.server)))?,
             client: target.client,
-            server: target.server,
         })
     }
 

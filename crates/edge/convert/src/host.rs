@@ -42,10 +42,6 @@ impl Host {
         })
     }
 
-    pub(crate) fn has_prefix(&self) -> bool {
-        !self.root.is_empty()
-    }
-
     pub(crate) fn path(&self, path: &str) -> String {
         format!("{}{path}", self.root)
     }

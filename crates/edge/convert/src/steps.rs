@@ -206,15 +206,10 @@ impl<'a> Node<'a> {
 
     fn proxy_command(&self, args: &JoinArgs, pool: &str) -> Vec<String> {
         let host = &self.host;
-        let credential = if host.has_prefix() {
-            format!("--kubeconfig={}", host.path(KUBELET_KUBECONFIG))
-        } else {
-            "--bootstrap-mode=kubeletcertificate".to_owned()
-        };
         let mut command = vec![
             host.path(PROXY_PROGRAM),
             "edge".to_owned(),
-            credential,
+            format!("--kubeconfig={}", host.path(KUBELET_KUBECONFIG)),
             format!("--node-name={}", self.cluster.name()),
             format!("--nodepool-name={pool}"),
             format!("--namespace={}", args.namespace),
@@ -222,17 +217,17 @@ impl<'a> Node<'a> {
             format!("--serve-port={}", args.serve_port),
         ];
         let defaults = [
-            ("--server-addr", self.cluster.server.clone()),
-            ("--root-dir", host.path(PROXY_DATA)),
-            ("--disk-cache-path", host.path(PROXY_CACHE)),
+            ("--root-dir", PROXY_DATA),
+            ("--disk-cache-path", PROXY_CACHE),
+            ("--static-pod-path", "/etc/kubernetes/manifests"),
         ];
-        for (flag, value) in defaults {
+        for (flag, path) in defaults {
             if !args
                 .edge_arg
                 .iter()
                 .any(|given| given.split('=').next() == Some(flag))
             {
-                command.push(format!("{flag}={value}"));
+                command.push(format!("{flag}={}", host.path(path)));
             }
         }
         command.extend_from_slice(&args.edge_arg);

@@ -16,7 +16,7 @@ async fn leaving_gives_back_the_tree_and_the_labels() {
     let machine = Machine::start().await;
     let before = machine.tree();
     machine
-        .join("site", &["--edge-arg=--server-addr=https://a,https://b"])
+        .join("site", &["--edge-arg=--static-pod-path=/pods"])
         .await
         .unwrap();
     assert_eq!(
@@ -45,11 +45,11 @@ async fn leaving_gives_back_the_tree_and_the_labels() {
     );
     let unit = machine.read("etc/systemd/system/tombolo-edge.service");
     assert!(unit.contains(" --node-name=n1 --nodepool-name=site "), "{unit}");
-    assert_eq!(unit.matches("--server-addr").count(), 1, "{unit}");
+    assert_eq!(unit.matches("--static-pod-path").count(), 1, "{unit}");
 
     let joined = machine.tree();
     machine
-        .join("site", &["--edge-arg=--server-addr=https://a,https://b"])
+        .join("site", &["--edge-arg=--static-pod-path=/pods"])
         .await
         .unwrap();
     assert_eq!(machine.tree(), joined);
