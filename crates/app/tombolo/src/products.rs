@@ -21,6 +21,10 @@ pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result
 }
 
 pub(crate) async fn kubeconfig(args: KubeconfigArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+    if let Some(node) = &args.node {
+        let place = commands::Place::from(&args.hub);
+        return Ok(commands::node_kubeconfig(&place, node, &Env::system(), out).await?);
+    }
     let hub = hub(&args.hub).await?;
     Ok(match args.cluster.as_deref() {
         Some(cluster) if !args.search => commands::kubeconfig(&hub, cluster, out).await,

@@ -1,40 +1,21 @@
 //! One role against a cluster: from flags to its checked configuration.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
 
-use agent::Child;
 use anyhow::{Context as _, anyhow, bail};
 use api::names;
-use assembly::HttpsParent;
 use clock::Env;
 use kubeio::{Client, ElectorConfig};
 use runtime::CancellationToken;
-use tokio::net::TcpListener;
+use tombolo_node::flags::{client, identity, lease};
+use tombolo_node::status::{Status, listen};
 
-use crate::cli::{
-    AgentArgs, ClusterArgs, ControllersArgs, HubRoleArgs, LeaseArgs, RoleArgs, SchedulerArgs, StatusArgs,
-};
+use crate::cli::{ControllersArgs, HubRoleArgs, RoleArgs, SchedulerArgs};
 use crate::run::Failure;
 
 /// Where hubs listen for others.
 const PEER_PORT: u16 = 8_123;
-
-/// The cluster that a role works on.
-async fn client(cluster: &ClusterArgs) -> anyhow::Result<Client> {
-    let files = cluster.files();
-    if files.is_empty() {
-        return Client::in_cluster()
-            .context("no --kubeconfig or KUBECONFIG, and this is no pod with a service account");
-    }
-    let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-    Client::from_kubeconfig_files(files)
-        .await
-        .context(names.join(":"))
-}
 
 async fn from_kubeconfig(path: &Path) -> anyhow::Result<Client> {
     Client::from_kubeconfig_file(path)
@@ -42,80 +23,11 @@ async fn from_kubeconfig(path: &Path) -> anyhow::Result<Client> {
         .with_context(|| path.display().to_string())
 }
 
-/// Who this replica is, as client-go says it: host and a random part.
-fn identity(env: &Env) -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    format!("{}_{}", host.trim(), env.uuid())
-}
-
 /// The Lease that a role works under, if it does.
 fn election(role: &RoleArgs, name: &str, env: &Env) -> anyhow::Result<Option<ElectorConfig>> {
     role.leader_elect
         .then(|| lease(&role.lease, name, identity(env)))
         .transpose()
-}
-
-/// What the flags say about a Lease, checked; `name` if they give it no other.
-fn lease(args: &LeaseArgs, name: &str, identity: String) -> anyhow::Result<ElectorConfig> {
-    let name = args.leader_elect_resource_name.as_deref().unwrap_or(name);
-    let mut config = ElectorConfig::new(&args.leader_elect_resource_namespace, name, identity);
-    config.lease_duration = duration("--leader-elect-lease-duration", &args.leader_elect_lease_duration)?;
-    config.renew_deadline = duration("--leader-elect-renew-deadline", &args.leader_elect_renew_deadline)?;
-    config.retry_period = duration("--leader-elect-retry-period", &args.leader_elect_retry_period)?;
-    if !(config.retry_period < config.renew_deadline && config.renew_deadline < config.lease_duration) {
-        bail!("--leader-elect-*: retry period < renew deadline < lease duration must hold");
-    }
-    Ok(config)
-}
-
-/// What a role serves about itself.
-struct Status {
-    name: &'static str,
-    usual_port: u16,
-    /// Asked whose tokens are and who may read metrics.
-    client: Client,
-    metrics: Box<dyn Fn() -> String + Send + Sync>,
-}
-
-impl Status {
-    /// Serves it while the role works, as its flags say.
-    async fn beside<E: std::error::Error + Send + Sync + 'static>(
-        self,
-        args: &StatusArgs,
-        work: impl Future<Output = Result<(), E>>,
-        shutdown: CancellationToken,
-    ) -> anyhow::Result<()> {
-        let port = args.secure_port.unwrap_or(self.usual_port);
-        if port == 0 {
-            return Ok(work.await?);
-        }
-        let listener = listen(SocketAddr::from((args.bind_address, port))).await?;
-        // It serves to the role's very end, and ends with it.
-        let ended = CancellationToken::new();
-        let _end = ended.clone().drop_guard();
-        let serving = assembly::serve_status(
-            self.name,
-            listener,
-            self.client,
-            self.metrics,
-            Env::system(),
-            ended,
-        );
-        tokio::select! {
-            biased;
-            done = work => Ok(done?),
-            served = serving => {
-                shutdown.cancel();
-                Ok(served?)
-            }
-        }
-    }
-}
-
-async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    rest::listen::bind(address)
-        .await
-        .with_context(|| format!("--bind-address, --secure-port: {address} cannot be listened on"))
 }
 
 pub(crate) async fn hub(args: HubRoleArgs, shutdown: CancellationToken) -> Result<(), Failure> {
@@ -292,127 +204,10 @@ fn search_config(args: &crate::cli::SearchRoleArgs, env: &Env) -> anyhow::Result
     Ok(config)
 }
 
-pub(crate) async fn agent(args: AgentArgs, shutdown: CancellationToken) -> Result<(), Failure> {
-    let env = Env::system();
-    let mut config = agent_config(&args, &env).map_err(Failure::usage)?;
-    let authority_pem = args.cluster_reg_parent_ca.as_deref().map(read).transpose()?;
-    let client = client(&args.cluster).await?;
-    client.server().clone_into(&mut config.child_url);
-    let parent = HttpsParent {
-        url: args.cluster_reg_parent_url,
-        authority_pem,
-    };
-    let counted = config.metrics.clone();
-    let status = Status {
-        name: names::AGENT,
-        usual_port: 10_650,
-        client: client.clone(),
-        metrics: Box::new(move || counted.render()),
-    };
-    let child = Child {
-        client,
-        dialer: Arc::new(tunnel::TcpDialer),
-    };
-    let work = ::agent::run(config, child, Arc::new(parent), env, shutdown.clone());
-    Ok(status.beside(&args.status, work, shutdown).await?)
-}
-
-/// What the flags say, checked.
-fn agent_config(args: &AgentArgs, env: &Env) -> anyhow::Result<::agent::Config> {
-    if !args.leader_elect {
-        bail!(
-            "--leader-elect=false: an agent works under its Lease, whose UID is the cluster's id; leave the flag out"
-        );
-    }
-    let mut config = ::agent::Config::new(
-        args.cluster_reg_parent_url.clone(),
-        args.cluster_reg_token.clone(),
-        identity(env),
-    );
-    let lease = lease(&args.lease, names::AGENT, config.identity.clone())?;
-    (config.namespace, config.lease_name) = (lease.namespace, lease.name);
-    config.lease_duration = lease.lease_duration;
-    config.renew_deadline = lease.renew_deadline;
-    config.retry_period = lease.retry_period;
-    (config.kube_qps, config.kube_burst) = (args.kube_api_qps, args.kube_api_burst);
-    config.cluster_name.clone_from(&args.cluster_reg_name);
-    config
-        .cluster_name_prefix
-        .clone_from(&args.cluster_reg_name_prefix);
-    config.cluster_namespace.clone_from(&args.cluster_reg_namespace);
-    config.cluster_type.clone_from(&args.cluster_reg_type);
-    config.sync_mode = args.cluster_sync_mode.into();
-    let (labels, problems) = labels(&args.cluster_labels);
-    for problem in problems {
-        tracing::warn!(problem, "a label of --cluster-labels is left out");
-    }
-    config.cluster_labels = labels;
-    config.gates = ::agent::Gates::parse(&args.feature_gates)?;
-    let lifetime = duration("--cluster-token-lifetime", &args.cluster_token_lifetime)?;
-    config.token_lifetime = Some(lifetime).filter(|lifetime| !lifetime.is_zero());
-    config.report_interval = duration(
-        "--cluster-status-update-frequency",
-        &args.cluster_status_update_frequency,
-    )?;
-    config.collect_interval = duration(
-        "--cluster-status-collect-frequency",
-        &args.cluster_status_collect_frequency,
-    )?;
-    config.promotion.threshold = args.labels_aggregate_threshold;
-    config
-        .promotion
-        .prefixes
-        .clone_from(&args.labels_aggregate_prefix);
-    config.use_metrics_server = args.use_metrics_server;
-    // An empty variable says nothing.
-    let said = |text: &&String| !text.is_empty();
-    config.tunnel_targets = args.tunnel_targets.iter().filter(said).cloned().collect();
-    config.service_cidr = args.service_cidr.iter().find(said).cloned();
-    config.cluster_cidr = args.cluster_cidr.iter().find(said).cloned();
-    config.predictor = ::agent::PredictorConfig {
-        address: args.predictor_addr.clone(),
-        direct_access: args.predictor_direct_access,
-        port: args.predictor_port,
-    };
-    config.check()?;
-    Ok(config)
-}
-
-fn read(path: &Path) -> anyhow::Result<String> {
-    std::fs::read_to_string(path).with_context(|| path.display().to_string())
-}
-
-/// `KEY=VALUE` pairs separated by commas, and what is wrong with the others: a cluster joins without them.
-fn labels(text: &str) -> (BTreeMap<String, String>, Vec<String>) {
-    let (mut labels, mut problems) = (BTreeMap::new(), Vec::new());
-    for pair in text.split(',').filter(|pair| !pair.trim().is_empty()) {
-        let Some((key, value)) = pair.split_once('=') else {
-            problems.push(format!("{pair:?} is not KEY=VALUE"));
-            continue;
-        };
-        let (key, value) = (key.trim(), value.trim());
-        let fits = machinery::names::validate_label_key(key)
-            .and_then(|()| machinery::names::validate_label_value(value));
-        match fits {
-            Ok(()) => {
-                labels.insert(key.to_owned(), value.to_owned());
-            }
-            Err(problem) => problems.push(format!("{pair:?}: {problem}")),
-        }
-    }
-    (labels, problems)
-}
-
-/// A duration as Go's programs take it: `90s`, `1m30s`, `1.5h`; none is less than nothing.
-pub(crate) fn duration(flag: &str, text: &str) -> anyhow::Result<Duration> {
-    machinery::cel::duration(text)
-        .and_then(|read| Duration::try_from(read).ok())
-        .ok_or_else(|| anyhow!("{flag} {text:?} is no duration such as 90s, 3m or 1m30s"))
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser as _;
+    use tombolo_node::agent::agent_config;
 
     use super::*;
     use crate::cli::{Cli, Command, RoleCommand};
@@ -470,7 +265,7 @@ mod tests {
         let parse = |line: &str| {
             let mut cli = Cli::parse_from(["tombolo"].into_iter().chain(line.split_whitespace()));
             // Whatever the environment says.
-            cli.log = None;
+            cli.global.log = None;
             cli
         };
         let timing = "--leader-elect-lease-duration=60s --leader-elect-renew-deadline=40s --leader-elect-retry-period=8s \
@@ -548,50 +343,6 @@ mod tests {
             assert_eq!(found.as_deref().ok(), expected, "{server}");
             if let Err(error) = found {
                 assert!(error.to_string().contains("--peer-advertise-address"), "{error}");
-            }
-        }
-    }
-
-    #[test]
-    fn reads_durations() {
-        for (text, seconds) in [
-            ("90s", 90.0),
-            ("3m", 180.0),
-            ("1m30s", 90.0),
-            ("500ms", 0.5),
-            ("1h", 3_600.0),
-            ("1.5h", 5_400.0),
-            ("0", 0.0),
-        ] {
-            assert_eq!(
-                duration("--x", text).expect(text).as_secs_f64(),
-                seconds,
-                "{text}"
-            );
-        }
-        for bad in ["", "5", "s", "-1s", "1.5", "1d"] {
-            assert!(duration("--x", bad).is_err(), "{bad}");
-        }
-    }
-
-    #[test]
-    fn malformed_labels_are_left_out_and_named() {
-        for (text, expected, bad) in [
-            ("", "", &[][..]),
-            ("a=1, b=2,", "a=1 b=2", &[]),
-            ("a=", "a=", &[]),
-            ("a,b=2", "b=2", &["\"a\""]),
-            ("a=b c,-=1,d=4", "d=4", &["\"a=b c\"", "\"-=1\""]),
-        ] {
-            let (labels, problems) = labels(text);
-            let labels: Vec<String> = labels
-                .iter()
-                .map(|(key, value)| format!("{key}={value}"))
-                .collect();
-            assert_eq!(labels.join(" "), expected, "{text}");
-            assert_eq!(problems.len(), bad.len(), "{text}: {problems:?}");
-            for (problem, pair) in problems.iter().zip(bad) {
-                assert!(problem.starts_with(pair), "{text}: {problem}");
             }
         }
     }

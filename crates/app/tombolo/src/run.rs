@@ -1,7 +1,6 @@
 //! From what was typed to what the crates below take.
 
 use std::io::Write;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use api::install::{ChildOptions, Kinds};
@@ -13,7 +12,7 @@ use commands::{
     Namespaces, Order, Place, PlanOptions, Selection, Source, Target, Which, Words,
 };
 use jiff::SignedDuration;
-use runtime::CancellationToken;
+use tombolo_node::process::{self, on_signal};
 
 use crate::cli::{
     Command, CreateArgs, DeleteArgs, ExplainArgs, FileArgs, HubArgs, ImportAction, ImportArgs, JoinArgs,
@@ -68,6 +67,15 @@ impl From<anyhow::Error> for Failure {
     }
 }
 
+impl From<process::Failure> for Failure {
+    fn from(failure: process::Failure) -> Self {
+        match failure {
+            process::Failure::Usage(error) => Self::usage(error),
+            process::Failure::Failed(error) => error.into(),
+        }
+    }
+}
+
 impl From<assembly::Error> for Failure {
     fn from(error: assembly::Error) -> Self {
         Self {
@@ -75,13 +83,6 @@ impl From<assembly::Error> for Failure {
             code: 1,
         }
     }
-}
-
-/// Says what failed and why, once.
-pub(crate) fn complain(error: &anyhow::Error, code: u8) -> ExitCode {
-    // Where standard error is gone there is nobody to tell.
-    let _unheard = writeln!(std::io::stderr(), "error: {error:#}");
-    ExitCode::from(code)
 }
 
 pub(crate) fn run(command: Command) -> Result<(), Failure> {
@@ -97,23 +98,6 @@ pub(crate) fn run(command: Command) -> Result<(), Failure> {
     builder.enable_eager_driver_handoff();
     let runtime = builder.build().map_err(anyhow::Error::from)?;
     runtime.block_on(dispatch(command))
-}
-
-/// Cancelled by Ctrl-C and SIGTERM.
-fn on_signal() -> Result<CancellationToken, Failure> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let shutdown = CancellationToken::new();
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(anyhow::Error::from)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(anyhow::Error::from)?;
-    let token = shutdown.clone();
-    tokio::spawn(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-        token.cancel();
-    });
-    Ok(shutdown)
 }
 
 async fn dispatch(command: Command) -> Result<(), Failure> {
@@ -143,7 +127,8 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
                 RoleCommand::Scheduler(args) => roles::scheduler(args, shutdown).await,
                 RoleCommand::Controllers(args) => roles::controllers(args, shutdown).await,
                 RoleCommand::Search(args) => roles::search(*args, shutdown).await,
-                RoleCommand::Agent(args) => roles::agent(*args, shutdown).await,
+                RoleCommand::Agent(args) => Ok(tombolo_node::agent::run(*args, shutdown).await?),
+                RoleCommand::Edge(args) => Ok(tombolo_node::edge::run(*args, shutdown).await?),
             }
         }
     }

@@ -12,6 +12,7 @@ mod exchange;
 mod exports;
 pub mod fuzz;
 mod heartbeat;
+mod https_parent;
 pub mod identity;
 mod leave;
 mod metrics;
@@ -29,6 +30,7 @@ mod tunnel;
 
 pub use config::{Config, Gates, LabelPromotion, PredictorConfig};
 pub use error::{ConfigError, Error};
+pub use https_parent::HttpsParent;
 pub use leave::{Leaving, Left, leave};
 pub use metrics::Metrics;
 pub use parent::{Credential, ParentConnector};

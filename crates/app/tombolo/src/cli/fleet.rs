@@ -341,11 +341,15 @@ pub(crate) struct BackupArgs {
 #[derive(Debug, Args)]
 pub(crate) struct KubeconfigArgs {
     /// The cluster: its name, NAMESPACE/NAME or id.
-    #[arg(required_unless_present = "search")]
+    #[arg(required_unless_present_any = ["search", "node"])]
     pub(crate) cluster: Option<String>,
     /// For the search API: all clusters, or the PediaCluster that is named. It holds your own credential.
     #[arg(long)]
     pub(crate) search: bool,
+    /// With the identity of this node and no more, for `tombolo edge --kubeconfig`. It cannot be revoked, and expires
+    /// after a year unless the cluster's signer says otherwise.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["cluster", "search"])]
+    pub(crate) node: Option<String>,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
 }

@@ -14,18 +14,18 @@ mod write;
 
 use clap::{Parser, Subcommand};
 use runtime::LogFormat;
+use tombolo_node::agent::AgentArgs;
+use tombolo_node::edge::EdgeArgs;
+use tombolo_node::flags::GlobalArgs;
 
-pub(crate) use daemon::{Passed, read};
+pub(crate) use daemon::read;
 pub(crate) use fleet::{
     BackupArgs, ClustersArgs, EditArgs, ExplainArgs, FileArgs, GetArgs, HubArgs, JoinArgs, KubeconfigArgs,
     LeaveArgs, MemberArgs, PlanArgs, RolloutAction, RolloutArgs, ScaleArgs, WordsArgs,
 };
 pub(crate) use import::{ImportAction, ImportArgs};
 pub(crate) use local::{InstallArgs, RestoreArgs, SimArgs, SummaryArgs, SummaryFormat, UpArgs};
-pub(crate) use roles::{
-    AgentArgs, ClusterArgs, ControllersArgs, HubRoleArgs, LeaseArgs, LogArgs, LoggingFormat, RoleArgs,
-    SchedulerArgs, StatusArgs,
-};
+pub(crate) use roles::{ControllersArgs, HubRoleArgs, RoleArgs, SchedulerArgs};
 pub(crate) use search::{Component, ComponentArgs, FindArgs, SearchRoleArgs};
 pub(crate) use write::{ApplyArgs, CreateArgs, DeleteArgs};
 
@@ -38,12 +38,8 @@ pub(crate) use write::{ApplyArgs, CreateArgs, DeleteArgs};
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
-    /// Which log lines go to standard error, such as `info` or `warn,tunnel=debug` [default: warn].
-    #[arg(long, global = true, env = "TOMBOLO_LOG", value_name = "FILTER")]
-    pub(crate) log: Option<String>,
-    /// Log lines as JSON.
-    #[arg(long, global = true, env = "TOMBOLO_LOG_JSON")]
-    pub(crate) log_json: bool,
+    #[command(flatten)]
+    pub(crate) global: GlobalArgs,
 }
 
 impl Cli {
@@ -54,17 +50,11 @@ impl Cli {
             Command::Role(RoleCommand::Scheduler(args)) => Some(&args.role.log),
             Command::Role(RoleCommand::Controllers(args)) => Some(&args.role.log),
             Command::Role(RoleCommand::Agent(args)) => Some(&args.log),
+            Command::Role(RoleCommand::Edge(args)) => Some(&args.log),
             Command::Role(RoleCommand::Search(args)) => Some(&args.role.log),
             Command::Up(_) | Command::Sim(_) | Command::Person(_) => None,
         };
-        let by_level = match role.and_then(|role: &LogArgs| role.v) {
-            None => "warn",
-            Some(0..=3) => "info",
-            Some(4..) => "debug",
-        };
-        let json = self.log_json || role.is_some_and(|role| role.logging_format == LoggingFormat::Json);
-        let format = if json { LogFormat::Json } else { LogFormat::Text };
-        (self.log.as_deref().unwrap_or(by_level), format)
+        self.global.logging(role)
     }
 }
 
@@ -132,7 +122,7 @@ pub(crate) enum PersonCommand {
     Plan(PlanArgs),
     /// Says how far a Rollout is, and stops, resumes, undoes and retries it.
     Rollout(RolloutArgs),
-    /// Prints a kubeconfig that reaches a cluster through the hub, or with --search the search API.
+    /// Prints a kubeconfig that reaches a cluster through the hub, the search API (--search), or that is a node's (--node).
     Kubeconfig(KubeconfigArgs),
     /// Runs a command in a pod of a cluster: `exec --cluster NAME -n NAMESPACE POD -- COMMAND`.
     Exec(MemberArgs),
@@ -180,6 +170,9 @@ pub(crate) enum RoleCommand {
     /// Runs the agent in a child cluster.
     #[command(version)]
     Agent(Box<AgentArgs>),
+    /// Runs the proxy of an edge node, in place of YurtHub; `edge status` shows its state.
+    #[command(version)]
+    Edge(Box<EdgeArgs>),
     /// Runs search on a host cluster: the search API, the synchronization and the import controllers.
     #[command(version)]
     Search(Box<SearchRoleArgs>),

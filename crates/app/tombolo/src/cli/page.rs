@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use clap::{CommandFactory as _, Parser as _};
+use tombolo_node::compat::{IDLE, Idle};
 
-use super::daemon::{IDLE, Idle};
 use super::{Cli, Command, PersonCommand};
 
 fn page() -> String {
@@ -32,7 +32,7 @@ fn page() -> String {
         );
     }
     text.push_str(
-        "\n## Flags of Clusternet's and Clusterpedia's daemons\n\nThe roles take these too, so that a command line goes on working; they do \
+        "\n## Flags of the daemons that the roles replace\n\nThe roles take these too, so that a command line goes on working; they do \
          nothing, and the log says so.\n\n| flags | of | because |\n|---|---|---|\n",
     );
     for Idle { flags, roles, why } in IDLE {
@@ -89,6 +89,7 @@ fn every_command_that_talks_to_a_hub_takes_a_context() {
         "scheduler",
         "controllers",
         "agent",
+        "edge",
         "search",
     ];
     assert_eq!(without, known);

@@ -3,10 +3,11 @@
 use std::io;
 use std::sync::Arc;
 
-use agent::{Credential, ParentConnector};
 use futures::future::BoxFuture;
 use kubeio::{BoxError, Client, Connection, Dialer, Trust};
 use tunnel::{BoxIo, Connector};
+
+use crate::{Credential, ParentConnector};
 
 /// A parent at a URL.
 #[derive(Debug, Clone)]

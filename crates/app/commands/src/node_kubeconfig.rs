@@ -1,0 +1,91 @@
+//! `kubeconfig --node`: a client certificate for `system:node:NAME` in `system:nodes`.
+
+use std::io::Write;
+use std::path::Path;
+use std::time::Duration;
+
+use clock::Env;
+use edge::csr::{CSRS, Wanted};
+use kubeio::{BoxError, Client, Patch};
+use rest::pki::{Authority, Credential, Identity, Kubeconfig, LEAF_LIFETIME};
+use serde_json::json;
+
+use crate::{Error, Hub, Namespaces, Place};
+
+const NODES: &str = "system:nodes";
+/// How long a cluster may take to sign.
+const SIGNING_DEADLINE: Duration = Duration::from_secs(30);
+
+/// Prints a kubeconfig with a node's identity. `tombolo up` runs no signer, so the CA in its data folder signs; any
+/// other cluster is sent a CertificateSigningRequest, which the caller approves.
+///
+/// # Errors
+/// [`Error::Usage`] for a name that no node can have, [`Error::Failed`] if no certificate is issued.
+pub async fn node_kubeconfig(
+    place: &Place,
+    node: &str,
+    env: &Env,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    machinery::names::is_dns1123_subdomain(node)
+        .map_err(|problem| Error::Usage(format!("--node {node:?}: {problem}")))?;
+    let hub = Hub::connect(place, Namespaces::Usual).await?;
+    let ca = hub
+        .door
+        .authority
+        .as_deref()
+        .map(|pem| String::from_utf8_lossy(pem).into_owned());
+    let user = format!("system:node:{node}");
+    let files = place.files()?;
+    let issued = match files.iter().find_map(|file| ca_beside(file, ca.as_deref()?)) {
+        Some(signer) => signer
+            .issue_client(&user, &[NODES.to_owned()], LEAF_LIFETIME, env)
+            .map_err(BoxError::from),
+        None => request(&hub.client, node, env).await,
+    };
+    let identity = issued.map_err(|error| {
+        Error::Failed(format!(
+            "cannot get a certificate for node {node:?}: {}",
+            runtime::Chain(&*error)
+        ))
+    })?;
+    let kubeconfig = Kubeconfig {
+        cluster: "cloud".to_owned(),
+        server: hub.door.server,
+        certificate_authority_pem: ca,
+        user,
+        credential: Credential::Certificate(identity),
+        namespace: None,
+    };
+    Ok(out.write_all(kubeconfig.to_text().as_bytes())?)
+}
+
+/// The CA of the data folder that a kubeconfig is in, if the kubeconfig trusts it.
+fn ca_beside(kubeconfig: &Path, trusted: &str) -> Option<Authority> {
+    let read = |name| std::fs::read_to_string(kubeconfig.with_file_name("pki").join(name)).ok();
+    let certificate = read("ca.crt").filter(|pem| trusted.contains(pem.trim()))?;
+    Authority::from_pem(&certificate, &read("ca.key")?).ok()
+}
+
+async fn request(client: &Client, node: &str, env: &Env) -> Result<Identity, BoxError> {
+    let wanted = Wanted {
+        node: node.to_owned(),
+        signer: "kubernetes.io/kube-apiserver-client-kubelet",
+        organizations: vec![NODES.to_owned()],
+        ..Wanted::default()
+    };
+    let pending = wanted.submit(client).await?;
+    let approved = json!({"type": "Approved", "status": "True", "reason": "TomboloKubeconfig"});
+    let patch = json!({"status": {"conditions": [approved]}});
+    client
+        .patch(&CSRS, None, &pending.name, Some("approval"), Patch::Merge, &patch)
+        .await?;
+    let issued = tokio::time::timeout(SIGNING_DEADLINE, pending.issued(client, env)).await;
+    issued.map_err(|_| {
+        format!(
+            "CertificateSigningRequest {} was not signed within {SIGNING_DEADLINE:?}; for a `tombolo up`, name its \
+             folder with --data-dir",
+            pending.name
+        )
+    })?
+}

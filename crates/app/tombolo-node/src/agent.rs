@@ -1,0 +1,292 @@
+//! `agent`: its flags, which are those of Clusternet's agent, and running it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use ::agent::{Child, HttpsParent};
+use anyhow::{Context as _, bail};
+use api::clusters::SyncMode;
+use api::names;
+use clap::{Args, ValueEnum};
+use clock::Env;
+use runtime::CancellationToken;
+
+use crate::flags::{ClusterArgs, LeaseArgs, LogArgs, StatusArgs, client, duration, identity, lease};
+use crate::process::Failure;
+use crate::status::Status;
+
+/// Who applies in a cluster.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum SyncModeArg {
+    /// The agent.
+    #[value(name = "Pull")]
+    Pull,
+    /// The parent.
+    #[value(name = "Push")]
+    Push,
+    /// The parent where it may, else the agent.
+    #[value(name = "Dual")]
+    Dual,
+}
+
+impl From<SyncModeArg> for SyncMode {
+    fn from(mode: SyncModeArg) -> Self {
+        match mode {
+            SyncModeArg::Pull => Self::Pull,
+            SyncModeArg::Push => Self::Push,
+            SyncModeArg::Dual => Self::Dual,
+        }
+    }
+}
+
+/// Runs the agent in a child cluster.
+#[derive(Debug, Args)]
+pub struct AgentArgs {
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// Its log.
+    #[command(flatten)]
+    pub log: LogArgs,
+    #[command(flatten)]
+    status: StatusArgs,
+    /// Of several agents of one cluster, the one that holds the Lease works. Always so: the UID of that Lease is the
+    /// cluster's id. `false` is refused.
+    #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    leader_elect: bool,
+    #[command(flatten)]
+    lease: LeaseArgs,
+    /// How many requests a second the parent may send when it applies.
+    #[arg(long, value_name = "NUMBER", default_value_t = 50.0)]
+    kube_api_qps: f64,
+    /// How many at once.
+    #[arg(long, value_name = "NUMBER", default_value_t = 100)]
+    kube_api_burst: i32,
+    /// The parent's API server.
+    #[arg(long, value_name = "URL", env = "TOMBOLO_CLUSTER_REG_PARENT_URL")]
+    cluster_reg_parent_url: String,
+    /// What to register with: a bootstrap token (`abcdef.0123456789abcdef`) or a service account's token.
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        env = "TOMBOLO_CLUSTER_REG_TOKEN",
+        hide_env_values = true
+    )]
+    cluster_reg_token: String,
+    /// The parent's CA certificate, PEM; a CA that the parent announces is trusted too [default: the system's].
+    #[arg(long, value_name = "FILE", env = "TOMBOLO_CLUSTER_REG_PARENT_CA")]
+    cluster_reg_parent_ca: Option<PathBuf>,
+    /// The cluster's name [default: generated].
+    #[arg(long, value_name = "NAME", env = "TOMBOLO_CLUSTER_REG_NAME")]
+    cluster_reg_name: Option<String>,
+    /// The prefix of a generated name.
+    #[arg(long, default_value = "clusternet-cluster")]
+    cluster_reg_name_prefix: String,
+    /// The namespace to ask for on the parent [default: generated].
+    #[arg(long, value_name = "NAME")]
+    cluster_reg_namespace: Option<String>,
+    /// What kind of cluster it is.
+    #[arg(long, default_value = "StandardCluster")]
+    cluster_reg_type: String,
+    /// Who applies, to begin with: the agent (Pull), the parent (Push), or the parent where it may and else the agent
+    /// (Dual). Later the ManagedCluster's spec.syncMode counts. Push needs `--feature-gates AppPusher=true`.
+    #[arg(long, value_enum, default_value = "Pull", ignore_case = true)]
+    cluster_sync_mode: SyncModeArg,
+    /// Labels of the cluster, KEY=VALUE separated by commas. What is none is left out, with a warning.
+    #[arg(long, default_value = "")]
+    cluster_labels: String,
+    /// How long the tokens last with which the agent works on the parent, such as 24h. It asks for them itself, renews
+    /// each at half of its time, and the parent puts the one away that never ends. An agent that is away for longer needs a
+    /// bootstrap token again. 0s keeps the one that never ends.
+    #[arg(
+        long,
+        default_value = "720h",
+        value_name = "DURATION",
+        env = "TOMBOLO_CLUSTER_TOKEN_LIFETIME"
+    )]
+    cluster_token_lifetime: String,
+    /// How often the status goes to the parent, such as 3m.
+    #[arg(long, default_value = "3m")]
+    cluster_status_update_frequency: String,
+    /// How often the status is collected, such as 20s.
+    #[arg(long, default_value = "20s")]
+    cluster_status_collect_frequency: String,
+    /// Node labels are taken over when this share of the nodes has them.
+    #[arg(long, default_value_t = 0.8)]
+    labels_aggregate_threshold: f64,
+    /// Prefixes of node labels that are taken over, separated by commas.
+    #[arg(long, default_value = "node.clusternet.io/", value_delimiter = ',')]
+    labels_aggregate_prefix: Vec<String>,
+    /// What can be reached through the tunnel besides the cluster's API server and predictor, such as
+    /// grafana.monitoring:3000, separated by commas; * for all that the agent reaches. TLS is verified by the cluster's
+    /// CA.
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        value_delimiter = ',',
+        env = "TOMBOLO_TUNNEL_TARGETS"
+    )]
+    tunnel_targets: Vec<String>,
+    /// The services' addresses, told to the parent if no pod of the control plane says them.
+    #[arg(long, value_name = "CIDR", env = "SERVICE_CIDR")]
+    service_cidr: Option<String>,
+    /// The pods' addresses, likewise.
+    #[arg(long, value_name = "CIDR", env = "CLUSTER_CIDR")]
+    cluster_cidr: Option<String>,
+    /// What is switched on or off, NAME=true|false separated by commas: SocketConnection (the tunnel), AppPusher (the
+    /// parent may apply), Recovery (undo drift, report the objects' status), Predictor, MultiClusterService (what
+    /// ServiceExports name is exported).
+    #[arg(long, default_value = "", env = "TOMBOLO_FEATURE_GATES")]
+    feature_gates: String,
+    /// Where a predictor answers that is to be asked instead of the built-in one, an http or https URL.
+    #[arg(long, value_name = "URL", default_value = "", env = "TOMBOLO_PREDICTOR_ADDR")]
+    predictor_addr: String,
+    /// The scheduler may ask that predictor without the tunnel.
+    #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    predictor_direct_access: bool,
+    /// The port by which the built-in predictor is known in the tunnel. Nothing listens on it.
+    #[arg(long, default_value_t = 8080)]
+    predictor_port: u16,
+    /// Reads usage from metrics.k8s.io.
+    #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    use_metrics_server: bool,
+}
+
+/// Runs the agent until `shutdown`.
+pub async fn run(args: AgentArgs, shutdown: CancellationToken) -> Result<(), Failure> {
+    let env = Env::system();
+    let mut config = agent_config(&args, &env).map_err(Failure::Usage)?;
+    let authority_pem = args.cluster_reg_parent_ca.as_deref().map(read).transpose()?;
+    let client = client(&args.cluster).await?;
+    client.server().clone_into(&mut config.child_url);
+    let parent = HttpsParent {
+        url: args.cluster_reg_parent_url,
+        authority_pem,
+    };
+    let counted = config.metrics.clone();
+    let status = Status {
+        name: names::AGENT,
+        usual_port: 10_650,
+        client: client.clone(),
+        metrics: Box::new(move || counted.render()),
+    };
+    let child = Child {
+        client,
+        dialer: Arc::new(tunnel::TcpDialer),
+    };
+    let work = ::agent::run(config, child, Arc::new(parent), env, shutdown.clone());
+    Ok(status.beside(&args.status, work, shutdown).await?)
+}
+
+/// What the flags say, checked.
+pub fn agent_config(args: &AgentArgs, env: &Env) -> anyhow::Result<::agent::Config> {
+    if !args.leader_elect {
+        bail!(
+            "--leader-elect=false: an agent works under its Lease, whose UID is the cluster's id; leave the flag out"
+        );
+    }
+    let mut config = ::agent::Config::new(
+        args.cluster_reg_parent_url.clone(),
+        args.cluster_reg_token.clone(),
+        identity(env),
+    );
+    let lease = lease(&args.lease, names::AGENT, config.identity.clone())?;
+    (config.namespace, config.lease_name) = (lease.namespace, lease.name);
+    config.lease_duration = lease.lease_duration;
+    config.renew_deadline = lease.renew_deadline;
+    config.retry_period = lease.retry_period;
+    (config.kube_qps, config.kube_burst) = (args.kube_api_qps, args.kube_api_burst);
+    config.cluster_name.clone_from(&args.cluster_reg_name);
+    config
+        .cluster_name_prefix
+        .clone_from(&args.cluster_reg_name_prefix);
+    config.cluster_namespace.clone_from(&args.cluster_reg_namespace);
+    config.cluster_type.clone_from(&args.cluster_reg_type);
+    config.sync_mode = args.cluster_sync_mode.into();
+    let (labels, problems) = labels(&args.cluster_labels);
+    for problem in problems {
+        tracing::warn!(problem, "a label of --cluster-labels is left out");
+    }
+    config.cluster_labels = labels;
+    config.gates = ::agent::Gates::parse(&args.feature_gates)?;
+    let lifetime = duration("--cluster-token-lifetime", &args.cluster_token_lifetime)?;
+    config.token_lifetime = Some(lifetime).filter(|lifetime| !lifetime.is_zero());
+    config.report_interval = duration(
+        "--cluster-status-update-frequency",
+        &args.cluster_status_update_frequency,
+    )?;
+    config.collect_interval = duration(
+        "--cluster-status-collect-frequency",
+        &args.cluster_status_collect_frequency,
+    )?;
+    config.promotion.threshold = args.labels_aggregate_threshold;
+    config
+        .promotion
+        .prefixes
+        .clone_from(&args.labels_aggregate_prefix);
+    config.use_metrics_server = args.use_metrics_server;
+    // An empty variable says nothing.
+    let said = |text: &&String| !text.is_empty();
+    config.tunnel_targets = args.tunnel_targets.iter().filter(said).cloned().collect();
+    config.service_cidr = args.service_cidr.iter().find(said).cloned();
+    config.cluster_cidr = args.cluster_cidr.iter().find(said).cloned();
+    config.predictor = ::agent::PredictorConfig {
+        address: args.predictor_addr.clone(),
+        direct_access: args.predictor_direct_access,
+        port: args.predictor_port,
+    };
+    config.check()?;
+    Ok(config)
+}
+
+fn read(path: &Path) -> anyhow::Result<String> {
+    std::fs::read_to_string(path).with_context(|| path.display().to_string())
+}
+
+/// `KEY=VALUE` pairs separated by commas, and what is wrong with the others: a cluster joins without them.
+fn labels(text: &str) -> (BTreeMap<String, String>, Vec<String>) {
+    let (mut labels, mut problems) = (BTreeMap::new(), Vec::new());
+    for pair in text.split(',').filter(|pair| !pair.trim().is_empty()) {
+        let Some((key, value)) = pair.split_once('=') else {
+            problems.push(format!("{pair:?} is not KEY=VALUE"));
+            continue;
+        };
+        let (key, value) = (key.trim(), value.trim());
+        let fits = machinery::names::validate_label_key(key)
+            .and_then(|()| machinery::names::validate_label_value(value));
+        match fits {
+            Ok(()) => {
+                labels.insert(key.to_owned(), value.to_owned());
+            }
+            Err(problem) => problems.push(format!("{pair:?}: {problem}")),
+        }
+    }
+    (labels, problems)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn malformed_labels_are_left_out_and_named() {
+        for (text, expected, bad) in [
+            ("", "", &[][..]),
+            ("a=1, b=2,", "a=1 b=2", &[]),
+            ("a=", "a=", &[]),
+            ("a,b=2", "b=2", &["\"a\""]),
+            ("a=b c,-=1,d=4", "d=4", &["\"a=b c\"", "\"-=1\""]),
+        ] {
+            let (labels, problems) = labels(text);
+            let labels: Vec<String> = labels
+                .iter()
+                .map(|(key, value)| format!("{key}={value}"))
+                .collect();
+            assert_eq!(labels.join(" "), expected, "{text}");
+            assert_eq!(problems.len(), bad.len(), "{text}: {problems:?}");
+            for (problem, pair) in problems.iter().zip(bad) {
+                assert!(problem.starts_with(pair), "{text}: {problem}");
+            }
+        }
+    }
+}

@@ -1,0 +1,461 @@
+//! `edge`: its flags, which are those of YurtHub, and running it.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ::edge::Config;
+use ::edge::config::{
+    Balance, Bootstrap, Dummy, Mode, Probing, TokenBootstrap, pool_scope_resource, server_url,
+};
+use anyhow::{Context as _, anyhow, bail};
+use clap::{ArgAction, Args, Subcommand, ValueEnum};
+use clock::Env;
+use rest::pki::Secret;
+use runtime::CancellationToken;
+
+use crate::edge_status;
+use crate::flags::{LogArgs, duration};
+use crate::process::Failure;
+
+/// Runs the proxy of an edge node.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub struct EdgeArgs {
+    #[command(subcommand)]
+    action: Option<Action>,
+    /// The name of this node.
+    #[arg(long, value_name = "NAME", required = true)]
+    node_name: Option<String>,
+    /// The name of its NodePool.
+    #[arg(long, value_name = "NAME", required = true)]
+    nodepool_name: Option<String>,
+    /// Its address, at which it serves the pool [default: the one that leads to the API server].
+    #[arg(long, value_name = "IP")]
+    node_ip: Option<String>,
+    /// `edge` keeps what it reads on disk and serves it offline; `cloud` is for nodes beside the control plane.
+    #[arg(long, value_name = "MODE", default_value = "edge")]
+    working_mode: WorkingMode,
+    /// The namespace of the ConfigMaps yurt-hub-cfg and leader-hub-POOL.
+    #[arg(long, value_name = "NAME", default_value = "kube-system")]
+    namespace: String,
+    /// Where certificates and keys are kept.
+    #[arg(long, value_name = "DIR", default_value = "/var/lib/yurthub")]
+    root_dir: PathBuf,
+    /// Where the objects that were read are kept.
+    #[arg(long, value_name = "DIR", default_value = "/etc/kubernetes/cache/")]
+    disk_cache_path: PathBuf,
+    /// The kubelet's static pod manifests, for OTA upgrades.
+    #[arg(long, value_name = "DIR", default_value = "/etc/kubernetes/manifests")]
+    static_pod_path: PathBuf,
+    /// Minutes between two garbage collections of the cache; 0 means 60.
+    #[arg(long, value_name = "MINUTES", default_value_t = 120)]
+    gc_frequency: u32,
+    /// A watch that names no timeout lasts between this and twice this.
+    #[arg(long, value_name = "DURATION", default_value = "30m")]
+    min_request_timeout: String,
+    /// Further resources that are read through the pool leader, as GROUP/VERSION/RESOURCE separated by commas.
+    /// Services and EndpointSlices always are.
+    #[arg(long, value_name = "RESOURCE", value_delimiter = ',', value_parser = pool_scope_resource)]
+    pool_scope_resources: Vec<(String, String, String)>,
+    /// Its log.
+    #[command(flatten)]
+    pub log: LogArgs,
+    #[command(flatten, next_help_heading = "API servers")]
+    servers: ServerArgs,
+    #[command(flatten, next_help_heading = "Credential")]
+    credential: CredentialArgs,
+    #[command(flatten, next_help_heading = "Listeners")]
+    listeners: ListenerArgs,
+    #[command(flatten, next_help_heading = "Filters")]
+    filters: FilterArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Shows whether the proxy on this machine is online, its streams, its queued writes and the pool leader.
+    Status(edge_status::EdgeStatusArgs),
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum WorkingMode {
+    Edge,
+    Cloud,
+    #[value(hide = true)]
+    Local,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum LbMode {
+    Rr,
+    Priority,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum BootstrapMode {
+    Token,
+    Kubeletcertificate,
+}
+
+#[derive(Debug, Args)]
+struct ServerArgs {
+    /// The API servers, as `https://HOST:PORT` separated by commas [default: the server of --kubeconfig].
+    #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = server_url)]
+    server_addr: Vec<String>,
+    /// Which healthy server gets a request: each in turn, or the first.
+    #[arg(long, value_name = "MODE", default_value = "rr")]
+    lb_mode: LbMode,
+    /// Between two probes of a server, and between two renewals of the node's Lease.
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    heartbeat_interval_seconds: u32,
+    /// How long a probe may take.
+    #[arg(long, value_name = "SECONDS", default_value_t = 2)]
+    heartbeat_timeout_seconds: u32,
+    /// Failed probes in a row that make a server unhealthy.
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    heartbeat_failed_retry: u32,
+    /// Good probes in a row that make it healthy again.
+    #[arg(long, value_name = "N", default_value_t = 2)]
+    heartbeat_healthy_threshold: u32,
+    /// How long the node's Lease is renewed after the kubelet last wrote it.
+    #[arg(long, value_name = "DURATION", default_value = "40s")]
+    kubelet_health_grace_period: String,
+}
+
+#[derive(Debug, Args)]
+struct CredentialArgs {
+    /// A kubeconfig with the node's credential, in place of --bootstrap-mode. It is read again when it changes.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["bootstrap_mode", "bootstrap_file", "join_token"])]
+    kubeconfig: Option<PathBuf>,
+    /// `token` requests a certificate with a bootstrap token and rotates it; `kubeletcertificate` uses the kubelet's.
+    #[arg(long, value_name = "MODE", default_value = "token")]
+    bootstrap_mode: BootstrapMode,
+    /// A kubeconfig with a bootstrap token.
+    #[arg(long, value_name = "FILE")]
+    bootstrap_file: Option<String>,
+    /// A bootstrap token, in place of that file.
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        env = "TOMBOLO_JOIN_TOKEN",
+        hide_env_values = true
+    )]
+    join_token: Option<String>,
+    /// The hash of the cluster CA's public key, sha256:HEX, as for `kubeadm join`; several are separated by commas.
+    #[arg(long, value_name = "HASH", value_delimiter = ',')]
+    discovery_token_ca_cert_hash: Vec<String>,
+    /// Trust the CA without such a hash. Whoever knows the token can then pose as the cluster.
+    #[arg(long, value_name = "BOOL", default_value_t = false, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    discovery_token_unsafe_skip_ca_verification: bool,
+    /// Further organizations of the certificate, separated by commas; openyurt:tenant:NAMESPACE names a tenant.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    hub_cert_organizations: Vec<String>,
+    /// The cluster CA, with kubeletcertificate.
+    #[arg(long, value_name = "FILE", default_value = "/etc/kubernetes/pki/ca.crt")]
+    kubelet_ca_file: PathBuf,
+    /// The kubelet's certificate and key, with kubeletcertificate.
+    #[arg(
+        long,
+        value_name = "FILE",
+        default_value = "/var/lib/kubelet/pki/kubelet-client-current.pem"
+    )]
+    kubelet_certificate_file: PathBuf,
+}
+
+#[derive(Debug, Args)]
+struct ListenerArgs {
+    /// The address of health, metrics, status and upgrades.
+    #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
+    bind_address: IpAddr,
+    /// Their port.
+    #[arg(long, value_name = "PORT", default_value_t = 10_267)]
+    serve_port: u16,
+    /// The address of the proxy without TLS. Only callers on loopback get the node's identity.
+    #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
+    bind_proxy_address: IpAddr,
+    /// Its port, also on the dummy interface.
+    #[arg(long, value_name = "PORT", default_value_t = 10_261)]
+    proxy_port: u16,
+    /// The port of the proxy with TLS, on the dummy interface or else on --bind-proxy-address.
+    #[arg(long, value_name = "PORT", default_value_t = 10_268)]
+    proxy_secure_port: u16,
+    /// The port at which pool leaders serve their followers.
+    #[arg(long, value_name = "PORT", default_value_t = 10_269)]
+    multiplexer_port: u16,
+    /// Give pods a fixed address of the proxy, on an interface of its own. Needs CAP_NET_ADMIN.
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    enable_dummy_if: bool,
+    /// That address [default: 169.254.2.1, or fd00::2:1 if --bind-address is IPv6].
+    #[arg(long, value_name = "IP")]
+    dummy_if_ip: Option<String>,
+    /// That interface. One that exists is used, whatever its type.
+    #[arg(long, value_name = "NAME", default_value = "hub-dummy0")]
+    dummy_if_name: String,
+}
+
+#[derive(Debug, Args)]
+struct FilterArgs {
+    /// Whether filters change what the node's components see.
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    enable_resource_filter: bool,
+    /// Filters that are off, separated by commas; * for all.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    disabled_resource_filters: Vec<String>,
+    /// Service topology reads the pool's nodes from its NodePool.
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    enable_node_pool: bool,
+    /// Service topology reads them from NodeBuckets instead.
+    #[arg(long, value_name = "BOOL", default_value_t = false, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    enable_pool_service_topology: bool,
+}
+
+/// Runs the proxy until `shutdown`, or prints its status.
+pub async fn run(args: EdgeArgs, shutdown: CancellationToken) -> Result<(), Failure> {
+    if let Some(Action::Status(args)) = &args.action {
+        let printed = shutdown.run_until_cancelled(edge_status::print(args)).await;
+        return Ok(printed.context("interrupted")??);
+    }
+    let config = config(args).map_err(Failure::Usage)?;
+    Ok(::edge::run(config, Env::system(), shutdown)
+        .await
+        .map_err(anyhow::Error::from)?)
+}
+
+/// What the flags say, checked.
+fn config(args: EdgeArgs) -> anyhow::Result<Config> {
+    let EdgeArgs {
+        servers,
+        credential,
+        listeners,
+        filters,
+        ..
+    } = args;
+    let mut defaults = Config::for_node(
+        &args.node_name.unwrap_or_default(),
+        &args.nodepool_name.unwrap_or_default(),
+    );
+    for resource in args.pool_scope_resources {
+        if !defaults.pool_scope.contains(&resource) {
+            defaults.pool_scope.push(resource);
+        }
+    }
+    let seconds = |count: u32| Duration::from_secs(count.into());
+    let dummy_ip = address("--dummy-if-ip", listeners.dummy_if_ip)?;
+    let config = Config {
+        node_ip: address("--node-ip", args.node_ip)?,
+        namespace: args.namespace,
+        mode: match args.working_mode {
+            WorkingMode::Edge => Mode::Edge,
+            WorkingMode::Cloud => Mode::Cloud,
+            WorkingMode::Local => bail!(
+                "--working-mode local is not supported: put a load balancer in front of the tenant's API servers, \
+                 or name them all in --server-addr with --working-mode cloud"
+            ),
+        },
+        servers: servers.server_addr,
+        balance: match servers.lb_mode {
+            LbMode::Rr => Balance::RoundRobin,
+            LbMode::Priority => Balance::Priority,
+        },
+        probing: Probing {
+            interval: seconds(servers.heartbeat_interval_seconds),
+            timeout: seconds(servers.heartbeat_timeout_seconds),
+            attempts: servers.heartbeat_failed_retry,
+            healthy_threshold: servers.heartbeat_healthy_threshold,
+            kubelet_grace: duration(
+                "--kubelet-health-grace-period",
+                &servers.kubelet_health_grace_period,
+            )?,
+        },
+        organizations: given(&credential.hub_cert_organizations).collect(),
+        bootstrap: bootstrap(credential),
+        root_dir: args.root_dir,
+        cache_dir: args.disk_cache_path,
+        static_pod_dir: args.static_pod_path,
+        admin_address: (listeners.bind_address, listeners.serve_port).into(),
+        proxy_address: (listeners.bind_proxy_address, listeners.proxy_port).into(),
+        secure_port: listeners.proxy_secure_port,
+        multiplexer_port: listeners.multiplexer_port,
+        dummy: listeners.enable_dummy_if.then(|| Dummy {
+            name: listeners.dummy_if_name,
+            ip: dummy_ip.unwrap_or(Dummy::default_ip(listeners.bind_address)),
+        }),
+        min_request_timeout: duration("--min-request-timeout", &args.min_request_timeout)?,
+        gc_period: 60
+            * seconds(if args.gc_frequency == 0 {
+                60
+            } else {
+                args.gc_frequency
+            }),
+        disabled_filters: match filters.enable_resource_filter {
+            true => given(&filters.disabled_resource_filters).collect(),
+            false => vec!["*".to_owned()],
+        },
+        node_pool_topology: filters.enable_node_pool,
+        node_bucket_topology: filters.enable_pool_service_topology,
+        ..defaults
+    };
+    config.check().map_err(|problems| anyhow!(problems.join("; ")))?;
+    Ok(config)
+}
+
+fn bootstrap(args: CredentialArgs) -> Bootstrap {
+    match (args.kubeconfig, args.bootstrap_mode) {
+        (Some(path), _) => Bootstrap::Kubeconfig(path),
+        (None, BootstrapMode::Kubeletcertificate) => Bootstrap::KubeletCertificate {
+            ca_file: args.kubelet_ca_file,
+            certificate_file: args.kubelet_certificate_file,
+        },
+        (None, BootstrapMode::Token) => Bootstrap::Token(TokenBootstrap {
+            file: given(&args.bootstrap_file).next().map(PathBuf::from),
+            join_token: given(&args.join_token).next().map(Secret::new),
+            ca_hashes: given(&args.discovery_token_ca_cert_hash).collect(),
+            skip_ca_verification: args.discovery_token_unsafe_skip_ca_verification,
+        }),
+    }
+}
+
+/// The values that are not empty: templates of units and static pods leave `--flag=` behind.
+fn given<'a>(values: impl IntoIterator<Item = &'a String>) -> impl Iterator<Item = String> {
+    let trimmed = values.into_iter().map(|value| value.trim().to_owned());
+    trimmed.filter(|value| !value.is_empty())
+}
+
+fn address(flag: &str, text: Option<String>) -> anyhow::Result<Option<IpAddr>> {
+    let parse = |text: String| {
+        text.parse()
+            .map_err(|_| anyhow!("{flag} {text:?} is not an IP address"))
+    };
+    given(&text).next().map(parse).transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Cli {
+        #[command(flatten)]
+        edge: EdgeArgs,
+    }
+
+    const NODE: &str = "--node-name foo --nodepool-name a";
+    const GOOD: &str =
+        "--node-name foo --nodepool-name a --server-addr api:6443 --bootstrap-mode kubeletcertificate";
+
+    fn read(line: &str) -> Result<Config, String> {
+        let words = format!("yurthub {line}")
+            .split_whitespace()
+            .map(Into::into)
+            .collect();
+        let (words, _) = crate::compat::read(words);
+        let cli = Cli::try_parse_from(&words[1..]).map_err(|error| error.to_string())?;
+        config(cli.edge).map_err(|error| format!("{error:#}"))
+    }
+
+    #[test]
+    fn a_flag_that_cannot_be_used_is_named() {
+        let token = format!("{NODE} --server-addr api --join-token abcdef.0123456789abcdef");
+        let hash = format!("--discovery-token-ca-cert-hash sha256:{}", "0f".repeat(32));
+        for (base, more, named) in [
+            ("", "", "--node-name"),
+            ("--node-name foo", "--kubeconfig k", "--nodepool-name"),
+            (
+                "--node-name ../foo --nodepool-name a",
+                "--kubeconfig k",
+                "--node-name",
+            ),
+            (NODE, "--kubeconfig k", ""),
+            (NODE, "--bootstrap-mode kubeletcertificate", "--server-addr"),
+            (NODE, "--server-addr api", "--bootstrap-file"),
+            (NODE, "--server-addr api --bootstrap-file f", ""),
+            (NODE, "--kubeconfig k --server-addr http://api", "--server-addr"),
+            (
+                NODE,
+                "--server-addr api --bootstrap-file f --join-token short",
+                "--join-token",
+            ),
+            (&token, "--working-mode cloud", "--discovery-token-ca-cert-hash"),
+            (
+                &token,
+                "--discovery-token-ca-cert-hash md5:00",
+                "--discovery-token-ca-cert-hash",
+            ),
+            (&token, "--discovery-token-unsafe-skip-ca-verification", ""),
+            (&token, &hash, ""),
+            (GOOD, "--working-mode cloud", ""),
+            (
+                GOOD,
+                "--working-mode local --host-control-plane-address a:1",
+                "local is not supported",
+            ),
+            (GOOD, "--lb-mode round-robin", "--lb-mode"),
+            (GOOD, "--dummy-if-ip 169.250.0.0", "--dummy-if-ip"),
+            (GOOD, "--dummy-if-ip 169.254.31.1", "--dummy-if-ip"),
+            (GOOD, "--dummy-if-ip 169.254.1.1", "--dummy-if-ip"),
+            (GOOD, "--dummy-if-ip invalid", "--dummy-if-ip"),
+            (GOOD, "--dummy-if-ip fd00::2:1", ""),
+            (GOOD, "--dummy-if-name 0123456789abcdef", "--dummy-if-name"),
+            (GOOD, "--pool-scope-resources group1/v1", "--pool-scope-resources"),
+            (GOOD, "--pool-scope-resources=", "--pool-scope-resources"),
+            (
+                GOOD,
+                "--disabled-resource-filters nonsense",
+                "--disabled-resource-filters",
+            ),
+            (
+                GOOD,
+                "--heartbeat-interval-seconds 0",
+                "--heartbeat-interval-seconds",
+            ),
+            (
+                GOOD,
+                "--node-ip= --dummy-if-ip= --hub-cert-organizations= --join-token= --bootstrap-file=",
+                "",
+            ),
+            (
+                GOOD,
+                "--v=2 --profiling=false --max-requests-in-flight 9 --enable-iptables --add_dir_header",
+                "",
+            ),
+        ] {
+            let problem = read(&format!("{base} {more}")).err().unwrap_or_default();
+            assert!(
+                problem.contains(named) && problem.is_empty() == named.is_empty(),
+                "{base} {more}: {problem}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_flags_defaults_are_those_of_the_configuration() {
+        let mut read = read(GOOD).unwrap();
+        assert_eq!(std::mem::take(&mut read.servers), ["https://api:6443"]);
+        let defaults = Config::for_node("foo", "a");
+        assert_eq!(read.cache_dir, defaults.cache_dir);
+        (read.bootstrap, read.cache_dir) = (defaults.bootstrap.clone(), defaults.cache_dir.clone());
+        assert_eq!(format!("{read:#?}"), format!("{defaults:#?}"));
+    }
+
+    #[test]
+    fn pool_scope_resources_add_to_the_defaults() {
+        let config = read(&format!(
+            "{GOOD} --pool-scope-resources g/v2/r,/v1/services,/v1/nodes"
+        ))
+        .unwrap();
+        let names = config
+            .pool_scope
+            .iter()
+            .map(|(group, version, name)| format!("{group}/{version}/{name}"));
+        let expected = [
+            "/v1/services",
+            "discovery.k8s.io/v1/endpointslices",
+            "g/v2/r",
+            "/v1/nodes",
+        ];
+        assert_eq!(names.collect::<Vec<_>>(), expected);
+        assert_eq!(pool_scope_resource(" g/v2/r").unwrap().0, "g");
+    }
+}

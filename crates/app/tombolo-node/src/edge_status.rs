@@ -1,0 +1,192 @@
+//! `edge status`: asks the proxy on this machine, and prints what it says.
+
+use std::io::{ErrorKind, Write as _};
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::Context as _;
+use clap::{Args, ValueEnum};
+use clock::Env;
+use edge::status::Status;
+use jiff::Timestamp;
+use kubeio::{Client, Connection, Trust};
+
+#[derive(Debug, Args)]
+pub(crate) struct EdgeStatusArgs {
+    /// The proxy's --bind-address.
+    #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
+    bind_address: IpAddr,
+    /// Its --serve-port.
+    #[arg(long, value_name = "PORT", default_value_t = 10_267)]
+    serve_port: u16,
+    /// How to print it.
+    #[arg(short, long, value_name = "FORMAT", default_value = "table")]
+    output: Format,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Format {
+    Table,
+    Json,
+    Yaml,
+}
+
+pub(crate) async fn print(args: &EdgeStatusArgs) -> anyhow::Result<()> {
+    let address = SocketAddr::new(args.bind_address, args.serve_port);
+    let client = Client::from_token(&Connection {
+        server: format!("http://{address}"),
+        trust: Trust::System,
+        token: String::new(),
+    })?;
+    let status = client.get_path("/v1/status").await;
+    let status = status.with_context(|| format!("no `tombolo edge` answers at {address}"))?;
+    let text = match args.output {
+        Format::Table => describe(&serde_json::from_value(status)?, Env::system().now()),
+        Format::Json => format!("{status:#}\n"),
+        Format::Yaml => codec::yaml::to_string(&status),
+    };
+    match std::io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+fn describe(status: &Status, now: Timestamp) -> String {
+    let Status {
+        node,
+        pool,
+        online,
+        since,
+        not_ready,
+        servers,
+        proxy,
+    } = status;
+    let state = if *online { "online" } else { "offline" };
+    let seconds = since
+        .parse()
+        .map_or(0, |since: Timestamp| now.as_second() - since.as_second());
+    let mut facts = vec![
+        ("Node:", format!("{node} in pool {pool}")),
+        (
+            "Cloud:",
+            format!("{state} since {since} ({})", age(seconds.try_into().unwrap_or(0))),
+        ),
+    ];
+    for server in servers {
+        let health = server.problem.as_deref().unwrap_or("healthy");
+        facts.push(("Server:", format!("{}: {health}", server.url)));
+    }
+    facts.push((
+        "Ready:",
+        not_ready
+            .as_ref()
+            .map_or("yes".to_owned(), |why| format!("no: {why}")),
+    ));
+    facts.extend(proxy.storage_error.clone().map(|error| ("Disk:", error)));
+    facts.push(("Queued writes:", proxy.queued_writes.to_string()));
+    facts.push((
+        "Pool leader:",
+        proxy.leader.as_deref().unwrap_or("none").to_owned(),
+    ));
+    let facts = columns(
+        facts
+            .into_iter()
+            .map(|(name, value)| [name.to_owned(), value])
+            .collect(),
+    );
+
+    let header = [
+        "RESOURCE",
+        "NAMESPACE",
+        "SELECTOR",
+        "USER",
+        "SOURCE",
+        "OBJECTS",
+        "WATCHERS",
+        "AGE",
+    ];
+    let streams = proxy.streams.iter().map(|it| {
+        let (objects, watchers, age) = (
+            it.objects.to_string(),
+            it.watchers.to_string(),
+            age(it.age_seconds),
+        );
+        [
+            &it.resource,
+            &it.namespace,
+            &it.selector,
+            &it.user,
+            &it.source,
+            &objects,
+            &watchers,
+            &age,
+        ]
+        .map(String::clone)
+    });
+    format!(
+        "{facts}\n{}",
+        columns([header.map(str::to_owned)].into_iter().chain(streams).collect())
+    )
+}
+
+fn age(seconds: u64) -> String {
+    match seconds {
+        ..120 => format!("{seconds}s"),
+        120..7_200 => format!("{}m", seconds / 60),
+        7_200..172_800 => format!("{}h", seconds / 3_600),
+        _ => format!("{}d", seconds / 86_400),
+    }
+}
+
+/// Pods choose selectors, so control characters are left out.
+fn columns<const N: usize>(mut rows: Vec<[String; N]>) -> String {
+    for cell in rows.iter_mut().flatten() {
+        cell.retain(|letter| !letter.is_control());
+        cell.extend(cell.is_empty().then_some('-'));
+    }
+    let width = |column: usize| {
+        rows.iter()
+            .map(|row| row[column].len().min(200))
+            .max()
+            .unwrap_or(0)
+    };
+    let widths: [usize; N] = std::array::from_fn(width);
+    let line = |row: &[String; N]| {
+        let cells: Vec<String> = row
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{cell:width$}"))
+            .collect();
+        cells.join("  ").trim_end().to_owned() + "\n"
+    };
+    rows.iter().map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shows_the_link_the_queue_the_leader_and_each_stream() {
+        let status = serde_json::json!({
+            "node": "n1", "pool": "a", "online": false, "since": "2026-01-01T00:00:00Z", "queuedWrites": 3, "leader": "n2",
+            "servers": [{"url": "https://api", "problem": "no response within 2s"}],
+            "streams": [{"resource": "pods", "selector": "a=\u{1b}b", "user": "node", "source": "disk", "objects": 7, "ageSeconds": 59}],
+        });
+        let text = describe(
+            &serde_json::from_value(status).unwrap(),
+            "2026-01-01T03:00:00Z".parse().unwrap(),
+        );
+        let expected = "\
+Node:           n1 in pool a
+Cloud:          offline since 2026-01-01T00:00:00Z (3h)
+Server:         https://api: no response within 2s
+Ready:          yes
+Queued writes:  3
+Pool leader:    n2
+
+RESOURCE  NAMESPACE  SELECTOR  USER  SOURCE  OBJECTS  WATCHERS  AGE
+pods      -          a=b       node  disk    7        0         59s
+";
+        assert_eq!(text, expected);
+    }
+}

@@ -1,0 +1,194 @@
+//! The flags that roles share, and what is made of them.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail};
+use clap::{Args, ValueEnum};
+use clock::Env;
+use kubeio::{Client, ElectorConfig};
+use runtime::LogFormat;
+
+/// How the log is written, for every command.
+#[derive(Debug, Args)]
+pub struct GlobalArgs {
+    /// Which log lines go to standard error, such as `info` or `warn,tunnel=debug` [default: warn].
+    #[arg(long, global = true, env = "TOMBOLO_LOG", value_name = "FILTER")]
+    pub log: Option<String>,
+    /// Log lines as JSON.
+    #[arg(long, global = true, env = "TOMBOLO_LOG_JSON")]
+    pub log_json: bool,
+}
+
+impl GlobalArgs {
+    /// Which log lines are written, and in which form. These flags win over those of a role.
+    pub fn logging(&self, role: Option<&LogArgs>) -> (&str, LogFormat) {
+        let by_level = match role.and_then(|role| role.v) {
+            None => "warn",
+            Some(0..=3) => "info",
+            Some(4..) => "debug",
+        };
+        let json = self.log_json || role.is_some_and(|role| role.logging_format == LoggingFormat::Json);
+        let format = if json { LogFormat::Json } else { LogFormat::Text };
+        (self.log.as_deref().unwrap_or(by_level), format)
+    }
+}
+
+/// Where a role works.
+#[derive(Debug, Args)]
+pub struct ClusterArgs {
+    /// The cluster's kubeconfig [default: the files of $KUBECONFIG merged, else the pod's service account].
+    #[arg(long, value_name = "FILE", env = "TOMBOLO_KUBECONFIG")]
+    kubeconfig: Option<PathBuf>,
+    #[arg(long, env = "KUBECONFIG", hide = true)]
+    environment: Option<String>,
+}
+
+impl ClusterArgs {
+    /// The kubeconfig's files; none means the pod's service account.
+    pub fn files(&self) -> Vec<PathBuf> {
+        if let Some(file) = &self.kubeconfig {
+            return vec![file.clone()];
+        }
+        let listed = std::env::split_paths(self.environment.as_deref().unwrap_or_default());
+        listed.filter(|file| !file.as_os_str().is_empty()).collect()
+    }
+}
+
+/// How a role's log is written, in the words of Clusternet's daemons.
+#[derive(Debug, Args)]
+pub struct LogArgs {
+    /// How much is logged if --log does not say: info up to 3, debug from 4 on.
+    #[arg(short, long, value_name = "LEVEL")]
+    pub v: Option<u8>,
+    /// `json` is what --log-json is too.
+    #[arg(long, value_name = "FORMAT", default_value = "text")]
+    pub logging_format: LoggingFormat,
+}
+
+/// A form of log lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum LoggingFormat {
+    /// For people.
+    Text,
+    /// For programs.
+    Json,
+}
+
+/// The Lease under which one of several replicas works.
+#[derive(Debug, Args)]
+pub struct LeaseArgs {
+    /// The Lease's namespace.
+    #[arg(long, value_name = "NAME", default_value = api::names::SYSTEM_NAMESPACE)]
+    pub leader_elect_resource_namespace: String,
+    /// The Lease's name [default: clusternet-agent, clusternet-scheduler, clusternet-controller-manager].
+    #[arg(long, value_name = "NAME")]
+    pub leader_elect_resource_name: Option<String>,
+    /// How long others respect a Lease that is not renewed.
+    #[arg(long, value_name = "DURATION", default_value = "15s")]
+    pub leader_elect_lease_duration: String,
+    /// How long renewing is tried before the work is given up.
+    #[arg(long, value_name = "DURATION", default_value = "10s")]
+    pub leader_elect_renew_deadline: String,
+    /// Between two tries.
+    #[arg(long, value_name = "DURATION", default_value = "2s")]
+    pub leader_elect_retry_period: String,
+}
+
+/// What a role serves about itself.
+#[derive(Debug, Args)]
+pub struct StatusArgs {
+    /// The port of /healthz, /livez, /readyz and /metrics, with TLS; 0 for none [default: 10650 for the agent, 10659
+    /// for the scheduler, 10660 for the controllers].
+    #[arg(long, env = "TOMBOLO_SECURE_PORT")]
+    pub secure_port: Option<u16>,
+    /// The address to serve them on.
+    #[arg(long, default_value = "0.0.0.0", env = "TOMBOLO_BIND_ADDRESS")]
+    pub bind_address: IpAddr,
+}
+
+/// The cluster that a role works on.
+pub async fn client(cluster: &ClusterArgs) -> anyhow::Result<Client> {
+    let files = cluster.files();
+    if files.is_empty() {
+        return Client::in_cluster()
+            .context("no --kubeconfig or KUBECONFIG, and this is no pod with a service account");
+    }
+    let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
+    Client::from_kubeconfig_files(files)
+        .await
+        .context(names.join(":"))
+}
+
+/// Who this replica is, as client-go says it: host and a random part.
+pub fn identity(env: &Env) -> String {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    format!("{}_{}", host.trim(), env.uuid())
+}
+
+/// What the flags say about a Lease, checked; `name` if they give it no other.
+pub fn lease(args: &LeaseArgs, name: &str, identity: String) -> anyhow::Result<ElectorConfig> {
+    let name = args.leader_elect_resource_name.as_deref().unwrap_or(name);
+    let mut config = ElectorConfig::new(&args.leader_elect_resource_namespace, name, identity);
+    config.lease_duration = duration("--leader-elect-lease-duration", &args.leader_elect_lease_duration)?;
+    config.renew_deadline = duration("--leader-elect-renew-deadline", &args.leader_elect_renew_deadline)?;
+    config.retry_period = duration("--leader-elect-retry-period", &args.leader_elect_retry_period)?;
+    if !(config.retry_period < config.renew_deadline && config.renew_deadline < config.lease_duration) {
+        bail!("--leader-elect-*: retry period < renew deadline < lease duration must hold");
+    }
+    Ok(config)
+}
+
+/// A duration as Go's programs take it: `90s`, `1m30s`, `1.5h`; none is less than nothing.
+pub fn duration(flag: &str, text: &str) -> anyhow::Result<Duration> {
+    machinery::cel::duration(text)
+        .and_then(|read| Duration::try_from(read).ok())
+        .ok_or_else(|| anyhow!("{flag} {text:?} is no duration such as 90s, 3m or 1m30s"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_flag_wins_over_the_files_of_kubeconfig() {
+        for (flag, variable, expected) in [
+            (None, None, &[][..]),
+            (None, Some(""), &[]),
+            (None, Some("a::b"), &["a", "b"]),
+            (Some("c"), Some("a"), &["c"]),
+        ] {
+            let cluster = ClusterArgs {
+                kubeconfig: flag.map(PathBuf::from),
+                environment: variable.map(str::to_owned),
+            };
+            assert_eq!(
+                cluster.files(),
+                expected.iter().map(PathBuf::from).collect::<Vec<_>>()
+            );
+        }
+    }
+
+    #[test]
+    fn reads_durations() {
+        for (text, seconds) in [
+            ("90s", 90.0),
+            ("3m", 180.0),
+            ("1m30s", 90.0),
+            ("500ms", 0.5),
+            ("1h", 3_600.0),
+            ("1.5h", 5_400.0),
+            ("0", 0.0),
+        ] {
+            assert_eq!(
+                duration("--x", text).expect(text).as_secs_f64(),
+                seconds,
+                "{text}"
+            );
+        }
+        for bad in ["", "5", "s", "-1s", "1.5", "1d"] {
+            assert!(duration("--x", bad).is_err(), "{bad}");
+        }
+    }
+}

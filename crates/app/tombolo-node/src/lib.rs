@@ -1,0 +1,10 @@
+//! The roles that run on small machines, from their flags to running them. `tombolo` has them too; `tombolo-node` has
+//! nothing else, and so links no control plane and no database.
+
+pub mod agent;
+pub mod compat;
+pub mod edge;
+mod edge_status;
+pub mod flags;
+pub mod process;
+pub mod status;

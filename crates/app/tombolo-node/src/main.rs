@@ -1,0 +1,62 @@
+//! The program for small machines: parses, starts what it names, maps the outcome to an exit code.
+
+use std::process::ExitCode;
+
+use clap::{Parser, Subcommand};
+use tombolo_node::agent::{self, AgentArgs};
+use tombolo_node::compat;
+use tombolo_node::edge::{self, EdgeArgs};
+use tombolo_node::flags::GlobalArgs;
+use tombolo_node::process::{Failure, complain, on_signal, prepare};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Each thread has a heap of its own, so more would cost memory on a machine with many cores.
+const WORKERS: usize = 2;
+
+/// The roles of Tombolo that run on small machines. They take the same flags as in `tombolo`.
+#[derive(Debug, Parser)]
+#[command(version, max_term_width = 100)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    global: GlobalArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Runs the proxy of an edge node, in place of YurtHub; `edge status` shows its state.
+    #[command(version)]
+    Edge(Box<EdgeArgs>),
+    /// Runs the agent in a child cluster.
+    #[command(version)]
+    Agent(Box<AgentArgs>),
+}
+
+fn main() -> ExitCode {
+    let (words, passed_over) = compat::read(std::env::args_os().collect());
+    let cli = Cli::parse_from(words);
+    let role = match &cli.command {
+        Command::Edge(args) => Some(&args.log),
+        Command::Agent(args) => Some(&args.log),
+    };
+    let prepared = prepare(cli.global.logging(role), &passed_over).map_err(Failure::Usage);
+    match prepared.and_then(|()| run(cli.command)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(Failure::Usage(error)) => complain(&error, 2),
+        Err(Failure::Failed(error)) => complain(&error, 1),
+    }
+}
+
+fn run(command: Command) -> Result<(), Failure> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let runtime = builder.worker_threads(WORKERS).enable_all().build();
+    runtime.map_err(anyhow::Error::from)?.block_on(async {
+        match command {
+            Command::Edge(args) => edge::run(*args, on_signal()?).await,
+            Command::Agent(args) => agent::run(*args, on_signal()?).await,
+        }
+    })
+}
