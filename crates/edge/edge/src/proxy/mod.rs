@@ -1,71 +1,328 @@
-//! The data path: forwards each request to the cloud.
+//! The data path: answers the node's Kubernetes clients from the cloud, a pool leader or the mirror.
+//!
+//! A request is authenticated (`identity`) and routed (`edge_policy::route`). Watches, and reads that allow stale data,
+//! are served from shared streams (`stream`, `sync`). Other reads are forwarded, stored, and answered from the mirror
+//! when forwarding fails. The entry type is [`Proxy`]; it knows nothing about sockets or certificates.
 
-use std::sync::Arc;
+mod documents;
+mod forward;
+mod history;
+mod identity;
+mod inputs;
+mod lists;
+mod objects;
+mod pool;
+mod present;
+mod stream;
+mod streams;
+mod sync;
+mod tokens;
+mod watch;
+mod wire;
+mod writes;
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use aws_lc_rs::hmac;
 use clock::Env;
+use edge_policy::filter::FilterSet;
+use edge_policy::route::{self, Route};
 use futures::future::BoxFuture;
-use http::{Request, Response, header};
+use http::header::{HeaderName, USER_AGENT};
+use http::{HeaderMap, Method, Request, Response, Uri};
 use machinery::{ApiError, Reason};
+use mirror::{Mirror, StreamKey};
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use rest::negotiate::Encoding;
-use rest::{Body, BoxError, Peer};
+use rest::query::Query;
+use rest::{Body, BoxError, Peer, RequestInfo, respond};
 use runtime::Supervisor;
+use tokio_util::sync::CancellationToken;
 
-use crate::cloud::{Cloud, Identity};
-use crate::config::Config;
+use crate::cloud::Cloud;
+use crate::config::{Config, Mode};
 use crate::listen::Listener;
 use crate::status::ProxyStatus;
+use identity::{Credential, Identities};
 
-/// Answers the requests of all listeners.
-#[derive(Debug)]
-pub struct Proxy(Cloud);
+type Answer = Result<Response<Body>, ApiError>;
+
+/// The proxy behind every listener.
+pub struct Proxy {
+    config: Arc<Config>,
+    cloud: Cloud,
+    mirror: Mirror,
+    env: Env,
+    stop: CancellationToken,
+    streams: Mutex<streams::Streams>,
+    identities: Mutex<Identities>,
+    /// Signs the tokens that are issued offline.
+    token_key: hmac::Key,
+    inputs: inputs::Inputs,
+    /// Held while a queued write is changed or replayed, so that the writes to an object stay in order.
+    queue: tokio::sync::Mutex<()>,
+    metrics: Metrics,
+}
+
+#[derive(Default)]
+struct Metrics {
+    cloud_bytes: Counter,
+    leader_bytes: Counter,
+    lists: Counter,
+}
+
+/// An authenticated request without its body.
+struct Call {
+    method: Method,
+    uri: Uri,
+    headers: HeaderMap,
+    info: RequestInfo,
+    query: Query,
+    credential: Credential,
+    /// All objects of the requested resource, as the caller's credential class sees them.
+    collection: StreamKey,
+    /// The caller is another node's proxy, and is served pool-scope resources only.
+    is_follower: bool,
+    filters: FilterSet,
+}
+
+impl Call {
+    fn header(&self, name: HeaderName) -> &str {
+        self.headers
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+    }
+
+    /// The namespace of the requested objects. A Namespace is not in itself.
+    fn namespace(&self) -> &str {
+        let is_namespace = self.info.group.is_empty() && self.info.resource == "namespaces";
+        if is_namespace { "" } else { &self.info.namespace }
+    }
+
+    fn route(&self) -> Route {
+        let parameters: Vec<&str> = self.query.pairs().iter().map(|(name, _)| name.as_str()).collect();
+        let info = &self.info;
+        let request = route::Request {
+            verb: &info.verb,
+            path: &info.path,
+            group: &info.group,
+            version: &info.version,
+            resource: &info.resource,
+            subresource: &info.subresource,
+            namespace: &info.namespace,
+            name: &info.name,
+            parameters: &parameters,
+        };
+        let impersonates = self
+            .headers
+            .keys()
+            .any(|name| name.as_str().starts_with("impersonate-"));
+        let upgrades = rest::relay::upgrade(&self.headers).is_some();
+        if impersonates || upgrades || self.method == Method::HEAD || !info.rest.is_empty() {
+            return Route::Relay;
+        }
+        request.route()
+    }
+}
 
 impl Proxy {
-    /// Starts it.
+    /// Opens the mirror, imports YurtHub's cache on the first start, and starts the background tasks.
+    ///
+    /// # Errors
+    /// The mirror cannot be opened, or a disabled filter is unknown.
     pub async fn start(
-        _: Arc<Config>,
+        config: Arc<Config>,
         cloud: Cloud,
-        _: Env,
-        _: &mut Registry,
-        _: &mut Supervisor,
+        env: Env,
+        registry: &mut Registry,
+        supervisor: &mut Supervisor,
     ) -> Result<Arc<Self>, BoxError> {
-        Ok(Arc::new(Self(cloud)))
+        let mirror = match config.mode {
+            Mode::Cloud => Mirror::in_memory(&env),
+            Mode::Edge => {
+                let (config, env) = (config.clone(), env.clone());
+                tokio::task::spawn_blocking(move || open_mirror(&config, &env)).await??
+            }
+        };
+        Self::with_mirror(config, cloud, mirror, env, registry, supervisor)
+    }
+
+    /// The same with a mirror that is already open.
+    ///
+    /// # Errors
+    /// A disabled filter is unknown.
+    pub fn with_mirror(
+        config: Arc<Config>,
+        cloud: Cloud,
+        mirror: Mirror,
+        env: Env,
+        registry: &mut Registry,
+        supervisor: &mut Supervisor,
+    ) -> Result<Arc<Self>, BoxError> {
+        let metrics = Metrics::default();
+        for (name, help, counter) in [
+            (
+                "stream_cloud_bytes",
+                "Uncompressed bytes that streams read from the cloud",
+                &metrics.cloud_bytes,
+            ),
+            (
+                "stream_leader_bytes",
+                "Uncompressed bytes that streams read from pool leaders",
+                &metrics.leader_bytes,
+            ),
+            ("stream_lists", "Full lists that streams made", &metrics.lists),
+        ] {
+            registry.register(name, help, counter.clone());
+        }
+        let proxy = Arc::new(Self {
+            inputs: inputs::Inputs::new(&config)?,
+            streams: Mutex::new(streams::load(&mirror)),
+            token_key: hmac::Key::new(hmac::HMAC_SHA256, &mirror.derive_key("service account tokens")),
+            stop: supervisor.shutdown().clone(),
+            identities: Mutex::default(),
+            queue: tokio::sync::Mutex::default(),
+            config,
+            cloud,
+            mirror,
+            env,
+            metrics,
+        });
+        supervisor.spawn("proxy", proxy.clone().run());
+        Ok(proxy)
+    }
+
+    async fn run(self: Arc<Self>) -> Result<(), BoxError> {
+        let work = async {
+            tokio::join!(
+                self.mirror.run(),
+                self.sweep(),
+                self.follow_inputs(),
+                self.track_version(),
+                self.replay()
+            )
+        };
+        self.stop.run_until_cancelled(Box::pin(work)).await;
+        let mirror = self.mirror.clone();
+        if let Err(error) = tokio::task::spawn_blocking(move || mirror.flush()).await? {
+            tracing::error!(error = %runtime::Chain(&error), "the last changes were not written to the mirror");
+        }
+        Ok(())
     }
 
     /// Answers one request.
     pub fn handle(
         self: Arc<Self>,
         request: Request<Body>,
-        _: Peer,
+        peer: Peer,
         listener: Listener,
     ) -> BoxFuture<'static, Response<Body>> {
-        let forward = async move {
-            let (mut parts, body) = request.into_parts();
-            let token = parts.headers.remove(header::AUTHORIZATION);
-            let is_node = token.is_none() && listener == Listener::Loopback;
-            let who = if is_node { Identity::Node } else { Identity::Caller };
-            rest::relay::for_backend(&mut parts.headers, &[]);
-            parts
-                .headers
-                .extend(token.map(|token| (header::AUTHORIZATION, token)));
-            let request = Request::from_parts(parts, rest::read_body(body, "").await?);
-            let sent = self.0.send(who, request).await;
-            sent.map_err(|error| ApiError::new(Reason::ServiceUnavailable, error.to_string()))
-        };
-        Box::pin(async {
-            forward
-                .await
-                .unwrap_or_else(|error| rest::respond::error(&error, Encoding::Json))
+        Box::pin(async move {
+            let answer = self.serve(request, &peer, listener).await;
+            answer.unwrap_or_else(|error| respond::error(&error, Encoding::Json))
         })
     }
 
-    /// Whether it can serve.
+    /// Whether requests are answered without waiting.
+    ///
+    /// # Errors
+    /// What the proxy is waiting for.
     pub fn ready(&self) -> Result<(), String> {
-        Ok(())
+        if self.inputs.configured.is_cancelled() {
+            Ok(())
+        } else {
+            Err("the proxy's ConfigMaps have not been read yet".to_owned())
+        }
     }
 
-    /// What it mirrors.
+    /// The streams, the write queue and the pool leader.
     pub fn status(&self) -> ProxyStatus {
-        ProxyStatus::default()
+        let stats = self.mirror.stats();
+        ProxyStatus {
+            streams: self.stream_statuses(),
+            queued_writes: stats.queued,
+            leader: self.leader(),
+            storage_error: stats.write_error,
+        }
     }
+
+    async fn serve(self: &Arc<Self>, request: Request<Body>, peer: &Peer, listener: Listener) -> Answer {
+        let (mut head, body) = request.into_parts();
+        let (credential, class) = self.authenticate(&head.headers, peer, listener).await?;
+        let query = Query::parse(head.uri.query().unwrap_or_default());
+        let info = RequestInfo::parse(&head.method, head.uri.path(), &query);
+        let mut call = Call {
+            collection: streams::collection(
+                class.as_deref().unwrap_or_default(),
+                &info.group,
+                &info.version,
+                &info.resource,
+            ),
+            is_follower: matches!(listener, Listener::Pool)
+                || matches!(credential, Credential::Certificate(_)),
+            filters: FilterSet::EMPTY,
+            method: head.method,
+            uri: head.uri,
+            headers: head.headers,
+            info,
+            query,
+            credential,
+        };
+        let route = call.route();
+        if matches!(route, Route::Get | Route::List | Route::Watch | Route::Write(_)) {
+            self.inputs.configured.cancelled().await;
+            if !call.is_follower {
+                call.filters = self.filters(call.header(USER_AGENT), &call.info).await;
+            }
+        }
+        let is_shared = matches!(route, Route::List | Route::Watch) && self.is_pool_scope(&call.collection);
+        if call.is_follower && !(is_shared && class.is_some()) {
+            return Err(match class {
+                None => ApiError::new(Reason::Unauthorized, "Unauthorized"),
+                Some(_) => pool::not_shared(),
+            });
+        }
+        // In cloud mode nothing is kept for an outage, so most requests need no more than forwarding.
+        let passes = matches!(self.config.mode, Mode::Cloud) && !is_shared && call.filters.is_empty();
+        match route {
+            _ if class.is_none() || passes => self.relay(&call, body, head.extensions.remove()).await,
+            Route::Relay => self.relay(&call, body, head.extensions.remove()).await,
+            Route::Document => self.document(&call).await,
+            Route::Get => self.get(&call).await,
+            Route::List => self.list(&call).await,
+            Route::Watch => self.watch(&call).await,
+            Route::Token => self.token_request(&call, body).await,
+            Route::Write(offline) => self.write(&call, body, offline).await,
+            Route::Delete => self.delete(&call, body).await,
+        }
+    }
+}
+
+impl std::fmt::Debug for Proxy {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Proxy")
+            .field("node", &self.config.node_name)
+            .finish_non_exhaustive()
+    }
+}
+
+fn open_mirror(config: &Config, env: &Env) -> Result<Mirror, BoxError> {
+    let (directory, key) = (
+        config.cache_dir.join("_tombolo"),
+        config.root_dir.join("mirror.key"),
+    );
+    let mirror = Mirror::open_directory(&directory, &key, env)?;
+    // A node that is online needs nothing from there, so a failure must not keep it down.
+    match mirror.import_yurthub(&config.cache_dir) {
+        Ok(None) => {}
+        Ok(Some(imported)) => tracing::info!(?imported, "imported YurtHub's cache"),
+        Err(error) => tracing::warn!(error = %runtime::Chain(&error), "cannot import YurtHub's cache"),
+    }
+    Ok(mirror)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,0 +1,99 @@
+//! The pool's leaders and pool-scope resources, as the ConfigMap `leader-hub-<pool>` states them.
+
+use std::net::IpAddr;
+
+use serde_json::Value;
+
+/// A node that serves pool-scope resources to the others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Leader {
+    /// The node's name.
+    pub node: String,
+    /// Its address.
+    pub ip: IpAddr,
+}
+
+/// What a node knows about the leadership of its pool.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Leadership {
+    /// The pool-scope resources as (group, version, resource).
+    pub resources: Vec<(String, String, String)>,
+    /// Whether this node is a leader.
+    pub leads: bool,
+    /// The leaders to read from, in the order to try them. Empty if this node reads from the cloud.
+    pub leaders: Vec<Leader>,
+}
+
+impl Leadership {
+    /// Reads the ConfigMap's `data` for one node. Malformed list entries are skipped.
+    #[must_use]
+    pub fn parse(data: &Value, node: &str) -> Self {
+        let entries = |key: &str| data[key].as_str().unwrap_or_default().split(',').map(str::trim);
+        let resources = entries("pool-scoped-metadata").filter_map(|entry| {
+            match entry.split('/').collect::<Vec<_>>()[..] {
+                [group, version, resource] => Some((group.into(), version.into(), resource.into())),
+                _ => None,
+            }
+        });
+        let mut leaders: Vec<Leader> = entries("leaders")
+            .filter(|_| data["enable-leader-election"] == "true")
+            .filter_map(|entry| {
+                let (node, ip) = entry.split_once('/')?;
+                let (node, ip) = (node.to_owned(), ip.parse().ok()?);
+                Some(Leader { node, ip })
+            })
+            .collect();
+        let leads = leaders.iter().any(|leader| leader.node == node);
+        if leads {
+            leaders.clear();
+        }
+        // Followers spread over the leaders, and each always prefers the same one.
+        let offset = node.bytes().map(usize::from).sum::<usize>() % leaders.len().max(1);
+        leaders.rotate_left(offset);
+        Self {
+            resources: resources.collect(),
+            leads,
+            leaders,
+        }
+    }
+
+    /// Whether a resource is pool-scope.
+    #[must_use]
+    pub fn includes(&self, group: &str, version: &str, resource: &str) -> bool {
+        let mut resources = self.resources.iter();
+        resources.any(|(g, v, r)| g == group && v == version && r == resource)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn parse(enabled: &str, node: &str) -> Leadership {
+        let data = json!({
+            "leaders": "a/10.0.0.1, b/fd00::2,broken,c/nowhere",
+            "pool-scoped-metadata": "/v1/services,discovery.k8s.io/v1/endpointslices,v1/pods",
+            "enable-leader-election": enabled,
+        });
+        Leadership::parse(&data, node)
+    }
+
+    #[test]
+    fn followers_spread_over_the_leaders() {
+        let order = |node| Vec::from_iter(parse("true", node).leaders.into_iter().map(|leader| leader.node));
+        assert_eq!(order("x"), ["a", "b"]);
+        assert_eq!(order("y"), ["b", "a"]);
+    }
+
+    #[test]
+    fn a_leader_and_a_pool_without_election_read_from_the_cloud() {
+        let leader = parse("true", "a");
+        assert!(leader.leads && leader.leaders.is_empty());
+        let disabled = parse("false", "x");
+        assert!(!disabled.leads && disabled.leaders.is_empty());
+        assert!(disabled.includes("", "v1", "services"));
+        assert_eq!(disabled.resources.len(), 2);
+    }
+}

@@ -1,0 +1,147 @@
+//! Which objects of a resource a list or watch selects, and whether one selection contains another.
+
+use machinery::selector::{FieldSelector, LabelSelector};
+use serde_json::Value;
+
+/// A namespace and selectors. The default selects everything.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Scope {
+    /// The namespace, empty for all.
+    pub namespace: String,
+    /// The label selector.
+    pub labels: LabelSelector,
+    /// The field selector.
+    pub fields: FieldSelector,
+}
+
+impl Scope {
+    /// Selects one object.
+    #[must_use]
+    pub fn object(namespace: &str, name: &str) -> Self {
+        Self {
+            namespace: namespace.to_owned(),
+            labels: LabelSelector::everything(),
+            fields: FieldSelector::name(name),
+        }
+    }
+
+    /// Whether everything that `other` selects is certain to be selected by this scope.
+    #[must_use]
+    pub fn covers(&self, other: &Self) -> bool {
+        fn subset<T: PartialEq>(terms: &[T], of: &[T]) -> bool {
+            terms.iter().all(|term| of.contains(term))
+        }
+        (self.namespace.is_empty() || self.namespace == other.namespace)
+            && subset(self.fields.requirements(), other.fields.requirements())
+            && subset(self.labels.requirements(), other.labels.requirements())
+    }
+
+    /// Whether [`Self::matches`] reads every field of the selector as kube-apiserver does for this resource.
+    #[must_use]
+    pub fn is_evaluable(&self, group: &str, resource: &str) -> bool {
+        let known: &[&str] = match (group, resource) {
+            ("", "services") => &["spec.clusterIP", "spec.type"],
+            ("", "secrets") => &["type"],
+            ("", "namespaces") => &["status.phase"],
+            ("", "pods") => &[
+                "spec.nodeName",
+                "spec.restartPolicy",
+                "spec.schedulerName",
+                "spec.serviceAccountName",
+                "status.nominatedNodeName",
+                "status.phase",
+                "status.podIP",
+            ],
+            ("resource.k8s.io", "resourceslices") => &["spec.driver", "spec.nodeName"],
+            _ => &[],
+        };
+        let mut paths = self.fields.requirements().iter().map(|term| term.path.as_str());
+        paths.all(|path| is_identity(path) || known.contains(&path))
+    }
+
+    /// Whether an object is selected. Its JSON is parsed only if the selectors need more than its name.
+    #[must_use]
+    pub fn matches(&self, namespace: &str, name: &str, json: &[u8]) -> bool {
+        #[derive(serde::Deserialize)]
+        struct Labelled {
+            metadata: Labels,
+        }
+        #[derive(serde::Deserialize)]
+        struct Labels {
+            #[serde(default)]
+            labels: Value,
+        }
+        if !self.namespace.is_empty() && self.namespace != namespace {
+            return false;
+        }
+        if !self.labels.is_everything()
+            && !serde_json::from_slice::<Labelled>(json)
+                .is_ok_and(|object| self.labels.matches_labels(&object.metadata.labels))
+        {
+            return false;
+        }
+        let mut terms = self.fields.requirements().iter();
+        let object = if terms.all(|term| is_identity(&term.path)) {
+            Value::Null
+        } else {
+            serde_json::from_slice(json).unwrap_or_default()
+        };
+        self.fields.matches(|path| match path {
+            "metadata.name" => Some(name),
+            "metadata.namespace" => Some(namespace),
+            path => path.split('.').fold(&object, |value, key| &value[key]).as_str(),
+        })
+    }
+}
+
+fn is_identity(path: &str) -> bool {
+    matches!(path, "metadata.name" | "metadata.namespace")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `NAMESPACE|LABELS|FIELDS`
+    fn scope(text: &str) -> Scope {
+        let parts: Vec<&str> = text.split('|').collect();
+        Scope {
+            namespace: parts[0].to_owned(),
+            labels: LabelSelector::parse(parts[1]).unwrap(),
+            fields: FieldSelector::parse(parts[2]).unwrap(),
+        }
+    }
+
+    #[test]
+    fn a_scope_covers_those_that_only_add_conditions() {
+        for (wide, narrow, expected) in [
+            ("||", "a|app=web|spec.type=NodePort", true),
+            ("a||", "a|app=web|", true),
+            ("a||", "||", false),
+            ("a||", "b||", false),
+            ("|app=web|", "|tier=1,app=web|", true),
+            ("|app=web|", "|app=db|", false),
+            ("||spec.nodeName=n", "||", false),
+        ] {
+            assert_eq!(scope(wide).covers(&scope(narrow)), expected, "{wide} {narrow}");
+        }
+    }
+
+    #[test]
+    fn selects_by_namespace_labels_and_fields() {
+        let json = br#"{"metadata":{"labels":{"app":"web"}},"spec":{"clusterIP":"None"}}"#;
+        for (text, expected) in [
+            ("||", true),
+            ("b||", false),
+            ("a|app in (web,db),!skip|metadata.name=x", true),
+            ("|app!=web|", false),
+            ("||spec.clusterIP!=None", false),
+            ("||spec.type=", true),
+            ("||metadata.namespace=b", false),
+        ] {
+            assert_eq!(scope(text).matches("a", "x", json), expected, "{text}");
+        }
+        assert!(scope("||spec.type=x").is_evaluable("", "services"));
+        assert!(!scope("||spec.type=x").is_evaluable("", "pods"));
+    }
+}

@@ -1,0 +1,121 @@
+//! Discovery, OpenAPI and `/version`. They are the same for every authenticated user, so one copy serves all.
+
+use std::io::{Read as _, Write as _};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::read::DeflateDecoder;
+use flate2::write::DeflateEncoder;
+use http::header::{ACCEPT, CONTENT_TYPE};
+use http::{HeaderValue, Method, Response, StatusCode};
+use rest::Body;
+use serde_json::Value;
+
+use super::forward::{BUFFER_LIMIT, JSON, json_request};
+use super::identity::Credential;
+use super::wire::{self, Failure};
+use super::{Answer, Call, Proxy};
+
+/// The Kubernetes minor version of the built-in protobuf schema.
+const SCHEMA_MINOR: u32 = 34;
+/// What tells the variants of a document apart in `Accept` and `Content-Type`, the most specific first.
+const VARIANTS: [&str; 3] = ["v=v2;as=APIGroupDiscoveryList", "protobuf", "json"];
+
+/// The value under this key is the content type, a newline and the body, deflated.
+fn record_key(path: &str, variant: usize) -> String {
+    format!("document/{variant}{}", path.trim_end_matches('/'))
+}
+
+impl Proxy {
+    pub(super) async fn document(&self, call: &Call) -> Answer {
+        let path = &call.info.path;
+        let failure = match self.fetch(call, call.outgoing(Bytes::new()), BUFFER_LIMIT).await {
+            Ok(response) => {
+                self.store_document(path, &response);
+                return Ok(response.map(Body::from));
+            }
+            Err(Failure::TooLarge(_)) => return self.relay(call, Body::empty(), None).await,
+            Err(failure) => failure,
+        };
+        let accepted = (0..VARIANTS.len())
+            .filter(|it| VARIANTS[*it] == "json" || call.header(ACCEPT).contains(VARIANTS[*it]));
+        let stored = accepted
+            .filter_map(|variant| self.stored_document(path, variant))
+            .next();
+        stored
+            .map(|response| response.map(Body::from))
+            .ok_or_else(|| self.not_stored(call, Some(failure)))
+    }
+
+    fn store_document(&self, path: &str, response: &Response<Bytes>) {
+        if response.status() == StatusCode::NOT_FOUND {
+            for variant in 0..VARIANTS.len() {
+                self.mirror.remove_record(&record_key(path, variant));
+            }
+        }
+        let content_type = response
+            .headers()
+            .get(CONTENT_TYPE)
+            .and_then(|value| value.to_str().ok());
+        let content_type = content_type.unwrap_or(JSON);
+        let variant = VARIANTS.iter().position(|marker| content_type.contains(marker));
+        let is_other_aggregation = variant != Some(0) && content_type.contains("as=");
+        if let Some(variant) =
+            variant.filter(|_| response.status() == StatusCode::OK && !is_other_aggregation)
+        {
+            let mut encoder = DeflateEncoder::new(Vec::new(), Compression::fast());
+            let written =
+                writeln!(encoder, "{content_type}").and_then(|()| encoder.write_all(response.body()));
+            if let Ok(record) = written.and_then(|()| encoder.finish()) {
+                self.mirror.put_record(&record_key(path, variant), &record);
+            }
+        }
+    }
+
+    fn stored_document(&self, path: &str, variant: usize) -> Option<Response<Bytes>> {
+        let mut plain = Vec::new();
+        DeflateDecoder::new(&self.mirror.record(&record_key(path, variant))?[..])
+            .read_to_end(&mut plain)
+            .ok()?;
+        let end = memchr::memchr(b'\n', &plain)?;
+        let content_type = HeaderValue::from_bytes(&plain[..end]).ok()?;
+        let mut response = Response::new(Bytes::from(plain).slice(end + 1..));
+        response.headers_mut().insert(CONTENT_TYPE, content_type);
+        Some(response)
+    }
+
+    /// Whether the cloud's objects may have fields that the protobuf schema lacks.
+    pub(super) fn cloud_may_be_newer(&self) -> bool {
+        !(1..=SCHEMA_MINOR).contains(&self.inputs.cloud_minor.load(Ordering::Relaxed))
+    }
+
+    /// Reads the cloud's version whenever it comes online, and hourly.
+    pub(super) async fn track_version(&self) {
+        let mut link = self.cloud.link();
+        loop {
+            self.load_version();
+            let request = json_request(Method::GET, "/version", Bytes::new());
+            if let Ok(response) = self.send(&Credential::Node, request).await
+                && let Ok(response) = wire::buffer(response, 1 << 16).await
+            {
+                self.store_document("/version", &response);
+                self.load_version();
+            }
+            drop(tokio::time::timeout(Duration::from_secs(3_600), link.changed()).await);
+        }
+    }
+
+    fn load_version(&self) {
+        let minor = self
+            .stored_document("/version", VARIANTS.len() - 1)
+            .and_then(|stored| {
+                let version: Value = serde_json::from_slice(stored.body()).ok()?;
+                version["minor"].as_str()?.trim_end_matches('+').parse().ok()
+            });
+        self.inputs
+            .cloud_minor
+            .store(minor.unwrap_or(0), Ordering::Relaxed);
+    }
+}

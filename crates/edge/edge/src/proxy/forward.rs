@@ -1,0 +1,236 @@
+//! Sends a client's request to the cloud with the client's own credential: streamed unchanged, or buffered as JSON.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{
+    ACCEPT, ACCEPT_ENCODING, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, IF_NONE_MATCH, USER_AGENT,
+};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use hyper::upgrade::OnUpgrade;
+use machinery::{ApiError, Reason};
+use mirror::StreamKey;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use rest::negotiate::Form;
+use rest::{Body, relay};
+use serde_json::Value;
+
+use super::identity::Credential;
+use super::wire::{self, Failure};
+use super::{Answer, Call, Proxy};
+use crate::cloud::Identity;
+
+/// A forwarded response is stored only up to this size, in bytes.
+pub(super) const BUFFER_LIMIT: usize = 32 << 20;
+/// A read gives up on the cloud this long before its client gives up, to answer from the mirror in time.
+const DEADLINE_MARGIN: Duration = Duration::from_secs(2);
+/// How long the proxy's own small requests may take.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const JSON: &str = "application/json";
+
+pub(super) fn encode(text: &str) -> String {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+    utf8_percent_encode(text, RESERVED).to_string()
+}
+
+/// The URL path of a collection in a namespace, or in all.
+pub(super) fn path_of(key: &StreamKey, namespace: &str) -> String {
+    let root = match key.group.as_str() {
+        "" => "/api".to_owned(),
+        group => format!("/apis/{}", encode(group)),
+    };
+    let (version, resource) = (encode(&key.version), encode(&key.resource));
+    match namespace {
+        "" => format!("{root}/{version}/{resource}"),
+        namespace => format!("{root}/{version}/namespaces/{}/{resource}", encode(namespace)),
+    }
+}
+
+/// A request of the proxy's own. `target` is a percent-encoded path and query.
+pub(super) fn json_request(method: Method, target: &str, body: Bytes) -> Request<Bytes> {
+    let mut request = Request::new(body);
+    *request.method_mut() = method;
+    *request.uri_mut() = target.parse().unwrap_or_default();
+    let headers = request.headers_mut();
+    headers.insert(ACCEPT, HeaderValue::from_static(JSON));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
+    headers.insert(
+        USER_AGENT,
+        HeaderValue::from_static(concat!("tombolo-edge/", env!("CARGO_PKG_VERSION"))),
+    );
+    request
+}
+
+impl Call {
+    /// The request as it goes to the cloud, without credentials.
+    pub(super) fn outgoing(&self, body: Bytes) -> Request<Bytes> {
+        let mut request = Request::new(body);
+        *request.method_mut() = self.method.clone();
+        *request.uri_mut() = self
+            .uri
+            .path_and_query()
+            .cloned()
+            .map(Into::into)
+            .unwrap_or_default();
+        let headers = request.headers_mut();
+        headers.clone_from(&self.headers);
+        relay::for_backend(headers, &[]);
+        headers.remove(CONTENT_LENGTH);
+        // The cloud decides whether the caller may impersonate.
+        for (name, value) in &self.headers {
+            if name.as_str().starts_with("impersonate-") {
+                headers.append(name, value.clone());
+            }
+        }
+        request
+    }
+
+    /// The same, changed so that the response holds whole objects as JSON, whatever `form` the client wants.
+    pub(super) fn outgoing_for_objects(&self, body: Bytes, form: Form) -> Request<Bytes> {
+        let mut request = self.outgoing(body);
+        if form == Form::Table {
+            let query = self.uri.query().unwrap_or_default().split('&');
+            let others: Vec<&str> = query.filter(|pair| !pair.starts_with("includeObject=")).collect();
+            let target = format!("{}?includeObject=Object&{}", self.uri.path(), others.join("&"));
+            *request.uri_mut() = target.parse().unwrap_or_default();
+        } else {
+            request
+                .headers_mut()
+                .insert(ACCEPT, HeaderValue::from_static(JSON));
+        }
+        request
+    }
+
+    /// How long a read may wait for the cloud.
+    fn patience(&self) -> Option<Duration> {
+        let seconds = self
+            .query
+            .get("timeoutSeconds")
+            .and_then(|text| text.parse().ok());
+        let duration = || {
+            self.query
+                .get("timeout")?
+                .parse::<jiff::SignedDuration>()
+                .ok()?
+                .try_into()
+                .ok()
+        };
+        let timeout: Duration = seconds.map(Duration::from_secs).or_else(duration)?;
+        timeout
+            .checked_sub(DEADLINE_MARGIN)
+            .filter(|left| !left.is_zero() && self.method == Method::GET)
+    }
+}
+
+impl Proxy {
+    /// Sends a request to the cloud with a credential. Any status is a success.
+    pub(super) async fn send(
+        &self,
+        credential: &Credential,
+        mut request: Request<Bytes>,
+    ) -> Result<Response<Body>, Failure> {
+        let (identity, authorization) = match credential {
+            Credential::Node => (Identity::Node, None),
+            Credential::Anonymous => (Identity::Caller, None),
+            Credential::Token { header, .. } => (Identity::Caller, Some(header.clone())),
+            Credential::Local(claims) => (Identity::Caller, Some(Box::pin(self.exchange(claims)).await?)),
+            Credential::Certificate(_) => return Err(Failure::Status(super::pool::not_shared())),
+        };
+        request
+            .headers_mut()
+            .extend(authorization.map(|value| (AUTHORIZATION, value)));
+        self.cloud
+            .send(identity, request)
+            .await
+            .map_err(|error| Failure::unreachable(runtime::Chain(&error)))
+    }
+
+    /// Creates an object, such as a review, and returns the cloud's answer.
+    pub(super) async fn post(
+        &self,
+        credential: &Credential,
+        path: &str,
+        object: &Value,
+    ) -> Result<Value, Failure> {
+        let exchange = async {
+            let request = json_request(Method::POST, path, object.to_string().into());
+            let response = wire::successful(self.send(credential, request).await?).await?;
+            serde_json::from_slice(wire::buffer(response, 1 << 20).await?.body())
+                .map_err(Failure::unreachable)
+        };
+        tokio::time::timeout(CALL_TIMEOUT, exchange)
+            .await
+            .map_err(Failure::unreachable)?
+    }
+
+    /// Forwards a request and streams the response back. An upgraded connection is carried until either end closes it.
+    pub(super) async fn relay(&self, call: &Call, body: Body, upgrade: Option<OnUpgrade>) -> Answer {
+        if matches!(call.credential, Credential::Anonymous) && !self.cloud.is_online() {
+            return Err(ApiError::new(Reason::Unauthorized, "Unauthorized"));
+        }
+        let body = rest::read_body(body, &call.collection.class).await?;
+        let mut response = self.send(&call.credential, call.outgoing(body)).await?;
+        if let (StatusCode::SWITCHING_PROTOCOLS, Some(client)) = (response.status(), upgrade) {
+            let carry = relay::carry(client, hyper::upgrade::on(&mut response));
+            tokio::spawn(self.stop.clone().run_until_cancelled_owned(carry));
+        }
+        relay::for_caller(&mut response);
+        Ok(response)
+    }
+
+    /// Forwards a request and buffers the response, so that a cut in the middle is a failure and not half an answer.
+    /// A gateway error is a failure too.
+    pub(super) async fn fetch(
+        &self,
+        call: &Call,
+        mut request: Request<Bytes>,
+        limit: usize,
+    ) -> Result<Response<Bytes>, Failure> {
+        let headers = request.headers_mut();
+        headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+        headers.remove(IF_NONE_MATCH);
+        let exchange = async { wire::buffer(self.send(&call.credential, request).await?, limit).await };
+        let mut response = match call.patience() {
+            Some(patience) => tokio::time::timeout(patience, exchange)
+                .await
+                .map_err(Failure::unreachable)??,
+            None => exchange.await?,
+        };
+        match response.status().as_u16() {
+            code @ 502..=504 => return Err(Failure::Status(ApiError::from_body(code, response.body()))),
+            401 => self.discard(&call.collection.class, &call.credential),
+            _ => {}
+        }
+        relay::for_caller(&mut response);
+        Ok(response)
+    }
+
+    pub(super) async fn delete(&self, call: &Call, body: Body) -> Answer {
+        let info = &call.info;
+        if !self.cloud.is_online() {
+            let message = "edge proxy: nothing can be deleted while the API server is unreachable";
+            return Err(ApiError::new(Reason::Forbidden, message).about(
+                &info.group,
+                &info.resource,
+                &info.name,
+            ));
+        }
+        self.relay(call, body, None).await
+    }
+
+    /// The answer to a read that neither the cloud nor the mirror can answer.
+    pub(super) fn not_stored(&self, call: &Call, failure: Option<Failure>) -> ApiError {
+        let info = &call.info;
+        match failure {
+            Some(failure) if self.cloud.is_online() => failure.into(),
+            None if self.cloud.is_online() => wire::unavailable("the API server has not answered yet"),
+            Some(_) | None => {
+                let message = format!(
+                    "edge proxy: the API server is unreachable, and {} is not stored on this node",
+                    info.path
+                );
+                ApiError::new(Reason::NotFound, message).about(&info.group, &info.resource, &info.name)
+            }
+        }
+    }
+}

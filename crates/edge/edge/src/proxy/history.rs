@@ -1,0 +1,170 @@
+//! A stream's recent changes, from which client watches read and resume. The entry type is [`History`].
+
+use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mirror::Object;
+use tokio::time::Instant;
+
+/// So many bytes of changes are kept however old they are.
+const RETAINED_BYTES: usize = 2 << 20;
+/// Beyond that, changes are kept this long for slow watchers...
+const RETAINED_TIME: Duration = Duration::from_secs(30);
+/// ...unless there are more bytes than this.
+const MAX_BYTES: usize = 64 << 20;
+/// So many relists are remembered.
+const MAX_GAPS: usize = 16;
+
+/// One change of an object.
+#[derive(Debug)]
+pub(super) struct Change {
+    /// A watch from a lower resourceVersion receives this change. It never decreases along the history.
+    pub order: u64,
+    /// The new state, or the last state of a deleted object.
+    pub object: Arc<Object>,
+    pub kind: Kind,
+    /// The object's protobuf encoding, shared by all watchers.
+    pub protobuf: OnceLock<Option<Bytes>>,
+}
+
+#[derive(Debug)]
+pub(super) enum Kind {
+    Added,
+    Modified { previous: Arc<Object> },
+    Deleted,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct History {
+    changes: VecDeque<(Instant, Arc<Change>)>,
+    /// The sequence number of the oldest change.
+    first: u64,
+    /// The lowest resourceVersion from which a watch can resume.
+    floor: u64,
+    /// The cursors before and after each relist. The states between them were never seen.
+    gaps: VecDeque<(u64, u64)>,
+    bytes: usize,
+}
+
+impl History {
+    /// Forgets everything: watches can resume only from `floor` on, and every current reader has fallen behind.
+    pub(super) fn reset(&mut self, floor: u64) {
+        *self = Self {
+            first: self.end() + 1,
+            floor,
+            ..Self::default()
+        };
+    }
+
+    pub(super) fn push(&mut self, order: u64, kind: Kind, object: Arc<Object>) {
+        let now = Instant::now();
+        self.bytes += object.bytes.len();
+        let change = Change {
+            order,
+            object,
+            kind,
+            protobuf: OnceLock::new(),
+        };
+        self.changes.push_back((now, Arc::new(change)));
+        self.trim(now);
+    }
+
+    /// Notes that a relist moved the cursor.
+    pub(super) fn skip(&mut self, from: u64, to: u64) {
+        self.gaps.push_back((from, to));
+        if self.gaps.len() > MAX_GAPS
+            && let Some((_, end)) = self.gaps.pop_front()
+        {
+            self.floor = self.floor.max(end);
+        }
+    }
+
+    pub(super) fn trim(&mut self, now: Instant) {
+        while let Some((time, change)) = self.changes.front()
+            && (self.bytes > MAX_BYTES || (self.bytes > RETAINED_BYTES && now - *time > RETAINED_TIME))
+        {
+            self.bytes -= change.object.bytes.len();
+            self.floor = self.floor.max(change.order);
+            self.first += 1;
+            self.changes.pop_front();
+        }
+    }
+
+    /// The sequence number that the next change gets.
+    pub(super) fn end(&self) -> u64 {
+        self.first + self.changes.len() as u64
+    }
+
+    /// Where a watch from a resourceVersion starts; `None` if it could miss a change.
+    pub(super) fn position(&self, version: u64) -> Option<u64> {
+        let index = self
+            .changes
+            .partition_point(|(_, change)| change.order <= version);
+        let was_sent = index > 0 && self.changes[index - 1].1.order == version;
+        let in_gap = self
+            .gaps
+            .iter()
+            .any(|(from, to)| *from < version && version < *to);
+        (version >= self.floor && (was_sent || !in_gap)).then_some(self.first + index as u64)
+    }
+
+    /// The changes from a position on; `None` if some of them were dropped.
+    pub(super) fn since(&self, position: u64) -> Option<impl Iterator<Item = &Arc<Change>>> {
+        let index = usize::try_from(position.checked_sub(self.first)?).ok()?;
+        Some(
+            self.changes
+                .range(index.min(self.changes.len())..)
+                .map(|(_, change)| change),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn push(history: &mut History, order: u64, size: usize) {
+        let object = Object::new("", "a", "u", &order.to_string(), &vec![b' '; size]);
+        history.push(order, Kind::Added, Arc::new(object));
+    }
+
+    fn resume(history: &History, version: u64) -> Option<Vec<u64>> {
+        let changes = history.since(history.position(version)?)?;
+        Some(changes.map(|change| change.order).collect())
+    }
+
+    #[test]
+    fn resumes_exactly_or_not_at_all() {
+        let mut history = History::default();
+        history.reset(10);
+        push(&mut history, 12, 1);
+        push(&mut history, 25, 1);
+        history.skip(20, 30);
+        push(&mut history, 31, 1);
+        assert_eq!(resume(&history, 9), None);
+        assert_eq!(resume(&history, 10), Some(vec![12, 25, 31]));
+        assert_eq!(resume(&history, 20), Some(vec![25, 31]));
+        assert_eq!(
+            resume(&history, 22),
+            None,
+            "a state inside a relist was never seen"
+        );
+        assert_eq!(resume(&history, 25), Some(vec![31]));
+        assert_eq!(resume(&history, 40), Some(vec![]));
+    }
+
+    #[test]
+    fn drops_old_changes_only_beyond_the_retained_size() {
+        let mut history = History::default();
+        for order in 1..=4 {
+            push(&mut history, order, RETAINED_BYTES / 2);
+        }
+        assert_eq!(resume(&history, 0), Some(vec![1, 2, 3, 4]));
+        history.trim(Instant::now() + RETAINED_TIME * 2);
+        assert_eq!(resume(&history, 1), None);
+        assert_eq!(resume(&history, 2), Some(vec![3, 4]));
+        assert!(history.since(0).is_none());
+    }
+}

@@ -1,0 +1,317 @@
+//! Who a request is from. The cloud says whose a token is; its verdicts are renewed online and kept offline.
+//!
+//! A credential class is the node's identity or one exact user. It decides which stored data a caller can see.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue};
+use jiff::Timestamp;
+use machinery::{ApiError, Reason};
+use mirror::NODE_CLASS;
+use rest::authn::CertificateVerifier;
+use rest::{Peer, UserInfo};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::tokens::{self, Claims};
+use super::wire::{Failure, unavailable};
+use super::{Proxy, lock};
+use crate::listen::Listener;
+
+/// How long a verdict of the cloud is used before the cloud is asked again.
+const VERDICT_TIME: Duration = Duration::from_secs(60);
+/// How long a caller waits for the renewal of a stored verdict.
+pub(super) const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// So many tokens are known offline; the least recently confirmed go first.
+const STORED_TOKENS: usize = 2_000;
+/// So many entries of each in-memory cache are kept.
+const CACHE_SIZE: usize = 4_096;
+/// So many tokens of one class are kept for its streams.
+const TOKENS_PER_CLASS: usize = 8;
+pub(super) const SERVICE_ACCOUNT: &str = "system:serviceaccount:";
+
+/// What a caller presented. It has no `Debug`, so that no token reaches a log.
+#[derive(Clone, PartialEq)]
+pub(super) enum Credential {
+    /// Nothing on the loopback listener, or the node's own certificate.
+    Node,
+    /// An `Authorization` header for the cloud; `expires` is in seconds since the epoch.
+    Token {
+        header: HeaderValue,
+        expires: Option<i64>,
+    },
+    /// A token that this proxy issued offline.
+    Local(Arc<Claims>),
+    /// Another verified client certificate. The proxy cannot present it to the cloud.
+    Certificate(Arc<UserInfo>),
+    Anonymous,
+}
+
+impl Credential {
+    pub(super) fn token(mut header: HeaderValue) -> Self {
+        header.set_sensitive(true);
+        let expires = tokens::unverified_expiry(header.to_str().unwrap_or_default());
+        Self::Token { header, expires }
+    }
+
+    fn has_expired(&self, now: Timestamp) -> bool {
+        match self {
+            Self::Token { expires, .. } => expires.is_some_and(|expires| expires <= now.as_second()),
+            Self::Local(claims) => claims.exp <= now.as_second(),
+            Self::Node | Self::Certificate(_) | Self::Anonymous => false,
+        }
+    }
+}
+
+/// What is known of credentials in memory only.
+#[derive(Default)]
+pub(super) struct Identities {
+    /// When the cloud last confirmed a stored verdict, by record key.
+    confirmed: BTreeMap<String, Instant>,
+    /// The tokens of each class, the most recently presented first.
+    credentials: BTreeMap<String, VecDeque<Credential>>,
+    /// Real tokens that stand in for local ones, and until when.
+    pub exchanged: BTreeMap<Arc<Claims>, (HeaderValue, Instant)>,
+    /// The verifier of client certificates, and the CA bundle that it was made of.
+    verifier: Option<(String, Arc<CertificateVerifier>)>,
+}
+
+impl Identities {
+    /// The credential that a class's streams use.
+    pub(super) fn newest(&self, class: &str, now: Timestamp) -> Option<Credential> {
+        if class == NODE_CLASS {
+            return Some(Credential::Node);
+        }
+        self.credentials
+            .get(class)?
+            .iter()
+            .find(|credential| !credential.has_expired(now))
+            .cloned()
+    }
+
+    pub(super) fn is_confirmed(&self, key: &str) -> bool {
+        self.confirmed
+            .get(key)
+            .is_some_and(|time| time.elapsed() < VERDICT_TIME)
+    }
+
+    pub(super) fn confirm(&mut self, key: &str) {
+        if self.confirmed.len() >= CACHE_SIZE {
+            self.confirmed.clear();
+        }
+        self.confirmed.insert(key.to_owned(), Instant::now());
+    }
+
+    fn present(&mut self, class: &str, credential: &Credential) {
+        let known = self.credentials.entry(class.to_owned()).or_default();
+        known.retain(|other| other != credential);
+        known.truncate(TOKENS_PER_CLASS - 1);
+        known.push_front(credential.clone());
+    }
+}
+
+/// The stored verdict on a token.
+#[derive(Serialize, Deserialize)]
+struct TokenRecord {
+    class: String,
+    /// The day on which the cloud last accepted it. A finer time would cost a disk write for each renewal.
+    day: i64,
+}
+
+fn fingerprint(bytes: &[u8]) -> String {
+    URL_SAFE_NO_PAD.encode(digest(&SHA256, bytes))
+}
+
+fn token_key(header: &HeaderValue) -> String {
+    format!("token/{}", fingerprint(header.as_bytes()))
+}
+
+/// The class of a user. A service account's groups follow from its name; anybody else's are part of the class.
+pub(super) fn class_of(name: &str, uid: &str, groups: &[String]) -> String {
+    if name.starts_with(SERVICE_ACCOUNT) {
+        return name.to_owned();
+    }
+    let mut groups = groups.to_vec();
+    groups.sort();
+    format!(
+        "{name}#{}",
+        &fingerprint(json!([uid, groups]).to_string().as_bytes())[..16]
+    )
+}
+
+impl Proxy {
+    /// The caller's credential and class. Without a class, a request can only be forwarded.
+    pub(super) async fn authenticate(
+        &self,
+        headers: &HeaderMap,
+        peer: &Peer,
+        listener: Listener,
+    ) -> Result<(Credential, Option<String>), ApiError> {
+        if let Some(header) = headers.get(AUTHORIZATION).filter(|header| !header.is_empty()) {
+            let found = self.authenticate_token(header).await?;
+            return match (self.config.tenant(), &found.1) {
+                (Some(tenant), Some(class))
+                    if tenant != "kube-system" && class.starts_with("system:serviceaccount:kube-system:") =>
+                {
+                    let missing = || {
+                        unavailable(&format!(
+                            "the tenant namespace {tenant:?} has no token Secret for its default service account"
+                        ))
+                    };
+                    self.authenticate_token(&self.tenant_token().await.ok_or_else(missing)?)
+                        .await
+                }
+                _ => Ok(found),
+            };
+        }
+        let node = (Credential::Node, Some(NODE_CLASS.to_owned()));
+        if matches!(listener, Listener::Loopback) {
+            return Ok(node);
+        }
+        if peer.certificates.is_empty() {
+            return Ok((Credential::Anonymous, None));
+        }
+        let user = self.verifier()?.user(&peer.certificates, self.env.now());
+        let user = user.map_err(|refusal| ApiError::new(Reason::Unauthorized, refusal.to_string()))?;
+        if user.name.strip_prefix("system:node:") == Some(&self.config.node_name)
+            && user.is_in("system:nodes")
+        {
+            return Ok(node);
+        }
+        let class = format!("certificate:{}", class_of(&user.name, &user.uid, &user.groups));
+        Ok((Credential::Certificate(Arc::new(user)), Some(class)))
+    }
+
+    async fn authenticate_token(
+        &self,
+        header: &HeaderValue,
+    ) -> Result<(Credential, Option<String>), ApiError> {
+        let now = self.env.now();
+        let unauthorized = || ApiError::new(Reason::Unauthorized, "Unauthorized");
+        if let Some(claims) = tokens::verify(&self.token_key, header.to_str().unwrap_or_default()) {
+            let (class, for_api) = (claims.sub.clone(), claims.aud.is_empty());
+            let credential = Credential::Local(Arc::new(claims));
+            if credential.has_expired(now) || !for_api {
+                return Err(unauthorized());
+            }
+            lock(&self.identities).present(&class, &credential);
+            return Ok((credential, Some(class)));
+        }
+        let (credential, key) = (Credential::token(header.clone()), token_key(header));
+        let stored = self
+            .mirror
+            .record(&key)
+            .and_then(|bytes| serde_json::from_slice::<TokenRecord>(&bytes).ok());
+        let mut class = stored
+            .map(|record| record.class)
+            .filter(|_| !credential.has_expired(now));
+        let is_current = class.is_some() && lock(&self.identities).is_confirmed(&key);
+        if !is_current && self.cloud.is_online() {
+            let patience = if class.is_some() {
+                RENEWAL_TIMEOUT
+            } else {
+                Duration::from_secs(20)
+            };
+            match tokio::time::timeout(patience, self.review(&credential, header)).await {
+                Ok(Ok(found)) => {
+                    self.remember_token(header, &found);
+                    lock(&self.identities).confirm(&key);
+                    class = Some(found);
+                }
+                Ok(Err(Failure::Status(error))) if error.code == 401 => {
+                    self.discard(class.as_deref().unwrap_or_default(), &credential);
+                    return Err(error);
+                }
+                Ok(Err(_)) | Err(_) => {}
+            }
+        } else if credential.has_expired(now) {
+            return Err(unauthorized());
+        }
+        if let Some(class) = &class {
+            lock(&self.identities).present(class, &credential);
+        }
+        Ok((credential, class))
+    }
+
+    /// Asks the cloud for a token's class. SelfSubjectReview exists since Kubernetes 1.28; a node may use TokenReview.
+    async fn review(&self, credential: &Credential, header: &HeaderValue) -> Result<String, Failure> {
+        const API: &str = "/apis/authentication.k8s.io/v1";
+        let object = |kind: &str| json!({"apiVersion": "authentication.k8s.io/v1", "kind": kind});
+        let user = match self
+            .post(
+                credential,
+                &format!("{API}/selfsubjectreviews"),
+                &object("SelfSubjectReview"),
+            )
+            .await
+        {
+            Ok(mut review) => review["status"]["userInfo"].take(),
+            Err(Failure::Status(error)) if matches!(error.code, 403 | 404) => {
+                let mut review = object("TokenReview");
+                review["spec"] = json!({"token": tokens::bearer(header.to_str().unwrap_or_default())});
+                let review = self
+                    .post(&Credential::Node, &format!("{API}/tokenreviews"), &review)
+                    .await;
+                review.map_err(Failure::unreachable)?["status"]["user"].take()
+            }
+            Err(failure) => return Err(failure),
+        };
+        let groups: Vec<String> = serde_json::from_value(user["groups"].clone()).unwrap_or_default();
+        match user["username"].as_str() {
+            Some(name) if !name.is_empty() && name != "system:anonymous" => {
+                Ok(class_of(name, user["uid"].as_str().unwrap_or_default(), &groups))
+            }
+            _ => Err(Failure::unreachable("the token has no user")),
+        }
+    }
+
+    /// Stores whose a token is, under its hash.
+    pub(super) fn remember_token(&self, header: &HeaderValue, class: &str) {
+        let key = token_key(header);
+        if self.mirror.record(&key).is_none() {
+            let stored = self.mirror.records("token/");
+            let day =
+                |bytes: &[u8]| serde_json::from_slice::<TokenRecord>(bytes).map_or(0, |record| record.day);
+            if stored.len() >= STORED_TOKENS
+                && let Some((oldest, _)) = stored.iter().min_by_key(|(_, bytes)| day(bytes))
+            {
+                self.mirror.remove_record(oldest);
+            }
+        }
+        let record = TokenRecord {
+            class: class.to_owned(),
+            day: self.env.now().as_second() / 86_400,
+        };
+        self.mirror.put_record(&key, json!(record).to_string().as_bytes());
+    }
+
+    /// Forgets a credential that the cloud has rejected.
+    pub(super) fn discard(&self, class: &str, credential: &Credential) {
+        let mut identities = lock(&self.identities);
+        if let Some(known) = identities.credentials.get_mut(class) {
+            known.retain(|other| other != credential);
+        }
+        match credential {
+            Credential::Token { header, .. } => drop(self.mirror.remove_record(&token_key(header))),
+            Credential::Local(claims) => drop(identities.exchanged.remove(claims)),
+            Credential::Node | Credential::Certificate(_) | Credential::Anonymous => {}
+        }
+    }
+
+    fn verifier(&self) -> Result<Arc<CertificateVerifier>, ApiError> {
+        let (pem, mut identities) = (self.cloud.ca_pem(), lock(&self.identities));
+        if let Some((_, verifier)) = identities.verifier.as_ref().filter(|(of, _)| *of == pem) {
+            return Ok(verifier.clone());
+        }
+        let verifier =
+            CertificateVerifier::new(&pem).map_err(|error| ApiError::internal(error.to_string()))?;
+        Ok(identities.verifier.insert((pem, Arc::new(verifier))).1.clone())
+    }
+}

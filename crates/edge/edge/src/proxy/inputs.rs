@@ -1,0 +1,291 @@
+//! What the proxy reads for itself: its two ConfigMaps, the Services and pool members for the topology filter, and the
+//! tenant's token. Each comes from an ordinary stream under the node's identity, so it is known offline too.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use edge_policy::filter::{self, Filter, FilterSet, Selection, Topology};
+use edge_policy::leaders::Leadership;
+use edge_policy::scope::Scope;
+use http::HeaderValue;
+use machinery::selector::{FieldSelector, LabelSelector};
+use mirror::{NODE_CLASS, Object};
+use rest::{BoxError, RequestInfo};
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::stream::{Phase, Stream};
+use super::streams::collection;
+use super::{Proxy, lock};
+use crate::config::{Config, Mode};
+
+/// The ConfigMap that assigns filters to further clients.
+const FILTER_CONFIG_MAP: &str = "yurt-hub-cfg";
+/// How long requests wait for an input that is not stored yet.
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Cancelled when something has happened.
+type Latch = CancellationToken;
+
+pub(super) struct Inputs {
+    pub node: filter::Node,
+    pub leadership: watch::Sender<Leadership>,
+    pub topology: watch::Sender<Arc<Topology>>,
+    /// The cloud's Kubernetes minor version, 0 if unknown.
+    pub cloud_minor: AtomicU32,
+    /// The ConfigMaps have been read, or cannot be.
+    pub configured: Latch,
+    selection: Mutex<Selection>,
+    tenant_token: Mutex<Option<HeaderValue>>,
+    tenant_read: Latch,
+    /// A client needs the topology. Until then no Services are mirrored for it.
+    topology_wanted: Latch,
+    services_read: Latch,
+    pool_read: Latch,
+}
+
+fn default_leadership(config: &Config) -> Leadership {
+    Leadership {
+        resources: config.pool_scope.clone(),
+        ..Leadership::default()
+    }
+}
+
+impl Inputs {
+    pub(super) fn new(config: &Config) -> Result<Self, BoxError> {
+        let mut disabled = FilterSet::parse(config.disabled_filters.iter().map(String::as_str))?;
+        if matches!(config.mode, Mode::Cloud) {
+            disabled = disabled.union(FilterSet::EDGE_ONLY);
+        }
+        Ok(Self {
+            node: filter::Node {
+                name: config.node_name.clone(),
+                pool: config.pool_name.clone(),
+                proxy_ip: config.advertised().ip(),
+                proxy_port: config.advertised().port(),
+            },
+            leadership: watch::Sender::new(default_leadership(config)),
+            topology: watch::Sender::default(),
+            cloud_minor: AtomicU32::new(0),
+            configured: Latch::new(),
+            selection: Mutex::new(Selection::new(disabled)),
+            tenant_token: Mutex::default(),
+            tenant_read: Latch::new(),
+            topology_wanted: Latch::new(),
+            services_read: Latch::new(),
+            pool_read: Latch::new(),
+        })
+    }
+}
+
+impl Proxy {
+    /// The filters for a request, once their inputs are there.
+    pub(super) async fn filters(&self, user_agent: &str, info: &RequestInfo) -> FilterSet {
+        let inputs = &self.inputs;
+        let filters = lock(&inputs.selection).filters(user_agent, &info.verb, &info.group, &info.resource);
+        if filters.contains(Filter::ServiceTopology) {
+            inputs.topology_wanted.cancel();
+            inputs.services_read.cancelled().await;
+            inputs.pool_read.cancelled().await;
+        }
+        filters
+    }
+
+    /// The `Authorization` header of the tenant's default service account.
+    pub(super) async fn tenant_token(&self) -> Option<HeaderValue> {
+        self.inputs.tenant_read.cancelled().await;
+        lock(&self.inputs.tenant_token).clone()
+    }
+
+    pub(super) async fn follow_inputs(self: &Arc<Self>) {
+        let topology = async {
+            self.inputs.topology_wanted.cancelled().await;
+            tokio::join!(self.follow_services(), self.follow_pool());
+        };
+        tokio::join!(self.follow_config_maps(), self.follow_tenant(), topology);
+    }
+
+    /// The node's stream of `GROUP/VERSION/RESOURCE`, unless a name in the selectors is invalid.
+    fn input(
+        &self,
+        resource: [&str; 3],
+        namespace: &str,
+        labels: &str,
+        fields: FieldSelector,
+    ) -> Option<Arc<Stream>> {
+        let labels = LabelSelector::parse(labels);
+        let labels = labels
+            .inspect_err(|error| tracing::warn!(%error, resource = resource[2], "cannot watch an input"));
+        let scope = Scope {
+            namespace: namespace.to_owned(),
+            labels: labels.ok()?,
+            fields,
+        };
+        Some(self.stream(
+            &collection(NODE_CLASS, resource[0], resource[1], resource[2]),
+            &scope,
+        ))
+    }
+
+    /// Calls `update` with a stream's objects whenever they may have changed.
+    async fn follow(
+        self: &Arc<Self>,
+        stream: Option<Arc<Stream>>,
+        read: &Latch,
+        mut update: impl FnMut(Vec<Arc<Object>>),
+    ) {
+        let Some(stream) = stream else {
+            return read.cancel();
+        };
+        self.derive(&stream);
+        let stream = self.subscribe(&stream, None);
+        if stream.cursor().is_none() {
+            drop(tokio::time::timeout(FIRST_READ_TIMEOUT, stream.settled()).await);
+        }
+        let (mut changes, mut reported) = (stream.changes(), false);
+        loop {
+            if let Phase::Refused(error) = stream.phase()
+                && !std::mem::replace(&mut reported, true)
+            {
+                tracing::warn!(resource = stream.key.resource, %error, "the proxy cannot read one of its inputs and uses defaults");
+            }
+            update(
+                stream
+                    .snapshot()
+                    .map(|contents| contents.objects)
+                    .unwrap_or_default(),
+            );
+            read.cancel();
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn follow_config_maps(self: &Arc<Self>) {
+        let (config, inputs) = (&self.config, &self.inputs);
+        let leader_map = format!("leader-hub-{}", config.pool_name);
+        // A label value has at most 63 characters; a pool with a longer name has no such ConfigMap.
+        let names = if leader_map.len() > 63 {
+            FILTER_CONFIG_MAP.to_owned()
+        } else {
+            format!("{leader_map},{FILTER_CONFIG_MAP}")
+        };
+        let labels = format!("openyurt.io/configmap-name in ({names})");
+        let stream = self.input(
+            ["", "v1", "configmaps"],
+            &config.namespace,
+            &labels,
+            FieldSelector::everything(),
+        );
+        let update = |objects: Vec<Arc<Object>>| {
+            let named = |name: &str| {
+                objects
+                    .iter()
+                    .find(|object| object.name == name)
+                    .map(|object| &object.bytes[..])
+            };
+            lock(&inputs.selection).configure(named(FILTER_CONFIG_MAP));
+            let leadership =
+                match named(&leader_map).and_then(|json| serde_json::from_slice::<Value>(json).ok()) {
+                    Some(map) => Leadership::parse(&map["data"], &config.node_name),
+                    None => default_leadership(config),
+                };
+            if *inputs.leadership.borrow() != leadership {
+                inputs.leadership.send_replace(leadership);
+            }
+        };
+        self.follow(stream, &inputs.configured, update).await;
+    }
+
+    async fn follow_services(self: &Arc<Self>) {
+        let stream = self.input(["", "v1", "services"], "", "", FieldSelector::everything());
+        let mut known: Vec<Arc<Object>> = Vec::new();
+        let update = |objects: Vec<Arc<Object>>| {
+            let mut gone: BTreeMap<_, _> = known.iter().map(|it| ((&it.namespace, &it.name), it)).collect();
+            let mut changes = Vec::new();
+            for object in &objects {
+                if !gone
+                    .remove(&(&object.namespace, &object.name))
+                    .is_some_and(|old| Arc::ptr_eq(old, object))
+                {
+                    changes.push((object, Some(&object.bytes[..])));
+                }
+            }
+            changes.extend(gone.into_values().map(|object| (object, None)));
+            if !changes.is_empty() {
+                self.change_topology(|topology| {
+                    let changed = changes
+                        .iter()
+                        .filter(|(it, json)| topology.set_service(&it.namespace, &it.name, *json));
+                    changed.count() > 0
+                });
+            }
+            known = objects;
+        };
+        self.follow(stream, &self.inputs.services_read, update).await;
+    }
+
+    async fn follow_pool(self: &Arc<Self>) {
+        let (config, pool) = (&self.config, &self.config.pool_name);
+        let stream = if config.node_bucket_topology {
+            let labels = format!("openyurt.io/pool-name={pool}");
+            self.input(
+                ["apps.openyurt.io", "v1alpha1", "nodebuckets"],
+                "",
+                &labels,
+                FieldSelector::everything(),
+            )
+        } else if config.node_pool_topology {
+            self.input(
+                ["apps.openyurt.io", "v1beta2", "nodepools"],
+                "",
+                "",
+                FieldSelector::name(pool),
+            )
+        } else {
+            None
+        };
+        let update = |objects: Vec<Arc<Object>>| {
+            self.change_topology(|topology| {
+                topology.set_pool(objects.iter().map(|object| &object.bytes[..]))
+            });
+        };
+        self.follow(stream, &self.inputs.pool_read, update).await;
+    }
+
+    /// Publishes a changed copy of the topology if `change` says that it differs.
+    fn change_topology(&self, change: impl FnOnce(&mut Topology) -> bool) {
+        let mut topology = Topology::clone(&self.inputs.topology.borrow());
+        if change(&mut topology) {
+            self.inputs.topology.send_replace(Arc::new(topology));
+        }
+    }
+
+    async fn follow_tenant(self: &Arc<Self>) {
+        let stream = self
+            .config
+            .tenant()
+            .and_then(|tenant| self.input(["", "v1", "secrets"], tenant, "", FieldSelector::everything()));
+        let update = |objects: Vec<Arc<Object>>| {
+            *lock(&self.inputs.tenant_token) = objects.iter().find_map(|object| default_token(&object.bytes));
+        };
+        self.follow(stream, &self.inputs.tenant_read, update).await;
+    }
+}
+
+/// The `Authorization` header for a Secret, if it holds the token of the service account `default`.
+fn default_token(json: &[u8]) -> Option<HeaderValue> {
+    let secret: Value = serde_json::from_slice(json).ok()?;
+    let is_default = secret["type"] == "kubernetes.io/service-account-token"
+        && secret["metadata"]["annotations"]["kubernetes.io/service-account.name"] == "default";
+    let token = STANDARD
+        .decode(secret["data"]["token"].as_str().filter(|_| is_default)?)
+        .ok()?;
+    HeaderValue::from_bytes(&[b"Bearer ", token.trim_ascii()].concat()).ok()
+}

@@ -1,0 +1,219 @@
+//! Lists: from a live stream if the client allows stale data, else forwarded and stored; from the mirror as a last resort.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use edge_policy::scope::Scope;
+use http::Response;
+use machinery::selector::FieldSelector;
+use machinery::{ApiError, Reason};
+use mirror::Object;
+use rest::Body;
+use rest::negotiate::Form;
+use rest::options::{ListOptions, Match};
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::forward::BUFFER_LIMIT;
+use super::present::View;
+use super::stream::{INEXACT, PartialList, Phase, Stream};
+use super::sync::LIST_LIMIT;
+use super::wire::{Failure, Page};
+use super::{Answer, Call, Proxy};
+
+/// Begins the proxy's own continue tokens. The cloud's are base64, which has no dot.
+const TOKEN_PREFIX: &str = "edge.";
+
+/// The resourceVersion of a paged list, and the namespace and name of the last object returned.
+type Continuation = (u64, String, String);
+
+/// 410, after which a client lists again.
+pub(super) fn expired(message: &str) -> ApiError {
+    ApiError::new(Reason::Expired, message)
+}
+
+impl Call {
+    pub(super) fn scope(&self, options: &ListOptions) -> Scope {
+        // The deprecated `/watch/` paths name one object.
+        let named = (!self.info.name.is_empty()).then(|| FieldSelector::name(&self.info.name));
+        Scope {
+            namespace: self.namespace().to_owned(),
+            labels: options.labels.clone(),
+            fields: named.unwrap_or_else(|| options.fields.clone()),
+        }
+    }
+}
+
+impl Proxy {
+    pub(super) async fn list(self: &Arc<Self>, call: &Call) -> Answer {
+        let (options, view) = (ListOptions::of_query(false, &call.query)?, self.view(call, true)?);
+        let scope = call.scope(&options);
+        let shared = self.shared_stream(call, &scope, None).await?;
+        let stream = shared
+            .as_deref()
+            .cloned()
+            .unwrap_or_else(|| self.stream(&call.collection, &scope));
+        if call.is_follower || options.token.starts_with(TOKEN_PREFIX) {
+            return page(view, &stream, &scope, &options)
+                .unwrap_or_else(|| Err(expired("the continue token has expired")));
+        }
+        let at_least = options.revision.parse::<u64>().ok();
+        if at_least.is_some()
+            && options.rule != Some(Match::Exact)
+            && options.token.is_empty()
+            && view.is_exact()
+        {
+            let is_live = match &shared {
+                Some(shared) => shared.phase() == Phase::Live,
+                None => {
+                    self.cloud.is_online() && self.subscribe(&stream, None).settled().await == Phase::Live
+                }
+            };
+            if is_live && stream.cursor() >= at_least {
+                return page(view, &stream, &scope, &options)
+                    .unwrap_or_else(|| Err(self.not_stored(call, None)));
+            }
+        }
+        let mut failure = None;
+        if self.cloud.is_online() {
+            let before = stream.cursor();
+            // A response that is too large to buffer is streamed, which filters cannot be applied to.
+            let limit = if call.filters.is_empty() {
+                BUFFER_LIMIT
+            } else {
+                LIST_LIMIT
+            };
+            match self
+                .fetch(
+                    call,
+                    call.outgoing_for_objects(Bytes::new(), view.accepted.form),
+                    limit,
+                )
+                .await
+            {
+                Ok(response) => {
+                    let page = Page::parse(response.body())
+                        .ok()
+                        .filter(|_| response.status().is_success());
+                    if matches!(response.status().as_u16(), 403 | 404) {
+                        self.revoke(&call.collection, &scope);
+                    }
+                    let Some(page) = page else {
+                        return Ok(response.map(Body::from));
+                    };
+                    self.learn_kind(&call.collection, &page.kind);
+                    let answer = forwarded(view, response, &page);
+                    store(&stream, before, &options, page, shared.is_none());
+                    self.mirror.touch(&stream.key);
+                    return answer;
+                }
+                Err(Failure::TooLarge(_)) if call.filters.is_empty() => {
+                    return self.relay(call, Body::empty(), None).await;
+                }
+                Err(other) => failure = Some(other),
+            }
+        }
+        if !options.token.is_empty() {
+            return Err(expired(
+                "the API server is unreachable, and only it can continue this list",
+            ));
+        }
+        if stream.phase() != Phase::Live {
+            self.derive(&stream);
+        }
+        self.mirror.touch(&stream.key);
+        page(view, &stream, &scope, &options).unwrap_or_else(|| Err(self.not_stored(call, failure)))
+    }
+}
+
+/// The cloud's list in the client's form.
+fn forwarded(view: View, response: Response<Bytes>, page: &Page) -> Answer {
+    if view.passes_lists() {
+        return Ok(response.map(Body::from));
+    }
+    if view.accepted.form == Form::Table {
+        return Ok(view.forwarded_table(response));
+    }
+    let mut answer = view.list(
+        page.items.iter().cloned().map(Arc::new).collect(),
+        page.metadata.clone(),
+    )?;
+    for warning in response.headers().get_all(http::header::WARNING) {
+        answer
+            .headers_mut()
+            .append(http::header::WARNING, warning.clone());
+    }
+    Ok(answer)
+}
+
+/// Learns from a forwarded page. The contents are replaced when the last page has arrived, if `is_whole` says that the
+/// list has the stream's scope and no watch keeps the stream current. `before` is the cursor before the request.
+fn store(stream: &Stream, before: Option<u64>, options: &ListOptions, mut page: Page, is_whole: bool) {
+    let version = page.version();
+    let is_consistent = options.revision.is_empty() && options.token.is_empty();
+    if is_consistent && version > INEXACT && before > Some(version) {
+        // The cluster was restored from a backup.
+        stream.clear();
+        stream.restart.notify_one();
+    }
+    stream.confirm(version);
+    let mut state = stream.state();
+    if !is_whole || matches!(state.phase, Phase::Live | Phase::Starting) {
+        return;
+    }
+    let mut items: Vec<Object> = match state.partial.take_if(|partial| partial.next == options.token) {
+        Some(partial) => partial.items,
+        None if options.token.is_empty() => Vec::new(),
+        None => return,
+    };
+    items.append(&mut page.items);
+    if page.next().is_empty() {
+        drop(state);
+        stream.replace(items, version);
+    } else if items.iter().map(|item| item.bytes.len()).sum::<usize>() <= LIST_LIMIT {
+        let (next, updated) = (page.next().to_owned(), Instant::now());
+        state.partial = Some(PartialList { next, items, updated });
+    }
+}
+
+/// One page of a stream's contents; `None` if it has none.
+fn page(view: View, stream: &Stream, scope: &Scope, options: &ListOptions) -> Option<Answer> {
+    let (contents, after) = match options.token.strip_prefix(TOKEN_PREFIX) {
+        None => (Arc::new(stream.snapshot()?), Default::default()),
+        Some(token) => {
+            let (version, namespace, name): Continuation =
+                serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token).ok()?).ok()?;
+            (stream.held(version)?, (namespace, name))
+        }
+    };
+    let (wanted, version) = (options.revision.parse().unwrap_or(0), contents.version);
+    if wanted > version || (options.rule == Some(Match::Exact) && wanted != version) {
+        return Some(Err(expired(&format!(
+            "resourceVersion {wanted} is not stored on this node ({version})"
+        ))));
+    }
+    // kube-apiserver ignores the limit for resourceVersion 0 too.
+    let limit = usize::try_from(options.limit)
+        .ok()
+        .filter(|limit| *limit > 0 && options.revision != "0");
+    let start = contents
+        .objects
+        .partition_point(|it| (&*it.namespace, &*it.name) <= (&*after.0, &*after.1));
+    let is_whole = *scope == stream.scope;
+    let selected = contents.objects[start..].iter();
+    let mut selected = selected.filter(|it| is_whole || scope.matches(&it.namespace, &it.name, &it.bytes));
+    let objects: Vec<_> = selected
+        .by_ref()
+        .take(limit.unwrap_or(usize::MAX))
+        .cloned()
+        .collect();
+    let mut metadata = json!({"resourceVersion": version.to_string()});
+    if let (Some(last), Some(_)) = (objects.last(), selected.next()) {
+        let token = json!([version, &*last.namespace, &*last.name]).to_string();
+        metadata["continue"] = format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(token)).into();
+        stream.hold(&contents);
+    }
+    Some(view.list(objects, metadata))
+}

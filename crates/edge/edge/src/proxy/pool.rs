@@ -1,0 +1,183 @@
+//! Pool-scope resources: one stream under the node's identity serves every caller whom the cloud allows to read it,
+//! the proxies of the pool's other nodes included.
+
+use std::sync::Arc;
+
+use edge_policy::scope::Scope;
+use machinery::{ApiError, Reason};
+use mirror::{NODE_CLASS, StreamKey};
+use serde_json::json;
+
+use super::forward::CALL_TIMEOUT;
+use super::identity::{Credential, RENEWAL_TIMEOUT};
+use super::stream::{Phase, Subscription};
+use super::wire::unavailable;
+use super::{Call, Proxy, lock};
+
+const ALLOWED: &[u8] = b"allowed";
+const DENIED: &[u8] = b"denied";
+
+pub(super) fn not_shared() -> ApiError {
+    ApiError::new(
+        Reason::Forbidden,
+        "edge proxy: the pool's port and client certificates are only for lists and watches of pool-scope resources",
+    )
+}
+
+/// The same collection under the node's identity.
+pub(super) fn of_node(collection: &StreamKey) -> StreamKey {
+    StreamKey {
+        class: NODE_CLASS.to_owned(),
+        ..collection.clone()
+    }
+}
+
+fn verdict_key(key: &StreamKey, verb: &str, namespace: &str, name: &str) -> String {
+    format!(
+        "verdict/{verb}/{}/{}/{namespace}/{name}/{}",
+        key.group, key.resource, key.class
+    )
+}
+
+impl Proxy {
+    pub(super) fn is_pool_scope(&self, key: &StreamKey) -> bool {
+        self.inputs
+            .leadership
+            .borrow()
+            .includes(&key.group, &key.version, &key.resource)
+    }
+
+    /// The leader in use, or this node if it leads.
+    pub(super) fn leader(&self) -> Option<String> {
+        if self.inputs.leadership.borrow().leads {
+            return Some(self.config.node_name.clone());
+        }
+        lock(&self.streams).values().find_map(|stream| {
+            let state = stream.state();
+            state.leader.clone().filter(|_| state.phase == Phase::Live)
+        })
+    }
+
+    /// The pool-scope stream that serves a list or watch. `None` if the caller needs a stream of its own.
+    pub(super) async fn shared_stream(
+        self: &Arc<Self>,
+        call: &Call,
+        scope: &Scope,
+        start: Option<u64>,
+    ) -> Result<Option<Subscription>, ApiError> {
+        let key = &call.collection;
+        let mut found = None;
+        if self.is_pool_scope(key)
+            && scope.is_evaluable(&key.group, &key.resource)
+            && self.authorize(call).await?
+        {
+            let subscription = self.subscribe(&self.stream(&of_node(key), &Scope::default()), start);
+            let phase = subscription.settled().await;
+            let usable = match phase {
+                // A follower is better off with another leader or the cloud than with data that may be stale.
+                _ if call.is_follower => subscription.serves_followers(),
+                Phase::Refused(_) => false,
+                Phase::Dormant | Phase::Starting | Phase::Live | Phase::Disconnected => {
+                    subscription.cursor().is_some()
+                }
+            };
+            found = usable.then_some(subscription);
+        }
+        if found.is_none() && call.is_follower {
+            return Err(unavailable(
+                "this node has no current copy of the resource for this caller",
+            ));
+        }
+        Ok(found)
+    }
+
+    /// Whether the cloud is known to allow a list or watch.
+    ///
+    /// # Errors
+    /// 403 if it is known to forbid it.
+    async fn authorize(&self, call: &Call) -> Result<bool, ApiError> {
+        let (info, class) = (&call.info, &call.collection.class);
+        if class == NODE_CLASS {
+            return Ok(true);
+        }
+        let name = if info.name.is_empty() {
+            &info.selected
+        } else {
+            &info.name
+        };
+        let key = verdict_key(&call.collection, &info.verb, call.namespace(), name);
+        let mut verdict = self.mirror.record(&key).map(|stored| stored == ALLOWED);
+        let is_current = verdict == Some(true) && lock(&self.identities).is_confirmed(&key);
+        if !is_current && self.cloud.is_online() {
+            let mut spec = json!({"resourceAttributes": {
+                "verb": &*info.verb, "group": &*info.group, "version": &*info.version, "resource": &*info.resource,
+                "namespace": call.namespace(), "name": &**name,
+            }});
+            let (credential, kind) = if let Credential::Certificate(user) = &call.credential {
+                (spec["user"], spec["groups"]) = (json!(user.name), json!(user.groups));
+                (&Credential::Node, "SubjectAccessReview")
+            } else {
+                (&call.credential, "SelfSubjectAccessReview")
+            };
+            let path = format!("/apis/authorization.k8s.io/v1/{}s", kind.to_lowercase());
+            let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": kind, "spec": spec});
+            let patience = if verdict.is_some() {
+                RENEWAL_TIMEOUT
+            } else {
+                CALL_TIMEOUT
+            };
+            if let Ok(Ok(review)) =
+                tokio::time::timeout(patience, self.post(credential, &path, &review)).await
+            {
+                let allowed = review["status"]["allowed"] == true;
+                self.mirror
+                    .put_record(&key, if allowed { ALLOWED } else { DENIED });
+                lock(&self.identities).confirm(&key);
+                verdict = Some(allowed);
+            }
+        }
+        match verdict {
+            Some(true) => Ok(true),
+            None => Ok(self.could_read(&call.collection, call.namespace())),
+            Some(false) => {
+                self.forget_verdicts(&call.collection, call.namespace());
+                let user = class.split('#').next().unwrap_or_default();
+                let place = match call.namespace() {
+                    "" => "at the cluster scope".to_owned(),
+                    namespace => format!("in the namespace {namespace:?}"),
+                };
+                let (verb, group, resource) = (&info.verb, &info.group, &info.resource);
+                let message = format!(
+                    "{resource} is forbidden: User {user:?} cannot {verb} resource {resource:?} in API group {group:?} {place}"
+                );
+                Err(ApiError::new(Reason::Forbidden, message).about(group, resource, ""))
+            }
+        }
+    }
+
+    /// The keys of the stored verdicts that let a class read all of a collection in a namespace.
+    fn grants(&self, collection: &StreamKey, namespace: &str) -> Vec<String> {
+        let keys = [
+            ("list", ""),
+            ("watch", ""),
+            ("list", namespace),
+            ("watch", namespace),
+        ];
+        let keys = keys.map(|(verb, namespace)| verdict_key(collection, verb, namespace, ""));
+        keys.into_iter()
+            .filter(|key| self.mirror.record(key).is_some_and(|it| it == ALLOWED))
+            .collect()
+    }
+
+    /// Whether the cloud last allowed a class to read all of a pool-scope collection in a namespace.
+    pub(super) fn could_read(&self, collection: &StreamKey, namespace: &str) -> bool {
+        self.is_pool_scope(collection) && !self.grants(collection, namespace).is_empty()
+    }
+
+    /// Withdraws the verdicts that a refusal by the cloud casts doubt on.
+    pub(super) fn forget_verdicts(&self, collection: &StreamKey, namespace: &str) {
+        for key in self.grants(collection, namespace) {
+            self.mirror.remove_record(&key);
+        }
+    }
+}

@@ -1,0 +1,352 @@
+//! Filters objects and encodes them as a client asks: JSON, YAML or protobuf; whole, as metadata or as a Table.
+//! Unfiltered JSON is never parsed. The entry type is [`View`].
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use edge_policy::filter::{FilterSet, Outcome, Topology};
+use edge_policy::scope::Scope;
+use http::header::{ACCEPT, CONTENT_TYPE};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use machinery::ApiError;
+use machinery::resource::join_api_version;
+use mirror::{Object, StreamKey};
+use rest::negotiate::{Accepted, Encoding, Form, Offer, negotiate};
+use rest::present::{Presenter, json_frame, partial};
+use rest::table::{IncludeObject, Subject};
+use rest::{Body, respond};
+use serde_json::{Value, json};
+
+use super::history::{Change, Kind};
+use super::streams::collection;
+use super::{Answer, Call, Proxy, wire};
+
+const META: &str = "meta.k8s.io/v1";
+
+/// How one client sees a resource.
+pub(super) struct View {
+    pub proxy: Arc<Proxy>,
+    pub accepted: Accepted,
+    pub filters: FilterSet,
+    /// What the service topology filter knows.
+    pub topology: Arc<Topology>,
+    collection: StreamKey,
+    include: IncludeObject,
+    table: Option<Presenter>,
+}
+
+fn kind_key(key: &StreamKey) -> String {
+    format!("kind/{}/{}/{}", key.group, key.version, key.resource)
+}
+
+fn builtin(key: &StreamKey) -> Option<&'static machinery::builtin::Resource> {
+    machinery::builtin::resource(&key.group, &key.version, &key.resource)
+}
+
+fn parse(json: &[u8]) -> Value {
+    serde_json::from_slice(json).unwrap_or_default()
+}
+
+impl Proxy {
+    /// The view that a request asks for.
+    ///
+    /// # Errors
+    /// 406 if the client accepts nothing that can be produced.
+    pub(super) fn view(self: &Arc<Self>, call: &Call, is_list: bool) -> Result<View, ApiError> {
+        let choose = |protobuf| {
+            negotiate(
+                call.header(ACCEPT),
+                Offer {
+                    protobuf,
+                    forms: true,
+                },
+            )
+        };
+        let mut accepted = choose(true)?;
+        if accepted.encoding == Encoding::Protobuf {
+            let has_protobuf = builtin(&call.collection)
+                .is_some_and(|resource| codec::protobuf::supports(&resource.api_version(), resource.kind));
+            if accepted.form == Form::Object && !has_protobuf {
+                accepted = choose(false)?;
+            } else if self.cloud_may_be_newer() {
+                // Protobuf is written by a built-in schema and would lose newer fields.
+                accepted = choose(false)
+                    .ok()
+                    .filter(|json| json.form == accepted.form)
+                    .unwrap_or(accepted);
+            }
+        }
+        accepted.fits(is_list)?;
+        let is_table = accepted.form == Form::Table;
+        let table = is_table.then(|| self.descriptor(&call.collection)).flatten();
+        let table =
+            table.map(|it| Presenter::new(it, Subject::Objects, accepted, &call.query, self.env.clone()));
+        Ok(View {
+            proxy: self.clone(),
+            accepted,
+            filters: call.filters,
+            topology: self.inputs.topology.borrow().clone(),
+            collection: call.collection.clone(),
+            include: if is_table {
+                IncludeObject::from_query(&call.query)?
+            } else {
+                IncludeObject::Metadata
+            },
+            table: table.transpose()?,
+        })
+    }
+
+    /// What Tables are made from. A custom resource has its printer columns only if the caller has read its CRD.
+    fn descriptor(&self, key: &StreamKey) -> Option<Arc<rest::resource::Descriptor>> {
+        if let Some(descriptor) = rest::resource::builtin::find(&key.group, &key.version, &key.resource) {
+            return Some(descriptor.clone());
+        }
+        let crds = collection(
+            &key.class,
+            "apiextensions.k8s.io",
+            "v1",
+            "customresourcedefinitions",
+        );
+        let stored = self.stored_object(&crds, "", &format!("{}.{}", key.resource, key.group));
+        let plain = json!({
+            "spec": {"group": key.group, "names": {"plural": key.resource}, "versions": [{"name": key.version}]},
+            "status": {"conditions": [{"type": "Established", "status": "True"}]},
+        });
+        let definitions = stored.map(|crd| parse(&crd.json)).into_iter().chain([plain]);
+        let mut versions = definitions.flat_map(|crd| rest::resource::custom::versions(&crd));
+        versions
+            .find(|descriptor| descriptor.version == key.version)
+            .map(Arc::new)
+    }
+
+    /// Stores the kind of a resource that is not built in: an empty list and a bookmark must name it.
+    pub(super) fn learn_kind(&self, key: &StreamKey, kind: &str) {
+        if !kind.is_empty() && builtin(key).is_none() {
+            self.mirror.put_record(&kind_key(key), kind.as_bytes());
+        }
+    }
+
+    fn kind(&self, key: &StreamKey) -> String {
+        let learned = || Some(String::from_utf8_lossy(&self.mirror.record(&kind_key(key))?).into_owned());
+        let of_objects = || {
+            let streams = self.streams_of(key, |_| true);
+            streams
+                .iter()
+                .find_map(|stream| wire::kind_of(&stream.snapshot()?.objects.first()?.bytes))
+        };
+        let known = builtin(key).map(|resource| resource.kind.to_owned());
+        known.or_else(learned).or_else(of_objects).unwrap_or_default()
+    }
+}
+
+impl View {
+    /// An object as the client may see it; `None` if a filter hides it.
+    pub(super) fn filter(&self, object: &Object) -> Option<Bytes> {
+        self.filter_with(&self.topology, object)
+    }
+
+    pub(super) fn filter_with(&self, topology: &Topology, object: &Object) -> Option<Bytes> {
+        let node = &self.proxy.inputs.node;
+        match self
+            .filters
+            .apply(node, topology, &object.namespace, &object.name, &object.bytes)
+        {
+            Outcome::Unchanged => Some(object.bytes.clone()),
+            Outcome::Changed(json) => Some(json.into()),
+            Outcome::Hidden => None,
+        }
+    }
+
+    /// Whether the proxy can present the resource just as the cloud would. It may lack a CRD's printer columns.
+    pub(super) fn is_exact(&self) -> bool {
+        self.accepted.form != Form::Table || builtin(&self.collection).is_some()
+    }
+
+    fn is_plain(&self) -> bool {
+        (self.accepted.encoding, self.accepted.form) == (Encoding::Json, Form::Object)
+    }
+
+    fn api_version(&self) -> String {
+        join_api_version(&self.collection.group, &self.collection.version)
+    }
+
+    fn shape(&self, object: Value) -> Value {
+        match (self.accepted.form, &self.table) {
+            (Form::Table, Some(table)) => table.object(object),
+            (Form::Metadata, _) => partial(&object),
+            (Form::Object | Form::Table, _) => object,
+        }
+    }
+
+    fn encode(&self, value: &Value) -> Result<Bytes, ApiError> {
+        respond::encode(self.accepted.encoding, &self.accepted.in_version(value))
+    }
+
+    /// The response for one object.
+    pub(super) fn object(&self, status: StatusCode, json: Bytes) -> Answer {
+        let filtered = (!self.filters.is_empty()).then(|| {
+            self.filters
+                .apply_to_body(&self.proxy.inputs.node, &self.topology, &json)
+        });
+        let json = filtered.flatten().map_or(json, Bytes::from);
+        let body = if self.is_plain() {
+            json
+        } else {
+            self.encode(&self.shape(parse(&json)))?
+        };
+        Ok(respond::bytes(
+            status,
+            self.accepted.encoding.content_type(),
+            body,
+        ))
+    }
+
+    /// The cloud's response about one object, with its status and headers.
+    pub(super) fn forwarded_object(&self, response: Response<Bytes>) -> Answer {
+        if !response.status().is_success() {
+            return Ok(response.map(Body::from));
+        }
+        let (mut head, json) = response.into_parts();
+        let answer = self.object(head.status, json)?;
+        head.headers.insert(
+            CONTENT_TYPE,
+            HeaderValue::from_static(self.accepted.encoding.content_type()),
+        );
+        Ok(Response::from_parts(head, answer.into_body()))
+    }
+
+    /// The cloud's Table, which was requested with whole objects, with as much of them as the client asked for.
+    pub(super) fn forwarded_table(&self, response: Response<Bytes>) -> Response<Body> {
+        response.map(|body| {
+            let mut table = parse(&body);
+            let Some(rows) = table.get_mut("rows").and_then(Value::as_array_mut) else {
+                return body.into();
+            };
+            for object in rows.iter_mut().filter_map(|row| row.get_mut("object")) {
+                match self.include {
+                    IncludeObject::None => *object = Value::Null,
+                    IncludeObject::Metadata => {
+                        *object = self.accepted.in_version(&partial(object)).into_owned()
+                    }
+                    IncludeObject::Object => {}
+                }
+            }
+            table.to_string().into()
+        })
+    }
+
+    /// Whether the cloud's JSON list is already what the client asked for.
+    pub(super) fn passes_lists(&self) -> bool {
+        self.is_plain() && self.filters.is_empty()
+    }
+
+    /// The response for a list. JSON is produced only as fast as the client reads it.
+    pub(super) fn list(self, objects: Vec<Arc<Object>>, metadata: Value) -> Answer {
+        let (api_version, kind) = match self.accepted.form {
+            Form::Metadata => (META.to_owned(), "PartialObjectMetadata".to_owned()),
+            Form::Object | Form::Table => (self.api_version(), self.proxy.kind(&self.collection)),
+        };
+        let mut list =
+            json!({"kind": format!("{kind}List"), "apiVersion": api_version, "metadata": metadata});
+        let content_type = self.accepted.encoding.content_type();
+        if self.is_plain() {
+            let mut head = list.to_string();
+            head.replace_range(head.len() - 1.., r#","items":["#);
+            let items = objects
+                .into_iter()
+                .filter_map(move |object| self.filter(&object))
+                .enumerate();
+            let items = items
+                .flat_map(|(index, json)| [Bytes::from_static(if index == 0 { b"" } else { b"," }), json]);
+            let parts = [Bytes::from(head)]
+                .into_iter()
+                .chain(items)
+                .chain([Bytes::from_static(b"]}\n")]);
+            return Ok(respond::parts(content_type, parts, &HeaderMap::new()));
+        }
+        let items = objects
+            .iter()
+            .filter_map(|object| self.filter(object))
+            .map(|json| parse(&json));
+        let body = match (&self.table, self.accepted.encoding) {
+            (Some(table), _) => self.encode(&table.list(items.collect(), list["metadata"].take()))?,
+            (None, Encoding::Protobuf) => {
+                codec::protobuf::encode_list(&list, items.map(|item| self.shape(item)))
+                    .map_err(respond::unencodable)?
+            }
+            (None, Encoding::Json | Encoding::Yaml) => {
+                list["items"] = items.map(|item| self.shape(item)).collect();
+                self.encode(&list)?
+            }
+        };
+        Ok(respond::bytes(StatusCode::OK, content_type, body))
+    }
+
+    /// The watch event for a change, if the client's scope includes the object before or after it.
+    pub(super) fn change(&self, scope: &Scope, change: &Change) -> Option<Bytes> {
+        let selects = |object: &Object| scope.matches(&object.namespace, &object.name, &object.bytes);
+        let object = &change.object;
+        let event = match (&change.kind, selects(object)) {
+            (Kind::Added, true) => "ADDED",
+            (Kind::Modified { previous }, true) if !selects(previous) => "ADDED",
+            (Kind::Modified { .. }, true) => "MODIFIED",
+            (Kind::Modified { previous }, false) if selects(previous) => "DELETED",
+            (Kind::Deleted, true) => "DELETED",
+            (Kind::Added | Kind::Modified { .. } | Kind::Deleted, false) => return None,
+        };
+        let (event, json) = self
+            .filter(object)
+            .map_or_else(|| ("DELETED", object.bytes.clone()), |json| (event, json));
+        if (self.accepted.encoding, self.accepted.form) == (Encoding::Protobuf, Form::Object)
+            && json.as_ptr() == object.bytes.as_ptr()
+            && let Some(encoded) = change
+                .protobuf
+                .get_or_init(|| codec::protobuf::encode(&parse(&json)).ok())
+        {
+            return Some(codec::protobuf::watch_frame(event, encoded));
+        }
+        Some(self.event(event, &json))
+    }
+
+    /// A watch event for an object that is filtered already.
+    pub(super) fn event(&self, event: &str, json: &[u8]) -> Bytes {
+        if self.is_plain() {
+            json_frame(event, json)
+        } else {
+            self.frame(event, &self.shape(parse(json)))
+        }
+    }
+
+    /// A bookmark. `initial_end` marks the end of a streaming list.
+    pub(super) fn bookmark(&self, version: u64, initial_end: bool) -> Bytes {
+        if let Some(table) = &self.table {
+            return table.bookmark(&version.to_string(), initial_end);
+        }
+        let mut metadata = json!({"resourceVersion": version.to_string()});
+        if initial_end {
+            metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
+        }
+        let kind = self.proxy.kind(&self.collection);
+        self.frame(
+            "BOOKMARK",
+            &self.shape(json!({"kind": kind, "apiVersion": self.api_version(), "metadata": metadata})),
+        )
+    }
+
+    /// The last event of a watch that cannot go on.
+    pub(super) fn failure(&self, error: &ApiError) -> Bytes {
+        self.frame("ERROR", &error.to_value())
+    }
+
+    fn frame(&self, event: &str, value: &Value) -> Bytes {
+        let value = self.accepted.in_version(value);
+        match self.accepted.encoding {
+            Encoding::Json | Encoding::Yaml => json_frame(event, value.to_string().as_bytes()),
+            Encoding::Protobuf => codec::protobuf::encode_watch_event(event, &value)
+                .or_else(|error| {
+                    codec::protobuf::encode_watch_event("ERROR", &respond::unencodable(error).to_value())
+                })
+                .unwrap_or_default(),
+        }
+    }
+}

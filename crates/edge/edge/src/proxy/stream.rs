@@ -1,0 +1,334 @@
+//! One shared view of the cloud: its objects in the mirror, its cursor and history, and who uses it. How it is kept
+//! current is in `sync`. The entry type is [`Stream`].
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use edge_policy::scope::Scope;
+use machinery::ApiError;
+use mirror::{Event, Integrity, Mirror, Object, StreamKey};
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use super::history::{History, Kind};
+use super::objects::record_key;
+use super::wire::{self, WatchEvent};
+
+/// The cursor of contents that match no state of the cloud exactly: imported from YurtHub, or damaged on disk. They are
+/// served, but a watch on the cloud cannot resume from them.
+pub(super) const INEXACT: u64 = 1;
+/// How long an unfinished paged list can be continued.
+const PAGING_TIME: Duration = Duration::from_secs(120);
+/// Unfinished paged lists for each stream.
+const PAGED_LISTS: usize = 8;
+
+/// How a stream relates to its source.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) enum Phase {
+    /// Nobody uses it, and no task keeps it current.
+    #[default]
+    Dormant,
+    /// Its task is listing or catching up, and has not failed yet.
+    Starting,
+    /// A watch on the cloud or a leader is open and has caught up.
+    Live,
+    /// No source is reachable; the task keeps trying.
+    Disconnected,
+    /// The cloud refused the list or the watch.
+    Refused(ApiError),
+}
+
+/// A stream's objects at one resourceVersion, ordered by namespace and name.
+#[derive(Debug)]
+pub(super) struct Contents {
+    pub version: u64,
+    pub objects: Vec<Arc<Object>>,
+}
+
+/// The first pages of a list that a client is reading from the cloud.
+#[derive(Debug)]
+pub(super) struct PartialList {
+    pub next: String,
+    pub items: Vec<Object>,
+    pub updated: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub phase: Phase,
+    /// The resourceVersion of the contents; `None` until there has been a whole list.
+    pub cursor: Option<u64>,
+    /// The highest resourceVersion that the cloud is known to have reached.
+    pub confirmed: u64,
+    pub history: History,
+    pub subscribers: usize,
+    /// When the last subscriber left.
+    pub idle_since: Option<Instant>,
+    /// When the source last sent anything.
+    pub heard: Option<Instant>,
+    /// The leader that it reads from.
+    pub leader: Option<String>,
+    pub partial: Option<PartialList>,
+    /// What clients are paging through.
+    paged: VecDeque<(Instant, Arc<Contents>)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Stream {
+    pub key: StreamKey,
+    pub scope: Scope,
+    /// Makes the task start a new attempt at once.
+    pub restart: Notify,
+    mirror: Mirror,
+    state: Mutex<State>,
+    changed: watch::Sender<()>,
+}
+
+impl Stream {
+    /// A dormant stream with whatever the mirror holds for its key.
+    pub(super) fn new(key: StreamKey, scope: Scope, mirror: Mirror) -> Self {
+        let cursor = mirror.stream(&key).and_then(|stored| match stored.integrity {
+            Integrity::Synced => Some(wire::version(&stored.resource_version).max(INEXACT)),
+            // The kubelet kills every pod that is missing from its list.
+            Integrity::Incomplete if key.resource == "pods" => None,
+            Integrity::Stale | Integrity::Incomplete | Integrity::Imported => Some(INEXACT),
+        });
+        let mut state = State {
+            cursor,
+            ..State::default()
+        };
+        state.history.reset(cursor.unwrap_or(0));
+        Self {
+            key,
+            scope,
+            restart: Notify::new(),
+            mirror,
+            state: Mutex::new(state),
+            changed: watch::Sender::new(()),
+        }
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn cursor(&self) -> Option<u64> {
+        self.state().cursor
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        self.state().phase.clone()
+    }
+
+    /// Fires when the phase, the cursor or the contents change.
+    pub(super) fn changes(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+
+    pub(super) fn set_phase(&self, phase: Phase) {
+        let mut state = self.state();
+        if state.phase != phase {
+            state.phase = phase;
+            self.changed.send_replace(());
+        }
+    }
+
+    /// Whether it is current and read from the cloud itself, which rules out cycles among leaders.
+    pub(super) fn serves_followers(&self) -> bool {
+        let state = self.state();
+        state.phase == Phase::Live && state.leader.is_none()
+    }
+
+    pub(super) fn confirm(&self, version: u64) {
+        let mut state = self.state();
+        state.confirmed = state.confirmed.max(version);
+    }
+
+    /// The contents. The lock makes them agree with the history.
+    pub(super) fn contents(&self, state: &State) -> Option<Contents> {
+        Some(Contents {
+            version: state.cursor?,
+            objects: self.mirror.snapshot(&self.key)?.objects,
+        })
+    }
+
+    pub(super) fn snapshot(&self) -> Option<Contents> {
+        self.contents(&self.state())
+    }
+
+    /// Keeps contents for the later pages of a list.
+    pub(super) fn hold(&self, contents: &Arc<Contents>) {
+        let paged = &mut self.state().paged;
+        paged.retain(|(_, held)| held.version != contents.version);
+        paged.truncate(PAGED_LISTS - 1);
+        paged.push_front((Instant::now(), contents.clone()));
+    }
+
+    pub(super) fn held(&self, version: u64) -> Option<Arc<Contents>> {
+        let state = self.state();
+        let found = state.paged.iter().find(|(_, held)| held.version == version);
+        found.map(|(_, held)| held.clone())
+    }
+
+    /// Frees what has been kept long enough.
+    pub(super) fn trim(&self, now: Instant) {
+        let mut state = self.state();
+        state.history.trim(now);
+        state.paged.retain(|(since, _)| now - *since < PAGING_TIME);
+        state
+            .partial
+            .take_if(|partial| now - partial.updated > PAGING_TIME);
+    }
+
+    /// Applies an event of the source. One that is older than the contents changes nothing.
+    pub(super) fn apply(&self, event: WatchEvent) {
+        let mut state = self.state();
+        let Some(cursor) = state.cursor else { return };
+        let key = &self.key;
+        match event {
+            WatchEvent::Bookmark(version) if version > cursor => {
+                self.mirror.bookmark(key, &version.to_string());
+                state.cursor = Some(version);
+            }
+            WatchEvent::Put(object) if wire::version(&object.resource_version) > cursor => {
+                let text = object.resource_version.clone();
+                let version = wire::version(&text);
+                if let Some(event) = self.mirror.apply(key, mirror::Change::Put(object), &text) {
+                    self.record(&mut state.history, vec![event], cursor);
+                }
+                state.cursor = Some(version);
+            }
+            // A deletion that a leader found by relisting carries the cursor from before the relist.
+            WatchEvent::Delete(object) if wire::version(&object.resource_version) >= cursor => {
+                let version = wire::version(&object.resource_version);
+                let (namespace, name) = (object.namespace.clone(), object.name.clone());
+                let change = mirror::Change::Delete { namespace, name };
+                state.cursor = Some(version);
+                if self.mirror.apply(key, change, &object.resource_version).is_some() {
+                    self.record_deletion(&mut state.history, version.max(cursor + 1), object);
+                }
+            }
+            WatchEvent::Bookmark(_) | WatchEvent::Put(_) | WatchEvent::Delete(_) => return,
+        }
+        self.changed.send_replace(());
+    }
+
+    /// Replaces the contents with a whole list, unless that is older. Watchers receive the difference.
+    pub(super) fn replace(&self, objects: Vec<Object>, version: u64) {
+        let version = version.max(INEXACT);
+        let mut state = self.state();
+        if state.cursor.is_some_and(|cursor| cursor > version) {
+            return;
+        }
+        let events = self.mirror.replace(&self.key, objects, &version.to_string());
+        match state.cursor.replace(version) {
+            None => state.history.reset(version),
+            // Lists without a resourceVersion, such as those of metrics, cannot be watched.
+            Some(_) if version == INEXACT => state.history.reset(version),
+            Some(cursor) => {
+                self.record(&mut state.history, events, cursor);
+                state.history.skip(cursor, version);
+            }
+        }
+        self.changed.send_replace(());
+    }
+
+    /// Drops the contents. Open watches end with 410.
+    pub(super) fn clear(&self) {
+        let mut state = self.state();
+        self.mirror.remove_stream(&self.key);
+        (state.cursor, state.confirmed) = (None, 0);
+        state.history.reset(0);
+        state.paged.clear();
+        self.changed.send_replace(());
+    }
+
+    /// Adds changes that happened after `cursor`. Deletions come first and carry `cursor`, and the rest are in order of
+    /// resourceVersion, so that a client that resumes from any of them misses nothing.
+    fn record(&self, history: &mut History, events: Vec<Event>, cursor: u64) {
+        let mut puts = Vec::new();
+        let mut delete = |old: &Object| {
+            let json = wire::with_version(&old.bytes, cursor);
+            let last = Object::new(&old.namespace, &old.name, &old.uid, &cursor.to_string(), &json);
+            self.record_deletion(history, cursor + 1, last);
+        };
+        for event in events {
+            match event {
+                Event::Added(new) => puts.push((Kind::Added, new)),
+                Event::Modified { old, new } if old.uid != new.uid => {
+                    delete(&old);
+                    puts.push((Kind::Added, new));
+                }
+                // A list and a watch may spell the same state differently.
+                Event::Modified { old, new }
+                    if old.resource_version == new.resource_version && cursor != INEXACT => {}
+                Event::Modified { old, new } => puts.push((Kind::Modified { previous: old }, new)),
+                Event::Deleted(old) => delete(&old),
+            }
+        }
+        puts.sort_by_key(|(_, object)| wire::version(&object.resource_version));
+        for (kind, object) in puts {
+            history.push(
+                wire::version(&object.resource_version).max(cursor + 1),
+                kind,
+                object,
+            );
+        }
+    }
+
+    fn record_deletion(&self, history: &mut History, order: u64, object: Object) {
+        self.mirror
+            .remove_record(&record_key(&self.key, &object.namespace, &object.name));
+        history.push(order, Kind::Deleted, Arc::new(object));
+    }
+}
+
+/// Keeps a stream current for as long as it is held.
+#[derive(Debug)]
+pub(super) struct Subscription(Arc<Stream>);
+
+impl Subscription {
+    /// `state` is the stream's own.
+    pub(super) fn new(stream: &Arc<Stream>, state: &mut State) -> Self {
+        state.subscribers += 1;
+        state.idle_since = None;
+        Self(stream.clone())
+    }
+
+    /// Waits until the stream is live or has failed, and returns its phase. With stored contents to serve it does not
+    /// wait long.
+    pub(super) async fn settled(&self) -> Phase {
+        let patience = Duration::from_secs(if self.cursor().is_some() { 3 } else { 50 });
+        let deadline = Instant::now() + patience;
+        let mut changes = self.changes();
+        loop {
+            let phase = self.phase();
+            if phase != Phase::Starting
+                || tokio::time::timeout_at(deadline, changes.changed())
+                    .await
+                    .is_err()
+            {
+                return phase;
+            }
+        }
+    }
+}
+
+impl std::ops::Deref for Subscription {
+    type Target = Arc<Stream>;
+
+    fn deref(&self) -> &Arc<Stream> {
+        &self.0
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.subscribers -= 1;
+        if state.subscribers == 0 {
+            state.idle_since = Some(Instant::now());
+        }
+    }
+}

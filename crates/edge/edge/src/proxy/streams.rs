@@ -1,0 +1,227 @@
+//! All streams, running or dormant: subscribing, deriving one from a wider one, and garbage collection.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use edge_policy::scope::Scope;
+use jiff::SignedDuration;
+use machinery::selector::{FieldSelector, LabelSelector};
+use mirror::{Mirror, Object, StreamKey};
+use tokio::time::Instant;
+
+use super::stream::{INEXACT, Phase, Stream, Subscription};
+use super::{Proxy, lock, sync};
+use crate::status::StreamStatus;
+
+/// How often memory is freed.
+const SWEEP_PERIOD: Duration = Duration::from_secs(10);
+/// A dormant stream is removed when it has not been used for this long...
+const RETENTION: SignedDuration = SignedDuration::from_hours(30 * 24);
+/// ...or this long if it holds Secrets.
+const SECRET_RETENTION: SignedDuration = SignedDuration::from_hours(24);
+/// Beyond so many dormant streams, or objects in them, the least recently used are removed, the node's last.
+const DORMANT_STREAMS: usize = 5_000;
+const DORMANT_OBJECTS: usize = 100_000;
+
+pub(super) type Streams = BTreeMap<StreamKey, Arc<Stream>>;
+
+/// The streams that the mirror holds.
+pub(super) fn load(mirror: &Mirror) -> Streams {
+    let stored = mirror.streams().into_iter().filter_map(|info| {
+        let scope = Scope {
+            namespace: info.key.namespace.clone(),
+            labels: LabelSelector::parse(&info.key.label_selector).ok()?,
+            fields: FieldSelector::parse(&info.key.field_selector).ok()?,
+        };
+        Some((
+            info.key.clone(),
+            Arc::new(Stream::new(info.key, scope, mirror.clone())),
+        ))
+    });
+    stored.collect()
+}
+
+/// The key of all objects of a resource, as a credential class sees them.
+pub(super) fn collection(class: &str, group: &str, version: &str, resource: &str) -> StreamKey {
+    StreamKey {
+        class: class.to_owned(),
+        group: group.to_owned(),
+        version: version.to_owned(),
+        resource: resource.to_owned(),
+        ..StreamKey::default()
+    }
+}
+
+impl Proxy {
+    /// The stream of a collection within a scope. A new one is dormant and has no contents.
+    pub(super) fn stream(&self, collection: &StreamKey, scope: &Scope) -> Arc<Stream> {
+        let key = StreamKey {
+            namespace: scope.namespace.clone(),
+            label_selector: scope.labels.to_string(),
+            field_selector: scope.fields.to_string(),
+            ..collection.clone()
+        };
+        let new = |key: &StreamKey| Arc::new(Stream::new(key.clone(), scope.clone(), self.mirror.clone()));
+        lock(&self.streams).entry(key).or_insert_with_key(new).clone()
+    }
+
+    /// The streams of a collection that satisfy a condition.
+    pub(super) fn streams_of(
+        &self,
+        collection: &StreamKey,
+        wanted: impl Fn(&Stream) -> bool,
+    ) -> Vec<Arc<Stream>> {
+        let streams = lock(&self.streams);
+        let same = streams.range(collection..).take_while(|(key, _)| {
+            (&key.class, &key.group, &key.version, &key.resource)
+                == (
+                    &collection.class,
+                    &collection.group,
+                    &collection.version,
+                    &collection.resource,
+                )
+        });
+        same.map(|(_, stream)| stream)
+            .filter(|stream| wanted(stream))
+            .cloned()
+            .collect()
+    }
+
+    /// Starts a stream unless it is running. If it has no contents, it first lists at `start`, so that a watch from there
+    /// misses nothing.
+    pub(super) fn subscribe(self: &Arc<Self>, stream: &Arc<Stream>, start: Option<u64>) -> Subscription {
+        self.mirror.touch(&stream.key);
+        let mut state = stream.state();
+        match state.phase {
+            Phase::Dormant => {
+                state.phase = Phase::Starting;
+                tokio::spawn(sync::run(self.clone(), stream.clone(), start));
+            }
+            // Permissions change: the node authorizer grants a Secret only once it has seen the pod.
+            Phase::Refused(_) => {
+                state.phase = Phase::Starting;
+                stream.restart.notify_one();
+            }
+            Phase::Starting | Phase::Live | Phase::Disconnected => {}
+        }
+        Subscription::new(stream, &mut state)
+    }
+
+    /// Fills a stream that cannot reach its source from a newer stream of the same class that covers it.
+    pub(super) fn derive(&self, stream: &Stream) {
+        let (key, scope) = (&stream.key, &stream.scope);
+        let all = collection(&key.class, &key.group, &key.version, &key.resource);
+        let evaluable = scope.is_evaluable(&key.group, &key.resource);
+        let wider = self.streams_of(&all, |other| evaluable && other.scope.covers(scope));
+        let newest = wider.iter().max_by_key(|other| other.cursor());
+        if let Some(newest) = newest.filter(|newest| newest.cursor() > stream.cursor())
+            && let Some(contents) = newest.snapshot()
+        {
+            self.mirror.touch(&newest.key);
+            let selected = contents
+                .objects
+                .iter()
+                .filter(|it| scope.matches(&it.namespace, &it.name, &it.bytes));
+            let objects: Vec<Object> = selected.map(|object| Object::clone(object)).collect();
+            // The kubelet kills every pod that is missing from its list, and inexact contents may lack them.
+            if !(objects.is_empty() && contents.version == INEXACT && key.resource == "pods") {
+                stream.replace(objects, contents.version);
+            }
+        }
+        if let Some(name) = scope.fields.exact_name()
+            && *scope == Scope::object(&scope.namespace, name)
+            && stream.cursor().is_none()
+            && !self.cloud.is_online()
+        {
+            let object = self.stored_object(&all, &scope.namespace, name);
+            let object = object.and_then(|found| Object::from_json(&found.json).ok());
+            stream.replace(object.into_iter().collect(), INEXACT);
+        }
+    }
+
+    pub(super) fn stream_statuses(&self) -> Vec<StreamStatus> {
+        let streams: Vec<_> = lock(&self.streams).values().cloned().collect();
+        let statuses = streams.iter().filter_map(|stream| {
+            let (key, stored, state) = (&stream.key, self.mirror.stream(&stream.key)?, stream.state());
+            let stored_age = self
+                .env
+                .now()
+                .duration_since(stored.updated)
+                .as_secs()
+                .max(0)
+                .unsigned_abs();
+            let selectors = format!("{},{}", key.label_selector, key.field_selector);
+            Some(StreamStatus {
+                resource: format!("{}.{}", key.resource, key.group)
+                    .trim_end_matches('.')
+                    .to_owned(),
+                namespace: key.namespace.clone(),
+                selector: selectors.trim_matches(',').to_owned(),
+                user: key.class.clone(),
+                source: match (state.phase == Phase::Live, &state.leader) {
+                    (true, Some(_)) => "leader",
+                    (true, None) => "cloud",
+                    (false, _) => "disk",
+                }
+                .to_owned(),
+                objects: stored.objects,
+                watchers: state.subscribers,
+                age_seconds: state.heard.map_or(stored_age, |heard| heard.elapsed().as_secs()),
+            })
+        });
+        statuses.collect()
+    }
+
+    /// Frees memory every few seconds, and collects garbage every `--gc-frequency` while online.
+    pub(super) async fn sweep(&self) {
+        let mut collected = Instant::now();
+        loop {
+            tokio::time::sleep(SWEEP_PERIOD).await;
+            let now = Instant::now();
+            lock(&self.streams).retain(|_, stream| {
+                stream.trim(now);
+                let state = stream.state();
+                Arc::strong_count(stream) > 1 || state.cursor.is_some() || state.partial.is_some()
+            });
+            self.retain_volume_records();
+            let due = self.cloud.is_online() && now - collected >= self.config.gc_period;
+            if due {
+                collected = now;
+            }
+            if due || self.mirror.stats().streams > DORMANT_STREAMS {
+                self.collect_garbage();
+            }
+        }
+    }
+
+    fn collect_garbage(&self) {
+        let mut stored = self.mirror.streams();
+        stored.sort_by_key(|info| (info.key.class != mirror::NODE_CLASS, std::cmp::Reverse(info.used)));
+        let (mut streams, mut objects) = (0, 0);
+        for info in stored {
+            let Some(stream) = lock(&self.streams).get(&info.key).cloned() else {
+                self.mirror.remove_stream(&info.key);
+                continue;
+            };
+            if stream.phase() != Phase::Dormant {
+                self.mirror.touch(&info.key);
+                continue;
+            }
+            let retention = if info.key.resource == "secrets" {
+                SECRET_RETENTION
+            } else {
+                RETENTION
+            };
+            if (self.cloud.is_online() && self.env.now().duration_since(info.used) > retention)
+                || streams == DORMANT_STREAMS
+                || objects + info.objects > DORMANT_OBJECTS
+            {
+                stream.clear();
+            } else {
+                streams += 1;
+                objects += info.objects;
+            }
+        }
+    }
+}

@@ -1,0 +1,413 @@
+//! The task that keeps one stream current: list once, then watch from the cursor, on a pool leader or the cloud.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clock::Backoff;
+use http::header::{ACCEPT_ENCODING, USER_AGENT};
+use http::{HeaderValue, Method, Response};
+use http_body_util::BodyExt as _;
+use machinery::{ApiError, Reason};
+use mirror::NODE_CLASS;
+use rest::Body;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::forward::{encode, json_request, path_of};
+use super::stream::{INEXACT, Phase, Stream};
+use super::wire::{self, EventDecoder, Failure, Page};
+use super::{Proxy, lock};
+use crate::cloud::Remote;
+
+/// A leader promises with this response header to send a bookmark every so many seconds.
+pub(super) const HEARTBEAT_HEADER: &str = "x-tombolo-heartbeat";
+/// How long a stream runs on without subscribers.
+const LINGER: Duration = Duration::from_secs(60);
+/// A resumed watch has caught up when nothing has arrived for this long...
+const QUIET: Duration = Duration::from_millis(100);
+/// ...or after this long.
+const CATCH_UP: Duration = Duration::from_secs(2);
+/// How long a leader may take to answer a watch, and a list.
+const LEADER_WATCH_TIMEOUT: Duration = Duration::from_secs(5);
+const LEADER_LIST_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a page of a list may take on a slow link.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(600);
+const PAGE_SIZE: usize = 500;
+/// The largest list that is mirrored, in bytes.
+pub(super) const LIST_LIMIT: usize = 256 << 20;
+
+enum Source {
+    Cloud,
+    Leader {
+        node: String,
+        address: SocketAddr,
+        remote: Remote,
+    },
+}
+
+struct Task {
+    proxy: Arc<Proxy>,
+    stream: Arc<Stream>,
+    /// The resourceVersion to list at first.
+    start: Option<u64>,
+    /// The cloud no longer has the cursor.
+    expired: bool,
+    backoff: Backoff,
+    /// Leaders that failed, and when to try them again.
+    avoided: BTreeMap<SocketAddr, (Instant, Backoff)>,
+}
+
+/// Runs until the stream has had no subscriber for a while.
+pub(super) async fn run(proxy: Arc<Proxy>, stream: Arc<Stream>, start: Option<u64>) {
+    let unused = async {
+        loop {
+            sleep(LINGER / 4).await;
+            let mut state = stream.state();
+            if state.idle_since.is_some_and(|since| since.elapsed() >= LINGER) {
+                state.phase = Phase::Dormant;
+                return;
+            }
+        }
+    };
+    let task = Task {
+        proxy: proxy.clone(),
+        stream: stream.clone(),
+        start,
+        expired: false,
+        backoff: Backoff::new(Duration::from_millis(200), Duration::from_secs(10)),
+        avoided: BTreeMap::new(),
+    };
+    tokio::select! {
+        biased;
+        () = proxy.stop.cancelled() => stream.set_phase(Phase::Disconnected),
+        () = unused => proxy.mirror.touch(&stream.key),
+        () = task.run() => {}
+    }
+}
+
+impl Task {
+    async fn run(mut self) {
+        let (stream, mut link) = (self.stream.clone(), self.proxy.cloud.link());
+        let mut leadership = self.proxy.inputs.leadership.subscribe();
+        let key = &stream.key;
+        let shareable = key.class == NODE_CLASS && stream.scope == Default::default();
+        loop {
+            link.mark_unchanged();
+            leadership.mark_unchanged();
+            let attempt = async {
+                let delay = self.attempt(shareable).await;
+                drop(timeout(delay, link.changed()).await);
+            };
+            tokio::select! {
+                () = attempt => {}
+                () = stream.restart.notified() => {}
+                _ = leadership.changed(), if shareable => {}
+            }
+        }
+    }
+
+    /// Follows one source for as long as that works. Returns how long to wait before the next attempt.
+    async fn attempt(&mut self, shareable: bool) -> Duration {
+        let began = Instant::now();
+        let Some(source) = self.choose(shareable) else {
+            self.stream.set_phase(Phase::Disconnected);
+            return Duration::from_secs(if self.avoided.is_empty() { 60 } else { 1 });
+        };
+        let result = self.follow(&source).await;
+        let lasted = began.elapsed() > CATCH_UP;
+        if let Source::Leader { node, address, .. } = source {
+            if lasted && self.stream.phase() == Phase::Live {
+                self.avoided.remove(&address);
+            }
+            // The cloud may still have a cursor that the leader has not, and resuming costs less than a list.
+            let expired = matches!(&result, Err(Failure::Status(error)) if error.code == 410);
+            if expired && !self.expired && !self.proxy.cloud.is_online() {
+                self.expired = true;
+            } else if result.is_err() || !lasted {
+                let error = result.err().map(tracing::field::display);
+                tracing::info!(
+                    leader = node,
+                    resource = self.stream.key.resource,
+                    error,
+                    "leaving a pool leader"
+                );
+                self.avoid(address);
+            }
+            return Duration::ZERO;
+        }
+        let failure = match result {
+            Ok(()) if lasted => {
+                self.backoff.reset();
+                return Duration::ZERO;
+            }
+            Ok(()) => return self.backoff.next_delay(self.proxy.env.random_u64()),
+            Err(failure) => failure,
+        };
+        if lasted {
+            self.backoff.reset();
+        }
+        tracing::debug!(resource = self.stream.key.resource, error = %failure, "a stream was interrupted");
+        match ApiError::from(failure) {
+            error if error.code == 410 => self.expired = true,
+            error if matches!(error.code, 400..=499) && error.code != 429 => {
+                self.refuse(error).await;
+                return Duration::from_secs(30);
+            }
+            _ => self.stream.set_phase(Phase::Disconnected),
+        }
+        self.backoff.next_delay(self.proxy.env.random_u64())
+    }
+
+    /// The first leader that is not avoided, else the cloud if it is reachable.
+    fn choose(&mut self, shareable: bool) -> Option<Source> {
+        let (proxy, key) = (self.proxy.clone(), &self.stream.key);
+        let leadership = proxy.inputs.leadership.borrow().clone();
+        let shared = shareable && leadership.includes(&key.group, &key.version, &key.resource);
+        let leaders = leadership.leaders.into_iter().filter(|_| shared);
+        let leaders: Vec<_> = leaders
+            .map(|leader| {
+                (
+                    leader.node,
+                    SocketAddr::new(leader.ip, proxy.config.multiplexer_port),
+                )
+            })
+            .collect();
+        self.avoided
+            .retain(|avoided, _| leaders.iter().any(|(_, address)| address == avoided));
+        for (node, address) in leaders {
+            if self
+                .avoided
+                .get(&address)
+                .is_some_and(|(until, _)| *until > Instant::now())
+            {
+                continue;
+            }
+            match proxy.cloud.peer(address) {
+                Ok(remote) => {
+                    return Some(Source::Leader {
+                        node,
+                        address,
+                        remote,
+                    });
+                }
+                Err(error) => tracing::warn!(leader = node, %error, "cannot connect to a pool leader"),
+            }
+            self.avoid(address);
+        }
+        proxy.cloud.is_online().then_some(Source::Cloud)
+    }
+
+    fn avoid(&mut self, address: SocketAddr) {
+        let backoff = Backoff::new(Duration::from_secs(8), Duration::from_secs(120));
+        let (until, backoff) = self.avoided.entry(address).or_insert((Instant::now(), backoff));
+        let delay = backoff.next_delay(self.proxy.env.random_u64());
+        // Without the cloud, trying a leader interrupts nothing.
+        *until = Instant::now()
+            + if self.proxy.cloud.is_online() {
+                delay
+            } else {
+                CATCH_UP
+            };
+    }
+
+    /// Ends the stream's watches, and drops its contents if its class may no longer list them.
+    async fn refuse(&self, error: ApiError) {
+        let is_final = |code| matches!(code, 403 | 404);
+        if is_final(error.code)
+            && self.stream.cursor().is_some()
+            && let Err(Failure::Status(error)) = self.proxy.latest_version(&self.stream).await
+            && is_final(error.code)
+        {
+            self.stream.set_phase(Phase::Refused(error));
+            self.stream.clear();
+        }
+        self.stream.set_phase(Phase::Refused(error));
+    }
+
+    async fn follow(&mut self, source: &Source) -> Result<(), Failure> {
+        let resumed = !self.expired && self.stream.cursor().is_some_and(|cursor| cursor > INEXACT);
+        if !resumed {
+            let start = self.start.take().filter(|_| self.stream.cursor().is_none());
+            match (start, source) {
+                (Some(start), Source::Cloud) => match self.list(source, Some(start)).await {
+                    Err(Failure::Status(_)) => self.list(source, None).await?,
+                    other => other?,
+                },
+                (None, _) | (_, Source::Leader { .. }) => self.list(source, None).await?,
+            }
+            self.expired = false;
+        }
+        self.watch(source, resumed).await
+    }
+
+    async fn list(&self, source: &Source, exact: Option<u64>) -> Result<(), Failure> {
+        let before = self.stream.cursor();
+        let mut from = exact.map_or_else(String::new, |at| {
+            format!("&resourceVersion={at}&resourceVersionMatch=Exact")
+        });
+        let (mut items, mut room) = (Vec::new(), LIST_LIMIT);
+        loop {
+            let query = format!("limit={PAGE_SIZE}{from}");
+            let response = self.request(source, &query, LEADER_LIST_TIMEOUT).await?;
+            let body = timeout(PAGE_TIMEOUT, wire::buffer(response, room)).await;
+            let body = body.map_err(Failure::unreachable)??.into_body();
+            room -= body.len();
+            self.count(source, body.len());
+            let mut page = Page::parse(&body).map_err(Failure::unreachable)?;
+            items.append(&mut page.items);
+            if !page.next().is_empty() {
+                from = format!("&continue={}", encode(page.next()));
+                continue;
+            }
+            if before > Some(page.version().max(INEXACT)) {
+                if let Source::Leader { .. } = source {
+                    return Err(Failure::unreachable("the leader is behind this node"));
+                }
+                // A consistent list went back in time: the cluster was restored from a backup.
+                self.stream.clear();
+            }
+            self.proxy.metrics.lists.inc();
+            self.proxy.learn_kind(&self.stream.key, &page.kind);
+            self.stream.replace(items, page.version());
+            return Ok(());
+        }
+    }
+
+    async fn watch(&self, source: &Source, resumed: bool) -> Result<(), Failure> {
+        // A follower that reads from the cloud ends its watch when a leader is due for another try.
+        let retry = self.avoided.values().map(|(until, _)| *until).min();
+        let seconds = match (source, retry) {
+            (Source::Cloud, Some(retry)) => (retry - Instant::now()).as_secs() + CATCH_UP.as_secs() + 1,
+            (Source::Cloud | Source::Leader { .. }, _) => 300 + self.proxy.env.random_u64() % 300,
+        };
+        let cursor = self.stream.cursor().unwrap_or(INEXACT);
+        let query =
+            format!("watch=true&allowWatchBookmarks=true&resourceVersion={cursor}&timeoutSeconds={seconds}");
+        let response = self.request(source, &query, LEADER_WATCH_TIMEOUT).await?;
+        let heartbeat = response.headers().get(HEARTBEAT_HEADER);
+        let heartbeat = heartbeat.and_then(|value| value.to_str().ok()?.parse::<u8>().ok());
+        let silence = Duration::from_secs(heartbeat.map_or(seconds + 30, |period| 3 * u64::from(period)));
+        let began = Instant::now();
+        let mut catching_up = resumed && self.stream.phase() != Phase::Live;
+        {
+            let mut state = self.stream.state();
+            state.heard = Some(began);
+            state.leader = match source {
+                Source::Cloud => None,
+                Source::Leader { node, .. } => Some(node.clone()),
+            };
+        }
+        let (mut body, mut decoder) = (response.into_body(), EventDecoder::default());
+        loop {
+            catching_up &= began.elapsed() < CATCH_UP;
+            if !catching_up {
+                self.stream.set_phase(Phase::Live);
+            }
+            let frame = match timeout(if catching_up { QUIET } else { silence }, body.frame()).await {
+                Ok(Some(frame)) => frame.map_err(Failure::unreachable)?,
+                Ok(None) => return Ok(()),
+                Err(_) if catching_up => {
+                    catching_up = false;
+                    continue;
+                }
+                Err(_) => return Err(Failure::unreachable("the watch went silent")),
+            };
+            let Some(chunk) = frame.data_ref() else { continue };
+            self.count(source, chunk.len());
+            self.stream.state().heard = Some(Instant::now());
+            decoder.push(chunk);
+            while let Some(event) = decoder.next()? {
+                self.stream.apply(event);
+            }
+        }
+    }
+
+    async fn request(
+        &self,
+        source: &Source,
+        query: &str,
+        patience: Duration,
+    ) -> Result<Response<Body>, Failure> {
+        let request = || self.proxy.stream_request(&self.stream, query);
+        match source {
+            Source::Cloud => self.proxy.send_as_class(&self.stream.key.class, request).await,
+            Source::Leader { remote, .. } => {
+                let response = timeout(patience, remote.send(request()))
+                    .await
+                    .map_err(Failure::unreachable)?;
+                wire::successful(response.map_err(Failure::unreachable)?).await
+            }
+        }
+    }
+
+    fn count(&self, source: &Source, bytes: usize) {
+        let counter = match source {
+            Source::Cloud => &self.proxy.metrics.cloud_bytes,
+            Source::Leader { .. } => &self.proxy.metrics.leader_bytes,
+        };
+        counter.inc_by(bytes as u64);
+    }
+}
+
+impl Proxy {
+    fn stream_request(&self, stream: &Stream, query: &str) -> http::Request<Bytes> {
+        let key = &stream.key;
+        let mut target = format!("{}?{query}", path_of(key, &key.namespace));
+        for (name, selector) in [
+            ("labelSelector", &key.label_selector),
+            ("fieldSelector", &key.field_selector),
+        ] {
+            if !selector.is_empty() {
+                target = format!("{target}&{name}={}", encode(selector));
+            }
+        }
+        let mut request = json_request(Method::GET, &target, Bytes::new());
+        // A YurtHub leader recognizes its followers by this name.
+        if let Ok(agent) = format!("multiplexer-proxy-{}", self.config.node_name).try_into() {
+            request.headers_mut().insert(USER_AGENT, agent);
+        }
+        if !query.starts_with("watch") {
+            request
+                .headers_mut()
+                .insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+        }
+        request
+    }
+
+    /// The resourceVersion that the cloud has reached for a stream's resource.
+    pub(super) async fn latest_version(&self, stream: &Stream) -> Result<u64, Failure> {
+        let response = self
+            .send_as_class(&stream.key.class, || self.stream_request(stream, "limit=1"))
+            .await?;
+        let body = wire::buffer(response, LIST_LIMIT).await?.into_body();
+        Ok(Page::parse(&body).map_err(Failure::unreachable)?.version())
+    }
+
+    /// Sends a request with the class's newest credential that the cloud accepts. An error status is a failure.
+    pub(super) async fn send_as_class(
+        &self,
+        class: &str,
+        request: impl Fn() -> http::Request<Bytes>,
+    ) -> Result<Response<Body>, Failure> {
+        loop {
+            let Some(credential) = lock(&self.identities).newest(class, self.env.now()) else {
+                let message = "edge proxy: the token has expired; connect again with a new one";
+                return Err(Failure::Status(ApiError::new(Reason::Unauthorized, message)));
+            };
+            let result = match self.send(&credential, request()).await {
+                Ok(response) => wire::successful(response).await,
+                Err(failure) => Err(failure),
+            };
+            match result {
+                // The node's certificate is being renewed: that must not end its clients' watches.
+                Err(Failure::Status(error)) if error.code == 401 && class == NODE_CLASS => {
+                    return Err(Failure::unreachable(error));
+                }
+                Err(Failure::Status(error)) if error.code == 401 => self.discard(class, &credential),
+                result => return result,
+            }
+        }
+    }
+}

@@ -1,0 +1,346 @@
+//! A client's watch. It reads a stream's history and knows nothing of the cloud, so an outage only makes it quiet.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use edge_policy::filter::{Filter, Topology};
+use edge_policy::scope::Scope;
+use machinery::ApiError;
+use mirror::Object;
+use rest::options::ListOptions;
+use rest::{Body, respond};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use super::forward::CALL_TIMEOUT;
+use super::history::Change;
+use super::lists::expired;
+use super::present::View;
+use super::stream::{Phase, Subscription};
+use super::sync::HEARTBEAT_HEADER;
+use super::{Answer, Call, Proxy, wire};
+
+/// Between two bookmarks, as in kube-apiserver.
+const BOOKMARK_PERIOD: Duration = Duration::from_secs(60);
+/// Between two bookmarks to a follower, which takes three missing ones for a dead leader.
+const HEARTBEAT_SECONDS: u16 = 2;
+/// So many events are encoded at a time, which bounds what a slow client holds.
+const BATCH: usize = 16;
+/// A longer `timeoutSeconds` is cut to this.
+const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
+
+/// Where a watcher is in its stream.
+enum Position {
+    /// It starts at the current contents, once there are any.
+    Now {
+        with_objects: bool,
+    },
+    /// It is sending the contents at `version`, and then goes on at `next` in the history.
+    Initial {
+        objects: std::vec::IntoIter<Arc<Object>>,
+        version: u64,
+        next: u64,
+    },
+    /// It starts after a resourceVersion, which the stream may not have reached yet.
+    After(u64),
+    /// The sequence number of the next change.
+    At(u64),
+    Ended,
+}
+
+/// What a watcher has to send.
+enum Step {
+    Changes(Vec<Arc<Change>>),
+    Initial(Vec<Arc<Object>>),
+    InitialEnd(u64),
+    /// Nothing. It has sent everything up to this resourceVersion, if any.
+    Idle(Option<u64>),
+    /// The topology has changed; these are the contents at a resourceVersion.
+    Refilter(Vec<Arc<Object>>, u64),
+    End(Option<ApiError>),
+}
+
+struct Watcher {
+    view: View,
+    /// What the client selects among the stream's objects.
+    scope: Scope,
+    stream: Subscription,
+    changes: watch::Receiver<()>,
+    /// Present if the client's filters depend on it.
+    topology: Option<watch::Receiver<Arc<Topology>>>,
+    position: Position,
+    is_follower: bool,
+    /// Whether the initial events end with a bookmark.
+    is_streaming_list: bool,
+    /// The period of bookmarks and when the next is due, if the client wants them.
+    bookmarks: Option<(Duration, Instant)>,
+    deadline: Instant,
+}
+
+fn too_old(version: u64) -> ApiError {
+    expired(&format!("too old resource version: {version}"))
+}
+
+impl Proxy {
+    pub(super) async fn watch(self: &Arc<Self>, call: &Call) -> Answer {
+        let (options, view) = (ListOptions::of_query(true, &call.query)?, self.view(call, false)?);
+        let from = match options.revision.as_str() {
+            "" | "0" => None,
+            text => Some(
+                text.parse::<u64>()
+                    .map_err(|_| ApiError::bad_request(format!("invalid resource version: {text:?}")))?,
+            ),
+        };
+        if !view.is_exact() && self.cloud.is_online() && !call.is_follower {
+            return self.relay(call, Body::empty(), None).await;
+        }
+        let with_objects = options.initial == Some(true);
+        let is_streaming_list = call.query.is_on("sendInitialEvents");
+        let (scope, start) = (call.scope(&options), from.filter(|_| !with_objects));
+        let stream = match self.shared_stream(call, &scope, start).await? {
+            Some(shared) => shared,
+            None => {
+                let own = self.subscribe(&self.stream(&call.collection, &scope), start);
+                match own.settled().await {
+                    Phase::Refused(error) if error.code == 413 && call.filters.is_empty() => {
+                        return self.relay(call, Body::empty(), None).await;
+                    }
+                    Phase::Refused(error) => return Err(error),
+                    Phase::Disconnected => self.derive(&own),
+                    Phase::Dormant | Phase::Starting | Phase::Live => {}
+                }
+                // The client would wait for the end of the list without ever timing out.
+                if is_streaming_list && own.cursor().is_none() && own.phase() == Phase::Disconnected {
+                    return Err(self.not_stored(call, None));
+                }
+                own
+            }
+        };
+        let encoding = view.accepted.encoding;
+        if let Some(from) = from
+            && stream.cursor().is_some_and(|cursor| cursor < from)
+            && (with_objects || !self.has_reached(&stream, from).await)
+        {
+            let error = expired(&format!("resource version {from} is not known on this node"));
+            return Ok(respond::watch(encoding, view.failure(&error).into()));
+        }
+        let (now, minimum) = (Instant::now(), self.config.min_request_timeout);
+        let timeout = match options.timeout.and_then(|seconds| u64::try_from(seconds).ok()) {
+            Some(seconds @ 1..) => Duration::from_secs(seconds),
+            Some(0) | None => minimum + minimum / 1_000 * (self.env.random_u64() % 1_000) as u32,
+        };
+        let period = if call.is_follower {
+            Duration::from_secs(HEARTBEAT_SECONDS.into())
+        } else {
+            BOOKMARK_PERIOD
+        };
+        let watcher = Watcher {
+            scope: if scope == stream.scope {
+                Scope::default()
+            } else {
+                scope
+            },
+            changes: stream.changes(),
+            topology: view
+                .filters
+                .contains(Filter::ServiceTopology)
+                .then(|| self.inputs.topology.subscribe()),
+            position: start.map_or(Position::Now { with_objects }, Position::After),
+            is_follower: call.is_follower,
+            is_streaming_list,
+            bookmarks: options.bookmarks.then_some((period, now + period)),
+            deadline: now + timeout.min(MAX_TIMEOUT),
+            stream,
+            view,
+        };
+        let chunks = futures::stream::unfold(watcher, |mut watcher| async move {
+            watcher.next().await.map(|chunk| (Ok(chunk), watcher))
+        });
+        let mut response = respond::watch(encoding, Body::from_stream(chunks));
+        if call.is_follower && options.bookmarks {
+            response
+                .headers_mut()
+                .insert(HEARTBEAT_HEADER, HEARTBEAT_SECONDS.into());
+        }
+        Ok(response)
+    }
+
+    /// Whether the cloud has reached a resourceVersion beyond a stream's cursor.
+    async fn has_reached(&self, stream: &Subscription, version: u64) -> bool {
+        if stream.state().confirmed < version
+            && let Ok(Ok(latest)) = tokio::time::timeout(CALL_TIMEOUT, self.latest_version(stream)).await
+        {
+            stream.confirm(latest);
+        }
+        stream.state().confirmed >= version
+    }
+}
+
+impl Watcher {
+    /// The next whole events; `None` at the end of the watch.
+    async fn next(&mut self) -> Option<Bytes> {
+        loop {
+            self.changes.mark_unchanged();
+            let is_over = Instant::now() >= self.deadline || self.view.proxy.stop.is_cancelled();
+            let frames: Vec<Bytes> = match self.step() {
+                Step::End(error) => {
+                    self.position = Position::Ended;
+                    return error.map(|error| self.view.failure(&error));
+                }
+                // The client resumes after the last change that it got.
+                Step::Changes(_) if is_over => return None,
+                Step::Changes(changes) => changes
+                    .iter()
+                    .filter_map(|it| self.view.change(&self.scope, it))
+                    .collect(),
+                Step::Initial(objects) => {
+                    let visible = objects
+                        .iter()
+                        .filter(|it| self.selects(it))
+                        .filter_map(|it| self.view.filter(it));
+                    visible.map(|json| self.view.event("ADDED", &json)).collect()
+                }
+                Step::InitialEnd(version) if self.is_streaming_list => {
+                    vec![self.view.bookmark(version, true)]
+                }
+                Step::InitialEnd(version) => {
+                    Vec::from_iter(self.bookmarks.map(|_| self.view.bookmark(version, false)))
+                }
+                Step::Refilter(objects, version) => self.refilter(&objects, version),
+                Step::Idle(version) if is_over => {
+                    self.position = Position::Ended;
+                    return self
+                        .bookmarks
+                        .and(version)
+                        .map(|version| self.view.bookmark(version, false));
+                }
+                Step::Idle(version) => match &mut self.bookmarks {
+                    Some((period, due)) if *due <= Instant::now() => {
+                        *due = Instant::now() + *period;
+                        Vec::from_iter(version.map(|version| self.view.bookmark(version, false)))
+                    }
+                    Some(_) | None => {
+                        self.wait().await;
+                        continue;
+                    }
+                },
+            };
+            match <[Bytes; 1]>::try_from(frames) {
+                Ok([frame]) => return Some(frame),
+                Err(frames) if frames.is_empty() => tokio::task::consume_budget().await,
+                Err(frames) => return Some(frames.concat().into()),
+            }
+        }
+    }
+
+    async fn wait(&mut self) {
+        let due = self
+            .bookmarks
+            .map_or(self.deadline, |(_, due)| due.min(self.deadline));
+        let topology = async {
+            match &mut self.topology {
+                Some(topology) => drop(topology.changed().await),
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            _ = self.changes.changed() => {}
+            () = topology => {}
+            () = sleep_until(due) => {}
+            () = self.view.proxy.stop.cancelled() => {}
+        }
+    }
+
+    fn selects(&self, object: &Object) -> bool {
+        self.scope.matches(&object.namespace, &object.name, &object.bytes)
+    }
+
+    /// Advances the position under the stream's lock. Encoding happens outside it.
+    fn step(&mut self) -> Step {
+        if self.is_follower && !self.stream.serves_followers() {
+            return Step::End(None);
+        }
+        let state = self.stream.state();
+        let next = match (&mut self.position, &state.phase) {
+            (Position::Ended, _) => return Step::End(None),
+            // The client connects again with its current token, and resumes.
+            (_, Phase::Refused(error)) => return Step::End((error.code != 401).then(|| error.clone())),
+            (
+                Position::Initial {
+                    objects,
+                    version,
+                    next,
+                },
+                _,
+            ) => {
+                let batch: Vec<_> = objects.take(BATCH).collect();
+                if !batch.is_empty() {
+                    return Step::Initial(batch);
+                }
+                let version = *version;
+                self.position = Position::At(*next);
+                return Step::InitialEnd(version);
+            }
+            (Position::Now { with_objects }, _) => {
+                let Some(contents) = self.stream.contents(&state) else {
+                    return Step::Idle(None);
+                };
+                let objects = if *with_objects {
+                    contents.objects
+                } else {
+                    Vec::new()
+                };
+                self.position = Position::Initial {
+                    objects: objects.into_iter(),
+                    version: contents.version,
+                    next: state.history.end(),
+                };
+                return Step::Initial(Vec::new());
+            }
+            (Position::After(version), _) => match state.history.position(*version) {
+                _ if state.cursor.is_none() => return Step::Idle(None),
+                Some(_) if state.cursor < Some(*version) => return Step::Idle(Some(*version)),
+                Some(next) => next,
+                None => return Step::End(Some(too_old(*version))),
+            },
+            (Position::At(next), _) => *next,
+        };
+        let Some(changes) = state.history.since(next) else {
+            return Step::End(Some(expired("the watch has fallen too far behind")));
+        };
+        let changes: Vec<_> = changes.take(BATCH).cloned().collect();
+        self.position = Position::At(next + changes.len() as u64);
+        if !changes.is_empty() {
+            return Step::Changes(changes);
+        }
+        let is_outdated =
+            |topology: &watch::Receiver<_>| !Arc::ptr_eq(&*topology.borrow(), &self.view.topology);
+        match self
+            .topology
+            .as_ref()
+            .is_some_and(is_outdated)
+            .then(|| self.stream.contents(&state))
+        {
+            Some(Some(contents)) => Step::Refilter(contents.objects, contents.version),
+            Some(None) | None => Step::Idle(state.cursor),
+        }
+    }
+
+    /// Resends the objects that the new topology filters differently. They carry the current resourceVersion, from
+    /// which the client can resume.
+    fn refilter(&mut self, objects: &[Arc<Object>], version: u64) -> Vec<Bytes> {
+        let new = self.view.proxy.inputs.topology.borrow().clone();
+        let old = std::mem::replace(&mut self.view.topology, new);
+        let changed = objects
+            .iter()
+            .filter(|object| self.selects(object))
+            .filter_map(|object| {
+                let json = self.view.filter(object)?;
+                (self.view.filter_with(&old, object).as_ref() != Some(&json)).then_some(json)
+            });
+        changed
+            .map(|json| self.view.event("MODIFIED", &wire::with_version(&json, version)))
+            .collect()
+    }
+}

@@ -1,0 +1,290 @@
+//! Reads what an API server sends: bounded bodies, JSON lists and watch events. Objects stay bytes.
+
+use std::io::Read as _;
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use http::Response;
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH};
+use http_body_util::BodyExt as _;
+use machinery::{ApiError, Reason};
+use mirror::Object;
+use rest::Body;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+/// The largest watch event, in bytes. etcd stores objects of up to 1.5 MiB.
+const EVENT_LIMIT: usize = 16 << 20;
+
+/// Why an exchange with the cloud or a leader gave no usable answer.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    /// The answer did not arrive, or not whole.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The answer is larger than the proxy buffers.
+    #[error("the response is larger than {0} bytes")]
+    TooLarge(usize),
+    /// The server answered with an error.
+    #[error("{0}")]
+    Status(ApiError),
+}
+
+impl Failure {
+    pub(super) fn unreachable(error: impl std::fmt::Display) -> Self {
+        Self::Unreachable(error.to_string())
+    }
+}
+
+impl From<Failure> for ApiError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Unreachable(why) => unavailable(&format!("the API server is unreachable: {why}")),
+            Failure::TooLarge(_) => Self::new(Reason::RequestEntityTooLarge, failure.to_string()),
+            Failure::Status(error) => error,
+        }
+    }
+}
+
+/// A 503 without `Retry-After`: with it, client-go would block its caller for ten attempts.
+pub(super) fn unavailable(message: &str) -> ApiError {
+    ApiError::new(Reason::ServiceUnavailable, format!("edge proxy: {message}"))
+}
+
+/// A resourceVersion as a number; 0 if it is empty or opaque.
+pub(super) fn version(text: &str) -> u64 {
+    text.parse().unwrap_or(0)
+}
+
+/// Reads a whole response of at most `limit` bytes and decompresses it.
+pub(super) async fn buffer(response: Response<Body>, limit: usize) -> Result<Response<Bytes>, Failure> {
+    let (mut parts, mut body) = response.into_parts();
+    let mut bytes = Vec::new();
+    while let Some(frame) = body.frame().await {
+        if let Some(data) = frame.map_err(Failure::unreachable)?.data_ref() {
+            if bytes.len() + data.len() > limit {
+                return Err(Failure::TooLarge(limit));
+            }
+            bytes.extend_from_slice(data);
+        }
+    }
+    parts.headers.remove(CONTENT_LENGTH);
+    if parts
+        .headers
+        .remove(CONTENT_ENCODING)
+        .is_some_and(|encoding| encoding == "gzip")
+    {
+        let mut plain = Vec::new();
+        let mut decoder = flate2::read::GzDecoder::new(&bytes[..]).take(limit as u64 + 1);
+        if decoder.read_to_end(&mut plain).map_err(Failure::unreachable)? > limit {
+            return Err(Failure::TooLarge(limit));
+        }
+        bytes = plain;
+    }
+    Ok(Response::from_parts(parts, bytes.into()))
+}
+
+/// The response if it is a success, else its `Status`.
+pub(super) async fn successful(response: Response<Body>) -> Result<Response<Body>, Failure> {
+    if response.status().is_success() {
+        return Ok(response);
+    }
+    let response = buffer(response, 1 << 20).await?;
+    Err(Failure::Status(ApiError::from_body(
+        response.status().as_u16(),
+        response.body(),
+    )))
+}
+
+/// One page of a list.
+#[derive(Debug)]
+pub(super) struct Page {
+    /// The kind of the items.
+    pub kind: String,
+    /// The `ListMeta`.
+    pub metadata: Value,
+    pub items: Vec<Object>,
+}
+
+impl Page {
+    /// Reads a list, or a Table whose rows hold whole objects. Every item gets its `kind` and `apiVersion`, which
+    /// kube-apiserver leaves out in lists but not in watch events.
+    pub(super) fn parse(body: &[u8]) -> Result<Self, serde_json::Error> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct List<'a> {
+            kind: String,
+            api_version: String,
+            #[serde(default)]
+            metadata: Value,
+            #[serde(borrow)]
+            items: Option<Vec<&'a RawValue>>,
+            #[serde(borrow)]
+            rows: Option<Vec<Row<'a>>>,
+        }
+        #[derive(Deserialize)]
+        struct Row<'a> {
+            #[serde(borrow)]
+            object: &'a RawValue,
+        }
+        let list: List<'_> = serde_json::from_slice(body)?;
+        let rows = list.rows.into_iter().flatten().map(|row| row.object);
+        let items: Vec<&RawValue> = list.items.into_iter().flatten().chain(rows).collect();
+        let own_kind = items.first().and_then(|item| kind_of(item.get().as_bytes()));
+        let kind = match (&own_kind, list.kind.strip_suffix("List")) {
+            (Some(kind), _) => kind.as_str(),
+            (None, Some(kind)) => kind,
+            (None, None) if list.kind == "Table" && items.is_empty() => "",
+            (None, None) => return Err(serde::de::Error::custom("the response is not a list")),
+        };
+        let head = format!(
+            r#"{{"kind":{},"apiVersion":{},"#,
+            json!(kind),
+            json!(list.api_version)
+        );
+        let items = items.iter().map(|item| match item.get().as_bytes() {
+            [b'{', rest @ ..] if own_kind.is_none() => Object::from_json(&[head.as_bytes(), rest].concat()),
+            whole => Object::from_json(whole),
+        });
+        Ok(Self {
+            items: items.collect::<Result<_, _>>()?,
+            kind: kind.to_owned(),
+            metadata: list.metadata,
+        })
+    }
+
+    pub(super) fn version(&self) -> u64 {
+        version(self.metadata["resourceVersion"].as_str().unwrap_or_default())
+    }
+
+    /// The token of the next page, empty on the last.
+    pub(super) fn next(&self) -> &str {
+        self.metadata["continue"].as_str().unwrap_or_default()
+    }
+}
+
+/// An object's `kind`.
+pub(super) fn kind_of(json: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Typed {
+        kind: String,
+    }
+    serde_json::from_slice::<Typed>(json).ok().map(|typed| typed.kind)
+}
+
+/// An object with another resourceVersion.
+pub(super) fn with_version(json: &[u8], version: u64) -> Bytes {
+    let mut object: Value = serde_json::from_slice(json).unwrap_or_default();
+    if let Some(field) = object.pointer_mut("/metadata/resourceVersion") {
+        *field = version.to_string().into();
+    }
+    object.to_string().into()
+}
+
+#[derive(Debug)]
+pub(super) enum WatchEvent {
+    Put(Object),
+    Delete(Object),
+    Bookmark(u64),
+}
+
+/// Splits the chunks of a JSON watch into events. An event that is cut off is never returned.
+#[derive(Debug, Default)]
+pub(super) struct EventDecoder {
+    buffer: BytesMut,
+    /// No newline is before this offset.
+    scanned: usize,
+}
+
+impl EventDecoder {
+    pub(super) fn push(&mut self, chunk: &[u8]) {
+        self.buffer.extend_from_slice(chunk);
+    }
+
+    /// The next whole event. An `ERROR` event is a [`Failure::Status`].
+    pub(super) fn next(&mut self) -> Result<Option<WatchEvent>, Failure> {
+        let Some(offset) = memchr::memchr(b'\n', &self.buffer[self.scanned..]) else {
+            self.scanned = self.buffer.len();
+            if self.buffer.is_empty() {
+                // Hundreds of idle streams must not each keep their largest event's memory.
+                self.buffer = BytesMut::new();
+            }
+            return if self.scanned > EVENT_LIMIT {
+                Err(Failure::TooLarge(EVENT_LIMIT))
+            } else {
+                Ok(None)
+            };
+        };
+        let end = std::mem::take(&mut self.scanned) + offset;
+        let event = parse_event(&self.buffer[..end]);
+        self.buffer.advance(end + 1);
+        event.map(Some)
+    }
+}
+
+fn parse_event(line: &[u8]) -> Result<WatchEvent, Failure> {
+    #[derive(Deserialize)]
+    struct Event<'a> {
+        r#type: &'a str,
+        #[serde(borrow)]
+        object: &'a RawValue,
+    }
+    let malformed =
+        |error: serde_json::Error| Failure::Unreachable(format!("malformed watch event: {error}"));
+    let event: Event<'_> = serde_json::from_slice(line).map_err(malformed)?;
+    let json = event.object.get().as_bytes();
+    let value = || serde_json::from_slice::<Value>(json).map_err(malformed);
+    match event.r#type {
+        "ADDED" | "MODIFIED" => Object::from_json(json).map(WatchEvent::Put).map_err(malformed),
+        "DELETED" => Object::from_json(json).map(WatchEvent::Delete).map_err(malformed),
+        "BOOKMARK" => {
+            let text = value()?["metadata"]["resourceVersion"].take();
+            Ok(WatchEvent::Bookmark(version(text.as_str().unwrap_or_default())))
+        }
+        _ => {
+            let code = value()?["code"]
+                .as_u64()
+                .and_then(|code| u16::try_from(code).ok());
+            Err(Failure::Status(ApiError::from_body(code.unwrap_or(500), json)))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn list_items_get_their_kind_and_keep_unknown_fields() {
+        let body = br#"{"kind":"PodList","apiVersion":"v1","metadata":{"resourceVersion":"7","continue":"c"},
+            "items":[{"metadata":{"name":"a","resourceVersion":"5"},"future":1.50}]}"#;
+        let page = Page::parse(body).unwrap();
+        assert_eq!((page.version(), page.next(), page.kind.as_str()), (7, "c", "Pod"));
+        assert_eq!(
+            page.items[0].bytes,
+            r#"{"kind":"Pod","apiVersion":"v1","metadata":{"name":"a","resourceVersion":"5"},"future":1.50}"#
+        );
+        assert!(Page::parse(br#"{"kind":"Status","apiVersion":"v1","metadata":{}}"#).is_err());
+    }
+
+    #[test]
+    fn events_are_the_same_wherever_the_chunks_are_cut() {
+        let text = concat!(
+            r#"{"type":"ADDED","object":{"metadata":{"name":"a","resourceVersion":"5"}}}"#,
+            "\n",
+            r#"{"type":"BOOKMARK","object":{"metadata":{"resourceVersion":"9"}}}"#,
+            "\n",
+            r#"{"type":"DELETED","object":{"metadata":{"na"#,
+        );
+        for size in 1..text.len() {
+            let (mut decoder, mut events) = (EventDecoder::default(), Vec::new());
+            for chunk in text.as_bytes().chunks(size) {
+                decoder.push(chunk);
+                events.extend(std::iter::from_fn(|| decoder.next().unwrap()));
+            }
+            assert!(
+                matches!(&events[..], [WatchEvent::Put(put), WatchEvent::Bookmark(9)] if put.name == "a")
+            );
+        }
+    }
+}

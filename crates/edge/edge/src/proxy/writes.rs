@@ -1,0 +1,390 @@
+//! Writes. Offline, Events and the status of Nodes and Pods are queued durably, one entry for each object, and replayed
+//! with the writer's credential when the cloud returns.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use edge_policy::route::OfflineWrite;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Method, Response, StatusCode};
+use machinery::patch::{self, TypeInfo};
+use machinery::{ApiError, Gvk};
+use mirror::{NODE_CLASS, Object, QueuedWrite};
+use rest::Body;
+use rest::decode::{self, BodyFormat};
+use rest::negotiate::Form;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::forward::{BUFFER_LIMIT, CALL_TIMEOUT, JSON, encode, json_request, path_of};
+use super::wire::{self, Failure, unavailable};
+use super::{Answer, Call, Proxy};
+use crate::config::Mode;
+
+const STRATEGIC_MERGE: &str = "application/strategic-merge-patch+json";
+const MERGE: &str = "application/merge-patch+json";
+const JSON_PATCH: &str = "application/json-patch+json";
+/// Between two passes over the queue while writes remain.
+const REPLAY_PERIOD: Duration = Duration::from_secs(2);
+/// A forbidden write is tried so often: the node authorizer of a restarted API server needs a moment.
+const FORBIDDEN_ATTEMPTS: u32 = 10;
+/// The fields of an Event that change when it recurs.
+const RECURRING: [&str; 4] = ["count", "lastTimestamp", "message", "series"];
+
+/// A queued write, as it is stored.
+#[derive(Serialize, Deserialize)]
+struct Entry {
+    class: String,
+    /// The URL path of the object's collection.
+    collection: String,
+    name: String,
+    change: Change,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Change {
+    /// The whole Event.
+    Event(Value),
+    /// A strategic merge patch of the status subresource, with all changes since the cloud last saw the object.
+    Status(Value),
+}
+
+impl Call {
+    /// The request's body as an object.
+    pub(super) fn decode(&self, body: &[u8]) -> Result<Value, ApiError> {
+        let (object, _) = decode::decode(BodyFormat::from_content_type(self.header(CONTENT_TYPE))?, body)?;
+        well_formed(object)
+    }
+
+    /// An object after the request's update or patch.
+    fn applied_to(&self, current: &Value, body: &[u8]) -> Result<Value, ApiError> {
+        if self.method != Method::PATCH {
+            return self.decode(body);
+        }
+        let patch = || decode::json(body).map(|(patch, _)| patch);
+        well_formed(
+            match self
+                .header(CONTENT_TYPE)
+                .split(';')
+                .next()
+                .unwrap_or_default()
+                .trim()
+            {
+                STRATEGIC_MERGE => patch::strategic_merge(current, &patch()?, schema(current)?)?,
+                JSON_PATCH => patch::json_patch(current, &patch()?)?,
+                MERGE => {
+                    let mut patched = current.clone();
+                    patch::merge_patch(&mut patched, &patch()?);
+                    patched
+                }
+                other => {
+                    return Err(unavailable(&format!(
+                        "a patch of type {other:?} needs the API server, which is unreachable"
+                    )));
+                }
+            },
+        )
+    }
+
+    fn queue_key(&self, name: &str) -> String {
+        let key = &self.collection;
+        format!(
+            "{}/{}/{}/{name}/{}",
+            key.resource,
+            key.group,
+            self.namespace(),
+            key.class
+        )
+    }
+}
+
+fn well_formed(mut object: Value) -> Result<Value, ApiError> {
+    let metadata = object
+        .as_object_mut()
+        .map(|fields| fields.entry("metadata").or_insert_with(|| json!({})));
+    if metadata.is_some_and(|metadata| metadata.is_object()) {
+        Ok(object)
+    } else {
+        Err(ApiError::bad_request("the body and its metadata must be objects"))
+    }
+}
+
+fn schema(object: &Value) -> Result<&'static TypeInfo, ApiError> {
+    let text = |field: &str| object[field].as_str().unwrap_or_default();
+    let gvk = Gvk::new(text("apiVersion"), text("kind"));
+    machinery::builtin::schema(&gvk)
+        .ok_or_else(|| ApiError::bad_request(format!("the kind {gvk} is unknown")))
+}
+
+fn parse(write: &QueuedWrite) -> Option<Entry> {
+    serde_json::from_slice(&write.value).ok()
+}
+
+fn is_event(write: &QueuedWrite) -> bool {
+    write.key.starts_with("events/")
+}
+
+impl Proxy {
+    pub(super) async fn write(self: &Arc<Self>, call: &Call, body: Body, offline: OfflineWrite) -> Answer {
+        let (key, is_node) = (&call.collection, call.collection.class == NODE_CLASS);
+        // A restarted kubelet reads what it wrote, such as its CSINode. Events and Leases would only wear the disk.
+        let is_kept = is_node && offline != OfflineWrite::Event && key.resource != "leases";
+        if offline == OfflineWrite::Unavailable && !is_kept && call.filters.is_empty() {
+            return self.relay(call, body, None).await;
+        }
+        let (view, body) = (self.view(call, false)?, rest::read_body(body, &key.class).await?);
+        let mut failure = Failure::unreachable("the node is offline");
+        if self.cloud.is_online() && self.flush(call).await {
+            match self
+                .fetch(
+                    call,
+                    call.outgoing_for_objects(body.clone(), Form::Object),
+                    BUFFER_LIMIT,
+                )
+                .await
+            {
+                Ok(response) => {
+                    if is_kept
+                        && response.status().is_success()
+                        && let Ok(object) = Object::from_json(response.body())
+                    {
+                        self.remember(key, &object);
+                    }
+                    return view.forwarded_object(response);
+                }
+                Err(other) => failure = other,
+            }
+        }
+        let is_mirror_pod = || memchr::memmem::find(&body, b"kubernetes.io/config.mirror").is_some();
+        let object = match offline {
+            _ if matches!(self.config.mode, Mode::Cloud) => return Err(failure.into()),
+            OfflineWrite::Event => self.queue_event(call, &body).await?,
+            OfflineWrite::Status => self.queue_status(call, &body).await?,
+            OfflineWrite::Registration if is_node && (key.resource == "nodes" || is_mirror_pod()) => {
+                let mut echo = Response::new(Body::from(body));
+                *echo.status_mut() = StatusCode::CREATED;
+                let content_type = call.headers.get(CONTENT_TYPE).cloned();
+                echo.headers_mut().insert(
+                    CONTENT_TYPE,
+                    content_type.unwrap_or(HeaderValue::from_static(JSON)),
+                );
+                return Ok(echo);
+            }
+            OfflineWrite::Registration | OfflineWrite::Unavailable => return Err(failure.into()),
+        };
+        let status = if call.method == Method::POST {
+            StatusCode::CREATED
+        } else {
+            StatusCode::OK
+        };
+        view.object(status, object.to_string().into())
+    }
+
+    async fn queue_event(&self, call: &Call, body: &[u8]) -> Result<Value, ApiError> {
+        let _in_order = self.queue.lock().await;
+        let (info, key) = (&call.info, &call.collection);
+        let queued = self
+            .mirror
+            .queued_write(&call.queue_key(&info.name))
+            .as_ref()
+            .and_then(parse);
+        let mut event = match queued.map(|entry| entry.change) {
+            Some(Change::Event(event)) => call.applied_to(&event, body)?,
+            // client-go's recorder then creates the Event again, and so tells all of it.
+            _ if call.method == Method::PATCH => {
+                return Err(ApiError::not_found(&key.group, &key.resource, &info.name));
+            }
+            _ => call.decode(body)?,
+        };
+        let metadata = &event["metadata"];
+        let name = match (
+            info.name.as_str(),
+            metadata["name"].as_str(),
+            metadata["generateName"].as_str(),
+        ) {
+            ("", None | Some(""), Some(prefix)) if !prefix.is_empty() => {
+                format!("{prefix}{}", self.env.suffix(5))
+            }
+            ("", name, _) => name.unwrap_or_default().to_owned(),
+            (name, _, _) => name.to_owned(),
+        };
+        if name.is_empty()
+            || !machinery::names::path_segment_problems(&name).is_empty()
+            || info.namespace.is_empty()
+        {
+            return Err(ApiError::bad_request(format!(
+                "an Event needs a namespace and a valid metadata.name, not {name:?}"
+            )));
+        }
+        event["apiVersion"] = machinery::resource::join_api_version(&key.group, &key.version).into();
+        event["kind"] = "Event".into();
+        event["metadata"]["name"] = name.as_str().into();
+        event["metadata"]["namespace"] = info.namespace.as_str().into();
+        event["metadata"]["resourceVersion"] = "".into();
+        self.enqueue(call, &name, Change::Event(event.clone())).await?;
+        Ok(event)
+    }
+
+    async fn queue_status(&self, call: &Call, body: &[u8]) -> Result<Value, ApiError> {
+        let _in_order = self.queue.lock().await;
+        let (key, name) = (&call.collection, call.info.name.as_str());
+        let stored = self
+            .stored_object(key, call.namespace(), name)
+            .ok_or_else(|| self.not_stored(call, None))?;
+        let value = |json: &[u8]| decode::json(json).map(|(value, _)| value);
+        let (current, mut desired) = (
+            value(&stored.json)?,
+            value(&self.with_queued_status(call, stored.json))?,
+        );
+        let mut written = call.applied_to(&desired, body)?;
+        let uid = &current["metadata"]["uid"];
+        if written["metadata"]
+            .get("uid")
+            .is_some_and(|written| written != uid)
+        {
+            return Err(ApiError::conflict(
+                &key.group,
+                &key.resource,
+                name,
+                "metadata.uid is not that of the stored object",
+            ));
+        }
+        desired["status"] = written["status"].take();
+        for field in ["annotations", "labels"] {
+            if let Some(value) = written["metadata"].get_mut(field) {
+                desired["metadata"][field] = value.take();
+            }
+        }
+        // What does not encode now would fail every later get by a protobuf client.
+        codec::protobuf::encode(&desired).map_err(|error| ApiError::bad_request(error.to_string()))?;
+        let mut patch = patch::strategic_diff(&current, &desired, &current, schema(&current)?)?;
+        // The UID keeps the patch from another object of the same name.
+        patch["metadata"]["uid"] = uid.clone();
+        self.enqueue(call, name, Change::Status(patch)).await?;
+        Ok(desired)
+    }
+
+    /// Queues a write and waits until it is on disk. A full queue gives up its oldest Events.
+    async fn enqueue(&self, call: &Call, name: &str, change: Change) -> Result<(), ApiError> {
+        let entry = Entry {
+            class: call.collection.class.clone(),
+            collection: path_of(&call.collection, call.namespace()),
+            name: name.to_owned(),
+            change,
+        };
+        let (key, value) = (call.queue_key(name), json!(entry).to_string());
+        while let Err(full) = self.mirror.enqueue(&key, value.as_bytes()) {
+            let own = format!("/{}", entry.class);
+            let mut events: Vec<_> = self.mirror.queued().into_iter().filter(is_event).collect();
+            events.retain(|write| entry.class == NODE_CLASS || write.key.ends_with(&own));
+            let oldest = events.first().ok_or_else(|| unavailable(&full.to_string()))?;
+            self.mirror.dequeue(&oldest.key, oldest.sequence);
+        }
+        let synced = self.mirror.sync().await;
+        synced.map_err(|error| unavailable(&format!("cannot store the write: {}", runtime::Chain(&error))))
+    }
+
+    /// An object with the status that the caller has queued for it.
+    pub(super) fn with_queued_status(&self, call: &Call, json: Bytes) -> Bytes {
+        let patched = || {
+            let Change::Status(patch) =
+                parse(&self.mirror.queued_write(&call.queue_key(&call.info.name))?)?.change
+            else {
+                return None;
+            };
+            let object: Value = serde_json::from_slice(&json).ok()?;
+            let is_same = object["metadata"]["uid"] == patch["metadata"]["uid"];
+            is_same.then(|| patch::strategic_merge(&object, &patch, schema(&object).ok()?).ok())?
+        };
+        patched().map_or(json, |object| object.to_string().into())
+    }
+
+    /// Replays the write that the caller has queued for the requested object. Returns whether none remains.
+    pub(super) async fn flush(&self, call: &Call) -> bool {
+        let key = call.queue_key(&call.info.name);
+        self.mirror.queued_write(&key).is_none() || self.replay_one(&key, true).await.is_ok()
+    }
+
+    /// Empties the queue whenever the cloud is reachable: statuses first, then Events, each in the order of writing.
+    pub(super) async fn replay(&self) {
+        let mut forbidden = BTreeMap::<String, u32>::new();
+        loop {
+            self.cloud.online().await;
+            let mut writes = self.mirror.queued();
+            writes.sort_by_key(is_event);
+            if writes.is_empty() {
+                forbidden.clear();
+            }
+            for write in writes {
+                let attempts = forbidden.get(&*write.key).copied().unwrap_or(0);
+                match self.replay_one(&write.key, attempts >= FORBIDDEN_ATTEMPTS).await {
+                    Err(Failure::Status(error)) if error.code == 403 => {
+                        forbidden.insert(write.key.to_string(), attempts + 1);
+                    }
+                    // Its writer has to present a token again; the others need not wait for that.
+                    Err(Failure::Status(error)) if error.code != 429 => {}
+                    Err(_) => break,
+                    Ok(()) => {}
+                }
+            }
+            tokio::time::sleep(REPLAY_PERIOD).await;
+        }
+    }
+
+    /// Sends one queued write and removes it, unless another attempt may succeed.
+    async fn replay_one(&self, key: &str, is_last_attempt: bool) -> Result<(), Failure> {
+        let _in_order = self.queue.lock().await;
+        let Some(write) = self.mirror.queued_write(key) else {
+            return Ok(());
+        };
+        if let Some(entry) = parse(&write) {
+            match tokio::time::timeout(CALL_TIMEOUT, self.send_entry(&entry))
+                .await
+                .map_err(Failure::unreachable)?
+            {
+                Err(Failure::Status(error))
+                    if matches!(error.code, 400 | 404..=422) || (error.code == 403 && is_last_attempt) =>
+                {
+                    tracing::warn!(collection = entry.collection, name = entry.name, %error, "the cloud rejected a queued write");
+                }
+                result => result?,
+            }
+        }
+        self.mirror.dequeue(key, write.sequence);
+        Ok(())
+    }
+
+    async fn send_entry(&self, entry: &Entry) -> Result<(), Failure> {
+        let path = format!("{}/{}", entry.collection, encode(&entry.name));
+        let send = async |method: Method, path: &str, content_type: &'static str, body: &Value| {
+            let body = Bytes::from(body.to_string());
+            let request = || {
+                let mut request = json_request(method.clone(), path, body.clone());
+                request
+                    .headers_mut()
+                    .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+                request
+            };
+            wire::buffer(self.send_as_class(&entry.class, request).await?, BUFFER_LIMIT)
+                .await
+                .map(drop)
+        };
+        match &entry.change {
+            Change::Status(patch) => {
+                send(Method::PATCH, &format!("{path}/status"), STRATEGIC_MERGE, patch).await
+            }
+            Change::Event(event) => match send(Method::POST, &entry.collection, JSON, event).await {
+                Err(Failure::Status(error)) if error.code == 409 => {
+                    let fields = RECURRING
+                        .iter()
+                        .filter_map(|field| Some((*field, event.get(field)?.clone())));
+                    send(Method::PATCH, &path, MERGE, &fields.collect()).await
+                }
+                result => result,
+            },
+        }
+    }
+}

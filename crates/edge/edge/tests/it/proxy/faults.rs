@@ -1,0 +1,252 @@
+//! Seeded faults. Whatever breaks, each client sees every object's states in order and ends with the cloud's.
+
+use clock::SplitMix;
+
+use super::*;
+
+/// A client that lists and watches as client-go's reflector does, and checks each event against what it knows.
+#[derive(Default)]
+struct Informer {
+    /// The UID and resourceVersion of each object.
+    objects: BTreeMap<String, (Value, u64)>,
+    version: Option<u64>,
+    watch: Option<Watch>,
+    lists: usize,
+}
+
+fn index(list: &Value) -> BTreeMap<String, (Value, u64)> {
+    let items = list["items"].as_array().unwrap().iter();
+    items
+        .map(|item| (name(item), (item["metadata"]["uid"].clone(), version(item))))
+        .collect()
+}
+
+impl Informer {
+    /// Takes what the node has to say for now.
+    async fn poll(&mut self, node: &Node, path: &str) {
+        if self.version.is_none() {
+            let reply = node.send(format!("{path}?resourceVersion=0")).await;
+            if reply.code != 200 {
+                return;
+            }
+            (self.objects, self.version) = (index(&reply.value), Some(version(&reply.value)));
+            self.lists += 1;
+        }
+        if self.watch.is_none() {
+            let target = format!(
+                "{path}?watch=true&allowWatchBookmarks=true&resourceVersion={}",
+                self.version.unwrap()
+            );
+            self.watch = Some(node.watch(target).await);
+        }
+        while let Some(watch) = &mut self.watch
+            && let Ok(event) = timeout(Duration::from_millis(50), watch.event()).await
+        {
+            match event {
+                Some((kind, _)) if kind == "ERROR" => (self.watch, self.version) = (None, None),
+                Some((kind, object)) => self.take(&kind, &object),
+                None => self.watch = None,
+            }
+        }
+    }
+
+    fn take(&mut self, kind: &str, object: &Value) {
+        let (uid, version) = (object["metadata"]["uid"].clone(), version(object));
+        assert!(
+            self.version <= Some(version),
+            "{kind} {object} after {:?}",
+            self.version
+        );
+        self.version = Some(version);
+        let known = match kind {
+            "BOOKMARK" => return,
+            "DELETED" => self.objects.remove(&name(object)),
+            _ => self.objects.insert(name(object), (uid.clone(), version)),
+        };
+        let in_order = match kind {
+            "ADDED" => known.is_none(),
+            "MODIFIED" => known
+                .as_ref()
+                .is_some_and(|known| known.0 == uid && known.1 < version),
+            _ => known.as_ref().is_some_and(|known| known.0 == uid),
+        };
+        assert!(in_order, "{kind} {object} after {known:?}");
+    }
+}
+
+/// Creates, changes or deletes one of a few objects. Returns the cloud's resourceVersion.
+async fn mutate(world: &World, path: &str, random: &mut SplitMix) -> u64 {
+    let name = format!("o{}", random.below(6));
+    let labels = json!({"labels": {"n": random.below(1 << 30).to_string()}});
+    let request = match random.below(4) {
+        0 => ask(format!("DELETE {path}/{name}")),
+        1 => ask(format!("PATCH {path}/{name}")).json(&json!({"metadata": labels})),
+        _ => ask(format!("POST {path}")).json(&json!({"metadata": {"name": name}})),
+    };
+    world.send(request).await;
+    version(&world.send(path).await.ok())
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_stay_unbroken_and_ordered_through_cuts_outages_and_dying_leaders() {
+    for seed in 0..8 {
+        let (world, mut random) = (World::start().await, SplitMix::new(seed));
+        let metadata =
+            json!({"name": "leader-hub-site", "labels": {"openyurt.io/configmap-name": "leader-hub-site"}});
+        let data = json!({"leaders": "edge-1/10.0.0.1", "pool-scoped-metadata": "/v1/secrets", "enable-leader-election": "true"});
+        world
+            .create(
+                "/api/v1/namespaces/kube-system/configmaps",
+                json!({"metadata": metadata, "data": data}),
+            )
+            .await;
+        let (path, nodes) = (
+            "/api/v1/namespaces/default/secrets",
+            [world.node(1).await, world.node(2).await],
+        );
+        let mut informers = [Informer::default(), Informer::default()];
+        for _ in 0..80 {
+            for (informer, node) in informers.iter_mut().zip(&nodes) {
+                informer.poll(node, path).await;
+            }
+            let latest = mutate(&world, path, &mut random).await;
+            let node = &nodes[random.below(2)];
+            let link = if random.coin() {
+                &node.link
+            } else {
+                &nodes[0].pool_link
+            };
+            match random.below(10) {
+                0 => node.set_online(false).await,
+                1 | 2 => node.set_online(true).await,
+                3 => link.reset(),
+                4 | 5 => link.state().cut_after = Some(random.below(1_500)),
+                6 => node.link.state().compacted = latest,
+                7 => nodes[0].pool_link.state().is_down = random.coin(),
+                _ => sleep(Duration::from_millis(random.below(5_000) as u64)).await,
+            }
+        }
+        let expected = index(&world.send(path).await.ok());
+        for (informer, node) in informers.iter_mut().zip(&nodes) {
+            node.set_online(true).await;
+            eventually(async || {
+                informer.poll(node, path).await;
+                informer.objects == expected
+            })
+            .await;
+            assert_eq!(informer.lists, 1, "seed {seed}: a watch broke");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_converge_after_power_losses() {
+    for seed in 0..4 {
+        let (world, mut random) = (World::start().await, SplitMix::new(seed));
+        let (mut node, mut informer) = (world.node(1).await, Informer::default());
+        for _ in 0..40 {
+            mutate(&world, CONFIG_MAPS, &mut random).await;
+            informer.poll(&node, CONFIG_MAPS).await;
+            match random.below(6) {
+                0 => node = node.crash_offline(random.next()).await,
+                1 | 2 => node.set_online(true).await,
+                _ => sleep(Duration::from_millis(random.below(200) as u64)).await,
+            }
+        }
+        node.set_online(true).await;
+        let expected = index(&world.send(CONFIG_MAPS).await.ok());
+        eventually(async || {
+            informer.poll(&node, CONFIG_MAPS).await;
+            informer.objects == expected
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_list_that_is_cut_is_never_passed_on_or_stored() {
+    let world = World::start().await;
+    world.config_map("a", "web").await;
+    let node = world.node(1).await;
+    node.link.state().cut_after = Some(100);
+    assert_eq!(node.send(CONFIG_MAPS).await.code, 503);
+    let size = node.send(CONFIG_MAPS).await.ok().to_string().len();
+    world.config_map("b", "web").await;
+    for cut in (0..size).step_by(37) {
+        node.link.state().cut_after = Some(cut);
+        assert_eq!(node.send(CONFIG_MAPS).await.names(), ["a"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_stops_queued_writes_but_no_read() {
+    let world = World::start().await;
+    world.pod("p", "edge-1").await;
+    let node = world.node(1).await;
+    let mut watch = node.watch(format!("{PODS}?watch=true")).await;
+    watch.expect("ADDED p").await;
+    node.disk.set_capacity(Some(0));
+    world.pod("q", "edge-1").await;
+    watch.expect("ADDED q").await;
+    node.set_online(false).await;
+    assert_eq!(node.send(PODS).await.names(), ["p", "q"]);
+    assert_eq!(
+        node.send(ask(format!("PATCH {PODS}/p/status")).json(&json!({})))
+            .await
+            .code,
+        503
+    );
+    assert!(node.proxy.status().storage_error.is_some());
+    node.disk.set_capacity(None);
+    eventually(async || node.proxy.status().storage_error.is_none()).await;
+    assert_eq!(node.crash_offline(1).await.send(PODS).await.names(), ["p", "q"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn watchers_that_vanish_leave_nothing_behind() {
+    let world = World::start().await;
+    let node = world.node(1).await;
+    sleep(Duration::from_secs(1)).await;
+    let (references, connections) = (Arc::strong_count(&node.proxy), node.link.open_responses());
+    let mut watches = Vec::new();
+    for number in 0..2_000 {
+        watches.push(
+            node.watch(format!(
+                "{CONFIG_MAPS}?watch=true&labelSelector=app!%3D{}",
+                number % 20
+            ))
+            .await,
+        );
+    }
+    assert_eq!(node.link.open_responses(), connections + 20);
+    world.config_map("a", "web").await;
+    watches[1_999].expect("ADDED a").await;
+    drop(watches);
+    eventually(async || {
+        (Arc::strong_count(&node.proxy), node.link.open_responses()) == (references, connections)
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watcher_that_does_not_read_gets_410_and_holds_up_nobody() {
+    let world = World::start().await;
+    world.config_map("a", "web").await;
+    let node = world.node(1).await;
+    let target = format!("{CONFIG_MAPS}?watch=true");
+    let (mut stalled, mut reading) = (node.watch(&target).await, node.watch(&target).await);
+    stalled.expect("ADDED a").await;
+    reading.expect("ADDED a").await;
+    for round in 0..5 {
+        world
+            .patch(
+                &format!("{CONFIG_MAPS}/a"),
+                json!({"data": {"k": round.to_string().repeat(600_000)}}),
+            )
+            .await;
+        reading.expect("MODIFIED a").await;
+    }
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(stalled.expect("ERROR").await["code"], 410);
+    reading.expect_silence().await;
+}

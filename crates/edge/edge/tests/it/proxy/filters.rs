@@ -1,0 +1,148 @@
+//! Filters with their live inputs. The rules themselves are tested in `edge-policy`.
+
+use edge::config::Mode;
+
+use super::*;
+
+const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+const POOLS: &str = "/apis/apps.openyurt.io/v1beta2/nodepools";
+
+fn by(agent: &str, target: impl AsRef<str>) -> Ask {
+    ask(target).header("user-agent", &format!("{agent}/v1.34.0"))
+}
+
+fn addresses(slice: &Value) -> Vec<&str> {
+    let endpoints = slice["endpoints"].as_array().into_iter().flatten();
+    endpoints
+        .map(|endpoint| endpoint["addresses"][0].as_str().unwrap())
+        .collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_topology_follows_services_and_pool_members_on_an_open_watch() {
+    let world = World::start().await;
+    world
+        .define("apps.openyurt.io", "v1beta2", "NodePool", "nodepools", "Cluster")
+        .await;
+    let pool = json!({"apiVersion": "apps.openyurt.io/v1beta2", "kind": "NodePool", "metadata": {"name": "site"}, "status": {"nodes": ["edge-1", "edge-2"]}});
+    world.create(POOLS, pool).await;
+    let topology = |key: &str| json!({"openyurt.io/topologyKeys": key});
+    world.service("web", topology("kubernetes.io/hostname")).await;
+    let endpoints = json!([
+        {"addresses": ["10.1.0.1"], "nodeName": "edge-1"},
+        {"addresses": ["10.1.0.2"], "nodeName": "edge-2"},
+        {"addresses": ["10.1.0.3"], "nodeName": "edge-3"},
+        {"addresses": ["10.1.0.4"]},
+    ]);
+    let metadata = json!({"name": "web-1", "labels": {"kubernetes.io/service-name": "web"}});
+    world
+        .create(
+            SLICES,
+            json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints}),
+        )
+        .await;
+    let node = world.node(1).await;
+    let mut watch = node
+        .watch(by("kube-proxy", format!("{SLICES}?watch=true")).header("accept", PROTOBUF))
+        .await;
+    assert_eq!(addresses(&watch.expect("ADDED web-1").await), ["10.1.0.1"]);
+    assert_eq!(
+        addresses(&node.send(by("coredns", SLICES)).await.ok()["items"][0]),
+        ["10.1.0.1"]
+    );
+
+    let annotate = json!({"metadata": {"annotations": topology("openyurt.io/nodepool")}});
+    world
+        .patch("/api/v1/namespaces/default/services/web", annotate)
+        .await;
+    assert_eq!(
+        addresses(&watch.expect("MODIFIED web-1").await),
+        ["10.1.0.1", "10.1.0.2"]
+    );
+    world
+        .patch(&format!("{POOLS}/site"), json!({"status": {"nodes": ["edge-1"]}}))
+        .await;
+    assert_eq!(addresses(&watch.expect("MODIFIED web-1").await), ["10.1.0.1"]);
+    world
+        .patch(&format!("{SLICES}/web-1"), json!({"endpoints": [endpoints[2]]}))
+        .await;
+    assert!(
+        addresses(&watch.expect("MODIFIED web-1").await).is_empty(),
+        "no endpoint is left, and the client is told"
+    );
+
+    let node = node.restart_offline().await;
+    assert!(addresses(&node.send(by("kube-proxy", SLICES)).await.ok()["items"][0]).is_empty());
+    assert_eq!(
+        addresses(&node.send(SLICES).await.ok()["items"][0]),
+        ["10.1.0.3"],
+        "what is stored is not filtered"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_config_map_adds_clients_and_a_hidden_object_is_deleted() {
+    let world = World::start().await;
+    world
+        .service("a", json!({"svc.openyurt.io/discard": "true"}))
+        .await;
+    let node = world.node(1).await;
+    let mut watch = node
+        .watch(by("kube-proxy", format!("{SERVICES}?watch=true")))
+        .await;
+    watch.expect("ADDED a").await;
+    world
+        .patch(
+            "/api/v1/namespaces/default/services/a",
+            json!({"spec": {"type": "LoadBalancer"}}),
+        )
+        .await;
+    watch.expect("DELETED a").await;
+    assert_eq!(node.send(by("cilium", SERVICES)).await.names(), ["a"]);
+    let metadata = json!({"name": "yurt-hub-cfg", "labels": {"openyurt.io/configmap-name": "yurt-hub-cfg"}});
+    let map = json!({"metadata": metadata, "data": {"discardcloudservice": "cilium"}});
+    world
+        .create("/api/v1/namespaces/kube-system/configmaps", map)
+        .await;
+    eventually(async || node.send(by("cilium", SERVICES)).await.names().is_empty()).await;
+    let node = node.restart_offline().await;
+    assert!(node.send(by("cilium", SERVICES)).await.names().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_kubelets_pods_point_at_the_proxy_in_gets_and_patches() {
+    let world = World::start().await;
+    world.pod("p", "edge-1").await;
+    let node = world.node(1).await;
+    let host = |pod: Value| pod["spec"]["containers"][0]["env"][0]["value"].clone();
+    for online in [true, false] {
+        node.set_online(online).await;
+        for request in [
+            by("kubelet", format!("{PODS}/p")),
+            by("kubelet", format!("PATCH {PODS}/p/status")).json(&json!({})),
+        ] {
+            assert_eq!(
+                host(node.send(request.header("accept", PROTOBUF)).await.ok()),
+                "169.254.2.1"
+            );
+        }
+        assert_eq!(host(node.send(format!("{PODS}/p")).await.ok()), "x");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cloud_mode_filters_and_shares_but_keeps_nothing_else() {
+    let world = World::start().await;
+    world.service("kubernetes", json!({})).await;
+    let mut config = Config::for_node("edge-1", "site");
+    config.mode = Mode::Cloud;
+    let node = world.node_with(config).await;
+    let services = node
+        .send(by("kubelet", format!("{SERVICES}?resourceVersion=0")))
+        .await
+        .ok();
+    assert_eq!(services["items"][0]["spec"]["clusterIP"], "169.254.2.1");
+    node.send(CONFIG_MAPS).await.ok();
+    node.link.state().is_down = true;
+    assert_eq!(node.send(CONFIG_MAPS).await.code, 503);
+}

@@ -1,0 +1,270 @@
+//! Who sees what: the node's identity, users' tokens, verdicts, offline tokens and tenants.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+
+use super::*;
+
+const APP: &str = "system:serviceaccount:default:app";
+
+#[tokio::test(start_paused = true)]
+async fn only_the_loopback_listener_lends_the_nodes_identity() {
+    let world = World::start().await;
+    let node = world.node(1).await;
+    let stranger = World::start()
+        .await
+        .certificate("system:node:edge-1", "system:nodes");
+    for online in [true, false] {
+        node.set_online(online).await;
+        for path in [CONFIG_MAPS, SERVICES] {
+            node.send(path).await.ok();
+            let as_kubelet = ask(path).header("user-agent", "kubelet/v1.34.0");
+            for listener in [Listener::Plain, Listener::Secure, Listener::Pool] {
+                let code = node.send(as_kubelet.clone().on(listener)).await.code;
+                assert!(matches!(code, 401 | 403), "{path} {listener:?}: {code}");
+                let peer = stranger.clone();
+                assert_eq!(
+                    node.send(Ask {
+                        peer,
+                        ..as_kubelet.clone().on(listener)
+                    })
+                    .await
+                    .code,
+                    401
+                );
+            }
+        }
+        let peer = world.certificate("system:node:edge-2", "system:nodes");
+        assert_eq!(
+            node.send(Ask {
+                peer,
+                ..ask(CONFIG_MAPS).on(Listener::Secure)
+            })
+            .await
+            .code,
+            403
+        );
+        let impersonating = node
+            .send(ask(CONFIG_MAPS).header("impersonate-user", "nobody"))
+            .await;
+        assert_eq!(impersonating.code, if online { 403 } else { 503 });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn offline_each_user_sees_only_what_the_cloud_let_it_read() {
+    let world = World::start().await;
+    world.config_map("a", "web").await;
+    world.service("s", json!({})).await;
+    world.user("ann", "ann", &["configmaps", "services"]).await;
+    world.user("bob", "bob", &[]).await;
+    world.user("unseen", "ann", &["configmaps", "services"]).await;
+    let node = world.node(1).await;
+    for path in [CONFIG_MAPS, SERVICES] {
+        for query in ["", "?resourceVersion=0"] {
+            node.send(format!("{path}{query}")).await.ok();
+            node.send(ask(format!("{path}{query}")).token("ann")).await.ok();
+            assert_eq!(
+                node.send(ask(format!("{path}{query}")).token("bob")).await.code,
+                403
+            );
+        }
+        assert_eq!(
+            node.send(ask(format!("{path}?watch=true")).token("bob"))
+                .await
+                .code,
+            403
+        );
+        assert_eq!(node.send(ask(path).token("forged")).await.code, 401);
+    }
+    let node = node.restart_offline().await;
+    let (map, service) = (
+        format!("{CONFIG_MAPS}/a"),
+        "/api/v1/namespaces/default/services/s",
+    );
+    for (path, denied) in [(CONFIG_MAPS, 404), (&map, 404), (SERVICES, 403), (service, 404)] {
+        for (token, code) in [("ann", 200), ("bob", denied), ("unseen", 503), ("forged", 503)] {
+            assert_eq!(
+                node.send(ask(path).token(token)).await.code,
+                code,
+                "{token} {path}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_is_revoked_online_stays_revoked_offline() {
+    let world = World::start().await;
+    world.user("ann", "ann", &["configmaps", "services"]).await;
+    world.user("bob", "bob", &["configmaps"]).await;
+    let node = world.node(1).await;
+    let mut watch = node
+        .watch(ask(format!("{CONFIG_MAPS}?watch=true")).token("ann"))
+        .await;
+    node.send(ask(SERVICES).token("ann")).await.ok();
+    node.send(ask(CONFIG_MAPS).token("bob")).await.ok();
+    world.user("ann", "ann", &[]).await;
+    world.tokens.lock().unwrap().remove("bob");
+    node.link.reset();
+    assert_eq!(watch.expect("ERROR").await["code"], 403);
+    sleep(Duration::from_secs(61)).await;
+    assert_eq!(
+        node.send(ask(format!("{SERVICES}?resourceVersion=0")).token("ann"))
+            .await
+            .code,
+        403
+    );
+    assert_eq!(
+        node.send(ask(format!("{CONFIG_MAPS}?resourceVersion=0")).token("bob"))
+            .await
+            .code,
+        401
+    );
+    let node = node.restart_offline().await;
+    for (path, token, code) in [
+        (CONFIG_MAPS, "ann", 404),
+        (SERVICES, "ann", 403),
+        (CONFIG_MAPS, "bob", 503),
+    ] {
+        assert_eq!(node.send(ask(path).token(token)).await.code, code);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_moves_on_to_another_token_of_its_user() {
+    let world = World::start().await;
+    world.user("first", APP, &["configmaps"]).await;
+    world.user("second", APP, &["configmaps"]).await;
+    let node = world.node(1).await;
+    let request = ask(format!("{CONFIG_MAPS}?watch=true"));
+    let mut watch = node.watch(request.clone().token("first")).await;
+    drop(node.watch(request.token("second")).await);
+    assert_eq!(node.link.count(&[CONFIG_MAPS, "watch"]), 1);
+    world.tokens.lock().unwrap().remove("second");
+    node.link.reset();
+    world.config_map("a", "web").await;
+    watch.expect("ADDED a").await;
+    world.tokens.lock().unwrap().clear();
+    node.link.reset();
+    assert_eq!(
+        watch.event().await,
+        None,
+        "the client is to connect again with a new token"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_may_not_read_a_pool_scope_resource_leaves_it_to_the_users_own_stream() {
+    let world = World::start().await;
+    world.grant("Group", "system:nodes", json!([])).await;
+    world.user("ann", "ann", &["services"]).await;
+    world.service("s", json!({})).await;
+    let node = world.node(1).await;
+    node.watch(ask(format!("{SERVICES}?watch=true")).token("ann"))
+        .await
+        .expect("ADDED s")
+        .await;
+    let node = node.restart_offline().await;
+    assert_eq!(node.send(ask(SERVICES).token("ann")).await.names(), ["s"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_starts_offline_gets_a_local_token_that_also_works_online() {
+    let world = World::start().await;
+    world.config_map("a", "web").await;
+    world.user("unused", APP, &["configmaps"]).await;
+    let pod = world.pod("p", "edge-1").await;
+    world.pod("elsewhere", "edge-2").await;
+    let request = |account: &str, pod: &str| {
+        let spec = json!({"boundObjectRef": {"kind": "Pod", "name": pod}});
+        let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
+        let request = ask(format!(
+            "POST /api/v1/namespaces/default/serviceaccounts/{account}/token"
+        ));
+        request
+            .body(PROTOBUF, codec::protobuf::encode(&body).unwrap())
+            .header("accept", PROTOBUF)
+    };
+    let token = async |node: &Node| {
+        let answer = node.send(request("app", &name(&pod))).await.ok();
+        answer["status"]["token"].as_str().unwrap().to_owned()
+    };
+    let (node, other) = (world.node(1).await, world.node(2).await);
+    node.send(PODS).await.ok();
+    node.send(ask(CONFIG_MAPS).token(&token(&node).await)).await.ok();
+    let never_used = token(&node).await;
+    let node = node.restart_offline().await;
+    let local = token(&node).await;
+    let claims: Value =
+        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(local.split('.').nth(1).unwrap()).unwrap()).unwrap();
+    assert_eq!(
+        (&claims["iss"], &claims["sub"]),
+        (&json!("openyurt"), &json!(APP))
+    );
+    for token in [&never_used, &local] {
+        assert_eq!(node.send(ask(CONFIG_MAPS).token(token)).await.names(), ["a"]);
+        assert_eq!(
+            node.send(ask(PODS).token(token)).await.code,
+            404,
+            "the node's data is not the pod's"
+        );
+    }
+    for refused in [
+        request("admin", "p"),
+        request("app", "elsewhere"),
+        request("app", "p").token(&local),
+    ] {
+        assert_eq!(node.send(refused).await.code, 503);
+    }
+    assert_eq!(
+        other
+            .send(ask(CONFIG_MAPS).token(&format!("{local}A")))
+            .await
+            .code,
+        401
+    );
+
+    let mut watch = node
+        .watch(ask(format!("{CONFIG_MAPS}?watch=true")).token(&local))
+        .await;
+    watch.expect("ADDED a").await;
+    world.config_map("b", "web").await;
+    node.set_online(true).await;
+    watch.expect("ADDED b").await;
+    assert_eq!(node.send(ask(PODS).token(&local)).await.code, 403);
+    node.set_online(false).await;
+    sleep(Duration::from_secs(3_601)).await;
+    assert_eq!(node.send(ask(CONFIG_MAPS).token(&local)).await.code, 401);
+}
+
+#[tokio::test(start_paused = true)]
+async fn with_a_tenant_only_tokens_of_kube_system_are_replaced() {
+    let world = World::start().await;
+    world
+        .user("tenant", "system:serviceaccount:other:default", &["configmaps"])
+        .await;
+    world
+        .user("system", "system:serviceaccount:kube-system:coredns", &["pods"])
+        .await;
+    world.user("app", APP, &["pods"]).await;
+    let metadata = json!({"name": "t", "annotations": {"kubernetes.io/service-account.name": "default"}});
+    let secret = json!({"metadata": metadata, "type": "kubernetes.io/service-account-token", "data": {"token": STANDARD.encode("tenant")}});
+    world.create("/api/v1/namespaces/other/secrets", secret).await;
+    let mut config = Config::for_node("edge-1", "site");
+    config.organizations.push("openyurt:tenant:other".to_owned());
+    let node = world.node_with(config).await;
+    for (token, codes) in [
+        ("system", [200, 403]),
+        ("app", [403, 200]),
+        ("forged", [401, 401]),
+    ] {
+        for (path, code) in [CONFIG_MAPS, PODS].into_iter().zip(codes) {
+            assert_eq!(
+                node.send(ask(path).token(token)).await.code,
+                code,
+                "{token} {path}"
+            );
+        }
+    }
+}

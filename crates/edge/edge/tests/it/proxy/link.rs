@@ -1,0 +1,194 @@
+//! The network between a proxy and the cloud or a leader: it records requests and breaks on demand.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use edge::cloud::{Cloud, Identity};
+use edge::listen::Listener;
+use futures::future::BoxFuture;
+use http::{Request, Response, StatusCode};
+use http_body_util::BodyExt as _;
+use machinery::{ApiError, Reason};
+use rest::negotiate::Encoding;
+use rest::{Body, BoxError, Caller, UserInfo, respond};
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use super::World;
+
+#[derive(Default)]
+pub(super) struct Link(Mutex<State>);
+
+#[derive(Default)]
+pub(super) struct State {
+    /// `METHOD TARGET` of each request.
+    pub requests: Vec<String>,
+    /// The bytes of all responses.
+    pub bytes: usize,
+    /// The response that goes beyond so many more bytes breaks there.
+    pub cut_after: Option<usize>,
+    /// Watches from a lower resourceVersion get 410.
+    pub compacted: u64,
+    /// Nothing arrives, and nothing fails.
+    pub is_silent: bool,
+    /// Connections are refused.
+    pub is_down: bool,
+    /// Each open response holds a clone.
+    open: Arc<()>,
+    reset: CancellationToken,
+}
+
+impl Link {
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap()
+    }
+
+    /// Breaks the open responses.
+    pub(super) fn reset(&self) {
+        std::mem::take(&mut self.state().reset).cancel();
+    }
+
+    pub(super) fn open_responses(&self) -> usize {
+        Arc::strong_count(&self.state().open) - 1
+    }
+
+    /// How many requests contained all of these texts.
+    pub(super) fn count(&self, texts: &[&str]) -> usize {
+        let state = self.state();
+        state
+            .requests
+            .iter()
+            .filter(|line| texts.iter().all(|text| line.contains(text)))
+            .count()
+    }
+
+    async fn carry(
+        self: Arc<Self>,
+        request: Request<Bytes>,
+        server: impl FnOnce(Request<Body>) -> BoxFuture<'static, Response<Body>>,
+    ) -> Result<Response<Body>, BoxError> {
+        let query = rest::query::Query::parse(request.uri().query().unwrap_or_default());
+        let from = query
+            .get("resourceVersion")
+            .and_then(|text| text.parse::<u64>().ok());
+        let (is_silent, is_compacted, held) = {
+            let mut state = self.state();
+            if state.is_down {
+                return Err("connection refused".into());
+            }
+            state
+                .requests
+                .push(format!("{} {}", request.method(), request.uri()));
+            let is_compacted = query.is_on("watch") && from.is_some_and(|from| from < state.compacted);
+            (
+                state.is_silent,
+                is_compacted,
+                (state.open.clone(), state.reset.clone()),
+            )
+        };
+        if is_silent {
+            std::future::pending::<()>().await;
+        }
+        if is_compacted {
+            let event =
+                json!({"type": "ERROR", "object": ApiError::new(Reason::Expired, "too old").to_value()});
+            return Ok(Response::new(format!("{event}\n").into()));
+        }
+        let (head, body) = server(request.map(Body::from)).await.into_parts();
+        let chunks = futures::stream::unfold(
+            (self, body, held, false),
+            async |(link, mut body, held, is_cut)| {
+                let frame = if is_cut {
+                    None
+                } else {
+                    held.1.run_until_cancelled(body.frame()).await
+                };
+                let Some(frame) = frame else {
+                    return Some((Err("connection reset".into()), (link, body, held, true)));
+                };
+                let mut chunk = frame?.unwrap().into_data().unwrap();
+                if link.state().is_silent {
+                    std::future::pending::<()>().await;
+                }
+                let is_cut = {
+                    let mut state = link.state();
+                    let cut = state.cut_after.take_if(|left| *left < chunk.len());
+                    chunk.truncate(cut.unwrap_or(chunk.len()));
+                    state.cut_after = state.cut_after.map(|left| left - chunk.len());
+                    state.bytes += chunk.len();
+                    cut.is_some()
+                };
+                Some((Ok(chunk), (link, body, held, is_cut)))
+            },
+        );
+        Ok(Response::from_parts(head, Body::from_stream(chunks)))
+    }
+}
+
+/// The cloud and the leaders as one node reaches them.
+pub(super) fn cloud(world: &Arc<World>, node: &str, link: &Arc<Link>) -> Cloud {
+    let user = UserInfo::new(format!("system:node:{node}"), &["system:nodes"]);
+    let (world, link, certificate) = (
+        world.clone(),
+        link.clone(),
+        world.certificate(&user.name, "system:nodes"),
+    );
+    let (env, ca) = (world.env.clone(), world.authority.certificate_pem().to_owned());
+    Cloud::from_fn(env, ca, move |identity, request| {
+        if let Some(host) = request.uri().host() {
+            let Some((leader, link)) = world.peers.lock().unwrap().get(host).cloned() else {
+                return Box::pin(async { Err("no route to host".into()) });
+            };
+            let certificate = certificate.clone();
+            return Box::pin(link.carry(request, move |request| {
+                leader.handle(request, certificate, Listener::Pool)
+            }));
+        }
+        let user = match (identity, request.headers().get("authorization")) {
+            (Identity::Node, _) => Some(user.clone()),
+            (Identity::Caller, None) => Some(UserInfo::anonymous()),
+            (Identity::Caller, Some(header)) => world
+                .tokens
+                .lock()
+                .unwrap()
+                .get(header.to_str().unwrap().trim_start_matches("Bearer "))
+                .cloned(),
+        };
+        let world = world.clone();
+        Box::pin(
+            link.clone()
+                .carry(request, move |request| Box::pin(serve(world, user, request))),
+        )
+    })
+}
+
+/// The API server, with a table of tokens in place of an authenticator.
+async fn serve(world: Arc<World>, user: Option<UserInfo>, request: Request<Body>) -> Response<Body> {
+    let Some(user) = user else {
+        return respond::error(
+            &ApiError::new(Reason::Unauthorized, "Unauthorized"),
+            Encoding::Json,
+        );
+    };
+    if let [
+        "",
+        "api",
+        "v1",
+        "namespaces",
+        namespace,
+        "serviceaccounts",
+        name,
+        "token",
+    ] = request.uri().path().split('/').collect::<Vec<_>>()[..]
+    {
+        let token = world.env.suffix(20);
+        world
+            .tokens
+            .lock()
+            .unwrap()
+            .insert(token.clone(), UserInfo::service_account(namespace, name));
+        let answer = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "status": {"token": token}});
+        return respond::json(StatusCode::CREATED, &answer);
+    }
+    world.server.handle(request, Caller::User(user)).await
+}

@@ -1,0 +1,469 @@
+//! The data path in paused time: proxies in front of an in-process API server with RBAC, over a link that tests cut.
+
+mod faults;
+mod filters;
+mod identity;
+mod link;
+mod pool;
+mod reads;
+mod watches;
+mod writes;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use apiserver::ApiServer;
+use bytes::Bytes;
+use clock::Env;
+use clock::disk::SimDisk;
+use edge::Config;
+use edge::cloud::Cloud;
+use edge::listen::Listener;
+use edge::proxy::Proxy;
+use http::{HeaderMap, Request, Response};
+use http_body_util::BodyExt as _;
+use mirror::Mirror;
+use rest::pki::Authority;
+use rest::{Body, Caller, Peer, UserInfo};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use link::Link;
+
+const SERVICES: &str = "/api/v1/services";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const PODS: &str = "/api/v1/namespaces/default/pods";
+const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+const MERGE: &str = "application/merge-patch+json";
+/// Longer than any back-off of the proxy.
+const PATIENCE: Duration = Duration::from_secs(200);
+
+/// A proxy, and the link that leads to it.
+type Leader = (Arc<Proxy>, Arc<Link>);
+
+/// The cloud, and the network among the nodes.
+struct World {
+    env: Env,
+    server: Arc<ApiServer>,
+    authority: Authority,
+    /// Whose each bearer token is.
+    tokens: Mutex<BTreeMap<String, UserInfo>>,
+    /// The running proxies by address.
+    peers: Mutex<BTreeMap<String, Leader>>,
+}
+
+/// A request under construction: `METHOD TARGET` or just the target of a GET.
+#[derive(Clone)]
+struct Ask {
+    request: Request<Bytes>,
+    listener: Listener,
+    peer: Peer,
+}
+
+impl<T: AsRef<str>> From<T> for Ask {
+    fn from(line: T) -> Self {
+        let (method, target) = line.as_ref().split_once(' ').unwrap_or(("GET", line.as_ref()));
+        Self {
+            request: Request::builder()
+                .method(method)
+                .uri(target)
+                .body(Bytes::new())
+                .unwrap(),
+            listener: Listener::Loopback,
+            peer: Peer::default(),
+        }
+    }
+}
+
+fn ask(line: impl AsRef<str>) -> Ask {
+    line.into()
+}
+
+impl Ask {
+    fn header(mut self, name: &'static str, value: &str) -> Self {
+        self.request.headers_mut().insert(name, value.parse().unwrap());
+        self
+    }
+
+    fn body(mut self, content_type: &str, body: impl Into<Bytes>) -> Self {
+        *self.request.body_mut() = body.into();
+        self.header("content-type", content_type)
+    }
+
+    fn json(self, body: &Value) -> Self {
+        let is_patch = self.request.method() == "PATCH";
+        self.body(
+            if is_patch { MERGE } else { "application/json" },
+            body.to_string(),
+        )
+    }
+
+    fn on(self, listener: Listener) -> Self {
+        Self { listener, ..self }
+    }
+
+    fn token(self, token: &str) -> Self {
+        self.on(Listener::Secure)
+            .header("authorization", &format!("Bearer {token}"))
+    }
+}
+
+#[derive(Debug)]
+struct Reply {
+    code: u16,
+    headers: HeaderMap,
+    /// The body, decoded from JSON or protobuf.
+    value: Value,
+}
+
+impl Reply {
+    async fn of(response: Response<Body>) -> Self {
+        let (head, body) = response.into_parts();
+        let body = body.read(usize::MAX).await.unwrap();
+        let value = match head.headers.get("content-type") {
+            Some(content_type) if content_type == PROTOBUF => codec::protobuf::decode(&body).unwrap(),
+            _ => serde_json::from_slice(&body).unwrap_or_else(|_| String::from_utf8_lossy(&body).into()),
+        };
+        Self {
+            code: head.status.as_u16(),
+            headers: head.headers,
+            value,
+        }
+    }
+
+    #[track_caller]
+    fn ok(self) -> Value {
+        assert!(self.code < 300, "{self:?}");
+        self.value
+    }
+
+    #[track_caller]
+    fn names(self) -> Vec<String> {
+        self.ok()["items"].as_array().unwrap().iter().map(name).collect()
+    }
+}
+
+fn name(object: &Value) -> String {
+    object["metadata"]["name"].as_str().unwrap_or_default().to_owned()
+}
+
+fn version(object: &Value) -> u64 {
+    object["metadata"]["resourceVersion"]
+        .as_str()
+        .unwrap()
+        .parse()
+        .unwrap()
+}
+
+impl World {
+    async fn start() -> Arc<Self> {
+        let env = testplane::paused_env();
+        let options = store::Options::new(env.clone());
+        let store = store::Store::open(Arc::new(SimDisk::new(1)), options, store::Mode::Inline).unwrap();
+        let rbac = Arc::new(apiserver::authz::Rbac::new(store.clone()));
+        let world = Arc::new(Self {
+            server: ApiServer::start(apiserver::Config::new(store, env.clone(), rbac))
+                .await
+                .unwrap(),
+            authority: Authority::create("ca", env.now(), &env).unwrap(),
+            tokens: Mutex::default(),
+            peers: Mutex::default(),
+            env,
+        });
+        for namespace in ["default", "kube-system", "other"] {
+            world
+                .send(ask("POST /api/v1/namespaces").json(&json!({"metadata": {"name": namespace}})))
+                .await;
+        }
+        let everything = json!({"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]});
+        world.grant("Group", "system:nodes", json!([everything])).await;
+        let basics = json!([
+            {"apiGroups": ["*"], "resources": ["selfsubjectreviews", "selfsubjectaccessreviews"], "verbs": ["create"]},
+            {"nonResourceURLs": ["*"], "verbs": ["get"]},
+        ]);
+        world.grant("Group", "system:authenticated", basics).await;
+        world
+    }
+
+    /// A request as administrator, straight to the cloud.
+    async fn send(&self, ask: impl Into<Ask>) -> Reply {
+        let request = ask.into().request.map(Body::from);
+        Reply::of(
+            self.server
+                .handle(request, Caller::User(UserInfo::loopback()))
+                .await,
+        )
+        .await
+    }
+
+    async fn create(&self, path: &str, object: Value) -> Value {
+        self.send(ask(format!("POST {path}")).json(&object)).await.ok()
+    }
+
+    async fn patch(&self, path: &str, patch: Value) -> Value {
+        self.send(ask(format!("PATCH {path}")).json(&patch)).await.ok()
+    }
+
+    async fn delete(&self, path: &str) {
+        self.send(format!("DELETE {path}?gracePeriodSeconds=0"))
+            .await
+            .ok();
+    }
+
+    async fn config_map(&self, name: &str, app: &str) -> Value {
+        self.create(
+            CONFIG_MAPS,
+            json!({"metadata": {"name": name, "labels": {"app": app}}}),
+        )
+        .await
+    }
+
+    async fn service(&self, name: &str, annotations: Value) -> Value {
+        let service = json!({"metadata": {"name": name, "annotations": annotations}, "spec": {"ports": [{"name": "https", "port": 443}]}});
+        self.create("/api/v1/namespaces/default/services", service).await
+    }
+
+    async fn pod(&self, name: &str, node: &str) -> Value {
+        self.send(
+            ask("POST /api/v1/namespaces/default/serviceaccounts")
+                .json(&json!({"metadata": {"name": "app"}})),
+        )
+        .await;
+        let containers =
+            json!([{"name": "c", "image": "i", "env": [{"name": "KUBERNETES_SERVICE_HOST", "value": "x"}]}]);
+        let spec = json!({"nodeName": node, "serviceAccountName": "app", "containers": containers});
+        self.create(PODS, json!({"metadata": {"name": name}, "spec": spec}))
+            .await
+    }
+
+    /// Defines a kind and waits until it is served.
+    async fn define(&self, group: &str, version: &str, kind: &str, plural: &str, scope: &str) {
+        let schema =
+            json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+        let columns = json!([{"name": "Schedule", "type": "string", "jsonPath": ".schedule"}]);
+        let versions = json!([{"name": version, "served": true, "storage": true, "schema": schema, "additionalPrinterColumns": columns}]);
+        let spec = json!({"group": group, "scope": scope, "names": {"kind": kind, "plural": plural}, "versions": versions});
+        let definition = json!({"metadata": {"name": format!("{plural}.{group}")}, "spec": spec});
+        self.create(
+            "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+            definition,
+        )
+        .await;
+        eventually(async || self.send(format!("/apis/{group}/{version}/{plural}")).await.code == 200).await;
+    }
+
+    /// Replaces the RBAC rules of a user or group.
+    async fn grant(&self, kind: &str, subject: &str, rules: Value) {
+        const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+        let metadata = json!({"name": format!("test:{subject}")});
+        let role = json!({"metadata": metadata, "rules": rules});
+        self.send(ask(format!("PUT {RBAC}/clusterroles/test:{subject}")).json(&role))
+            .await
+            .ok();
+        let role =
+            json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": metadata["name"]});
+        let binding =
+            json!({"metadata": metadata, "roleRef": role, "subjects": [{"kind": kind, "name": subject}]});
+        self.send(ask(format!("POST {RBAC}/clusterrolebindings")).json(&binding))
+            .await;
+        sleep(Duration::from_secs(1)).await;
+    }
+
+    /// Makes `token` that of a user who may read some resources.
+    async fn user(&self, token: &str, user: &str, resources: &[&str]) {
+        self.tokens
+            .lock()
+            .unwrap()
+            .insert(token.to_owned(), UserInfo::new(user, &[]));
+        let resources = [resources, &["nothing"]].concat();
+        let rule = json!({"apiGroups": ["*"], "resources": resources, "verbs": ["get", "list", "watch"]});
+        self.grant("User", user, json!([rule])).await;
+    }
+
+    fn certificate(&self, user: &str, group: &str) -> Peer {
+        let lifetime = jiff::SignedDuration::from_hours(1_000);
+        let identity = self
+            .authority
+            .issue_client(user, &[group.to_owned()], lifetime, &self.env)
+            .unwrap();
+        Peer {
+            address: None,
+            certificates: [CertificateDer::from_pem_slice(identity.certificate_pem.as_bytes()).unwrap()]
+                .into(),
+        }
+    }
+
+    /// Starts the proxy of the node `edge-N`, whose address is `10.0.0.N`.
+    async fn node(self: &Arc<Self>, number: u8) -> Node {
+        self.node_with(Config::for_node(&format!("edge-{number}"), "site"))
+            .await
+    }
+
+    async fn node_with(self: &Arc<Self>, config: Config) -> Node {
+        Node::start(self.clone(), Arc::new(config), SimDisk::new(1), true).await
+    }
+}
+
+struct Node {
+    world: Arc<World>,
+    config: Arc<Config>,
+    disk: SimDisk,
+    proxy: Arc<Proxy>,
+    cloud: Cloud,
+    /// To the cloud.
+    link: Arc<Link>,
+    /// From its followers.
+    pool_link: Arc<Link>,
+    stop: CancellationToken,
+    stopped: tokio::task::JoinHandle<()>,
+}
+
+impl Node {
+    async fn start(world: Arc<World>, config: Arc<Config>, disk: SimDisk, online: bool) -> Self {
+        let (link, pool_link) = (Arc::<Link>::default(), Arc::<Link>::default());
+        let cloud = link::cloud(&world, &config.node_name, &link);
+        cloud.set_online(online);
+        let (stop, env) = (CancellationToken::new(), world.env.clone());
+        let mirror = Mirror::open(Arc::new(disk.clone()), b"secret", &env).unwrap();
+        let mut supervisor = runtime::Supervisor::new(stop.clone());
+        let registry = &mut Default::default();
+        let proxy = Proxy::with_mirror(
+            config.clone(),
+            cloud.clone(),
+            mirror,
+            env,
+            registry,
+            &mut supervisor,
+        )
+        .unwrap();
+        let address = config.node_name.replace("edge-", "10.0.0.");
+        world
+            .peers
+            .lock()
+            .unwrap()
+            .insert(address, (proxy.clone(), pool_link.clone()));
+        let stopped = tokio::spawn(async { supervisor.run(PATIENCE).await.unwrap() });
+        eventually(async || proxy.ready().is_ok()).await;
+        Self {
+            world,
+            config,
+            disk,
+            proxy,
+            cloud,
+            link,
+            pool_link,
+            stop,
+            stopped,
+        }
+    }
+
+    /// Stops the proxy and starts it on the same disk without the cloud.
+    async fn restart_offline(self) -> Self {
+        self.stop.cancel();
+        self.stopped.await.unwrap();
+        Self::start(self.world, self.config, self.disk, false).await
+    }
+
+    /// The same after a power loss.
+    async fn crash_offline(self, seed: u64) -> Self {
+        let disk = self.disk.after_crash(seed);
+        self.stop.cancel();
+        Self::start(self.world, self.config, disk, false).await
+    }
+
+    async fn set_online(&self, online: bool) {
+        self.cloud.set_online(online);
+        sleep(Duration::from_millis(1)).await;
+    }
+
+    async fn respond(&self, ask: impl Into<Ask>) -> Response<Body> {
+        let Ask {
+            request,
+            listener,
+            peer,
+        } = ask.into();
+        self.proxy
+            .clone()
+            .handle(request.map(Body::from), peer, listener)
+            .await
+    }
+
+    async fn send(&self, ask: impl Into<Ask>) -> Reply {
+        Reply::of(self.respond(ask).await).await
+    }
+
+    async fn watch(&self, ask: impl Into<Ask>) -> Watch {
+        let response = self.respond(ask).await;
+        if response.status() != 200 {
+            panic!("{:?}", Reply::of(response).await);
+        }
+        Watch {
+            is_protobuf: response.headers()["content-type"] == format!("{PROTOBUF};stream=watch"),
+            body: response.into_body(),
+            events: VecDeque::new(),
+        }
+    }
+}
+
+struct Watch {
+    is_protobuf: bool,
+    body: Body,
+    events: VecDeque<(String, Value)>,
+}
+
+impl Watch {
+    /// The next event; `None` at the end of the watch.
+    async fn event(&mut self) -> Option<(String, Value)> {
+        while self.events.is_empty() {
+            let chunk = self.body.frame().await?.unwrap().into_data().unwrap();
+            let mut rest = &chunk[..];
+            while self.is_protobuf && !rest.is_empty() {
+                let frame = codec::protobuf::next_watch_frame(rest).unwrap().unwrap();
+                self.events.push_back((
+                    frame.event.to_owned(),
+                    codec::protobuf::decode(frame.object).unwrap(),
+                ));
+                rest = &rest[frame.taken..];
+            }
+            for event in serde_json::Deserializer::from_slice(rest).into_iter::<Value>() {
+                let mut event = event.unwrap();
+                self.events
+                    .push_back((event["type"].as_str().unwrap().to_owned(), event["object"].take()));
+            }
+        }
+        self.events.pop_front()
+    }
+
+    /// Asserts that the next event is `TYPE name`, and returns its object.
+    async fn expect(&mut self, expected: &str) -> Value {
+        let event = timeout(PATIENCE, self.event()).await;
+        let (kind, object) = event
+            .unwrap_or_else(|_| panic!("no {expected}"))
+            .expect("the watch ended");
+        assert_eq!(
+            format!("{kind} {}", name(&object)).trim_end(),
+            expected,
+            "{object}"
+        );
+        object
+    }
+
+    /// Asserts that the watch stays open and silent.
+    async fn expect_silence(&mut self) {
+        let event = timeout(Duration::from_secs(20), self.event()).await;
+        assert!(event.is_err(), "{event:?}");
+    }
+}
+
+async fn eventually(mut condition: impl AsyncFnMut() -> bool) {
+    let wait = async {
+        while !condition().await {
+            sleep(Duration::from_millis(200)).await;
+        }
+    };
+    timeout(PATIENCE, wait).await.expect("the condition never held");
+}

@@ -1,0 +1,137 @@
+//! Pool leaders and their followers.
+
+use tokio::time::Instant;
+
+use super::*;
+
+/// A world whose pool is led by the first nodes.
+async fn led_by(leaders: u8) -> Arc<World> {
+    let world = World::start().await;
+    let leaders: Vec<_> = (1..=leaders)
+        .map(|number| format!("edge-{number}/10.0.0.{number}"))
+        .collect();
+    let metadata =
+        json!({"name": "leader-hub-site", "labels": {"openyurt.io/configmap-name": "leader-hub-site"}});
+    let data = json!({"leaders": leaders.join(","), "pool-scoped-metadata": "/v1/services", "enable-leader-election": "true"});
+    world
+        .create(
+            "/api/v1/namespaces/kube-system/configmaps",
+            json!({"metadata": metadata, "data": data}),
+        )
+        .await;
+    world.service("first", json!({})).await;
+    world
+}
+
+async fn watch_services(node: &Node) -> Watch {
+    let mut watch = node.watch(format!("{SERVICES}?watch=true")).await;
+    watch.expect("ADDED first").await;
+    watch
+}
+
+#[tokio::test(start_paused = true)]
+async fn followers_read_pool_scope_resources_only_from_the_leader() {
+    let world = led_by(1).await;
+    let (leader, followers) = (world.node(1).await, [world.node(2).await, world.node(3).await]);
+    let mut watches = [
+        watch_services(&followers[0]).await,
+        watch_services(&followers[1]).await,
+    ];
+    followers[1].set_online(false).await;
+    sleep(Duration::from_secs(700)).await;
+    world.service("second", json!({})).await;
+    for (follower, watch) in followers.iter().zip(&mut watches) {
+        watch.expect("ADDED second").await;
+        assert_eq!(follower.link.count(&[SERVICES]), 0);
+        assert_eq!(follower.proxy.status().leader.as_deref(), Some("edge-1"));
+    }
+    assert_eq!(leader.link.count(&[SERVICES, "limit=500"]), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_serves_only_callers_whom_the_cloud_allows() {
+    let world = led_by(1).await;
+    let leader = world.node(1).await;
+    for (user, group, target, code) in [
+        ("system:node:edge-2", "system:nodes", SERVICES, 200),
+        ("system:node:edge-2", "system:nodes", "/api/v1/secrets", 403),
+        ("system:node:edge-1", "system:nodes", "/api/v1/secrets", 403),
+        (
+            "system:node:edge-2",
+            "system:nodes",
+            "DELETE /api/v1/namespaces/default/services/first",
+            403,
+        ),
+        ("ann", "staff", SERVICES, 403),
+    ] {
+        let peer = world.certificate(user, group);
+        assert_eq!(
+            leader
+                .send(Ask {
+                    peer,
+                    ..ask(target).on(Listener::Pool)
+                })
+                .await
+                .code,
+            code,
+            "{user} {target}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_leaves_a_failing_leader_within_seconds_and_returns_without_a_list() {
+    for failure in ["reset", "silence", "no cloud"] {
+        let world = led_by(1).await;
+        let (leader, follower) = (world.node(1).await, world.node(2).await);
+        let mut watch = watch_services(&follower).await;
+        leader.pool_link.state().is_down = failure == "reset";
+        leader.pool_link.state().is_silent = failure == "silence";
+        leader.set_online(failure != "no cloud").await;
+        if failure == "reset" {
+            leader.pool_link.reset();
+        }
+        let began = Instant::now();
+        world.service("second", json!({})).await;
+        watch.expect("ADDED second").await;
+        assert!(
+            began.elapsed() <= Duration::from_secs(7),
+            "{failure}: {:?}",
+            began.elapsed()
+        );
+        assert_eq!(follower.proxy.status().leader, None);
+
+        leader.pool_link.state().is_down = false;
+        leader.pool_link.state().is_silent = false;
+        leader.set_online(true).await;
+        eventually(async || follower.proxy.status().leader.is_some()).await;
+        world.service("third", json!({})).await;
+        watch.expect("ADDED third").await;
+        assert_eq!(follower.link.count(&[SERVICES, "limit"]), 0, "{failure}");
+        assert_eq!(leader.pool_link.count(&["limit"]), 1, "{failure}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_prefers_another_leader_to_the_cloud() {
+    let world = led_by(2).await;
+    let (leaders, follower) = ([world.node(1).await, world.node(2).await], world.node(3).await);
+    let mut watch = watch_services(&follower).await;
+    let first = follower.proxy.status().leader.unwrap();
+    let dying = leaders
+        .iter()
+        .find(|leader| leader.config.node_name == first)
+        .unwrap();
+    dying.pool_link.state().is_down = true;
+    dying.pool_link.reset();
+    world.service("second", json!({})).await;
+    watch.expect("ADDED second").await;
+    assert!(
+        follower
+            .proxy
+            .status()
+            .leader
+            .is_some_and(|leader| leader != first)
+    );
+    assert_eq!(follower.link.count(&[SERVICES]), 0);
+}

@@ -1,0 +1,295 @@
+//! Gets, lists and discovery, online and offline.
+
+use super::*;
+
+const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
+
+async fn with_config_maps() -> (Arc<World>, Node) {
+    let world = World::start().await;
+    for (name, app) in [("a", "web"), ("b", "db"), ("c", "web")] {
+        world.config_map(name, app).await;
+    }
+    let node = world.node(1).await;
+    (world, node)
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_was_listed_is_answered_after_an_offline_restart_with_selectors_and_pages() {
+    let (world, node) = with_config_maps().await;
+    world
+        .create(
+            "/api/v1/namespaces/other/configmaps",
+            json!({"metadata": {"name": "x"}}),
+        )
+        .await;
+    let online = node.send("/api/v1/configmaps").await.ok();
+    let node = node.restart_offline().await;
+    let offline = node.send("/api/v1/configmaps").await.ok();
+    assert_eq!(
+        (version(&offline), &offline["kind"]),
+        (version(&online), &online["kind"])
+    );
+    assert_eq!(node.send(CONFIG_MAPS).await.names(), ["a", "b", "c"]);
+    assert_eq!(
+        node.send(format!("{CONFIG_MAPS}?labelSelector=app%3Dweb"))
+            .await
+            .names(),
+        ["a", "c"]
+    );
+    assert_eq!(
+        node.send("/api/v1/configmaps?fieldSelector=metadata.name%3Dx")
+            .await
+            .names(),
+        ["x"]
+    );
+    assert_eq!(
+        node.send(format!("{CONFIG_MAPS}/b")).await.ok(),
+        world.send(format!("{CONFIG_MAPS}/b")).await.ok()
+    );
+    assert_eq!(node.send(format!("{CONFIG_MAPS}/nothing")).await.code, 404);
+
+    let first = node.send(format!("{CONFIG_MAPS}?limit=2")).await;
+    let token = first.value["metadata"]["continue"].as_str().unwrap().to_owned();
+    assert_eq!(first.names(), ["a", "b"]);
+    let second = node.send(format!("{CONFIG_MAPS}?limit=2&continue={token}")).await;
+    assert!(second.value["metadata"]["continue"].is_null());
+    assert_eq!(second.names(), ["c"]);
+    for token in ["edge.broken", "of-the-cloud"] {
+        assert_eq!(
+            node.send(format!("{CONFIG_MAPS}?limit=2&continue={token}"))
+                .await
+                .code,
+            410
+        );
+    }
+    assert_eq!(
+        node.send(format!("{CONFIG_MAPS}?labelSelector=a%20b")).await.code,
+        400
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_form_is_the_same_forwarded_and_offline() {
+    let (world, node) = with_config_maps().await;
+    let metadata =
+        |media: &str, list: &str| format!("{media};as=PartialObjectMetadata{list};g=meta.k8s.io;v=v1");
+    let mut cases = Vec::new();
+    for (path, list) in [(CONFIG_MAPS.to_owned(), "List"), (format!("{CONFIG_MAPS}/a"), "")] {
+        for accept in [
+            PROTOBUF.to_owned(),
+            format!("{PROTOBUF},application/json"),
+            metadata("application/json", list),
+            metadata(PROTOBUF, list),
+            TABLE.to_owned(),
+        ] {
+            cases.push(ask(&path).header("accept", &accept));
+        }
+    }
+    for online in [true, false] {
+        node.set_online(online).await;
+        for case in &cases {
+            let (ours, theirs) = (node.send(case.clone()).await, world.send(case.clone()).await);
+            let media = |reply: &Reply| {
+                reply.headers["content-type"]
+                    .to_str()
+                    .unwrap()
+                    .split(';')
+                    .next()
+                    .unwrap()
+                    .to_owned()
+            };
+            assert_eq!(media(&ours), media(&theirs));
+            assert_eq!(ours.ok(), theirs.ok(), "{:?}, online: {online}", case.request);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_as_a_table_or_in_pages_is_stored_whole() {
+    let (_world, node) = with_config_maps().await;
+    let first = node
+        .send(ask(format!("{CONFIG_MAPS}?limit=2")).header("accept", TABLE))
+        .await
+        .ok();
+    node.set_online(false).await;
+    assert_eq!(node.send(CONFIG_MAPS).await.code, 404, "half a list is no list");
+    node.set_online(true).await;
+    let token = first["metadata"]["continue"].as_str().unwrap();
+    node.send(ask(format!("{CONFIG_MAPS}?limit=2&continue={token}")).header("accept", TABLE))
+        .await
+        .ok();
+    node.set_online(false).await;
+    assert_eq!(node.send(CONFIG_MAPS).await.names(), ["a", "b", "c"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn narrower_and_older_lists_do_not_damage_a_stored_one() {
+    let (world, node) = with_config_maps().await;
+    let old = version(&world.send(CONFIG_MAPS).await.ok());
+    world.config_map("d", "db").await;
+    node.send(CONFIG_MAPS).await.ok();
+    assert!(
+        node.send(format!("{CONFIG_MAPS}?fieldSelector=metadata.name%3Dnothing"))
+            .await
+            .names()
+            .is_empty()
+    );
+    assert_eq!(
+        node.send(format!("{CONFIG_MAPS}?labelSelector=app%3Ddb"))
+            .await
+            .names(),
+        ["b", "d"]
+    );
+    let exact = format!("{CONFIG_MAPS}?resourceVersion={old}&resourceVersionMatch=Exact");
+    assert_eq!(node.send(&exact).await.names(), ["a", "b", "c"]);
+    node.set_online(false).await;
+    assert_eq!(node.send(CONFIG_MAPS).await.names(), ["a", "b", "c", "d"]);
+    assert_eq!(node.send(&exact).await.code, 410);
+}
+
+#[tokio::test(start_paused = true)]
+async fn online_only_reads_with_a_resource_version_are_served_locally() {
+    let (_world, node) = with_config_maps().await;
+    node.send(format!("{CONFIG_MAPS}?resourceVersion=0")).await.ok();
+    let before = node.link.count(&[CONFIG_MAPS]);
+    assert_eq!(
+        node.send(format!("{CONFIG_MAPS}?resourceVersion=0&limit=1"))
+            .await
+            .names(),
+        ["a", "b", "c"]
+    );
+    node.send(format!("{CONFIG_MAPS}/a?resourceVersion=0")).await.ok();
+    assert_eq!(node.link.count(&[CONFIG_MAPS]), before);
+    node.send(CONFIG_MAPS).await.ok();
+    node.send(format!("{CONFIG_MAPS}/a")).await.ok();
+    assert_eq!(node.link.count(&[CONFIG_MAPS]), before + 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_offline_get_has_the_newest_state_that_was_read() {
+    let (world, node) = with_config_maps().await;
+    node.send(CONFIG_MAPS).await.ok();
+    world
+        .patch(&format!("{CONFIG_MAPS}/a"), json!({"data": {"k": "new"}}))
+        .await;
+    world.delete(&format!("{CONFIG_MAPS}/b")).await;
+    for name in ["a", "b"] {
+        node.send(format!("{CONFIG_MAPS}/{name}")).await;
+    }
+    node.send("/api/v1/namespaces/default").await.ok();
+    node.send(ask(format!("POST {CONFIG_MAPS}")).json(&json!({"metadata": {"name": "written"}})))
+        .await
+        .ok();
+    let node = node.restart_offline().await;
+    assert_eq!(
+        node.send(format!("{CONFIG_MAPS}/a")).await.ok()["data"]["k"],
+        "new"
+    );
+    assert_eq!(node.send(format!("{CONFIG_MAPS}/b")).await.code, 404);
+    node.send(format!("{CONFIG_MAPS}/written")).await.ok();
+    node.send("/api/v1/namespaces/default").await.ok();
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_was_never_read_is_not_found_but_a_list_by_name_is_empty() {
+    let (_world, node) = with_config_maps().await;
+    node.set_online(false).await;
+    for path in [
+        "/api/v1/pods?fieldSelector=spec.nodeName%3Dedge-1",
+        "/apis/sample.k8s.io/v1/abcs",
+        "/apis/apps/v1",
+        &format!("{PODS}/a"),
+    ] {
+        let reply = node.send(path).await;
+        assert_eq!((reply.code, &reply.value["code"]), (404, &json!(404)), "{path}");
+    }
+    assert!(
+        node.send(format!("{CONFIG_MAPS}?fieldSelector=metadata.name%3Da"))
+            .await
+            .names()
+            .is_empty()
+    );
+    for path in [
+        "/healthz",
+        "/api/v1/namespaces/../secrets",
+        "/api/v1/namespaces/a/secrets/..%2F..%2Fx",
+        &format!("{PODS}/a/log"),
+    ] {
+        assert_eq!(node.send(path).await.code, 503, "{path}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn custom_resources_and_discovery_are_answered_offline() {
+    let (world, node) = with_config_maps().await;
+    let path = "/apis/example.com/v1/namespaces/default/mice";
+    world
+        .define("example.com", "v1", "Mouse", "mice", "Namespaced")
+        .await;
+    world.create(path, json!({"apiVersion": "example.com/v1", "kind": "Mouse", "metadata": {"name": "m"}, "schedule": "daily"})).await;
+    let aggregated = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
+    let requests = [
+        ask(path).header("accept", &format!("{PROTOBUF},application/json")),
+        ask("/apis/example.com/v1/namespaces/other/mice"),
+        ask("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/mice.example.com"),
+        ask("/apis").header("accept", aggregated),
+        ask("/apis"),
+        ask("/apis/example.com/v1"),
+        ask("/openapi/v3/apis/example.com/v1"),
+        ask("/version"),
+    ];
+    let mut online = Vec::new();
+    for request in &requests {
+        online.push(node.send(request.clone()).await);
+    }
+    let node = node.restart_offline().await;
+    for (request, online) in requests.into_iter().zip(online) {
+        let offline = node.send(request).await;
+        assert_eq!(offline.headers["content-type"], online.headers["content-type"]);
+        let mut online = online.ok();
+        // Lists of custom resources end with an empty token.
+        if let Some(Value::Object(metadata)) = online.get_mut("metadata") {
+            metadata.remove("continue");
+        }
+        assert_eq!(offline.ok(), online);
+    }
+    let table = node.send(ask(path).header("accept", TABLE)).await.ok();
+    assert_eq!(table["rows"][0]["cells"], json!(["m", "daily"]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_with_a_timeout_is_answered_from_the_mirror_before_it_expires() {
+    let (_world, node) = with_config_maps().await;
+    node.send(CONFIG_MAPS).await.ok();
+    node.link.state().is_silent = true;
+    for target in ["?timeoutSeconds=5", "/a?timeout=5s"] {
+        let began = tokio::time::Instant::now();
+        node.send(format!("{CONFIG_MAPS}{target}")).await.ok();
+        assert_eq!(began.elapsed().as_secs(), 3);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_list_of_secrets_is_removed_a_day_after_its_last_use() {
+    let (_world, node) = with_config_maps().await;
+    node.send("/api/v1/secrets").await.ok();
+    node.send(CONFIG_MAPS).await.ok();
+    node.set_online(false).await;
+    sleep(Duration::from_hours(25)).await;
+    let stored = || {
+        Vec::from_iter(
+            node.proxy
+                .status()
+                .streams
+                .into_iter()
+                .map(|stream| stream.resource),
+        )
+    };
+    assert_eq!(
+        stored(),
+        ["configmaps", "configmaps", "secrets"],
+        "nothing expires offline"
+    );
+    node.set_online(true).await;
+    eventually(async || stored() == ["configmaps", "configmaps"]).await;
+}

@@ -1,0 +1,157 @@
+//! Writes while the cloud is unreachable, and their replay.
+
+use super::*;
+
+const STRATEGIC: &str = "application/strategic-merge-patch+json";
+const EVENTS: &str = "/api/v1/namespaces/default/events";
+
+fn condition(kind: &str, status: &str) -> Ask {
+    let patch = json!({"status": {"conditions": [{"type": kind, "status": status}]}});
+    ask(format!("PATCH {PODS}/p/status")).body(STRATEGIC, patch.to_string())
+}
+
+/// `TYPE=STATUS` of each condition, sorted.
+fn conditions(pod: &Value) -> Vec<String> {
+    let all = pod["status"]["conditions"].as_array().into_iter().flatten();
+    let mut all: Vec<_> = all
+        .map(|it| format!("{}={}", it["type"], it["status"]).replace('"', ""))
+        .collect();
+    all.sort();
+    all
+}
+
+async fn offline_with_pod() -> (Arc<World>, Node) {
+    let world = World::start().await;
+    world.pod("p", "edge-1").await;
+    let node = world.node(1).await;
+    node.send(format!("{PODS}?resourceVersion=0")).await.ok();
+    node.set_online(false).await;
+    (world, node)
+}
+
+async fn drain(node: &Node) {
+    node.set_online(true).await;
+    eventually(async || node.proxy.status().queued_writes == 0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queued_status_shows_in_gets_survives_a_crash_and_reaches_watches_only_through_the_cloud() {
+    let (world, node) = offline_with_pod().await;
+    for (kind, status) in [("Ready", "False"), ("Initialized", "True"), ("Ready", "True")] {
+        let answer = node
+            .send(condition(kind, status).header("accept", PROTOBUF))
+            .await
+            .ok();
+        assert!(conditions(&answer).contains(&format!("{kind}={status}")));
+    }
+    world.send(condition("Gate", "True")).await.ok();
+    let node = node.crash_offline(1).await;
+    assert_eq!(node.proxy.status().queued_writes, 1);
+    assert_eq!(
+        conditions(&node.send(format!("{PODS}/p")).await.ok()),
+        ["Initialized=True", "Ready=True"]
+    );
+    let mut watch = node.watch(format!("{PODS}?watch=true")).await;
+    assert!(conditions(&watch.expect("ADDED p").await).is_empty());
+    watch.expect_silence().await;
+    drain(&node).await;
+    watch.expect("MODIFIED p").await;
+    assert_eq!(
+        conditions(&watch.expect("MODIFIED p").await),
+        ["Gate=True", "Initialized=True", "Ready=True"]
+    );
+    assert_eq!(node.link.count(&["PATCH"]), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_later_write_is_not_overtaken_by_a_queued_one() {
+    let (world, node) = offline_with_pod().await;
+    node.send(condition("Ready", "False")).await.ok();
+    node.cloud.set_online(true);
+    node.send(condition("Ready", "True")).await.ok();
+    drain(&node).await;
+    assert_eq!(
+        conditions(&world.send(format!("{PODS}/p")).await.ok()),
+        ["Ready=True"]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queued_status_never_reaches_another_pod_of_the_same_name() {
+    let (world, node) = offline_with_pod().await;
+    node.send(condition("Ready", "True")).await.ok();
+    world.delete(&format!("{PODS}/p")).await;
+    world.pod("p", "edge-1").await;
+    drain(&node).await;
+    assert!(conditions(&world.send(format!("{PODS}/p")).await.ok()).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_are_replayed_with_their_latest_count() {
+    let world = World::start().await;
+    let node = world.node(1).await;
+    let create = |name: &str, count: u32| {
+        let involved = json!({"namespace": "default", "name": "p"});
+        let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": name}, "involvedObject": involved, "count": count});
+        ask(format!("POST {EVENTS}")).body(PROTOBUF, codec::protobuf::encode(&event).unwrap())
+    };
+    let recur = |name: &str| ask(format!("PATCH {EVENTS}/{name}")).body(STRATEGIC, r#"{"count":2}"#);
+    node.send(create("old", 1)).await.ok();
+    node.set_online(false).await;
+    assert_eq!(node.send(create("new", 1)).await.code, 201);
+    assert_eq!(node.send(recur("new")).await.ok()["count"], 2);
+    assert_eq!(
+        node.send(recur("old")).await.code,
+        404,
+        "which makes a recorder create it again"
+    );
+    node.send(create("old", 2)).await.ok();
+    drain(&node).await;
+    for name in ["new", "old"] {
+        assert_eq!(world.send(format!("{EVENTS}/{name}")).await.ok()["count"], 2);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_offline_writes_get_the_answers_that_a_kubelet_needs() {
+    let (_world, node) = offline_with_pod().await;
+    let mirror_pod = json!({"metadata": {"name": "m", "annotations": {"kubernetes.io/config.mirror": "x"}}});
+    let status = |patch: &'static str| ask(format!("PATCH {PODS}/p/status")).body(MERGE, patch);
+    for (request, code) in [
+        (
+            ask("POST /api/v1/nodes").json(&json!({"metadata": {"name": "edge-1"}})),
+            201,
+        ),
+        (ask(format!("POST {PODS}")).json(&mirror_pod), 201),
+        (
+            ask(format!("POST {PODS}")).json(&json!({"metadata": {"name": "q"}})),
+            503,
+        ),
+        (ask(format!("PATCH {PODS}/p")).json(&json!({})), 503),
+        (
+            ask("POST /apis/authorization.k8s.io/v1/subjectaccessreviews").json(&json!({})),
+            503,
+        ),
+        (ask(format!("DELETE {PODS}/p")), 403),
+        (ask(format!("PATCH {PODS}/unknown/status")).json(&json!({})), 404),
+        (status(r#"{"metadata":{"uid":"another"}}"#), 409),
+        (status(r#"{"metadata":7}"#), 400),
+        (status(r#"{"status":{"conditions":7}}"#), 400),
+        (status("[1]"), 400),
+        (status("{"), 400),
+        (
+            ask(format!("POST {EVENTS}")).json(&json!({"metadata": {"name": "../x"}})),
+            400,
+        ),
+        (ask(format!("POST {EVENTS}")).json(&json!("text")), 400),
+        (
+            ask(format!("POST {EVENTS}")).body("application/json", vec![b' '; 4 << 20]),
+            413,
+        ),
+    ] {
+        let line = format!("{} {}", request.request.method(), request.request.uri());
+        let reply = node.send(request).await;
+        assert_eq!(reply.code, code, "{line}: {reply:?}");
+    }
+    assert_eq!(node.proxy.status().queued_writes, 0);
+}
