@@ -22,6 +22,8 @@ use crate::cloud::Identity;
 
 /// A forwarded response is stored only up to this size, in bytes.
 pub(super) const BUFFER_LIMIT: usize = 32 << 20;
+/// The bytes of all such responses together, until their clients have read them.
+pub(super) const BUFFER_BUDGET: usize = 64 << 20;
 /// A read gives up on the cloud this long before its client gives up, to answer from the mirror in time.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(2);
 /// How long the proxy's own small requests may take.
@@ -189,7 +191,10 @@ impl Proxy {
         let headers = request.headers_mut();
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         headers.remove(IF_NONE_MATCH);
-        let exchange = async { wire::buffer(self.send(&call.credential, request).await?, limit).await };
+        // What can be asked for again and streamed instead has to fit the budget.
+        let budget = (call.method == Method::GET && call.filters.is_empty()).then_some(&self.buffers);
+        let exchange =
+            async { wire::buffer_within(self.send(&call.credential, request).await?, limit, budget).await };
         let mut response = match call.patience() {
             Some(patience) => tokio::time::timeout(patience, exchange)
                 .await

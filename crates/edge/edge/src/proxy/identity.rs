@@ -26,7 +26,7 @@ use super::{Proxy, lock};
 use crate::listen::Listener;
 
 /// How long a verdict of the cloud is used before the cloud is asked again.
-const VERDICT_TIME: Duration = Duration::from_secs(60);
+pub(super) const VERDICT_TIME: Duration = Duration::from_secs(60);
 /// How long a caller waits for the renewal of a stored verdict.
 pub(super) const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// So many tokens are known offline; the least recently confirmed go first.
@@ -168,6 +168,8 @@ impl Proxy {
                     self.authenticate_token(&self.tenant_token().await.ok_or_else(missing)?)
                         .await
                 }
+                // It could be a token that has to be replaced.
+                (Some(_), None) => Err(unavailable("the API server has not confirmed this token")),
                 _ => Ok(found),
             };
         }
@@ -197,9 +199,15 @@ impl Proxy {
         let unauthorized = || ApiError::new(Reason::Unauthorized, "Unauthorized");
         if let Some(claims) = tokens::verify(&self.token_key, header.to_str().unwrap_or_default()) {
             let (class, for_api) = (claims.sub.clone(), claims.aud.is_empty());
-            let credential = Credential::Local(Arc::new(claims));
+            let claims = Arc::new(claims);
+            let credential = Credential::Local(claims.clone());
             if credential.has_expired(now) || !for_api {
                 return Err(unauthorized());
+            }
+            if let Ok(Err(Failure::Status(gone))) =
+                tokio::time::timeout(RENEWAL_TIMEOUT, self.exchange(&claims)).await
+            {
+                return Err(gone);
             }
             lock(&self.identities).present(&class, &credential);
             return Ok((credential, Some(class)));

@@ -62,6 +62,8 @@ pub struct Proxy {
     inputs: inputs::Inputs,
     /// Held while a queued write is changed or replayed, so that the writes to an object stay in order.
     queue: tokio::sync::Mutex<()>,
+    /// The memory left for buffered responses, in bytes.
+    buffers: Arc<tokio::sync::Semaphore>,
     metrics: Metrics,
 }
 
@@ -183,6 +185,7 @@ impl Proxy {
             token_key: hmac::Key::new(hmac::HMAC_SHA256, &mirror.derive_key("service account tokens")),
             stop: supervisor.shutdown().clone(),
             identities: Mutex::default(),
+            buffers: Arc::new(tokio::sync::Semaphore::new(forward::BUFFER_BUDGET)),
             queue: tokio::sync::Mutex::default(),
             config,
             cloud,

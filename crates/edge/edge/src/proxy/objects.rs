@@ -74,7 +74,9 @@ impl Proxy {
                     self.learn(call, response.status(), response.body());
                     return view.forwarded_object(response);
                 }
-                Err(Failure::TooLarge(_)) => return self.relay(call, Body::empty(), None).await,
+                Err(Failure::TooLarge(_)) if call.filters.is_empty() => {
+                    return self.relay(call, Body::empty(), None).await;
+                }
                 Err(other) => failure = Some(other),
             }
         }
@@ -160,7 +162,7 @@ impl Proxy {
             (object.is_some() || (as_of > INEXACT && stream.scope.covers(&wanted))).then(|| Stored {
                 json: object.map(|object| object.bytes.clone()).unwrap_or_default(),
                 as_of,
-                is_live: state.phase == Phase::Live,
+                is_live: state.phase == Phase::Live && !stream.needs_authorization(&state),
             })
         });
         record
@@ -173,7 +175,10 @@ impl Proxy {
     pub(super) fn revoke(&self, key: &StreamKey, scope: &Scope) {
         self.forget_verdicts(key, &scope.namespace);
         for stream in self.streams_of(key, |stream| stream.scope.covers(scope)) {
-            if stream.phase() != Phase::Live {
+            if stream.phase() == Phase::Live {
+                // Its own watch is refused too, unless only this verb is forbidden.
+                stream.restart.notify_one();
+            } else {
                 stream.clear();
             }
         }

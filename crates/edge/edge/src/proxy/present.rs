@@ -22,6 +22,8 @@ use super::streams::collection;
 use super::{Answer, Call, Proxy, wire};
 
 const META: &str = "meta.k8s.io/v1";
+/// Converting more objects than this would hold up other clients' watches.
+const FEW: usize = 100;
 
 /// How one client sees a resource.
 pub(super) struct View {
@@ -246,8 +248,7 @@ impl View {
             Form::Metadata => (META.to_owned(), "PartialObjectMetadata".to_owned()),
             Form::Object | Form::Table => (self.api_version(), self.proxy.kind(&self.collection)),
         };
-        let mut list =
-            json!({"kind": format!("{kind}List"), "apiVersion": api_version, "metadata": metadata});
+        let list = json!({"kind": format!("{kind}List"), "apiVersion": api_version, "metadata": metadata});
         let content_type = self.accepted.encoding.content_type();
         if self.is_plain() {
             let mut head = list.to_string();
@@ -264,22 +265,37 @@ impl View {
                 .chain([Bytes::from_static(b"]}\n")]);
             return Ok(respond::parts(content_type, parts, &HeaderMap::new()));
         }
+        let encode = || self.encode_list(list, &objects);
+        let body = if objects.len() > FEW {
+            rest::bulk::aside(encode)
+        } else {
+            encode()
+        }?;
+        Ok(respond::bytes(StatusCode::OK, content_type, body))
+    }
+
+    /// Parses one object at a time where it can: as trees they take many times their size.
+    fn encode_list(&self, mut list: Value, objects: &[Arc<Object>]) -> Result<Bytes, ApiError> {
         let items = objects
             .iter()
             .filter_map(|object| self.filter(object))
             .map(|json| parse(&json));
-        let body = match (&self.table, self.accepted.encoding) {
-            (Some(table), _) => self.encode(&table.list(items.collect(), list["metadata"].take()))?,
+        match (&self.table, self.accepted.encoding) {
+            (Some(table), _) => {
+                let mut whole = table.list(Vec::new(), list["metadata"].take());
+                let rows = items.map(|item| table.object(item)["rows"][0].take());
+                whole["rows"] = rows.collect();
+                self.encode(&whole)
+            }
             (None, Encoding::Protobuf) => {
                 codec::protobuf::encode_list(&list, items.map(|item| self.shape(item)))
-                    .map_err(respond::unencodable)?
+                    .map_err(respond::unencodable)
             }
             (None, Encoding::Json | Encoding::Yaml) => {
                 list["items"] = items.map(|item| self.shape(item)).collect();
-                self.encode(&list)?
+                self.encode(&list)
             }
-        };
-        Ok(respond::bytes(StatusCode::OK, content_type, body))
+        }
     }
 
     /// The watch event for a change, if the client's scope includes the object before or after it.

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::history::{History, Kind};
+use super::identity::VERDICT_TIME;
 use super::objects::record_key;
 use super::wire::{self, WatchEvent};
 
@@ -67,6 +68,8 @@ pub(super) struct State {
     pub idle_since: Option<Instant>,
     /// When the source last sent anything.
     pub heard: Option<Instant>,
+    /// When the source last accepted its watch.
+    pub authorized: Option<Instant>,
     /// The leader that it reads from.
     pub leader: Option<String>,
     pub partial: Option<PartialList>,
@@ -138,6 +141,12 @@ impl Stream {
     pub(super) fn serves_followers(&self) -> bool {
         let state = self.state();
         state.phase == Phase::Live && state.leader.is_none()
+    }
+
+    /// Whether the cloud must be asked again before another request of a user is served from this stream.
+    pub(super) fn needs_authorization(&self, state: &State) -> bool {
+        self.key.class != mirror::NODE_CLASS
+            && state.authorized.is_none_or(|time| time.elapsed() > VERDICT_TIME)
     }
 
     pub(super) fn confirm(&self, version: u64) {

@@ -98,12 +98,13 @@ impl Proxy {
                 state.phase = Phase::Starting;
                 tokio::spawn(sync::run(self.clone(), stream.clone(), start));
             }
-            // Permissions change: the node authorizer grants a Secret only once it has seen the pod.
-            Phase::Refused(_) => {
+            Phase::Live if !stream.needs_authorization(&state) => {}
+            // Permissions change: the node authorizer, for one, grants a Secret only once it has seen the pod.
+            Phase::Live | Phase::Refused(_) => {
                 state.phase = Phase::Starting;
                 stream.restart.notify_one();
             }
-            Phase::Starting | Phase::Live | Phase::Disconnected => {}
+            Phase::Starting | Phase::Disconnected => {}
         }
         Subscription::new(stream, &mut state)
     }

@@ -101,8 +101,9 @@ impl Task {
                 drop(timeout(delay, link.changed()).await);
             };
             tokio::select! {
-                () = attempt => {}
+                biased;
                 () = stream.restart.notified() => {}
+                () = attempt => {}
                 _ = leadership.changed(), if shareable => {}
             }
         }
@@ -293,7 +294,7 @@ impl Task {
         let mut catching_up = resumed && self.stream.phase() != Phase::Live;
         {
             let mut state = self.stream.state();
-            state.heard = Some(began);
+            (state.heard, state.authorized) = (Some(began), Some(began));
             state.leader = match source {
                 Source::Cloud => None,
                 Source::Leader { node, .. } => Some(node.clone()),

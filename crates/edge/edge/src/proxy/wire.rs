@@ -1,6 +1,7 @@
 //! Reads what an API server sends: bounded bodies, JSON lists and watch events. Objects stay bytes.
 
 use std::io::Read as _;
+use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use http::Response;
@@ -12,6 +13,7 @@ use rest::Body;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use tokio::sync::Semaphore;
 
 /// The largest watch event, in bytes. etcd stores objects of up to 1.5 MiB.
 const EVENT_LIMIT: usize = 16 << 20;
@@ -58,13 +60,34 @@ pub(super) fn version(text: &str) -> u64 {
 
 /// Reads a whole response of at most `limit` bytes and decompresses it.
 pub(super) async fn buffer(response: Response<Body>, limit: usize) -> Result<Response<Bytes>, Failure> {
+    buffer_within(response, limit, None).await
+}
+
+/// The same. Its bytes count against a budget until they are dropped, and it is too large if that runs out.
+pub(super) async fn buffer_within(
+    response: Response<Body>,
+    limit: usize,
+    budget: Option<&Arc<Semaphore>>,
+) -> Result<Response<Bytes>, Failure> {
     let (mut parts, mut body) = response.into_parts();
+    let mut permits = Vec::new();
+    let mut charge = |bytes: usize| {
+        let take =
+            |budget: &Arc<Semaphore>| budget.clone().try_acquire_many_owned(bytes.try_into().ok()?).ok();
+        permits.extend(
+            budget
+                .map(|budget| take(budget).ok_or(Failure::TooLarge(limit)))
+                .transpose()?,
+        );
+        Ok(())
+    };
     let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
         if let Some(data) = frame.map_err(Failure::unreachable)?.data_ref() {
             if bytes.len() + data.len() > limit {
                 return Err(Failure::TooLarge(limit));
             }
+            charge(data.len())?;
             bytes.extend_from_slice(data);
         }
     }
@@ -79,9 +102,13 @@ pub(super) async fn buffer(response: Response<Body>, limit: usize) -> Result<Res
         if decoder.read_to_end(&mut plain).map_err(Failure::unreachable)? > limit {
             return Err(Failure::TooLarge(limit));
         }
+        charge(plain.len().saturating_sub(bytes.len()))?;
         bytes = plain;
     }
-    Ok(Response::from_parts(parts, bytes.into()))
+    Ok(Response::from_parts(
+        parts,
+        rest::bulk::hold(bytes.into(), permits),
+    ))
 }
 
 /// The response if it is a success, else its `Status`.

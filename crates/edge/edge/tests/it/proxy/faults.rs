@@ -1,6 +1,10 @@
 //! Seeded faults. Whatever breaks, each client sees every object's states in order and ends with the cloud's.
 
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use clock::SplitMix;
+use clock::disk::Disk as _;
 
 use super::*;
 
@@ -249,4 +253,129 @@ async fn a_watcher_that_does_not_read_gets_410_and_holds_up_nobody() {
     sleep(Duration::from_secs(60)).await;
     assert_eq!(stalled.expect("ERROR").await["code"], 410);
     reading.expect_silence().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_endless_response_is_read_only_as_fast_as_its_client_reads() {
+    let env = testplane::paused_env();
+    let sent = Arc::new(AtomicUsize::new(0));
+    let counter = sent.clone();
+    let cloud = Cloud::from_fn(env.clone(), String::new(), move |_, request| {
+        let (counter, chunk) = (counter.clone(), Bytes::from(vec![b' '; 1 << 20]));
+        let chunks = futures::stream::repeat_with(move || {
+            counter.fetch_add(1, Ordering::Relaxed);
+            Ok(chunk.clone())
+        });
+        let response = request
+            .uri()
+            .path()
+            .starts_with(PODS)
+            .then(|| Response::new(Body::from_stream(chunks)));
+        Box::pin(async { response.ok_or_else(|| "connection refused".into()) })
+    });
+    let (config, mirror) = (
+        Arc::new(Config::for_node("edge-1", "site")),
+        Mirror::in_memory(&env),
+    );
+    let supervisor = &mut runtime::Supervisor::new(CancellationToken::new());
+    let proxy = Proxy::with_mirror(config, cloud, mirror, env, &mut Default::default(), supervisor).unwrap();
+    for (target, buffered) in [("", 33), ("/p", 33), ("/p/log", 0)] {
+        let request = ask(format!("{PODS}{target}")).request.map(Body::from);
+        let mut response = proxy
+            .clone()
+            .handle(request, Peer::default(), Listener::Loopback)
+            .await;
+        response.body_mut().frame().await.unwrap().unwrap();
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(
+            sent.swap(0, Ordering::Relaxed),
+            buffered + 1,
+            "MiB for {target:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_corrupt_byte_in_the_mirror_never_shortens_the_kubelets_pod_list() {
+    let world = World::start().await;
+    let node = world.node(1).await;
+    let mut watch = node.watch(format!("{PODS}?watch=true")).await;
+    for name in ["p", "q", "r"] {
+        world.pod(name, "edge-1").await;
+        watch.expect(&format!("ADDED {name}")).await;
+    }
+    let Node { disk, config, .. } = node.restart_offline().await;
+    let mut random = SplitMix::new(1);
+    let mut codes = BTreeSet::new();
+    for _ in 0..30 {
+        let disk = disk.after_crash(0);
+        for name in disk.list().unwrap() {
+            let mut bytes = disk.read(&name).unwrap().to_vec();
+            let at = random.below(bytes.len());
+            bytes[at] ^= 0x10;
+            disk.plant(&name, &bytes);
+        }
+        let node = Node::start(world.clone(), config.clone(), disk, false).await;
+        let reply = node.send(PODS).await;
+        codes.insert(reply.code);
+        assert!(reply.code == 404 || reply.names() == ["p", "q", "r"]);
+        node.set_online(true).await;
+        assert_eq!(
+            node.send(format!("{PODS}?resourceVersion=0")).await.names(),
+            ["p", "q", "r"]
+        );
+        node.stop.cancel();
+    }
+    assert_eq!(Vec::from_iter(codes), [200, 404]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_converted_offline_keeps_what_yurthub_had_cached() {
+    let (world, folder) = (World::start().await, tempfile::tempdir().unwrap());
+    let gone = world.pod("gone", "edge-1").await;
+    let cached = [
+        ("pods", &gone),
+        ("pods", &world.pod("p", "edge-1").await),
+        ("configmaps", &world.config_map("a", "web").await),
+    ];
+    for (resource, object) in cached {
+        let directory = folder.path().join(format!("kubelet/{resource}.v1.core/default"));
+        std::fs::create_dir_all(&directory).unwrap();
+        std::fs::write(directory.join(name(object)), object.to_string()).unwrap();
+    }
+    world.delete(&format!("{PODS}/gone")).await;
+    let disk = SimDisk::new(1);
+    let mirror = Mirror::open(Arc::new(disk.clone()), b"secret", &world.env).unwrap();
+    mirror.import_yurthub(folder.path()).unwrap().unwrap();
+    let node = Node::start(
+        world.clone(),
+        Arc::new(Config::for_node("edge-1", "site")),
+        disk,
+        false,
+    )
+    .await;
+    let on = |node: &str| format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
+    let pods = node.send(format!("{}&resourceVersion=0", on("edge-1"))).await;
+    let mut watch = node
+        .watch(format!(
+            "{}&watch=true&resourceVersion={}",
+            on("edge-1"),
+            version(&pods.value)
+        ))
+        .await;
+    assert_eq!(pods.names(), ["gone", "p"]);
+    assert_eq!(
+        node.send(on("edge-2")).await.code,
+        404,
+        "no pods is not known to be true"
+    );
+    assert_eq!(
+        node.send(format!("{CONFIG_MAPS}?fieldSelector=metadata.name%3Da"))
+            .await
+            .names(),
+        ["a"]
+    );
+    node.send(format!("{PODS}/p")).await.ok();
+    node.set_online(true).await;
+    watch.expect("DELETED gone").await;
 }

@@ -132,6 +132,27 @@ async fn what_is_revoked_online_stays_revoked_offline() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_running_stream_serves_no_new_request_a_minute_after_its_permission_is_gone() {
+    for target in ["?resourceVersion=0", "?watch=true", "/a?resourceVersion=0"] {
+        let world = World::start().await;
+        world.config_map("a", "web").await;
+        world.user("ann", "ann", &["configmaps"]).await;
+        let node = world.node(1).await;
+        let _running = node
+            .watch(ask(format!("{CONFIG_MAPS}?watch=true")).token("ann"))
+            .await;
+        world.user("ann", "ann", &[]).await;
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(
+            node.respond(ask(format!("{CONFIG_MAPS}{target}")).token("ann"))
+                .await
+                .status(),
+            403
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_stream_moves_on_to_another_token_of_its_user() {
     let world = World::start().await;
     world.user("first", APP, &["configmaps"]).await;
