@@ -319,6 +319,8 @@ fn connect(access: &Access, url: &str) -> Result<Carrier, BoxError> {
     Ok(Arc::new(move |who, mut request| {
         let clients = Arc::clone(&clients);
         Box::pin(async move {
+            // The caller's version says nothing about the connection to the server.
+            *request.version_mut() = http::Version::HTTP_11;
             let client = match who {
                 Identity::Node => {
                     request.headers_mut().remove(header::AUTHORIZATION);
