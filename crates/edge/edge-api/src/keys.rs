@@ -28,6 +28,12 @@ pub const REVISION_HASH_LABEL: &str = "apps.openyurt.io/controller-revision-hash
 pub const POOL_NAME_LABEL: &str = "apps.openyurt.io/pool-name";
 /// On a workload: its pool.
 pub const REF_NODE_POOL_ANNOTATION: &str = "apps.openyurt.io/ref-nodepool";
+/// On a workload: digests of what its YurtAppSet last wrote, as JSON.
+pub const RENDERED_ANNOTATION: &str = "edge.tombolo.io/rendered";
+/// On an upgrade worker: the hash of the static Pod that has become ready.
+pub const UPGRADE_CONFIRMED_ANNOTATION: &str = "edge.tombolo.io/upgrade-confirmed";
+/// On an image preheat Job and its Pods: the uid of the DaemonSet.
+pub const PREHEAT_LABEL: &str = "edge.tombolo.io/preheat-for";
 /// On a static Pod, its upgrade worker and its ConfigMap: the hash of the template.
 pub const STATIC_POD_HASH_ANNOTATION: &str = "openyurt.io/static-pod-hash";
 /// On a DaemonSet: `OTA` or `AdvancedRollingUpdate`, in any case.

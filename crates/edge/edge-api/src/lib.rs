@@ -1,12 +1,14 @@
 //! The kinds of the edge, compatible with OpenYurt's: their types and CRDs ([`crds`]), and the well-known labels and
 //! annotations ([`keys`]). No I/O.
 
+pub mod app_set;
 pub mod builtin;
 pub mod keys;
 mod node_bucket;
 pub mod node_pool;
 mod pool_service;
 mod rbac;
+pub mod static_set;
 
 use crd::Conversion;
 use machinery::ApiResource;
@@ -59,6 +61,9 @@ pub fn crds() -> Vec<Value> {
         // Pools and their members.
         node_pool::crd,
         node_bucket::crd,
+        // Workloads.
+        app_set::crd,
+        static_set::crd,
     ];
     kinds.iter().map(|crd| crd()).collect()
 }

@@ -23,6 +23,10 @@ pub static WEBHOOKS: &[Webhook] = &[
     node_pool::node_webhooks::MUTATE_NODE,
     node_pool::node_webhooks::VALIDATE_NODE,
     node_pool::node_webhooks::MUTATE_POD,
+    crate::app_set::admission::MUTATE,
+    crate::app_set::admission::VALIDATE,
+    crate::static_set::admission::MUTATE,
+    crate::static_set::admission::VALIDATE,
 ];
 
 /// An admission webhook for one resource.

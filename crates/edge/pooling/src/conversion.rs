@@ -13,6 +13,7 @@ type Convert = fn(Value, &str) -> Result<Value, String>;
 const CONVERSIONS: &[(&str, Convert)] = &[
     // By kind.
     ("NodePool", crate::node_pool::convert),
+    ("YurtAppSet", crate::app_set::conversion::convert),
 ];
 
 /// Converts an object to `api_version`.

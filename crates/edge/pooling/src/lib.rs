@@ -2,12 +2,17 @@
 //! kinds. Objects are JSON; time is an argument. No I/O: the `pools` crate watches and writes.
 
 pub mod admission;
+pub mod app_set;
 pub mod autonomy;
 pub mod conversion;
 pub mod csr;
+pub mod daemon_set;
 pub mod load_balancer;
 pub mod node;
 pub mod node_conversion;
 pub mod node_pool;
 pub mod project;
+pub mod static_set;
+mod template;
 pub mod topology;
+mod upgrade;

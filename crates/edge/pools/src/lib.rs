@@ -4,6 +4,8 @@
 mod config;
 mod controllers;
 pub mod install;
+mod manifest_upgrade;
 
 pub use config::{Config, ConfigError};
 pub use controllers::{CONTROLLERS, Registration, run};
+pub use manifest_upgrade::{ManifestUpgrade, UpgradeError};

@@ -2,9 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
+mod app_sets;
 mod autonomy;
 mod certificates;
 mod node_conversion;
 mod node_pools;
 mod objects;
 mod traffic;
+mod upgrades;

@@ -1,12 +1,16 @@
 //! The table of controllers, and what they share.
 
+mod app_set;
 mod autonomy;
 mod csr;
+mod daemon_set;
 mod hub_leader;
 mod node_bucket;
 mod node_conversion;
 mod node_pool;
+mod static_set;
 mod traffic;
+mod watches;
 
 use std::sync::Arc;
 
@@ -35,6 +39,10 @@ pub static CONTROLLERS: &[Registration] = &[
     hub_leader::ELECTION,
     hub_leader::CONFIG,
     hub_leader::RBAC,
+    app_set::REGISTRATION,
+    static_set::REGISTRATION,
+    daemon_set::UPDATER,
+    daemon_set::PREHEAT,
 ];
 
 const DEFAULT_WORKERS: usize = 3;

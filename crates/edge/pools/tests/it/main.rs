@@ -5,4 +5,5 @@
 mod node_pools;
 mod nodes;
 mod traffic;
+mod workloads;
 mod world;

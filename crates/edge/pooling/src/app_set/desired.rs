@@ -1,0 +1,153 @@
+//! What a set asks for. Rendering is the expensive part of a reconcile, so a shell keeps a [`Desired`] while it is fresh.
+
+use std::sync::Arc;
+
+use edge_api::app_set::{AppSetSpec, PoolRollout, Tweaks};
+use machinery::{ApiResource, Cause, meta};
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use super::render::{Matcher, Template};
+use super::revision;
+use crate::template;
+
+/// The parts of a valid spec.
+pub(super) struct Parsed {
+    pub(super) spec: AppSetSpec,
+    pub(super) template: Template,
+    matcher: Matcher,
+    tweak_matchers: Vec<Matcher>,
+}
+
+impl Parsed {
+    pub(super) fn of(set: &Value) -> Result<Self, Cause> {
+        let spec = AppSetSpec::deserialize(&set["spec"])
+            .map_err(|error| Cause::required("spec", &error.to_string()))?;
+        let template = Template::of(&spec.workload.workload_template).ok_or_else(|| {
+            let why = "exactly one of deploymentTemplate and statefulSetTemplate must be set";
+            Cause::required("spec.workload.workloadTemplate", why)
+        })?;
+        let tweak_matchers = spec.workload.workload_tweaks.iter().enumerate();
+        let tweak_matchers = tweak_matchers
+            .map(|(index, tweak)| {
+                Matcher::new(&tweak.target, &format!("spec.workload.workloadTweaks[{index}]"))
+            })
+            .collect::<Result<_, _>>()?;
+        Ok(Self {
+            matcher: Matcher::new(&spec.target, "spec")?,
+            spec,
+            template,
+            tweak_matchers,
+        })
+    }
+
+    /// The tweaks with these indexes.
+    pub(super) fn tweaks(&self, indexes: &[usize]) -> Vec<(usize, &Tweaks)> {
+        let all = &self.spec.workload.workload_tweaks;
+        indexes
+            .iter()
+            .map(|index| (*index, &all[*index].tweaks))
+            .collect()
+    }
+
+    pub(super) fn render(&self, set: &Value, pool: &DesiredPool) -> Result<Value, String> {
+        let rendered = self
+            .template
+            .render(meta::name(set), &pool.name, &self.tweaks(&pool.tweaks));
+        rendered.map_err(|causes| template::describe(&causes))
+    }
+}
+
+/// One selected pool.
+#[derive(Debug)]
+pub(super) struct DesiredPool {
+    pub(super) name: String,
+    tweaks: Vec<usize>,
+    /// The digest of its workload, or why that cannot be rendered.
+    pub(super) digest: Result<String, String>,
+}
+
+/// The pools of a set in the order of a rollout, and a digest of the workload of each.
+#[derive(Debug)]
+pub struct Desired {
+    uid: String,
+    generation: i64,
+    matcher: Matcher,
+    tweak_matchers: Vec<Matcher>,
+    pub(super) resource: ApiResource,
+    /// The digest of `spec.workload`.
+    pub(super) digest: String,
+    pub(super) pools: Vec<DesiredPool>,
+    pub(super) rollout: Option<PoolRollout>,
+}
+
+impl Desired {
+    /// Renders a set for those of all `pools` that it selects.
+    ///
+    /// # Errors
+    /// Why the spec is invalid for every pool.
+    pub fn new(set: &Value, pools: &[Arc<Value>]) -> Result<Self, String> {
+        let parsed = Parsed::of(set).map_err(|cause| template::describe(&[cause]))?;
+        let rendered = select(&parsed.matcher, &parsed.tweak_matchers, pools).map(|(name, tweaks)| {
+            let mut pool = DesiredPool {
+                name: name.to_owned(),
+                tweaks,
+                digest: Ok(String::new()),
+            };
+            pool.digest = parsed
+                .render(set, &pool)
+                .map(|workload| template::digest(&workload));
+            pool
+        });
+        let pools = rendered.collect();
+        Ok(Self {
+            uid: meta::uid(set).to_owned(),
+            generation: meta::generation(set),
+            resource: parsed.template.resource,
+            digest: revision::digest(&json!(parsed.spec.workload)),
+            pools,
+            rollout: parsed.spec.rollout,
+            matcher: parsed.matcher,
+            tweak_matchers: parsed.tweak_matchers,
+        })
+    }
+
+    /// Whether [`Desired::new`] would give the same again.
+    pub fn is_fresh(&self, set: &Value, pools: &[Arc<Value>]) -> bool {
+        let known = self
+            .pools
+            .iter()
+            .map(|pool| (pool.name.as_str(), pool.tweaks.clone()));
+        self.uid == meta::uid(set)
+            && self.generation == meta::generation(set)
+            && select(&self.matcher, &self.tweak_matchers, pools).eq(known)
+    }
+
+    /// Deployments or StatefulSets.
+    pub fn resource(&self) -> &ApiResource {
+        &self.resource
+    }
+
+    /// The names in `spec.pools` that no NodePool has.
+    pub(super) fn missing(&self) -> impl Iterator<Item = &str> {
+        let names = self.matcher.names.iter().map(String::as_str);
+        names.filter(|name| self.pools.iter().all(|pool| pool.name != *name))
+    }
+}
+
+/// The selected pools, those of `spec.pools` first, each with the indexes of its tweaks.
+fn select<'a>(
+    matcher: &Matcher,
+    tweaks: &[Matcher],
+    pools: &'a [Arc<Value>],
+) -> impl Iterator<Item = (&'a str, Vec<usize>)> {
+    let mut selected: Vec<&Arc<Value>> = pools.iter().filter(|pool| matcher.matches(pool)).collect();
+    selected.sort_by_cached_key(|pool| {
+        let position = matcher.names.iter().position(|name| name == meta::name(pool));
+        (position.unwrap_or(usize::MAX), meta::name(pool))
+    });
+    selected.into_iter().map(move |pool| {
+        let indexes = (0..tweaks.len()).filter(|index| tweaks[*index].matches(pool));
+        (meta::name(pool), indexes.collect())
+    })
+}

@@ -1,0 +1,115 @@
+//! Which pools are updated next when a set has `spec.rollout`.
+
+use std::time::Duration;
+
+use edge_api::app_set::PoolRollout;
+use jiff::Timestamp;
+
+use super::workload::{Observed, Progress};
+use crate::template::summarize;
+
+/// A pool that has a workload.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Stage<'a> {
+    pub(super) workload: &'a Observed,
+    pub(super) is_current: bool,
+    pub(super) has_ready_node: bool,
+}
+
+/// The next step of a rollout, and its `RolloutComplete` condition.
+#[derive(Debug, Default)]
+pub(super) struct Verdict<'a> {
+    pub(super) update: Vec<&'a Observed>,
+    pub(super) is_complete: bool,
+    pub(super) reason: &'static str,
+    pub(super) message: String,
+    /// When the first deadline passes.
+    pub(super) again: Option<Duration>,
+}
+
+/// `started` is since when the saved condition has said that the rollout is not complete. No pool is updated before it
+/// is saved: only the pools updated since then must become available, and that must survive a restart.
+pub(super) fn advance<'a>(
+    policy: &PoolRollout,
+    stages: &[Stage<'a>],
+    started: Option<Timestamp>,
+    now: Timestamp,
+) -> Verdict<'a> {
+    let deadline = i64::from(policy.progress_deadline_seconds.unwrap_or(600));
+    // For a pool that was updated in this rollout and is not available yet.
+    let seconds_left = |stage: &Stage| {
+        let since = stage
+            .workload
+            .updated_at
+            .filter(|at| started.is_some_and(|it| *at >= it.as_second()))?;
+        match stage.workload.progress {
+            Progress::Complete => None,
+            Progress::Stalled => Some(0),
+            Progress::Updating | Progress::Starting => Some((since + deadline - now.as_second()).max(0)),
+        }
+    };
+    let names =
+        |stages: &[&Stage]| summarize(stages.iter().map(|stage| format!("{:?}", stage.workload.pool)));
+    let (current, outdated): (Vec<&Stage>, Vec<_>) = stages.iter().partition(|stage| stage.is_current);
+    let waiting: Vec<&Stage> = current
+        .into_iter()
+        .filter(|stage| seconds_left(stage).is_some())
+        .collect();
+    let failed: Vec<&Stage> = waiting
+        .iter()
+        .copied()
+        .filter(|stage| seconds_left(stage) == Some(0))
+        .collect();
+    let (mut pending, deferred): (Vec<&Stage>, Vec<_>) = outdated
+        .into_iter()
+        .partition(|stage| stage.has_ready_node || seconds_left(stage).is_some());
+    // A fix or a rollback goes first to the pools that the last change broke.
+    pending.sort_by_key(|stage| seconds_left(stage).is_none());
+
+    let mut verdict = Verdict {
+        again: waiting
+            .iter()
+            .filter_map(|stage| seconds_left(stage))
+            .filter(|left| *left > 0)
+            .min()
+            .map(|left| Duration::from_secs(left.unsigned_abs())),
+        is_complete: pending.is_empty() && waiting.is_empty(),
+        ..Verdict::default()
+    };
+    (verdict.reason, verdict.message) = if !failed.is_empty() {
+        let message = format!(
+            "the rollout has stopped: the updated pods in {} did not become available",
+            names(&failed)
+        );
+        ("PoolFailed", message)
+    } else if verdict.is_complete && deferred.is_empty() {
+        ("AllPoolsUpdated", String::new())
+    } else if verdict.is_complete {
+        (
+            "PoolsDeferred",
+            format!("updated once they have a ready node: {}", names(&deferred)),
+        )
+    } else if policy.paused {
+        (
+            "Paused",
+            format!("spec.rollout.paused is set; pools left: {}", pending.len()),
+        )
+    } else {
+        let at_once = usize::try_from(policy.max_concurrent_pools.unwrap_or(1))
+            .unwrap_or(1)
+            .max(1);
+        let next = &pending[..at_once.saturating_sub(waiting.len()).min(pending.len())];
+        if started.is_some() {
+            verdict.update = next.iter().map(|stage| stage.workload).collect();
+        }
+        let left = pending.len() - next.len();
+        (
+            "InProgress",
+            format!(
+                "updating {}; pools left: {left}",
+                names(&[&waiting, next].concat())
+            ),
+        )
+    };
+    verdict
+}

@@ -1,0 +1,82 @@
+//! The pod that replaces a manifest on one node.
+//!
+//! Our worker waits until the controller, seeing the new static pod ready, confirms the upgrade in an annotation that the
+//! downward API turns into a file. Without that it restores the old manifest. So it needs no credential, and an upgrade that
+//! cuts the node off the cloud is undone.
+
+use edge_api::keys::{STATIC_POD_HASH_ANNOTATION, UPGRADE_CONFIRMED_ANNOTATION};
+use machinery::meta::{self, OwnerReference};
+use serde_json::{Value, json};
+
+use super::config_map_name;
+use crate::template;
+
+/// Where the kubelet reads static pods, on the node and in the worker.
+const MANIFESTS_DIR: &str = "/etc/kubernetes/manifests";
+/// Ends a worker that cannot start, or hangs. It lies well above the worker's own timeout.
+const DEADLINE_SECONDS: u32 = 1_200;
+
+/// The image of the workers.
+#[derive(Debug, Clone, Copy)]
+pub enum Image<'a> {
+    /// Tombolo's.
+    Own(&'a str),
+    /// OpenYurt's, whose program asks the node's edge proxy whether the new pod runs.
+    NodeServant(&'a str),
+}
+
+pub(super) fn pod(set: &Value, node: &str, hash: &str, image: Image<'_>) -> Value {
+    let (Image::Own(reference) | Image::NodeServant(reference)) = image;
+    let (name, namespace) = (meta::name(set), meta::namespace(set));
+    let manifest = set["spec"]["staticPodManifest"].as_str().unwrap_or_default();
+    let mut container = json!({
+        "name": "upgrade-worker", "image": reference, "imagePullPolicy": "IfNotPresent",
+        "args": [
+            "upgrade-static-pod", format!("--hash={hash}"), format!("--source=/data/{manifest}"),
+            format!("--target={MANIFESTS_DIR}/{manifest}.yaml"), "--confirmation=/upgrade/confirmed",
+        ],
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+        "securityContext": {
+            "runAsUser": 0, "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true,
+            "capabilities": {"drop": ["ALL"]}, "seLinuxOptions": {"type": "spc_t"},
+        },
+        "volumeMounts": [
+            {"name": "manifests", "mountPath": MANIFESTS_DIR},
+            {"name": "data", "mountPath": "/data", "readOnly": true},
+            {"name": "upgrade", "mountPath": "/upgrade", "readOnly": true},
+        ],
+    });
+    if matches!(image, Image::NodeServant(_)) {
+        container["command"] = json!(["/usr/local/bin/node-servant"]);
+        container["args"] = json!([
+            "static-pod-upgrade",
+            format!("--name={name}-{node}"),
+            format!("--namespace={namespace}"),
+            format!("--manifest={manifest}"),
+            format!("--hash={hash}"),
+            "--mode=AdvancedRollingUpdate",
+        ]);
+        container["securityContext"] = json!({"privileged": true});
+    }
+    let suffix = template::digest(&json!([name, node, hash]));
+    let confirmed = format!("metadata.annotations['{UPGRADE_CONFIRMED_ANNOTATION}']");
+    json!({
+        "apiVersion": "v1", "kind": "Pod",
+        "metadata": {
+            "name": template::name_within(63, &format!("yss-upgrade-worker-{name}-{node}"), &suffix),
+            "namespace": namespace,
+            "annotations": {STATIC_POD_HASH_ANNOTATION: hash},
+            "ownerReferences": [OwnerReference::controller_of(set).to_value()],
+        },
+        "spec": {
+            "nodeName": node, "hostNetwork": true, "restartPolicy": "Never", "activeDeadlineSeconds": DEADLINE_SECONDS,
+            "automountServiceAccountToken": false, "tolerations": [{"operator": "Exists"}],
+            "containers": [container],
+            "volumes": [
+                {"name": "manifests", "hostPath": {"path": MANIFESTS_DIR, "type": "Directory"}},
+                {"name": "data", "configMap": {"name": config_map_name(name)}},
+                {"name": "upgrade", "downwardAPI": {"items": [{"path": "confirmed", "fieldRef": {"fieldPath": confirmed}}]}},
+            ],
+        },
+    })
+}

@@ -1,0 +1,256 @@
+//! Runs [`pooling::app_set`].
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use edge_api::builtin::{CONTROLLER_REVISIONS, DEPLOYMENTS, STATEFUL_SETS};
+use edge_api::keys::APP_SET_LABEL;
+use edge_api::{APPS_GROUP, Rule, YURT_APP_SETS};
+use kubeio::controller::{Context, EventKind, Index, Plan, is_stale};
+use kubeio::{Cache, CacheOptions, Change, Error, ObjectKey};
+use machinery::{ApiResource, meta};
+use pooling::app_set::{self, Decision, Desired, Snapshot, Step, Verb};
+use runtime::Chain;
+use serde_json::Value;
+
+use super::{Host, Registration};
+
+pub(super) const REGISTRATION: Registration = Registration {
+    alias: "yurtappset",
+    name: "yurt-app-set-controller",
+    rules: &[
+        Rule::new(APPS_GROUP, &["yurtappsets"], &["get", "list", "watch"]),
+        Rule::new(APPS_GROUP, &["yurtappsets/status"], &["patch"]),
+        // For `blockOwnerDeletion`, where OwnerReferencesPermissionEnforcement is on.
+        Rule::new(APPS_GROUP, &["yurtappsets/finalizers"], &["update"]),
+        Rule::new(APPS_GROUP, &["nodepools"], &["list", "watch"]),
+        Rule::new(
+            "apps",
+            &["deployments", "statefulsets"],
+            &["get", "list", "watch", "create", "patch", "delete"],
+        ),
+        Rule::new(
+            "apps",
+            &["controllerrevisions"],
+            &["list", "watch", "create", "patch", "delete"],
+        ),
+    ],
+    run: |host| Box::pin(run(host)),
+};
+
+/// The set of a projected workload or revision.
+fn set_of(object: &Value) -> Vec<ObjectKey> {
+    Vec::from_iter(
+        object["set"]
+            .as_str()
+            .map(|name| ObjectKey::new(meta::namespace(object), name)),
+    )
+}
+
+async fn run(host: Host) {
+    let labelled = |resource, project| {
+        host.context.informer(
+            resource,
+            CacheOptions {
+                project,
+                ..CacheOptions::labels(APP_SET_LABEL)
+            },
+        )
+    };
+    let deployments = labelled(DEPLOYMENTS, app_set::project_workload);
+    let stateful_sets = labelled(STATEFUL_SETS, app_set::project_workload);
+    let revisions = labelled(CONTROLLER_REVISIONS, app_set::project_revision);
+    let shell = Shell {
+        context: host.context.clone(),
+        sets: host.informer(YURT_APP_SETS),
+        pools: host.pools(),
+        deployments: Index::new(&deployments, set_of),
+        stateful_sets: Index::new(&stateful_sets, set_of),
+        revisions: Index::new(&revisions, set_of),
+        desired: Mutex::default(),
+    };
+    host.controller()
+        .reconciles(&shell.sets)
+        .watches_changes(&shell.pools, |change| shell.affected_by(change))
+        .watches(&deployments, set_of)
+        .watches(&stateful_sets, set_of)
+        .watches(&revisions, set_of)
+        .run(|key| shell.reconcile(key))
+        .await;
+}
+
+struct Shell {
+    context: Context,
+    sets: Cache,
+    pools: Cache,
+    deployments: Index<ObjectKey>,
+    stateful_sets: Index<ObjectKey>,
+    revisions: Index<ObjectKey>,
+    desired: Mutex<BTreeMap<ObjectKey, Arc<Desired>>>,
+}
+
+impl Shell {
+    /// All sets if a pool comes, goes or is relabelled; those with a rollout if it gains or loses its last ready node.
+    fn affected_by(&self, pool: &Change) -> Vec<ObjectKey> {
+        let is_reachable = |pool: &Value| pool["status"]["readyNodeNum"].as_i64() > Some(0);
+        let affects_all = match (&pool.old, &pool.new) {
+            (Some(old), Some(new)) if meta::labels(old) == meta::labels(new) => {
+                if is_reachable(old) == is_reachable(new) {
+                    return Vec::new();
+                }
+                false
+            }
+            _ => true,
+        };
+        let sets = self.sets.list().into_iter();
+        sets.filter(|set| affects_all || !set["spec"]["rollout"].is_null())
+            .map(|set| ObjectKey::of(&set))
+            .collect()
+    }
+
+    async fn reconcile(&self, key: ObjectKey) -> Result<Plan, Error> {
+        let (deployments, stateful_sets) = (self.deployments.find(&key), self.stateful_sets.find(&key));
+        let revisions = self.revisions.find(&key);
+        let known = self.desired.lock().expect("no holder panics").remove(&key);
+        let Some(set) = self.sets.get_key(&key).filter(|set| !meta::is_deleting(set)) else {
+            return Ok(Plan::default());
+        };
+        let (pools, now) = (self.pools.list(), self.context.env().now());
+        let known = known.filter(|desired| desired.is_fresh(&set, &pools));
+        let desired = match known.map_or_else(|| Desired::new(&set, &pools).map(Arc::new), Ok) {
+            Ok(desired) => desired,
+            Err(why) => return Ok(app_set::report_invalid(&set, &why, now)),
+        };
+        self.desired
+            .lock()
+            .expect("no holder panics")
+            .insert(key.clone(), desired.clone());
+        let mut decision = app_set::plan(Snapshot {
+            set: &set,
+            desired: &desired,
+            pools: &pools,
+            workloads: if *desired.resource() == DEPLOYMENTS {
+                &deployments
+            } else {
+                &stateful_sets
+            },
+            revisions: &revisions,
+            now,
+        });
+        if decision.adopts {
+            let fresh = self
+                .context
+                .client()
+                .get(&YURT_APP_SETS, key.namespace(), &key.name)
+                .await?;
+            if meta::is_deleting(&fresh) || meta::uid(&fresh) != meta::uid(&set) {
+                return Ok(Plan::default());
+            }
+        }
+        // A revision that exists already is one that the informer has yet to show.
+        if let Err(failed) = self
+            .context
+            .execute_actions(std::mem::take(&mut decision.history))
+            .await
+            && !failed.error.is_already_exists()
+        {
+            self.context
+                .record_error(&set, "FailedRevisionProvision", &failed.error);
+            return Err(failed.error);
+        }
+        self.execute(&set, desired.resource(), &decision).await
+    }
+
+    async fn execute(
+        &self,
+        set: &Value,
+        resource: &ApiResource,
+        decision: &Decision<'_>,
+    ) -> Result<Plan, Error> {
+        let (mut failures, mut last_error) = (Vec::new(), None);
+        for step in &decision.steps {
+            let Err(error) = self.write(set, resource, decision, step).await else {
+                continue;
+            };
+            if !is_stale(&error) || self.is_name_taken(set, resource, step, &error).await {
+                let mut why = error
+                    .api()
+                    .map_or_else(|| Chain(&error).to_string(), |it| it.message.clone());
+                if why.contains("field is immutable") || why.contains("updates to statefulset spec") {
+                    why += "; undo the change, or delete the workload to have it created again";
+                }
+                self.context.record(
+                    set,
+                    EventKind::Warning,
+                    &format!("Failed {}", step.verb.as_str()),
+                    &why,
+                );
+                failures.push((step.clone(), why));
+            }
+            last_error = Some(error);
+            if step.verb == Verb::Update && decision.stops_at_failure() {
+                break;
+            }
+        }
+        match last_error {
+            Some(error) => {
+                if !failures.is_empty() {
+                    self.context.execute(decision.report(&failures)).await?;
+                }
+                Err(error)
+            }
+            None if decision.steps.is_empty() => Ok(decision.report(&[])),
+            // Each write causes another reconcile, which reports what has become of it.
+            None => Ok(Plan::default()),
+        }
+    }
+
+    async fn write(
+        &self,
+        set: &Value,
+        resource: &ApiResource,
+        decision: &Decision<'_>,
+        step: &Step,
+    ) -> Result<(), Error> {
+        let target = &step.target;
+        let live = match step.verb {
+            Verb::Update | Verb::Relabel => {
+                self.context
+                    .client()
+                    .get(resource, Some(&target.namespace), &target.name)
+                    .await?
+            }
+            Verb::Create | Verb::Delete => Value::Null,
+        };
+        let Some(action) = decision.action(step, &live) else {
+            return Ok(());
+        };
+        self.context.execute(Plan::from_iter([action])).await?;
+        if step.verb != Verb::Relabel {
+            let note = format!("{} {:?} in pool {:?}", resource.kind, target.name, step.pool);
+            self.context.record(
+                set,
+                EventKind::Normal,
+                &format!("Successful {}", step.verb.as_str()),
+                &note,
+            );
+        }
+        Ok(())
+    }
+
+    /// Whether a create failed on an object that the informer will never show as this set's.
+    async fn is_name_taken(&self, set: &Value, resource: &ApiResource, step: &Step, error: &Error) -> bool {
+        if !error.is_already_exists() {
+            return false;
+        }
+        let other = self
+            .context
+            .client()
+            .get(resource, Some(&step.target.namespace), &step.target.name)
+            .await;
+        other.is_ok_and(|other| {
+            meta::label(&other, APP_SET_LABEL) != Some(meta::name(set))
+                || meta::controller(&other).is_some_and(|owner| owner.uid != meta::uid(set))
+        })
+    }
+}

@@ -1,0 +1,155 @@
+//! Runs [`pooling::daemon_set`] and its image preheat.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use edge_api::Rule;
+use edge_api::builtin::{CONTROLLER_REVISIONS, DAEMON_SETS, JOBS, PODS};
+use edge_api::keys::PREHEAT_LABEL;
+use kubeio::controller::{Action, Plan};
+use kubeio::{Cache, CacheOptions, ObjectKey};
+use machinery::selector::LabelSelector;
+use machinery::{ApiResource, meta};
+use pooling::daemon_set::{self, preheat};
+use pooling::{node, project};
+use serde_json::Value;
+
+use super::watches::{Filter, Watches, on_readiness};
+use super::{Host, Registration};
+
+pub(super) const UPDATER: Registration = Registration {
+    alias: "daemonpodupdater",
+    name: "daemon-pod-updater-controller",
+    rules: &[
+        Rule::new("apps", &["daemonsets", "controllerrevisions"], &["list", "watch"]),
+        Rule::new("", &["nodes"], &["list", "watch"]),
+        Rule::new("", &["pods"], &["list", "watch", "delete"]),
+        Rule::new("", &["pods/status"], &["patch"]),
+    ],
+    run: |host| Box::pin(update(host)),
+};
+
+pub(super) const PREHEAT: Registration = Registration {
+    alias: "imagepreheat",
+    name: "image-preheat-controller",
+    rules: &[
+        Rule::new("apps", &["daemonsets", "controllerrevisions"], &["list", "watch"]),
+        Rule::new("", &["pods"], &["list", "watch"]),
+        Rule::new("", &["pods/status"], &["patch"]),
+        Rule::new("batch", &["jobs"], &["list", "watch", "create", "delete"]),
+    ],
+    run: |host| Box::pin(pull_images(host)),
+};
+
+/// The DaemonSet of a key, if it asks for an upgrade strategy. If not, its watches end.
+fn managed(sets: &Cache, key: &ObjectKey, watches: &Watches) -> Option<Arc<Value>> {
+    let set = sets.get_key(key).filter(|set| daemon_set::is_managed(set));
+    if set.is_none() {
+        watches.remove(key);
+    }
+    set
+}
+
+fn labelled(
+    resource: ApiResource,
+    selector: &str,
+    project: fn(Value) -> Value,
+) -> (ApiResource, CacheOptions, Filter) {
+    (
+        resource,
+        CacheOptions {
+            project,
+            ..CacheOptions::labels(selector)
+        },
+        |_, _| true,
+    )
+}
+
+/// The watches of a DaemonSet's revisions and pods. Its selector is immutable.
+fn selected(set: &Value) -> Option<[(ApiResource, CacheOptions, Filter); 2]> {
+    let selector = LabelSelector::from_value(&set["spec"]["selector"])
+        .ok()?
+        .to_string();
+    Some([
+        labelled(CONTROLLER_REVISIONS, &selector, daemon_set::project_revision),
+        labelled(PODS, &selector, daemon_set::project_pod),
+    ])
+}
+
+async fn update(host: Host) {
+    let (sets, nodes) = (host.projected(DAEMON_SETS, daemon_set::project_set), host.nodes());
+    let controller = host.controller().reconciles(&sets);
+    let watches = Watches::new(&host.context, controller.handle());
+    // The uids of the pods that each DaemonSet's plans have deleted and its informer still has.
+    let deleted: Mutex<BTreeMap<ObjectKey, BTreeSet<String>>> = Mutex::default();
+    let deleted = || deleted.lock().expect("no holder panics");
+    let plan = |key: &ObjectKey| {
+        let mut uids = deleted().remove(key).unwrap_or_default();
+        let set = managed(&sets, key, &watches)?;
+        let [revisions, pods] = watches.get(&set, selected(&set)?)?;
+        let pods = pods.list();
+        uids.retain(|uid| pods.iter().any(|pod| meta::uid(pod) == uid));
+        let plan = daemon_set::plan(&daemon_set::Snapshot {
+            set: &set,
+            revisions: &revisions.list(),
+            pods: &pods,
+            deleted: &uids,
+            is_node_ready: &|name| nodes.get(None, name).is_some_and(|it| node::is_ready(&it)),
+            now: host.context.env().now(),
+        });
+        for action in &plan.actions {
+            if let Action::Delete { target, .. } = action {
+                uids.insert(target.uid.clone());
+            }
+        }
+        deleted().insert(key.clone(), uids);
+        Some(plan)
+    };
+    controller
+        .watches_changes(&nodes, |change| {
+            on_readiness(change, &sets, daemon_set::is_managed)
+        })
+        .on_error(|key, error| {
+            // Not all of the plan's deletions have happened.
+            deleted().remove(key);
+            if let Some(set) = sets.get_key(key) {
+                host.context.record_error(&set, "FailedUpgrade", error);
+            }
+        })
+        .run(|key| std::future::ready(Ok::<Plan, _>(plan(&key).unwrap_or_default())))
+        .await;
+}
+
+async fn pull_images(host: Host) {
+    let sets = host.projected(DAEMON_SETS, daemon_set::project_set);
+    let controller = host.controller().reconciles(&sets);
+    let watches = Watches::new(&host.context, controller.handle());
+    let plan = |key: &ObjectKey| {
+        let set = managed(&sets, key, &watches)?;
+        let [revisions, pods] = selected(&set)?;
+        let own = format!("{PREHEAT_LABEL}={}", meta::uid(&set));
+        let wanted = [
+            revisions,
+            pods,
+            labelled(JOBS, &own, project::object),
+            labelled(PODS, &own, project::object),
+        ];
+        let [revisions, pods, jobs, job_pods] = watches.get(&set, wanted)?.map(|informer| informer.list());
+        Some(preheat::plan(&preheat::Snapshot {
+            set: &set,
+            revisions: &revisions,
+            pods: &pods,
+            jobs: &jobs,
+            job_pods: &job_pods,
+            now: host.context.env().now(),
+        }))
+    };
+    controller
+        .on_error(|key, error| {
+            if let Some(set) = sets.get_key(key) {
+                host.context.record_error(&set, "FailedPreheat", error);
+            }
+        })
+        .run(|key| std::future::ready(Ok::<Plan, _>(plan(&key).unwrap_or_default())))
+        .await;
+}

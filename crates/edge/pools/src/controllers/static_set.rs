@@ -1,0 +1,76 @@
+//! Runs [`pooling::static_set`].
+
+use edge_api::builtin::{CONFIG_MAPS, PODS};
+use edge_api::{APPS_GROUP, Rule, YURT_STATIC_SETS};
+use kubeio::controller::Plan;
+use kubeio::{CacheOptions, ObjectKey};
+use machinery::meta;
+use pooling::static_set::{self, Image, Snapshot};
+use pooling::{node, project};
+
+use super::watches::{Watches, on_readiness};
+use super::{Host, Registration};
+
+pub(super) const REGISTRATION: Registration = Registration {
+    alias: "yurtstaticset",
+    name: "yurt-static-set-controller",
+    rules: &[
+        Rule::new(APPS_GROUP, &["yurtstaticsets"], &["list", "watch"]),
+        Rule::new(APPS_GROUP, &["yurtstaticsets/status"], &["patch"]),
+        Rule::new(APPS_GROUP, &["yurtstaticsets/finalizers"], &["update"]),
+        Rule::new("", &["nodes"], &["list", "watch"]),
+        Rule::new("", &["configmaps"], &["list", "watch", "create", "patch"]),
+        Rule::new("", &["pods"], &["list", "watch", "create", "patch", "delete"]),
+        Rule::new("", &["pods/status"], &["patch"]),
+    ],
+    run: |host| Box::pin(run(host)),
+};
+
+async fn run(host: Host) {
+    let (sets, nodes) = (host.informer(YURT_STATIC_SETS), host.nodes());
+    let controller = host.controller().reconciles(&sets);
+    let watches = Watches::new(&host.context, controller.handle());
+    let node_servant = host.config.node_servant_image.as_deref().map(Image::NodeServant);
+    let plan = |key: &ObjectKey| {
+        let Some(set) = sets.get_key(key).filter(|set| !meta::is_deleting(set)) else {
+            watches.remove(key);
+            return None;
+        };
+        let name = static_set::config_map_name(&key.name);
+        let config_map = CacheOptions {
+            field_selector: format!("metadata.name={name}"),
+            project: project::object,
+            ..CacheOptions::default()
+        };
+        let pods = CacheOptions {
+            project: static_set::project_pod,
+            ..CacheOptions::default()
+        };
+        let [config_maps, pods] = watches.get(
+            &set,
+            [
+                (CONFIG_MAPS, config_map, |_, _| true),
+                (PODS, pods, |set, pod| {
+                    static_set::set_of(pod).is_some_and(|name| name == set.name)
+                }),
+            ],
+        )?;
+        Some(static_set::plan(&Snapshot {
+            set: &set,
+            config_map: config_maps.get(key.namespace(), &name).as_deref(),
+            pods: &pods.list(),
+            is_node_ready: &|name| nodes.get(None, name).is_some_and(|it| node::is_ready(&it)),
+            image: node_servant.or(host.config.image.as_deref().map(Image::Own)),
+            now: host.context.env().now(),
+        }))
+    };
+    controller
+        .watches_changes(&nodes, |change| on_readiness(change, &sets, |_| true))
+        .on_error(|key, error| {
+            if let Some(set) = sets.get_key(key) {
+                host.context.record_error(&set, "ReconcileError", error);
+            }
+        })
+        .run(|key| std::future::ready(Ok::<Plan, _>(plan(&key).unwrap_or_default())))
+        .await;
+}

@@ -1,0 +1,85 @@
+//! Informers that run only while an object needs them, so that an unused feature costs no watch on all pods.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+
+use kubeio::controller::{Context, Handle, Watch};
+use kubeio::{Cache, CacheOptions, ObjectKey};
+use machinery::ApiResource;
+use serde_json::Value;
+
+/// Whether a change of a watched object matters to the owner of a key.
+pub(super) type Filter = fn(&ObjectKey, &Value) -> bool;
+
+/// The watches of one controller, by the object that needs them. Equal informers are shared.
+pub(super) struct Watches {
+    context: Context,
+    handle: Handle,
+    /// With the uid of the owner.
+    active: Mutex<BTreeMap<ObjectKey, (String, Vec<Watch>)>>,
+}
+
+impl Watches {
+    pub(super) fn new(context: &Context, handle: Handle) -> Self {
+        Self {
+            context: context.clone(),
+            handle,
+            active: Mutex::default(),
+        }
+    }
+
+    /// An owner's informers in its namespace, which the first call starts. `None` until all are ready; the owner is
+    /// reconciled then.
+    pub(super) fn get<const N: usize>(
+        &self,
+        owner: &Value,
+        wanted: [(ApiResource, CacheOptions, Filter); N],
+    ) -> Option<[Cache; N]> {
+        let (key, uid) = (ObjectKey::of(owner), machinery::meta::uid(owner));
+        let mut active = self.active();
+        if active.get(&key).is_none_or(|(its, _)| its != uid) {
+            let watches = wanted.map(|(resource, options, filter)| {
+                let options = CacheOptions {
+                    namespace: Some(key.namespace.clone()),
+                    ..options
+                };
+                let owner = key.clone();
+                let route =
+                    move |object: &Value| Vec::from_iter(filter(&owner, object).then(|| owner.clone()));
+                self.handle
+                    .watch(key.clone(), self.context.informer(resource, options), route)
+            });
+            active.insert(key.clone(), (uid.to_owned(), watches.into()));
+        }
+        let informers: [Cache; N] = std::array::from_fn(|index| active[&key].1[index].informer().clone());
+        informers.iter().all(Cache::is_ready).then_some(informers)
+    }
+
+    /// Ends an owner's watches.
+    pub(super) fn remove(&self, owner: &ObjectKey) {
+        self.active().remove(owner);
+    }
+
+    fn active(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, (String, Vec<Watch>)>> {
+        self.active.lock().expect("no holder panics")
+    }
+}
+
+/// The keys of the `owners` that a node's change matters to: all, if its readiness changed.
+pub(super) fn on_readiness(
+    change: &kubeio::Change,
+    owners: &Cache,
+    matters: fn(&Value) -> bool,
+) -> Vec<ObjectKey> {
+    let is_ready =
+        |node: &Option<std::sync::Arc<Value>>| node.as_deref().is_some_and(pooling::node::is_ready);
+    if is_ready(&change.old) == is_ready(&change.new) {
+        return Vec::new();
+    }
+    owners
+        .list()
+        .iter()
+        .filter(|owner| matters(owner))
+        .map(|owner| ObjectKey::of(owner))
+        .collect()
+}

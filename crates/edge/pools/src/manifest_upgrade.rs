@@ -1,0 +1,177 @@
+//! What a YurtStaticSet's worker does on its node: replace a static pod's manifest, and restore it unless the controller
+//! confirms in time that the new pod is ready.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use edge_api::keys::STATIC_POD_HASH_ANNOTATION;
+use kubeio::CancellationToken;
+use machinery::meta;
+use serde_json::Value;
+
+const POLL_PERIOD: Duration = Duration::from_millis(500);
+
+/// The upgrade of one manifest.
+#[derive(Debug, Clone)]
+pub struct ManifestUpgrade {
+    /// The hash annotation of the new manifest.
+    pub hash: String,
+    /// The new manifest. It may hold an older one for a while, as ConfigMap volumes do.
+    pub source: PathBuf,
+    /// The manifest that the kubelet reads. It must exist, and be of the same pod.
+    pub target: PathBuf,
+    /// A file that holds the hash once the new pod is ready.
+    pub confirmation: PathBuf,
+    /// How long the source, and then the confirmation, are waited for.
+    pub timeout: Duration,
+}
+
+/// Why a manifest was not upgraded.
+#[derive(Debug, thiserror::Error)]
+pub enum UpgradeError {
+    /// A file cannot be read or written.
+    #[error("cannot {verb} {}", path.display())]
+    File {
+        /// What was tried.
+        verb: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// Why it failed.
+        source: io::Error,
+    },
+    /// The source never had the hash. Nothing was changed.
+    #[error("{} is no manifest with the hash {hash}", path.display())]
+    Source {
+        /// The source.
+        path: PathBuf,
+        /// The expected hash.
+        hash: String,
+    },
+    /// The target is not of this pod. Nothing was changed.
+    #[error("{} is the manifest of {found:?}, not of {expected:?}; check spec.staticPodManifest", path.display())]
+    OtherPod {
+        /// The target.
+        path: PathBuf,
+        /// Its pod, as `namespace/name`.
+        found: String,
+        /// The pod of the source.
+        expected: String,
+    },
+    /// The time ran out, or the worker was stopped.
+    #[error("the new pod was not ready after {} s, so the previous manifest was restored", .0.as_secs())]
+    RolledBack(Duration),
+}
+
+fn failed(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> UpgradeError {
+    let path = path.to_owned();
+    move |source| UpgradeError::File { verb, path, source }
+}
+
+impl ManifestUpgrade {
+    /// Upgrades the manifest. The target is whole at every moment.
+    ///
+    /// # Errors
+    /// See [`UpgradeError`].
+    pub async fn run(&self, stop: &CancellationToken) -> Result<(), UpgradeError> {
+        let has_hash =
+            |text: &[u8]| meta::annotation(&parse(text), STATIC_POD_HASH_ANNOTATION) == Some(&self.hash);
+        let new = self
+            .wait_for(&self.source, has_hash, stop)
+            .await
+            .ok_or_else(|| UpgradeError::Source {
+                path: self.source.clone(),
+                hash: self.hash.clone(),
+            })?;
+        let old = fs::read(&self.target).map_err(failed("read", &self.target))?;
+        let (found, expected) = (pod_name(&old), pod_name(&new));
+        if found != expected {
+            return Err(UpgradeError::OtherPod {
+                path: self.target.clone(),
+                found,
+                expected,
+            });
+        }
+        let backup = self.hidden("previous");
+        // A worker that was killed halfway has left its backup.
+        if !has_hash(&old) || !backup.exists() {
+            self.replace(&backup, &old)?;
+        }
+        self.replace(&self.target, &new)?;
+        let began = tokio::time::Instant::now();
+        let confirms = |text: &[u8]| text.trim_ascii() == self.hash.as_bytes();
+        if self.wait_for(&self.confirmation, confirms, stop).await.is_some() {
+            return fs::remove_file(&backup).map_err(failed("remove", &backup));
+        }
+        self.rename(&backup, &self.target)
+            .map_err(failed("restore", &self.target))?;
+        Err(UpgradeError::RolledBack(began.elapsed()))
+    }
+
+    async fn wait_for(
+        &self,
+        path: &Path,
+        holds: impl Fn(&[u8]) -> bool,
+        stop: &CancellationToken,
+    ) -> Option<Vec<u8>> {
+        let poll = async {
+            loop {
+                match fs::read(path) {
+                    Ok(text) if holds(&text) => return text,
+                    Ok(_) | Err(_) => tokio::time::sleep(POLL_PERIOD).await,
+                }
+            }
+        };
+        stop.run_until_cancelled(tokio::time::timeout(self.timeout, poll))
+            .await?
+            .ok()
+    }
+
+    /// A file beside the target that the kubelet ignores, because its name begins with a dot.
+    fn hidden(&self, suffix: &str) -> PathBuf {
+        let name = self.target.file_name().unwrap_or_default().to_string_lossy();
+        self.target.with_file_name(format!(".{name}.{suffix}"))
+    }
+
+    fn replace(&self, path: &Path, text: &[u8]) -> Result<(), UpgradeError> {
+        let temporary = self.hidden("new");
+        let write = || {
+            let mut file = OpenOptions::new()
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .mode(0o600)
+                .open(&temporary)?;
+            file.set_permissions(fs::metadata(&self.target)?.permissions())?;
+            file.write_all(text)?;
+            file.sync_all()?;
+            self.rename(&temporary, path)
+        };
+        write().map_err(failed("write", path))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::rename(from, to)?;
+        let folder = self.target.parent().filter(|it| !it.as_os_str().is_empty());
+        File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+    }
+}
+
+/// Null for what is no manifest.
+fn parse(text: &[u8]) -> Value {
+    let (text, room) = (String::from_utf8_lossy(text), codec::Room::default());
+    let documents = codec::yaml::parse_with(&text, codec::yaml::Duplicates::LastWins, &room);
+    documents
+        .unwrap_or_default()
+        .into_iter()
+        .find(Value::is_object)
+        .unwrap_or_default()
+}
+
+fn pod_name(text: &[u8]) -> String {
+    let pod = parse(text);
+    let namespace = Some(meta::namespace(&pod)).filter(|it| !it.is_empty());
+    format!("{}/{}", namespace.unwrap_or("default"), meta::name(&pod))
+}

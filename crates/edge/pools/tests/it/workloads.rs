@@ -1,0 +1,405 @@
+//! The controllers of YurtAppSets, YurtStaticSets and DaemonSets, and a static pod's upgrade on its node.
+
+use std::path::Path;
+use std::time::Duration;
+
+use edge_api::builtin::{
+    CONFIG_MAPS, CONTROLLER_REVISIONS, DAEMON_SETS, DEPLOYMENTS, JOBS, NODES, PODS, STATEFUL_SETS,
+};
+use edge_api::keys::{
+    POOL_NAME_LABEL, STATIC_POD_HASH_ANNOTATION, UPDATE_STRATEGY_ANNOTATION, UPGRADE_CONFIRMED_ANNOTATION,
+};
+use edge_api::{NODE_POOLS, YURT_APP_SETS, YURT_STATIC_SETS};
+use kubeio::CancellationToken;
+use machinery::json::items;
+use machinery::{ApiResource, meta};
+use pools::{Config, ManifestUpgrade, UpgradeError};
+use serde_json::{Value, json};
+
+use crate::world::World;
+
+const NS: Option<&str> = Some("default");
+
+fn example(file: &str) -> Vec<Value> {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../../examples/edge")
+        .join(file);
+    codec::yaml::parse(&std::fs::read_to_string(path).unwrap()).unwrap()
+}
+
+fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
+    items(&object["status"]["conditions"])
+        .find(|it| it["type"] == kind)
+        .unwrap_or(&Value::Null)
+}
+
+fn pod_template(image: &str) -> Value {
+    json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "web", "image": image}]}})
+}
+
+impl World {
+    async fn with_example_pools(controllers: &[&str]) -> Self {
+        let world = Self::start(controllers).await;
+        for pool in example("pools.yaml") {
+            world.create(&NODE_POOLS, None, &pool).await;
+        }
+        world
+    }
+
+    async fn workload(&self, resource: &ApiResource, pool: &str, holds: impl Fn(&Value) -> bool) -> Value {
+        self.await_any(resource, NS, |it| {
+            meta::label(it, POOL_NAME_LABEL) == Some(pool) && holds(it)
+        })
+        .await
+    }
+
+    async fn await_reason(&self, kind: &str, reason: &str) -> Value {
+        let set = self
+            .await_object(&YURT_APP_SETS, NS, "web", |set| {
+                condition(set, kind)["reason"] == reason
+            })
+            .await;
+        condition(&set, kind).clone()
+    }
+
+    /// Reports all pods of a StatefulSet as updated and available.
+    async fn finish(&self, workload: &Value) {
+        let status = json!({"observedGeneration": meta::generation(workload), "replicas": 1, "updatedReplicas": 1, "readyReplicas": 1, "availableReplicas": 1});
+        self.change_status(&STATEFUL_SETS, NS, meta::name(workload), &status)
+            .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_example_gives_each_pool_its_deployment() {
+    let world = World::with_example_pools(&["yurtappset"]).await;
+    world.create(&YURT_APP_SETS, NS, &example("web.yaml")[0]).await;
+    world
+        .await_object(&YURT_APP_SETS, NS, "web", |set| {
+            set["status"]["poolReplicas"] == json!({"airport": 1, "harbor": 3})
+        })
+        .await;
+    let airport = world.workload(&DEPLOYMENTS, "airport", |_| true).await;
+    let container = &airport["spec"]["template"]["spec"]["containers"][0];
+    assert_eq!(
+        (&container["image"], &container["env"][0]["value"]),
+        (&json!("nginx:1.28"), &json!("airport"))
+    );
+
+    world.delete(&DEPLOYMENTS, NS, meta::name(&airport)).await;
+    world
+        .workload(&DEPLOYMENTS, "airport", |it| meta::uid(it) != meta::uid(&airport))
+        .await;
+    world
+        .change(
+            &NODE_POOLS,
+            None,
+            "airport",
+            &json!({"metadata": {"labels": {"example.com/site": "office"}}}),
+        )
+        .await;
+    world.await_gone(&DEPLOYMENTS, NS, meta::name(&airport)).await;
+    world.assert_quiet().await;
+
+    let harbor = world.workload(&DEPLOYMENTS, "harbor", |_| true).await;
+    let orphan = kubeio::DeleteOptions {
+        propagation: Some(kubeio::Propagation::Orphan),
+        ..kubeio::DeleteOptions::background()
+    };
+    world
+        .client
+        .delete(&YURT_APP_SETS, NS, "web", &orphan)
+        .await
+        .unwrap();
+    world.await_gone(&YURT_APP_SETS, NS, "web").await;
+    let set = world.create(&YURT_APP_SETS, NS, &example("web.yaml")[0]).await;
+    let adopted = world
+        .workload(&DEPLOYMENTS, "harbor", |it| {
+            meta::controller(it).is_some_and(|owner| owner.uid == meta::uid(&set))
+        })
+        .await;
+    assert_eq!(
+        (meta::uid(&adopted), &adopted["spec"]),
+        (meta::uid(&harbor), &harbor["spec"])
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_write_is_saved_in_a_condition_until_it_is_undone() {
+    let world = World::with_example_pools(&["yurtappset"]).await;
+    world.create(&YURT_APP_SETS, NS, &example("web.yaml")[0]).await;
+    world.await_reason("AppReady", "NotAllWorkloadsReady").await;
+    let relabel = async |app: &str| {
+        let spec = json!({"selector": {"matchLabels": {"app": app}}, "template": {"metadata": {"labels": {"app": app}}}});
+        let patch =
+            json!({"spec": {"workload": {"workloadTemplate": {"deploymentTemplate": {"spec": spec}}}}});
+        world.change(&YURT_APP_SETS, NS, "web", &patch).await;
+    };
+    relabel("shop").await;
+    let failed = world.await_reason("AppUpdated", "UpdateWorkloadError").await;
+    assert!(
+        failed["message"]
+            .as_str()
+            .unwrap()
+            .contains("field is immutable; undo the change"),
+        "{failed}"
+    );
+    assert_eq!(failed["observedGeneration"], 2);
+    relabel("web").await;
+    world
+        .await_object(&YURT_APP_SETS, NS, "web", |set| {
+            condition(set, "AppUpdated")["status"] == "True"
+        })
+        .await;
+
+    let harbor = world.workload(&DEPLOYMENTS, "harbor", |_| true).await;
+    world
+        .change(
+            &DEPLOYMENTS,
+            NS,
+            meta::name(&harbor),
+            &json!({"metadata": {"labels": null, "ownerReferences": null}}),
+        )
+        .await;
+    let taken = world.await_reason("AppDispatched", "CreateWorkloadError").await;
+    assert!(
+        taken["message"].as_str().unwrap().contains("already exists"),
+        "{taken}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rollout_of_stateful_sets_fails_at_its_deadline_and_goes_on_when_the_pool_recovers() {
+    let world = World::with_example_pools(&["yurtappset", "nodepool"]).await;
+    world.add_node("n1", "harbor", "10.0.0.1").await;
+    world.add_node("n2", "airport", "10.0.0.2").await;
+    let spec = |image: &str| {
+        let claim = json!({"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+        let spec = json!({"selector": {"matchLabels": {"app": "web"}}, "template": pod_template(image), "volumeClaimTemplates": [claim]});
+        json!({"metadata": {"name": "web"}, "spec": {
+            "pools": ["harbor", "airport"], "rollout": {"progressDeadlineSeconds": 30},
+            "workload": {"workloadTemplate": {"statefulSetTemplate": {"spec": spec}}},
+        }})
+    };
+    let runs = |image: &'static str| {
+        move |it: &Value| it["spec"]["template"]["spec"]["containers"][0]["image"] == image
+    };
+    world.create(&YURT_APP_SETS, NS, &spec("web:1")).await;
+    for pool in ["harbor", "airport"] {
+        world
+            .finish(&world.workload(&STATEFUL_SETS, pool, runs("web:1")).await)
+            .await;
+    }
+    world.await_reason("AppReady", "AllWorkloadsReady").await;
+    world.change(&YURT_APP_SETS, NS, "web", &spec("web:2")).await;
+    world.await_reason("RolloutComplete", "PoolFailed").await;
+    world.assert_quiet().await;
+    world.workload(&STATEFUL_SETS, "airport", runs("web:1")).await;
+    for pool in ["harbor", "airport"] {
+        world
+            .finish(&world.workload(&STATEFUL_SETS, pool, runs("web:2")).await)
+            .await;
+    }
+    world.await_reason("RolloutComplete", "AllPoolsUpdated").await;
+}
+
+fn ready(status: &str) -> Value {
+    json!({"conditions": [{"type": "Ready", "status": status}]})
+}
+
+async fn add_pod(world: &World, node: &str, metadata: Value) {
+    let mut pod = pod_template("web:1");
+    machinery::patch::merge_patch(
+        &mut pod,
+        &json!({"metadata": metadata, "spec": {"nodeName": node}}),
+    );
+    let pod = world.create(&PODS, NS, &pod).await;
+    world
+        .change_status(&PODS, NS, meta::name(&pod), &ready("True"))
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_static_pod_is_upgraded_when_its_node_returns() {
+    let config = Config {
+        controllers: vec!["yurtstaticset".to_owned()],
+        image: Some("tombolo".to_owned()),
+        ..Config::default()
+    };
+    let world = World::start_with(config).await;
+    world.add_node("n1", "harbor", "10.0.0.1").await;
+    world.change_status(&NODES, None, "n1", &ready("Unknown")).await;
+    add_pod(
+        &world,
+        "n1",
+        json!({"name": "web-n1", "annotations": {"kubernetes.io/config.mirror": "x"}}),
+    )
+    .await;
+    let set = json!({"metadata": {"name": "web"}, "spec": {"staticPodManifest": "web", "template": pod_template("web:2")}});
+    world.create(&YURT_STATIC_SETS, NS, &set).await;
+    world
+        .await_object(&YURT_STATIC_SETS, NS, "web", |set| {
+            set["status"]["totalNumber"] == 1
+        })
+        .await;
+    world.assert_quiet().await;
+    assert_eq!(world.list(&PODS, NS).await.len(), 1);
+
+    world.change_status(&NODES, None, "n1", &ready("True")).await;
+    let worker = world
+        .await_any(&PODS, NS, |pod| {
+            meta::name(pod).starts_with("yss-upgrade-worker-web-n1-")
+        })
+        .await;
+    let hash = meta::annotation(&worker, STATIC_POD_HASH_ANNOTATION);
+    world
+        .change(
+            &PODS,
+            NS,
+            "web-n1",
+            &json!({"metadata": {"annotations": {STATIC_POD_HASH_ANNOTATION: hash}}}),
+        )
+        .await;
+    world
+        .await_object(&PODS, NS, meta::name(&worker), |it| {
+            meta::annotation(it, UPGRADE_CONFIRMED_ANNOTATION) == hash
+        })
+        .await;
+    world
+        .change_status(&PODS, NS, meta::name(&worker), &json!({"phase": "Succeeded"}))
+        .await;
+    world
+        .await_object(&YURT_STATIC_SETS, NS, "web", |set| {
+            condition(set, "Upgraded")["status"] == "True"
+        })
+        .await;
+    world.delete(&YURT_STATIC_SETS, NS, "web").await;
+    world.await_gone(&CONFIG_MAPS, NS, "yurt-static-set-web").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_daemon_set_is_preheated_over_the_air_and_then_rolled() {
+    let world = World::start(&["daemonpodupdater", "imagepreheat"]).await;
+    let strategy = |name: &str| json!({"name": "web", "annotations": {UPDATE_STRATEGY_ANNOTATION: name}});
+    let spec = json!({"selector": {"matchLabels": {"app": "web"}}, "template": pod_template("web:2"), "updateStrategy": {"type": "OnDelete"}});
+    let set = world
+        .create(
+            &DAEMON_SETS,
+            NS,
+            &json!({"metadata": strategy("OTA"), "spec": spec}),
+        )
+        .await;
+    let owned = |name: &str, hash: &str| {
+        let owner = meta::OwnerReference::controller_of(&set).to_value();
+        json!({"name": name, "labels": {"app": "web", "controller-revision-hash": hash}, "ownerReferences": [owner]})
+    };
+    let revision = json!({"metadata": owned("web-new", "new"), "revision": 2, "data": {"spec": {"template": set["spec"]["template"]}}});
+    world.create(&CONTROLLER_REVISIONS, NS, &revision).await;
+    for node in ["n1", "n2"] {
+        world.add_node(node, "harbor", "10.0.0.1").await;
+        add_pod(&world, node, owned(node, "old")).await;
+    }
+    let mut pod = world
+        .await_object(&PODS, NS, "n1", |pod| {
+            condition(pod, "PodNeedUpgrade")["status"] == "True"
+        })
+        .await;
+    let request = json!({"type": "PodImageReady", "status": "False", "message": "controllerrevision: new"});
+    pod["status"]["conditions"].as_array_mut().unwrap().push(request);
+    world.change_status(&PODS, NS, "n1", &pod["status"]).await;
+    let job = world
+        .await_object(&JOBS, NS, "image-pre-pull-n1-new", |_| true)
+        .await;
+    let mut puller = job["spec"]["template"].clone();
+    puller["metadata"]["name"] = json!("puller");
+    puller["metadata"]["ownerReferences"] = json!([meta::OwnerReference::controller_of(&job).to_value()]);
+    world.create(&PODS, NS, &puller).await;
+    let pulled = json!({"name": "prepull-0", "image": "web:2", "imageID": "sha256:1", "ready": false, "restartCount": 0});
+    world
+        .change_status(&PODS, NS, "puller", &json!({"containerStatuses": [pulled]}))
+        .await;
+    world
+        .await_object(&PODS, NS, "n1", |pod| {
+            condition(pod, "PodImageReady")["status"] == "True"
+        })
+        .await;
+    world.await_gone(&JOBS, NS, meta::name(&job)).await;
+
+    world
+        .change(
+            &DAEMON_SETS,
+            NS,
+            "web",
+            &json!({"metadata": strategy("AdvancedRollingUpdate")}),
+        )
+        .await;
+    world.await_object(&PODS, NS, "n1", meta::is_deleting).await;
+    world.assert_quiet().await;
+    assert!(!meta::is_deleting(&world.get(&PODS, NS, "n2").await));
+    world.change_status(&NODES, None, "n1", &ready("Unknown")).await;
+    world.await_object(&PODS, NS, "n2", meta::is_deleting).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_manifest_is_restored_unless_its_upgrade_is_confirmed() {
+    let folder = tempfile::tempdir().unwrap();
+    let upgrade = ManifestUpgrade {
+        hash: "h2".to_owned(),
+        source: folder.path().join("source"),
+        target: folder.path().join("manifests/web.yaml"),
+        confirmation: folder.path().join("confirmed"),
+        timeout: Duration::from_mins(5),
+    };
+    let (old, stop) = (
+        "\u{feff}# by hand\r\n---\r\nmetadata:\r\n  name: web\r\n",
+        CancellationToken::new(),
+    );
+    let manifest = |name: &str, hash: &str| {
+        format!(
+            "metadata: {{name: {name}, namespace: default, annotations: {{{STATIC_POD_HASH_ANNOTATION}: {hash}}}}}\n"
+        )
+    };
+    let write = |path: &Path, text: &str| std::fs::write(path, text).unwrap();
+    let on_node = || std::fs::read_to_string(&upgrade.target).unwrap();
+    std::fs::create_dir(folder.path().join("manifests")).unwrap();
+
+    write(&upgrade.source, &manifest("web", "h1"));
+    assert!(matches!(
+        upgrade.run(&stop).await,
+        Err(UpgradeError::Source { .. })
+    ));
+    write(&upgrade.source, &manifest("etcd", "h2"));
+    assert!(matches!(
+        upgrade.run(&stop).await,
+        Err(UpgradeError::File { verb: "read", .. })
+    ));
+    write(&upgrade.target, old);
+    assert!(matches!(
+        upgrade.run(&stop).await,
+        Err(UpgradeError::OtherPod { .. })
+    ));
+
+    write(&upgrade.source, &manifest("web", "h2"));
+    // Killed while it waits; the next worker still knows the old manifest.
+    assert!(
+        tokio::time::timeout(Duration::from_secs(1), upgrade.run(&stop))
+            .await
+            .is_err()
+    );
+    assert_eq!(on_node(), manifest("web", "h2"));
+    assert!(matches!(
+        upgrade.run(&stop).await,
+        Err(UpgradeError::RolledBack(_))
+    ));
+    assert_eq!(on_node(), old);
+
+    write(&upgrade.confirmation, "h2");
+    upgrade.run(&stop).await.unwrap();
+    assert_eq!(on_node(), manifest("web", "h2"));
+    assert_eq!(
+        std::fs::read_dir(folder.path().join("manifests"))
+            .unwrap()
+            .count(),
+        1
+    );
+}
