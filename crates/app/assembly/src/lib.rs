@@ -12,6 +12,7 @@ pub mod fleet;
 mod member;
 mod parent;
 mod plane;
+mod pools;
 mod search;
 mod settings;
 pub mod sim;

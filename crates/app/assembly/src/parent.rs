@@ -9,6 +9,7 @@ use apiserver::controllers::ROOM_PERIOD;
 use clock::Env;
 use hub::Hub;
 use kubeio::Client;
+use kubeio::controller::Metrics;
 use machinery::ApiResource;
 use runtime::{Chain, Supervisor};
 use serde_json::Value;
@@ -21,6 +22,7 @@ fn manifest_resources() -> BTreeMap<&'static str, ApiResource> {
     [
         ("Namespace", k8s::NAMESPACES),
         ("ServiceAccount", k8s::SERVICE_ACCOUNTS),
+        ("ConfigMap", edge_api::builtin::CONFIG_MAPS),
         ("ClusterRole", k8s::CLUSTER_ROLES),
         ("ClusterRoleBinding", k8s::CLUSTER_ROLE_BINDINGS),
         ("Role", k8s::ROLES),
@@ -43,7 +45,7 @@ pub(crate) fn manifests() -> Vec<Value> {
 /// [`Error::Object`] of the first that cannot be made.
 pub(crate) async fn prepare(
     administrator: &Client,
-    objects: fn() -> Vec<Value>,
+    objects: impl Fn() -> Vec<Value> + Copy + Send + Sync + 'static,
     tasks: &mut Supervisor,
 ) -> Result<Ensured, Error> {
     match install(administrator, objects).await {
@@ -67,7 +69,7 @@ pub(crate) async fn prepare(
     Ok(Ensured::default())
 }
 
-async fn install(administrator: &Client, objects: fn() -> Vec<Value>) -> Result<Ensured, Error> {
+async fn install(administrator: &Client, objects: impl Fn() -> Vec<Value>) -> Result<Ensured, Error> {
     apiserver::starting(ensure(administrator, &manifest_resources(), &objects())).await
 }
 
@@ -80,11 +82,13 @@ pub enum Role {
     Controllers,
     /// Search, with import.
     Search,
+    /// The node pool controllers and their webhooks.
+    Pools,
 }
 
 impl Role {
     /// All of them.
-    pub const ALL: [Self; 3] = [Self::Scheduler, Self::Controllers, Self::Search];
+    pub const ALL: [Self; 4] = [Self::Scheduler, Self::Controllers, Self::Search, Self::Pools];
 
     /// Its name on the command line.
     pub fn name(self) -> &'static str {
@@ -92,12 +96,19 @@ impl Role {
             Self::Scheduler => "scheduler",
             Self::Controllers => "controllers",
             Self::Search => "search",
+            Self::Pools => "pools",
         }
     }
 }
 
 /// Starts hub, scheduler and controllers, each with its own account, but for those that others run.
-pub(crate) fn start_roles(plane: &Plane, env: &Env, without: &[Role], tasks: &mut Supervisor) -> Hub {
+pub(crate) fn start_roles(
+    plane: &Plane,
+    env: &Env,
+    without: &[Role],
+    queues: &Metrics,
+    tasks: &mut Supervisor,
+) -> Hub {
     let shutdown = tasks.shutdown().clone();
     let hub = Hub::new(
         plane.account(names::HUB).with_server(&plane.url),
@@ -127,12 +138,15 @@ pub(crate) fn start_roles(plane: &Plane, env: &Env, without: &[Role], tasks: &mu
         );
     }
     if !without.contains(&Role::Controllers) {
-        let controlling = controllers::Config::default();
-        let (counted, queues) = (controlling.metrics.clone(), controlling.queue_metrics.clone());
+        let controlling = controllers::Config {
+            queue_metrics: queues.clone(),
+            ..controllers::Config::default()
+        };
+        let counted = controlling.metrics.clone();
         plane
             .server
             .metrics()
-            .hook(move |text| text.extend([counted.render(), queues.render()]));
+            .hook(move |text| text.push_str(&counted.render()));
         let client = plane.account(names::CONTROLLERS).with_server(&plane.url);
         tasks.spawn(
             Role::Controllers.name(),

@@ -105,12 +105,13 @@ impl Search {
         ))
     }
 
-    async fn control(self, metrics: rest::metrics::Metrics, shutdown: CancellationToken) {
-        let (config, counts, queues) = (
-            &self.config,
-            search::sync::Metrics::default(),
-            controller::Metrics::default(),
-        );
+    async fn control(
+        self,
+        metrics: rest::metrics::Metrics,
+        queues: controller::Metrics,
+        shutdown: CancellationToken,
+    ) {
+        let (config, counts) = (&self.config, search::sync::Metrics::default());
         metrics.register(|registry: &mut Registry| counts.register(registry));
         let manager = |election: &Option<ElectorConfig>| Manager {
             election: election.clone(),
@@ -156,6 +157,7 @@ pub(crate) async fn start(
     config: &SearchConfig,
     folder: &Path,
     env: &Env,
+    queues: controller::Metrics,
     members_ready: CancellationToken,
     tasks: &mut Supervisor,
 ) {
@@ -189,7 +191,7 @@ pub(crate) async fn start(
             shutdown
                 .run_until_cancelled(tokio::time::timeout(MEMBERS_LIMIT, members_ready.cancelled()))
                 .await;
-            search.control(server.metrics().clone(), shutdown).await;
+            search.control(server.metrics().clone(), queues, shutdown).await;
         }
         Ok::<(), Error>(())
     });
@@ -246,6 +248,9 @@ pub async fn serve_search(
         access: reviews,
         env,
     });
+    let queues = controller::Metrics::default();
+    let served = queues.clone();
+    server.metrics().hook(move |text| text.push_str(&served.render()));
     let listening = listen::serve(
         listener,
         server_config(serving.certificate(), &[])?,
@@ -255,7 +260,7 @@ pub async fn serve_search(
     );
     tokio::join!(
         listening,
-        search.control(server.metrics().clone(), shutdown.clone()),
+        search.control(server.metrics().clone(), queues, shutdown.clone()),
         shutdown.run_until_cancelled(serving.run(server.clone())),
     );
     Ok(())

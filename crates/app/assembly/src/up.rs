@@ -19,7 +19,7 @@ use crate::demo::{self, Watcher, shown};
 use crate::member::{MemberConfig, start_member};
 use crate::parent::Role;
 use crate::search::{self, SearchConfig};
-use crate::{DataDir, Error, HttpsParent, Plane, Settings, backup, data_dir, parent, plane};
+use crate::{DataDir, Error, HttpsParent, Plane, Settings, backup, data_dir, parent, plane, pools};
 
 /// How long the roles may take to stop: they give back their leases.
 const ROLES_DEADLINE: Duration = Duration::from_secs(4);
@@ -253,19 +253,33 @@ async fn start_roles(
     roles: &mut Supervisor,
 ) -> Result<(crate::Ensured, hub::Hub), Error> {
     let has_search = !config.without.contains(&Role::Search);
-    let manifests = if has_search {
-        || [parent::manifests(), search::manifests()].concat()
-    } else {
-        parent::manifests as fn() -> _
+    let has_pools = !config.without.contains(&Role::Pools);
+    let manifests = move || {
+        let products = [
+            has_search.then(search::manifests),
+            has_pools.then(pools::manifests),
+        ];
+        let products = products.into_iter().flatten().flatten();
+        parent::manifests().into_iter().chain(products).collect()
     };
     let prepared = parent::prepare(&parent.administrator(), manifests, roles).await?;
-    let hub = parent::start_roles(parent, env, &config.without, roles);
+    let queues = kubeio::controller::Metrics::default();
+    let served = queues.clone();
+    parent
+        .server
+        .metrics()
+        .hook(move |text| text.push_str(&served.render()));
+    let hub = parent::start_roles(parent, env, &config.without, &queues, roles);
+    if has_pools {
+        pools::start(parent, env, &queues, roles).await?;
+    }
     if has_search {
         search::start(
             parent,
             &config.search,
             folder.root(),
             env,
+            queues,
             members_ready.clone(),
             roles,
         )
@@ -413,9 +427,12 @@ mod tests {
     #[test]
     fn says_which_roles_run() {
         for (without, expected) in [
-            (&[] as &[Role], "hub, scheduler, controllers and search"),
-            (&[Role::Controllers, Role::Search], "hub and scheduler"),
-            (&[Role::Scheduler], "hub, controllers and search"),
+            (&[] as &[Role], "hub, scheduler, controllers, search and pools"),
+            (
+                &[Role::Controllers, Role::Search, Role::Pools],
+                "hub and scheduler",
+            ),
+            (&[Role::Scheduler], "hub, controllers, search and pools"),
             (&Role::ALL, "hub"),
         ] {
             assert_eq!(running(without), expected);

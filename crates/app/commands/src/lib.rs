@@ -47,7 +47,7 @@ pub use import_test::{ImportFiles, import_test};
 pub use join::{JoinOptions, ParentUrl, join};
 pub use kubeconfig::kubeconfig;
 pub use leave::{Brought, leave};
-pub use manifests::{crds, install, print_rights, search_crds};
+pub use manifests::{crds, install, print as print_manifests, print_rights, search_crds};
 pub use member::{KubectlWords, in_member};
 pub use node_kubeconfig::node_kubeconfig;
 pub use objects::{Source, read};

@@ -7,7 +7,11 @@ use serde_json::Value;
 
 use crate::Error;
 
-pub(crate) fn print(out: &mut (dyn Write + Send), objects: &[Value]) -> Result<(), Error> {
+/// Prints objects as a YAML stream.
+///
+/// # Errors
+/// [`Error::Output`].
+pub fn print(out: &mut (dyn Write + Send), objects: &[Value]) -> Result<(), Error> {
     for object in objects {
         write!(out, "---\n{}", codec::yaml::to_string(object))?;
     }

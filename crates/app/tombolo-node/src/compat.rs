@@ -10,6 +10,7 @@ pub const ROLES: &[(&str, &str)] = &[
     ("controllers", "clusternet-controller-manager"),
     ("edge", "yurthub"),
     ("hub", "clusternet-hub"),
+    ("pools", "yurt-manager"),
     ("scheduler", "clusternet-scheduler"),
     ("search", "binding-apiserver"),
 ];
@@ -186,8 +187,29 @@ pub const IDLE: &[Idle] = &[
             ("skip-log-headers", Nothing),
             ("stderrthreshold", Value),
         ],
-        roles: &["edge"],
+        roles: &["edge", "pools"],
         why: "log lines are written to standard error",
+    },
+    Idle {
+        flags: &[("rest-config-burst", Value), ("rest-config-qps", Value)],
+        roles: &["pools"],
+        why: "the workers bound its requests, and the API server's Priority and Fairness their rate",
+    },
+    Idle {
+        flags: &[
+            ("concurrent-gateway-dns-workers", Value),
+            ("concurrent-gateway-internal-svc-workers", Value),
+            ("concurrent-gateway-pickup-workers", Value),
+            ("concurrent-gateway-public-svc-workers", Value),
+            ("concurrent-platform-administrator-workers", Value),
+        ],
+        roles: &["pools"],
+        why: "it has no controllers for Gateways and PlatformAdmins",
+    },
+    Idle {
+        flags: &[("feature-gates", Value)],
+        roles: &["pools"],
+        why: "it has no feature gates",
     },
     Idle {
         flags: &[("storage-name", Value)],

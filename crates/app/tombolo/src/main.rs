@@ -2,6 +2,7 @@
 
 mod cli;
 mod out;
+mod pools;
 mod products;
 mod recovery;
 mod roles;

@@ -1,4 +1,4 @@
-//! Commands that serve search, or either product.
+//! Commands that serve search, or any product.
 
 use std::io::Write;
 
@@ -41,8 +41,10 @@ pub(crate) fn install(args: InstallArgs, out: &mut (dyn Write + Send)) -> Result
             .clone()
             .map(|name| (name, args.search_port)),
     });
+    let edge = has(Component::Edge).then(|| pools::install::manifests(args.image.as_deref()));
     let fleet = has(Component::Fleet).then(|| args.into());
-    Ok(commands::install(fleet.as_ref(), search.as_ref(), out)?)
+    commands::install(fleet.as_ref(), search.as_ref(), out)?;
+    Ok(commands::print_manifests(out, &edge.unwrap_or_default())?)
 }
 
 pub(crate) fn crds(args: &ComponentArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
@@ -50,6 +52,7 @@ pub(crate) fn crds(args: &ComponentArgs, out: &mut (dyn Write + Send)) -> Result
         match component {
             Component::Fleet => commands::crds(out)?,
             Component::Search => commands::search_crds(out)?,
+            Component::Edge => commands::print_manifests(out, &edge_api::crds())?,
         }
     }
     Ok(())

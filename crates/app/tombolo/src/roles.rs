@@ -24,7 +24,7 @@ async fn from_kubeconfig(path: &Path) -> anyhow::Result<Client> {
 }
 
 /// The Lease that a role works under, if it does.
-fn election(role: &RoleArgs, name: &str, env: &Env) -> anyhow::Result<Option<ElectorConfig>> {
+pub(crate) fn election(role: &RoleArgs, name: &str, env: &Env) -> anyhow::Result<Option<ElectorConfig>> {
     role.leader_elect
         .then(|| lease(&role.lease, name, identity(env)))
         .transpose()

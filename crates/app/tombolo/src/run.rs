@@ -126,6 +126,7 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
                 RoleCommand::Hub(args) => roles::hub(args, shutdown).await,
                 RoleCommand::Scheduler(args) => roles::scheduler(args, shutdown).await,
                 RoleCommand::Controllers(args) => roles::controllers(args, shutdown).await,
+                RoleCommand::Pools(args) => crate::pools::run(*args, shutdown).await,
                 RoleCommand::Search(args) => roles::search(*args, shutdown).await,
                 RoleCommand::Agent(args) => Ok(tombolo_node::agent::run(*args, shutdown).await?),
                 RoleCommand::Edge(args) => Ok(tombolo_node::edge::run(*args, shutdown).await?),

@@ -26,7 +26,7 @@ pub const WEBHOOK_PORT: u16 = 10_273;
 /// The Lease in OpenYurt's chart: while Yurt-Manager holds it, the controllers here wait.
 const LEASE: &str = "cloud-yurt-manager";
 /// `--controllers` in OpenYurt's chart, which leaves the node lifecycle to kube-controller-manager.
-pub const DEFAULT_CONTROLLERS: [&str; 1] = ["*"];
+pub const DEFAULT_CONTROLLERS: [&str; 2] = ["-nodelifecycle", "*"];
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 
@@ -49,12 +49,7 @@ const PROCESS_RULES: &[Rule] = &[
     Rule::new("", &["secrets"], &["get"])
         .named(&[CA_SECRET])
         .in_working_namespace(),
-    Rule::new(
-        "coordination.k8s.io",
-        &["leases"],
-        &["get", "list", "watch", "create", "update"],
-    )
-    .in_working_namespace(),
+    Rule::new("coordination.k8s.io", &["leases"], &["get", "create", "update"]).in_working_namespace(),
 ];
 
 /// What edge proxies read with their node's identity, beyond what a kubelet may.
@@ -65,6 +60,7 @@ const NODE_RULES: &[Rule] = &[
         &["get", "list", "watch"],
     ),
     Rule::new("discovery.k8s.io", &["endpointslices"], &["list", "watch"]),
+    Rule::new("", &["endpoints"], &["list", "watch"]),
     Rule::new("", &["configmaps"], &["get", "list", "watch"]).in_working_namespace(),
 ];
 

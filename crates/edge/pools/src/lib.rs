@@ -1,11 +1,14 @@
 //! The node pool controllers and their webhooks, in place of Yurt-Manager: the shell around `pooling`'s plans. The
-//! entry point is [`run`]. It does not know the node proxy.
+//! entry type is [`Server`]. It does not know the node proxy.
 
 mod config;
 mod controllers;
 pub mod install;
 mod manifest_upgrade;
+mod server;
 
 pub use config::{Config, ConfigError};
 pub use controllers::{CONTROLLERS, Registration, run};
 pub use manifest_upgrade::{ManifestUpgrade, UpgradeError};
+pub use pooling::autonomy::monitor::Settings as LifecycleSettings;
+pub use server::{Endpoint, Server, ServingCa, serve_status};

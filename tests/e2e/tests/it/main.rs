@@ -13,6 +13,7 @@ mod hostile;
 mod identities;
 mod killed;
 mod mixed;
+mod pools;
 mod programs;
 mod real_kubernetes;
 mod recovery;

@@ -116,6 +116,8 @@ pub(crate) enum RoleName {
     Controllers,
     /// Synchronizes and searches the objects of all clusters.
     Search,
+    /// Manages node pools and their workloads.
+    Pools,
 }
 
 impl From<RoleName> for assembly::Role {
@@ -124,6 +126,7 @@ impl From<RoleName> for assembly::Role {
             RoleName::Scheduler => Self::Scheduler,
             RoleName::Controllers => Self::Controllers,
             RoleName::Search => Self::Search,
+            RoleName::Pools => Self::Pools,
         }
     }
 }

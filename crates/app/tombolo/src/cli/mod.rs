@@ -7,6 +7,7 @@ mod local;
 #[cfg(test)]
 mod page;
 mod plane;
+mod pools;
 mod roles;
 mod search;
 mod security;
@@ -25,6 +26,7 @@ pub(crate) use fleet::{
 };
 pub(crate) use import::{ImportAction, ImportArgs};
 pub(crate) use local::{InstallArgs, RestoreArgs, SimArgs, SummaryArgs, SummaryFormat, UpArgs};
+pub(crate) use pools::PoolsArgs;
 pub(crate) use roles::{ControllersArgs, HubRoleArgs, RoleArgs, SchedulerArgs};
 pub(crate) use search::{Component, ComponentArgs, FindArgs, SearchRoleArgs};
 pub(crate) use write::{ApplyArgs, CreateArgs, DeleteArgs};
@@ -52,6 +54,7 @@ impl Cli {
             Command::Role(RoleCommand::Agent(args)) => Some(&args.log),
             Command::Role(RoleCommand::Edge(args)) => Some(&args.log),
             Command::Role(RoleCommand::Search(args)) => Some(&args.role.log),
+            Command::Role(RoleCommand::Pools(args)) => Some(&args.role.log),
             Command::Up(_) | Command::Sim(_) | Command::Person(_) => None,
         };
         self.global.logging(role)
@@ -176,4 +179,7 @@ pub(crate) enum RoleCommand {
     /// Runs search on a host cluster: the search API, the synchronization and the import controllers.
     #[command(version)]
     Search(Box<SearchRoleArgs>),
+    /// Runs the node pool controllers and their webhooks, in place of Yurt-Manager.
+    #[command(version)]
+    Pools(Box<PoolsArgs>),
 }

@@ -91,6 +91,7 @@ fn every_command_that_talks_to_a_hub_takes_a_context() {
         "agent",
         "edge",
         "search",
+        "pools",
     ];
     assert_eq!(without, known);
 }

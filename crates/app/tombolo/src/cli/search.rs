@@ -154,6 +154,8 @@ pub(crate) enum Component {
     Fleet,
     /// Search and import policies.
     Search,
+    /// Node pools, and what edge proxies need.
+    Edge,
 }
 
 #[derive(Debug, Args)]

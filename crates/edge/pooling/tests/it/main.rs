@@ -8,5 +8,7 @@ mod certificates;
 mod node_conversion;
 mod node_pools;
 mod objects;
+mod pool_leaders;
+mod pool_webhooks;
 mod traffic;
 mod upgrades;

@@ -1,0 +1,156 @@
+//! One replica: the webhooks, which every replica serves, and the controllers, which run in the leader.
+
+mod registration;
+mod status;
+mod webhooks;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use extension::{Registration, Serving};
+use futures::future::BoxFuture;
+use jiff::SignedDuration;
+use kubeio::CancellationToken;
+use kubeio::controller::Manager;
+use rest::listen::{self, Limits};
+use rest::pki::{Authority, Identity, PkiError, ServingCertificate, server_config};
+use runtime::Chain;
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+pub use registration::Endpoint;
+pub use status::serve_status;
+
+use crate::Config;
+use crate::install::CA_SECRET;
+
+/// How often the certificate is issued again, and the webhook configurations and CRDs are checked.
+const RESYNC: Duration = Duration::from_mins(1);
+/// The wait after a failure.
+const RETRY: Duration = Duration::from_secs(2);
+/// How long a serving certificate is valid.
+const LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 90);
+
+/// Where the CA of the webhooks is kept.
+#[derive(Debug)]
+pub enum ServingCa {
+    /// In a Secret of the working namespace, which all replicas share.
+    Secret,
+    /// In this process, which is the only replica.
+    Own(Box<Authority>),
+}
+
+/// The controllers and their webhooks.
+#[derive(Debug)]
+pub struct Server {
+    /// What runs.
+    pub config: Arc<Config>,
+    /// The client, the leader election and the metrics.
+    pub manager: Manager,
+    /// How the API server reaches the webhooks.
+    pub endpoint: Endpoint,
+    /// Who signs their certificate.
+    pub ca: ServingCa,
+    /// Set after each attempt to register the webhooks: whether any has succeeded yet.
+    pub registered: watch::Sender<bool>,
+}
+
+impl Server {
+    /// Serves the webhooks on `listener` and runs the controllers, until `shutdown`.
+    ///
+    /// # Errors
+    /// [`PkiError`] if the Secret holds no usable CA at the start, or the endpoint's host is no valid name.
+    pub fn run(
+        self,
+        listener: TcpListener,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, Result<(), PkiError>> {
+        Box::pin(async move {
+            for name in self.config.absent_controllers() {
+                tracing::warn!(
+                    controller = name,
+                    "this controller of Yurt-Manager does not exist in Tombolo"
+                );
+            }
+            let Some((ca_pem, identity)) = shutdown.run_until_cancelled(self.issue()).await.transpose()?
+            else {
+                return Ok(());
+            };
+            let certificate = ServingCertificate::new(&identity)?;
+            let handler = webhooks::Webhooks::new(self.config.clone(), self.manager.client.clone());
+            let tls = server_config(certificate.clone(), &[])?;
+            let controllers = async {
+                // Their writes go through the webhooks, and the configurations may still name a server that is gone.
+                shutdown
+                    .run_until_cancelled(self.registered.subscribe().wait_for(|done| *done))
+                    .await;
+                self.manager
+                    .run(&shutdown, |context| crate::run(self.config.clone(), context))
+                    .await;
+            };
+            tokio::join!(
+                listen::serve(
+                    listener,
+                    tls,
+                    Arc::new(handler),
+                    Limits::default(),
+                    shutdown.clone()
+                ),
+                shutdown.run_until_cancelled(self.keep_registered(ca_pem, &certificate)),
+                controllers,
+            );
+            Ok(())
+        })
+    }
+
+    /// The CA's certificate, and a new serving certificate. Waits while the Secret cannot be read.
+    async fn issue(&self) -> Result<(String, Identity), PkiError> {
+        let (namespace, env) = (&self.config.working_namespace, &self.manager.env);
+        let host = self.endpoint.host(namespace);
+        let issue = |ca: &Authority| {
+            let identity = ca.issue_server(
+                edge_api::SERVICE_ACCOUNT,
+                std::slice::from_ref(&host),
+                LIFETIME,
+                env,
+            )?;
+            Ok((ca.certificate_pem().to_owned(), identity))
+        };
+        if let ServingCa::Own(ca) = &self.ca {
+            return issue(ca);
+        }
+        let registration = Registration {
+            namespace: namespace.clone(),
+            service: edge_api::WEBHOOK_SERVICE.to_owned(),
+            secret: CA_SECRET.to_owned(),
+            labels: json!({"app": edge_api::SERVICE_ACCOUNT}),
+            api_services: Vec::new(),
+            names: Vec::new(),
+        };
+        issue(
+            Serving::start(registration, self.manager.client.clone(), env.clone())
+                .await?
+                .authority(),
+        )
+    }
+
+    async fn keep_registered(&self, mut ca_pem: String, certificate: &ServingCertificate) {
+        loop {
+            let result =
+                registration::register(&self.manager.client, &self.config, &self.endpoint, &ca_pem).await;
+            self.registered.send_modify(|done| *done |= result.is_ok());
+            if let Err(error) = &result {
+                tracing::warn!(error = %Chain(error), "the webhooks cannot be registered");
+            }
+            tokio::time::sleep(if result.is_ok() { RESYNC } else { RETRY }).await;
+            let renewed = self.issue().await;
+            match renewed.and_then(|(pem, identity)| certificate.replace(&identity).map(|()| pem)) {
+                Ok(pem) => ca_pem = pem,
+                Err(error) => {
+                    tracing::error!(error = %Chain(&error), secret = CA_SECRET, "the serving certificate was not renewed")
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Answers AdmissionReviews and ConversionReviews with `pooling`'s handlers, and makes the reads that they ask for.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, TryStreamExt as _};
+use http::{Method, Request, Response, StatusCode};
+use kubeio::{Client, ListOptions};
+use machinery::{ApiError, Reason, names};
+use pooling::admission::{self, By, Failure, Lookup, Lookups, Webhook};
+use rest::listen::Handle;
+use rest::{Body, Peer, respond};
+use runtime::Chain;
+use serde_json::{Value, json};
+
+use crate::Config;
+
+/// Bytes of a ConversionReview, which holds a whole list.
+const CONVERSION_LIMIT: usize = 64 << 20;
+/// Bytes of an AdmissionReview: two objects of the largest size, and the rest.
+const ADMISSION_LIMIT: usize = 7 << 20;
+/// The longest that an API server waits for a webhook.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a handler runs for one request.
+const ROUNDS: usize = 4;
+/// Reads at a time for one request.
+const CONCURRENT_LOOKUPS: usize = 16;
+
+pub(super) struct Webhooks {
+    config: Arc<Config>,
+    client: Client,
+    by_path: BTreeMap<String, &'static Webhook>,
+}
+
+impl Handle for Webhooks {
+    fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
+        Box::pin(async move {
+            let answer = tokio::time::timeout(TIMEOUT, self.review(request)).await;
+            match answer.unwrap_or_else(|_| Err(ApiError::new(Reason::Timeout, "the review took too long"))) {
+                Ok(review) => respond::json(StatusCode::OK, &review),
+                Err(error) => {
+                    let code = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+                    respond::json(code, &error.to_value())
+                }
+            }
+        })
+    }
+}
+
+impl Webhooks {
+    pub(super) fn new(config: Arc<Config>, client: Client) -> Self {
+        let by_path = config
+            .enabled_webhooks()
+            .map(|webhook| (webhook.path(), webhook))
+            .collect();
+        Self {
+            config,
+            client,
+            by_path,
+        }
+    }
+
+    /// An error is a failed call, to which the API server applies the failure policy. A rejection is no error.
+    async fn review(&self, request: Request<Body>) -> Result<Value, ApiError> {
+        let path = request.uri().path();
+        let webhook = self.by_path.get(path).copied();
+        if request.method() != Method::POST || (webhook.is_none() && path != edge_api::CONVERSION_PATH) {
+            return Err(ApiError::new(
+                Reason::NotFound,
+                format!("no webhook answers {} {path:?}", request.method()),
+            ));
+        }
+        let body = request
+            .into_body()
+            .read(webhook.map_or(CONVERSION_LIMIT, |_| ADMISSION_LIMIT))
+            .await;
+        let body =
+            body.map_err(|error| ApiError::bad_request(format!("the review cannot be read: {error}")))?;
+        let mut review: Value = serde_json::from_slice(&body)
+            .map_err(|error| ApiError::bad_request(format!("the review is not JSON: {error}")))?;
+        let request = review
+            .get_mut("request")
+            .filter(|request| request.is_object())
+            .map(Value::take);
+        let request = request.ok_or_else(|| ApiError::bad_request("request: Required value"))?;
+        review["response"] = match webhook {
+            Some(webhook) => self.admit(webhook, request).await?,
+            None => pooling::conversion::respond(request),
+        };
+        Ok(
+            json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": review["response"].take()}),
+        )
+    }
+
+    async fn admit(&self, webhook: &Webhook, mut review: Value) -> Result<Value, ApiError> {
+        let request = admission::Request::take(&mut review, &self.config.working_namespace)?;
+        let mut lookups = Lookups::default();
+        for _ in 0..ROUNDS {
+            let outcome = webhook.admit(&request, &lookups);
+            let misses = lookups.take_misses();
+            if misses.is_empty() {
+                let outcome = outcome.as_ref().map(|admitted| (&request.object, admitted));
+                return Ok(admission::respond(&review["uid"], outcome));
+            }
+            let reads = futures::stream::iter(misses).map(|lookup| self.read(lookup));
+            match reads
+                .buffer_unordered(CONCURRENT_LOOKUPS)
+                .try_collect::<Vec<_>>()
+                .await
+            {
+                Ok(found) => found
+                    .into_iter()
+                    .for_each(|(lookup, objects)| lookups.insert(lookup, objects)),
+                Err(error) => {
+                    tracing::warn!(webhook = webhook.name, error = %Chain(&error), "a webhook cannot read the cluster");
+                    let error = ApiError::internal(format!("cannot read the cluster: {}", Chain(&error)));
+                    // Only a rejection brings the reason to the client, and no failure policy overrides one.
+                    return match webhook.failure {
+                        Failure::Fail => Ok(admission::respond(&review["uid"], Err(&error))),
+                        Failure::Ignore => Err(error),
+                    };
+                }
+            }
+        }
+        Err(ApiError::internal(format!(
+            "{} still needs objects after {ROUNDS} rounds",
+            webhook.name
+        )))
+    }
+
+    async fn read(&self, lookup: Lookup) -> Result<(Lookup, Vec<Value>), kubeio::Error> {
+        let namespace = Some(lookup.namespace.as_str()).filter(|it| !it.is_empty());
+        let objects = match &lookup.by {
+            // A mutating webhook sees an object before it is validated.
+            By::Name(name) if name.is_empty() || names::is_path_segment_name(name).is_err() => Vec::new(),
+            By::Name(name) => Vec::from_iter(self.client.get_opt(&lookup.resource, namespace, name).await?),
+            By::Labels(selector) => {
+                self.client
+                    .list_all(&lookup.resource, namespace, &ListOptions::labels(selector))
+                    .await?
+                    .items
+            }
+        };
+        Ok((lookup, objects))
+    }
+}
