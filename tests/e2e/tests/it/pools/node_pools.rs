@@ -80,7 +80,7 @@ pub(super) fn versions(kubectl: &Kubectl) {
         "old",
         json!({"selector": {"matchLabels": {"a": "b"}}}),
     );
-    kubectl.with_input("apply -f -", &old.to_string());
+    kubectl.with_input("create -f -", &old.to_string());
     kubectl
         .run(r#"patch np old --type=merge -p '{"spec":{"enableLeaderElection":true,"leaderReplicas":2}}'"#);
     // Read, modify and write through a version without these fields.
