@@ -16,8 +16,10 @@ use crate::{Error, Format, Hub};
 const API: &str = "/apis/clusterpedia.io/v1beta1";
 const CLUSTER_ANNOTATION: &str = "shadow.clusterpedia.io/cluster-name";
 const PAGE: &str = "500";
-/// How long one watch request lasts, and the pause before the next.
-const WATCH: (Duration, Duration) = (Duration::from_mins(5), Duration::from_secs(1));
+/// How long one watch request lasts. Each brings the current warnings about stale clusters.
+const WATCH: Duration = Duration::from_secs(10);
+/// The pause before a watch is tried again.
+const RETRY: Duration = Duration::from_secs(1);
 
 /// What `find` is asked.
 #[derive(Debug, Clone)]
@@ -35,6 +37,24 @@ pub struct Find {
 /// # Errors
 /// [`Error::Usage`] for a query that the server refuses; [`Error`] if it does not answer.
 pub async fn find(hub: &Hub, asked: &Find, env: &Env, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+    while list_and_watch(hub, asked, env, out).await? == End::Expired {
+        hub.warn("the watch fell too far behind, or the database was replaced; listing all objects again");
+    }
+    Ok(())
+}
+
+#[derive(PartialEq)]
+enum End {
+    Done,
+    Expired,
+}
+
+async fn list_and_watch(
+    hub: &Hub,
+    asked: &Find,
+    env: &Env,
+    out: &mut (dyn Write + Send),
+) -> Result<End, Error> {
     let query = query::find_query(&asked.words);
     let path = |more: &[(&str, &str)]| {
         let parameters = [&[("groups", "*"), ("q", &query)], more].concat();
@@ -73,33 +93,36 @@ pub async fn find(hub: &Hub, asked: &Find, env: &Env, out: &mut (dyn Write + Sen
         columns: None,
     };
     if objects.is_empty() && !asked.watch && matches!(asked.format, Format::Table | Format::Wide) {
-        return Ok(writeln!(
+        writeln!(
             out,
             "No objects found. `kubectl get pediaclusters` lists the clusters that are searched."
-        )?);
+        )?;
+        return Ok(End::Done);
     }
     objects.sort_by_cached_key(|it| {
         [cluster(it), meta::namespace(it), meta::kind(it), meta::name(it)].map(str::to_owned)
     });
     printer.print(out, "ADDED", objects)?;
     if !asked.watch {
-        return Ok(());
+        return Ok(End::Done);
     }
     loop {
         out.flush()?;
-        let seconds = WATCH.0.as_secs().to_string();
+        let seconds = WATCH.as_secs().to_string();
         let path = path(&[
             ("watch", "true"),
             ("allowWatchBookmarks", "true"),
             ("timeoutSeconds", &seconds),
             ("resourceVersion", &version),
         ]);
+        let earliest = tokio::time::Instant::now() + RETRY;
         match follow(hub, &path, &mut version, &mut printer, out).await? {
+            Some(error) if error.is_expired() => return Ok(End::Expired),
             Some(error) if error.api().is_some_and(|error| error.code < 500) => return Err(failed(error)),
             Some(_) => hub.warn("the connection to the hub was lost; the watch resumes when it is back"),
             None => {}
         }
-        tokio::time::sleep(WATCH.1).await;
+        tokio::time::sleep_until(earliest).await;
     }
 }
 
@@ -111,7 +134,7 @@ async fn follow(
     printer: &mut Printer<'_>,
     out: &mut (dyn Write + Send),
 ) -> Result<Option<kubeio::Error>, Error> {
-    let mut events = match hub.client.watch_path(path, kubeio::Form::Objects, WATCH.0).await {
+    let mut events = match hub.client.watch_path(path, kubeio::Form::Objects, WATCH).await {
         Ok(events) => events,
         Err(error) => return Ok(Some(error)),
     };
@@ -135,7 +158,7 @@ fn failed(error: kubeio::Error) -> Error {
     match error.api() {
         Some(refusal) if refusal.code == 400 => Error::Usage(plain(&refusal.message).into_owned()),
         Some(refusal) if refusal.code == 404 => Error::Missing(
-            "this hub does not serve search: start `tombolo up` with it, or see `tombolo install --components search`".to_owned(),
+            "this server does not serve search: use the hub's own kubeconfig, not one from `kubeconfig --search`; on real Kubernetes, see `tombolo install --components search`".to_owned(),
         ),
         Some(_) | None => Error::hub("the search failed")(error),
     }

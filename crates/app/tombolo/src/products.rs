@@ -13,6 +13,7 @@ pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result
             .terms
             .iter()
             .map(|term| term.trim_start().to_owned())
+            .chain(args.namespace.iter().map(|name| format!("ns:{name}")))
             .collect(),
         format: args.output.output,
         watch: args.watch,
@@ -40,6 +41,8 @@ pub(crate) fn install(args: InstallArgs, out: &mut (dyn Write + Send)) -> Result
             .search_external_name
             .clone()
             .map(|name| (name, args.search_port)),
+        args: args.search_arg.clone(),
+        storage_secret: args.search_storage_secret.clone(),
     });
     let edge = has(Component::Edge).then(|| pools::install::manifests(args.image.as_deref()));
     let fleet = has(Component::Fleet).then(|| args.into());

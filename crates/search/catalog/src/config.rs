@@ -82,8 +82,12 @@ impl StorageConfig {
             .map_err(|error| format!("malformed YAML at line {}, column {}", error.line, error.column))?;
         let file = documents.into_iter().next().unwrap_or_default();
         for key in mapping(&file, "the file")?.map(|(key, _)| key.as_str()) {
-            if !OTHER_KEYS.contains(&key) && FIELDS.iter().all(|(known, ..)| *known != key) {
-                tracing::warn!(key, "unknown key in the storage configuration");
+            let mut known = OTHER_KEYS.into_iter().chain(FIELDS.map(|(known, ..)| known));
+            match known.find(|known| known.eq_ignore_ascii_case(key)) {
+                Some(known) if known == key => {}
+                // Ignoring `sslmode` would connect without TLS.
+                Some(known) => return Err(format!("key {key:?} is unknown: write {known}")),
+                None => tracing::warn!(key, "unknown key in the storage configuration"),
             }
         }
         let get = |key: &str, variable: Option<&str>| match variable

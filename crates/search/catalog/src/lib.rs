@@ -233,6 +233,13 @@ fn pending(
     })
 }
 
+/// Starts a new database's sequence at the time in microseconds. That is beyond any number of an earlier database, so a
+/// watch that resumes from one expires instead of missing changes.
+fn start_sequence(env: &clock::Env) -> String {
+    let first = env.now().as_microsecond().max(2);
+    format!("UPDATE search_state SET sequence = {first}, compacted = {first}")
+}
+
 /// A count or a sequence number as the databases hold it.
 fn signed(number: impl TryInto<i64>) -> i64 {
     number.try_into().unwrap_or(i64::MAX)

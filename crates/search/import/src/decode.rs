@@ -62,6 +62,27 @@ pub(crate) fn cluster_patch(path: &str, text: &str) -> Result<Value, String> {
     decode().map_err(|problem: String| format!("spec.{path}: {problem}"))
 }
 
+/// The paths of the fields in a rendered PediaCluster's spec that [`cluster_patch`] drops.
+pub(crate) fn dropped_fields(text: &str) -> Vec<String> {
+    unknown_fields(&document(text).unwrap_or_default()["spec"], &CLUSTER_SPEC, "spec")
+}
+
+/// The paths of the fields that a schema does not have.
+pub(crate) fn unknown_fields(value: &Value, schema: &Value, path: &str) -> Vec<String> {
+    let items = value.as_array().into_iter().flatten().enumerate();
+    let items =
+        items.flat_map(|(index, item)| unknown_fields(item, &schema["items"], &format!("{path}[{index}]")));
+    let fields = value.as_object().filter(|_| schema["properties"].is_object());
+    let fields = fields.into_iter().flatten().flat_map(|(name, value)| {
+        let path = format!("{path}.{name}");
+        match schema["properties"].get(name) {
+            Some(inner) => unknown_fields(value, inner, &path),
+            None => vec![path],
+        }
+    });
+    items.chain(fields).collect()
+}
+
 /// A value with a merge patch applied.
 pub(crate) fn merged(value: &Value, patch: &Value) -> Value {
     let mut value = value.clone();

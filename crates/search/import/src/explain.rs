@@ -66,15 +66,15 @@ pub fn explain(
             return out;
         }
     };
-    out.say(&format!("Policy {} is valid.", meta::name(policy)));
-    let schema = decode::spec_schema(&IMPORT_POLICIES);
-    for (field, _) in policy["spec"].as_object().into_iter().flatten() {
-        if schema["properties"].get(field).is_none() {
-            out.say(&format!(
-                "Warning: spec.{field} is not a field of a policy and has no effect."
-            ));
-        }
+    let unknown = decode::unknown_fields(&policy["spec"], &decode::spec_schema(&IMPORT_POLICIES), "spec");
+    if !unknown.is_empty() {
+        let (name, fields) = (meta::name(policy), unknown.join(", "));
+        out.fail(&format!(
+            "Policy {name} is invalid: it has unknown fields: {fields}"
+        ));
+        return out;
     }
+    out.say(&format!("Policy {} is valid.", meta::name(policy)));
     let objects: Vec<Arc<Value>> = sources.iter().chain(references).map(as_stored).collect();
     let (group, name) = (&spec.source.group, &spec.source.resource);
     let (sources, others): (Vec<_>, Vec<_>) = objects[..sources.len()]
@@ -148,7 +148,7 @@ impl Explanation {
             token: "issued-by-the-cluster".to_owned(),
             renew_at: options.now,
         };
-        let plan = lifecycle::plan(&Snapshot {
+        let snapshot = Snapshot {
             lifecycle,
             spec: &spec,
             cluster: None,
@@ -157,7 +157,13 @@ impl Explanation {
             token: Some(&token),
             config: options.config,
             now: options.now,
-        });
+        };
+        let plan = lifecycle::plan(&snapshot);
+        for field in lifecycle::ignored_fields(&snapshot) {
+            self.fail(&format!(
+                "  Failed: the template sets {field}, which a PediaCluster does not have"
+            ));
+        }
         for (reference, object) in spec.references.iter().zip(&plan.references) {
             let note = if find(object).is_some() {
                 ""
@@ -180,6 +186,10 @@ impl Explanation {
                     self.say(&format!(
                         "  Creates a read-only ServiceAccount in the cluster's namespace {namespace}."
                     ));
+                }
+                let address = STANDARD.decode(cluster["spec"]["apiserver"].as_str().unwrap_or_default());
+                if address.is_ok_and(|decoded| decoded.starts_with(b"http")) {
+                    self.fail("  Failed: spec.apiserver is still base64: decode it with b64dec");
                 }
                 self.say("  Imported as:");
                 let yaml = codec::yaml::to_string(&printable(cluster, options));

@@ -12,7 +12,7 @@ use search_api::{ClusterRules, LIFECYCLES, LifecycleSpec, ObjectRef, PEDIA_CLUST
 use serde_json::{Value, json};
 
 use crate::account::{self, Token};
-use crate::decode::{cluster_patch, merged};
+use crate::decode::{cluster_patch, dropped_fields, merged};
 use crate::policy::qualified;
 use crate::problem::{Problem, status_patch};
 use crate::render::{Scope, is_true, render, why_not_true};
@@ -141,6 +141,13 @@ fn resolve(snapshot: &Snapshot<'_>, resolved: &mut Vec<ObjectRef>) -> Result<Sco
         scope.add_reference(&target.key, &*find(&object, REFERENCE_NOT_FOUND)?);
     }
     Ok(scope)
+}
+
+/// The fields that `template` renders and a PediaCluster does not have. They are dropped, as in Clusterpedia.
+pub(crate) fn ignored_fields(snapshot: &Snapshot<'_>) -> Vec<String> {
+    let scope = resolve(snapshot, &mut Vec::new()).ok();
+    let text = scope.and_then(|scope| render("template", &snapshot.spec.rules.template, &scope).ok());
+    dropped_fields(&text.unwrap_or_default())
 }
 
 fn render_patch(path: &str, text: &str, scope: &Scope) -> Result<Value, Problem> {

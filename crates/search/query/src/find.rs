@@ -16,6 +16,19 @@ const KEYWORDS: [&str; 8] = [
     "age",
 ];
 const SECTIONS: [&str; 3] = ["metadata", "spec", "status"];
+/// Paths that are searched so often that a near miss is more likely a typing error than another kind's field.
+const COMMON_PATHS: [&str; 10] = [
+    "metadata.name",
+    "metadata.namespace",
+    "spec.containers.image",
+    "spec.nodeName",
+    "spec.replicas",
+    "spec.serviceAccountName",
+    "spec.storageClassName",
+    "spec.type",
+    "status.phase",
+    "status.readyReplicas",
+];
 /// Top-level scalars of built-in kinds. Any other word without a dot is more likely a mistyped keyword than a field.
 const TOP_LEVEL_FIELDS: [&str; 19] = [
     "action",
@@ -145,6 +158,14 @@ impl<'a> Term<'a> {
             return Err("the value is missing; write \"\" for an empty one".into());
         }
         let mut negated = self.negated;
+        let value = match value {
+            [('!', false), ('=', false), rest @ ..] if self.key.is_some() => {
+                negated = !negated;
+                rest
+            }
+            [('=', false), ('=', false), rest @ ..] | [('=', false), rest @ ..] if self.key.is_some() => rest,
+            _ => value,
+        };
         let test = match self.key {
             None if value
                 .iter()
@@ -188,6 +209,8 @@ fn condition(value: &[Symbol]) -> Result<Condition, String> {
     let bound = |rest: &[Symbol]| number(&plain(rest)).ok_or("expected a number after > or <");
     Ok(match value {
         [('*', false)] => Condition::Exists,
+        [('>', false), ('=', false), rest @ ..] => Condition::Greater(bound(rest)?.next_down()),
+        [('<', false), ('=', false), rest @ ..] => Condition::Less(bound(rest)?.next_up()),
         [('>', false), rest @ ..] => Condition::Greater(bound(rest)?),
         [('<', false), rest @ ..] => Condition::Less(bound(rest)?),
         _ => Condition::OneOf(patterns(value)),
@@ -235,7 +258,8 @@ fn label(value: &[Symbol]) -> Result<Filter, String> {
         [('!', _), ..] => return Err("expected != after the label key".into()),
         comparison => (false, comparison),
     };
-    if values.contains(&('=', false)) {
+    let compares = matches!(values, [('<' | '>', false), ..]);
+    if !compares && values.contains(&('=', false)) {
         return Err("commas separate values of one label: write label:a=1 label:b=2 for two labels".into());
     }
     Ok(Filter {
@@ -284,7 +308,9 @@ fn field_path(text: &str) -> Result<FieldPath, String> {
         return Err(match similar(&KEYWORDS) {
             Some(keyword) => format!("unknown keyword {text:?}: did you mean {keyword}:?"),
             None if SECTIONS.contains(&text) => {
-                format!("{text} is not a single value: name a field in it, such as status.phase")
+                format!(
+                    "{text} is not a single value: name a field in it, such as status.phase or status.containerStatuses.state.waiting.reason"
+                )
             }
             None => format!(
                 "unknown keyword {text:?}: use {keywords} or a field path; write .{text} for a top-level field"
@@ -295,7 +321,12 @@ fn field_path(text: &str) -> Result<FieldPath, String> {
         Some(section) if section != head => Err(format!(
             "unknown field {head:?}: did you mean {section}? If not, write .{text}"
         )),
-        _ => FieldPath::read(text),
+        _ => match COMMON_PATHS.into_iter().find(|path| is_similar(text, path)) {
+            Some(path) if path != text && !head.is_empty() => Err(format!(
+                "unknown field {text:?}: did you mean {path}? If not, write .{text}"
+            )),
+            _ => FieldPath::read(text),
+        },
     }
 }
 

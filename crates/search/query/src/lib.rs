@@ -55,6 +55,8 @@ pub struct Query {
     pub order: Vec<Order>,
     /// Where the page starts.
     pub position: Position,
+    /// What the request holds that has no effect, for its answer's warnings.
+    pub ignored: Vec<String>,
 }
 
 /// A walk along controller owner references within one cluster.

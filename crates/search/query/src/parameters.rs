@@ -11,6 +11,9 @@ use crate::{
 
 const SEARCH_LABEL: &str = "search.clusterpedia.io/";
 const FUZZY_NAME: &str = "internalstorage.clusterpedia.io/fuzzy-name";
+/// What follows [`SEARCH_LABEL`] in the labels that have a meaning.
+const SEARCH_LABELS: &str = "clusters namespaces names since before orderby limit size offset with-continue with-remaining-count \
+    inject-events owner-uid owner-name owner-gr owner-of-uid owner-of-name owner-of-gr owner-seniority forward";
 const MAX_FILTERS: usize = 100;
 const MAX_FIELD_VALUES: usize = 1_000;
 const MAX_SENIORITY: u8 = 10;
@@ -75,6 +78,10 @@ impl Query {
             order: options.order()?,
             ..Self::default()
         };
+        query.ignored = options.unknown_labels();
+        if query.where_sql.is_none() {
+            query.ignored.extend(where_sql::gated(parameters));
+        }
         query.owner = options.owner(query.confined_clusters())?;
         if let Some(token) = options.single("continue", "offset")? {
             query.resume(token.value)?;
@@ -110,6 +117,19 @@ impl<'a> Options<'a> {
     fn parameter(&self, name: &'a str) -> Option<Given<'a>> {
         let value = first(self.parameters, name)?.trim();
         (!value.is_empty()).then_some(Given { name, value })
+    }
+
+    /// Clusterpedia ignores its own labels that it does not know, so a mistyped one selects everything.
+    fn unknown_labels(&self) -> Vec<String> {
+        let is_known = |key: &str| {
+            let name = key.strip_prefix(SEARCH_LABEL);
+            key == FUZZY_NAME || SEARCH_LABELS.split(' ').any(|known| Some(known) == name)
+        };
+        let keys = self.labels.iter().map(|label| label.key);
+        keys.filter(|key| key.contains("clusterpedia.io") && !is_known(key))
+            .take(10)
+            .map(|key| format!("the label {key:?} is not a search label and is ignored"))
+            .collect()
     }
 
     /// The requirements on a label that have values, in written order.

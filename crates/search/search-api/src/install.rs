@@ -20,6 +20,10 @@ pub struct Options {
     pub image: Option<String>,
     /// Search runs outside the cluster, at this DNS name and port.
     pub external: Option<(String, u16)>,
+    /// Further arguments of the Deployment's `tombolo search`.
+    pub args: Vec<String>,
+    /// A Secret whose key `storage.yaml` is the storage configuration.
+    pub storage_secret: Option<String>,
 }
 
 /// Everything that a real host cluster needs, in an order in which it can be created.
@@ -48,7 +52,14 @@ pub fn manifests(options: &Options) -> Vec<Value> {
             "service": {"name": NAME, "namespace": NAMESPACE, "port": port},
         },
     }));
-    objects.extend(options.image.as_deref().map(workload).into_iter().flatten());
+    objects.extend(
+        options
+            .image
+            .as_deref()
+            .map(|image| workload(image, options))
+            .into_iter()
+            .flatten(),
+    );
     objects
 }
 
@@ -124,24 +135,48 @@ fn binding(role: &str, namespace: Option<&str>) -> Value {
     })
 }
 
-/// One replica on SQLite.
-fn workload(image: &str) -> [Value; 2] {
+/// One replica, on SQLite unless a storage configuration is given.
+fn workload(image: &str, options: &Options) -> [Value; 2] {
+    let mut args = Vec::from(
+        [
+            "search",
+            "--secure-port",
+            &PORT.to_string(),
+            "--data-dir",
+            "/data",
+        ]
+        .map(str::to_owned),
+    );
+    let mut mounts = vec![
+        json!({"name": "data", "mountPath": "/data"}),
+        json!({"name": "tmp", "mountPath": "/tmp"}),
+    ];
+    let mut volumes = vec![
+        json!({"name": "data", "persistentVolumeClaim": {"claimName": NAME}}),
+        json!({"name": "tmp", "emptyDir": {}}),
+    ];
+    if let Some(secret) = &options.storage_secret {
+        args.push("--storage-config=/etc/tombolo/storage.yaml".to_owned());
+        mounts.push(json!({"name": "storage", "mountPath": "/etc/tombolo", "readOnly": true}));
+        volumes.push(json!({"name": "storage", "secret": {"secretName": secret}}));
+    }
+    args.extend_from_slice(&options.args);
     let probe = |path: &str| json!({"httpGet": {"path": path, "port": PORT, "scheme": "HTTPS"}});
     let claim = json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata(),
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}},
     });
     let container = json!({
-        "name": "tombolo", "image": image, "args": ["search", "--secure-port", PORT.to_string(), "--data-dir", "/data"],
+        "name": "tombolo", "image": image, "args": args,
         "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}},
         "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}},
-        "volumeMounts": [{"name": "data", "mountPath": "/data"}, {"name": "tmp", "mountPath": "/tmp"}],
+        "volumeMounts": mounts,
         "livenessProbe": probe("/livez"), "readinessProbe": probe("/readyz"),
     });
     let pod = json!({
         "serviceAccountName": NAME, "containers": [container],
         "securityContext": {"runAsNonRoot": true, "runAsUser": 65_532, "fsGroup": 65_532, "seccompProfile": {"type": "RuntimeDefault"}},
-        "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": NAME}}, {"name": "tmp", "emptyDir": {}}],
+        "volumes": volumes,
     });
     let deployment = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata(),
@@ -158,10 +193,31 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_deployment_has_the_given_arguments_and_storage() {
+        let objects = manifests(&Options {
+            image: Some("tombolo".into()),
+            args: vec!["--authorize-objects".into()],
+            storage_secret: Some("db".into()),
+            external: None,
+        });
+        let deployment = objects.iter().find(|it| it["kind"] == "Deployment").unwrap();
+        let pod = &deployment["spec"]["template"]["spec"];
+        let args = pod["containers"][0]["args"].as_array().unwrap();
+        assert_eq!(
+            args[5..],
+            [
+                "--storage-config=/etc/tombolo/storage.yaml",
+                "--authorize-objects"
+            ]
+        );
+        assert_eq!(pod["volumes"][2]["secret"]["secretName"], "db");
+    }
+
+    #[test]
     fn no_rule_for_a_real_cluster_has_a_wildcard() {
         let objects = manifests(&Options {
             image: Some("tombolo".into()),
-            external: None,
+            ..Options::default()
         });
         let rules: Vec<String> = objects
             .iter()

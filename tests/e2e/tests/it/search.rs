@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use clock::SplitMix;
 use e2e::{Bench, ControlPlane, Kubectl, Process, Up, contains, free_ports, tombolo, wait_for};
 use serde_json::json;
 
@@ -341,7 +342,7 @@ fn real_clusters_are_searched_through_a_real_host_on_both_databases() {
         process.kill();
         member.run("delete configmap same -n web");
         member.run("create deployment api -n web --image=nginx:1.27");
-        let _process = start();
+        process = start();
         await_rows(&search, "get configmaps -n web", &["host same"]);
         await_rows(
             &search,
@@ -353,5 +354,41 @@ fn real_clusters_are_searched_through_a_real_host_on_both_databases() {
         await_held("host/same member/same");
         member.run("delete deployment api -n web");
         await_rows(&search, "get configmaps -n web", &["host same", "member same"]);
+
+        kills_lose_nothing(&member, &search, flag, || {
+            process.kill();
+            process = start();
+        });
     }
+}
+
+/// Kills search in the middle of seeded writes to the member. In the end the stored set is the live set.
+fn kills_lose_nothing(member: &Kubectl, search: &Kubectl, run: &str, mut kill_and_start: impl FnMut()) {
+    let mut random = SplitMix::new(run.len() as u64);
+    for round in 0..3 {
+        let (mark, mut doomed, mut items) = (format!("{round}{run}"), String::new(), Vec::new());
+        for number in 0..60 {
+            let metadata = json!({"name": format!("c{number}"), "labels": {"round": mark}});
+            match random.below(4) {
+                0 => doomed += &format!(" c{number}"),
+                1 => {}
+                _ => items.push(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata})),
+            }
+        }
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                member.with_input("apply -n default -f -", &list);
+                member.run(&format!("delete -n default --ignore-not-found configmap{doomed}"));
+            });
+            wait_for("the round's first write", LIMIT, || {
+                let names = search.try_run(&format!("get configmaps -n default -l round={mark} -o name"))?;
+                (!names.is_empty()).then_some(()).ok_or(names)
+            });
+            kill_and_start();
+        });
+    }
+    let line = "get configmaps -n default -o custom-columns=N:.metadata.name,R:.metadata.labels.round";
+    let live = columns(&member.run(&format!("{line} --no-headers")), 2);
+    await_rows(search, line, &live.iter().map(String::as_str).collect::<Vec<_>>());
 }

@@ -165,6 +165,12 @@ pub(crate) struct InstallArgs {
     /// The port of search outside the cluster.
     #[arg(long, default_value_t = 443, requires = "search_external_name")]
     pub(crate) search_port: u16,
+    /// A further argument of search's Deployment, such as --search-arg=--authorize-objects. May be repeated.
+    #[arg(long, value_name = "ARG", allow_hyphen_values = true, requires = "image")]
+    pub(crate) search_arg: Vec<String>,
+    /// A Secret in clusterpedia-system whose key storage.yaml is search's --storage-config.
+    #[arg(long, value_name = "NAME", requires = "image")]
+    pub(crate) search_storage_secret: Option<String>,
     /// The hub runs outside the cluster, at this DNS name that the parent's API server can resolve. That server must not
     /// run with --enable-aggregator-routing=true, which takes no Services of type ExternalName.
     #[arg(long, value_name = "NAME")]

@@ -17,6 +17,9 @@ pub(crate) struct FindArgs {
     /// any field such as status.phase:Running, or a part of a name. A leading - negates a term.
     #[arg(required = true, value_name = "TERM")]
     pub(crate) terms: Vec<String>,
+    /// The same as the term ns:NAME.
+    #[arg(short, long, value_name = "NAME")]
+    pub(crate) namespace: Option<String>,
     /// Keep running and print changes.
     #[arg(short, long)]
     pub(crate) watch: bool,

@@ -98,7 +98,7 @@ impl Postgres {
                 error.into()
             }
         })?;
-        let (sender, sequence) = watch::channel(migrate(&mut client).await?);
+        let (sender, sequence) = watch::channel(migrate(&mut client, &env).await?);
         let (writes, queue) = mpsc::unbounded_channel();
         let mut tasks = JoinSet::new();
         tasks.spawn(write::run(own.clone(), queue, sender.clone(), env));
@@ -170,7 +170,7 @@ fn at_start(error: tokio_postgres::Error) -> Error {
 }
 
 /// Creates or migrates the schema, one process at a time; gives the newest sequence number.
-async fn migrate(client: &mut Client) -> Result<u64, Error> {
+async fn migrate(client: &mut Client, env: &clock::Env) -> Result<u64, Error> {
     let transaction = client
         .build_transaction()
         .isolation_level(IsolationLevel::ReadCommitted)
@@ -198,6 +198,9 @@ async fn migrate(client: &mut Client) -> Result<u64, Error> {
     }
     for migration in crate::pending(&MIGRATIONS, version)? {
         transaction.batch_execute(migration).await.map_err(at_start)?;
+    }
+    if version == 0 {
+        transaction.batch_execute(&crate::start_sequence(env)).await?;
     }
     let sequence: i64 = transaction.query_typed_one(sql::STATE, &[]).await?.try_get(0)?;
     transaction.commit().await?;

@@ -58,8 +58,8 @@ struct Readers {
 impl Sqlite {
     pub(crate) async fn open(path: &Path, timeout: Duration, env: clock::Env) -> Result<Self, Error> {
         let (jobs, queue) = mpsc::channel();
-        let owned = path.to_owned();
-        let (connection, sequence) = blocking(move || prepare(&owned)).await?;
+        let (owned, start) = (path.to_owned(), crate::start_sequence(&env));
+        let (connection, sequence) = blocking(move || prepare(&owned, &start)).await?;
         let (sender, sequence) = watch::channel(sequence);
         let thread = std::thread::Builder::new().name("search-writer".into());
         let started = thread.spawn(move || write::run(connection, &queue, &sender, &env));
@@ -151,7 +151,7 @@ fn connect(path: &Path, settings: &str) -> rusqlite::Result<Connection> {
 }
 
 /// Creates or migrates the file; gives the writer's connection and the newest sequence number.
-fn prepare(path: &Path) -> Result<(Connection, u64), Error> {
+fn prepare(path: &Path, start_sequence: &str) -> Result<(Connection, u64), Error> {
     let unusable =
         |error: &dyn std::fmt::Display| Error::Config(format!("cannot use {}: {error}", path.display()));
     create(path).map_err(|error| unusable(&error))?;
@@ -169,6 +169,9 @@ fn prepare(path: &Path) -> Result<(Connection, u64), Error> {
     };
     for migration in crate::pending(&MIGRATIONS, version)? {
         transaction.execute_batch(migration)?;
+    }
+    if !exists {
+        transaction.execute_batch(start_sequence)?;
     }
     let sequence = number(sql::STATE)?;
     transaction.commit()?;

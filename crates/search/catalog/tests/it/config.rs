@@ -73,6 +73,7 @@ fn names_the_key_at_fault() {
             "maxIdleConns 9 exceeds",
         ),
         ("{type: postgres, dsn: \"password='hunter2\"}", "dsn is neither"),
+        ("{type: postgres, database: d, sslmode: require}", "write sslMode"),
         ("password: \"hunter2", "malformed YAML at line"),
     ] {
         let error = parse(yaml, &[]).unwrap_err().to_string();

@@ -51,4 +51,5 @@ conformance!(
     writes::replaying_the_journal_gives_the_table,
     writes::compacts_the_journal,
     writes::removes_a_stream,
+    writes::expires_the_versions_of_an_earlier_database,
 );

@@ -261,3 +261,15 @@ pub(crate) async fn removes_a_stream(catalog: &dyn Catalog) {
                 .all(|event| event.old.is_some() && event.new.is_none())
     );
 }
+
+pub(crate) async fn expires_the_versions_of_an_earlier_database(catalog: &dyn Catalog) {
+    let folder = tempfile::tempdir().unwrap();
+    let later = crate::harness::open(&catalog::StorageConfig::sqlite(folder.path().join("new.db"))).await;
+    let (old, new) = (*catalog.sequence().borrow(), *later.sequence().borrow());
+    let objects = || (0..9).map(|n| put(&object("", "a", json!({"n": n}))));
+    for (database, foreign) in [(&*later, old), (catalog, new)] {
+        database.write(batch("a", "nodes", objects())).await.unwrap();
+        let answer = database.events(&[], foreign, 10).await;
+        assert!(matches!(answer, Err(Error::Expired { .. })), "{answer:?}");
+    }
+}

@@ -49,8 +49,8 @@ fn every_invalid_field_is_named_with_its_position() {
     }
     check(
         json!({"updateTemplate": "a"}),
-        true,
-        "spec.updateTemplate is not a field",
+        false,
+        "unknown fields: spec.updateTemplate",
     );
     check(
         json!({"updationTemplate": "a", "updateWithTemplate": true}),
@@ -178,4 +178,19 @@ fn an_unsafe_admin_kubeconfig_needs_the_operators_consent() {
         "{}",
         allowed.text
     );
+}
+
+#[test]
+fn a_mistyped_field_fails_the_test() {
+    check(json!({"selectorTempate": "true"}), false, "spec.selectorTempate");
+    for (spec, expected) in [
+        ("apiserver: https://a, caDta: x", "spec.caDta"),
+        (
+            "apiserver: https://a, syncResources: [{resource: [pods]}]",
+            "spec.syncResources[0].resource",
+        ),
+        ("apiserver: aHR0cHM6Ly9h", "b64dec"),
+    ] {
+        check(json!({"template": format!("spec: {{{spec}}}")}), false, expected);
+    }
 }

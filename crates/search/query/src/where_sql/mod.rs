@@ -18,6 +18,17 @@ const STATEMENT: &str = "whereSQLStatement";
 const PARAM: &str = "whereSQLParam";
 const JSON_PARAMS: &str = "whereSQLJSONParams";
 
+/// The warning for a request whose SQL was not parsed.
+pub(crate) fn gated(parameters: &[(String, String)]) -> Option<String> {
+    let gates = [
+        (STATEMENT, "AllowParameterizedSQLQuery"),
+        (RAW, "AllowRawSQLQuery"),
+    ];
+    let is_given = |name| first(parameters, name).is_some_and(|value| !value.is_empty());
+    let (name, gate) = gates.into_iter().find(|(name, _)| is_given(name))?;
+    Some(format!("{name} is ignored: it needs the feature gate {gate}"))
+}
+
 /// The condition that the parameters hold. Those behind a closed gate are ignored, as in Clusterpedia.
 pub(crate) fn parse(
     parameters: &[(String, String)],

@@ -66,6 +66,14 @@ fn different_spellings_give_the_same_query() {
             "orderby=JSON_EXTRACT(object,'$.status.podIP')",
         ),
         ("orderby=cluster,namespace", ""),
+        (
+            "q=status.phase:!=Running ns:!=a,b",
+            "q=-status.phase:Running -ns:a,b",
+        ),
+        (
+            "q=status.phase:=Running name:==a",
+            "q=status.phase:Running name:a",
+        ),
         ("limit=3&continue=2", "limit=0&labelSelector=@size=3,@offset=2"),
         ("limit=3&labelSelector=@limit=4", "labelSelector=@limit=3"),
         ("limit=-1&continue=-1", "limit=0&continue=abdfdf"),
@@ -101,11 +109,12 @@ fn different_spellings_give_the_same_query() {
         ),
         ("q=age:>1d", "q=age:>23h60m"),
     ] {
-        assert_eq!(
-            format!("{:?}", parse(one).unwrap()),
-            format!("{:?}", parse(other).unwrap()),
-            "{one}"
-        );
+        let meaning = |url| {
+            let mut query = parse(url).unwrap();
+            query.ignored.clear();
+            format!("{query:?}")
+        };
+        assert_eq!(meaning(one), meaning(other), "{one}");
     }
 }
 
@@ -382,5 +391,52 @@ fn the_collection_any_unites_groups_and_resources() {
         "resources=apps/v1/",
     ] {
         assert_eq!(any_collection(&pairs(url)).unwrap_err().code, 400, "{url}");
+    }
+}
+
+#[test]
+fn what_has_no_effect_or_looks_mistyped_is_named() {
+    let closed = Context {
+        raw_sql: false,
+        parameterized_sql: false,
+        ..OPEN
+    };
+    for (url, expected) in [
+        (
+            "labelSelector=@cluster=a",
+            "clusterpedia.io/cluster\" is not a search label",
+        ),
+        (
+            "labelSelector=@fuzzy-name=a",
+            "fuzzy-name\" is not a search label",
+        ),
+        ("whereSQL=name = 'a'", "AllowRawSQLQuery"),
+        ("whereSQLStatement=name = 'a'", "AllowParameterizedSQLQuery"),
+    ] {
+        let ignored = Query::parse(&pairs(url), &closed).unwrap().ignored;
+        assert!(ignored.concat().contains(expected), "{url}: {ignored:?}");
+    }
+    let known =
+        "whereSQL=name = 'a'&labelSelector=@clusters=a,@with-remaining-count=true,@inject-events=1,a=b";
+    assert_eq!(parse(known).unwrap().ignored, [""; 0]);
+    let error = parse("q=-status.phse:Running").unwrap_err();
+    assert!(error.message.contains("did you mean status.phase"), "{error}");
+    assert!(parse("q=.status.phases:a").is_ok());
+}
+
+#[test]
+fn inclusive_bounds_include_the_bound() {
+    let object = json!({"metadata": {"labels": {"n": "3"}}, "spec": {"n": 3}});
+    for (terms, expected) in [
+        ("spec.n:>=3 spec.n:<=3 label:n>=3", true),
+        ("spec.n:>=3.5", false),
+        ("spec.n:<=2", false),
+    ] {
+        let query = parse(&format!("q={terms}")).unwrap();
+        assert_eq!(
+            query.matches("a", &gvr("", "v1", "pods"), &object),
+            expected,
+            "{terms}"
+        );
     }
 }

@@ -166,14 +166,18 @@ impl Access {
             && !clusters.is_empty()
             && let Some((resource, group)) = resources.first()
         {
+            let what = match resources.len() {
+                1 => format!("resource {:?}", qualified(resource, group)),
+                count => format!("any of the {count} resources"),
+            };
             let scope = if namespaces == [""] {
-                "across all namespaces".to_owned()
+                "across all namespaces; with access to some only, name them (-n NAME)".to_owned()
             } else {
                 format!("in the namespaces {namespaces:?}")
             };
-            let (user, resource) = (&user.name, qualified(resource, group));
+            let user = &user.name;
             let text = format!(
-                "User {user:?} cannot list resource {resource:?} in API group {GROUP:?} {scope} in any of the clusters"
+                "User {user:?} cannot list {what} in API group {GROUP:?} in any of the clusters {scope}"
             );
             return Err(ApiError::new(Reason::Forbidden, text));
         }

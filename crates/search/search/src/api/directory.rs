@@ -1,6 +1,6 @@
 //! What the status of PediaClusters says can be searched, and how fresh it is. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use machinery::{ApiResource, meta};
@@ -128,12 +128,17 @@ impl Directory {
         found.map(|synced| ResourceFilter::from(&synced.gvr)).collect()
     }
 
-    /// Names each cluster that a query includes and whose objects may be out of date.
+    /// Names each cluster that a query includes and is granted, and whose objects may be out of date.
     pub(super) fn warnings(&self, query: &Query) -> Vec<String> {
+        let granted: Option<BTreeSet<&String>> = query
+            .grants
+            .as_ref()
+            .map(|grants| grants.iter().flat_map(|grant| &grant.clusters).collect());
         let included = self
             .0
             .iter()
-            .filter(|cluster| query.includes_cluster(&cluster.name));
+            .filter(|cluster| query.includes_cluster(&cluster.name))
+            .filter(|cluster| granted.as_ref().is_none_or(|names| names.contains(&cluster.name)));
         let mut warnings: Vec<String> = included.filter_map(|cluster| warning(cluster, query)).collect();
         if warnings.len() > WARNINGS {
             let more = warnings.split_off(WARNINGS).len();
@@ -161,4 +166,22 @@ fn warning(cluster: &Cluster, query: &Query) -> Option<String> {
     Some(format!(
         "{name} has not synchronized {resource} and the resources obtained may be inaccurate, reason: {reason}"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warnings_name_only_granted_clusters() {
+        let down = |name| Arc::new(Cluster::of(&json!({"metadata": {"name": name}})));
+        let directory = Directory(vec![down("mine"), down("other")]);
+        let mut query = Query::default();
+        assert_eq!(directory.warnings(&query).len(), 2);
+        query.grants = Some(vec![query::Grant {
+            clusters: vec!["mine".into()],
+            ..query::Grant::default()
+        }]);
+        assert!(matches!(&directory.warnings(&query)[..], [only] if only.starts_with("mine ")));
+    }
 }

@@ -384,8 +384,9 @@ impl Call {
             .into_iter()
             .map(|name| unknown_cluster(name).message)
             .collect();
-        warnings.extend(self.directory.warnings(&self.query));
         self.query.grants = self.grants(&self.directory, sees_all).await?;
+        warnings.append(&mut self.query.ignored);
+        warnings.extend(self.directory.warnings(&self.query));
         Ok((self, warnings))
     }
 

@@ -232,7 +232,7 @@ impl Manager {
                 .map_err(|error| invalid(describe(error)))?;
         }
         let name = &spec.sync_resources_ref_name;
-        let (referred, warning) = match self.references.get(None, name) {
+        let (referred, mut warning) = match self.references.get(None, name) {
             Some(found) => (
                 Vec::<SyncResources>::deserialize(&found["spec"]["syncResources"]).unwrap_or_default(),
                 String::new(),
@@ -243,6 +243,10 @@ impl Manager {
                 format!("Warning: the ClusterSyncResources {name:?} is not found"),
             ),
         };
+        if spec.sync_all_custom_resources && !config.gates.allow_sync_all_custom_resources {
+            "Warning: spec.syncAllCustomResources needs the feature gate AllowSyncAllCustomResources"
+                .clone_into(&mut warning);
+        }
         let selection = Selection::new(&spec, &referred, config.gates)
             .map_err(|problem| ("InvalidSyncResources", problem))?;
         Ok(((endpoint, selection), warning))

@@ -7,7 +7,7 @@ use machinery::conditions;
 use query::Gvr;
 use serde_json::{Value, json};
 
-use super::select::qualified;
+use super::select::{is_mistyped, qualified};
 
 /// A member's error text is cut to so many characters.
 const MESSAGE_LIMIT: usize = 512;
@@ -143,6 +143,8 @@ fn verdicts(
         ),
     };
     let synced = match report.filter(|_| ready.1 == "True") {
+        // The rest is synchronized, but whoever waits for this condition must learn that something is left out.
+        Some(_) if !validated.3.is_empty() => ("ResourcesSynced", "False", "Incomplete", validated.3.clone()),
         Some(report) => synced(resources, &report.missing),
         None => ("ResourcesSynced", "False", "NotReady", String::new()),
     };
@@ -158,6 +160,7 @@ fn synced(resources: &BTreeMap<Gvr, Resource>, missing: &[String]) -> Verdict {
         .clone()
         .map(|(gvr, _)| qualified(&gvr.resource, &gvr.group))
         .collect();
+    let unknown: Vec<String> = missing.iter().filter(|name| is_mistyped(name)).cloned().collect();
     let (holds, reason, message) = match failed.map(|(_, it)| it.state.words()).next() {
         Some((_, reason, message)) => (
             "False",
@@ -167,6 +170,14 @@ fn synced(resources: &BTreeMap<Gvr, Resource>, missing: &[String]) -> Verdict {
         None if resources.values().any(|it| it.state != State::Watching) => {
             ("False", "Listing", String::new())
         }
+        None if !unknown.is_empty() => (
+            "False",
+            "UnknownResource",
+            format!(
+                "not a resource of Kubernetes: {}; the core group is \"\"",
+                named(&unknown)
+            ),
+        ),
         None if missing.is_empty() => ("True", "Synced", String::new()),
         None => (
             "True",
@@ -319,6 +330,35 @@ mod tests {
                     Timestamp::MAX
                 ),
                 first
+            );
+        }
+    }
+
+    #[test]
+    fn a_selection_that_cannot_be_met_is_not_synced() {
+        for (warning, missing, expected) in [
+            ("Warning: not found", "", "Incomplete"),
+            ("", "deploymnets.apps", "UnknownResource"),
+            ("", "pods.core", "UnknownResource"),
+            ("", "pod", "Synced"),
+            ("", "cronjobs.batch", "Synced"),
+            ("", "widgets.example.com", "Synced"),
+        ] {
+            let report = Report {
+                missing: missing.split_terminator(' ').map(str::to_owned).collect(),
+                ..report(Ok(()), Some(State::Watching))
+            };
+            let status = status(
+                &json!({}),
+                "",
+                &Ok(warning.into()),
+                Some(&report),
+                Timestamp::UNIX_EPOCH,
+            );
+            assert_eq!(
+                reasons(&status),
+                format!("Validated Running Healthy {expected} Ready"),
+                "{missing}"
             );
         }
     }

@@ -167,6 +167,16 @@ pub(crate) fn qualified(resource: &str, group: &str) -> String {
     }
 }
 
+/// Whether no cluster could serve this [`qualified`] name: its group is built in, or is `core`, and has no such resource.
+pub(super) fn is_mistyped(name: &str) -> bool {
+    let (name, group) = name.split_once('.').unwrap_or((name, ""));
+    let mut known = builtin::all().iter().filter(|known| known.group == group);
+    (group == "core" || is_built_in_group(group))
+        && !known.any(|it| {
+            name == "*" || name.eq_ignore_ascii_case(&it.plural) || name.eq_ignore_ascii_case(&it.kind)
+        })
+}
+
 fn is_named(resource: &ApiResource, name: &str) -> bool {
     name == "*" || name.eq_ignore_ascii_case(&resource.plural) || name.eq_ignore_ascii_case(&resource.kind)
 }
