@@ -5,7 +5,7 @@ use anyhow::bail;
 use crate::shell;
 
 /// What is looked for: program, argument that makes it print its version, whether it must be there, what for.
-const WANTED: [(&str, &str, bool, &str); 10] = [
+const WANTED: [(&str, &str, bool, &str); 11] = [
     ("rustc", "--version", true, "builds everything"),
     ("cc", "--version", true, "compiles aws-lc"),
     ("git", "--version", true, "lists the files that tidy reads"),
@@ -41,6 +41,12 @@ const WANTED: [(&str, &str, bool, &str); 10] = [
         "gives `conformance` a network of its own",
     ),
     ("ip", "-V", false, "sets that network up"),
+    (
+        "containerd",
+        "--version",
+        false,
+        "runs the pods of real nodes; .ci/run names the other packages that they need",
+    ),
 ];
 
 pub(crate) fn run() -> anyhow::Result<()> {

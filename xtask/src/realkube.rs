@@ -28,6 +28,9 @@ pub(crate) const PROGRAMS: [&str; 6] = [
     "helm4",
 ];
 
+/// What runs on a real node.
+pub(crate) const NODE: [&str; 2] = ["kubelet", "kube-proxy"];
+
 /// The folder with `bin/`, which also holds the state of the tests.
 pub(crate) fn directory() -> PathBuf {
     std::env::var_os("TOMBOLO_REALKUBE")

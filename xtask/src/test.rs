@@ -136,7 +136,7 @@ fn start_kubernetes_build() -> anyhow::Result<Option<Background>> {
         );
         return Ok(None);
     }
-    let binaries = [&realkube::CLUSTER[..], &realkube::PROGRAMS].concat();
+    let binaries = [&realkube::CLUSTER[..], &realkube::PROGRAMS, &realkube::NODE].concat();
     let command = realkube::command(&realkube::directory(), &binaries);
     Background::start("Kubernetes binaries", &command).map(Some)
 }

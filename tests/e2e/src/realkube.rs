@@ -14,7 +14,7 @@ pub struct ControlPlane {
     flags: String,
 }
 
-fn scripts() -> PathBuf {
+pub(crate) fn scripts() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
         .expect("tests/e2e lies in tests")
@@ -94,7 +94,8 @@ impl ControlPlane {
 
     /// The address of its API server.
     pub fn url(&self) -> String {
-        format!("https://127.0.0.1:{}", self.port)
+        let host = std::env::var("ADVERTISE").unwrap_or_else(|_| "127.0.0.1".to_owned());
+        format!("https://{host}:{}", self.port)
     }
 
     /// Its CA certificate, as PEM.

@@ -1,0 +1,243 @@
+//! Real nodes with real containers, through `tests/realkube/node.sh`. They need root.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use crate::realkube::scripts;
+use crate::{Bench, ControlPlane, Process, wait_for};
+
+/// Names the folder of a [`Site`], inside it.
+const INSIDE: &str = "TOMBOLO_SITE";
+
+/// Network, mount and PID namespaces for one test, in which control planes listen on 10.77.0.1.
+#[derive(Debug)]
+pub struct Site {
+    /// The programs. Control planes keep their state in [`Site::folder`].
+    pub bench: Bench,
+    /// For the test's files; it is removed afterwards.
+    pub folder: PathBuf,
+}
+
+impl Site {
+    /// Runs the test named `test` (`module::function`) again inside new namespaces, with further environment variables
+    /// such as `KCM_FLAGS`. Only there does this return a site; outside, the test is done when it returns.
+    ///
+    /// # Panics
+    /// When the test fails inside, or when it cannot run and `CI` is set.
+    #[expect(clippy::print_stderr, reason = "a skipped test must be seen")]
+    pub fn enter(test: &str, variables: &[(&str, &str)]) -> Option<Self> {
+        let bench = Bench::find(test)?;
+        if let Some(folder) = std::env::var_os(INSIDE).map(PathBuf::from) {
+            run(script("images.sh").arg(&folder));
+            return Some(Self { bench, folder });
+        }
+        let needs = "test $(id -u) = 0 && unshare --net --pid --fork true && test -x /usr/lib/cni/bridge && \
+                     hash containerd runc iptables busybox";
+        if try_run(Command::new("bash").args(["-c", needs])).is_err() {
+            let why = format!("{test}: real nodes need root and the packages that .ci/run installs");
+            assert!(std::env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{why}");
+            eprintln!("SKIPPED {why}");
+            return None;
+        }
+        // Not in /tmp, where overlayfs may not work. The pids in it mean nothing outside the site.
+        let folder = tempfile::tempdir_in(&bench.realkube).expect("a temporary folder");
+        let binaries = bench
+            .realkube
+            .join("bin")
+            .canonicalize()
+            .expect("the binaries exist");
+        std::os::unix::fs::symlink(binaries, folder.path().join("bin")).expect("a link can be made");
+        let status = script("node.sh")
+            .arg("site")
+            .arg(std::env::current_exe().expect("the test has a program"))
+            .args(["--exact", test, "--nocapture"])
+            .envs(variables.iter().copied())
+            .envs([(INSIDE, folder.path()), ("TOMBOLO_REALKUBE", folder.path())])
+            .status();
+        assert!(status.expect("bash starts").success(), "{test} failed");
+        assert!(folder.path().join("images").exists(), "there is no test {test}");
+        None
+    }
+
+    /// Adds the image `localhost/NAME:1` to `localhost/busybox:1`, for nodes that have not yet booted.
+    ///
+    /// # Panics
+    /// When that fails.
+    pub fn add_image(&self, name: &str, root: &Path, entrypoint: &[&str]) {
+        let entrypoint = serde_json::Value::from(entrypoint).to_string();
+        run(script("images.sh")
+            .arg(&self.folder)
+            .arg(name)
+            .arg(root)
+            .arg(entrypoint));
+    }
+}
+
+/// A node with containerd, kubelet and kube-proxy. Dropping it powers it off.
+#[derive(Debug)]
+pub struct RealNode {
+    name: String,
+    index: u8,
+    site: PathBuf,
+    plane: PathBuf,
+    variables: Vec<(String, String)>,
+    init: Option<Process>,
+}
+
+impl RealNode {
+    /// Boots node number `index` (1 to 20) of a site, and returns when its kubelet has been started. `variables` are
+    /// those of `node.sh`.
+    ///
+    /// # Panics
+    /// When it does not boot.
+    pub fn boot(
+        site: &Site,
+        plane: &ControlPlane,
+        name: &str,
+        index: u8,
+        variables: &[(&str, &str)],
+    ) -> Self {
+        let mut node = Self {
+            name: name.to_owned(),
+            index,
+            site: site.folder.clone(),
+            plane: plane.kubeconfig().with_file_name(""),
+            variables: variables
+                .iter()
+                .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+                .collect(),
+            init: None,
+        };
+        std::fs::create_dir_all(node.folder()).expect("a folder can be made");
+        node.power_on();
+        node
+    }
+
+    /// Its disk: `lib` is its `/var/lib`; beside that are `static-pods`, `kubelet.kubeconfig`, `pki` and the logs.
+    pub fn folder(&self) -> PathBuf {
+        self.site.join("nodes").join(&self.name)
+    }
+
+    /// Its address.
+    pub fn ip(&self) -> String {
+        format!("10.77.0.{}", 100 + self.index)
+    }
+
+    /// Boots it again after [`RealNode::power_off`].
+    ///
+    /// # Panics
+    /// When it does not boot.
+    pub fn power_on(&mut self) {
+        let mut command = self.script("boot");
+        command.arg(&self.plane).envs(self.variables.clone());
+        command.envs([
+            ("BIN", self.site.join("bin")),
+            ("IMAGES", self.site.join("images")),
+        ]);
+        let mut init = Process::start("init", &mut command, &self.folder());
+        wait_for("the node boots", Duration::from_secs(120), || {
+            assert!(init.ended().is_none(), "the node did not boot");
+            init.output()
+                .ends_with("booted\n")
+                .then_some(())
+                .ok_or_else(|| init.output())
+        });
+        self.init = Some(init);
+    }
+
+    /// Kills all its processes at once; its mounts, `/run` and network are lost. What was started with
+    /// [`RealNode::command`] is the caller's to kill.
+    ///
+    /// # Panics
+    /// When they do not end.
+    pub fn power_off(&mut self) {
+        self.init = None;
+        // A cgroup can be removed once its last process is gone.
+        wait_for("the node's containers end", Duration::from_secs(60), || {
+            try_run(&mut self.script("clean"))
+        });
+    }
+
+    /// From now on its packets vanish, also after a reboot.
+    pub fn cut(&self) {
+        run(&mut self.script("cut"));
+    }
+
+    /// Undoes [`RealNode::cut`].
+    pub fn restore(&self) {
+        run(&mut self.script("restore"));
+    }
+
+    /// A program in its network, with the files of the test.
+    pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
+        let mut command = Command::new("nsenter");
+        command
+            .arg(format!("--net=/run/netns/rk-{}", self.name))
+            .arg(program);
+        command
+    }
+
+    /// Runs a shell command on the node: `ctr -n k8s.io tasks ls`, `kill $(cat /run/kubelet.pid)`.
+    ///
+    /// # Errors
+    /// What it said, if it failed or the node is off.
+    pub fn shell(&self, line: &str) -> Result<String, String> {
+        let id = self.init.as_ref().ok_or("the node is off")?.id();
+        let spaces = [("net", "net"), ("mount", "mnt"), ("pid", "pid_for_children")];
+        let flags = spaces.map(|(flag, file)| format!("--{flag}=/proc/{id}/ns/{file}"));
+        try_run(Command::new("nsenter").args(flags).args(["bash", "-c", line]))
+    }
+
+    fn script(&self, verb: &str) -> Command {
+        let mut command = script("node.sh");
+        command
+            .args([verb, &self.name, &self.index.to_string()])
+            .arg(self.folder());
+        command
+    }
+}
+
+impl Drop for RealNode {
+    #[expect(
+        clippy::print_stderr,
+        reason = "the logs of a failed test are what a person needs"
+    )]
+    fn drop(&mut self) {
+        for name in ["kubelet.log", "kube-proxy.log"]
+            .iter()
+            .filter(|_| std::thread::panicking())
+        {
+            let tail = try_run(Command::new("tail").arg("-40").arg(self.folder().join(name)));
+            eprintln!(
+                "--- the end of {name} of {}:\n{}",
+                self.name,
+                tail.unwrap_or_default()
+            );
+        }
+        self.power_off();
+    }
+}
+
+fn script(name: &str) -> Command {
+    let mut command = Command::new("bash");
+    command.arg(scripts().join(name));
+    command
+}
+
+fn run(command: &mut Command) {
+    try_run(command).unwrap_or_else(|complaint| panic!("{complaint}"));
+}
+
+fn try_run(command: &mut Command) -> Result<String, String> {
+    let output = command
+        .output()
+        .map_err(|error| format!("{command:?}: {error}"))?;
+    let [out, error] =
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    if output.status.success() {
+        Ok(out)
+    } else {
+        Err(format!("{command:?}: {out}{error}"))
+    }
+}
