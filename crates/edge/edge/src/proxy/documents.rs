@@ -23,6 +23,9 @@ const SCHEMA_MINOR: u32 = 34;
 /// What tells the variants of a document apart in `Accept` and `Content-Type`, the most specific first.
 const VARIANTS: [&str; 3] = ["v=v2;as=APIGroupDiscoveryList", "protobuf", "json"];
 
+/// The variant that every client takes.
+const PLAIN: usize = 2;
+
 /// The value under this key is the content type, a newline and the body, deflated.
 fn record_key(path: &str, variant: usize) -> String {
     format!("document/{variant}{}", path.trim_end_matches('/'))
@@ -39,8 +42,8 @@ impl Proxy {
             Err(Failure::TooLarge(_)) => return self.relay(call, Body::empty(), None).await,
             Err(failure) => failure,
         };
-        let accepted = (0..VARIANTS.len())
-            .filter(|it| VARIANTS[*it] == "json" || call.header(ACCEPT).contains(VARIANTS[*it]));
+        let accepted =
+            (0..VARIANTS.len()).filter(|it| *it == PLAIN || call.header(ACCEPT).contains(VARIANTS[*it]));
         let stored = accepted
             .filter_map(|variant| self.stored_document(path, variant))
             .next();
@@ -60,7 +63,12 @@ impl Proxy {
             .get(CONTENT_TYPE)
             .and_then(|value| value.to_str().ok());
         let content_type = content_type.unwrap_or(JSON);
-        let variant = VARIANTS.iter().position(|marker| content_type.contains(marker));
+        // kube-apiserver labels the index of OpenAPI v3 as plain text.
+        let is_json = response.body().starts_with(b"{").then_some(PLAIN);
+        let variant = VARIANTS
+            .iter()
+            .position(|marker| content_type.contains(marker))
+            .or(is_json);
         let is_other_aggregation = variant != Some(0) && content_type.contains("as=");
         if let Some(variant) =
             variant.filter(|_| response.status() == StatusCode::OK && !is_other_aggregation)
@@ -108,12 +116,10 @@ impl Proxy {
     }
 
     fn load_version(&self) {
-        let minor = self
-            .stored_document("/version", VARIANTS.len() - 1)
-            .and_then(|stored| {
-                let version: Value = serde_json::from_slice(stored.body()).ok()?;
-                version["minor"].as_str()?.trim_end_matches('+').parse().ok()
-            });
+        let minor = self.stored_document("/version", PLAIN).and_then(|stored| {
+            let version: Value = serde_json::from_slice(stored.body()).ok()?;
+            version["minor"].as_str()?.trim_end_matches('+').parse().ok()
+        });
         self.inputs
             .cloud_minor
             .store(minor.unwrap_or(0), Ordering::Relaxed);

@@ -43,7 +43,7 @@ pub(super) struct History {
     first: u64,
     /// The lowest resourceVersion from which a watch can resume.
     floor: u64,
-    /// The cursors before and after each relist. The states between them were never seen.
+    /// The cursors before and after each relist. Nobody knows when the deletions between them happened.
     gaps: VecDeque<(u64, u64)>,
     bytes: usize,
 }
@@ -102,12 +102,12 @@ impl History {
         let index = self
             .changes
             .partition_point(|(_, change)| change.order <= version);
-        let was_sent = index > 0 && self.changes[index - 1].1.order == version;
+
         let in_gap = self
             .gaps
             .iter()
             .any(|(from, to)| *from < version && version < *to);
-        (version >= self.floor && (was_sent || !in_gap)).then_some(self.first + index as u64)
+        (version >= self.floor && !in_gap).then_some(self.first + index as u64)
     }
 
     /// The changes from a position on; `None` if some of them were dropped.
@@ -151,7 +151,8 @@ mod tests {
             None,
             "a state inside a relist was never seen"
         );
-        assert_eq!(resume(&history, 25), Some(vec![31]));
+        assert_eq!(resume(&history, 25), None);
+        assert_eq!(resume(&history, 30), Some(vec![31]));
         assert_eq!(resume(&history, 40), Some(vec![]));
     }
 

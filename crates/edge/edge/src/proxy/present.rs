@@ -41,6 +41,10 @@ fn kind_key(key: &StreamKey) -> String {
     format!("kind/{}/{}/{}", key.group, key.version, key.resource)
 }
 
+fn columns_key(key: &StreamKey) -> String {
+    format!("columns/{}/{}/{}", key.group, key.version, key.resource)
+}
+
 fn builtin(key: &StreamKey) -> Option<&'static machinery::builtin::Resource> {
     machinery::builtin::resource(&key.group, &key.version, &key.resource)
 }
@@ -174,10 +178,27 @@ impl View {
 
     fn shape(&self, object: Value) -> Value {
         match (self.accepted.form, &self.table) {
-            (Form::Table, Some(table)) => table.object(object),
+            (Form::Table, Some(table)) => self.with_cloud_columns(table.object(object)),
             (Form::Metadata, _) => partial(&object),
             (Form::Object | Form::Table, _) => object,
         }
+    }
+
+    /// Describes the columns in the cloud's words. kubectl prints the header again if a watch's differ from the list's.
+    fn with_cloud_columns(&self, mut table: Value) -> Value {
+        let names = |columns: &Value| {
+            Some(Vec::from_iter(
+                columns.as_array()?.iter().map(|it| it["name"].clone()),
+            ))
+        };
+        if let Some(ours) = names(&table["columnDefinitions"])
+            && let Some(stored) = self.proxy.mirror.record(&columns_key(&self.collection))
+            && let theirs = parse(&stored)
+            && names(&theirs) == Some(ours)
+        {
+            table["columnDefinitions"] = theirs;
+        }
+        table
     }
 
     fn encode(&self, value: &Value) -> Result<Bytes, ApiError> {
@@ -233,6 +254,10 @@ impl View {
                     IncludeObject::Object => {}
                 }
             }
+            let columns = table["columnDefinitions"].to_string();
+            self.proxy
+                .mirror
+                .put_record(&columns_key(&self.collection), columns.as_bytes());
             table.to_string().into()
         })
     }

@@ -254,7 +254,7 @@ impl Stream {
     }
 
     /// Adds changes that happened after `cursor`. Deletions come first and carry `cursor`, and the rest are in order of
-    /// resourceVersion, so that a client that resumes from any of them misses nothing.
+    /// resourceVersion, so that a client's resourceVersion never goes back.
     fn record(&self, history: &mut History, events: Vec<Event>, cursor: u64) {
         let mut puts = Vec::new();
         let mut delete = |old: &Object| {

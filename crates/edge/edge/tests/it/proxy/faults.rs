@@ -78,6 +78,11 @@ impl Informer {
     }
 }
 
+/// `EDGE_SEEDS=500` tries more.
+fn seeds(default: u64) -> std::ops::Range<u64> {
+    0..std::env::var("EDGE_SEEDS").map_or(default, |count| count.parse().unwrap())
+}
+
 /// Creates, changes or deletes one of a few objects. Returns the cloud's resourceVersion.
 async fn mutate(world: &World, path: &str, random: &mut SplitMix) -> u64 {
     let name = format!("o{}", random.below(6));
@@ -93,8 +98,8 @@ async fn mutate(world: &World, path: &str, random: &mut SplitMix) -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn watches_stay_unbroken_and_ordered_through_cuts_outages_and_dying_leaders() {
-    for seed in 0..8 {
-        let (world, mut random) = (World::start().await, SplitMix::new(seed));
+    for seed in seeds(8) {
+        let (world, mut random) = (World::seeded(seed).await, SplitMix::new(seed));
         let metadata =
             json!({"name": "leader-hub-site", "labels": {"openyurt.io/configmap-name": "leader-hub-site"}});
         let data = json!({"leaders": "edge-1/10.0.0.1", "pool-scoped-metadata": "/v1/secrets", "enable-leader-election": "true"});
@@ -145,8 +150,8 @@ async fn watches_stay_unbroken_and_ordered_through_cuts_outages_and_dying_leader
 
 #[tokio::test(start_paused = true)]
 async fn clients_converge_after_power_losses() {
-    for seed in 0..4 {
-        let (world, mut random) = (World::start().await, SplitMix::new(seed));
+    for seed in seeds(4) {
+        let (world, mut random) = (World::seeded(seed).await, SplitMix::new(seed));
         let (mut node, mut informer) = (world.node(1).await, Informer::default());
         for _ in 0..40 {
             mutate(&world, CONFIG_MAPS, &mut random).await;

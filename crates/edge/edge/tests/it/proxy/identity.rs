@@ -11,7 +11,7 @@ const APP: &str = "system:serviceaccount:default:app";
 async fn only_the_loopback_listener_lends_the_nodes_identity() {
     let world = World::start().await;
     let node = world.node(1).await;
-    let stranger = World::start()
+    let stranger = World::seeded(1)
         .await
         .certificate("system:node:edge-1", "system:nodes");
     for online in [true, false] {

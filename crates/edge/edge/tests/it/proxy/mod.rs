@@ -161,7 +161,14 @@ fn version(object: &Value) -> u64 {
 
 impl World {
     async fn start() -> Arc<Self> {
-        let env = testplane::paused_env();
+        Self::seeded(0).await
+    }
+
+    async fn seeded(seed: u64) -> Arc<Self> {
+        let env = Env {
+            random: Arc::new(clock::SeededRandom::named(seed, "edge")),
+            ..testplane::paused_env()
+        };
         let options = store::Options::new(env.clone());
         let store = store::Store::open(Arc::new(SimDisk::new(1)), options, store::Mode::Inline).unwrap();
         let rbac = Arc::new(apiserver::authz::Rbac::new(store.clone()));

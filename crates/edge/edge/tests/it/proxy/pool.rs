@@ -135,3 +135,18 @@ async fn a_follower_prefers_another_leader_to_the_cloud() {
     );
     assert_eq!(follower.link.count(&[SERVICES]), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_was_ahead_misses_no_deletion_that_its_leader_found_by_relisting() {
+    let world = led_by(1).await;
+    let (leader, follower) = (world.node(1).await, world.node(2).await);
+    let mut watch = watch_services(&follower).await;
+    leader.set_online(false).await;
+    world.service("second", json!({})).await;
+    watch.expect("ADDED second").await;
+    follower.set_online(false).await;
+    world.delete("/api/v1/namespaces/default/services/first").await;
+    leader.link.state().compacted = version(&world.send(SERVICES).await.ok());
+    leader.set_online(true).await;
+    watch.expect("DELETED first").await;
+}

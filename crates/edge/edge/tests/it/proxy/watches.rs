@@ -67,10 +67,7 @@ async fn a_relist_reaches_watchers_as_the_difference() {
     }
     watch.expect_silence().await;
     assert!(seen.is_sorted_by_key(version) && version(&seen[0]) == from);
-    node.watch(resume(version(&seen[2])))
-        .await
-        .expect("MODIFIED changed")
-        .await;
+    node.watch(resume(version(&seen[3]))).await.expect_silence().await;
     assert_eq!(
         node.watch(resume(unseen)).await.expect("ERROR").await["code"],
         410
