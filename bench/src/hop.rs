@@ -222,7 +222,7 @@ async fn whole_way(scratch: &Path, figures: &mut Figures) -> anyhow::Result<()> 
     }
     let token = bootstrap_token(&hub).await?;
     crate::tunnels::write_authority(&hub_kubeconfig, &scratch.join("authority.pem"))?;
-    let mut command = Command::new(servers::tombolo()?);
+    let mut command = Command::new(servers::tombolo_node()?);
     command
         .args(["agent", "--cluster-reg-name", "child", "--secure-port", "0"])
         .args(["--cluster-reg-parent-url", &format!("https://{HUB}")])
@@ -266,7 +266,7 @@ async fn whole_way(scratch: &Path, figures: &mut Figures) -> anyhow::Result<()> 
     figures.add(
         "one agent's memory, MB",
         agent.memory_kib("VmRSS")? * 1_024.0 / 1e6,
-        Goal::AtMost(20.0),
+        Goal::AtMost(15.0),
     );
     figures.add(
         "  of it not mapped from files",

@@ -7,6 +7,7 @@
 mod agents;
 mod client;
 mod demo;
+mod edge;
 mod figures;
 mod fleet;
 mod hop;
@@ -54,9 +55,10 @@ fn main() -> ExitCode {
             Err(_) => Err(anyhow::anyhow!("{count:?} is no number of agents")),
         },
         ["fleet", parts @ ..] => runtime.block_on(the_fleet(parts)),
+        ["edge", size @ ..] => runtime.block_on(the_edge(size)),
         ["search", parts @ ..] => runtime.block_on(the_search(parts)),
         _ => Err(anyhow::anyhow!(
-            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], search [PART…], tunnels [CLUSTERS], hop"
+            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], search [PART…], edge [small], tunnels [CLUSTERS], hop"
         )),
     };
     match outcome {
@@ -91,6 +93,11 @@ async fn the_fleet(parts: &[&str]) -> anyhow::Result<()> {
 async fn the_search(parts: &[&str]) -> anyhow::Result<()> {
     let (realkube, scratch) = folders()?;
     search::run(parts, &realkube, &scratch).await
+}
+
+async fn the_edge(size: &[&str]) -> anyhow::Result<()> {
+    let (realkube, scratch) = folders()?;
+    edge::run(size, &realkube, &scratch).await
 }
 
 async fn the_tunnels(count: usize) -> anyhow::Result<()> {

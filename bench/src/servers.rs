@@ -48,6 +48,11 @@ pub(crate) fn tombolo() -> anyhow::Result<PathBuf> {
     Ok(std::env::current_exe()?.with_file_name("tombolo"))
 }
 
+/// The program for small machines, from the same folder.
+pub(crate) fn tombolo_node() -> anyhow::Result<PathBuf> {
+    Ok(tombolo()?.with_file_name("tombolo-node"))
+}
+
 /// A process that ends with its handle.
 pub(crate) struct Process(Child);
 

@@ -15,6 +15,8 @@ pub(crate) fn run(names: &[&str]) -> anyhow::Result<()> {
         "--package",
         "tombolo",
         "--package",
+        "tombolo-node",
+        "--package",
         "bench",
     ];
     shell::run(&mut shell::cargo(&build))?;
