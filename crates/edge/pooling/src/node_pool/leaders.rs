@@ -1,7 +1,7 @@
 //! The election of a pool's leaders, whose edge proxies watch the pool-scope resources for all its nodes.
 //!
 //! A change of leaders makes every proxy of the pool list again, so the election is sticky: a leader stays while it is
-//! ready, and also while the whole pool is cut off or is just coming back.
+//! ready, and also while its pool is being cut off, is cut off, or is just coming back.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use super::hash;
 use crate::node;
 
 const CONDITION: &str = "LeaderReady";
-/// How long a node must have been ready to replace a leader that is not.
+/// A leader is replaced once it has been not ready, and another node ready, for this long: the nodes of a pool that
+/// loses or regains its link change one after the other.
 const SETTLING: SignedDuration = SignedDuration::from_secs(30);
 
 /// A node that may lead, ready or not.
@@ -24,7 +25,7 @@ struct Eligible<'a> {
     name: &'a str,
     address: &'a str,
     is_ready: bool,
-    /// What is left of [`SETTLING`], for a node that has only just become ready.
+    /// What is left of [`SETTLING`], for a node whose readiness has only just changed.
     settles_in: Option<SignedDuration>,
 }
 
@@ -95,7 +96,7 @@ fn eligible<'a>(spec: &Value, node: &'a Value, now: Timestamp) -> Option<Eligibl
     // The node's clock may be far ahead of ours.
     let age = since
         .map(|since| now.duration_since(since))
-        .filter(|age| is_ready && age.abs() < SETTLING);
+        .filter(|age| age.abs() < SETTLING);
     Some(Eligible {
         name: meta::name(node),
         address: node::internal_ip(node)?,
@@ -110,7 +111,7 @@ fn elect<'a>(stored: &[Value], eligible: &'a [Eligible<'a>], seats: usize) -> Ve
     let is_pool_up = eligible.iter().any(|it| it.is_ready && it.settles_in.is_none());
     let mut elected: Vec<&Eligible> = eligible
         .iter()
-        .filter(|it| it.is_ready || (!is_pool_up && seat(it).is_some()))
+        .filter(|it| it.is_ready || (seat(it).is_some() && (!is_pool_up || it.settles_in.is_some())))
         .collect();
     elected.sort_by_key(|it| {
         (
@@ -142,7 +143,7 @@ fn condition(pool: &Value, elected: &[&Eligible], seats: usize, now: Timestamp) 
         (
             "False",
             "LeaderNotReady",
-            "the leaders are not ready; they stay until another node has been ready for 30 s".to_owned(),
+            "the leaders are not ready; they are replaced once that has lasted, and another node has been ready, for 30 s".to_owned(),
         )
     } else {
         (

@@ -18,7 +18,7 @@ use crate::objects::Objects;
 
 const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
 
-/// A node for each word, with the address 10.0.0.N: a digit N, then `-` not ready, `+` ready for 10 s only, `x` without
+/// A node for each word, with the address 10.0.0.N: a digit N, then `-` not ready, `+` changed 10 s ago, `x` without
 /// an address, `m` marked.
 fn nodes(text: &str) -> Vec<Arc<Value>> {
     let node = |word: &str| {
@@ -79,7 +79,8 @@ fn leaders_are_ready_nodes_with_an_address_and_stay() {
         ("random", 1, "3", "1 2 3", "3", "LeaderElected"),
         ("random", 2, "1 2", "1 2-", "1", "LeaderElected"),
         ("random", 1, "9", "1-", "", "NoCandidate"),
-        // The pool is cut off, or coming back.
+        // The pool is being cut off, is cut off, or is coming back.
+        ("random", 1, "1", "1-+ 2", "1", "LeaderNotReady"),
         ("random", 1, "1", "1- 2-", "1", "LeaderNotReady"),
         ("random", 1, "1", "1- 2+", "1", "LeaderNotReady"),
         ("random", 1, "", "1+", "1", "LeaderElected"),
@@ -242,7 +243,7 @@ proptest! {
     #[test]
     fn a_ready_leader_is_never_replaced(
         replicas in 1_usize..4,
-        steps in prop::collection::vec(prop::collection::vec("[-+x]?", 0..6), 1..6),
+        steps in prop::collection::vec(prop::collection::vec("-?[+x]?", 0..6), 1..6),
     ) {
         let mut pool = led_by("random", replicas, "");
         for states in steps {
