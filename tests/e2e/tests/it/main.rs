@@ -8,6 +8,7 @@ mod commands;
 mod compromised;
 mod definitions;
 mod delivery;
+mod edge;
 mod embedded;
 mod hostile;
 mod identities;

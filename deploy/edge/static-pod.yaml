@@ -1,0 +1,39 @@
+# The edge proxy as a static pod, for /etc/kubernetes/manifests. Replace the image, NODE and POOL. See docs/edge.md.
+apiVersion: v1
+kind: Pod
+metadata:
+  name: tombolo-edge
+  namespace: kube-system
+spec:
+  hostNetwork: true
+  priorityClassName: system-node-critical
+  priority: 2000001000
+  containers:
+  - name: edge
+    image: REGISTRY/tombolo-node:TAG
+    command:
+    - tombolo-node
+    - edge
+    - --v=2
+    - --kubeconfig=/etc/kubernetes/kubelet.conf
+    - --node-name=NODE
+    - --nodepool-name=POOL
+    resources:
+      requests: {cpu: 50m, memory: 64Mi}
+    securityContext:
+      allowPrivilegeEscalation: false
+      readOnlyRootFilesystem: true
+      capabilities: {drop: [ALL], add: [NET_ADMIN]}
+    livenessProbe:
+      httpGet: {host: 127.0.0.1, port: 10267, path: /v1/healthz}
+      initialDelaySeconds: 120
+    readinessProbe:
+      httpGet: {host: 127.0.0.1, port: 10267, path: /v1/readyz}
+    volumeMounts:
+    - {name: root, mountPath: /var/lib/yurthub}
+    - {name: kubernetes, mountPath: /etc/kubernetes}
+    - {name: kubelet-pki, mountPath: /var/lib/kubelet/pki, readOnly: true}
+  volumes:
+  - {name: root, hostPath: {path: /var/lib/yurthub, type: DirectoryOrCreate}}
+  - {name: kubernetes, hostPath: {path: /etc/kubernetes, type: Directory}}
+  - {name: kubelet-pki, hostPath: {path: /var/lib/kubelet/pki, type: Directory}}

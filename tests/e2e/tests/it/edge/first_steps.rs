@@ -1,0 +1,124 @@
+//! The steps of the README, without root.
+
+use std::process::Command;
+
+use e2e::{Bench, Process, Up, contains, free_ports, tombolo};
+
+use super::{PATIENCE, curl, wait_until};
+
+#[test]
+fn a_watch_and_lists_outlast_the_cloud_and_a_restart() {
+    let Some(bench) = Bench::find("edge::first_steps") else {
+        return;
+    };
+    let mut up = Up::start(&bench, &[]);
+    up.stay_here(&[]);
+    let (admin, folder) = (up.kubectl(), tempfile::tempdir().unwrap());
+    let folder = folder.path();
+    std::fs::write(folder.join("n"), up.ours(&["kubeconfig", "--node", "edge-1"])).unwrap();
+    let node = bench.kubectl(folder.join("n"));
+    contains(&node.run("auth whoami"), &["system:node:edge-1", "system:nodes"]);
+    contains(&node.try_run("get secrets -A").unwrap_err(), &["Forbidden"]);
+
+    let port = free_ports();
+    let own_port = (port + 1).to_string();
+    let line = format!(
+        "edge --kubeconfig n --node-name edge-1 --nodepool-name site-a --enable-dummy-if=false --root-dir R \
+         --disk-cache-path C --proxy-port {port} --serve-port {own_port} --proxy-secure-port {} --multiplexer-port {}",
+        port + 2,
+        port + 3
+    );
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let start = || Process::start("edge", tombolo(&bench, &words).current_dir(folder), folder);
+    let status = || {
+        let output = tombolo(&bench, &["edge", "status", "--serve-port", &own_port])
+            .output()
+            .unwrap();
+        Ok(String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
+    // kubectl does not start a watch again, so whatever it prints came over one.
+    let kubectl = |more: &[&str]| {
+        let mut command = bench.kubectl_command();
+        command.args([
+            "--kubeconfig",
+            "/dev/null",
+            "--server",
+            &format!("http://127.0.0.1:{port}"),
+        ]);
+        command.args(["get", "services", "-A"]).args(more);
+        command
+    };
+    let watch = |name: &str| {
+        let watch = Process::start(name, &mut kubectl(&["--watch"]), folder);
+        wait_until("the watch starts", "kubernetes", || Ok(watch.output()));
+        watch
+    };
+    let create = |name: &str, watch: &Process| {
+        admin.run(&format!("create service clusterip {name} --tcp 80"));
+        wait_until("the watch goes on", name, || Ok(watch.output()));
+    };
+    let list_offline = |wanted: &str| {
+        contains(
+            &wait_until("it is offline", "offline since", status),
+            &["services", "Queued writes"],
+        );
+        let output = kubectl(&[]).output().unwrap();
+        contains(
+            &String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+            &["CLUSTER-IP", wanted],
+        );
+    };
+
+    let mut edge = start();
+    wait_until("it is online", "online since", status);
+    let first = watch("first");
+    create("before", &first);
+    up.kill_and(|_| list_offline("before"));
+    create("between", &first);
+
+    let mut second = None;
+    up.kill_and(|_| {
+        assert!(edge.stop(PATIENCE).unwrap().success());
+        edge = start();
+        list_offline("between");
+        second = Some(watch("second"));
+    });
+    create("after", &second.unwrap());
+    contains(&status().unwrap(), &["online since"]);
+
+    let own = |path: &str, more: &[&str]| {
+        curl(
+            Command::new("curl"),
+            &[&[&*format!("http://127.0.0.1:{own_port}{path}")], more].concat(),
+        )
+    };
+    assert_eq!(own("/v1/healthz", &[]), ("200".to_owned(), "OK".to_owned()));
+    contains(
+        &own("/metrics", &[]).1,
+        &["node_yurthub_server_healthy_status{", "client=\"kubectl\""],
+    );
+    for (path, body, code) in [
+        ("/v1/token", "{}", "400"),
+        ("/v1/token", "{", "400"),
+        ("/v1/token", r#"{"jointoken": "abcdef.0123456789abcdef"}"#, "200"),
+        ("/v1/token", &"x".repeat(100_000), "413"),
+        (
+            "/openyurt.io/v1/namespaces/default/pods/missing/upgrade",
+            "",
+            "500",
+        ),
+        (
+            "/openyurt.io/v1/namespaces/default/pods/missing/imagepull",
+            "",
+            "500",
+        ),
+        (
+            "/openyurt.io/v1/namespaces/default/pods/%2e%2e/upgrade",
+            "",
+            "400",
+        ),
+    ] {
+        let answer = own(path, &["--data-binary", body]);
+        assert_eq!(answer.0, code, "{path}: {}", answer.1);
+    }
+}
