@@ -3,6 +3,7 @@
 
 pub mod agent;
 pub mod compat;
+pub mod conversion;
 pub mod edge;
 mod edge_status;
 pub mod flags;

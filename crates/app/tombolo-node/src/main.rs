@@ -4,10 +4,10 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use tombolo_node::agent::{self, AgentArgs};
-use tombolo_node::compat;
 use tombolo_node::edge::{self, EdgeArgs};
 use tombolo_node::flags::GlobalArgs;
 use tombolo_node::process::{Failure, complain, on_signal, prepare};
+use tombolo_node::{compat, conversion};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -33,6 +33,12 @@ enum Command {
     /// Runs the agent in a child cluster.
     #[command(version)]
     Agent(Box<AgentArgs>),
+    /// Makes this machine an edge node.
+    #[command(mut_arg("edge", |arg| arg.required(true)))]
+    Join(Box<convert::JoinArgs>),
+    /// Reverts this edge node.
+    #[command(mut_arg("edge", |arg| arg.required(true)))]
+    Leave(Box<convert::HostArgs>),
 }
 
 fn main() -> ExitCode {
@@ -41,6 +47,7 @@ fn main() -> ExitCode {
     let role = match &cli.command {
         Command::Edge(args) => Some(&args.log),
         Command::Agent(args) => Some(&args.log),
+        Command::Join(_) | Command::Leave(_) => None,
     };
     let prepared = prepare(cli.global.logging(role), &passed_over).map_err(Failure::Usage);
     match prepared.and_then(|()| run(cli.command)) {
@@ -57,6 +64,8 @@ fn run(command: Command) -> Result<(), Failure> {
         match command {
             Command::Edge(args) => edge::run(*args, on_signal()?).await,
             Command::Agent(args) => agent::run(*args, on_signal()?).await,
+            Command::Join(args) => Ok(conversion::join(&args, &mut std::io::stdout()).await?),
+            Command::Leave(args) => Ok(conversion::leave(&args, &mut std::io::stdout()).await?),
         }
     })
 }

@@ -12,6 +12,7 @@ use commands::{
     Namespaces, Order, Place, PlanOptions, Selection, Source, Target, Which, Words,
 };
 use jiff::SignedDuration;
+use tombolo_node::conversion;
 use tombolo_node::process::{self, on_signal};
 
 use crate::cli::{
@@ -149,6 +150,7 @@ fn on_loss(command: &PersonCommand) -> OnLoss {
         | PersonCommand::Crds(_) => OnLoss::Stop,
         PersonCommand::Rollout(args) if args.action == RolloutAction::Status => OnLoss::Stop,
         PersonCommand::Join(args) if args.print_rights => OnLoss::Stop,
+        PersonCommand::Join(args) if args.node.host.edge => OnLoss::GoOn,
         PersonCommand::Join(_) => OnLoss::Fail,
         PersonCommand::Diff(_) | PersonCommand::Plan(_) => OnLoss::GoOnTelling,
         PersonCommand::Apply(_)
@@ -261,6 +263,8 @@ async fn person(command: PersonCommand, out: &mut (dyn Write + Send)) -> Result<
         PersonCommand::Version(args) => {
             commands::version(&hub(&args).await?, env!("CARGO_PKG_VERSION"), out).await?;
         }
+        PersonCommand::Join(args) if args.node.host.edge => conversion::join(&args.node, out).await?,
+        PersonCommand::Leave(args) if args.node.edge => conversion::leave(&args.node, out).await?,
         PersonCommand::Join(args) => join(args, out).await?,
         PersonCommand::Leave(args) => leave(args, out).await?,
         PersonCommand::Backup(args) => recovery::backup(args, out).await?,
@@ -346,7 +350,7 @@ async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), 
 
 async fn leave(args: LeaveArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     let child = Place {
-        kubeconfig: Some(args.child_kubeconfig),
+        kubeconfig: args.child_kubeconfig,
         ..Place::default()
     };
     let child = Hub::connect(&child, Namespaces::Usual)

@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use clap::Args;
 
+/// The heading of all these flags in `--help`.
+pub const HELP_HEADING: &str = "Edge node";
+
 /// Which machine is converted or reverted, and how its services are controlled.
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Edge node")]
+#[command(next_help_heading = HELP_HEADING)]
 pub struct HostArgs {
     /// Act on this machine, a kubeadm node: `join` puts the edge proxy between its kubelet and the API server, and
     /// `leave` removes it.
@@ -42,7 +45,7 @@ pub struct HostArgs {
 
 /// How a node is converted.
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Edge node")]
+#[command(next_help_heading = HELP_HEADING)]
 #[group(id = "edge-join")]
 pub struct JoinArgs {
     /// The machine.

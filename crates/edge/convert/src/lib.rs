@@ -11,6 +11,6 @@ mod health;
 mod host;
 mod steps;
 
-pub use args::{HostArgs, JoinArgs};
+pub use args::{HELP_HEADING, HostArgs, JoinArgs};
 pub use error::Error;
 pub use steps::{join, leave};

@@ -39,7 +39,7 @@ pub struct Config {
     pub max_nodes_per_bucket: usize,
     /// Tombolo's own image, for the Pods that upgrade static Pods and convert nodes. Default none.
     pub image: Option<String>,
-    /// OpenYurt's node-servant image, which those Pods then run instead. Default none.
+    /// OpenYurt's node-servant image, which then upgrades static Pods instead. Default none.
     pub node_servant_image: Option<String>,
 }
 

@@ -354,16 +354,25 @@ pub(crate) struct KubeconfigArgs {
     pub(crate) hub: HubArgs,
 }
 
+/// Makes every flag for an edge node conflict with the flags for a cluster.
+fn edge_flags_exclude(others: &'static [&'static str]) -> impl Fn(clap::Arg) -> clap::Arg {
+    move |arg| match arg.get_help_heading() {
+        Some(convert::HELP_HEADING) => arg.conflicts_with_all(others),
+        _ => arg,
+    }
+}
+
 #[derive(Debug, Args)]
+#[command(mut_args(edge_flags_exclude(&["print_rights", "name", "parent_url", "image", "allow", "allow_all", "kubeconfig"])))]
 pub(crate) struct JoinArgs {
     /// Prints the agent's namespace, identities and permissions only; needs no hub.
     #[arg(long)]
     pub(crate) print_rights: bool,
     /// The name the cluster gets.
-    #[arg(long, required_unless_present = "print_rights")]
+    #[arg(long, required_unless_present_any = ["print_rights", "edge"])]
     pub(crate) name: Option<String>,
     /// The parent's address as the child sees it, such as `https://hub.example.com:6443`.
-    #[arg(long, required_unless_present = "print_rights", value_name = "URL")]
+    #[arg(long, required_unless_present_any = ["print_rights", "edge"], value_name = "URL")]
     pub(crate) parent_url: Option<ParentUrl>,
     /// The image with this program.
     #[arg(long, default_value = "tombolo:latest")]
@@ -377,17 +386,58 @@ pub(crate) struct JoinArgs {
     pub(crate) allow_all: bool,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
+    #[command(flatten)]
+    pub(crate) node: Box<convert::JoinArgs>,
 }
 
 #[derive(Debug, Args)]
+#[command(mut_args(edge_flags_exclude(&["child_kubeconfig", "keep_objects", "kubeconfig"])))]
 pub(crate) struct LeaveArgs {
     /// The kubeconfig of the cluster that leaves.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) child_kubeconfig: PathBuf,
+    #[arg(long, value_name = "FILE", required_unless_present = "edge")]
+    pub(crate) child_kubeconfig: Option<PathBuf>,
     /// Leaves what the fleet brought into the cluster where it is, running, as the cluster's own. Another hub that is
     /// joined then takes over what it sends of the same name.
     #[arg(long)]
     pub(crate) keep_objects: bool,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
+    #[command(flatten)]
+    pub(crate) node: Box<convert::HostArgs>,
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use crate::cli::Cli;
+
+    #[test]
+    fn the_flags_for_a_cluster_and_for_an_edge_node_do_not_mix() {
+        for (line, problem) in [
+            ("join --name a --parent-url https://hub", ""),
+            ("join --edge --nodepool-name a", ""),
+            ("join --edge", "--nodepool-name"),
+            ("join --edge --nodepool-name a --name a", "--name"),
+            (
+                "join --name a --parent-url https://hub --nodepool-name a",
+                "--nodepool-name",
+            ),
+            ("leave --child-kubeconfig k", ""),
+            ("leave --edge", ""),
+            ("leave", "--child-kubeconfig"),
+            ("leave --edge --keep-objects", "--keep-objects"),
+            ("leave --child-kubeconfig k --keep-labels", "--keep-labels"),
+            ("leave --edge --root r", "--systemctl"),
+            ("leave --edge --root r --systemctl s", ""),
+        ] {
+            let parsed = Cli::try_parse_from(["tombolo"].into_iter().chain(line.split(' ')));
+            let error = parsed.err().map(|error| error.to_string()).unwrap_or_default();
+            let first = error.split("Usage:").next().unwrap();
+            assert!(
+                first.contains(problem) && first.is_empty() == problem.is_empty(),
+                "{line}: {error}"
+            );
+        }
+    }
 }

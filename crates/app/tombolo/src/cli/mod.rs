@@ -133,9 +133,9 @@ pub(crate) enum PersonCommand {
     Logs(MemberArgs),
     /// Forwards local ports to a pod of a cluster: `port-forward --cluster NAME -n NAMESPACE POD PORT`.
     PortForward(MemberArgs),
-    /// Prints what a cluster needs to join.
+    /// Prints what a cluster needs to join; with --edge, makes this machine an edge node.
     Join(JoinArgs),
-    /// Takes a cluster out of the fleet, leaving nothing behind on either side.
+    /// Takes a cluster out of the fleet, leaving nothing behind on either side; with --edge, reverts this edge node.
     Leave(LeaveArgs),
     /// Writes a backup of the hub of a `tombolo up` to a file: all its objects at one moment, and its keys.
     ///

@@ -57,7 +57,7 @@ pub(crate) struct PoolsArgs {
     /// The image with this program, for the Pods that upgrade static Pods and convert nodes.
     #[arg(long)]
     image: Option<String>,
-    /// OpenYurt's node-servant image, which those Pods then run instead.
+    /// OpenYurt's node-servant image, which then upgrades static Pods instead.
     #[arg(long, value_name = "IMAGE")]
     node_servant_image: Option<String>,
     #[command(flatten)]
