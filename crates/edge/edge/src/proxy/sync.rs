@@ -289,7 +289,13 @@ impl Task {
         let response = self.request(source, &query, LEADER_WATCH_TIMEOUT).await?;
         let heartbeat = response.headers().get(HEARTBEAT_HEADER);
         let heartbeat = heartbeat.and_then(|value| value.to_str().ok()?.parse::<u8>().ok());
-        let silence = Duration::from_secs(heartbeat.map_or(seconds + 30, |period| 3 * u64::from(period)));
+        // YurtHub sends no heartbeats: only a new request shows whether such a leader is still there.
+        let is_probed = heartbeat.is_none() && matches!(source, Source::Leader { .. });
+        let silence = match heartbeat {
+            Some(period) => Duration::from_secs(3 * u64::from(period)),
+            None if is_probed => LEADER_WATCH_TIMEOUT,
+            None => Duration::from_secs(seconds + 30),
+        };
         let began = Instant::now();
         let mut catching_up = resumed && self.stream.phase() != Phase::Live;
         {
@@ -313,6 +319,7 @@ impl Task {
                     catching_up = false;
                     continue;
                 }
+                Err(_) if is_probed => return Ok(()),
                 Err(_) => return Err(Failure::unreachable("the watch went silent")),
             };
             let Some(chunk) = frame.data_ref() else { continue };

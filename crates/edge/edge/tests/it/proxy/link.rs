@@ -31,6 +31,8 @@ pub(super) struct State {
     pub compacted: u64,
     /// Nothing arrives, and nothing fails.
     pub is_silent: bool,
+    /// Leaders do not announce heartbeats, as with YurtHub.
+    pub hides_heartbeat: bool,
     /// Connections are refused.
     pub is_down: bool,
     /// Each open response holds a clone.
@@ -94,7 +96,10 @@ impl Link {
                 json!({"type": "ERROR", "object": ApiError::new(Reason::Expired, "too old").to_value()});
             return Ok(Response::new(format!("{event}\n").into()));
         }
-        let (head, body) = server(request.map(Body::from)).await.into_parts();
+        let (mut head, body) = server(request.map(Body::from)).await.into_parts();
+        if self.state().hides_heartbeat {
+            head.headers.remove("x-tombolo-heartbeat");
+        }
         let chunks = futures::stream::unfold(
             (self, body, held, false),
             async |(link, mut body, held, is_cut)| {

@@ -81,12 +81,18 @@ async fn the_leader_serves_only_callers_whom_the_cloud_allows() {
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_leaves_a_failing_leader_within_seconds_and_returns_without_a_list() {
-    for failure in ["reset", "silence", "no cloud"] {
+    for (failure, seconds) in [
+        ("reset", 0),
+        ("no cloud", 0),
+        ("silence", 6),
+        ("silence of YurtHub", 10),
+    ] {
         let world = led_by(1).await;
         let (leader, follower) = (world.node(1).await, world.node(2).await);
+        leader.pool_link.state().hides_heartbeat = failure.ends_with("YurtHub");
         let mut watch = watch_services(&follower).await;
         leader.pool_link.state().is_down = failure == "reset";
-        leader.pool_link.state().is_silent = failure == "silence";
+        leader.pool_link.state().is_silent = failure.starts_with("silence");
         leader.set_online(failure != "no cloud").await;
         if failure == "reset" {
             leader.pool_link.reset();
@@ -95,7 +101,7 @@ async fn a_follower_leaves_a_failing_leader_within_seconds_and_returns_without_a
         world.service("second", json!({})).await;
         watch.expect("ADDED second").await;
         assert!(
-            began.elapsed() <= Duration::from_secs(7),
+            began.elapsed().as_secs() <= seconds,
             "{failure}: {:?}",
             began.elapsed()
         );
