@@ -9,7 +9,7 @@ use memchr::memmem;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::cloud::MARK;
+use super::cloud::{Cloud, MARK};
 use super::node::{Node, PROTOBUF};
 use super::{TIME_LIMIT, until};
 
@@ -70,6 +70,19 @@ impl Clients {
         };
         clients.receive(RESOURCES.len() * services).await?;
         Ok(clients)
+    }
+
+    /// One client that watches the EndpointSlices without a proxy.
+    pub(super) async fn direct(cloud: &Cloud, slices: usize) -> anyhow::Result<Self> {
+        let ((sender, arrivals), mut watches) = (mpsc::unbounded_channel(), JoinSet::new());
+        watches.spawn(read_watch(cloud.watch_slices().await?, cloud.began, sender));
+        let mut client = Self {
+            count: 1,
+            arrivals,
+            _watches: watches,
+        };
+        client.receive(slices).await?;
+        Ok(client)
     }
 
     /// Waits until each client has had `events` more events, and returns all their delays in milliseconds.

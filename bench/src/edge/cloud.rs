@@ -134,6 +134,15 @@ impl Cloud {
             .await
     }
 
+    /// A watch of all EndpointSlices straight on the API server.
+    pub(super) async fn watch_slices(&self) -> anyhow::Result<hyper::body::Incoming> {
+        let (mut admin, path) = (self.admin.clone(), format!("{SLICES}?watch=true"));
+        Ok(admin
+            .send(Method::GET, &path, "application/json", bytes::Bytes::new())
+            .await?
+            .into_body())
+    }
+
     /// Makes node 0 the leader of the pool, as Yurt-Manager would.
     pub(super) async fn elect_leader(&self) -> anyhow::Result<()> {
         let name = format!("leader-hub-{POOL}");

@@ -203,6 +203,7 @@ impl Bench<'_> {
     }
 
     async fn alone(&self) -> anyhow::Result<String> {
+        let floor = self.direct_latency().await?;
         let (direct, forwarded) = self.forwarding().await.context("forwarded reads")?;
         let (list, catch_up, ready) = self.outage().await.context("an outage")?;
         let without = self.pool("leaderless").await.context("a pool without a leader")?;
@@ -210,6 +211,11 @@ impl Bench<'_> {
         let with = self.pool("pool").await.context("a pool with a leader")?;
         let Size { services, nodes, .. } = self.size;
         let rows = [
+            (
+                "p99 in the same burst with one watch straight on the API server, ms".into(),
+                floor,
+                Goal::None,
+            ),
             (
                 "gets a second straight from the API server".into(),
                 direct,
@@ -254,6 +260,13 @@ impl Bench<'_> {
             writeln!(text, "| {title} | {figure:.1} | {} |", judge(figure, goal))?;
         }
         Ok(text)
+    }
+
+    /// The part of the watch latency that no proxy can avoid.
+    async fn direct_latency(&self) -> anyhow::Result<f64> {
+        let mut client = Clients::direct(&self.cloud, self.size.services).await?;
+        self.cloud.update_slices(self.size.services / 2).await?;
+        Ok(quantile(&client.receive(self.size.services / 2).await?, 0.99))
     }
 
     /// Gets a second with the node's certificate, straight and through the proxy. No link is in between.
