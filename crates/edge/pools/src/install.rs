@@ -68,6 +68,12 @@ const NODE_RULES: &[Rule] = &[
 pub fn manifests(image: Option<&str>) -> Vec<Value> {
     let config = Config::default();
     let mut objects = edge_api::crds();
+    // A manager outside the cluster has set a URL, which cannot stay beside the Service.
+    for crd in &mut objects {
+        if let Some(client_config) = crd.pointer_mut("/spec/conversion/webhook/clientConfig") {
+            client_config["url"] = Value::Null;
+        }
+    }
     objects.extend(controller_roles(&config));
     objects.extend(proxy_objects());
     objects.push(json!({

@@ -169,6 +169,11 @@ pub(super) fn failover(site: &Site, first: &mut Replica) {
         .try_with_input("create -f -", &pool("v1beta2", "late", json!({})).to_string());
     contains(&refused.unwrap_err(), &["failed calling webhook"]);
 
+    // An upgrade, over the URLs that the first replica has registered.
+    let manifests = e2e::tombolo(&site.bench, &["install", "--components=edge"]).output();
+    let manifests = String::from_utf8(manifests.unwrap().stdout).unwrap();
+    site.kubectl
+        .with_input("apply --server-side --force-conflicts -f -", &manifests);
     let _second = site.start("second", &[]);
     site.await_object("node north-3", |it| it["metadata"]["labels"]["site"] == "north");
     assert_eq!(ca(), before);
