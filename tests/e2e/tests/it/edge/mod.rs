@@ -1,6 +1,7 @@
 //! The edge proxy as a process: on the embedded control plane, with certificates of a real one, under a real kubelet.
 
 mod certificates;
+mod clients;
 mod first_steps;
 mod kubelet;
 
