@@ -53,8 +53,9 @@ impl Record {
             .find(|owner| owner["controller"] == true)
             .unwrap_or(&Value::Null);
         let labels = metadata["labels"].as_object().into_iter().flatten();
-        let json =
+        let mut json =
             serde_json::to_string(object).map_err(|error| Error::Object(format!("{name:?}: {error}")))?;
+        json.shrink_to_fit();
         Ok(Self(Box::new(Columns {
             name: key("metadata.name", &metadata["name"])?.unwrap_or_default(),
             namespace: key("metadata.namespace", &metadata["namespace"])?.unwrap_or_default(),

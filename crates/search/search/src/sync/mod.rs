@@ -38,6 +38,8 @@ const FINALIZER: &str = "clusterpedia.io/cluster-synchro-controller";
 pub(crate) const SECRETS: ApiResource = ApiResource::namespaced("", "v1", "secrets", "Secret");
 /// Lists of all clusters at a time, each with a page in memory.
 const LISTS: usize = 32;
+/// Bytes of listed pages that are decoded and being written. The database has one writer, so more would only wait.
+const WRITING_BYTES: u32 = 4 << 20;
 /// Changes of a report within this time make one status write.
 const REPORT_DELAY: Duration = Duration::from_millis(100);
 /// Between two compactions of the journal. Every tenth also purges clusters that are gone.
@@ -51,6 +53,7 @@ struct Shared {
     env: Env,
     metrics: Metrics,
     lists: Semaphore,
+    writing: Semaphore,
 }
 
 pub(crate) fn describe(error: impl std::error::Error + 'static) -> String {
@@ -106,6 +109,7 @@ pub fn run(
                 env,
                 metrics,
                 lists: Semaphore::new(LISTS),
+                writing: Semaphore::new(WRITING_BYTES as usize),
             }),
             clusters: clusters.clone(),
             references: references.clone(),

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::cluster::Reporter;
 use super::report::State;
 use super::select::Wanted;
-use super::{Shared, describe};
+use super::{Shared, WRITING_BYTES, describe};
 
 /// Bytes of one page of a list. A page that is larger is asked for again with fewer objects.
 const PAGE_BYTES: usize = 32 << 20;
@@ -159,6 +159,8 @@ impl Syncer {
             ];
             let path = self.wanted.resource.path(None, None) + kubeio::query_string(&parameters).as_str();
             let body = self.member(fetch(&self.client, &path)).await?;
+            let bytes = body.len().min(WRITING_BYTES as usize) as u32;
+            let _writing = shared.writing.acquire_many(bytes).await;
             let page: Page<'_> =
                 serde_json::from_slice(&body).map_err(|error| unusable(&path, error.to_string()))?;
             self.set(State::Listing);
@@ -175,8 +177,10 @@ impl Syncer {
                     changes.push(Change::Put(record));
                 }
             }
+            let metadata = page.metadata;
+            drop(body);
             self.write(changes, "").await?;
-            let text = |field: &str| page.metadata[field].as_str().unwrap_or_default().to_owned();
+            let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
             token = text("continue");
             if token.is_empty() {
                 break text("resourceVersion");
