@@ -251,6 +251,20 @@ fn import(host: &Kubectl, planes: &[ControlPlane]) {
     }
 }
 
+/// Waits until the host serves search.
+fn write_search_kubeconfig(bench: &Bench, host: &ControlPlane, file: &Path, search: &Process) {
+    let kubeconfig = wait_for("the search API", LIMIT, || {
+        let mut command = tombolo(bench, &["kubeconfig", "--search", "--kubeconfig"]);
+        let printed = command.arg(host.kubeconfig()).output().unwrap();
+        if printed.status.success() {
+            Ok(printed.stdout)
+        } else {
+            Err(format!("{printed:?}\n{}", search.output()))
+        }
+    });
+    std::fs::write(file, kubeconfig).unwrap();
+}
+
 #[test]
 fn real_clusters_are_searched_through_a_real_host_on_both_databases() {
     let Some(bench) = Bench::find("real_clusters_are_searched_through_a_real_host_on_both_databases") else {
@@ -296,18 +310,7 @@ fn real_clusters_are_searched_through_a_real_host_on_both_databases() {
         };
         let mut process = start();
         let file = folder.path().join("search.kubeconfig");
-        wait_for("the search API", LIMIT, || {
-            let printed = tombolo(&bench, &["kubeconfig", "--search", "--kubeconfig"])
-                .arg(planes[0].kubeconfig())
-                .output()
-                .unwrap();
-            std::fs::write(&file, &printed.stdout).unwrap();
-            printed
-                .status
-                .success()
-                .then_some(())
-                .ok_or_else(|| format!("{printed:?}\n{}", process.output()))
-        });
+        write_search_kubeconfig(&bench, &planes[0], &file, &process);
         let search = bench.kubectl(&file);
         await_rows(
             &search,
