@@ -15,6 +15,7 @@ set -euo pipefail
 GW=10.77.0.1
 if [ "${1:-}" = site ]; then
   shift
+  unset HTTPS_PROXY https_proxy HTTP_PROXY http_proxy # nothing outside can be reached
   # The shell stays, as process 1, to reap orphans.
   exec unshare --net --mount --pid --fork --mount-proc --kill-child bash -ec '
     mount -t tmpfs tmpfs /run; touch /run/realkube-site

@@ -73,6 +73,8 @@ const PRODUCTS: [&str; 4] = ["edge", "fleet", "plane", "search"];
 /// Imports between them that are tolerated, and what ends each.
 const PRODUCT_IMPORTS: [(&str, &str, &str); 1] =
     [("testplane", "api", "it installs the fleet's CRDs, for tests only")];
+/// What the program for small machines must not link: a control plane or a database.
+const NOT_ON_NODES: [&str; 3] = ["apiserver", "rusqlite", "tokio-postgres"];
 const MOST_LINES: usize = 1_000;
 
 pub(crate) fn run() -> anyhow::Result<()> {
@@ -81,6 +83,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     problems.extend(graph.layer_problems());
     problems.extend(graph.product_problems());
     problems.extend(graph.purity_problems());
+    problems.extend(graph.node_problems());
     problems.extend(graph.lint_problems()?);
     problems.extend(graph.third_party_problems(&built()?));
     problems.extend(file_problems()?);
@@ -311,6 +314,16 @@ impl Graph {
             }
         }
         problems
+    }
+
+    fn node_problems(&self) -> Vec<String> {
+        let name = |id: &str| self.packages[id].name.as_str();
+        let node = self.ours.iter().filter(|id| name(id) == "tombolo-node");
+        node.flat_map(|id| self.closure(id))
+            .map(name)
+            .filter(|needed| NOT_ON_NODES.contains(needed))
+            .map(|needed| format!("tombolo-node is for small machines, but its graph holds {needed}"))
+            .collect()
     }
 
     fn third_party_problems(&self, built: &BTreeSet<String>) -> Vec<String> {

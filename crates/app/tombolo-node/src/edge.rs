@@ -440,6 +440,20 @@ mod tests {
     }
 
     #[test]
+    fn the_unit_and_the_static_pod_have_valid_command_lines() {
+        let unit = include_str!("../../../../deploy/edge/tombolo-edge.service");
+        let (_, flags) = unit.split_once("tombolo-node edge").unwrap();
+        let (flags, _) = flags.split_once("$EXTRA_ARGS").unwrap();
+        let flags = flags.replace('\\', "").replace("${NODE_NAME}", "n");
+        read(&flags.replace("${NODEPOOL_NAME}", "p")).unwrap();
+
+        let pod = codec::yaml::parse_one(include_str!("../../../../deploy/edge/static-pod.yaml")).unwrap();
+        let command = pod["spec"]["containers"][0]["command"].as_array().unwrap();
+        let flags: Vec<&str> = command[2..].iter().map(|word| word.as_str().unwrap()).collect();
+        read(&flags.join(" ").to_lowercase()).unwrap();
+    }
+
+    #[test]
     fn pool_scope_resources_add_to_the_defaults() {
         let config = read(&format!(
             "{GOOD} --pool-scope-resources g/v2/r,/v1/services,/v1/nodes"

@@ -102,3 +102,6 @@ fn read(bootstrap: &Bootstrap) -> Result<(Access, String), BoxError> {
         Bootstrap::Token(_) => Err("the proxy rotates its own certificate".into()),
     }
 }
+
+#[cfg(test)]
+mod tests;

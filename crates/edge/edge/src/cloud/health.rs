@@ -74,12 +74,13 @@ async fn attempt(server: &Server, path: &str, limit: Duration) -> Result<(), Str
     let request = Request::get(path).header(header::USER_AGENT, crate::USER_AGENT);
     let request = request.body(Bytes::new()).map_err(|error| error.to_string())?;
     let (carrier, received) = (server.carrier(), server.received());
-    let reading = async {
+    // In a task, so that on a slow link the handshake goes on and the next attempt finds its connection.
+    let reading = tokio::spawn(async move {
         let (parts, body) = carrier(Identity::Node, request).await?.into_parts();
         body.read(1 << 20).await?;
         Ok::<_, rest::BoxError>(parts.status)
-    };
-    match timeout(limit, reading).await {
+    });
+    match timeout(limit, async { reading.await? }).await {
         Ok(Ok(StatusCode::UNAUTHORIZED)) => Err("it rejects the node's credential (401)".to_owned()),
         Ok(Ok(status)) if status.is_server_error() => Err(format!("it answers {status}")),
         Ok(Ok(_)) => Ok(()),

@@ -175,6 +175,22 @@ async fn a_link_that_is_full_but_delivers_stays_online() {
     assert_eq!(list.into_body().read(100).await.unwrap().len(), 60);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_handshake_that_takes_longer_than_a_probe_still_completes() {
+    let connected = Arc::new(tokio::sync::OnceCell::new());
+    let cloud = Cloud::from_fn(Env::system(), String::new(), move |_, _| {
+        let connected = Arc::clone(&connected);
+        Box::pin(async move {
+            connected.get_or_init(|| sleep(Duration::from_secs(5))).await;
+            Ok(Response::default())
+        })
+    });
+    tokio::select! {
+        () = cloud.probe("/lease", Probing::default()) => unreachable!(),
+        () = sleep(Duration::from_secs(10)) => assert!(cloud.is_online()),
+    }
+}
+
 #[test]
 fn a_peer_is_never_shown_a_token() {
     assert_eq!(

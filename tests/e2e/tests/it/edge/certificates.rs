@@ -1,8 +1,9 @@
 //! From a bootstrap token to rotated certificates, signed by kube-controller-manager; and the dummy interface.
 
+use std::path::Path;
 use std::process::Command;
 
-use e2e::{ControlPlane, Process, Site, contains, tombolo, wait_for};
+use e2e::{Bench, ControlPlane, Process, Site, contains, tombolo, wait_for};
 
 use super::{PATIENCE, approve, curl, wait_until};
 
@@ -64,7 +65,6 @@ fn a_token_brings_certificates_that_rotate_and_last_through_an_offline_start() {
         let words: Vec<&str> = line.split_whitespace().collect();
         Process::start("edge", tombolo(&bench, &words).current_dir(&folder), &folder)
     };
-    let get = |words: &[&str]| curl(Command::new("curl"), words);
 
     let wrong = start(&format!("sha256:{}", "0".repeat(64)));
     wait_until("another CA is refused", "no CA matches", || Ok(wrong.output()));
@@ -112,18 +112,7 @@ fn a_token_brings_certificates_that_rotate_and_last_through_an_offline_start() {
             &["system:bootstrap:abcdef"],
         );
     }
-    for (path, code) in [
-        ("v1/healthz", "200"),
-        ("metrics", "200"),
-        ("pods", "403"),
-        ("v1/status", "403"),
-    ] {
-        assert_eq!(
-            get(&[&format!("http://10.77.0.1:10267/{path}")]).0,
-            code,
-            "{path}"
-        );
-    }
+    only_health_and_metrics_are_public();
 
     // The proxy rotates with its own certificate, and both the cloud and its clients see the new ones.
     admin.run("-n kube-system delete secret bootstrap-token-abcdef");
@@ -149,14 +138,7 @@ fn a_token_brings_certificates_that_rotate_and_last_through_an_offline_start() {
     });
     assert!(!edge.output().contains("0123456789abcdef"));
 
-    let printed = tombolo(&bench, &["kubeconfig", "--node", "n2"])
-        .env("KUBECONFIG", copy_of(&plane, &folder))
-        .output();
-    std::fs::write(folder.join("n2"), printed.unwrap().stdout).unwrap();
-    contains(
-        &bench.kubectl(folder.join("n2")).run("auth whoami"),
-        &["system:node:n2"],
-    );
+    node_kubeconfig(&bench, &plane, &folder);
 
     assert!(edge.stop(PATIENCE).unwrap().success());
     contains(&shell("ip link show hub-dummy0"), &["does not exist"]);
@@ -167,8 +149,34 @@ fn a_token_brings_certificates_that_rotate_and_last_through_an_offline_start() {
     });
 }
 
-/// The administrator's kubeconfig where no CA key lies beside it.
-fn copy_of(plane: &ControlPlane, folder: &std::path::Path) -> std::path::PathBuf {
+fn get(words: &[&str]) -> (String, String) {
+    curl(Command::new("curl"), words)
+}
+
+fn only_health_and_metrics_are_public() {
+    for (path, code) in [
+        ("v1/healthz", "200"),
+        ("metrics", "200"),
+        ("pods", "403"),
+        ("v1/status", "403"),
+    ] {
+        assert_eq!(
+            get(&[&format!("http://10.77.0.1:10267/{path}")]).0,
+            code,
+            "{path}"
+        );
+    }
+}
+
+/// From a copy of the administrator's kubeconfig: with no CA key beside it, the cluster must sign.
+fn node_kubeconfig(bench: &Bench, plane: &ControlPlane, folder: &Path) {
     std::fs::copy(plane.kubeconfig(), folder.join("admin")).unwrap();
-    folder.join("admin")
+    let printed = tombolo(bench, &["kubeconfig", "--node", "n2"])
+        .env("KUBECONFIG", folder.join("admin"))
+        .output();
+    std::fs::write(folder.join("n2"), printed.unwrap().stdout).unwrap();
+    contains(
+        &bench.kubectl(folder.join("n2")).run("auth whoami"),
+        &["system:node:n2"],
+    );
 }

@@ -85,7 +85,10 @@ fn a_watch_and_lists_outlast_the_cloud_and_a_restart() {
     });
     create("after", &second.unwrap());
     contains(&status().unwrap(), &["online since"]);
+    admin_routes(&own_port);
+}
 
+fn admin_routes(own_port: &str) {
     let own = |path: &str, more: &[&str]| {
         curl(
             Command::new("curl"),

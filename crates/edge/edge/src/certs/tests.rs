@@ -1,0 +1,108 @@
+use std::path::Path;
+
+use jiff::SignedDuration;
+use rest::pki::Authority;
+use tokio::time::sleep;
+
+use super::store::Store;
+use super::*;
+
+struct Cluster {
+    ca: Authority,
+    env: Env,
+    folder: tempfile::TempDir,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let env = Env::system();
+        let ca = Authority::create("ca", env.now(), &env).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        files::write(&folder.path().join("pki/ca.crt"), ca.certificate_pem().as_bytes()).unwrap();
+        Self { ca, env, folder }
+    }
+
+    fn root(&self) -> &Path {
+        self.folder.path()
+    }
+
+    fn issue(&self, node: &str, seconds: i64) -> Certificate {
+        let (user, life) = (format!("system:node:{node}"), SignedDuration::from_secs(seconds));
+        Certificate::of(&self.ca.issue_client(&user, &[], life, &self.env).unwrap()).unwrap()
+    }
+
+    /// Nothing is sent to the server.
+    async fn connect(&self, bootstrap: Bootstrap) -> Result<(Credentials, Cloud), BoxError> {
+        let mut config = Config::for_node("n1", "a");
+        (config.root_dir, config.bootstrap) = (self.root().to_owned(), bootstrap);
+        config.servers = vec!["https://127.0.0.1:1".to_owned()];
+        Credentials::connect(Arc::new(config), &self.env).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rotated_file_is_used_and_a_broken_one_changes_nothing() {
+    let cluster = Cluster::new();
+    let (pem, kubeconfig) = (
+        cluster.root().join("kubelet.pem"),
+        cluster.root().join("kubelet.conf"),
+    );
+    let text = "current-context: c\ncontexts: [{name: c, context: {cluster: c, user: u}}]\n\
+        clusters: [{name: c, cluster: {server: 'https://127.0.0.1:1', certificate-authority: pki/ca.crt}}]\n\
+        users: [{name: u, user: {client-certificate: kubelet.pem, client-key: kubelet.pem}}]\n";
+    files::write(&kubeconfig, text.as_bytes()).unwrap();
+    let of_kubelet = Bootstrap::KubeletCertificate {
+        ca_file: cluster.root().join("pki/ca.crt"),
+        certificate_file: pem.clone(),
+    };
+    for bootstrap in [Bootstrap::Kubeconfig(kubeconfig), of_kubelet] {
+        let error = cluster.connect(bootstrap.clone()).await.unwrap_err();
+        assert!(Chain(&*error).to_string().contains("kubelet.pem"), "{error}");
+
+        let [first, second] = [(); 2].map(|()| cluster.issue("n1", 3_600).pem.expose().to_owned());
+        files::write(&pem, first.as_bytes()).unwrap();
+        let (credentials, cloud) = cluster.connect(bootstrap).await.unwrap();
+        let expected = Access::with_certificate(cluster.ca.certificate_pem(), &second);
+        for content in [Some(&*second), Some(&first[..first.len() / 2]), None] {
+            match content {
+                Some(content) => files::write(&pem, content.as_bytes()).unwrap(),
+                None => std::fs::remove_file(&pem).unwrap(),
+            }
+            tokio::select! {
+                () = credentials.run(&cloud) => unreachable!(),
+                () = sleep(RELOAD_PERIOD * 2) => assert_eq!(cloud.access().user["client-key-data"], expected.user["client-key-data"]),
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_expired_certificate_starts_the_proxy_and_a_posted_token_is_kept() {
+    let cluster = Cluster::new();
+    Store::new(cluster.root(), "yurthub").save(&cluster.issue("n1", -1), cluster.env.now());
+    let connecting = cluster.connect(Bootstrap::Token(crate::config::TokenBootstrap::default()));
+    let connected = tokio::time::timeout(Duration::from_secs(60), connecting).await;
+    let (credentials, cloud) = connected.unwrap().unwrap();
+    credentials.set_token("abcdef.0123456789abcdef", &cloud).unwrap();
+    let (saved, _) = Access::from_kubeconfig(&cluster.root().join("bootstrap-hub.conf")).unwrap();
+    assert_eq!(saved.user["token"], "abcdef.0123456789abcdef");
+    assert_eq!(saved.ca_pem, cluster.ca.certificate_pem());
+}
+
+#[test]
+fn only_the_newest_certificate_is_kept_and_only_a_whole_one_of_this_node_is_loaded() {
+    let cluster = Cluster::new();
+    let store = Store::new(cluster.root(), "yurthub");
+    for second in [0, 0, 1] {
+        let certificate = cluster.issue("n1", 3_600);
+        store.save(&certificate, jiff::Timestamp::from_second(second).unwrap());
+        assert_eq!(store.load("n1").unwrap().pem, certificate.pem);
+        assert_eq!(std::fs::read_dir(cluster.root().join("pki")).unwrap().count(), 3);
+    }
+    assert!(store.current().is_symlink() && store.load("n2").is_none());
+    let whole = files::read(&store.current()).unwrap();
+    for length in [0, 100, whole.len() - 100] {
+        std::fs::write(store.current(), &whole[..length]).unwrap();
+        assert!(store.load("n1").is_none(), "{length}");
+    }
+}
