@@ -33,6 +33,8 @@ pub struct MemberConfig {
     pub token: String,
     /// As [`Settings::encryption_config`]: the Secrets that are distributed to it lie in its folder too.
     pub encryption_config: Option<PathBuf>,
+    /// Its agent's Helm program.
+    pub helm: helm::Helm,
 }
 
 /// Starts a member in a folder; it joins `parent`.
@@ -81,6 +83,7 @@ pub async fn start_member(
     let mut told = agent::Config::new(parent.url.clone(), config.token, format!("{name}_embedded"));
     told.cluster_name = Some(name.clone());
     told.cluster_labels = config.labels;
+    told.helm = config.helm;
     told.use_metrics_server = true;
     told.report_interval = REPORT_INTERVAL;
     told.collect_interval = REPORT_INTERVAL / 2;

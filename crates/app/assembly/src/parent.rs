@@ -107,6 +107,7 @@ pub(crate) fn start_roles(
     env: &Env,
     without: &[Role],
     queues: &Metrics,
+    helm: &helm::Helm,
     tasks: &mut Supervisor,
 ) -> Hub {
     let shutdown = tasks.shutdown().clone();
@@ -140,6 +141,7 @@ pub(crate) fn start_roles(
     if !without.contains(&Role::Controllers) {
         let controlling = controllers::Config {
             queue_metrics: queues.clone(),
+            helm: helm.clone(),
             ..controllers::Config::default()
         };
         let counted = controlling.metrics.clone();

@@ -55,6 +55,8 @@ pub struct UpConfig {
     pub without: Vec<Role>,
     /// What is chosen about the hub's control plane.
     pub settings: Settings,
+    /// The Helm program of the controllers and of the simulated members.
+    pub helm: helm::Helm,
     /// What is chosen about search.
     pub search: SearchConfig,
 }
@@ -213,6 +215,7 @@ async fn start_members(
     let token = bootstrap_token(&parent.administrator(), env).await?;
     for name in &names {
         let member = MemberConfig {
+            helm: config.helm.clone(),
             name: name.clone(),
             nodes: NODES,
             labels: [(demo::LABEL.0.to_owned(), demo::LABEL.1.to_owned())].into(),
@@ -269,7 +272,7 @@ async fn start_roles(
         .server
         .metrics()
         .hook(move |text| text.push_str(&served.render()));
-    let hub = parent::start_roles(parent, env, &config.without, &queues, roles);
+    let hub = parent::start_roles(parent, env, &config.without, &queues, &config.helm, roles);
     if has_pools {
         pools::start(parent, env, &queues, roles).await?;
     }

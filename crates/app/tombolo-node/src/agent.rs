@@ -150,6 +150,8 @@ pub struct AgentArgs {
     /// Reads usage from metrics.k8s.io.
     #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     use_metrics_server: bool,
+    #[command(flatten, next_help_heading = "Helm")]
+    helm: crate::helm::HelmArgs,
 }
 
 /// Runs the agent until `shutdown`.
@@ -235,6 +237,7 @@ pub fn agent_config(args: &AgentArgs, env: &Env) -> anyhow::Result<::agent::Conf
         direct_access: args.predictor_direct_access,
         port: args.predictor_port,
     };
+    config.helm = args.helm.in_member();
     config.check()?;
     Ok(config)
 }

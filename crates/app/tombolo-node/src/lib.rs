@@ -7,5 +7,6 @@ pub mod conversion;
 pub mod edge;
 mod edge_status;
 pub mod flags;
+pub mod helm;
 pub mod process;
 pub mod status;

@@ -160,6 +160,7 @@ fn controllers_config(args: &ControllersArgs, env: &Env) -> anyhow::Result<::con
     config.own_kinds = args.replica_path.iter().cloned().collect();
     config.election = election(&args.role, names::CONTROLLERS, env)?;
     config.settle = args.settle;
+    config.helm = args.helm.on_hub();
     Ok(config)
 }
 

@@ -479,6 +479,7 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
 fn up_config(args: UpArgs) -> anyhow::Result<UpConfig> {
     Ok(UpConfig {
         search: args.search.config()?,
+        helm: args.helm.on_hub(),
         data_dir: args.data_dir,
         listen: args.listen,
         members: args.members.unwrap_or(if args.demo { 3 } else { 0 }),

@@ -72,6 +72,8 @@ pub struct Config {
     pub cluster_cidr: Option<String>,
     /// How many Descriptions are worked on at once. Default 2.
     pub workers: usize,
+    /// The Helm program. Default none.
+    pub helm: helm::Helm,
     /// Leader election: how long a record is respected. Default 15 s.
     pub lease_duration: Duration,
     /// Leader election: how long renewing is tried. Default 10 s.
@@ -218,6 +220,7 @@ impl Config {
             service_cidr: None,
             cluster_cidr: None,
             workers: 2,
+            helm: helm::Helm::default(),
             lease_duration: Duration::from_secs(15),
             renew_deadline: Duration::from_secs(10),
             retry_period: Duration::from_secs(2),

@@ -3,7 +3,7 @@
 //!
 //! Decisions are pure functions over snapshots ([`identity`], [`registration`], [`report`], …);
 //! the shells around them hold the clients. It is given clients and connectors and builds none from files, so the
-//! same code runs in a simulation. Deliberately absent: placing, overrides, Helm, the parent's side of registration.
+//! same code runs in a simulation. Deliberately absent: placing, overrides, the parent's side of registration.
 
 mod config;
 mod credentials;

@@ -52,6 +52,7 @@ pub(crate) struct Session {
 
 impl Session {
     /// Works until `shutdown`, or until the session is of no use any more.
+    #[expect(clippy::too_many_lines, reason = "a list of the session's parts")]
     pub(crate) async fn run(self, shutdown: &CancellationToken) -> Result<End, Error> {
         let Self {
             config,
@@ -91,7 +92,7 @@ impl Session {
             cluster_id: cluster_id.clone(),
         };
         let exports = Exports::new(&env, &child, &parent, &membership.namespace);
-        let (duty, duties) = watch::channel(None);
+        let ((duty, duties), (chart_duty, chart_duties)) = (watch::channel(None), watch::channel(None));
         let deployer = Deployer::new(Parts {
             parent: parent.clone(),
             child: child.clone(),
@@ -104,6 +105,16 @@ impl Session {
             metrics: config.metrics.deployer.clone(),
             env: env.clone(),
         });
+        let releases = helm::Releases {
+            helm: config.helm.clone(),
+            parent: parent.clone(),
+            child: child.clone(),
+            namespace: membership.namespace.clone(),
+            descriptions: deployer.descriptions(),
+            approval: None,
+            component: names::AGENT,
+            env: env.clone(),
+        };
         let lifetime = config.token_lifetime;
         let renewed = renewal::renewed(&parent, &*connector, &cluster_id, &membership, lifetime, &env);
         let dialer: Arc<dyn Dialer> = match built_in {
@@ -125,7 +136,10 @@ impl Session {
                 over.cancelled().await;
             }
         };
-        let mut deploying = std::pin::pin!(deployer.run(over.clone()));
+        let mut deploying = std::pin::pin!(futures::future::join(
+            deployer.run(over.clone()),
+            releases.run(chart_duties, over.clone())
+        ));
         tokio::select! {
             biased;
             () = shutdown.cancelled() => {
@@ -137,12 +151,12 @@ impl Session {
             }
             lost = heartbeat.run() => Ok(End::Lost(lost)),
             membership = renewed => Ok(End::Renewed(membership)),
-            () = &mut deploying => Ok(End::Stopped),
+            _ = &mut deploying => Ok(End::Stopped),
             () = publisher.run() => Ok(End::Stopped),
             () = tunnel => Ok(End::Stopped),
             () = exports.run(config.gates.exports(), &over) => Ok(End::Stopped),
             () = exchange::announce(&parent, &managed, lifetime, &membership) => Ok(End::Stopped),
-            () = follow_mode(&config, &managed, &duty) => Ok(End::Stopped),
+            () = follow_mode(&config, &managed, &duty, &chart_duty) => Ok(End::Stopped),
         }
     }
 }
@@ -158,12 +172,22 @@ fn itself(parent: &Client, namespace: &str, cluster_id: &str) -> Cache {
 }
 
 /// Tells what to do about Descriptions, as long as the ManagedCluster may change its mode: for ever.
-async fn follow_mode(config: &Config, managed: &Cache, duty: &watch::Sender<Option<Duty>>) {
+async fn follow_mode(
+    config: &Config,
+    managed: &Cache,
+    duty: &watch::Sender<Option<Duty>>,
+    chart_duty: &watch::Sender<Option<helm::Duty>>,
+) {
     managed.ready().await;
     let mut changes = managed.subscribe();
     loop {
         let now = Some(duty_of(config, managed.list().first().map(|cluster| &**cluster)));
         duty.send_if_modified(|told| std::mem::replace(told, now) != now);
+        chart_duty.send_replace(match now {
+            Some(Duty::Deploy) => Some(helm::Duty::Deploy),
+            Some(Duty::Release) => Some(helm::Duty::Uninstall),
+            Some(Duty::Observe | Duty::Prune) | None => None,
+        });
         changes.next().await;
     }
 }

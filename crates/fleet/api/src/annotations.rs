@@ -93,3 +93,13 @@ pub const RETRY: &str = "apps.tombolo.io/retry";
 pub const UNDO: &str = "apps.tombolo.io/undo";
 /// On a Secret that holds a piece of a version, Tombolo's own: its Subscription, as `NAMESPACE/NAME`.
 pub const REVISION_OF: &str = "apps.tombolo.io/revision-of";
+/// On a Base, Tombolo's own: a digest of the spec of its Helm Description. A child can write the Description, but not this.
+pub const CHARTS_DIGEST: &str = "apps.tombolo.io/charts-digest";
+/// On Helm's Secret of a revision in a member, Tombolo's own: digests of the chart reference and of the values.
+pub const RELEASE_INPUTS: &str = "apps.tombolo.io/release-inputs";
+/// On a HelmRelease, Tombolo's own: the resourceVersion of its copy of the pull secret. A change retries a failed release.
+pub const PULL_SECRET_VERSION: &str = "apps.tombolo.io/pull-secret-version";
+/// On the copy of a pull secret, Tombolo's own: the generation of the HelmRelease that it was copied for.
+pub const PULL_SECRET_GENERATION: &str = "apps.tombolo.io/release-generation";
+/// On the copy of a pull secret, Tombolo's own: why it is empty.
+pub const PULL_SECRET_ERROR: &str = "apps.tombolo.io/pull-secret-error";

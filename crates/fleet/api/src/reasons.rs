@@ -84,7 +84,7 @@ pub const SYNCED: &str = "Synced";
 
 /// Event (warning).
 pub const BAD_SCHEDULING_RESULT: &str = "BadSchedulingResult";
-/// Event (warning): nobody executes charts. One of ours.
+/// Event (warning): charts are not installed because there is no `helm` program. One of ours.
 pub const CHARTS_NOT_EXECUTED: &str = "ChartsNotExecuted";
 /// Event (warning).
 pub const CHART_LOCATE_FAILURE: &str = "ChartLocateFailure";

@@ -82,6 +82,8 @@ pub struct Config {
     pub settle: Duration,
     /// Where what Rollouts may go back to is kept, beside the Manifests. Default `clusternet-reserved`.
     pub reserved_namespace: String,
+    /// The Helm program, which looks for charts and installs them in Push mode. Default none.
+    pub helm: helm::Helm,
     /// The Lease to hold while working; none in a process that is alone. Default none.
     pub election: Option<ElectorConfig>,
     /// What is counted of applying into children; whoever keeps a clone can show it.
@@ -102,6 +104,7 @@ impl Default for Config {
             multi_cluster_service: false,
             settle: settle::DEFAULT,
             reserved_namespace: api::names::RESERVED_NAMESPACE.to_owned(),
+            helm: helm::Helm::default(),
             election: None,
             metrics: ::deployer::Metrics::default(),
             queue_metrics: kubeio::controller::Metrics::default(),

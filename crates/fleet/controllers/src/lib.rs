@@ -6,6 +6,7 @@
 //! | `clusterlifecycle` | heartbeats → condition and taints; a deleted ManagedCluster leaves the fleet ([`lifecycle`]) |
 //! | `deployer` | Subscription → Base → Description, status back, protection of templates ([`deployer`]) |
 //! | | Description → child, where the parent applies ([`push`]) |
+//! | | HelmChart → its status; pull secrets → the clusters' namespaces |
 //! | `clusterdiscovery` | clusters of Cluster API → the agent in them ([`discovery`]) |
 //! | `serviceimport` | ServiceImport → Service with the endpoints of all clusters that export it ([`services`]) |
 //!
@@ -16,6 +17,7 @@ mod config;
 pub mod deployer;
 pub mod discovery;
 pub mod fuzz;
+mod helm_charts;
 mod index;
 pub mod lifecycle;
 pub mod push;
@@ -117,7 +119,8 @@ async fn run_term(config: &Config, clients: &Clients, context: Context) {
             };
             tokio::join!(
                 deployer::run(&shared, config, &sealer, stop),
-                push::run(&shared, &config.metrics, &sealer.ring, stop)
+                push::run(&shared, &config.metrics, &sealer.ring, stop),
+                helm_charts::run(&shared, stop)
             );
         }
     };

@@ -30,6 +30,7 @@ pub(crate) struct Shared {
     pub(crate) context: Context,
     /// The gate `ClusterInit`: approval and life cycle read it.
     pub(crate) cluster_init: bool,
+    pub(crate) helm: helm::Helm,
     /// By plural; each kind once.
     caches: BTreeMap<String, Cache>,
 }
@@ -86,6 +87,7 @@ impl Shared {
             env: context.env().clone(),
             context: context.clone(),
             cluster_init: config.cluster_init,
+            helm: config.helm.clone(),
             caches,
         }
     }

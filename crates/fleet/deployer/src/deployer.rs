@@ -1,6 +1,5 @@
 //! The loop over Descriptions: applies, prunes, removes, reports.
 
-mod decline;
 mod deploy;
 mod observe;
 mod orphans;
@@ -132,6 +131,11 @@ impl Deployer {
         }
     }
 
+    /// The child's Descriptions, for whoever deploys their charts.
+    pub fn descriptions(&self) -> Cache {
+        self.descriptions.clone()
+    }
+
     /// Works until `shutdown`, then finishes what is under way.
     pub async fn run(self, shutdown: CancellationToken) {
         tokio::select! {
@@ -207,9 +211,6 @@ impl Deployer {
         };
         let result = match self.descriptions.get_key(&key) {
             None => self.prune(&key, duty).await,
-            Some(description) if description["spec"]["deployer"] == "Helm" => {
-                self.decline(&key, &description, duty).await
-            }
             Some(description) if description["spec"]["deployer"] != "Generic" => Ok(Outcome::Done),
             Some(description) => match (duty, meta::is_deleting(&description)) {
                 (Duty::Deploy, false) => self.deploy(&key, &description).await,

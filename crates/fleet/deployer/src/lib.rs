@@ -2,14 +2,13 @@
 //! inside (`Pull`), and for the controllers, which do it from the parent (`Push`).
 //!
 //! Pure: [`plan`] (which objects), `desired` (their content), `step` (what to do about one), `fields` (which fields are
-//! ours), `drift`, `finished`, `order`, `disposal` (what may be deleted), [`charts`] and [`outcome`]. With a client: `apply`
+//! ours), `drift`, `finished`, `order`, `disposal` (what may be deleted) and [`outcome`]. With a client: `apply`
 //! and `write` for one object, [`Removal`], `watches`, [`contents`] for what a Description only refers to, [`find`] for
 //! everything that was applied, and [`Deployer`], the loop over Descriptions.
 //! Deliberately absent: whose turn it is (`distribution::sync`; here it comes in as a [`Duty`]), where the clients come
-//! from, and Helm: of charts it is said that nobody executes them.
+//! from, and charts, which `helm` deploys.
 
 mod apply;
-pub mod charts;
 pub mod contents;
 mod deployer;
 mod desired;

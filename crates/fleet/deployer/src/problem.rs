@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use api::{annotations, reasons};
+use api::annotations;
 use kubeio::ObjectKey;
 use machinery::{ApiResource, Reason};
 use runtime::Chain;
@@ -102,8 +102,6 @@ pub enum Problem {
         /// Its finalizers, in words.
         waits_for: String,
     },
-    /// A chart, which nobody here executes.
-    NotExecuted(String),
     /// Nobody can bring anything into the child, or take it out, and why.
     NoWay(String),
 }
@@ -168,7 +166,6 @@ impl Problem {
             Self::Refused { .. } => "Refused",
             Self::Unreachable { .. } => "Unreachable",
             Self::NotGone { .. } => "Removing",
-            Self::NotExecuted(_) => reasons::CHARTS_NOT_EXECUTED,
             Self::NoWay(_) => "NoWay",
         }
     }
@@ -258,12 +255,6 @@ impl fmt::Display for Problem {
             Self::Refused { id, message } => write!(f, "{id}: {message}"),
             Self::Unreachable { id, message } => write!(f, "{id}: the cluster does not answer: {message}"),
             Self::NotGone { id, waits_for } => write!(f, "{id}: its deletion waits for {waits_for}"),
-            Self::NotExecuted(chart) => {
-                write!(
-                    f,
-                    "{chart} is not deployed: charts are not executed by this agent"
-                )
-            }
             Self::NoWay(why) => f.write_str(why),
         }
     }

@@ -17,6 +17,7 @@ use crate::floor;
 use crate::labels as names;
 use crate::overrides::{self, Applied, OverrideError, Overrides};
 use crate::pack::{self, Item, PackError, Packing, TooLarge};
+use crate::release;
 use crate::version::Version;
 
 /// The longest reason that is kept with a Base, in bytes, and the longest list of overrides with a Description.
@@ -252,6 +253,14 @@ fn describe(
         plan.push(Action::warning(view.base, reason, why.clone()));
         why
     })?;
+    let charts = wanted
+        .iter()
+        .find(|it| it["spec"]["deployer"] == Deployer::Helm.as_str());
+    let digest = charts.map(release::digest);
+    if meta::annotation(view.base, annotations::CHARTS_DIGEST) != digest.as_deref() {
+        let patch = json!({"metadata": {"annotations": {annotations::CHARTS_DIGEST: digest}}});
+        plan.push(Action::patch(&apps::BASES, view.base, patch));
+    }
     // What a Description refers to is there before it.
     for object in pieces {
         let resource = payloads::PAYLOADS;

@@ -20,8 +20,8 @@ pub(crate) struct Trouble {
 
 /// Whether a feed's template can go out, and if not, why.
 ///
-/// Charts are verified by a Clusternet controller, where there is one; of one that nobody looked for, its agent will say
-/// more.
+/// A chart waits until its version range is resolved. One that our controllers did not find goes out and fails by itself,
+/// so that it holds up no other feed; one that Clusternet's did not find is held back, as there.
 pub(crate) fn trouble(feed: &Feed, template: Option<&Value>) -> Option<Trouble> {
     // One that is deleted while it is in use stays in force until it goes.
     let in_force =
@@ -35,9 +35,15 @@ pub(crate) fn trouble(feed: &Feed, template: Option<&Value>) -> Option<Trouble> 
     if !feed.is_chart() {
         return None;
     }
+    if crate::chart::is_pending(template) {
+        return Some(Trouble {
+            reason: reasons::VERIFYING_HELM_CHART.to_owned(),
+            note: crate::chart::resolving(feed, api::chart_version::of(template)),
+        });
+    }
     let status = &template["status"];
     match status["phase"].as_str().unwrap_or_default() {
-        "NotFound" => Some(Trouble {
+        "NotFound" if status["observedGeneration"].is_null() => Some(Trouble {
             reason: reasons::HELM_CHART_NOT_FOUND.to_owned(),
             note: format!(
                 "{feed} is not found: {}",

@@ -10,6 +10,7 @@
 pub mod action;
 pub mod base;
 pub mod change_set;
+pub mod chart;
 mod defaults;
 pub mod description;
 pub mod division;

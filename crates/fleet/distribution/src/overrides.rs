@@ -7,10 +7,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use api::annotations::CHANGE_SET;
-use api::clusters;
+use api::apps::HelmChartSpec;
+use api::{chart_version, clusters};
 use machinery::meta;
 use machinery::patch::{self, PatchError};
 use machinery::selector::LabelSelector;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::division::{self, Division};
@@ -153,13 +155,14 @@ pub fn chart(
     chart: &Value,
     applied: &mut Applied,
 ) -> Result<(String, Value), OverrideError> {
-    let (mut values, mut changes) = (Value::Null, Value::Null);
+    let (mut values, mut changes, mut last) = (Value::Null, Value::Null, None);
     for policy in policies(overrides, feed)? {
         for item in items(policy) {
             let Some(value) = value_of(policy, item)? else {
                 continue;
             };
             if item["overrideChart"] == true && item["type"] == "Helm" {
+                last = Some((policy, item));
                 if changes.is_null() {
                     changes = value;
                 } else {
@@ -176,9 +179,36 @@ pub fn chart(
         spec.remove("chart");
         spec.remove("targetNamespace");
     }
-    let mut chart = chart.clone();
-    if changes.is_object() {
+    let frozen = crate::chart::frozen(chart);
+    let original = chart;
+    let mut chart = frozen.clone();
+    if let Some((policy, item)) = last.filter(|_| changes.is_object()) {
         patch::merge_patch(&mut chart, &changes);
+        let read = |it: &Value| HelmChartSpec::deserialize(&it["spec"]);
+        if let (Ok(_), Err(problem)) = (read(&frozen), read(&chart)) {
+            return Err(error(
+                policy,
+                item,
+                Problem::Patch(format!("spec of {feed}: {problem}")),
+            ));
+        }
+        // Ranges are resolved in the chart's own repository only.
+        let range = chart_version::of(&chart).to_owned();
+        if changes["spec"].get("version").is_some()
+            && !chart_version::is_exact(&range)
+            && chart["spec"]["repo"] == frozen["spec"]["repo"]
+        {
+            if crate::chart::is_override_pending(original, &range) {
+                return Err(error(
+                    policy,
+                    item,
+                    Problem::Patch(crate::chart::resolving(feed, &range)),
+                ));
+            }
+            if let Some(version) = crate::chart::override_version(&frozen, &range) {
+                chart["spec"]["version"] = version.into();
+            }
+        }
     }
     strip(&mut chart);
     strip_chart(&mut chart);

@@ -119,16 +119,18 @@ fn changes_charts_but_neither_their_name_nor_their_home() {
         "O3, O4"
     );
     // Nothing there to be taken out.
-    for nothing in [
-        "metadata: {labels: {a: b}}",
-        "{spec: {repo: https://b}}",
-        "{spec: 1}",
-    ] {
+    for nothing in ["metadata: {labels: {a: b}}", "{spec: {repo: https://b}}"] {
         let policies = [policy("p", 1, &chart_feed(), &[chart_over(nothing)])];
         assert!(
             chart(&local(&policies), &chart_feed(), &object, &mut Applied::default()).is_ok(),
             "O4 {nothing}"
         );
+    }
+    // What no HelmRelease could hold is the override's error.
+    for broken in ["{spec: 1}", "{spec: {version: 1.2}}", "{spec: {wait: soon}}"] {
+        let policies = [policy("p", 1, &chart_feed(), &[chart_over(broken)])];
+        let error = chart(&local(&policies), &chart_feed(), &object, &mut Applied::default()).unwrap_err();
+        assert!(error.to_string().contains("invalid type"), "{error}");
     }
 }
 

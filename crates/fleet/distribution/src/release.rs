@@ -1,12 +1,13 @@
-//! Description of charts → HelmReleases, one a chart, for an agent that executes them.
+//! Description of charts → HelmReleases, one a chart, for whoever deploys into the cluster.
 
 use std::sync::Arc;
 
-use api::{apps, finalizers, reasons};
+use api::{annotations, apps, finalizers, reasons};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use machinery::meta::{self, OwnerReference};
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 
 use crate::action::{Action, Next, Plan, correction};
 use crate::labels as names;
@@ -71,6 +72,37 @@ pub fn plan(view: &View<'_>) -> Plan {
         ));
     }
     plan
+}
+
+/// The name of the copy of a HelmRelease's pull secret, which lies beside it.
+pub fn pull_secret_name(release: &str) -> String {
+    format!("{release}-pull")
+}
+
+/// What a Base notes of its Description of charts.
+pub(crate) fn digest(description: &Value) -> String {
+    let content = ["charts", "raw", "chartRaw"].map(|field| &description["spec"][field]);
+    let hash = Sha256::digest(json!(content).to_string());
+    hash.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// The HelmChart, after overrides, that a HelmRelease was made of; `None` unless the Description is what its Base made,
+/// and the release has the chart and the values that the Description says.
+pub fn rendered_from(base: &Value, description: &Value, release: &Value) -> Option<Value> {
+    if meta::annotation(base, annotations::CHARTS_DIGEST)? != digest(description) {
+        return None;
+    }
+    let wanted = build(description).ok()?;
+    let index = wanted
+        .iter()
+        .position(|it| meta::name(it) == meta::name(release))?;
+    let fields = ["repo", "chart", "version", "chartPullSecret", "overrides"];
+    let mut chart: Value =
+        serde_json::from_slice(&api::secret::decode(&description["spec"]["chartRaw"][index])?).ok()?;
+    // An override may have changed the chart's own metadata.
+    chart["metadata"] = description["spec"]["charts"][index].clone();
+    let is_same = |field: &&str| wanted[index]["spec"][*field] == release["spec"][*field];
+    fields.iter().all(is_same).then_some(chart)
 }
 
 /// Gives a release that is there what it lacks.
@@ -146,6 +178,21 @@ fn release(description: &Value, chart: &Value, values: &[u8], object: &Value) ->
         }
     }
     spec["releaseName"] = json!(text("name"));
+    let name = format!(
+        "{}-{}-{}",
+        meta::name(description),
+        text("namespace"),
+        text("name")
+    );
+    if spec["chartPullSecret"]["name"]
+        .as_str()
+        .is_some_and(|it| !it.is_empty())
+    {
+        spec["chartPullSecret"] =
+            json!({"namespace": meta::namespace(description), "name": pull_secret_name(&name)});
+    } else if let Some(spec) = spec.as_object_mut() {
+        spec.remove("chartPullSecret");
+    }
     let values = values.trim_ascii();
     if !values.is_empty() {
         spec["overrides"] = json!(BASE64.encode(values));
@@ -159,7 +206,7 @@ fn release(description: &Value, chart: &Value, values: &[u8], object: &Value) ->
         "apiVersion": apps::HELM_RELEASES.api_version(), "kind": apps::HELM_RELEASES.kind,
         "metadata": {
             "namespace": meta::namespace(description),
-            "name": format!("{}-{}-{}", meta::name(description), text("namespace"), text("name")),
+            "name": name,
             "labels": labels, "finalizers": [finalizers::APP],
             "ownerReferences": [owner.to_value()],
         },
@@ -298,6 +345,35 @@ mod tests {
         let sql = release(&world, "mysql");
         assert_eq!(sql["spec"]["releaseName"], Value::Null);
         assert_eq!(meta::controller(&sql).unwrap().uid, "d");
+    }
+
+    #[test]
+    fn what_a_child_has_edited_is_not_taken_for_rendered() {
+        let mut world = World::default();
+        let mut private = mysql();
+        private["spec"]["chartPullSecret"] = json!({"name": "login"});
+        private["metadata"]["namespace"] = json!("overridden");
+        describe(&mut world, &[(private.clone(), "")]);
+        world.apply(&pass(&world));
+        let description = Value::clone(world.get(&apps::DESCRIPTIONS, NAMESPACE, NAME).unwrap());
+        let base = json!({"metadata": {"annotations": {annotations::CHARTS_DIGEST: digest(&description)}}});
+        let sql = release(&world, "mysql");
+        let copy = json!({"namespace": NAMESPACE, "name": format!("{NAME}-foo-mysql-pull")});
+        assert_eq!(sql["spec"]["chartPullSecret"], copy);
+        let found = rendered_from(&base, &description, &sql).unwrap();
+        assert_eq!(
+            (meta::namespace(&found), &found["spec"]),
+            ("foo", &private["spec"])
+        );
+
+        let mut edited = sql.clone();
+        edited["spec"]["repo"] = json!("https://other");
+        assert_eq!(rendered_from(&base, &description, &edited), None);
+        private["spec"]["chartPullSecret"]["name"] = json!("another");
+        let mut edited = description.clone();
+        edited["spec"]["chartRaw"][0] = json!(BASE64.encode(private.to_string()));
+        assert_eq!(rendered_from(&base, &edited, &sql), None);
+        assert_eq!(rendered_from(&json!({}), &description, &sql), None);
     }
 
     #[test]

@@ -378,7 +378,7 @@ fn objects(feeds: &[Feed]) -> usize {
     feeds.iter().filter(|feed| !feed.is_chart()).count()
 }
 
-/// What agents that execute no charts say about them, each saying once.
+/// What deployers without a Helm program say about charts, each saying once.
 fn declined(descriptions: &[Arc<Tally>]) -> BTreeSet<&str> {
     let says = |description: &Value| {
         let mut conditions = description["status"]["conditions"]

@@ -21,7 +21,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::feed::{self, Feed};
 use crate::labels as names;
-use crate::overrides;
+use crate::{chart, overrides};
 
 /// The most bytes that a piece may have, compressed. A Secret may have a little more.
 pub const PIECE_LIMIT: usize = 1_000_000;
@@ -92,7 +92,14 @@ impl Version {
         for feed in &feeds {
             let found = template(feed);
             match (feed::trouble(feed, found.as_deref()), found) {
-                (None, Some(found)) => templates.push((feed.clone(), content_of(&found))),
+                (None, Some(found)) => {
+                    if feed.is_chart() {
+                        let ranges = chart::override_ranges(globalizations, feed);
+                        let pending = ranges.iter().filter(|it| chart::is_override_pending(&found, it));
+                        problems.extend(pending.map(|it| chart::resolving(feed, it)));
+                    }
+                    templates.push((feed.clone(), content_of(&found)));
+                }
                 (trouble, _) => problems.extend(trouble.map(|it| it.note)),
             }
         }
@@ -281,9 +288,11 @@ pub fn secret_name(piece: &str) -> String {
 /// What of a template is distributed: of a Manifest what it wraps, of a chart all but what its use changes.
 fn content_of(template: &Value) -> Value {
     if meta::kind(template) == feed::HELM_CHART {
-        let mut chart = template.clone();
+        let frozen = chart::frozen(template);
+        let mut chart = frozen.clone();
         overrides::strip(&mut chart);
         overrides::strip_chart(&mut chart);
+        chart::keep_resolutions(&frozen, &mut chart);
         return chart;
     }
     json!({

@@ -54,6 +54,7 @@ impl Hub {
     async fn start(folder: &Path, listen: &str, replace_authority: bool) -> Self {
         let kubeconfig = folder.join("kubeconfig");
         let config = UpConfig {
+            helm: helm::Helm::default(),
             search: assembly::SearchConfig::default(),
             data_dir: folder.to_owned(),
             listen: listen.parse().unwrap(),
@@ -215,6 +216,7 @@ impl Member {
 
     async fn named(name: &str, folder: &Path, parent: &HttpsParent, token: String) -> Self {
         let config = MemberConfig {
+            helm: helm::Helm::default(),
             encryption_config: None,
             name: name.to_owned(),
             nodes: 2,

@@ -317,7 +317,11 @@ impl Edits {
             home.or_default().push(localization);
         }
         for resource in [HELM_CHARTS, MANIFESTS] {
-            for template in self.made(&resource, listed(hub, &resource, None, "").await?) {
+            for mut template in self.made(&resource, listed(hub, &resource, None, "").await?) {
+                if resource == HELM_CHARTS {
+                    // Nobody resolves the version range of an edit that is only planned.
+                    template = Arc::new(distribution::chart::frozen(&template));
+                }
                 world.templates.insert(&template);
                 world.feeds.extend(Feed::of_template(&template));
             }

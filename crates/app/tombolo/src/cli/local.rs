@@ -49,6 +49,8 @@ pub(crate) struct UpArgs {
     pub(crate) without: Vec<RoleName>,
     #[command(flatten)]
     pub(crate) plane: PlaneArgs,
+    #[command(flatten, next_help_heading = "Helm")]
+    pub(crate) helm: tombolo_node::helm::HelmArgs,
     #[command(flatten, next_help_heading = "Search")]
     pub(crate) search: super::search::SearchArgs,
 }

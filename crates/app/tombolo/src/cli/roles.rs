@@ -123,4 +123,6 @@ pub(crate) struct ControllersArgs {
     /// (ServiceImports get what clusters export).
     #[arg(long, default_value = "", env = "TOMBOLO_FEATURE_GATES")]
     pub(crate) feature_gates: String,
+    #[command(flatten, next_help_heading = "Helm")]
+    pub(crate) helm: tombolo_node::helm::HelmArgs,
 }

@@ -509,17 +509,33 @@ async fn what_two_descriptions_want_alike_is_shared_and_goes_with_the_last() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_chart_is_declined_and_its_release_let_go() {
+async fn without_helm_a_chart_says_how_to_get_it_and_can_be_deleted() {
     let (world, agent) = World::joined().await;
     let releases = &apps::HELM_RELEASES;
+    let spec = json!({"repo": "https://charts.example.com", "chart": "sql", "targetNamespace": "foo"});
     let description = json!({
         "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Description",
         "metadata": {"name": "app-helm", "namespace": NAMESPACE, "finalizers": [finalizers::APP]},
-        "spec": {"deployer": "Helm", "charts": [{"namespace": "foo", "name": "sql"}], "raw": ["IA=="], "chartRaw": ["e30="]},
+        "spec": {"deployer": "Helm", "charts": [{"namespace": "foo", "name": "sql"}], "raw": ["IA=="],
+            "chartRaw": [api::secret::encode(json!({"spec": spec}).to_string())]},
     });
     let description = world
         .parent
         .create(&apps::DESCRIPTIONS, Some(NAMESPACE), &description)
+        .await
+        .unwrap();
+    world.phase("app-helm", "Pending").await;
+
+    // The parent makes the release a little later.
+    let owner = machinery::meta::OwnerReference::controller_of(&description).to_value();
+    let release = json!({
+        "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmRelease", "spec": spec,
+        "metadata": {"name": "app-helm-foo-sql", "finalizers": [finalizers::APP], "ownerReferences": [owner],
+            "labels": {labels::CONFIG_UID: description["metadata"]["uid"]}},
+    });
+    world
+        .parent
+        .create(releases, Some(NAMESPACE), &release)
         .await
         .unwrap();
     let described = world.phase("app-helm", "Failure").await;
@@ -528,29 +544,10 @@ async fn a_chart_is_declined_and_its_release_let_go() {
         "ChartsNotExecuted"
     );
     let why = described["status"]["reason"].as_str().unwrap();
-    assert!(why.contains("HelmChart foo/sql is not deployed"), "{why}");
-
-    // The parent makes the release a little later.
-    let release = json!({
-        "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmRelease",
-        "metadata": {"name": "app-helm-foo-sql", "finalizers": [finalizers::APP],
-            "labels": {labels::CONFIG_UID: description["metadata"]["uid"]}},
-        "spec": {"repo": "https://charts.example.com", "chart": "sql", "targetNamespace": "foo"},
-    });
-    world
-        .parent
-        .create(releases, Some(NAMESPACE), &release)
-        .await
-        .unwrap();
-    world
-        .wait(
-            &world.parent,
-            releases,
-            Some(NAMESPACE),
-            "app-helm-foo-sql",
-            |it| it["status"]["phase"] == "unknown" && it["status"]["description"].is_string(),
-        )
-        .await;
+    assert!(
+        why.starts_with("HelmChart foo/sql: ") && why.contains("--helm-binary"),
+        "{why}"
+    );
     let name = "app-helm";
     world
         .delete(&world.parent, &apps::DESCRIPTIONS, Some(NAMESPACE), name)

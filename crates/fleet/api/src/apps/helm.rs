@@ -1,5 +1,7 @@
 //! HelmChart and HelmRelease.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::ByteString;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -37,7 +39,7 @@ pub struct HelmOptions {
     /// Address of the repository: http, https or oci.
     #[schemars(extend("pattern" = REPOSITORY))]
     pub repo: String,
-    /// Secret with `username` and `password` for the repository.
+    /// Secret with `username` and `password` for the repository, its CA as `ca.crt`, or both.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chart_pull_secret: Option<PullSecret>,
     /// Plain HTTP for an OCI registry.
@@ -45,7 +47,7 @@ pub struct HelmOptions {
     pub plain_http: Option<bool>,
     /// Name of the chart.
     pub chart: String,
-    /// Version of the chart; the newest if not given.
+    /// Version or version range of the chart; the newest if not given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// Make the target namespace.
@@ -92,7 +94,7 @@ pub struct PullSecret {
     /// Its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Its namespace.
+    /// Its namespace; that of the HelmChart if not given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
 }
@@ -115,9 +117,18 @@ pub struct HelmChartStatus {
     /// Whether it was found.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<HelmChartPhase>,
-    /// Why not.
+    /// Why it was not found, or could not be looked for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// The version that `spec.version` resolved to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// What the version ranges in overrides of this chart resolved to; empty for one that could not be resolved.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub override_versions: BTreeMap<String, String>,
+    /// The generation that this is about.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observed_generation: Option<i64>,
 }
 
 /// Whether a chart was found.
@@ -163,11 +174,20 @@ pub struct HelmReleaseStatus {
     /// Helm's word for where it stands.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<String>,
-    /// The chart's notes.
+    /// The chart's notes, or the error of a failed operation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notes: Option<String>,
     /// Number of the revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::apps::plain_integer")]
     pub version: Option<i64>,
+    /// The chart version of that revision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chart_version: Option<String>,
+    /// The namespace that the release was installed in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    /// The generation that this is about.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observed_generation: Option<i64>,
 }

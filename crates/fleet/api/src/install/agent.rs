@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::add_probes;
+use super::{add_probes, add_scratch_volume};
 use crate::names::{AGENT, SYSTEM_NAMESPACE};
 use crate::secret;
 
@@ -84,5 +84,6 @@ pub fn agent(options: &AgentOptions<'_>) -> Value {
         },
     });
     add_probes(&mut deployment, STATUS_PORT);
+    add_scratch_volume(&mut deployment);
     deployment
 }

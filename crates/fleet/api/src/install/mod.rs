@@ -86,6 +86,18 @@ fn binding(name: &str, namespace: &str, role_kind: &str, role: &str, subjects: V
     })
 }
 
+/// Gives a Deployment with a read-only root file system a `/tmp`, where Helm keeps what it downloads.
+fn add_scratch_volume(deployment: &mut Value) {
+    let push =
+        |list: &mut Value, item: Value| *list = machinery::json::items(list).cloned().chain([item]).collect();
+    let pod = &mut deployment["spec"]["template"]["spec"];
+    push(&mut pod["volumes"], json!({"name": "tmp", "emptyDir": {}}));
+    push(
+        &mut pod["containers"][0]["volumeMounts"],
+        json!({"name": "tmp", "mountPath": "/tmp"}),
+    );
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

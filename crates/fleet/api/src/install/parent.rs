@@ -364,6 +364,9 @@ fn deployments(image: &str, hub_port: u16) -> Vec<Value> {
             },
         });
         add_probes(&mut deployment, port);
+        if name == CONTROLLERS {
+            super::add_scratch_volume(&mut deployment);
+        }
         deployment
     };
     let mut hub = deployment(

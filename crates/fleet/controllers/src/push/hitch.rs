@@ -123,9 +123,7 @@ fn hitch(applies: sync::Deployer, lack: Option<String>, deleting: bool) -> Optio
 fn plan(description: &Value, why: String, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let deleting = meta::is_deleting(description);
-    if description["spec"]["deployer"] != "Generic"
-        || (deleting && !meta::has_finalizer(description, finalizers::APP))
-    {
+    if deleting && !meta::has_finalizer(description, finalizers::APP) {
         return plan;
     }
     let problems = [Problem::NoWay(why.clone())];
@@ -218,6 +216,6 @@ mod tests {
         }
         let mut charts = applied;
         charts["spec"]["deployer"] = json!("Helm");
-        assert_eq!(plan(&charts, "no token".to_owned(), now), Plan::default());
+        assert!(plan(&charts, "no token".to_owned(), now).writes());
     }
 }

@@ -1,7 +1,7 @@
 //! Description → child, from the parent: for clusters whose sync mode says that the parent applies, and those whose agent
 //! applies and leaves what is wanted no longer to the parent.
 //!
-//! Each such cluster has a [`deployer::Deployer`] here, the very one that agents run. It reaches
+//! Each such cluster has a [`deployer::Deployer`] and a [`helm::Releases`] here, the very ones that agents run. It reaches
 //! the child with the credential that the agent published, through the hub's proxy or straight ([`way`]); a new
 //! credential replaces its client at once.
 
@@ -27,6 +27,7 @@ use tokio::task::JoinSet;
 
 use self::hitch::Hitches;
 use self::way::{Link, Way};
+use crate::helm_charts::rendered_from;
 use crate::shared::Shared;
 
 /// How many Descriptions of one cluster are worked on at once.
@@ -186,7 +187,7 @@ fn duty_of(cluster: &Value) -> Option<Duty> {
 
 /// A child, as it is looked for.
 struct Child<'a> {
-    shared: &'a Shared,
+    shared: &'a Arc<Shared>,
     hitches: &'a Hitches,
     namespace: &'a str,
     link: &'a Link,
@@ -216,7 +217,7 @@ async fn push(child: &Child<'_>, duty: Duty, metrics: &Metrics, stop: &Cancellat
         };
         let deployer = Deployer::new(Parts {
             parent: shared.client.clone(),
-            child: client,
+            child: client.clone(),
             namespace: namespace.to_owned(),
             contents: contents.clone(),
             duty: watch::channel(Some(duty)).1,
@@ -227,7 +228,24 @@ async fn push(child: &Child<'_>, duty: Duty, metrics: &Metrics, stop: &Cancellat
             env: shared.env.clone(),
         });
         let over = stop.child_token();
-        let mut running = pin!(until(&over, namespace, deployer.run(over.clone())));
+        let approver = Arc::clone(shared);
+        let releases = helm::Releases {
+            helm: shared.helm.clone(),
+            parent: shared.client.clone(),
+            child: client,
+            namespace: namespace.to_owned(),
+            descriptions: deployer.descriptions(),
+            approval: Some(Arc::new(move |release| {
+                rendered_from(&approver, release).is_some()
+            })),
+            component: names::CONTROLLERS,
+            env: shared.env.clone(),
+        };
+        let chart_duty = watch::channel((duty == Duty::Deploy).then_some(helm::Duty::Deploy)).1;
+        let deploying = async {
+            tokio::join!(deployer.run(over.clone()), releases.run(chart_duty, over.clone()));
+        };
+        let mut running = pin!(until(&over, namespace, deploying));
         let other_way = async {
             while find(link, &published) == Ok(way.clone()) {
                 changes.next().await;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::{annotations, apps, reasons};
+use machinery::json::items;
 use machinery::{meta, resource};
 use serde_json::Value;
 
@@ -99,7 +100,8 @@ impl Report {
                     ..Feed::from_value(chart)
                 };
                 let why = (!applied).then_some("is not deployed");
-                rows.insert(identity(&chart), Row::silent(why));
+                // Clusternet's agent reports no chart by itself.
+                rows.entry(identity(&chart)).or_insert_with(|| Row::silent(why));
             }
         }
         let generic = || own.iter().filter(|it| it["spec"]["deployer"] != "Helm");
@@ -217,6 +219,9 @@ fn has_replicas(feed: &Feed) -> bool {
 pub(super) fn row(entry: &Value, description: &Value) -> Row {
     let feed = Feed::from_value(entry);
     let status = &entry["observedStatus"];
+    if feed.is_chart() {
+        return chart_row(status, description);
+    }
     let number = |field: &str| status[field].as_i64().unwrap_or(0);
     // What an object's controller has not seen yet, its status is not about.
     let seen = number("observedGeneration") >= entry["generation"].as_i64().unwrap_or(1);
@@ -293,21 +298,55 @@ pub(super) fn row(entry: &Value, description: &Value) -> Row {
     let why = (!available)
         .then(|| late().unwrap_or_else(|| why(&feed, status, &numbers) + &health::workload_cause(status)));
     Row {
-        why: why.or_else(|| is_set.then(|| outdated(&feed, description, &numbers))?),
+        why: why.or_else(|| is_set.then(|| outdated(entry, description, &numbers))?),
         numbers,
         ..Row::default()
     }
 }
 
+/// A deployed chart is available if the workloads of its release are, and has the sum of their replicas.
+fn chart_row(status: &Value, description: &Value) -> Row {
+    let mut sum = Row::default();
+    for entry in items(&status["workloads"]) {
+        let workload = Feed::from_value(entry);
+        if workload.is_chart() {
+            continue;
+        }
+        let Row { why, numbers, .. } = row(entry, description);
+        let ready = numbers.get("readyReplicas").copied().unwrap_or(0);
+        let lacking = entry["spec"]["replicas"]
+            .as_i64()
+            .filter(|wanted| ready < *wanted);
+        let why = if entry["observedStatus"].is_null() {
+            Some("is missing".to_owned())
+        } else {
+            why.or_else(|| Some(format!("has {ready} of {} replicas", lacking?)))
+        };
+        sum.why = sum
+            .why
+            .or_else(|| Some(format!("is not ready: {workload} {}", why?)));
+        for (field, n) in numbers
+            .into_iter()
+            .filter(|(field, _)| *field != "observedGeneration")
+        {
+            let total = sum.numbers.entry(field).or_insert(0);
+            // The sum is written to a field of 32 bits.
+            *total = total.saturating_add(n).min(i32::MAX.into());
+        }
+    }
+    sum
+}
+
 /// What a StatefulSet or DaemonSet, whose pods are all ready, has yet to replace, as `kubectl rollout status` counts.
-fn outdated(feed: &Feed, description: &Value, numbers: &Numbers) -> Option<String> {
+fn outdated(entry: &Value, description: &Value, numbers: &Numbers) -> Option<String> {
     let number = |field: &str| numbers.get(field).copied().unwrap_or(0);
     let (replicas, updated) = (number("replicas"), number("updatedReplicas"));
     // The usual case needs no decoding, which would be done for every cluster at every report.
     if updated >= replicas.max(1) {
         return None;
     }
-    let object = moves::object(description, feed).unwrap_or_default();
+    // The workload of a chart is in no Description, and brings what is needed of its spec.
+    let object = moves::object(description, &Feed::from_value(entry)).unwrap_or_else(|| entry.clone());
     let strategy = &object["spec"]["updateStrategy"];
     let spared = strategy["rollingUpdate"]["partition"].as_i64().unwrap_or(0);
     // Between an old pod and its successor the status counts neither.
@@ -344,5 +383,58 @@ fn why(feed: &Feed, status: &Value, numbers: &Numbers) -> String {
         format!("has {} replica(s) missing", number("unavailableReplicas"))
     } else {
         "cannot create or delete pods".to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_chart_is_as_available_as_its_workloads() {
+        let workload = |kind: &str, spec: Value, ready: i64, updated: i64| {
+            let status = json!({"observedGeneration": 2, "replicas": 2, "readyReplicas": ready, "availableReplicas": ready,
+                "updatedReplicas": updated});
+            json!({"apiVersion": "apps/v1", "kind": kind, "namespace": "a", "name": "b", "generation": 2, "spec": spec,
+                "observedStatus": status})
+        };
+        let fine = workload("Deployment", json!({"replicas": 2}), 2, 2);
+        let on_delete = json!({"replicas": 2, "updateStrategy": {"type": "OnDelete"}});
+        for (second, why, ready) in [
+            (fine.clone(), "", 4),
+            (
+                workload("Deployment", json!({"replicas": 2}), 1, 2),
+                "Deployment a/b has 1 of 2 replicas",
+                3,
+            ),
+            (
+                workload("Deployment", json!({"replicas": 5}), 2, 2),
+                "Deployment a/b has 2 of 5 replicas",
+                4,
+            ),
+            (
+                workload("StatefulSet", json!({"replicas": 2}), 2, 1),
+                "StatefulSet a/b has 1 of 2 replicas updated",
+                4,
+            ),
+            (workload("StatefulSet", on_delete, 2, 1), "", 4),
+            (
+                json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "namespace": "a", "name": "b"}),
+                "DaemonSet a/b is missing",
+                2,
+            ),
+        ] {
+            let row = chart_row(&json!({"workloads": [fine, second]}), &json!({}));
+            let found = row.why.unwrap_or_default();
+            assert_eq!(
+                (
+                    found.trim_start_matches("is not ready: "),
+                    row.numbers["readyReplicas"]
+                ),
+                (why, ready)
+            );
+        }
     }
 }

@@ -1,0 +1,97 @@
+//! What is read of a chart's archive: its version and its CRDs. Nothing is unpacked to disk.
+
+use std::io::{self, Read};
+
+use codec::yaml::{self, Duplicates};
+use flate2::read::GzDecoder;
+use machinery::meta;
+use serde_json::Value;
+
+/// The most bytes that an archive is unpacked to, as in Helm.
+const UNPACKED_LIMIT: u64 = 100 << 20;
+
+/// Why an archive cannot be read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the chart's archive cannot be read: {0}")]
+pub struct Unreadable(String);
+
+/// The version in `Chart.yaml`.
+///
+/// # Errors
+/// The archive is none, or names no version.
+pub fn version(archive: &[u8]) -> Result<String, Unreadable> {
+    let found = documents(archive, |path| matches!(path, ["Chart.yaml"]))?;
+    match found.first().map(|chart| &chart["version"]) {
+        Some(Value::String(version)) => Ok(version.clone()),
+        Some(Value::Number(version)) => Ok(version.to_string()),
+        Some(_) | None => Err(Unreadable("it has no Chart.yaml with a version".to_owned())),
+    }
+}
+
+/// The CRDs in `crds/` of the chart and of its subcharts, which `helm package` stores as folders.
+///
+/// # Errors
+/// The archive is none, or such a file is no YAML.
+pub fn crds(archive: &[u8]) -> Result<Vec<Value>, Unreadable> {
+    let mut found = documents(archive, |mut path| {
+        while let ["charts", _, rest @ ..] = path {
+            path = rest;
+        }
+        matches!(path, ["crds", .., file] if [".yaml", ".yml", ".json"].iter().any(|it| file.ends_with(it)))
+    })?;
+    found.retain(|object| meta::kind(object) == "CustomResourceDefinition");
+    Ok(found)
+}
+
+/// The YAML documents of the files that are chosen by their path within the chart.
+fn documents(archive: &[u8], is_chosen: impl Fn(&[&str]) -> bool) -> Result<Vec<Value>, Unreadable> {
+    let broken = |error: io::Error| Unreadable(error.to_string());
+    let mut archive = tar::Archive::new(GzDecoder::new(archive).take(UNPACKED_LIMIT));
+    let mut found = Vec::new();
+    for entry in archive.entries().map_err(broken)? {
+        let mut entry = entry.map_err(broken)?;
+        let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+        if is_chosen(&path.split('/').skip(1).collect::<Vec<_>>()) {
+            let mut text = String::new();
+            entry.read_to_string(&mut text).map_err(broken)?;
+            let parsed = yaml::parse_with(&text, Duplicates::LastWins, &Default::default());
+            found.extend(parsed.map_err(|error| Unreadable(format!("{path}: {error}")))?);
+        }
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use flate2::write::GzEncoder;
+
+    use super::*;
+
+    fn pack(files: &[(&str, &str)]) -> Vec<u8> {
+        let mut builder = tar::Builder::new(GzEncoder::new(Vec::new(), Default::default()));
+        for (path, text) in files {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(text.len() as u64);
+            builder.append_data(&mut header, path, text.as_bytes()).unwrap();
+        }
+        builder.into_inner().unwrap().finish().unwrap()
+    }
+
+    #[test]
+    fn reads_the_version_and_the_crds_of_chart_and_subcharts() {
+        let crd = |name: &str| format!("kind: CustomResourceDefinition\nmetadata: {{name: {name}}}\n");
+        let archive = pack(&[
+            ("web/charts/db/Chart.yaml", "version: 9.9.9"),
+            ("web/Chart.yaml", "name: web\r\nversion: 1.2.3+4\r\n"),
+            ("web/crds/two.yaml", &format!("{}---\n{}", crd("a"), crd("b"))),
+            ("web/crds/README.md", "{ not YAML"),
+            ("web/charts/db/crds/deep/c.yml", &crd("c")),
+            ("web/templates/crds/d.yaml", "{{ .Values }}: ["),
+        ]);
+        assert_eq!(version(&archive).unwrap(), "1.2.3+4");
+        let found = crds(&archive).unwrap();
+        assert_eq!(found.iter().map(meta::name).collect::<Vec<_>>(), ["a", "b", "c"]);
+        assert!(version(b"<html>").is_err() && version(&pack(&[])).is_err());
+        assert!(version(&archive[..archive.len() / 2]).is_err());
+    }
+}

@@ -1,0 +1,281 @@
+//! Helm's command lines. Every value is joined to its flag by `=`, and positional arguments follow `--`. Values and
+//! credentials are in no argument.
+
+use api::secret;
+use serde_json::{Value, json};
+
+use crate::spec::{self, Source, Target};
+
+/// The chart's archive in the working directory of `install` and `upgrade`.
+pub const ARCHIVE: &str = "./chart.tgz";
+/// Makes Helm print its version alone.
+pub const VERSION: [&str; 2] = ["version", "--template={{.Version}}"];
+/// The name of the one repository in [`repository_config`].
+const REPOSITORY: &str = "repository";
+
+/// Which Helm it is. Their flags differ.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Major {
+    /// 3.16, which added `--skip-schema-validation`, or later.
+    Three,
+    /// 4.
+    Four,
+}
+
+impl Major {
+    /// Of what [`VERSION`] prints; `None` for a Helm that is not supported.
+    pub fn of(version: &str) -> Option<Self> {
+        let mut numbers = version
+            .trim()
+            .strip_prefix('v')?
+            .split(['.', '+', '-'])
+            .map(str::parse::<u32>);
+        match (numbers.next()?.ok()?, numbers.next()?.ok()?) {
+            (3, 16..) => Some(Self::Three),
+            (4, _) => Some(Self::Four),
+            _ => None,
+        }
+    }
+}
+
+/// How a repository's certificate is verified.
+#[derive(Debug, Clone, Copy)]
+pub enum Trust<'a> {
+    /// With the system's CAs.
+    System,
+    /// With the CA in this file.
+    Ca(&'a str),
+    /// Not at all.
+    Insecure,
+}
+
+/// The content of `HELM_REPOSITORY_CONFIG`.
+pub fn repository_config(source: &Source, trust: Trust<'_>) -> Value {
+    let mut entry = json!({"name": REPOSITORY, "url": source.repo});
+    if let Some((username, password)) = &source.credentials.login {
+        (entry["username"], entry["password"]) = (json!(username), json!(password));
+    }
+    match trust {
+        Trust::System => {}
+        Trust::Ca(file) => entry["caFile"] = json!(file),
+        Trust::Insecure => entry["insecure_skip_tls_verify"] = json!(true),
+    }
+    json!({"repositories": [entry]})
+}
+
+/// The content of `HELM_REGISTRY_CONFIG`.
+pub fn registry_config(source: &Source) -> Value {
+    let (Some(host), Some((username, password))) = (source.registry(), &source.credentials.login) else {
+        return json!({"auths": {}});
+    };
+    // Docker Hub's credentials are kept under the URL of its first API.
+    let is_hub = ["docker.io", "registry-1.docker.io"].contains(&host);
+    let key = if is_hub {
+        "https://index.docker.io/v1/"
+    } else {
+        host
+    };
+    json!({"auths": {key: {"auth": secret::encode(format!("{username}:{password}"))}}})
+}
+
+/// The commands that leave the chart's archive in the working directory, in their order.
+pub fn pull(major: Major, source: &Source, trust: Trust<'_>) -> Vec<Vec<String>> {
+    let mut pull = vec!["pull".to_owned(), format!("--version={}", source.version)];
+    match trust {
+        Trust::System => {}
+        Trust::Ca(file) => pull.push(format!("--ca-file={file}")),
+        Trust::Insecure => pull.push("--insecure-skip-tls-verify".to_owned()),
+    }
+    if source.registry().is_some() {
+        pull.extend(source.plain_http.then(|| "--plain-http".to_owned()));
+        pull.extend(["--".to_owned(), format!("{}/{}", source.repo, source.chart)]);
+        return vec![pull];
+    }
+    // `pull --repo` would take credentials as arguments only.
+    let mut update = vec!["repo".to_owned(), "update".to_owned()];
+    update.extend((major == Major::Three).then(|| "--fail-on-repo-update-fail".to_owned()));
+    pull.extend(["--".to_owned(), format!("{REPOSITORY}/{}", source.chart)]);
+    vec![update, pull]
+}
+
+/// What Helm does to a release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Operation {
+    /// `helm install`.
+    Install,
+    /// `helm upgrade`.
+    Upgrade,
+    /// `helm uninstall`.
+    Uninstall,
+}
+
+/// Whether values are checked against the chart's `values.schema.json`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Schema {
+    /// They are. A `$ref` in the schema can read local files and URLs.
+    Validate,
+    /// They are not.
+    Skip,
+}
+
+/// The arguments of an operation with the options in a HelmRelease's `spec`. Values are read from standard input.
+pub fn operation(
+    major: Major,
+    operation: Operation,
+    target: &Target,
+    spec: &Value,
+    schema: Schema,
+) -> Vec<String> {
+    let is = |field: &str| spec[field] == true;
+    let (wait, rollback, force) = match major {
+        Major::Three => ("--wait", "--atomic", "--force"),
+        Major::Four => ("--wait=legacy", "--rollback-on-failure", "--force-replace"),
+    };
+    let (verb, is_atomic, mut flags) = match operation {
+        Operation::Install => (
+            "install",
+            is("atomic"),
+            vec![
+                (spec["createNamespace"] != false, "--create-namespace"),
+                (is("replace"), "--replace"),
+            ],
+        ),
+        // Without `--reset-values`, empty values would keep the previous ones.
+        Operation::Upgrade => (
+            "upgrade",
+            is("upgradeAtomic"),
+            vec![
+                (true, "--history-max=5"),
+                (true, "--reset-values"),
+                (is("force"), force),
+            ],
+        ),
+        Operation::Uninstall => ("uninstall", false, vec![(true, "--ignore-not-found")]),
+    };
+    flags.extend([(is("wait") || is_atomic, wait), (is_atomic, rollback)]);
+    let has_chart = operation != Operation::Uninstall;
+    if has_chart {
+        flags.extend([
+            (true, "--values=-"),
+            // Server-side apply fails an upgrade after `kubectl scale`, and excludes `--force-replace`.
+            (major == Major::Four, "--server-side=false"),
+            (is("waitForJob"), "--wait-for-jobs"),
+            (is("skipCRDs"), "--skip-crds"),
+            (is("disableHooks"), "--no-hooks"),
+            (schema == Schema::Skip, "--skip-schema-validation"),
+        ]);
+    }
+    let mut arguments = vec![
+        verb.to_owned(),
+        format!("--namespace={}", target.namespace),
+        format!("--timeout={}s", spec::timeout(spec).as_secs()),
+    ];
+    arguments.extend(
+        flags
+            .into_iter()
+            .filter(|(on, _)| *on)
+            .map(|(_, flag)| flag.to_owned()),
+    );
+    arguments.extend(["--".to_owned(), target.name.clone()]);
+    arguments.extend(has_chart.then(|| ARCHIVE.to_owned()));
+    arguments
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Operation::{Install, Uninstall, Upgrade};
+    use super::*;
+    use crate::fixtures::release;
+
+    fn line(major: Major, verb: Operation, changes: &Value) -> Vec<String> {
+        let release = release(changes);
+        operation(
+            major,
+            verb,
+            &Target::of(&release).unwrap(),
+            &release["spec"],
+            Schema::Validate,
+        )
+    }
+
+    #[test]
+    fn each_option_adds_its_flags_to_the_operations_that_it_is_for() {
+        for (field, verbs, four, three) in [
+            (
+                "wait",
+                &[Install, Upgrade, Uninstall][..],
+                "--wait=legacy",
+                "--wait",
+            ),
+            (
+                "waitForJob",
+                &[Install, Upgrade],
+                "--wait-for-jobs",
+                "--wait-for-jobs",
+            ),
+            (
+                "atomic",
+                &[Install],
+                "--wait=legacy --rollback-on-failure",
+                "--wait --atomic",
+            ),
+            (
+                "upgradeAtomic",
+                &[Upgrade],
+                "--wait=legacy --rollback-on-failure",
+                "--wait --atomic",
+            ),
+            ("replace", &[Install], "--replace", "--replace"),
+            ("force", &[Upgrade], "--force-replace", "--force"),
+            ("skipCRDs", &[Install, Upgrade], "--skip-crds", "--skip-crds"),
+            ("disableHooks", &[Install, Upgrade], "--no-hooks", "--no-hooks"),
+            (
+                "createNamespace",
+                &[Install],
+                "--create-namespace",
+                "--create-namespace",
+            ),
+        ] {
+            for (major, flags) in [(Major::Four, four), (Major::Three, three)] {
+                for verb in [Install, Upgrade, Uninstall] {
+                    let without = line(major, verb, &json!({field: false}));
+                    let mut added = line(major, verb, &json!({field: true}));
+                    added.retain(|it| !without.contains(it));
+                    let expected = if verbs.contains(&verb) { flags } else { "" };
+                    assert_eq!(added.join(" "), expected, "{field} {major:?} {verb:?}");
+                }
+            }
+        }
+        assert_eq!(
+            line(Major::Four, Upgrade, &json!({"timeoutSeconds": 0})).join(" "),
+            "upgrade --namespace=shop --timeout=300s --history-max=5 --reset-values --values=- --server-side=false -- web \
+             ./chart.tgz"
+        );
+    }
+
+    #[test]
+    fn credentials_are_in_files_only() {
+        for repo in ["https://me:hidden@host/a", "oci://me:hidden@host/a"] {
+            let source = Source::of(&release(&json!({"repo": repo}))).unwrap();
+            let arguments = pull(Major::Four, &source, Trust::System).concat().join(" ");
+            assert!(
+                !arguments.contains("hidden") && arguments.ends_with("/nginx"),
+                "{arguments}"
+            );
+        }
+    }
+
+    #[test]
+    fn knows_the_supported_versions() {
+        for (version, expected) in [
+            ("v4.3.1", Some(Major::Four)),
+            ("v3.19.0+conda-forge\n", Some(Major::Three)),
+            ("v3.16", Some(Major::Three)),
+            ("v3.15.2", None),
+            ("v5.0.0", None),
+            ("", None),
+        ] {
+            assert_eq!(Major::of(version), expected, "{version}");
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Helm's errors. Every failure is exit code 1 and prose, so this is the one place that goes by text.
+
+/// The most bytes of an error or of notes in a status.
+const TEXT_LIMIT: usize = 4 << 10;
+
+/// The error in the output of a failed run, with what to do about a missing permission.
+pub fn error(stdout: &str, stderr: &str) -> String {
+    // `repo update` prints the cause on standard output.
+    let cause = stdout
+        .split_once("Unable to get an update")
+        .and_then(|(_, rest)| rest.split_once('\n'));
+    let from_error = || {
+        stderr
+            .strip_prefix("Error: ")
+            .or_else(|| Some(stderr.split_once("\nError: ")?.1))
+    };
+    let text = cause
+        .and_then(|(_, rest)| rest.lines().next())
+        .or_else(from_error)
+        .unwrap_or(stderr);
+    let text = text
+        .replace(" (try 'helm repo update')", "")
+        .replace("Use --debug flag to render out invalid YAML", "");
+    with_remedy(&text.split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+/// An error of the API server, after the flag that grants what it says is missing: a Subscription shows only the start.
+pub fn with_remedy(error: &str) -> String {
+    let text = shortened(error);
+    if error.contains("permissions not currently held") {
+        return format!("the deployer needs `tombolo join --allow-all`: {text}");
+    }
+    let denied = error.split(" cannot ").skip(1).find_map(|rest| {
+        let (resource, rest) = rest
+            .split_once(" resource \"")?
+            .1
+            .split_once("\" in API group \"")?;
+        Some(format!("{}/{resource}", rest.split_once('"')?.0))
+    });
+    match denied {
+        Some(kind) => {
+            let kind = kind.trim_start_matches('/');
+            format!("the deployer needs `tombolo join --allow {kind}` or `--allow-all`: {text}")
+        }
+        None => text,
+    }
+}
+
+/// Whether a failed pull says that the chart or version does not exist, not that the repository refused or was away.
+pub fn is_absent(error: &str) -> bool {
+    let error = error.to_lowercase();
+    let says = |phrases: &[&str]| phrases.iter().any(|phrase| error.contains(phrase));
+    says(&[
+        "not found",
+        "name unknown",
+        "could not locate a version",
+        "unable to locate any tags",
+    ]) && !says(&["credential not found", "unauthorized"])
+}
+
+/// Whether Helm did nothing because somebody else's revision is pending.
+pub fn is_locked(error: &str) -> bool {
+    error.contains("another operation") || error.contains("name that is still in use")
+}
+
+/// A text that fits into a status.
+pub fn shortened(text: &str) -> String {
+    match text.floor_char_boundary(TEXT_LIMIT) {
+        end if end < text.len() => format!("{}…", &text[..end]),
+        _ => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_the_cause() {
+        let update = "Hang tight\n...Unable to get an update from the \"r\" chart repository (http://h):\n\t\
+                      failed to fetch http://h/index.yaml : 401 Unauthorized\n";
+        let missing = "Error: chart \"c\" matching 2.0.0 not found in r index. (try 'helm repo update'): no chart version\n";
+        for (stdout, stderr, expected, absent) in [
+            (
+                update,
+                "Error: failed to update",
+                "failed to fetch http://h/index.yaml : 401 Unauthorized",
+                false,
+            ),
+            (
+                "",
+                missing,
+                "chart \"c\" matching 2.0.0 not found in r index.: no chart version",
+                true,
+            ),
+            (
+                "",
+                "level=WARN msg=\"Error: x\"\nError: a:\n\tname unknown\n",
+                "a: name unknown",
+                true,
+            ),
+            (
+                "",
+                "Error: basic credential not found",
+                "basic credential not found",
+                false,
+            ),
+            ("", "panic: boom", "panic: boom", false),
+        ] {
+            let found = error(stdout, stderr);
+            assert_eq!((found.as_str(), is_absent(&found)), (expected, absent));
+        }
+        assert!(error("", &"é".repeat(TEXT_LIMIT)).len() < TEXT_LIMIT + 4);
+    }
+
+    #[test]
+    fn names_the_flag_that_grants_a_missing_permission() {
+        for (error, flag) in [
+            (
+                r#"User "u" cannot get resource "roles" in API group "rbac.authorization.k8s.io" in"#,
+                "--allow rbac.authorization.k8s.io/roles`",
+            ),
+            (
+                r#"x cannot be; User "u" cannot create resource "nodes" in API group "" at"#,
+                "--allow nodes`",
+            ),
+            (
+                "is attempting to grant RBAC permissions not currently held",
+                "join --allow-all`",
+            ),
+        ] {
+            assert!(with_remedy(error).contains(flag), "{}", with_remedy(error));
+        }
+        assert_eq!(with_remedy("it cannot be"), "it cannot be");
+    }
+}

@@ -1,0 +1,297 @@
+//! The status of a HelmRelease, and of the Description that sums up its releases.
+
+use api::apps::{self, DescriptionPhase};
+use api::{reasons, secret};
+use jiff::Timestamp;
+use machinery::json::{items, list};
+use machinery::patch::merge_patch;
+use machinery::{conditions, meta};
+use serde_json::{Value, json};
+
+use crate::command::Operation;
+use crate::output::shortened;
+use crate::spec::{self, Target};
+use crate::stored::Stored;
+
+/// How many errors a Description's reason quotes.
+const QUOTED: usize = 3;
+
+/// Where a release stands.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum State {
+    /// It waits for this.
+    Waiting(String),
+    /// Helm is working on it.
+    Running(Operation),
+    /// It is as it is wanted.
+    Deployed,
+    /// It is not, whatever revision still runs.
+    Failed(Failure),
+}
+
+/// Why a release is not as it is wanted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    /// The reason of the condition and of the event.
+    pub reason: &'static str,
+    /// For people.
+    pub message: String,
+}
+
+/// Phase and description of a HelmRelease while we install it.
+const INSTALLING: (&str, &str) = ("pending-install", "Installing");
+/// The same while we upgrade it.
+const UPGRADING: (&str, &str) = ("pending-upgrade", "Upgrading");
+
+/// Whether a HelmRelease's status says that an install or upgrade of ours has begun and not ended.
+pub(crate) fn is_running(status: &Value) -> bool {
+    [INSTALLING, UPGRADING]
+        .into_iter()
+        .any(|(phase, text)| status["phase"] == phase && status["description"] == text)
+}
+
+/// The merge patch of a HelmRelease's status; `None` if it says that already. With a `claim` it records the release as
+/// its own, and that release's newest revision.
+pub fn release(release: &Value, state: &State, claim: Option<(&Target, Option<&Stored>)>) -> Option<Value> {
+    let mut status = json!({"observedGeneration": meta::generation(release)});
+    let stored = claim.and_then(|(_, stored)| stored);
+    if let Some((target, _)) = claim {
+        status["namespace"] = json!(target.namespace);
+        status["version"] = json!(stored.map(|it| it.revision));
+        status["chartVersion"] = json!(stored.map(|it| &it.chart.version));
+        status["firstDeployed"] = json!(stored.map(|it| &it.info.first_deployed));
+        status["lastDeployed"] = json!(stored.map(|it| &it.info.last_deployed));
+    }
+    let info = stored.map(|it| it.info.clone()).unwrap_or_default();
+    let (phase, description) = match state {
+        State::Waiting(why) => (info.status.as_str(), why.as_str()),
+        State::Running(Operation::Install) => INSTALLING,
+        State::Running(Operation::Upgrade) => UPGRADING,
+        State::Running(Operation::Uninstall) => ("uninstalling", "Uninstalling"),
+        State::Deployed => {
+            status["notes"] = json!(Some(shortened(&info.notes)).filter(|notes| !notes.is_empty()));
+            ("deployed", info.description.as_str())
+        }
+        State::Failed(failure) => {
+            // Clusternet's controllers take the error from the notes.
+            status["notes"] = json!(failure.message);
+            ("failed", failure.message.as_str())
+        }
+    };
+    (status["phase"], status["description"]) = (json!(phase), json!(description));
+    changes(&release["status"], status)
+}
+
+fn changes(old: &Value, status: Value) -> Option<Value> {
+    let mut new = old.clone();
+    merge_patch(&mut new, &status);
+    (new != *old).then(|| json!({"status": status}))
+}
+
+/// Whether a HelmRelease has the chart and the values of entry `index` of its Description. The parent updates it a moment
+/// after the Description.
+pub fn is_current(description: &Value, index: usize, release: &Value) -> bool {
+    let chart = secret::decode(&description["spec"]["chartRaw"][index]).unwrap_or_default();
+    let chart: Value = serde_json::from_slice(&chart).unwrap_or_default();
+    let is_same = |field: &str| {
+        let [ours, theirs] = [release, &chart].map(|it| it["spec"][field].as_str().unwrap_or_default());
+        ours == theirs
+    };
+    !meta::is_deleting(release)
+        && ["repo", "chart", "version", "targetNamespace"]
+            .into_iter()
+            .all(is_same)
+        && spec::values(&description["spec"]["raw"][index]) == spec::values(&release["spec"]["overrides"])
+}
+
+/// One release of a Description.
+#[derive(Debug, Clone)]
+pub struct Entry {
+    /// Its element of `spec.charts`; null for a release that is being removed.
+    pub chart: Value,
+    /// What messages call it.
+    pub title: String,
+    /// Where it stands.
+    pub state: State,
+    /// [`Workload::report`](crate::workload::Workload::report) of each workload, if it is deployed.
+    pub workloads: Vec<Value>,
+}
+
+/// The merge patch of a Description's status; `None` if it says that already. The worst release decides the phase, and
+/// each deployed one has an element of `manifestStatuses` that lists its workloads.
+pub fn description(description: &Value, entries: &[Entry], now: Timestamp) -> Option<Value> {
+    let rank = |entry: &&Entry| match entry.state {
+        State::Failed(_) => 0,
+        State::Running(_) => 1,
+        State::Waiting(_) => 2,
+        State::Deployed => 3,
+    };
+    let mut sorted: Vec<&Entry> = entries.iter().collect();
+    sorted.sort_by_key(rank);
+    let (phase, applied, reason) = match sorted.first().map_or(&State::Deployed, |entry| &entry.state) {
+        _ if meta::is_deleting(description) => (DescriptionPhase::Uninstalling, "False", "Removing"),
+        State::Failed(failure) => (DescriptionPhase::Failure, "False", failure.reason),
+        State::Running(Operation::Install) => (DescriptionPhase::Installing, "Unknown", "Applying"),
+        State::Running(_) => (DescriptionPhase::Upgrading, "Unknown", "Applying"),
+        State::Waiting(_) => (DescriptionPhase::Pending, "Unknown", "Applying"),
+        State::Deployed => (DescriptionPhase::Success, "True", reasons::APPLIED),
+    };
+    let mut texts: Vec<String> = sorted.iter().filter_map(|entry| text(entry)).collect();
+    if texts.len() > QUOTED {
+        let more = texts.drain(QUOTED..).count();
+        texts.push(format!("and {more} more"));
+    }
+    let (message, generation) = (texts.join("; "), meta::generation(description));
+    let condition = json!({
+        "type": reasons::APPLIED, "status": applied, "reason": reason, "message": message,
+        "observedGeneration": generation, "lastTransitionTime": conditions::time(now),
+    });
+    let deployed = entries
+        .iter()
+        .filter(|entry| entry.state == State::Deployed)
+        .map(|entry| {
+            json!({
+                "apiVersion": apps::HELM_CHARTS.api_version(), "kind": apps::HELM_CHARTS.kind,
+                "namespace": entry.chart["namespace"], "name": entry.chart["name"],
+                "observedStatus": {"workloads": entry.workloads},
+            })
+        });
+    let old = &description["status"];
+    let mut status = json!({
+        "phase": phase, "reason": Some(&message).filter(|it| !it.is_empty()),
+        "manifestStatuses": Some(deployed.collect::<Vec<_>>()).filter(|it| !it.is_empty()),
+    });
+    // Clusternet's CRD drops the other fields, so there they alone are no reason to write.
+    if old["conditions"].is_null() && changes(old, status.clone()).is_none() {
+        return None;
+    }
+    status["observedGeneration"] = json!(generation);
+    status["conditions"] = json!(conditions::merge(list(&old["conditions"]), condition));
+    changes(old, status)
+}
+
+fn text(Entry { title, state, .. }: &Entry) -> Option<String> {
+    Some(match state {
+        State::Deployed => return None,
+        State::Waiting(why) => format!("{title}: {why}"),
+        State::Running(Operation::Install) => format!("{title} is being installed"),
+        State::Running(Operation::Upgrade) => format!("{title} is being upgraded"),
+        State::Running(Operation::Uninstall) => format!("{title} is being uninstalled"),
+        State::Failed(failure) => format!("{title}: {}", failure.message),
+    })
+}
+
+/// The elements of a Description's `spec.charts`, each with the name of its HelmRelease.
+pub fn charts(description: &Value) -> impl Iterator<Item = (&Value, String)> {
+    items(&description["spec"]["charts"]).map(|chart| {
+        let text = |field: &str| chart[field].as_str().unwrap_or_default();
+        (
+            chart,
+            format!(
+                "{}-{}-{}",
+                meta::name(description),
+                text("namespace"),
+                text("name")
+            ),
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+
+    fn failed(message: &str) -> State {
+        State::Failed(Failure {
+            reason: reasons::HELM_RELEASE_FAILURE,
+            message: message.to_owned(),
+        })
+    }
+
+    #[test]
+    fn a_failure_is_reported_although_the_old_revision_is_deployed() {
+        let mut object = fixtures::release(&json!({}));
+        let (target, stored) = (Target::of(&object).unwrap(), fixtures::stored(2, "deployed"));
+        for (state, phase, notes) in [
+            (State::Deployed, "deployed", "Enjoy"),
+            (failed("no such version"), "failed", "no such version"),
+            (
+                State::Running(Operation::Upgrade),
+                "pending-upgrade",
+                "no such version",
+            ),
+        ] {
+            let claim = Some((&target, Some(&stored)));
+            let patch = release(&object, &state, claim).unwrap();
+            merge_patch(&mut object, &patch);
+            let status = &object["status"];
+            assert_eq!(
+                json!([status["phase"], status["notes"], status["version"]]),
+                json!([phase, notes, 2])
+            );
+            assert_eq!(release(&object, &state, claim), None);
+        }
+    }
+
+    #[test]
+    fn a_failure_before_any_run_claims_no_release() {
+        let mut object = fixtures::release(&json!({}));
+        let patch = release(&object, &failed("x"), None).unwrap();
+        merge_patch(&mut object, &patch);
+        assert_eq!(Target::claimed_by(&object), None);
+    }
+
+    #[test]
+    fn the_worst_release_decides_a_descriptions_phase() {
+        let installing = State::Running(Operation::Install);
+        let mut object = json!({"metadata": {"name": "d", "generation": 2}});
+        for (states, expected) in [
+            (
+                vec![State::Deployed, installing.clone()],
+                json!(["Installing", "1 is being installed"]),
+            ),
+            (
+                vec![installing, failed("x"), State::Deployed],
+                json!(["Failure", "1: x; 0 is being installed"]),
+            ),
+            (
+                vec![failed("x"); 5],
+                json!(["Failure", "0: x; 1: x; 2: x; and 2 more"]),
+            ),
+            (vec![State::Deployed], json!(["Success", null])),
+        ] {
+            let entry = |(index, state): (usize, &State)| Entry {
+                chart: json!({"namespace": "team", "name": "web"}),
+                title: index.to_string(),
+                state: state.clone(),
+                workloads: Vec::new(),
+            };
+            let entries: Vec<Entry> = states.iter().enumerate().map(entry).collect();
+            let patch = description(&object, &entries, Timestamp::UNIX_EPOCH).unwrap();
+            merge_patch(&mut object, &patch);
+            let status = &object["status"];
+            assert_eq!(json!([status["phase"], status["reason"]]), expected);
+            let deployed = states.iter().filter(|it| **it == State::Deployed).count();
+            assert_eq!(list(&status["manifestStatuses"]).len(), deployed);
+            assert_eq!(description(&object, &entries, Timestamp::MAX), None);
+        }
+    }
+
+    #[test]
+    fn a_release_that_lags_behind_its_description_is_not_current() {
+        let chart = secret::encode(fixtures::release(&json!({})).to_string());
+        let object = json!({"spec": {"chartRaw": [chart], "raw": [secret::encode("{\"a\":1}")]}});
+        for (changes, expected) in [
+            (json!({"createNamespace": true}), true),
+            (json!({"version": "0.9.0"}), false),
+            (json!({"overrides": null}), false),
+        ] {
+            assert_eq!(
+                is_current(&object, 0, &fixtures::release(&changes)),
+                expected,
+                "{changes}"
+            );
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! A revision as Helm records it in the cluster: a Secret `sh.helm.release.v1.NAME.vN` whose key `release` holds JSON,
+//! gzipped and in base64. Reading that takes no Helm process.
+
+use std::io::{Read as _, Write as _};
+
+use api::{annotations, secret};
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use machinery::meta;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::spec::Target;
+use crate::workload::{self, Workload};
+
+/// The most bytes that a revision is unpacked to. Its Secret holds at most 1 MiB.
+const UNPACKED_LIMIT: u64 = 32 << 20;
+
+/// A Secret that Helm did not write.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("Secret {0} does not hold a Helm release")]
+pub struct Unreadable(String);
+
+/// The newest revision of a release.
+#[derive(Clone)]
+pub struct Stored {
+    /// Its Secret.
+    pub secret: Value,
+    /// Its number.
+    pub revision: i64,
+    /// Helm's account of it.
+    pub info: Info,
+    /// Its chart.
+    pub chart: Metadata,
+    /// The values that were given, an object.
+    pub values: Value,
+    /// The workloads in its manifest.
+    pub workloads: Vec<Workload>,
+}
+
+/// Helm's account of a revision.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct Info {
+    /// `deployed`, `failed`, `pending-install`, `pending-upgrade`, `pending-rollback`, `uninstalling` or `uninstalled`.
+    pub status: String,
+    /// RFC 3339.
+    pub first_deployed: String,
+    /// RFC 3339.
+    pub last_deployed: String,
+    /// What was done.
+    pub description: String,
+    /// The chart's rendered notes.
+    pub notes: String,
+}
+
+/// What `Chart.yaml` says.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct Metadata {
+    /// The chart's name.
+    pub name: String,
+    /// Its version.
+    pub version: String,
+}
+
+#[derive(Deserialize)]
+struct Record {
+    version: i64,
+    info: Info,
+    chart: Chart,
+    config: Option<Value>,
+    #[serde(default)]
+    manifest: String,
+}
+
+#[derive(Deserialize)]
+struct Chart {
+    metadata: Metadata,
+}
+
+/// The label selector of the Secrets among which the newest revision of a release is.
+pub fn selector(target: &Target) -> String {
+    format!("owner=helm,name={},status!=superseded", target.name)
+}
+
+impl Stored {
+    /// The newest revision among the Secrets that [`selector`] selects.
+    ///
+    /// # Errors
+    /// Its Secret cannot be read.
+    pub fn newest(secrets: Vec<Value>) -> Result<Option<Self>, Unreadable> {
+        let revision = |secret: &Value| meta::label(secret, "version")?.parse::<i64>().ok();
+        let Some(secret) = secrets.into_iter().max_by_key(revision) else {
+            return Ok(None);
+        };
+        let record: Record = unpack(&secret)?;
+        Ok(Some(Self {
+            revision: record.version,
+            info: record.info,
+            chart: record.chart.metadata,
+            values: record.config.unwrap_or_else(|| json!({})),
+            workloads: workload::of_manifest(&record.manifest, meta::namespace(&secret)),
+            secret,
+        }))
+    }
+
+    /// Whether Helm refuses to touch the release because an operation has not finished.
+    pub fn is_pending(&self) -> bool {
+        self.info.status.starts_with("pending-")
+    }
+
+    /// [`Wanted::inputs`](crate::spec::Wanted::inputs) of this revision, if it was marked. Helm copies no annotation to
+    /// a new revision, so one that somebody else made has none.
+    pub fn inputs(&self) -> Option<&str> {
+        meta::annotation(&self.secret, annotations::RELEASE_INPUTS)
+    }
+
+    /// The Secret with a mark of its inputs.
+    pub fn marked(&self, inputs: &str) -> Value {
+        let mut secret = self.secret.clone();
+        meta::set_annotation(&mut secret, annotations::RELEASE_INPUTS, inputs);
+        secret
+    }
+
+    /// The Secret with the status `failed`, from which Helm upgrades.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    pub fn unlocked(&self) -> Result<Value, Unreadable> {
+        let mut record: Value = unpack(&self.secret)?;
+        let info = meta::ensure_map(&mut record, "info");
+        info.insert("status".to_owned(), json!("failed"));
+        info.insert(
+            "description".to_owned(),
+            json!(format!("Interrupted in {}", self.info.status)),
+        );
+        let mut secret = self.secret.clone();
+        meta::set_label(&mut secret, "status", "failed");
+        secret["data"]["release"] = pack(&record);
+        Ok(secret)
+    }
+}
+
+fn unpack<T: for<'a> Deserialize<'a>>(object: &Value) -> Result<T, Unreadable> {
+    let read = || {
+        let packed = secret::decode(&json!(secret::text(object, "release")?))?;
+        let mut text = Vec::new();
+        GzDecoder::new(packed.as_slice())
+            .take(UNPACKED_LIMIT)
+            .read_to_end(&mut text)
+            .ok()?;
+        serde_json::from_slice(&text).ok()
+    };
+    read().ok_or_else(|| Unreadable(format!("{}/{}", meta::namespace(object), meta::name(object))))
+}
+
+pub(crate) fn pack(record: &Value) -> Value {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+    let written = encoder.write_all(record.to_string().as_bytes());
+    let packed = written
+        .and_then(|()| encoder.finish())
+        .expect("writing into memory does not fail");
+    json!(secret::encode(secret::encode(packed)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{revision, stored};
+
+    #[test]
+    fn the_newest_revision_is_that_of_the_largest_number() {
+        let secrets = [9, 10, 2].map(|number| revision(number, "deployed")).to_vec();
+        assert_eq!(Stored::newest(secrets).unwrap().unwrap().revision, 10);
+        assert!(Stored::newest(Vec::new()).unwrap().is_none());
+        let mut broken = revision(1, "deployed");
+        broken["data"]["release"] = json!(secret::encode("?"));
+        let error = Stored::newest(vec![broken]).err().unwrap();
+        assert_eq!(
+            error.to_string(),
+            "Secret shop/web.v1 does not hold a Helm release"
+        );
+    }
+
+    #[test]
+    fn unlocking_changes_the_status_and_keeps_the_rest() {
+        let pending = stored(2, "pending-upgrade");
+        let secret = pending.unlocked().unwrap();
+        assert_eq!(meta::label(&secret, "status"), Some("failed"));
+        let mut expected: Value = unpack(&pending.secret).unwrap();
+        expected["info"]["status"] = json!("failed");
+        expected["info"]["description"] = json!("Interrupted in pending-upgrade");
+        assert_eq!(unpack::<Value>(&secret).unwrap(), expected);
+    }
+}

@@ -1,0 +1,247 @@
+//! Keeps a copy of each HelmRelease's pull secret beside it: a child reads Secrets of its own namespace only.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use api::{annotations, apps, kubernetes, names, reasons};
+use charts::spec::{self, PULL_SECRET_KEYS};
+use distribution::release::pull_secret_name;
+use kubeio::{Cache, CacheOptions, DeleteOptions, ObjectKey, Outcome, Patch, Queue, QueueOptions};
+use machinery::meta::{self, OwnerReference};
+use runtime::CancellationToken;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use crate::shared::Shared;
+
+/// Between two writes of a copy that has not changed: somebody may have deleted it.
+const RESYNC: Duration = Duration::from_mins(30);
+/// How long the first list of a Secret's watch is waited for.
+const FIRST_LIST: Duration = Duration::from_secs(30);
+const WORKERS: usize = 4;
+
+/// A watch of each pull secret that is in use, which queues its users when it changes.
+pub(super) struct Watched {
+    queue: Queue<ObjectKey>,
+    secrets: Mutex<BTreeMap<ObjectKey, Watch>>,
+}
+
+struct Watch {
+    cache: Cache,
+    users: Arc<Mutex<BTreeSet<ObjectKey>>>,
+    /// Ends the task that queues them.
+    _task: JoinSet<()>,
+}
+
+impl Watched {
+    pub(super) fn new(queue: Queue<ObjectKey>) -> Self {
+        let secrets = Mutex::default();
+        Self { queue, secrets }
+    }
+
+    /// The pull secret that a HelmChart names, for a user who is queued when it changes.
+    ///
+    /// # Errors
+    /// Why the chart cannot have it, for people.
+    pub(super) async fn read(
+        &self,
+        shared: &Shared,
+        user: &ObjectKey,
+        chart: &Value,
+    ) -> Result<Option<Arc<Value>>, String> {
+        let named = spec::pull_secret(
+            &chart["spec"],
+            meta::namespace(chart),
+            &shared.helm.options().pull_secret_namespaces,
+        );
+        let key = named
+            .clone()
+            .ok()
+            .flatten()
+            .map(|(namespace, name)| ObjectKey::new(namespace, name));
+        self.release(user, key.as_ref());
+        let Some(key) = key else {
+            return named.map(|_| None).map_err(|error| error.to_string());
+        };
+        let cache = {
+            let mut secrets = self.secrets.lock().expect("no holder panics");
+            let watch = secrets
+                .entry(key.clone())
+                .or_insert_with(|| self.watch(shared, &key));
+            watch.users.lock().expect("no holder panics").insert(user.clone());
+            watch.cache.clone()
+        };
+        let listed = tokio::time::timeout(FIRST_LIST, cache.ready()).await;
+        let problem = if listed.is_ok() {
+            "does not exist"
+        } else {
+            "cannot be read"
+        };
+        cache
+            .get_key(&key)
+            .map(Some)
+            .ok_or_else(|| format!("spec.chartPullSecret: Secret {key} {problem}"))
+    }
+
+    /// Notes that a user needs no Secret but `kept`.
+    pub(super) fn release(&self, user: &ObjectKey, kept: Option<&ObjectKey>) {
+        self.secrets
+            .lock()
+            .expect("no holder panics")
+            .retain(|key, watch| {
+                let mut users = watch.users.lock().expect("no holder panics");
+                Some(key) == kept || !(users.remove(user) && users.is_empty())
+            });
+    }
+
+    fn watch(&self, shared: &Shared, key: &ObjectKey) -> Watch {
+        let options = CacheOptions {
+            field_selector: format!("metadata.name={}", key.name),
+            ..CacheOptions::namespace(&*key.namespace)
+        };
+        let cache = shared.context.informer(kubernetes::SECRETS, options);
+        let users = Arc::new(Mutex::new(BTreeSet::<ObjectKey>::new()));
+        let (mut changes, queue, told) = (cache.subscribe(), self.queue.clone(), Arc::clone(&users));
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            loop {
+                changes.next().await;
+                for user in told.lock().expect("no holder panics").iter() {
+                    queue.add(user.clone());
+                }
+            }
+        });
+        Watch {
+            cache,
+            users,
+            _task: task,
+        }
+    }
+}
+
+pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
+    let options = QueueOptions {
+        base: Duration::from_millis(50),
+        max: Duration::from_mins(1),
+    };
+    let queue = shared.context.queue("chart_pull_secrets", options);
+    let watched = Watched::new(queue.clone());
+    let mut changes = shared.cache(&apps::HELM_RELEASES).subscribe();
+    let route = async {
+        loop {
+            let change = changes.next().await;
+            let generation = |it: &Value| (meta::uid(it).to_owned(), meta::generation(it));
+            if change.old.as_deref().map(generation) != change.new.as_deref().map(generation) {
+                queue.add(change.key);
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = route => {}
+        () = queue.serve(WORKERS, stop, |key| reconcile(shared, &watched, key)) => {}
+    }
+}
+
+async fn reconcile(shared: &Shared, watched: &Watched, key: ObjectKey) -> Outcome {
+    let release = shared.cache(&apps::HELM_RELEASES).get_key(&key);
+    let Some(release) = release.filter(|it| !meta::is_deleting(it)) else {
+        watched.release(&key, None);
+        return Outcome::Done;
+    };
+    let (copy, outcome) = if release["spec"]["chartPullSecret"]["name"].is_string() {
+        let Some(chart) = super::rendered_from(shared, &release) else {
+            return Outcome::Retry;
+        };
+        let source = watched.read(shared, &key, &chart).await;
+        (Some(copy_of(&release, source)), Outcome::After(RESYNC))
+    } else {
+        watched.release(&key, None);
+        (None, Outcome::Done)
+    };
+    match write(shared, &release, copy.as_ref()).await {
+        Ok(()) => outcome,
+        Err(error) => shared.failed(&release, reasons::HELM_RELEASE_FAILURE, &error),
+    }
+}
+
+/// Writes or deletes the copy, and notes its version on the HelmRelease, which wakes whoever deploys that.
+async fn write(shared: &Shared, release: &Value, copy: Option<&Value>) -> Result<(), kubeio::Error> {
+    let (client, secrets) = (&shared.client, &kubernetes::SECRETS);
+    let (namespace, name) = (
+        Some(meta::namespace(release)),
+        pull_secret_name(meta::name(release)),
+    );
+    let noted = meta::annotation(release, annotations::PULL_SECRET_VERSION);
+    let version = match copy {
+        Some(copy) => {
+            let manager = names::CONTROLLERS.to_owned();
+            let written = client
+                .patch(
+                    secrets,
+                    namespace,
+                    &name,
+                    None,
+                    Patch::Apply { manager, force: true },
+                    copy,
+                )
+                .await?;
+            Some(meta::resource_version(&written).to_owned())
+        }
+        None if noted.is_none() => None,
+        None => match client
+            .delete(secrets, namespace, &name, &DeleteOptions::default())
+            .await
+        {
+            Err(error) if !error.is_not_found() => return Err(error),
+            Ok(()) | Err(_) => None,
+        },
+    };
+    if version.as_deref() != noted {
+        let patch = json!({"metadata": {"annotations": {annotations::PULL_SECRET_VERSION: version}}});
+        let written = client
+            .patch(
+                &apps::HELM_RELEASES,
+                namespace,
+                meta::name(release),
+                None,
+                Patch::Merge,
+                &patch,
+            )
+            .await?;
+        shared.cache(&apps::HELM_RELEASES).put(written);
+    }
+    Ok(())
+}
+
+/// The copy: the keys that a pull needs, or the reason why there are none.
+fn copy_of(release: &Value, source: Result<Option<Arc<Value>>, String>) -> Value {
+    let mut copy = json!({
+        "apiVersion": "v1", "kind": "Secret", "type": "Opaque", "data": {},
+        "metadata": {
+            "namespace": meta::namespace(release), "name": pull_secret_name(meta::name(release)),
+            "annotations": {annotations::PULL_SECRET_GENERATION: meta::generation(release).to_string()},
+            "ownerReferences": [OwnerReference::controller_of(release).to_value()],
+        },
+    });
+    let usable = source.and_then(|secret| {
+        let secret = secret.unwrap_or_default();
+        spec::Credentials::of(&secret).map_err(|error| error.to_string())?;
+        Ok(secret)
+    });
+    match usable {
+        Ok(secret) => {
+            let found = PULL_SECRET_KEYS
+                .into_iter()
+                .filter_map(|key| Some((key, secret["data"].get(key)?.clone())));
+            copy["data"] = found.collect();
+        }
+        Err(error) => drop(meta::set_annotation(
+            &mut copy,
+            annotations::PULL_SECRET_ERROR,
+            &error,
+        )),
+    }
+    copy
+}

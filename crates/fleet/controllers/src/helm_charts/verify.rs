@@ -1,0 +1,160 @@
+//! HelmChart → its status: whether the chart is found, and what its version ranges resolve to.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use api::{apps, reasons};
+use charts::output;
+use charts::spec::Source;
+use distribution::{Feed, chart};
+use kubeio::{Change, ObjectKey, Outcome, Patch, QueueOptions};
+use machinery::meta;
+use runtime::CancellationToken;
+use serde_json::{Value, json};
+
+use super::pull_secrets::Watched;
+use crate::shared::Shared;
+
+pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
+    let options = QueueOptions {
+        base: Duration::from_secs(5),
+        max: Duration::from_mins(5),
+    };
+    let queue = shared.context.queue("helm_charts", options);
+    let verifier = Verifier {
+        shared,
+        stop,
+        secrets: Watched::new(queue.clone()),
+    };
+    let [mut charts, mut global, mut local] = [apps::HELM_CHARTS, apps::GLOBALIZATIONS, apps::LOCALIZATIONS]
+        .map(|it| shared.cache(&it).subscribe());
+    let is_edit = |change: &Change| {
+        let generation = |it: &Value| (meta::uid(it).to_owned(), meta::generation(it));
+        change.old.as_deref().map(generation) != change.new.as_deref().map(generation)
+    };
+    let overridden = |change: Change| {
+        let feeds = change.states().map(|it| Feed::from_value(&it["spec"]["feed"]));
+        for feed in feeds.filter(|it| it.is_chart() && is_edit(&change)) {
+            queue.add(ObjectKey::new(feed.namespace, feed.name));
+        }
+    };
+    let route = async {
+        loop {
+            tokio::select! {
+                biased;
+                change = charts.next() => if is_edit(&change) {
+                    queue.forget(&change.key);
+                    queue.add(change.key);
+                },
+                change = global.next() => overridden(change),
+                change = local.next() => overridden(change),
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = route => {}
+        () = queue.serve(shared.helm.options().concurrency * 2, stop, |key| verifier.reconcile(key)) => {}
+    }
+}
+
+struct Verifier<'a> {
+    shared: &'a Shared,
+    stop: &'a CancellationToken,
+    secrets: Watched,
+}
+
+impl Verifier<'_> {
+    /// What was resolved for the current spec stays: a range does not move on by itself, nor at a restart.
+    async fn reconcile(&self, key: ObjectKey) -> Outcome {
+        let cache = self.shared.cache(&apps::HELM_CHARTS);
+        let Some(object) = cache.get_key(&key) else {
+            self.secrets.release(&key, None);
+            return Outcome::Done;
+        };
+        let (old, generation) = (&object["status"], meta::generation(&object));
+        let known = |version: &Value| {
+            let version = version
+                .as_str()
+                .filter(|it| !it.is_empty() && old["observedGeneration"] == generation);
+            version.map(str::to_owned)
+        };
+        let own = match known(&old["version"]) {
+            Some(version) => Ok(version),
+            None => self.resolve(&key, &object).await,
+        };
+        let mut status = match &own {
+            Ok(version) => json!({"phase": "Found", "version": version, "reason": null}),
+            // A cluster may reach a repository that the parent cannot, so only absence is `NotFound`.
+            Err((is_absent, why)) => {
+                json!({"phase": is_absent.then_some("NotFound"), "version": null, "reason": why})
+            }
+        };
+        status["observedGeneration"] = json!(generation);
+        let mut is_complete = own.is_ok();
+        let mut versions = json!({});
+        for range in self.override_ranges(&object) {
+            let mut version = known(&old["overrideVersions"][&range]);
+            if version.is_none() {
+                let mut overridden = Value::clone(&object);
+                overridden["spec"]["version"] = json!(range);
+                version = self.resolve(&key, &overridden).await.ok();
+            }
+            is_complete &= version.is_some();
+            versions[&range] = json!(version.unwrap_or_default());
+        }
+        let has_versions = versions != json!({});
+        status["overrideVersions"] =
+            json!(has_versions.then(|| distribution::replacing(&old["overrideVersions"], &versions)));
+        let mut new = old.clone();
+        machinery::patch::merge_patch(&mut new, &status);
+        if new != *old && !self.stop.is_cancelled() {
+            let patch = json!({"metadata": {"uid": meta::uid(&object)}, "status": status});
+            let client = &self.shared.client;
+            match client
+                .patch(
+                    &apps::HELM_CHARTS,
+                    key.namespace(),
+                    &key.name,
+                    Some("status"),
+                    Patch::Merge,
+                    &patch,
+                )
+                .await
+            {
+                Ok(written) => cache.put(written),
+                Err(error) => return self.shared.failed(&object, reasons::FAILED_SYNCED, &error),
+            }
+        }
+        if is_complete {
+            self.secrets.release(&key, None);
+            return Outcome::Done;
+        }
+        Outcome::Retry
+    }
+
+    fn override_ranges(&self, object: &Value) -> BTreeSet<String> {
+        let policies = [apps::GLOBALIZATIONS, apps::LOCALIZATIONS]
+            .map(|it| self.shared.cache(&it).list())
+            .concat();
+        Feed::of_template(object)
+            .map(|feed| chart::override_ranges(&policies, &feed))
+            .unwrap_or_default()
+    }
+
+    /// The version that a HelmChart's spec pulls, or whether the chart is absent and why it was not pulled.
+    async fn resolve(&self, key: &ObjectKey, object: &Value) -> Result<String, (bool, String)> {
+        let mut source = Source::of(object).map_err(|error| (false, error.to_string()))?;
+        let secret = self.secrets.read(self.shared, key, object).await;
+        if let Some(secret) = secret.map_err(|why| (false, why))? {
+            source
+                .add_pull_secret(&secret)
+                .map_err(|error| (false, error.to_string()))?;
+        }
+        match self.shared.helm.pull(&source, self.stop).await {
+            Ok(chart) => Ok(chart.version.clone()),
+            Err(helm::Error::Failed(why)) => Err((output::is_absent(&why), why)),
+            Err(error) => Err((false, format!("not verified: {error}"))),
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Version ranges of charts. The controllers resolve each once and note the result in the HelmChart's status; every
+//! cluster then gets that exact version.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api::chart_version;
+use machinery::json::items;
+use machinery::meta;
+use serde_json::{Value, json};
+
+use crate::feed::Feed;
+use crate::overrides;
+
+/// The field of the status that holds what the ranges in overrides resolved to.
+const OVERRIDE_VERSIONS: &str = "overrideVersions";
+
+/// The ranges that Globalizations and Localizations put in the place of a chart's version.
+pub fn override_ranges(policies: &[Arc<Value>], feed: &Feed) -> BTreeSet<String> {
+    let all = overrides::sorted(policies, feed)
+        .into_iter()
+        .flat_map(|it| items(&it["spec"]["overrides"]));
+    let range = |item: &Value| {
+        let changes = codec::yaml::parse_one(item["value"].as_str()?).ok()?;
+        changes["spec"].get("version")?;
+        Some(chart_version::of(&changes).to_owned()).filter(|it| !chart_version::is_exact(it))
+    };
+    all.filter(|it| it["overrideChart"] == true && it["type"] == "Helm")
+        .filter_map(range)
+        .collect()
+}
+
+/// A HelmChart with what has been resolved so far, which waits for nothing more.
+pub fn frozen(chart: &Value) -> Value {
+    let mut frozen = chart.clone();
+    if let Some(version) = chart_version::resolved(chart) {
+        frozen["spec"]["version"] = json!(version);
+    }
+    if is_stale(chart) {
+        frozen["status"] = Value::Null;
+    }
+    meta::ensure_metadata(&mut frozen).remove("generation");
+    frozen
+}
+
+/// Gives the stripped `content` of a [`frozen`] chart the part of its status that rendering needs.
+pub(crate) fn keep_resolutions(frozen: &Value, content: &mut Value) {
+    let versions = &frozen["status"][OVERRIDE_VERSIONS];
+    if versions.as_object().is_some_and(|it| !it.is_empty()) {
+        content["status"] = json!({OVERRIDE_VERSIONS: versions});
+    }
+}
+
+/// Whether a chart's own range has yet to be resolved.
+pub(crate) fn is_pending(chart: &Value) -> bool {
+    meta::generation(chart) > 0 && chart_version::is_pending(chart)
+}
+
+/// Whether a range of an override has yet to be resolved. Under Clusternet's CRD none ever is.
+pub(crate) fn is_override_pending(chart: &Value, range: &str) -> bool {
+    let status = &chart["status"];
+    let is_tracked =
+        status["observedGeneration"].is_i64() || (status["phase"].is_null() && status["reason"].is_null());
+    meta::generation(chart) > 0
+        && is_tracked
+        && (is_stale(chart) || status[OVERRIDE_VERSIONS].get(range).is_none())
+}
+
+/// What a range of an override resolved to, in a [`frozen`] chart.
+pub(crate) fn override_version<'a>(frozen: &'a Value, range: &str) -> Option<&'a str> {
+    frozen["status"][OVERRIDE_VERSIONS][range]
+        .as_str()
+        .filter(|it| !it.is_empty())
+}
+
+pub(crate) fn resolving(feed: &Feed, range: &str) -> String {
+    match range {
+        "" => format!("the newest version of {feed} is being looked up"),
+        range => format!("the version range {range:?} of {feed} is being resolved"),
+    }
+}
+
+fn is_stale(chart: &Value) -> bool {
+    let (observed, generation) = (
+        chart["status"]["observedGeneration"].as_i64(),
+        meta::generation(chart),
+    );
+    generation > 0 && observed.is_some_and(|observed| observed != generation)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::feed;
+    use crate::overrides::{Applied, Overrides};
+    use crate::version::Version;
+
+    fn web() -> Feed {
+        feed::of_chart(&json!({"namespace": "team", "name": "web"}))
+    }
+
+    fn chart(version: &str, status: &Value) -> Value {
+        json!({"kind": "HelmChart", "metadata": {"namespace": "team", "name": "web", "generation": 2},
+            "spec": {"repo": "https://a", "chart": "web", "version": version, "targetNamespace": "web"}, "status": status})
+    }
+
+    fn policies(change: &str) -> Vec<Arc<Value>> {
+        let item = json!({"name": "o", "type": "Helm", "overrideChart": true, "value": change});
+        vec![Arc::new(
+            json!({"metadata": {"name": "g"}, "spec": {"feed": web().to_value(), "overrides": [item]}}),
+        )]
+    }
+
+    /// The version that a cluster gets, directly and through a Rollout's version; `None` while it waits.
+    fn delivered(chart: &Value, change: &str) -> [Option<String>; 2] {
+        let globalizations = policies(change);
+        let render = |chart: &Value| {
+            let overrides = Overrides {
+                globalizations: &globalizations,
+                ..Overrides::default()
+            };
+            let (_, rendered) = overrides::chart(&overrides, &web(), chart, &mut Applied::default()).ok()?;
+            assert_eq!(rendered.get("status"), None);
+            Some(chart_version::of(&rendered).to_owned())
+        };
+        let subscription = json!({"spec": {"feeds": [web().to_value()]}});
+        let version = Version::of(&subscription, &|_| Some(Arc::new(chart.clone())), &globalizations).ok();
+        [
+            render(chart).filter(|_| feed::trouble(&web(), Some(chart)).is_none()),
+            version.and_then(|version| render(version.templates().next()?.1)),
+        ]
+    }
+
+    #[test]
+    fn every_cluster_gets_the_version_that_a_range_resolved_to() {
+        let found = json!({"phase": "Found", "observedGeneration": 2, "version": "1.4.0",
+            "overrideVersions": {"^2": "2.1.0", "^9": "", "": "3.0.0"}});
+        let mut stale = found.clone();
+        stale["observedGeneration"] = json!(1);
+        let absent = json!({"phase": "NotFound", "observedGeneration": 2, "reason": "no such version"});
+        for (version, status, change, expected) in [
+            ("^1", &found, "", Some("1.4.0")),
+            ("^1", &Value::Null, "", None),
+            ("^1", &stale, "", None),
+            ("^1", &absent, "", Some("^1")),
+            ("1.0.0", &Value::Null, "", Some("1.0.0")),
+            ("1.0.0", &stale, "", Some("1.0.0")),
+            ("^1", &found, "spec: {repo: 'oci://mirror'}", Some("1.4.0")),
+            ("^1", &found, "spec: {version: 2.0.0}", Some("2.0.0")),
+            ("^1", &found, "spec: {version: ^2}", Some("2.1.0")),
+            ("^1", &found, "spec: {version: null}", Some("3.0.0")),
+            ("^1", &found, "spec: {version: ^9}", Some("^9")),
+            (
+                "^1",
+                &found,
+                "spec: {version: ^2, repo: 'oci://other'}",
+                Some("^2"),
+            ),
+            ("^1", &found, "spec: {version: ^3}", None),
+            ("1.0.0", &stale, "spec: {version: ^2}", None),
+            (
+                "^1",
+                &json!({"phase": "Found"}),
+                "spec: {version: ^2}",
+                Some("^2"),
+            ),
+            ("^1", &found, "spec: {version: 1.2}", None),
+        ] {
+            let expected = expected.map(str::to_owned);
+            assert_eq!(
+                delivered(&chart(version, status), change),
+                [expected.clone(), expected],
+                "{version} {status} {change}"
+            );
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The `helm` program, and how many of its processes run at once.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use charts::command::{self, Major, Operation, Schema};
+use charts::spec::{self, Target};
+use clock::Env;
+use kubeio::{CancellationToken, Client};
+use serde_json::Value;
+use tokio::sync::{OnceCell, Semaphore};
+
+use crate::gateway::Gateway;
+use crate::process::{Error, Limits, Workspace};
+use crate::pull::{Chart, Pulls};
+
+/// After this time a process is taken to be waiting, for pods or for a repository, and makes room for another.
+const BUSY: Duration = Duration::from_secs(10);
+/// How many processes there may be in all, for each that may be busy.
+const WAITING_FACTOR: usize = 4;
+/// What a process may take beyond its own timeouts.
+const SLACK: Duration = Duration::from_mins(1);
+
+/// How Helm is run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Options {
+    /// A path, or a name on `PATH`. Default `helm`.
+    pub binary: PathBuf,
+    /// How many processes are busy at once; with those that wait there are at most four times as many. Default 4.
+    pub concurrency: usize,
+    /// Bytes of memory for each process. Default 1 GiB.
+    pub memory_limit: u64,
+    /// Accept any certificate of a repository. Default no.
+    pub insecure_skip_tls_verify: bool,
+    /// Whether values are checked against the chart's schema. Default no, which is the safe choice on a hub.
+    pub schema: Schema,
+    /// Namespaces whose pull secrets every HelmChart may use. Default none.
+    pub pull_secret_namespaces: Vec<String>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            binary: "helm".into(),
+            concurrency: 4,
+            memory_limit: 1 << 30,
+            insecure_skip_tls_verify: false,
+            schema: Schema::Skip,
+            pull_secret_namespaces: Vec::new(),
+        }
+    }
+}
+
+/// The program. Clones share its limits and the charts that were pulled. The default has no program and starts no
+/// process, as tests and simulations need.
+#[derive(Clone)]
+pub struct Helm(pub(crate) Arc<Shared>);
+
+pub(crate) struct Shared {
+    pub(crate) options: Options,
+    pub(crate) pulls: Pulls,
+    major: OnceCell<Major>,
+    running: Semaphore,
+    busy: Semaphore,
+}
+
+impl fmt::Debug for Helm {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.options.fmt(f)
+    }
+}
+
+impl Default for Helm {
+    fn default() -> Self {
+        Self::new(Options {
+            binary: PathBuf::new(),
+            ..Options::default()
+        })
+    }
+}
+
+impl Helm {
+    /// Nothing is run before a chart needs it, so the program may be installed later.
+    pub fn new(mut options: Options) -> Self {
+        options.concurrency = options.concurrency.max(1);
+        // Helm runs in another directory.
+        if options.binary.components().count() > 1 {
+            options.binary = std::path::absolute(&options.binary).unwrap_or(options.binary);
+        }
+        Self(Arc::new(Shared {
+            pulls: Pulls::default(),
+            major: OnceCell::new(),
+            running: Semaphore::new(options.concurrency * WAITING_FACTOR),
+            busy: Semaphore::new(options.concurrency),
+            options,
+        }))
+    }
+
+    /// How it is run.
+    pub fn options(&self) -> &Options {
+        &self.0.options
+    }
+
+    pub(crate) async fn major(&self, stop: &CancellationToken) -> Result<Major, Error> {
+        let binary = &self.0.options.binary;
+        if binary.as_os_str().is_empty() {
+            return Err(Error::NoProgram("no Helm program is configured".to_owned()));
+        }
+        let ask = async || {
+            let printed = self
+                .run(
+                    &Workspace::new()?,
+                    &command::VERSION.map(String::from),
+                    b"",
+                    SLACK,
+                    stop,
+                )
+                .await?;
+            let printed = printed.lines().next().unwrap_or_default();
+            Major::of(printed)
+                .ok_or_else(|| Error::NoProgram(format!("{binary:?} has the version {printed:?}")))
+        };
+        self.0.major.get_or_try_init(ask).await.copied()
+    }
+
+    /// Runs one process as soon as the limits allow.
+    pub(crate) async fn run(
+        &self,
+        workspace: &Workspace,
+        arguments: &[String],
+        input: &[u8],
+        time: Duration,
+        stop: &CancellationToken,
+    ) -> Result<String, Error> {
+        let Shared {
+            options,
+            running,
+            busy,
+            ..
+        } = &*self.0;
+        let permits = async { (running.acquire().await, busy.acquire().await) };
+        let (_running, busy) = stop
+            .run_until_cancelled(permits)
+            .await
+            .ok_or(Error::Interrupted)?;
+        tracing::debug!(?arguments, "running helm");
+        let limits = Limits {
+            time,
+            memory: options.memory_limit,
+        };
+        let mut process = pin!(workspace.run(&options.binary, arguments, input, limits, stop));
+        if let Ok(result) = tokio::time::timeout(BUSY, &mut process).await {
+            return result;
+        }
+        drop(busy);
+        process.await
+    }
+
+    /// Runs an operation on a release in a cluster.
+    pub(crate) async fn execute(
+        &self,
+        job: &Job<'_>,
+        cluster: &Client,
+        env: &Env,
+        stop: &CancellationToken,
+    ) -> Result<(), Error> {
+        let major = self.major(stop).await?;
+        let arguments = command::operation(major, job.operation, job.target, job.spec, self.0.options.schema);
+        let (mut workspace, gateway) = (Workspace::new()?, Gateway::bind(env).await?);
+        workspace.set_file("KUBECONFIG", gateway.kubeconfig().to_string().as_bytes())?;
+        let mut values = String::new();
+        if let Some((chart, given)) = job.content {
+            std::fs::write(workspace.path().join(command::ARCHIVE), &chart.archive)?;
+            values = given.to_string();
+        }
+        // The timeout applies anew to hooks, to the wait and to a rollback.
+        let time = spec::timeout(job.spec) * 4 + SLACK;
+        tokio::select! {
+            result = self.run(&workspace, &arguments, values.as_bytes(), time, stop) => match result {
+                Err(Error::Failed(text)) => Err(Error::Failed(text.replace(&gateway.url, ""))),
+                other => other.map(drop),
+            },
+            error = gateway.serve(cluster) => Err(error.into()),
+        }
+    }
+}
+
+/// An operation on a release.
+pub(crate) struct Job<'a> {
+    pub(crate) operation: Operation,
+    pub(crate) target: &'a Target,
+    /// The HelmRelease's.
+    pub(crate) spec: &'a Value,
+    /// The chart and its values, unless it is an uninstall.
+    pub(crate) content: Option<(&'a Chart, &'a Value)>,
+}

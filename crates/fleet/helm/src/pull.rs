@@ -1,0 +1,188 @@
+//! Pulls charts, each version once.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use api::chart_version;
+use charts::archive;
+use charts::command::{self, Trust};
+use charts::spec::Source;
+use kubeio::CancellationToken;
+use tokio::sync::OnceCell;
+use tokio::time::Instant;
+
+use crate::process::{Error, Workspace};
+use crate::program::Helm;
+
+/// The largest archive. Helm stores a chart with its release, in a Secret of 1 MiB, but without the subcharts.
+const ARCHIVE_LIMIT: usize = 16 << 20;
+/// How many bytes of archives are kept; the least recently used go first.
+const CACHE_LIMIT: usize = 64 << 20;
+/// For how long a failure, or what a range resolved to, answers everybody who asks for the same.
+const FRESH: Duration = Duration::from_secs(3);
+/// How long one step of a pull may take. Helm's own limit for an HTTP request is two minutes.
+const PULL_TIME: Duration = Duration::from_secs(150);
+
+/// A chart that was pulled.
+pub struct Chart {
+    /// Its version.
+    pub version: String,
+    pub(crate) archive: Vec<u8>,
+}
+
+type Pulled = Result<Arc<Chart>, Error>;
+/// One pull, which all who ask for it share, and when it ended.
+type Slot = Arc<OnceCell<(Pulled, Instant)>>;
+
+/// The pulls, each with the time of its last use. Credentials are part of the key: nobody gets a chart that another's
+/// password pulled.
+#[derive(Default)]
+pub(crate) struct Pulls(Mutex<BTreeMap<Source, (Slot, Instant)>>);
+
+impl Pulls {
+    fn slot(&self, source: &Source) -> Slot {
+        let mut slots = self.0.lock().expect("no holder panics");
+        slots.retain(|source, (slot, _)| match slot.get() {
+            Some((pulled, ended)) => {
+                (pulled.is_ok() && chart_version::is_exact(&source.version)) || ended.elapsed() < FRESH
+            }
+            None => Arc::strong_count(slot) > 1,
+        });
+        let size = |slot: &Slot| {
+            slot.get()
+                .and_then(|(pulled, _)| pulled.as_ref().ok())
+                .map_or(0, |it| it.archive.len())
+        };
+        while slots.values().map(|(slot, _)| size(slot)).sum::<usize>() > CACHE_LIMIT {
+            let oldest = slots
+                .iter()
+                .filter(|(_, (slot, _))| size(slot) > 0)
+                .min_by_key(|(_, (_, used))| *used);
+            let oldest = oldest
+                .map(|(source, _)| source.clone())
+                .expect("the sum is not zero");
+            slots.remove(&oldest);
+        }
+        let (slot, used) = slots
+            .entry(source.clone())
+            .or_insert_with(|| (Slot::default(), Instant::now()));
+        *used = Instant::now();
+        Arc::clone(slot)
+    }
+}
+
+impl Helm {
+    /// The chart of a source, from the cache if that version was pulled before.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn pull(&self, source: &Source, stop: &CancellationToken) -> Result<Arc<Chart>, Error> {
+        let slot = self.0.pulls.slot(source);
+        let pulling = slot.get_or_init(async || (self.download(source).await, Instant::now()));
+        // If this caller goes, the next one that waits pulls.
+        let (pulled, ended) = stop
+            .run_until_cancelled(pulling)
+            .await
+            .ok_or(Error::Interrupted)?;
+        let chart = pulled.clone()?;
+        let resolved = Source {
+            version: chart.version.clone(),
+            ..source.clone()
+        };
+        let _pulled_before = self.0.pulls.slot(&resolved).set((pulled.clone(), *ended));
+        Ok(chart)
+    }
+
+    async fn download(&self, source: &Source) -> Pulled {
+        let never = CancellationToken::new();
+        let major = self.major(&never).await?;
+        let mut workspace = Workspace::new()?;
+        let ca = source
+            .credentials
+            .ca
+            .as_ref()
+            .map(|pem| workspace.secret_file(pem))
+            .transpose()?;
+        let trust = match &ca {
+            Some(file) => Trust::Ca(file),
+            None if self.options().insecure_skip_tls_verify => Trust::Insecure,
+            None => Trust::System,
+        };
+        let (variable, config) = match source.registry() {
+            Some(_) => ("HELM_REGISTRY_CONFIG", command::registry_config(source)),
+            None => (
+                "HELM_REPOSITORY_CONFIG",
+                command::repository_config(source, trust),
+            ),
+        };
+        workspace.set_file(variable, config.to_string().as_bytes())?;
+        for arguments in command::pull(major, source, trust) {
+            self.run(&workspace, &arguments, b"", PULL_TIME, &never).await?;
+        }
+        // The repository chooses the file's name. Helm's own files are in hidden folders.
+        let mut files = std::fs::read_dir(workspace.path())?.flatten();
+        let is_ours = |entry: &std::fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(b".");
+        let file = files.find(|entry| !is_ours(entry) && entry.file_type().is_ok_and(|it| it.is_file()));
+        let file = file.ok_or_else(|| Error::Failed("Helm pulled no archive".to_owned()))?;
+        let mut archive = Vec::new();
+        File::open(file.path())?
+            .take(ARCHIVE_LIMIT as u64 + 1)
+            .read_to_end(&mut archive)?;
+        if archive.len() > ARCHIVE_LIMIT {
+            return Err(Error::Failed(format!(
+                "the chart's archive is larger than {} MiB",
+                ARCHIVE_LIMIT >> 20
+            )));
+        }
+        let version = archive::version(&archive).map_err(|error| Error::Failed(error.to_string()))?;
+        Ok(Arc::new(Chart { version, archive }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn source(repo: &str, version: &str) -> Source {
+        Source::of(&json!({"spec": {"repo": repo, "chart": "web", "version": version}})).unwrap()
+    }
+
+    fn fill(pulls: &Pulls, source: &Source, size: Option<usize>) {
+        let chart = size.map(|size| {
+            Arc::new(Chart {
+                version: String::new(),
+                archive: vec![0; size],
+            })
+        });
+        assert!(
+            pulls
+                .slot(source)
+                .set((chart.ok_or(Error::Interrupted), Instant::now()))
+                .is_ok()
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn keeps_exact_versions_for_their_credentials_within_its_limit() {
+        let pulls = Pulls::default();
+        let [exact, range, failed] =
+            ["1.0.0", "^1", "2.0.0"].map(|version| source("https://me:pw@h", version));
+        fill(&pulls, &exact, Some(1));
+        fill(&pulls, &range, Some(1));
+        fill(&pulls, &failed, None);
+        let kept = || [&exact, &range, &failed].map(|it| pulls.slot(it).initialized());
+        assert_eq!(kept(), [true; 3]);
+        assert!(!pulls.slot(&source("https://h", "1.0.0")).initialized());
+        tokio::time::advance(FRESH).await;
+        assert_eq!(kept(), [true, false, false]);
+        tokio::time::advance(FRESH).await;
+        let large = source("https://h", "3.0.0");
+        fill(&pulls, &large, Some(CACHE_LIMIT));
+        assert!(pulls.slot(&large).initialized() && !pulls.slot(&exact).initialized());
+    }
+}

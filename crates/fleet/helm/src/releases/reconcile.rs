@@ -1,0 +1,596 @@
+//! One HelmRelease: reads what Helm stored, takes the steps that `charts::plan` names, and writes the status.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use api::{annotations, apps, finalizers, kubernetes, reasons};
+use charts::command::Operation;
+use charts::plan::{self, Step};
+use charts::spec::{self, Invalid, Source, Target, Wanted};
+use charts::status::{self, Failure, State};
+use charts::stored::{self, Stored};
+use charts::{archive, output};
+use clock::Backoff;
+use futures::future::BoxFuture;
+use kubeio::{EventType, ListOptions, Outcome, Patch};
+use machinery::meta;
+use runtime::Chain;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{Controller, Duty, Record, Retry, generation, request};
+use crate::process::Error;
+use crate::program::Job;
+use crate::pull::Chart;
+
+/// Between two reads of a deployed release, which somebody may have changed by hand.
+const RESYNC: Duration = Duration::from_mins(30);
+/// Between two reads of a release that somebody else has locked.
+const LOCK_POLL: Duration = Duration::from_secs(10);
+/// The first pause after a failure; it doubles.
+const FIRST_PAUSE: Duration = Duration::from_secs(10);
+/// The longest pause after a failed operation, each of which adds a revision and may restart pods.
+const LONGEST_PAUSE: Duration = Duration::from_hours(1);
+/// The longest pause after any other failure.
+const LONGEST_IDLE_PAUSE: Duration = Duration::from_mins(5);
+
+/// Why a pass ended early.
+enum Halt {
+    /// The release failed, and backs off.
+    Failed(Failure),
+    /// Something is about to arrive.
+    Waiting(String),
+    /// A request to the child failed. The status stays: it may be the only record of an interrupted run.
+    Child(kubeio::Error),
+    /// A request to the parent failed.
+    Parent(kubeio::Error),
+    /// The controller is stopping.
+    Interrupted,
+}
+
+fn failed(reason: &'static str, message: impl ToString) -> Halt {
+    let message = message.to_string();
+    Halt::Failed(Failure { reason, message })
+}
+
+impl From<Invalid> for Halt {
+    fn from(error: Invalid) -> Self {
+        failed("InvalidSpec", error)
+    }
+}
+
+impl From<stored::Unreadable> for Halt {
+    fn from(error: stored::Unreadable) -> Self {
+        failed(reasons::HELM_RELEASE_FAILURE, error)
+    }
+}
+
+impl Halt {
+    fn of(error: Error, reason: &'static str, doing: &str) -> Self {
+        match error {
+            Error::NoProgram(_) => failed(reasons::CHARTS_NOT_EXECUTED, error),
+            Error::Failed(text) => failed(reason, format!("{doing}{text}")),
+            Error::Interrupted => Self::Interrupted,
+        }
+    }
+}
+
+/// Releases that one pass has to itself.
+struct Lock<'a>(&'a Mutex<Vec<Target>>, Vec<Target>);
+
+impl Drop for Lock<'_> {
+    fn drop(&mut self) {
+        self.0
+            .lock()
+            .expect("no holder panics")
+            .retain(|it| !self.1.contains(it));
+    }
+}
+
+impl Controller<'_> {
+    /// Boxed, because the compiler cannot tell that a future behind a closure's borrow is `Send`.
+    pub(super) fn reconcile(&self, name: String) -> BoxFuture<'_, Outcome> {
+        Box::pin(async move {
+            let Some(release) = self.releases.get(Some(&self.parts.namespace), &name) else {
+                self.records().remove(&name);
+                self.watches.retain(&self.records());
+                return Outcome::Done;
+            };
+            if self.duty == Duty::Uninstall && !meta::is_deleting(&release) {
+                return Outcome::Done;
+            }
+            let retry = self.records().get(&name).and_then(|it| it.retry.clone());
+            let retry = retry.filter(|it| it.request == request(&release));
+            if let Some(retry) = retry.as_ref().filter(|it| it.due > Instant::now()) {
+                return Outcome::After(retry.due - Instant::now());
+            }
+            let Some(_lock) = self.lock(&release) else {
+                return Outcome::After(Duration::from_secs(1));
+            };
+            let pass = Pass {
+                controller: self,
+                release: Value::clone(&release),
+                retry,
+                has_run: false,
+            };
+            pass.run().await
+        })
+    }
+
+    fn lock(&self, release: &Value) -> Option<Lock<'_>> {
+        let targets: Vec<Target> = Target::of(release)
+            .into_iter()
+            .chain(Target::claimed_by(release))
+            .collect();
+        let mut locked = self.locks.lock().expect("no holder panics");
+        if targets.iter().any(|it| locked.contains(it)) {
+            return None;
+        }
+        locked.extend(targets.iter().cloned());
+        Some(Lock(&self.locks, targets))
+    }
+}
+
+/// One pass over a HelmRelease.
+struct Pass<'a> {
+    controller: &'a Controller<'a>,
+    /// As the pass found it, with the status that the pass has written.
+    release: Value,
+    /// If the same request has failed before.
+    retry: Option<Retry>,
+    /// Whether Helm was run on the release.
+    has_run: bool,
+}
+
+impl Pass<'_> {
+    async fn run(mut self) -> Outcome {
+        let result = if meta::is_deleting(&self.release) {
+            self.remove().await
+        } else {
+            self.deploy().await
+        };
+        match result {
+            Ok(outcome) => outcome,
+            Err(Halt::Failed(failure)) => self.fail(failure).await,
+            Err(Halt::Waiting(why)) => {
+                self.remember(State::Waiting(why));
+                Outcome::Retry
+            }
+            Err(Halt::Child(error)) => {
+                let message = output::with_remedy(&Chain(&error).to_string());
+                let reason = if error.api().is_some() {
+                    "Refused"
+                } else {
+                    "Unreachable"
+                };
+                self.remember(State::Failed(Failure { reason, message }));
+                Outcome::Retry
+            }
+            Err(Halt::Parent(error)) => {
+                tracing::debug!(name = meta::name(&self.release), error = %Chain(&error), "HelmRelease not updated");
+                Outcome::Retry
+            }
+            Err(Halt::Interrupted) => Outcome::Done,
+        }
+    }
+
+    async fn deploy(&mut self) -> Result<Outcome, Halt> {
+        let (parts, wanted) = (self.controller.parts, Wanted::of(&self.release)?);
+        let target = &wanted.target;
+        if let Some(owner) = plan::other_owner(&self.controller.releases.list(), &self.release, &wanted) {
+            let message =
+                format!("release {target} belongs to HelmRelease {owner}, which wants it otherwise");
+            return Err(failed("OwnedByAnother", message));
+        }
+        let mut stored = self.read(target).await?;
+        let mut chart: Option<Arc<Chart>> = None;
+        loop {
+            let step = plan::step(&plan::View {
+                release: &self.release,
+                wanted: &wanted,
+                stored: stored.as_ref(),
+                pulled: chart.as_ref().map(|it| it.version.as_str()),
+                now: parts.env.now(),
+            });
+            // The release in the previous namespace goes once its successor is at hand.
+            if !matches!(step, Step::Pull(_) | Step::Refuse(_))
+                && let Some(old) = plan::obsolete(&self.controller.releases.list(), &self.release)
+            {
+                self.uninstall(&old).await?;
+                self.publish(
+                    &State::Running(Operation::Install),
+                    Some((target, stored.as_ref())),
+                )
+                .await?;
+            }
+            match (step, &stored, &chart) {
+                (Step::Pull(version), ..) => chart = Some(self.pull(&wanted, version).await?),
+                (Step::Keep | Step::Adopt, Some(stored), _) => return self.deployed(&wanted, stored).await,
+                (step @ (Step::Install | Step::Upgrade), _, Some(chart)) => {
+                    let operation = if step == Step::Install {
+                        Operation::Install
+                    } else {
+                        Operation::Upgrade
+                    };
+                    let stored = self.apply(operation, &wanted, chart, stored.as_ref()).await?;
+                    return self.deployed(&wanted, &stored).await;
+                }
+                (Step::Unlock, Some(pending), _) => stored = self.unlock(target, pending).await?,
+                (Step::FinishUninstall, ..) if !self.has_run => {
+                    self.uninstall(target).await?;
+                    stored = self.read(target).await?;
+                }
+                (Step::Wait(left), Some(stored), _) => {
+                    let why = format!(
+                        "revision {} is {} by another Helm process; it counts as abandoned {} s after it began",
+                        stored.revision,
+                        stored.info.status,
+                        wanted.timeout.as_secs() * 2
+                    );
+                    self.publish(&State::Waiting(why), Some((target, Some(stored))))
+                        .await?;
+                    return Ok(Outcome::After(left.min(LOCK_POLL)));
+                }
+                (Step::Refuse(other), ..) => {
+                    let message = format!(
+                        "release {target} exists already, of the chart {other:?}; uninstall it, or rename the HelmChart"
+                    );
+                    return Err(failed("OwnedByAnother", message));
+                }
+                _ => {
+                    return Err(Halt::Waiting(format!(
+                        "release {target} is being changed by somebody else"
+                    )));
+                }
+            }
+        }
+    }
+
+    async fn remove(&mut self) -> Result<Outcome, Halt> {
+        if !meta::has_finalizer(&self.release, finalizers::APP) {
+            return Ok(Outcome::Done);
+        }
+        let Controller { parts, releases, .. } = self.controller;
+        if let Some(target) = plan::obsolete(&releases.list(), &self.release) {
+            match self.uninstall(&target).await {
+                Err(Halt::Failed(failure)) if failure.reason == reasons::CHARTS_NOT_EXECUTED => {
+                    let note = format!("release {target} stays in the cluster: {}", failure.message);
+                    self.event(EventType::Warning, reasons::HELM_RELEASE_FAILURE, &note);
+                }
+                other => other?,
+            }
+        }
+        let (namespace, name) = (Some(parts.namespace.as_str()), meta::name(&self.release));
+        let Some(latest) = releases.get(namespace, name) else {
+            return Ok(Outcome::Done);
+        };
+        let left: Vec<&str> = meta::finalizers(&latest)
+            .filter(|it| *it != finalizers::APP)
+            .collect();
+        let patch =
+            json!({"metadata": {"finalizers": left, "resourceVersion": meta::resource_version(&latest)}});
+        match parts
+            .parent
+            .patch(&apps::HELM_RELEASES, namespace, name, None, Patch::Merge, &patch)
+            .await
+        {
+            Err(error) if !error.is_not_found() => Err(Halt::Parent(error)),
+            Ok(_) | Err(_) => Ok(Outcome::Done),
+        }
+    }
+
+    async fn read(&self, target: &Target) -> Result<Option<Stored>, Halt> {
+        let (child, options) = (
+            &self.controller.parts.child,
+            ListOptions::labels(stored::selector(target)),
+        );
+        let listed = child
+            .list(&kubernetes::SECRETS, Some(&target.namespace), &options)
+            .await;
+        Ok(Stored::newest(listed.map_err(Halt::Child)?.items)?)
+    }
+
+    async fn write(&self, secret: &Value) -> Result<(), Halt> {
+        let (child, namespace) = (&self.controller.parts.child, Some(meta::namespace(secret)));
+        match child
+            .replace(&kubernetes::SECRETS, namespace, meta::name(secret), secret)
+            .await
+        {
+            Err(error) if error.is_conflict() => {
+                Err(Halt::Waiting("the release was changed meanwhile".to_owned()))
+            }
+            other => other.map(drop).map_err(Halt::Child),
+        }
+    }
+
+    async fn unlock(&self, target: &Target, pending: &Stored) -> Result<Option<Stored>, Halt> {
+        self.write(&pending.unlocked()?).await?;
+        let note = format!(
+            "revision {} of release {target} was left {}",
+            pending.revision, pending.info.status
+        );
+        self.event(EventType::Warning, "HelmReleaseUnlocked", &note);
+        match self.read(target).await? {
+            Some(stored) if stored.is_pending() => {
+                Err(Halt::Waiting(format!("release {target} is locked again")))
+            }
+            stored => Ok(stored),
+        }
+    }
+
+    async fn pull(&self, wanted: &Wanted, version: String) -> Result<Arc<Chart>, Halt> {
+        let Controller { parts, stop, .. } = self.controller;
+        if parts
+            .approval
+            .as_ref()
+            .is_some_and(|approves| !approves(&self.release))
+        {
+            return Err(Halt::Waiting(
+                "its HelmRelease is not as the controllers rendered it".to_owned(),
+            ));
+        }
+        let mut source = Source {
+            version,
+            ..wanted.source.clone()
+        };
+        if let Some(secret) = self.pull_secret().await? {
+            source.add_pull_secret(&secret)?;
+        }
+        let doing = format!("cannot pull {} from {}: ", source.chart, source.repo);
+        let pulled = parts.helm.pull(&source, stop).await;
+        pulled.map_err(|error| Halt::of(error, reasons::CHART_LOCATE_FAILURE, &doing))
+    }
+
+    /// Our controllers put a copy beside the HelmRelease. Clusternet's leave the reference as it is.
+    async fn pull_secret(&self) -> Result<Option<Value>, Halt> {
+        let (parts, release) = (self.controller.parts, &self.release);
+        let owner =
+            meta::controller(release).and_then(|it| parts.descriptions.get(Some(&parts.namespace), &it.name));
+        let chart = owner
+            .as_deref()
+            .and_then(|it| status::charts(it).find(|(_, name)| name == meta::name(release)));
+        let home = chart
+            .and_then(|(chart, _)| chart["namespace"].as_str())
+            .unwrap_or(&parts.namespace);
+        let mut shared = parts.helm.options().pull_secret_namespaces.clone();
+        shared.push(parts.namespace.clone());
+        let Some((namespace, name)) = spec::pull_secret(&release["spec"], home, &shared)? else {
+            return Ok(None);
+        };
+        let unusable = |why: &dyn ToString| failed(reasons::CHART_LOCATE_FAILURE, why.to_string());
+        let late = || Halt::Waiting(format!("waiting for the pull secret {namespace}/{name}"));
+        let secret = match parts
+            .parent
+            .get(&kubernetes::SECRETS, Some(&namespace), &name)
+            .await
+        {
+            Ok(secret) => secret,
+            Err(error) if error.is_not_found() && namespace == parts.namespace => return Err(late()),
+            Err(error) if error.is_not_found() || error.is_forbidden() => {
+                return Err(unusable(&Chain(&error)));
+            }
+            Err(error) => return Err(Halt::Parent(error)),
+        };
+        // An older copy may be for another repository.
+        let copied_for = meta::annotation(&secret, annotations::PULL_SECRET_GENERATION);
+        if copied_for.is_some_and(|it| it != meta::generation(release).to_string()) {
+            return Err(late());
+        }
+        match meta::annotation(&secret, annotations::PULL_SECRET_ERROR) {
+            Some(error) => Err(unusable(&error)),
+            None => Ok(Some(secret)),
+        }
+    }
+
+    /// Installs or upgrades, and returns the new revision.
+    async fn apply(
+        &mut self,
+        operation: Operation,
+        wanted: &Wanted,
+        chart: &Chart,
+        before: Option<&Stored>,
+    ) -> Result<Stored, Halt> {
+        let target = &wanted.target;
+        if self.release["spec"]["replaceCRDs"] == true && self.release["spec"]["skipCRDs"] != true {
+            self.replace_crds(chart).await?;
+        }
+        self.publish(&State::Running(operation), Some((target, before)))
+            .await?;
+        let result = self
+            .execute(operation, target, Some((chart, &wanted.values)))
+            .await;
+        match (result, self.read(target).await?) {
+            (Ok(()), Some(stored)) if stored.info.status == "deployed" => {
+                let note = format!(
+                    "revision {} of release {target} has chart version {}",
+                    stored.revision, chart.version
+                );
+                self.event(EventType::Normal, reasons::HELM_RELEASE_UPDATED, &note);
+                Ok(stored)
+            }
+            (Ok(()), _) => Err(Halt::Waiting(format!("release {target} was changed meanwhile"))),
+            (Err(Halt::Failed(failure)), mut after) => {
+                // A Helm that was killed leaves its revision pending.
+                if let Some(pending) = after
+                    .as_ref()
+                    .filter(|it| it.is_pending() && !output::is_locked(&failure.message))
+                {
+                    after = self.unlock(target, pending).await?;
+                }
+                self.publish(&State::Failed(failure.clone()), Some((target, after.as_ref())))
+                    .await?;
+                Err(Halt::Failed(failure))
+            }
+            (Err(halt), _) => Err(halt),
+        }
+    }
+
+    /// Helm itself never changes a CRD of `crds/` that exists.
+    async fn replace_crds(&self, chart: &Chart) -> Result<(), Halt> {
+        let parts = self.controller.parts;
+        for crd in
+            archive::crds(&chart.archive).map_err(|error| failed(reasons::HELM_RELEASE_FAILURE, error))?
+        {
+            let patch = Patch::Apply {
+                manager: "helm".to_owned(),
+                force: true,
+            };
+            let (resource, name) = (&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, meta::name(&crd));
+            match parts.child.patch(resource, None, name, None, patch, &crd).await {
+                Err(error) if error.api().is_some() => {
+                    let message = format!(
+                        "cannot replace CRD {name}: {}",
+                        output::with_remedy(&Chain(&error).to_string())
+                    );
+                    return Err(failed(reasons::HELM_RELEASE_FAILURE, message));
+                }
+                other => other.map(drop).map_err(Halt::Child)?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn uninstall(&mut self, target: &Target) -> Result<(), Halt> {
+        let Some(stored) = self.read(target).await? else {
+            return Ok(());
+        };
+        self.publish(
+            &State::Running(Operation::Uninstall),
+            Some((target, Some(&stored))),
+        )
+        .await?;
+        self.execute(Operation::Uninstall, target, None).await
+    }
+
+    async fn execute(
+        &mut self,
+        operation: Operation,
+        target: &Target,
+        content: Option<(&Chart, &Value)>,
+    ) -> Result<(), Halt> {
+        let Controller { parts, stop, .. } = self.controller;
+        self.has_run = true;
+        let job = Job {
+            operation,
+            target,
+            spec: &self.release["spec"],
+            content,
+        };
+        let result = parts.helm.execute(&job, &parts.child, &parts.env, stop).await;
+        tracing::info!(namespace = parts.namespace, release = %target, ?operation, succeeded = result.is_ok(), "helm ran");
+        result.map_err(|error| Halt::of(error, reasons::HELM_RELEASE_FAILURE, ""))
+    }
+
+    async fn deployed(&mut self, wanted: &Wanted, stored: &Stored) -> Result<Outcome, Halt> {
+        let inputs = wanted.inputs();
+        if stored.inputs() != Some(&inputs) {
+            self.write(&stored.marked(&inputs)).await?;
+        }
+        let mut workloads = Vec::new();
+        for workload in &stored.workloads {
+            let live = self
+                .controller
+                .read_workload(workload)
+                .await
+                .map_err(Halt::Child)?;
+            workloads.push((workload.clone(), live));
+        }
+        self.write_status(&State::Deployed, Some((&wanted.target, Some(stored))))
+            .await?;
+        self.record(Record {
+            of: generation(&self.release),
+            state: State::Deployed,
+            workloads,
+            retry: None,
+        });
+        Ok(Outcome::After(RESYNC))
+    }
+
+    async fn fail(&mut self, failure: Failure) -> Outcome {
+        let mut backoff = self
+            .retry
+            .take()
+            .map_or_else(|| Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), |it| it.backoff);
+        let mut pause = backoff.next_delay(self.controller.parts.env.random_u64());
+        if !self.has_run || meta::is_deleting(&self.release) {
+            pause = pause.min(LONGEST_IDLE_PAUSE);
+        }
+        self.event(EventType::Warning, failure.reason, &failure.message);
+        // Looking at the other owner again costs nothing, and is done as soon as that changes.
+        let backs_off = failure.reason != "OwnedByAnother";
+        let state = State::Failed(failure);
+        if self.write_status(&state, None).await.is_err() && !self.has_run {
+            return Outcome::Retry;
+        }
+        self.retry = backs_off.then(|| Retry {
+            request: request(&self.release),
+            backoff,
+            due: Instant::now() + pause,
+        });
+        self.remember(state);
+        Outcome::After(if backs_off { pause } else { Duration::from_mins(1) })
+    }
+
+    async fn publish(
+        &mut self,
+        state: &State,
+        claim: Option<(&Target, Option<&Stored>)>,
+    ) -> Result<(), Halt> {
+        self.write_status(state, claim).await?;
+        // While a failed request is retried, its Description goes on showing the error.
+        if self.retry.is_none() {
+            self.remember(state.clone());
+        }
+        Ok(())
+    }
+
+    async fn write_status(
+        &mut self,
+        state: &State,
+        claim: Option<(&Target, Option<&Stored>)>,
+    ) -> Result<(), Halt> {
+        let Some(mut patch) = status::release(&self.release, state, claim) else {
+            return Ok(());
+        };
+        patch["metadata"] = json!({"uid": meta::uid(&self.release)});
+        let Controller { parts, releases, .. } = self.controller;
+        let (namespace, name) = (Some(parts.namespace.as_str()), meta::name(&self.release));
+        let written = parts
+            .parent
+            .patch(
+                &apps::HELM_RELEASES,
+                namespace,
+                name,
+                Some("status"),
+                Patch::Merge,
+                &patch,
+            )
+            .await
+            .map_err(Halt::Parent)?;
+        self.release["status"] = written["status"].clone();
+        releases.put(written);
+        Ok(())
+    }
+
+    fn remember(&self, state: State) {
+        self.record(Record {
+            of: generation(&self.release),
+            state,
+            workloads: Vec::new(),
+            retry: self.retry.clone(),
+        });
+    }
+
+    fn record(&self, record: Record) {
+        self.controller
+            .records()
+            .insert(meta::name(&self.release).to_owned(), record);
+        self.controller.report_on(&self.release);
+    }
+
+    fn event(&self, event_type: EventType, reason: &str, note: &str) {
+        self.controller
+            .recorder
+            .record(&self.release, event_type, reason, note);
+    }
+}

@@ -1,0 +1,232 @@
+//! The status of Helm Descriptions, kept current by watches of the releases' workloads.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+use std::task::Poll;
+use std::time::Duration;
+
+use api::apps;
+use charts::status::{self, Entry, State};
+use charts::workload::{self, Workload};
+use futures::future::{BoxFuture, poll_fn};
+use futures::stream::{self, BoxStream, StreamExt as _};
+use futures::task::AtomicWaker;
+use kubeio::{Cache, CacheOptions, Change, Client, Outcome, Patch};
+use machinery::meta;
+use runtime::Chain;
+use serde_json::{Value, json};
+
+use super::{Controller, Duty, Record, generation};
+
+/// Between two reads of workloads that no watch shows.
+const UNWATCHED_PERIOD: Duration = Duration::from_secs(30);
+/// From the deletion of a workload to the check whether its release was uninstalled by hand.
+const DELETION_DELAY: Duration = Duration::from_secs(5);
+
+/// A watch of each kind of workload that a release has, by kind.
+#[derive(Default)]
+pub(super) struct Watches {
+    kinds: Mutex<BTreeMap<&'static str, (Cache, BoxStream<'static, Change>)>>,
+    /// Woken when a kind is added.
+    reader: AtomicWaker,
+}
+
+impl Watches {
+    fn kinds(&self) -> MutexGuard<'_, BTreeMap<&'static str, (Cache, BoxStream<'static, Change>)>> {
+        self.kinds.lock().expect("no holder panics")
+    }
+
+    fn cache(&self, child: &Client, workload: &Workload) -> Cache {
+        let start = || {
+            let options = CacheOptions {
+                project: workload::project,
+                ..CacheOptions::labels(workload::SELECTOR)
+            };
+            let cache = Cache::start(child.clone(), workload.resource.clone(), options);
+            let changes = stream::unfold(cache.subscribe(), |mut changes| async {
+                Some((changes.next().await, changes))
+            });
+            self.reader.wake();
+            (cache, changes.boxed())
+        };
+        self.kinds()
+            .entry(&workload.resource.kind)
+            .or_insert_with(start)
+            .0
+            .clone()
+    }
+
+    /// Stops the watches that no release needs.
+    pub(super) fn retain(&self, records: &BTreeMap<String, Record>) {
+        let workloads = || records.values().flat_map(|record| &record.workloads);
+        self.kinds()
+            .retain(|kind, _| workloads().any(|(it, _)| it.resource.kind == *kind));
+    }
+
+    /// The next change of any kind.
+    pub(super) async fn next(&self) -> (&'static str, Change) {
+        poll_fn(|context| {
+            self.reader.register(context.waker());
+            for (kind, (_, changes)) in self.kinds().iter_mut() {
+                if let Poll::Ready(Some(change)) = changes.poll_next_unpin(context) {
+                    return Poll::Ready((*kind, change));
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+}
+
+impl Controller<'_> {
+    pub(super) fn workload_changed(&self, kind: &str, change: &Change) {
+        let is_it = |it: &Workload| {
+            it.resource.kind == kind && it.namespace == change.key.namespace && it.name == change.key.name
+        };
+        for (name, record) in self.records().iter() {
+            if record.workloads.iter().any(|(it, _)| is_it(it))
+                && let Some(release) = self.releases.get(Some(&self.parts.namespace), name)
+            {
+                self.report_on(&release);
+                if change.new.is_none() {
+                    self.queue.add_after(name.clone(), DELETION_DELAY);
+                }
+            }
+        }
+    }
+
+    pub(super) async fn read_workload(&self, it: &Workload) -> Result<Option<Value>, kubeio::Error> {
+        let live = self
+            .parts
+            .child
+            .get_opt(it.resource, Some(&it.namespace), &it.name)
+            .await?;
+        Ok(live.map(workload::project))
+    }
+
+    /// Boxed, because the compiler cannot tell that a future behind a closure's borrow is `Send`.
+    pub(super) fn report(&self, name: String) -> BoxFuture<'_, Outcome> {
+        Box::pin(async move {
+            self.write_report(&name).await.unwrap_or_else(|error| {
+                tracing::debug!(name, error = %Chain(&error), "Description not updated");
+                Outcome::Retry
+            })
+        })
+    }
+
+    async fn write_report(&self, name: &str) -> Result<Outcome, kubeio::Error> {
+        let (parts, namespace) = (self.parts, Some(self.parts.namespace.as_str()));
+        let is_ours = |it: &Value| {
+            it["spec"]["deployer"] == "Helm" && (self.duty == Duty::Deploy || meta::is_deleting(it))
+        };
+        let Some(description) = parts.descriptions.get(namespace, name).filter(|it| is_ours(it)) else {
+            return Ok(Outcome::Done);
+        };
+        let Some(found) = self.entries(&description) else {
+            return Ok(Outcome::Done);
+        };
+        let (mut entries, mut outcome) = (Vec::new(), Outcome::Done);
+        for (mut entry, workloads) in found {
+            for (workload, written) in workloads {
+                let cache = self.watches.cache(&parts.child, &workload);
+                let watched = cache
+                    .get(Some(&workload.namespace), &workload.name)
+                    .filter(|_| cache.is_ready());
+                // A watch that lags behind Helm would show the previous revision as available.
+                let is_recent = |live: &Value| {
+                    written.as_ref().is_none_or(|it| {
+                        meta::uid(it) == meta::uid(live) && meta::generation(it) <= meta::generation(live)
+                    })
+                };
+                let live = match watched.filter(|it| is_recent(it)) {
+                    Some(live) => Some(Value::clone(&live)),
+                    None => self.read_workload(&workload).await?,
+                };
+                if !cache.is_ready() {
+                    outcome = Outcome::After(UNWATCHED_PERIOD);
+                }
+                entry.workloads.extend(workload.report(live.as_ref()));
+            }
+            entries.push(entry);
+        }
+        if let Some(mut patch) = status::description(&description, &entries, parts.env.now()) {
+            // With Clusternet's CRD nothing else would tell which generation the status is about.
+            patch["metadata"] = json!({"resourceVersion": meta::resource_version(&description)});
+            let written = parts
+                .parent
+                .patch(
+                    &apps::DESCRIPTIONS,
+                    namespace,
+                    name,
+                    Some("status"),
+                    Patch::Merge,
+                    &patch,
+                )
+                .await?;
+            parts.descriptions.put(written);
+        }
+        Ok(outcome)
+    }
+
+    /// The releases of a Description, each with its workloads; `None` while the status that an earlier process wrote is
+    /// the best that is known.
+    #[expect(clippy::type_complexity, reason = "a part of a record")]
+    fn entries(&self, description: &Value) -> Option<Vec<(Entry, Vec<(Workload, Option<Value>)>)>> {
+        let mut own = self.releases.list();
+        own.retain(|it| meta::controller(it).is_some_and(|owner| owner.uid == meta::uid(description)));
+        let records = self.records();
+        let status = &description["status"];
+        let is_reported = status["observedGeneration"] == meta::generation(description)
+            && (status["phase"] == "Success" || status["phase"] == "Failure");
+        if is_reported && own.iter().any(|it| !records.contains_key(meta::name(it))) {
+            return None;
+        }
+        let record = |release: &Value| {
+            records
+                .get(meta::name(release))
+                .filter(|it| it.of == generation(release))
+        };
+        let mut entries = Vec::new();
+        let charts = status::charts(description).filter(|_| !meta::is_deleting(description));
+        for (index, (chart, name)) in charts.enumerate() {
+            let release = own
+                .iter()
+                .find(|it| meta::name(it) == name && status::is_current(description, index, it));
+            let record = release.and_then(|it| record(it));
+            let text = |field: &str| chart[field].as_str().unwrap_or_default();
+            let entry = Entry {
+                chart: chart.clone(),
+                title: format!(
+                    "{} {}/{}",
+                    apps::HELM_CHARTS.kind,
+                    text("namespace"),
+                    text("name")
+                ),
+                state: record.map_or_else(
+                    || State::Waiting("not deployed yet".to_owned()),
+                    |it| it.state.clone(),
+                ),
+                workloads: Vec::new(),
+            };
+            entries.push((entry, record.map(|it| it.workloads.clone()).unwrap_or_default()));
+        }
+        for release in own.iter().filter(|it| meta::is_deleting(it)) {
+            let state = record(release)
+                .map(|it| it.state.clone())
+                .filter(|it| *it != State::Deployed);
+            let entry = Entry {
+                chart: Value::Null,
+                title: format!(
+                    "release {}",
+                    release["spec"]["releaseName"]
+                        .as_str()
+                        .unwrap_or(meta::name(release))
+                ),
+                state: state.unwrap_or(State::Running(charts::command::Operation::Uninstall)),
+                workloads: Vec::new(),
+            };
+            entries.push((entry, Vec::new()));
+        }
+        Some(entries)
+    }
+}
