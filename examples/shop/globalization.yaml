@@ -5,6 +5,7 @@ metadata:
   name: front-of-the-first-two
 spec:
   priority: 600
+  overridePolicy: ApplyNow
   clusterAffinity:
     matchExpressions:
       - key: clusters.clusternet.io/cluster-name
@@ -33,6 +34,7 @@ metadata:
   name: cache-everywhere
 spec:
   priority: 500
+  overridePolicy: ApplyNow
   feed:
     apiVersion: apps.clusternet.io/v1alpha1
     kind: HelmChart
@@ -41,7 +43,7 @@ spec:
   overrides:
     - name: values
       type: Helm
-      value: '{"persistence":{"enabled":false}}'
+      value: '{"maxMemory": "128mb"}'
     - name: version
       type: Helm
       overrideChart: true

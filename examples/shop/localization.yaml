@@ -6,6 +6,7 @@ metadata:
   namespace: CLUSTER-NAMESPACE
 spec:
   priority: 600
+  overridePolicy: ApplyNow
   feed:
     apiVersion: apps/v1
     kind: Deployment
@@ -39,6 +40,7 @@ metadata:
   namespace: CLUSTER-NAMESPACE
 spec:
   priority: 300
+  overridePolicy: ApplyNow
   feed:
     apiVersion: apps/v1
     kind: Deployment

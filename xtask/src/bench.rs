@@ -5,6 +5,9 @@ use std::process::Command;
 use crate::{realkube, shell};
 
 pub(crate) fn run(names: &[&str]) -> anyhow::Result<()> {
+    if names == ["helm"] {
+        return crate::test::helm_bench();
+    }
     let directory = realkube::build(&realkube::CLUSTER)?;
     // Together, so that what both depend on is built once.
     let build = [

@@ -74,6 +74,13 @@ pub(crate) fn applications(files: &[&str]) -> anyhow::Result<()> {
     shell::run(end_to_end(&directory, &targets).env("TOMBOLO_APPLICATIONS", files))
 }
 
+/// Times releases through the fleet against Helm alone. Helm dominates, so the tests' build will do.
+pub(crate) fn helm_bench() -> anyhow::Result<()> {
+    build()?;
+    let directory = realkube::build(&[&realkube::CLUSTER[..], &["helm4"]].concat())?;
+    shell::run(&mut end_to_end(&directory, &["--test", "helm_bench"]))
+}
+
 /// Builds the program with the features that the tests need, so that they share its build.
 fn build() -> anyhow::Result<()> {
     let line = "build --quiet --locked --workspace --tests --bins";

@@ -6,6 +6,7 @@
 
 mod cluster;
 mod fleet;
+pub mod helm;
 mod joined;
 mod kubectl;
 mod node;

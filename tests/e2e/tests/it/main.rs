@@ -4,6 +4,7 @@
 
 mod aggregation;
 mod apply;
+mod charts;
 mod commands;
 mod compromised;
 mod definitions;

@@ -152,7 +152,7 @@ fn swap(test: &str, swapped: &[Part], mode: &str) {
     suite.divide();
     suite.divide_by_room();
     say("divided");
-    // In the other modes the parent is to execute them, and ours does not.
+    // Tombolo's own installs are tested in charts.rs.
     if swapped == AGENTS && mode == "Pull" {
         run_a_chart(&fleet, &suite);
         say("a chart ran");
@@ -302,7 +302,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: cluster-
 subjects: [{kind: ServiceAccount, name: clusternet-app-deployer, namespace: clusternet-system}]
 "#;
 
-/// A chart, which only Clusternet's agents execute: installed, upgraded and removed.
+/// A chart is installed, upgraded and removed.
 fn run_a_chart(fleet: &Fleet, suite: &Suite<'_>) {
     let folder = fleet.folder.path().join("charts");
     let address = serve_charts(&folder);

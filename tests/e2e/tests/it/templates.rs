@@ -21,12 +21,24 @@ fn a_shop_with_a_chart_and_overrides_reaches_its_clusters() {
     let Some(bench) = Bench::find("a_shop_with_a_chart_and_overrides_reaches_its_clusters") else {
         return;
     };
-    let up = Up::start(&bench, &["--members", "3"]);
-    let kubectl = up.kubectl();
-    for file in ["templates.yaml", "chart.yaml", "globalization.yaml"] {
+    let helm = bench.realkube.join("bin/helm4");
+    let up = Up::start(
+        &bench,
+        &["--members", "3", &format!("--helm-binary={}", helm.display())],
+    );
+    let (kubectl, port) = (up.kubectl(), e2e::free_ports().to_string());
+    let mut serve = std::process::Command::new(example("serve-chart.sh"));
+    serve.arg(&port).env("HELM", helm).env("KUBECONFIG", "/dev/null");
+    let repository = Terminated(Process::start("repository", &mut serve, up.folder.path()));
+    wait_for("the chart is served", Duration::from_secs(120), || {
+        TcpStream::connect(format!("127.0.0.1:{port}")).map_err(|_| repository.0.output())
+    });
+    for file in ["templates.yaml", "globalization.yaml"] {
         let path = example(file).display().to_string();
         contains(&up.ours(&["apply", "-f", &path]), &["created"]);
     }
+    let chart = std::fs::read_to_string(example("chart.yaml")).expect("the example is there");
+    kubectl.with_input("apply -f -", &chart.replace("8879", &port));
     let selector = "-l clusters.clusternet.io/cluster-name=member-1";
     let namespace = kubectl.run(&format!(
         "get mcls -A {selector} -o jsonpath={{.items[0].metadata.namespace}}"
@@ -66,14 +78,12 @@ fn a_shop_with_a_chart_and_overrides_reaches_its_clusters() {
         &elsewhere.expect_err("it was not asked for there"),
         &["not found"],
     );
-    wait_for("the chart's fate is told", Duration::from_secs(20), || {
-        let events = kubectl.run("get events --field-selector involvedObject.name=shop");
-        if events.contains("ChartsNotExecuted") {
-            Ok(())
-        } else {
-            Err(events)
-        }
-    });
+    kubectl.run("wait subscription shop --for=condition=Available --timeout=3m");
+    let member = up.member("member-2");
+    contains(
+        &member.run("-n shop get deployment cache -o json"),
+        &["cache-1.2.4", "128mb"],
+    );
     contains(
         &kubectl.run("get hr -A"),
         &["NAMESPACE", "CHART", "VERSION", "REPO", "STATUS", "AGE"],
@@ -82,7 +92,17 @@ fn a_shop_with_a_chart_and_overrides_reaches_its_clusters() {
         &kubectl.run("get charts -A"),
         &["CHART", "VERSION", "REPO", "STATUS", "AGE"],
     );
-    kubectl.run("delete subscription shop --timeout=30s");
+    kubectl.run("delete subscription shop --timeout=3m");
+    assert_eq!(member.run("-n shop get deployments,secrets -o name"), "");
+}
+
+/// A script that gets SIGTERM when it is dropped, so that it can stop what it started.
+struct Terminated(Process);
+
+impl Drop for Terminated {
+    fn drop(&mut self) {
+        let _killed_instead = self.0.stop(Duration::from_secs(10));
+    }
 }
 
 #[test]
