@@ -58,6 +58,7 @@ fn edit_both(hub: &Kubectl, spec: &str) {
 
 /// Install, override, upgrade, failed upgrades, a kill, a restart and uninstall. `restart` stops whoever runs Helm, calls
 /// its argument and starts that again.
+#[expect(clippy::too_many_lines, reason = "one scenario, in its order")]
 fn life_cycle(
     member: &mut Member,
     charts: &Charts,
@@ -275,6 +276,7 @@ fn options(member: &Member, charts: &Charts) {
             values("", "theirs", &json!({"replicas": 2})),
             chart("other", &charts.url, &json!({"chart": "operator"})),
             chart("operator", &charts.url, &operator),
+            values("", "operator", &json!({"size": "large"})),
             chart("atomic", &charts.url, &atomic),
             values("", "atomic", &json!({"hook": true})),
         ],
@@ -313,7 +315,7 @@ fn options(member: &Member, charts: &Charts) {
         "apply -f -",
         &member.hub.ours(&["join", "--print-rights", "--allow-all"]),
     );
-    apply(&hub, &[values("", "operator", &json!({"size": "large"}))]);
+    hub.run("annotate hr -A --all retry=now");
     until(
         &hub,
         "get hr -A -o jsonpath={.items[*].status.notes}",
