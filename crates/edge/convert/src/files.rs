@@ -1,5 +1,7 @@
 //! The text of the files that a conversion writes or edits. No I/O.
 
+/// How a [`unit()`] begins.
+pub(crate) const UNIT_HEADER: &str = "# Written by `tombolo join --edge`";
 const KUBEADM_ARGS: &str = "KUBELET_KUBEADM_ARGS=";
 
 /// kubeadm's unit passes these after its own `--kubeconfig`, so they win.
@@ -54,7 +56,7 @@ pub(crate) fn kubelet_kubeconfig(proxy_port: u16) -> String {
 pub(crate) fn unit(command: &[String]) -> String {
     let words: Vec<String> = command.iter().map(|word| quote(word)).collect();
     format!(
-        "# Written by `tombolo join --edge`, and removed by `tombolo leave --edge`.
+        "{UNIT_HEADER}, and removed by `tombolo leave --edge`.
 [Unit]
 Description=Tombolo edge proxy
 After=network.target

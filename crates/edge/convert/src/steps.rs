@@ -127,6 +127,14 @@ impl<'a> Node<'a> {
                 host.path(missing)
             )));
         }
+        // Its kubelet is redirected in some other way, and would be left without a proxy.
+        let unit = host.read(PROXY_UNIT)?;
+        if unit.is_some_and(|unit| !unit.contains(files::UNIT_HEADER)) {
+            return Err(Error::Refused(format!(
+                "{} was installed by hand; change or remove it by hand",
+                host.path(PROXY_UNIT)
+            )));
+        }
         let cluster = Cluster::connect(&host.path(KUBELET_KUBECONFIG), args.node_name.as_deref()).await?;
         Ok(Self {
             args,

@@ -154,6 +154,17 @@ async fn bad_input_changes_nothing() {
 }
 
 #[tokio::test]
+async fn a_proxy_that_was_installed_by_hand_is_left_alone() {
+    let machine = Machine::start().await;
+    machine.write("etc/systemd/system/tombolo-edge.service", "[Unit]\n");
+    let before = machine.tree();
+    for result in [machine.join("site", &[]).await, machine.leave(&[]).await] {
+        assert!(result.unwrap_err().contains("was installed by hand"));
+    }
+    assert_eq!((machine.tree(), machine.calls()), (before, Vec::new()));
+}
+
+#[tokio::test]
 async fn leaving_removes_yurthub() {
     let machine = Machine::start().await;
     let before = machine.tree();
