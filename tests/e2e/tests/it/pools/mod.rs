@@ -1,6 +1,9 @@
 //! `tombolo pools` on one real control plane with kwok's nodes, installed as the docs say, and inside `tombolo up`.
 
 mod node_pools;
+mod nodes;
+mod real_nodes;
+mod traffic;
 
 use std::process::Command;
 use std::time::Duration;
@@ -158,6 +161,8 @@ fn every_controller_and_webhook_works_on_a_real_control_plane() {
     let mut first = site.start("first", &[]);
 
     node_pools::steps(&site);
+    nodes::steps(&site);
+    traffic::steps(&site);
 
     contains(
         &http_get(first.port + 2, "/metrics").unwrap(),
