@@ -46,12 +46,12 @@ pub(crate) async fn run(
 fn plan(node: &Value, storage_error: Option<&str>, now: &str) -> Option<Value> {
     let is_asked = meta::annotation(node, "node.beta.openyurt.io/autonomy") == Some("true")
         || meta::annotation(node, "node.openyurt.io/autonomy-duration").is_some();
-    let is_enabled = is_asked && meta::label(node, "openyurt.io/is-edge-worker") != Some("false");
+    let is_enabled = is_asked && meta::label(node, "openyurt.io/is-edge-worker") == Some("true");
     let (status, reason, message) = match storage_error {
         _ if !is_enabled => (
             "False",
             "autonomy disabled",
-            "The node is not marked as autonomous.",
+            "The node lacks an autonomy annotation or the label openyurt.io/is-edge-worker=true.",
         ),
         Some(error) => ("Unknown", "cache failed", error),
         None => (
@@ -83,6 +83,7 @@ mod tests {
             (&json!({}), "true", None, "False"),
             (&json!({}), "true", Some("disk full"), "False"),
             (&old, "false", None, "False"),
+            (&old, "", None, "False"),
             (&old, "true", None, "True"),
             (&new, "true", None, "True"),
             (&old, "true", Some("disk full"), "Unknown"),

@@ -49,7 +49,9 @@ impl Credentials {
         } else {
             let (access, server) = read(&config.bootstrap)?;
             if servers.is_empty() {
-                servers.push(server_url(&server)?);
+                servers.push(server_url(&server).map_err(|problem| {
+                    format!("--kubeconfig must name the API server, not this proxy: {problem}")
+                })?);
             }
             access
         };
@@ -91,12 +93,20 @@ impl Credentials {
 /// A credential that is in somebody else's files, and the server that they name.
 fn read(bootstrap: &Bootstrap) -> Result<(Access, String), BoxError> {
     match bootstrap {
-        Bootstrap::Kubeconfig(path) => Access::from_kubeconfig(path),
+        Bootstrap::Kubeconfig(path) => Access::from_kubeconfig(path)
+            .map_err(|error| format!("--kubeconfig {}: {}", path.display(), Chain(&*error)).into()),
         Bootstrap::KubeletCertificate {
             ca_file,
             certificate_file,
         } => {
-            let access = Access::with_certificate(&files::read(ca_file)?, &files::read(certificate_file)?);
+            let pem = files::read(certificate_file)?;
+            if !pem.contains("PRIVATE KEY-----") {
+                let file = certificate_file.display();
+                return Err(
+                    format!("{file} must hold both the certificate and its key, and has no key").into(),
+                );
+            }
+            let access = Access::with_certificate(&files::read(ca_file)?, &pem);
             Ok((access, String::new()))
         }
         Bootstrap::Token(_) => Err("the proxy rotates its own certificate".into()),

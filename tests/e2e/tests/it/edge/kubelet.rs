@@ -77,6 +77,7 @@ fn pods_come_back_after_an_offline_reboot_and_none_is_recreated_afterwards() {
     });
     wait_for_pods(&node, "the pods start");
     wait_until("the Service works", PAGE, || get(&node, "http://10.96.0.80"));
+    admin.run("label node n1 openyurt.io/is-edge-worker=true");
     admin.run("annotate node n1 node.beta.openyurt.io/autonomy=true");
     wait_until("the node is autonomous", "autonomy enabled", || {
         field("node n1", "{.status.conditions[*].reason}")
