@@ -38,7 +38,7 @@ pub(crate) async fn print(args: &EdgeStatusArgs) -> anyhow::Result<()> {
         token: String::new(),
     })?;
     let status = client.get_path("/v1/status").await;
-    let status = status.with_context(|| format!("no `tombolo edge` answers at {address}"))?;
+    let status = status.with_context(|| format!("cannot get the status of the edge proxy at {address}"))?;
     let text = match args.output {
         Format::Table => describe(&serde_json::from_value(status)?, Env::system().now()),
         Format::Json => format!("{status:#}\n"),

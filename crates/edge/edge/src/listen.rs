@@ -1,5 +1,6 @@
 //! The proxy's listeners. Those with TLS are `rest`'s; plain HTTP is served here.
 
+use std::borrow::Borrow;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -41,13 +42,17 @@ pub(crate) fn shared_limits() -> Limits {
 }
 
 /// Serves HTTP/1.1 until the future is dropped, which closes its connections.
-pub(crate) async fn serve_plain(listener: TcpListener, handler: Arc<dyn Handle>, limits: Limits) {
+pub(crate) async fn serve_plain(
+    listener: impl Borrow<TcpListener>,
+    handler: Arc<dyn Handle>,
+    limits: Limits,
+) {
     let (mut connections, complaint) = (JoinSet::new(), Complaint::default());
     loop {
         let accepted = tokio::select! {
             biased;
             Some(_) = connections.join_next() => continue,
-            accepted = listener.accept() => accepted,
+            accepted = listener.borrow().accept() => accepted,
         };
         match accepted {
             Ok((_, address)) if connections.len() >= limits.connections => {

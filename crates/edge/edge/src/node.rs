@@ -19,7 +19,7 @@ use rest::{Body, BoxError, Peer};
 use runtime::{CancellationToken, Supervisor};
 use tokio::net::TcpListener;
 
-use crate::admin::Admin;
+use crate::admin::{Admin, Bootstrapping};
 use crate::certs::{Credentials, Serving};
 use crate::cloud::Cloud;
 use crate::config::{Config, Mode};
@@ -81,9 +81,12 @@ pub fn run(config: Config, env: Env, shutdown: CancellationToken) -> BoxFuture<'
 }
 
 async fn start(config: Arc<Config>, env: Env, tasks: &mut Supervisor) -> Result<(), Error> {
-    let connected = Credentials::connect(Arc::clone(&config), &env).await;
-    let (credentials, cloud) = connected.map_err(Error::Credential)?;
     let admin = bind("--bind-address, --serve-port", config.admin_address).await?;
+    let (credentials, cloud) = tokio::select! {
+        biased;
+        connected = Credentials::connect(Arc::clone(&config), &env) => connected.map_err(Error::Credential)?,
+        () = serve_plain(&admin, Arc::new(Bootstrapping), shared_limits()) => unreachable!("it serves until it is dropped"),
+    };
     let kubelet = bind("--bind-proxy-address, --proxy-port", config.proxy_address).await?;
     let mut pods = None;
     if let Some(dummy) = &config.dummy {

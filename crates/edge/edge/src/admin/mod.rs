@@ -42,6 +42,22 @@ impl Handle for Admin {
     }
 }
 
+/// Answers in place of [`Admin`] until the node has its first certificate.
+pub(crate) struct Bootstrapping;
+
+impl Handle for Bootstrapping {
+    fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
+        let (code, message) = match request.uri().path() {
+            "/v1/healthz" => (StatusCode::OK, "OK"),
+            _ => (
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "the proxy has no client certificate yet; its log says why\n",
+            ),
+        };
+        Box::pin(std::future::ready(text(code, message.to_owned())))
+    }
+}
+
 impl Admin {
     async fn answer(&self, request: Request<Body>) -> Result<Response<Body>, Refusal> {
         let (parts, body) = request.into_parts();

@@ -69,6 +69,10 @@ fn a_token_brings_certificates_that_rotate_and_last_through_an_offline_start() {
     let wrong = start(&format!("sha256:{}", "0".repeat(64)));
     wait_until("another CA is refused", "no CA matches", || Ok(wrong.output()));
     assert!(!folder.join("root/pki/ca.crt").exists());
+    contains(
+        &get(&["http://127.0.0.1:10267/v1/readyz"]).1,
+        &["no client certificate yet"],
+    );
     drop(wrong);
 
     let mut edge = start(&hash);
