@@ -7,6 +7,7 @@ use machinery::meta::{self, OwnerReference};
 use machinery::patch::merge_diff;
 use reconcile::Action;
 use serde_json::{Value, json};
+use strategy::{default_field, items_mut};
 
 use crate::template;
 use crate::upgrade::owners_with;
@@ -24,6 +25,19 @@ fn essence(pod: &Value) -> Value {
     template::canonical_pod(&essence)
 }
 
+/// Yurt-Manager's webhook sets a missing `imagePullPolicy` to `Always`. Applying the same file again drops that, and is
+/// no change of the template.
+fn with_pull_policies_of(saved: &Value, template: &Value) -> Value {
+    let mut template = template.clone();
+    for field in ["containers", "initContainers"] {
+        for (container, saved) in items_mut(&mut template, &["spec", field]).zip(list(&saved["spec"][field]))
+        {
+            default_field(container, "imagePullPolicy", saved["imagePullPolicy"].clone());
+        }
+    }
+    template
+}
+
 /// The hash of a set's template, and the write that its ConfigMap needs. A ConfigMap that has the same pod keeps its
 /// hash, whoever computed it: taking over from Yurt-Manager upgrades no node.
 pub(super) fn plan(set: &Value, config_map: Option<&Value>) -> (String, Option<Action>) {
@@ -32,8 +46,12 @@ pub(super) fn plan(set: &Value, config_map: Option<&Value>) -> (String, Option<A
     let saved = config_map.and_then(|config_map| {
         let hash = meta::annotation(config_map, STATIC_POD_HASH_ANNOTATION)?;
         let mut texts = config_map["data"].as_object()?.values().filter_map(Value::as_str);
-        let is_same = |pod: Value| {
-            meta::annotation(&pod, STATIC_POD_HASH_ANNOTATION) == Some(hash) && essence(&pod) == wanted
+        let is_same = |saved: Value| {
+            let its = essence(&saved);
+            meta::annotation(&saved, STATIC_POD_HASH_ANNOTATION) == Some(hash)
+                && (its == wanted
+                    || (hash != template::digest(&its)
+                        && its == essence(&with_pull_policies_of(&saved, pod))))
         };
         let text = texts.find(|text| codec::yaml::parse_one(text).is_ok_and(is_same))?;
         Some((hash.to_owned(), text.to_owned()))

@@ -312,7 +312,9 @@ fn the_hash_of_yurt_manager_is_kept_while_the_template_is_the_same() {
     let mut statics = Statics::new(json!({}));
     let annotations = json!({STATIC_POD_HASH_ANNOTATION: "5d8f"});
     let go = json!({"metadata": {"name": "hub", "annotations": annotations}, "spec": {"dnsPolicy": "ClusterFirst"}, "status": {}});
-    let text = codec::yaml::to_string(&merged(pod_template(), go));
+    let mut manifest = merged(pod_template(), go);
+    manifest["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
+    let text = codec::yaml::to_string(&manifest);
     let theirs = json!({"metadata": {"name": "yurt-static-set-hub", "namespace": NAMESPACE, "annotations": annotations}, "data": {"old-name": text}});
     statics.0.insert(&CONFIG_MAPS, theirs);
     statics.mirror("n1", "5d8f", true);
@@ -322,6 +324,17 @@ fn the_hash_of_yurt_manager_is_kept_while_the_template_is_the_same() {
         meta::controller(statics.config_map().unwrap()).unwrap().uid,
         "set"
     );
+}
+
+#[test]
+fn dropping_a_pull_policy_that_the_user_set_is_a_change() {
+    let mut template = pod_template();
+    template["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
+    let mut statics = Statics::new(json!({"template": template}));
+    let before = statics.hash();
+    statics.0.insert(&YURT_STATIC_SETS, static_set(json!({})));
+    statics.converge();
+    assert_ne!(statics.hash(), before);
 }
 
 struct Daemons {
