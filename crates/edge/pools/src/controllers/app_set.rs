@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use edge_api::builtin::{CONTROLLER_REVISIONS, DEPLOYMENTS, STATEFUL_SETS};
 use edge_api::keys::APP_SET_LABEL;
 use edge_api::{APPS_GROUP, Rule, YURT_APP_SETS};
+use futures::future::join_all;
 use kubeio::controller::{Context, EventKind, Index, Plan, is_stale};
 use kubeio::{Cache, CacheOptions, Change, Error, ObjectKey};
 use machinery::{ApiResource, meta};
@@ -14,6 +15,9 @@ use runtime::Chain;
 use serde_json::Value;
 
 use super::{Host, Registration};
+
+/// How many workloads of one set are written at a time.
+const CONCURRENT_WRITES: usize = 10;
 
 pub(super) const REGISTRATION: Registration = Registration {
     alias: "yurtappset",
@@ -168,10 +172,7 @@ impl Shell {
         decision: &Decision<'_>,
     ) -> Result<Plan, Error> {
         let (mut failures, mut last_error) = (Vec::new(), None);
-        for step in &decision.steps {
-            let Err(error) = self.write(set, resource, decision, step).await else {
-                continue;
-            };
+        for (step, error) in self.write_all(set, resource, decision).await {
             if !is_stale(&error) || self.is_name_taken(set, resource, step, &error).await {
                 let mut why = error
                     .api()
@@ -188,9 +189,6 @@ impl Shell {
                 failures.push((step.clone(), why));
             }
             last_error = Some(error);
-            if step.verb == Verb::Update && decision.stops_at_failure() {
-                break;
-            }
         }
         match last_error {
             Some(error) => {
@@ -203,6 +201,33 @@ impl Shell {
             // Each write causes another reconcile, which reports what has become of it.
             None => Ok(Plan::default()),
         }
+    }
+
+    /// Executes the steps, and returns those that failed.
+    async fn write_all<'a>(
+        &self,
+        set: &Value,
+        resource: &ApiResource,
+        decision: &'a Decision<'_>,
+    ) -> Vec<(&'a Step, Error)> {
+        let is_ordered = decision.stops_at_failure();
+        let mut failed = Vec::new();
+        for batch in decision
+            .steps
+            .chunks(if is_ordered { 1 } else { CONCURRENT_WRITES })
+        {
+            let mut writes = Vec::new();
+            for step in batch {
+                writes.push(
+                    async move { Some((step, self.write(set, resource, decision, step).await.err()?)) },
+                );
+            }
+            failed.extend(join_all(writes).await.into_iter().flatten());
+            if is_ordered && failed.last().is_some_and(|(step, _)| step.verb == Verb::Update) {
+                break;
+            }
+        }
+        failed
     }
 
     async fn write(
