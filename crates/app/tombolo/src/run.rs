@@ -116,6 +116,10 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
             out.end(ended.map_err(Failure::from))
         }
         Command::Sim(_) => unreachable!("it was run before there was a runtime"),
+        Command::UpgradeStaticPod(args) => {
+            let upgrade = args.upgrade().map_err(Failure::usage)?;
+            Ok(upgrade.run(&on_signal()?).await.map_err(anyhow::Error::from)?)
+        }
         Command::Person(command) => {
             let mut out = Out::new(std::io::stdout(), on_loss(&command));
             let outcome = person(command, &mut out).await;

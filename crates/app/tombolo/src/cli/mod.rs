@@ -11,6 +11,7 @@ mod pools;
 mod roles;
 mod search;
 mod security;
+mod static_pod;
 mod write;
 
 use clap::{Parser, Subcommand};
@@ -29,6 +30,7 @@ pub(crate) use local::{InstallArgs, RestoreArgs, SimArgs, SummaryArgs, SummaryFo
 pub(crate) use pools::PoolsArgs;
 pub(crate) use roles::{ControllersArgs, HubRoleArgs, RoleArgs, SchedulerArgs};
 pub(crate) use search::{Component, ComponentArgs, FindArgs, SearchRoleArgs};
+use static_pod::StaticPodArgs;
 pub(crate) use write::{ApplyArgs, CreateArgs, DeleteArgs};
 
 /// Joins Kubernetes clusters to one control plane, and distributes to them.
@@ -55,7 +57,7 @@ impl Cli {
             Command::Role(RoleCommand::Edge(args)) => Some(&args.log),
             Command::Role(RoleCommand::Search(args)) => Some(&args.role.log),
             Command::Role(RoleCommand::Pools(args)) => Some(&args.role.log),
-            Command::Up(_) | Command::Sim(_) | Command::Person(_) => None,
+            Command::Up(_) | Command::Sim(_) | Command::UpgradeStaticPod(_) | Command::Person(_) => None,
         };
         self.global.logging(role)
     }
@@ -88,6 +90,8 @@ pub(crate) enum Command {
     Person(PersonCommand),
     #[command(flatten)]
     Role(RoleCommand),
+    /// Replaces a static pod's manifest, and restores it unless that is confirmed. The workers of a YurtStaticSet run it.
+    UpgradeStaticPod(StaticPodArgs),
 }
 
 /// What a person does with a hub.

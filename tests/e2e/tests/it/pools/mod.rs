@@ -4,6 +4,7 @@ mod node_pools;
 mod nodes;
 mod real_nodes;
 mod traffic;
+mod workloads;
 
 use std::process::Command;
 use std::time::Duration;
@@ -163,6 +164,7 @@ fn every_controller_and_webhook_works_on_a_real_control_plane() {
     node_pools::steps(&site);
     nodes::steps(&site);
     traffic::steps(&site);
+    workloads::steps(&site);
 
     contains(
         &http_get(first.port + 2, "/metrics").unwrap(),
@@ -183,6 +185,7 @@ fn up_defaults_validates_and_converts_pools_also_after_a_restart() {
     };
     let mut up = Up::start(&bench, &[]);
     node_pools::admission(&up.kubectl());
+    workloads::example(&up.kubectl());
     up.restart();
     node_pools::versions(&up.kubectl());
     contains(
