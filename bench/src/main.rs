@@ -14,6 +14,7 @@ mod hop;
 mod null;
 mod phases;
 mod plane;
+mod pools;
 mod report;
 mod scale;
 mod search;
@@ -55,10 +56,11 @@ fn main() -> ExitCode {
             Err(_) => Err(anyhow::anyhow!("{count:?} is no number of agents")),
         },
         ["fleet", parts @ ..] => runtime.block_on(the_fleet(parts)),
+        ["pools", parts @ ..] => runtime.block_on(the_pools(parts)),
         ["edge", size @ ..] => runtime.block_on(the_edge(size)),
         ["search", parts @ ..] => runtime.block_on(the_search(parts)),
         _ => Err(anyhow::anyhow!(
-            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], search [PART…], edge [small], tunnels [CLUSTERS], hop"
+            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], search [PART…], edge [small], pools [small], tunnels [CLUSTERS], hop"
         )),
     };
     match outcome {
@@ -98,6 +100,11 @@ async fn the_search(parts: &[&str]) -> anyhow::Result<()> {
 async fn the_edge(size: &[&str]) -> anyhow::Result<()> {
     let (realkube, scratch) = folders()?;
     edge::run(size, &realkube, &scratch).await
+}
+
+async fn the_pools(parts: &[&str]) -> anyhow::Result<()> {
+    let (realkube, scratch) = folders()?;
+    pools::run(parts, &realkube, &scratch).await
 }
 
 async fn the_tunnels(count: usize) -> anyhow::Result<()> {
