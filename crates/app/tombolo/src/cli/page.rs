@@ -92,6 +92,7 @@ fn every_command_that_talks_to_a_hub_takes_a_context() {
         "edge",
         "search",
         "pools",
+        "upgrade-static-pod",
     ];
     assert_eq!(without, known);
 }
