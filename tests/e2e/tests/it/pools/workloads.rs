@@ -76,6 +76,10 @@ pub(super) fn steps(site: &Site) {
     example(&site.kubectl);
     site.add_node("harbor-1", "harbor", "127.2.0.1");
     site.add_node("airport-1", "airport", "127.2.0.2");
+    // Until its pool counts a ready node, a rollout would pass it over.
+    for pool in ["np harbor", "np airport"] {
+        site.await_object(pool, |pool| pool["status"]["readyNodeNum"] == 1);
+    }
     rollout(site);
     daemon_set(site);
     static_set(site);
