@@ -5,10 +5,10 @@
 
 use std::path::Path;
 use std::sync::Mutex;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use e2e::Bench;
 use e2e::helm::{Charts, Member, chart, subscription};
+use e2e::{Bench, wait_for};
 use serde_json::json;
 
 const RELEASES: usize = 20;
@@ -28,6 +28,8 @@ fn main() -> anyhow::Result<()> {
         "helm-bench",
         [&[&flag, "--without=search"], &[], &[&flag]],
     );
+    // Room for the pods of all rounds.
+    member.plane.add_nodes(4);
     let (mut alone, mut ours) = (Vec::new(), Vec::new());
     for round in 0..ROUNDS {
         // A version that nobody has pulled. The order alternates, because the member fills up.
@@ -46,9 +48,12 @@ fn main() -> anyhow::Result<()> {
                 &mut ours
             };
             times.push(started.elapsed().as_secs_f64());
-            member
-                .kubectl
-                .run("-n web wait deployments --all --for=condition=Available --timeout=5m");
+            wait_for("the pods run", Duration::from_mins(5), || {
+                let pending = member
+                    .kubectl
+                    .try_run("-n web get pods --field-selector=status.phase!=Running -o name")?;
+                if pending.is_empty() { Ok(()) } else { Err(pending) }
+            });
         }
     }
     let ([_, direct, _], [_, fleet, _]) = (spread(&mut alone), spread(&mut ours));
