@@ -19,7 +19,7 @@ pub fn error(stdout: &str, stderr: &str) -> String {
         .or_else(from_error)
         .unwrap_or(stderr);
     let text = text
-        .replace(" (try 'helm repo update')", "")
+        .replace(". (try 'helm repo update')", "")
         .replace("Use --debug flag to render out invalid YAML", "");
     with_remedy(&text.split_whitespace().collect::<Vec<_>>().join(" "))
 }
@@ -90,7 +90,7 @@ mod tests {
             (
                 "",
                 missing,
-                "chart \"c\" matching 2.0.0 not found in r index.: no chart version",
+                "chart \"c\" matching 2.0.0 not found in r index: no chart version",
                 true,
             ),
             (

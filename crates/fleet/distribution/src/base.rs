@@ -219,7 +219,7 @@ fn templates<'a>(
     let mut problems = Vec::new();
     for (feed, template) in found {
         if let Some(trouble) = feed::trouble(feed, template.as_deref()) {
-            plan.push(Action::warning(base, &trouble.reason, trouble.note.clone()));
+            plan.push(trouble.event(base));
             problems.push(trouble.note);
         } else if let Some(template) = template.as_deref() {
             templates.push((*feed, template));

@@ -18,6 +18,17 @@ pub(crate) struct Trouble {
     pub(crate) note: String,
 }
 
+impl Trouble {
+    /// The event about an object that waits for the feed. Waiting for a version range is routine.
+    pub(crate) fn event(&self, about: &Value) -> crate::Action {
+        if self.reason == reasons::VERIFYING_HELM_CHART {
+            crate::Action::normal(about, &self.reason, self.note.clone())
+        } else {
+            crate::Action::warning(about, &self.reason, self.note.clone())
+        }
+    }
+}
+
 /// Whether a feed's template can go out, and if not, why.
 ///
 /// A chart waits until its version range is resolved. One that our controllers did not find goes out and fails by itself,

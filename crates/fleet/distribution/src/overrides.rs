@@ -102,7 +102,7 @@ impl Applied {
         Ok(())
     }
 
-    /// The JSON patches that were dropped, each with its policy, its name and the missing path.
+    /// The JSON patches and the fields of chart overrides that were dropped, each with its policy, its name and the cause.
     pub fn dropped(&self) -> &[String] {
         &self.dropped
     }
@@ -161,8 +161,15 @@ pub fn chart(
             let Some(value) = value_of(policy, item)? else {
                 continue;
             };
+            if item["type"] == "Helm" && !value.is_object() && !value.is_null() {
+                let problem = "value must be a YAML or JSON object, such as \"replicas: 2\"";
+                return Err(error(policy, item, Problem::Patch(problem.to_owned())));
+            }
             if item["overrideChart"] == true && item["type"] == "Helm" {
                 last = Some((policy, item));
+                let ignored = ignored_fields(&value, chart).into_iter();
+                let ignored = ignored.map(|why| error(policy, item, Problem::Patch(why)).to_string());
+                applied.dropped.extend(ignored);
                 if changes.is_null() {
                     changes = value;
                 } else {
@@ -218,6 +225,29 @@ pub fn chart(
         values.to_string()
     };
     Ok((values, chart))
+}
+
+/// Why fields of an override of a HelmChart have no effect.
+fn ignored_fields(changes: &Value, chart: &Value) -> Vec<String> {
+    const OPEN: &str = "repo chartPullSecret plainHTTP version createNamespace timeoutSeconds wait waitForJob replace atomic \
+                        upgradeAtomic skipCRDs replaceCRDs disableHooks force";
+    let mut ignored = Vec::new();
+    for field in changes.as_object().into_iter().flat_map(|it| it.keys()) {
+        if !["apiVersion", "kind", "metadata", "spec"].contains(&field.as_str()) {
+            ignored.push(format!(
+                "a HelmChart has no field {field:?}; is it meant to be under spec?"
+            ));
+        }
+    }
+    for (field, value) in changes["spec"].as_object().into_iter().flatten() {
+        if field == "chart" || field == "targetNamespace" {
+            let differs = *value != chart["spec"][field];
+            ignored.extend(differs.then(|| format!("spec.{field} cannot be overridden")));
+        } else if !OPEN.split(' ').any(|it| it == field) {
+            ignored.push(format!("a HelmChart has no field \"spec.{field}\""));
+        }
+    }
+    ignored
 }
 
 /// What only the parent's server knows about an object.
@@ -328,6 +358,16 @@ fn value_of(policy: &Value, item: &Value) -> Result<Option<Value>, OverrideError
     let text = item["value"].as_str().unwrap_or_default();
     if text.trim().is_empty() {
         return Ok(None);
+    }
+    // As in a values file, later documents are merged over earlier ones.
+    if item["type"] == "Helm"
+        && let Ok([first, rest @ ..]) = codec::yaml::parse(text).as_deref()
+    {
+        let mut merged = first.clone();
+        for document in rest {
+            merge_tables(&mut merged, document);
+        }
+        return Ok(Some(merged));
     }
     match codec::yaml::parse_one(text) {
         Ok(value) => Ok(Some(value)),

@@ -126,6 +126,29 @@ fn changes_charts_but_neither_their_name_nor_their_home() {
             "O4 {nothing}"
         );
     }
+    for (change, expected) in [
+        ("version: 2.0.0", "no field \"version\""),
+        ("spec: {wait: true}\n---\nspec: {wiat: true}", "spec.wiat"),
+        ("spec: {verison: 2.0.0}", "no field \"spec.verison\""),
+        (
+            "spec: {targetNamespace: other}",
+            "spec.targetNamespace cannot be overridden",
+        ),
+        ("spec: {chart: mysql, skipCRDs: true}", ""),
+    ] {
+        let (policies, mut applied) = (
+            [policy("p", 1, &chart_feed(), &[chart_over(change)])],
+            Applied::default(),
+        );
+        chart(&local(&policies), &chart_feed(), &object, &mut applied).unwrap();
+        let dropped = applied.dropped().concat();
+        assert!(
+            dropped.contains(expected) && dropped.is_empty() == expected.is_empty(),
+            "{change}: {dropped}"
+        );
+    }
+    let policies = [policy("p", 1, &chart_feed(), &[chart_over("replicas=2")])];
+    assert!(chart(&local(&policies), &chart_feed(), &object, &mut Applied::default()).is_err());
     // What no HelmRelease could hold is the override's error.
     for broken in ["{spec: 1}", "{spec: {version: 1.2}}", "{spec: {wait: soon}}"] {
         let policies = [policy("p", 1, &chart_feed(), &[chart_over(broken)])];

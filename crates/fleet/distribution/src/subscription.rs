@@ -98,7 +98,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     // Bases tell it too, but who looks at those?
     for feed in Feed::all_of(subscription) {
         if let Some(trouble) = feed::trouble(&feed, (view.template)(&feed).as_deref()) {
-            plan.push(Action::warning(subscription, &trouble.reason, trouble.note));
+            plan.push(trouble.event(subscription));
         }
     }
     if plan.actions[written..]

@@ -43,6 +43,13 @@ type Slot = Arc<OnceCell<(Pulled, Instant)>>;
 pub(crate) struct Pulls(Mutex<BTreeMap<Source, (Slot, Instant)>>);
 
 impl Pulls {
+    /// Drops a chart that failed to deploy: it may be repaired and published under the same version.
+    pub(crate) fn forget(&self, chart: &Chart) {
+        let holds_it = |slot: &Slot| matches!(slot.get(), Some((Ok(it), _)) if std::ptr::eq(&**it, chart));
+        let mut slots = self.0.lock().expect("no holder panics");
+        slots.retain(|_, (slot, _)| !holds_it(slot));
+    }
+
     fn slot(&self, source: &Source) -> Slot {
         let mut slots = self.0.lock().expect("no holder panics");
         slots.retain(|source, (slot, _)| match slot.get() {
@@ -184,5 +191,8 @@ mod tests {
         let large = source("https://h", "3.0.0");
         fill(&pulls, &large, Some(CACHE_LIMIT));
         assert!(pulls.slot(&large).initialized() && !pulls.slot(&exact).initialized());
+        let chart = pulls.slot(&large).get().unwrap().0.clone().unwrap();
+        pulls.forget(&chart);
+        assert!(!pulls.slot(&large).initialized());
     }
 }

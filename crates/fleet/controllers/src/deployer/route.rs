@@ -216,7 +216,9 @@ impl Deployer {
                 .collect();
             self.edited(&feeds);
             let indexes = self.indexes();
-            let is_edit = changed(change, &["/template", "/spec"]);
+            // A resolved range unblocks a Base a moment before its Description shows the new version.
+            let is_edit = changed(change, &["/template", "/spec", "/status/overrideVersions"])
+                || differs(change, api::chart_version::is_pending);
             for key in indexes.bases.keys(&feeds) {
                 if is_edit {
                     self.rendering.edited(&key);

@@ -410,6 +410,7 @@ impl Pass<'_> {
             }
             (Ok(()), _) => Err(Halt::Waiting(format!("release {target} was changed meanwhile"))),
             (Err(Halt::Failed(failure)), mut after) => {
+                self.controller.parts.helm.0.pulls.forget(chart);
                 // A Helm that was killed leaves its revision pending.
                 if let Some(pending) = after
                     .as_ref()
