@@ -78,7 +78,8 @@ pub(crate) fn applications(files: &[&str]) -> anyhow::Result<()> {
 pub(crate) fn helm_bench() -> anyhow::Result<()> {
     build()?;
     let directory = realkube::build(&[&realkube::CLUSTER[..], &["helm4"]].concat())?;
-    shell::run(&mut end_to_end(&directory, &["--test", "helm_bench"]))
+    let targets = ["--test", "end_to_end", "helm_bench"];
+    shell::run(end_to_end(&directory, &targets).env("TOMBOLO_BENCH_HELM", "1"))
 }
 
 /// Builds the program with the features that the tests need, so that they share its build.

@@ -5,6 +5,7 @@
 mod aggregation;
 mod apply;
 mod charts;
+mod charts_bench;
 mod commands;
 mod compromised;
 mod definitions;

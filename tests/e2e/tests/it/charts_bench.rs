@@ -17,7 +17,12 @@ const CONCURRENCY: usize = 4;
 const ROUNDS: usize = 5;
 const MARKS: [&str; 2] = ["<!-- written by cargo xtask bench helm -->\n", "<!-- end -->"];
 
-fn main() -> anyhow::Result<()> {
+#[test]
+fn helm_bench() -> anyhow::Result<()> {
+    if std::env::var_os("TOMBOLO_BENCH_HELM").is_none() {
+        println!("SKIPPED helm_bench: run it with `cargo xtask bench helm`");
+        return Ok(());
+    }
     let Some(bench) = Bench::find("helm_bench") else {
         return Ok(());
     };
