@@ -88,6 +88,11 @@ fn pods_come_back_after_an_offline_reboot_and_none_is_recreated_afterwards() {
     // The API server reaches the kubelet, which asks it back through the proxy.
     contains(&admin.run("exec deploy/web -- cat /www/index.html"), &[PAGE]);
     let uids = field("pods", "{.items[*].metadata.uid}").unwrap();
+    // A kubelet that registers writes its first Lease ten seconds later.
+    let lease = "-n kube-node-lease lease n1";
+    wait_until("the Lease exists", "n1", || {
+        field(lease, "{.spec.holderIdentity}")
+    });
 
     node.cut();
     wait_until("the proxy notices", r#""online":false"#, || status(&node));
@@ -112,7 +117,6 @@ fn pods_come_back_after_an_offline_reboot_and_none_is_recreated_afterwards() {
     let running = containers();
     assert_eq!(running.lines().count(), 6, "{running}");
 
-    let lease = "-n kube-node-lease lease n1";
     let renewed = field(lease, "{.spec.renewTime}").unwrap();
     node.restore();
     wait_until("the Lease is renewed", "true", || {
