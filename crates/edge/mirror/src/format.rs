@@ -1,11 +1,13 @@
 //! The payloads of the log's frames. Numbers are LEB128; a string is its length and its UTF-8.
 
 use jiff::Timestamp;
+use source::Revision;
+use store::encryption::NamedKey;
+use store::frame;
 
-use crate::cipher::Cipher;
 use crate::object::Key;
 use crate::state::{Cursor, TableId};
-use crate::{Integrity, Object, StreamKey, frame};
+use crate::{Integrity, Object, StreamKey};
 
 pub(crate) const LOG: &str = "mirror.log";
 /// The log while it is rewritten.
@@ -75,7 +77,7 @@ pub(crate) struct Place {
     pub(crate) offset: u64,
 }
 
-pub(crate) fn put_blob(out: &mut Vec<u8>, object: &Object, place: Place, cipher: Option<&Cipher>) {
+pub(crate) fn put_blob(out: &mut Vec<u8>, object: &Object, place: Place, cipher: Option<&NamedKey>) {
     out.push(if cipher.is_some() {
         ENCRYPTED_BLOB
     } else {
@@ -87,21 +89,21 @@ pub(crate) fn put_blob(out: &mut Vec<u8>, object: &Object, place: Place, cipher:
         None => out.extend_from_slice(&object.bytes),
         Some(cipher) => {
             let mut bytes = object.bytes.to_vec();
-            cipher.encrypt(place.offset, &place.salt.to_le_bytes(), &mut bytes);
+            cipher.encrypt(Revision(place.offset), &place.salt.to_le_bytes(), &mut bytes);
             out.append(&mut bytes);
         }
     }
 }
 
 /// `None` if the payload is not a blob, or was encrypted with another key.
-pub(crate) fn read_blob(payload: &[u8], key: &Key, place: Place, cipher: &Cipher) -> Option<Object> {
+pub(crate) fn read_blob(payload: &[u8], key: &Key, place: Place, cipher: &NamedKey) -> Option<Object> {
     let mut input = Input(payload);
     let (tag, uid, resource_version) = (input.byte()?, input.string()?, input.string()?);
     let object = |bytes: &[u8]| Object::new(&key.0, &key.1, uid, resource_version, bytes);
     match tag {
         PLAIN_BLOB => Some(object(input.0)),
         ENCRYPTED_BLOB => Some(object(&cipher.decrypt(
-            place.offset,
+            Revision(place.offset),
             &place.salt.to_le_bytes(),
             input.0,
         )?)),

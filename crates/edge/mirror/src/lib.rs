@@ -21,10 +21,8 @@
 //! Headers and commits are written twice, so one damaged byte costs at most one version of one object, and the
 //! stream's [`Integrity`] reports it. When the log has doubled, it is rewritten to `mirror.new` and renamed.
 
-mod cipher;
 mod error;
 mod format;
-mod frame;
 mod key_file;
 mod mirror;
 mod object;

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use clock::Env;
 use clock::disk::{Disk, SystemDisk};
 use smol_str::SmolStr;
+use store::encryption::NamedKey;
 use tokio::sync::Notify;
 
-use crate::cipher::Cipher;
 use crate::recover::{Recovered, recover};
 use crate::state::{Cursor, State, Table, sequence};
 use crate::writer::Writer;
@@ -100,7 +100,7 @@ impl Mirror {
     /// # Errors
     /// [`OpenError::Read`], [`OpenError::NewerFormat`].
     pub fn open(disk: Arc<dyn Disk>, secret: &[u8], env: &Env) -> Result<Self, OpenError> {
-        let cipher = Cipher::new(secret);
+        let cipher = NamedKey::new("mirror", secret);
         let Recovered {
             state,
             layout,

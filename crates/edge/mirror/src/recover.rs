@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use crate::cipher::Cipher;
+use store::encryption::NamedKey;
+use store::frame;
+
 use crate::format::{self, Commit, Entry, HEADER, Place};
 use crate::object::Key;
 use crate::state::{Cursor, State, Table, TableId, sequence};
 use crate::writer::Layout;
-use crate::{Integrity, Object, OpenError, frame};
+use crate::{Integrity, Object, OpenError};
 
 /// What a log holds.
 #[derive(Debug, Default)]
@@ -108,7 +110,7 @@ impl<'a> Scan<'a> {
     }
 }
 
-pub(crate) fn recover(file: &[u8], cipher: &Cipher) -> Result<Recovered, OpenError> {
+pub(crate) fn recover(file: &[u8], cipher: &NamedKey) -> Result<Recovered, OpenError> {
     let salt = match format::read_header(file) {
         Some((format::VERSION, salt)) => salt,
         Some((version, _)) => return Err(OpenError::NewerFormat(version)),

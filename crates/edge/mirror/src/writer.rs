@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use clock::Env;
 use clock::disk::{Disk, DiskFile};
+use store::encryption::NamedKey;
+use store::frame;
 
-use crate::cipher::Cipher;
 use crate::format::{self, Commit, LOG, NEW_LOG, Place};
-use crate::frame;
 use crate::state::{Batch, TableId};
 
 /// Growth in bytes that never causes a compaction.
@@ -50,7 +50,7 @@ impl Layout {
     }
 
     /// Appends a batch durably. The layout changes only if all of it was written.
-    fn append(&mut self, file: &mut dyn DiskFile, batch: &Batch, cipher: &Cipher) -> io::Result<()> {
+    fn append(&mut self, file: &mut dyn DiskFile, batch: &Batch, cipher: &NamedKey) -> io::Result<()> {
         let mut out = Appender::new(file, self.salt, self.end);
         let mut written = HashMap::new();
         let mut commits = Vec::new();
@@ -116,7 +116,7 @@ fn is_encrypted(table: &TableId) -> bool {
 #[derive(Debug)]
 pub(crate) struct Writer {
     disk: Arc<dyn Disk>,
-    cipher: Cipher,
+    cipher: NamedKey,
     env: Env,
     /// `None` until there is a log.
     layout: Option<Layout>,
@@ -125,7 +125,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn new(disk: Arc<dyn Disk>, cipher: Cipher, env: Env, layout: Option<Layout>) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, cipher: NamedKey, env: Env, layout: Option<Layout>) -> Self {
         Self {
             disk,
             cipher,

@@ -116,14 +116,14 @@ impl NamedKey {
     }
 
     /// Encrypts a text in its place, bound to a context.
-    pub(crate) fn encrypt(&self, revision: Revision, context: &[u8], text: &mut Vec<u8>) {
+    pub fn encrypt(&self, revision: Revision, context: &[u8], text: &mut Vec<u8>) {
         self.key
             .seal_in_place_append_tag(nonce(revision), Aad::from(context), text)
             .expect("objects are far shorter than what the cipher takes");
     }
 
     /// `None` unless this key encrypted exactly these bytes in this context.
-    pub(crate) fn decrypt(&self, revision: Revision, context: &[u8], encrypted: &[u8]) -> Option<Vec<u8>> {
+    pub fn decrypt(&self, revision: Revision, context: &[u8], encrypted: &[u8]) -> Option<Vec<u8>> {
         let mut text = encrypted.to_vec();
         let plain = self
             .key

@@ -2,6 +2,7 @@
 //!
 //! A file is a header and frames. A frame is `mark, length, checksum, payload`; its checksum is salted with the
 //! header's, so that neither a frame of another file nor one hidden inside an object passes for one of this file.
+//! Frames are public because the edge proxy's mirror builds its own log from them.
 
 /// The format that this program writes, and the newest that it reads.
 pub(crate) const VERSION: u32 = 1;
@@ -10,7 +11,7 @@ pub(crate) const VERSION: u32 = 1;
 const MARK: [u8; 4] = [0xf8, b'f', b'r', 0xff];
 
 /// Bytes in front of a frame's payload.
-pub(crate) const FRAME: usize = 12;
+pub const FRAME: usize = 12;
 
 /// Bytes of a file's header.
 pub(crate) const HEADER: usize = 64;
@@ -125,8 +126,8 @@ pub(crate) fn begin(buffer: &mut Vec<u8>) {
     buffer.resize(FRAME, 0);
 }
 
-/// Ends a frame that [`begin`] began.
-pub(crate) fn end(buffer: &mut [u8], salt: u32) {
+/// Fills in the first [`FRAME`] bytes of a frame whose payload is the rest of the buffer.
+pub fn end(buffer: &mut [u8], salt: u32) {
     let (front, payload) = buffer.split_at_mut(FRAME);
     let length = u32::try_from(payload.len()).expect("batches and chunks are far below 4 GiB");
     front[..4].copy_from_slice(&MARK);
@@ -141,7 +142,7 @@ pub(crate) fn length(bytes: &[u8]) -> Option<u32> {
 }
 
 /// The payload of the frame at an offset, `None` if there is no whole one.
-pub(crate) fn read(file: &[u8], offset: usize, salt: u32) -> Option<&[u8]> {
+pub fn read(file: &[u8], offset: usize, salt: u32) -> Option<&[u8]> {
     let bytes = file.get(offset..)?;
     let length = length(bytes)?;
     let payload = bytes[FRAME..].get(..usize::try_from(length).ok()?)?;
@@ -149,7 +150,7 @@ pub(crate) fn read(file: &[u8], offset: usize, salt: u32) -> Option<&[u8]> {
 }
 
 /// Where the next whole frame begins at or behind an offset.
-pub(crate) fn find(file: &[u8], offset: usize, salt: u32) -> Option<usize> {
+pub fn find(file: &[u8], offset: usize, salt: u32) -> Option<usize> {
     let rest = file.get(offset..)?;
     memchr::memmem::find_iter(rest, &MARK)
         .map(|at| offset + at)

@@ -9,7 +9,7 @@ mod codec;
 mod decide;
 pub mod encryption;
 mod error;
-mod frame;
+pub mod frame;
 pub mod fuzz;
 mod history;
 mod input;
