@@ -99,7 +99,8 @@ fn reference(object: &Value) -> Value {
         "name": meta["name"],
     });
     for field in ["namespace", "uid", "resourceVersion"] {
-        if let Some(text) = meta[field].as_str() {
+        // Plans give a cluster-scoped object the empty namespace.
+        if let Some(text) = meta[field].as_str().filter(|text| !text.is_empty()) {
             reference[field] = json!(text);
         }
     }
@@ -237,6 +238,14 @@ mod tests {
     async fn requests(fake: &Fake, count: usize) {
         while fake.requests().len() < count {
             tokio::task::yield_now().await;
+        }
+    }
+
+    #[test]
+    fn a_cluster_scoped_object_is_referred_to_without_a_namespace() {
+        for metadata in [json!({"name": "n"}), json!({"name": "n", "namespace": ""})] {
+            let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata});
+            assert_eq!(reference(&node).get("namespace"), None);
         }
     }
 
