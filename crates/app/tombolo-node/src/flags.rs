@@ -27,7 +27,8 @@ impl GlobalArgs {
         let by_level = match role.and_then(|role| role.v) {
             None => "warn",
             Some(0..=3) => "info",
-            Some(4..) => "debug",
+            // The network libraries log every frame. A target is a prefix, so `hyper` covers `hyper_util`.
+            Some(4..) => "debug,h2=info,hyper=info,rustls=info,tower=info",
         };
         let json = self.log_json || role.is_some_and(|role| role.logging_format == LoggingFormat::Json);
         let format = if json { LogFormat::Json } else { LogFormat::Text };

@@ -275,7 +275,8 @@ mod tests {
 
         let line = format!("scheduler {timing} -v 4 --logging-format=json");
         let cli = parse(&line);
-        assert_eq!(cli.logging(), ("debug", runtime::LogFormat::Json));
+        let filter = "debug,h2=info,hyper=info,rustls=info,tower=info";
+        assert_eq!(cli.logging(), (filter, runtime::LogFormat::Json));
         let Command::Role(RoleCommand::Scheduler(args)) = cli.command else {
             panic!("a scheduler was asked for");
         };
