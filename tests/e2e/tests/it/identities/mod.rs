@@ -29,7 +29,9 @@ fn identities_permissions_and_audit_events_are_those_of_kubernetes() {
     let (our_log, real_log) = (folder.path().join("ours.log"), folder.path().join("real.log"));
     let flags = |log| format!("{} {}", provider.flags(), audit::flags(log));
     let plane = ControlPlane::start_with(&bench, "identities", "api", &flags(&real_log));
-    let mut up = Up::start(&bench, &flags(&our_log).split(' ').collect::<Vec<_>>());
+    // Node pools grant nodes more than Kubernetes does.
+    let our_flags = flags(&our_log) + " --without=pools";
+    let mut up = Up::start(&bench, &our_flags.split(' ').collect::<Vec<_>>());
     let ours = Server::new(&bench, &up.data().join("kubeconfig"), "front-proxy-client");
     let real = Server::new(&bench, &plane.kubeconfig(), "front-proxy");
 
