@@ -445,6 +445,38 @@ fn a_chart_rolls_out_in_waves_and_bad_ones_hold_up_nothing() {
         cluster.run("-n web get deployments -o name"),
         "deployment.apps/web\n"
     );
+    an_edit_to_a_range_is_never_available_early(&hub);
+}
+
+/// While a range is resolved, and right after, the previous content must not count.
+fn an_edit_to_a_range_is_never_available_early(hub: &Kubectl) {
+    const AVAILABLE: &str = r#".status.conditions[?(@.type=="Available")]"#;
+    let set = |version: &str| {
+        let patch = json!({"spec": {"version": version}});
+        hub.run(&format!("patch helmchart good --type=merge -p '{patch}'"));
+    };
+    for range in ["^7", "^8", "^9"] {
+        until_condition(hub, "twin", "Available", &["=True"]);
+        let columns = format!(r#"{{{AVAILABLE}.status}} {{{AVAILABLE}.message}}{{"\n"}}"#);
+        let mut watch = hub.start(&format!(
+            "get subscription twin --watch --request-timeout=3m -o 'jsonpath={columns}'"
+        ));
+        // Once it has printed the current state, it misses nothing.
+        watch.line();
+        set(range);
+        let mut seen = Vec::new();
+        loop {
+            let line = watch.line();
+            assert!(!line.is_empty(), "the watch ended: {seen:?}");
+            if line.contains("cannot pull") {
+                break;
+            }
+            seen.push(line);
+        }
+        let mut after_the_edit = seen.iter().skip_while(|line| line.starts_with("True"));
+        assert!(!after_the_edit.any(|line| line.starts_with("True")), "{seen:?}");
+        set("1.1.0");
+    }
 }
 
 /// Values whose pods never become ready reach the canary alone and are rolled back; a new version reaches all.
