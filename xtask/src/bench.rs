@@ -5,9 +5,6 @@ use std::process::Command;
 use crate::{realkube, shell};
 
 pub(crate) fn run(names: &[&str]) -> anyhow::Result<()> {
-    if names == ["helm"] {
-        return crate::test::helm_bench();
-    }
     let directory = realkube::build(&realkube::CLUSTER)?;
     // Together, so that what both depend on is built once.
     let build = [
@@ -23,6 +20,9 @@ pub(crate) fn run(names: &[&str]) -> anyhow::Result<()> {
         "bench",
     ];
     shell::run(&mut shell::cargo(&build))?;
+    if names == ["helm"] {
+        return crate::test::helm_bench();
+    }
     let program = shell::target().join("release/bench");
     shell::run(
         Command::new(program)

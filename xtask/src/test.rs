@@ -74,12 +74,15 @@ pub(crate) fn applications(files: &[&str]) -> anyhow::Result<()> {
     shell::run(end_to_end(&directory, &targets).env("TOMBOLO_APPLICATIONS", files))
 }
 
-/// Times releases through the fleet against Helm alone. Helm dominates, so the tests' build will do.
+/// Times releases through the fleet against Helm alone, with the end-to-end tests' harness and the release build.
 pub(crate) fn helm_bench() -> anyhow::Result<()> {
-    build()?;
     let directory = realkube::build(&[&realkube::CLUSTER[..], &["helm4"]].concat())?;
     let targets = ["--test", "end_to_end", "helm_bench"];
-    shell::run(end_to_end(&directory, &targets).env("TOMBOLO_BENCH_HELM", "1"))
+    shell::run(
+        end_to_end(&directory, &targets)
+            .env("TOMBOLO_BENCH_HELM", "1")
+            .env("TOMBOLO_BINARY", shell::target().join("release/tombolo")),
+    )
 }
 
 /// Builds the program with the features that the tests need, so that they share its build.
