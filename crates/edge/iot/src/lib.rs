@@ -1,0 +1,1 @@
+//! Keeps one node pool's device objects and its EdgeX in step.

@@ -1,0 +1,1 @@
+//! Plans the pod network across regions: what each node sets up.

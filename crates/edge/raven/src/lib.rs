@@ -1,0 +1,1 @@
+//! The network agent on each node: tunnels between regions.

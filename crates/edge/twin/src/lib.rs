@@ -1,0 +1,1 @@
+//! Compares device objects with EdgeX, and plans what to write on each side.
