@@ -1,11 +1,13 @@
-//! The one entry for developers: `cargo xtask doctor|check|test|applications|conformance|differential|bench|codegen|tidy`.
+//! The one entry for developers: `cargo xtask doctor|check|test|applications|conformance|differential|bench|dist|image|codegen|tidy`.
 
 mod background;
 mod bench;
 mod check;
 mod codegen;
 mod differential;
+mod dist;
 mod doctor;
+mod image;
 mod lints;
 mod realkube;
 mod shell;
@@ -24,6 +26,8 @@ const USAGE: &str = "cargo xtask COMMAND
                       PART in their names
   differential [...]  10,000 random request sequences against kube-apiserver, and their page; `--help` for parts of it
   bench [NAME]        measures against etcd + kube-apiserver and a null server in one run
+  dist [--target T]   archives of both programs with checksums, in target/archives
+  image [...]         the container image as an OCI archive, without Docker; `--help` for its options
   codegen [NAME]      derives tables from ../shared and from Go modules, the CRDs, the command line's page and the
                       lints of crates that decide
   tidy                the house rules alone
@@ -42,6 +46,9 @@ fn main() -> ExitCode {
         ["conformance", part] => test::conformance(part),
         ["differential", rest @ ..] => differential::run(rest),
         ["bench", rest @ ..] => bench::run(rest),
+        ["dist"] => dist::run(None),
+        ["dist", "--target", target] => dist::run(Some(target)),
+        ["image", rest @ ..] => image::run(rest),
         ["codegen"] => codegen::run(None),
         ["codegen", name] => codegen::run(Some(name)),
         ["tidy"] => tidy::run(),

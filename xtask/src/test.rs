@@ -7,7 +7,7 @@ use std::time::{Instant, SystemTime};
 use anyhow::{Context as _, bail};
 
 use crate::background::Background;
-use crate::{check, differential, realkube, shell};
+use crate::{check, differential, image, realkube, shell};
 
 /// How long fresh seeds are simulated.
 const SIMULATION_SECONDS: u64 = 60;
@@ -156,9 +156,14 @@ fn real_kubernetes() -> anyhow::Result<()> {
     shell::step("the differential suite", || {
         differential::run(&["run", "--seeds", DIFFERENTIAL_SEEDS])
     })?;
+    let image = test_image()?;
     shell::step("end to end on real Kubernetes", || {
         let targets = ["--test", "end_to_end", "--test", "conformance"];
-        let command = || end_to_end(&realkube::directory(), &targets);
+        let command = || {
+            let mut command = end_to_end(&realkube::directory(), &targets);
+            command.envs(image.iter().map(|archive| ("TOMBOLO_IMAGE", archive)));
+            command
+        };
         let parallel = shell::run(command().args(["--skip", "serial::"]));
         parallel.and(shell::run(command().args(["--test-threads=1", "serial::"])))
     })?;
@@ -167,6 +172,23 @@ fn real_kubernetes() -> anyhow::Result<()> {
          of crates/plane or crates/kube, run `cargo xtask differential` and `cargo xtask conformance`."
     ));
     Ok(())
+}
+
+/// The image with the test build. `None` without `nft`: the tests that need the image then say that they are skipped.
+fn test_image() -> anyhow::Result<Option<PathBuf>> {
+    if !shell::has("nft", "--version") {
+        return Ok(None);
+    }
+    let archive = shell::target().join("debug/tombolo-image.tar");
+    let options = image::Options {
+        output: Some(archive.clone()),
+        binary: Some(binary()),
+        node_binary: Some(binary().with_file_name("tombolo-node")),
+        helm: Some(realkube::directory().join("bin/helm4")),
+        ..image::Options::default()
+    };
+    shell::step("the image", || image::build(options))?;
+    Ok(Some(archive))
 }
 
 fn end_to_end(directory: &Path, targets: &[&str]) -> Command {

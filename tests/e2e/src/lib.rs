@@ -27,7 +27,7 @@ pub use cluster::Cluster;
 pub use fleet::{Fleet, Make, Part, Settings};
 pub use joined::{agent_in, joined_agent};
 pub use kubectl::{Kubectl, Running};
-pub use node::{RealNode, Site};
+pub use node::{IMAGE, RealNode, Site};
 pub use ports::free_ports;
 pub use process::{Process, tombolo};
 pub use realkube::ControlPlane;

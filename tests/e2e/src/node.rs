@@ -10,6 +10,9 @@ use crate::{Bench, ControlPlane, Process, wait_for};
 /// Names the folder of a [`Site`], inside it.
 const INSIDE: &str = "TOMBOLO_SITE";
 
+/// The name of Tombolo's image on the nodes of [`Site::enter_with_image`].
+pub const IMAGE: &str = concat!("localhost/tombolo:", env!("CARGO_PKG_VERSION"));
+
 /// Network, mount and PID namespaces for one test, in which control planes listen on 10.77.0.1.
 #[derive(Debug)]
 pub struct Site {
@@ -58,6 +61,27 @@ impl Site {
         assert!(status.expect("bash starts").success(), "{test} failed");
         assert!(folder.path().join("images").exists(), "there is no test {test}");
         None
+    }
+
+    /// Like [`Site::enter`], and every node has [`IMAGE`]: the archive of `cargo xtask image` that `TOMBOLO_IMAGE` names.
+    ///
+    /// # Panics
+    /// As [`Site::enter`] does.
+    #[expect(clippy::print_stderr, reason = "a skipped test must be seen")]
+    pub fn enter_with_image(test: &str, variables: &[(&str, &str)]) -> Option<Self> {
+        let Some(archive) = std::env::var_os("TOMBOLO_IMAGE") else {
+            let why = format!(
+                "{test}: TOMBOLO_IMAGE is not set; `cargo xtask test` sets it where nft is installed"
+            );
+            assert!(std::env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{why}");
+            eprintln!("SKIPPED {why}");
+            return None;
+        };
+        let archive = std::fs::canonicalize(archive).expect("TOMBOLO_IMAGE names a file");
+        let site = Self::enter(test, variables)?;
+        std::os::unix::fs::symlink(archive, site.folder.join("images/tombolo.tar"))
+            .expect("a link can be made");
+        Some(site)
     }
 
     /// Adds the image `localhost/NAME:1` to `localhost/busybox:1`, for nodes that have not yet booted.

@@ -1,0 +1,349 @@
+//! The container image, as an OCI archive. It has no base image: it holds the programs and this machine's copies of the
+//! libraries that they load.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, bail, ensure};
+use serde_json::{Value, json};
+
+use crate::dist::{self, VERSION, append_file, header, sha256};
+use crate::shell;
+
+const USAGE: &str = "cargo xtask image [OPTIONS]
+
+  --tag NAME:TAG      the image's name [default: localhost/tombolo:VERSION]
+  --output FILE       the OCI archive [default: target/tombolo-image.tar]
+  --rootfs DIR        write the image's files into a new folder instead; the Dockerfile uses this
+  --binary FILE       a tombolo that is already built [default: build both programs]
+  --node-binary FILE  with --binary: a tombolo-node to add
+  --helm FILE         [default: helm on PATH]
+  --nft FILE          [default: nft on PATH]
+";
+
+/// Numeric, because the kubelet can verify `runAsNonRoot` only for a number.
+const USER: &str = "65532:65532";
+const BIN: &str = "usr/local/bin";
+
+#[derive(Debug, Default)]
+pub(crate) struct Options {
+    pub(crate) tag: Option<String>,
+    pub(crate) output: Option<PathBuf>,
+    pub(crate) rootfs: Option<PathBuf>,
+    pub(crate) binary: Option<PathBuf>,
+    pub(crate) node_binary: Option<PathBuf>,
+    pub(crate) helm: Option<PathBuf>,
+    pub(crate) nft: Option<PathBuf>,
+}
+
+pub(crate) fn run(words: &[&str]) -> anyhow::Result<()> {
+    let mut options = Options::default();
+    let mut words = words
+        .iter()
+        .flat_map(|word| word.splitn(if word.starts_with("--") { 2 } else { 1 }, '='));
+    while let Some(flag) = words.next() {
+        let mut value = || words.next().with_context(|| format!("{flag} needs a value"));
+        match flag {
+            "--tag" => options.tag = Some(value()?.into()),
+            "--output" => options.output = Some(value()?.into()),
+            "--rootfs" => options.rootfs = Some(value()?.into()),
+            "--binary" => options.binary = Some(value()?.into()),
+            "--node-binary" => options.node_binary = Some(value()?.into()),
+            "--helm" => options.helm = Some(value()?.into()),
+            "--nft" => options.nft = Some(value()?.into()),
+            "--help" | "-h" => {
+                shell::say(USAGE);
+                return Ok(());
+            }
+            _ => bail!("unknown option {flag:?}\n\n{USAGE}"),
+        }
+    }
+    build(options)
+}
+
+pub(crate) fn build(options: Options) -> anyhow::Result<()> {
+    ensure!(cfg!(target_os = "linux"), "this needs Linux; use the Dockerfile");
+    let name = reference(
+        &options
+            .tag
+            .unwrap_or_else(|| format!("localhost/tombolo:{VERSION}")),
+    )?;
+    let mut programs = vec![
+        ("helm", tool("helm", options.helm, "Helm 4")?),
+        ("nft", tool("nft", options.nft, "nftables")?),
+    ];
+    let (binary, node_binary) = match (options.binary, options.node_binary) {
+        (Some(binary), node_binary) => (binary, node_binary),
+        (None, Some(_)) => bail!("--node-binary needs --binary"),
+        (None, None) => dist::build(None).map(|[binary, node_binary]| (binary, Some(node_binary)))?,
+    };
+    programs.push(("tombolo", binary));
+    programs.extend(node_binary.map(|path| ("tombolo-node", path)));
+
+    let output = options
+        .output
+        .unwrap_or_else(|| shell::target().join("tombolo-image.tar"));
+    let output = std::path::absolute(output)?;
+    let folder = output.parent().context("--output is not a file name")?;
+    fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    let work =
+        tempfile::tempdir_in(folder).with_context(|| format!("cannot write into {}", folder.display()))?;
+    let layer = work.path().join("layer");
+    write_layer(&programs, &layer)?;
+    if let Some(rootfs) = options.rootfs {
+        fs::create_dir(&rootfs).with_context(|| format!("cannot create {}", rootfs.display()))?;
+        let mut archive = tar::Archive::new(File::open(layer)?);
+        archive.set_preserve_permissions(true);
+        return Ok(archive.unpack(rootfs)?);
+    }
+    fs::rename(write_archive(&name, &layer, work.path())?, &output)?;
+    let size = fs::metadata(&output)?.len() >> 20;
+    shell::say(&format!("{}: {name}, {size} MiB", output.display()));
+    Ok(())
+}
+
+/// An image's name in the full form under which a kubelet looks for it.
+fn reference(name: &str) -> anyhow::Result<String> {
+    let is_plain = |text: &str, more: &str| {
+        !text.is_empty()
+            && text
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || more.contains(c))
+    };
+    let is_valid = name.rsplit_once(':').is_some_and(|(repository, tag)| {
+        is_plain(tag, "._-")
+            && repository.split('/').all(|part| is_plain(part, "._-:"))
+            && repository == repository.to_lowercase()
+    });
+    ensure!(
+        is_valid,
+        "--tag {name:?} is not NAME:TAG, such as registry.example.com/tombolo:{VERSION}"
+    );
+    Ok(match name.split_once('/') {
+        None => format!("docker.io/library/{name}"),
+        Some((host, _)) if host == "localhost" || host.contains(['.', ':']) => name.to_owned(),
+        Some(_) => format!("docker.io/{name}"),
+    })
+}
+
+/// A program that was given, or is installed.
+fn tool(name: &str, given: Option<PathBuf>, package: &str) -> anyhow::Result<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let folders = std::env::split_paths(&path).chain(["/usr/sbin".into()]);
+    given
+        .or_else(|| {
+            folders
+                .map(|folder| folder.join(name))
+                .find(|file| file.is_file())
+        })
+        .with_context(|| format!("{name} is not on PATH: install {package}, or pass --{name} FILE"))
+}
+
+/// This machine's architecture as OCI and as ELF name it.
+fn architecture() -> anyhow::Result<(&'static str, u16)> {
+    match std::env::consts::ARCH {
+        "x86_64" => Ok(("amd64", 62)),
+        "aarch64" => Ok(("arm64", 183)),
+        other => bail!("images are built on amd64 and arm64, not on {other}"),
+    }
+}
+
+/// The shared libraries that a program loads, with its loader.
+fn libraries(program: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let shown = program.display();
+    let mut head = Vec::new();
+    File::open(program)
+        .and_then(|file| file.take(20).read_to_end(&mut head))
+        .with_context(|| format!("cannot read {shown}"))?;
+    let (name, machine) = architecture()?;
+    ensure!(
+        head.starts_with(b"\x7fELF") && head.get(18..) == Some(&machine.to_le_bytes()),
+        "{shown} is not a Linux executable for {name}"
+    );
+    // It fails for a static program, which needs nothing.
+    let listed = Command::new("ldd")
+        .arg(program)
+        .output()
+        .context("cannot start ldd")?;
+    let listed = String::from_utf8_lossy(&listed.stdout);
+    ensure!(
+        !listed.contains("not found"),
+        "{shown} lacks libraries:\n{listed}"
+    );
+    let paths = listed.lines().filter_map(|line| {
+        let (path, _address) = line[line.find('/')?..].rsplit_once(" (")?;
+        Some(PathBuf::from(path))
+    });
+    Ok(paths.collect())
+}
+
+/// The distribution's CA certificates. On Debian that leaves out those that were added to this machine.
+fn ca_certificates() -> anyhow::Result<Vec<u8>> {
+    if let Ok(entries) = fs::read_dir("/usr/share/ca-certificates/mozilla") {
+        let files = entries
+            .map(|entry| Ok(entry?.path()))
+            .collect::<io::Result<BTreeSet<_>>>()?;
+        return Ok(files
+            .iter()
+            .map(fs::read)
+            .collect::<io::Result<Vec<_>>>()?
+            .join(&b'\n'));
+    }
+    [
+        "/etc/ssl/certs/ca-certificates.crt",
+        "/etc/pki/tls/certs/ca-bundle.crt",
+        "/etc/ssl/ca-bundle.pem",
+    ]
+    .iter()
+    .find_map(|bundle| fs::read(bundle).ok())
+    .context("this machine has no CA certificates: install the package ca-certificates")
+}
+
+fn write_layer(programs: &[(&str, PathBuf)], layer: &Path) -> anyhow::Result<()> {
+    let mut executables = BTreeMap::new();
+    for (name, program) in programs {
+        executables.insert(format!("{BIN}/{name}"), program.clone());
+        for library in libraries(program)? {
+            // Before 2.34, glibc loads these to resolve names.
+            let resolvers = ["libnss_files.so.2", "libnss_dns.so.2", "libresolv.so.2"];
+            let resolvers = resolvers.map(|name| library.with_file_name(name));
+            for path in resolvers
+                .into_iter()
+                .filter(|path| path.exists())
+                .chain([library])
+            {
+                executables.insert(path.strip_prefix("/")?.display().to_string(), path);
+            }
+        }
+    }
+    let texts: [(&str, &[u8]); 6] = [
+        ("etc/group", b"root:x:0:\nnonroot:x:65532:\n"),
+        ("etc/nsswitch.conf", b"hosts: files dns\n"),
+        (
+            "etc/passwd",
+            b"root:x:0:0::/tmp:/sbin/nologin\nnonroot:x:65532:65532::/tmp:/sbin/nologin\n",
+        ),
+        // nft looks protocols up by name.
+        (
+            "etc/protocols",
+            b"icmp 1 ICMP\ntcp 6 TCP\nudp 17 UDP\nipv6-icmp 58 IPv6-ICMP\nsctp 132 SCTP\n",
+        ),
+        ("etc/ssl/certs/ca-certificates.crt", &ca_certificates()?),
+        ("usr/share/doc/tombolo/LICENSE", include_bytes!("../../LICENSE")),
+    ];
+    let files = executables
+        .keys()
+        .map(String::as_str)
+        .chain(texts.map(|(name, _)| name));
+    let parents = files.flat_map(|name| name.match_indices('/').map(move |(end, _)| &name[..end]));
+    let folders: BTreeSet<&str> = parents.chain(["tmp"]).collect();
+
+    let mut archive = tar::Builder::new(io::BufWriter::new(File::create(layer)?));
+    for folder in folders {
+        let mut header = header(0, if folder == "tmp" { 0o1777 } else { 0o755 });
+        header.set_entry_type(tar::EntryType::Directory);
+        archive.append_data(&mut header, folder, io::empty())?;
+    }
+    for (name, text) in texts {
+        archive.append_data(&mut header(text.len() as u64, 0o644), name, text)?;
+    }
+    for (name, source) in &executables {
+        append_file(&mut archive, name, source, 0o755)?;
+    }
+    archive.into_inner()?.into_inner()?;
+    Ok(())
+}
+
+/// Writes an OCI image layout as a tar file into `folder`, and returns its path.
+fn write_archive(name: &str, layer: &Path, folder: &Path) -> anyhow::Result<PathBuf> {
+    let path = folder.join("archive");
+    let mut archive = tar::Builder::new(io::BufWriter::new(File::create(&path)?));
+    let mut blob = |file: &Path, media_type: &str| -> anyhow::Result<(Value, String)> {
+        let digest = sha256(file)?;
+        let place = format!("blobs/sha256/{digest}");
+        append_file(&mut archive, &place, file, 0o644)?;
+        let descriptor = json!({
+            "mediaType": format!("application/vnd.oci.image.{media_type}"),
+            "digest": format!("sha256:{digest}"), "size": fs::metadata(file)?.len(),
+        });
+        Ok((descriptor, place))
+    };
+    let saved = |document: Value| {
+        let file = folder.join("document");
+        fs::write(&file, document.to_string()).map(|()| file)
+    };
+    let (layer, layer_place) = blob(layer, "layer.v1.tar")?;
+    let config = json!({
+        "architecture": architecture()?.0, "os": "linux",
+        "config": {
+            "User": USER, "Entrypoint": [format!("/{BIN}/tombolo")], "Env": [format!("PATH=/{BIN}")],
+            "Labels": {"org.opencontainers.image.version": VERSION},
+        },
+        "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]},
+    });
+    let (config, config_place) = blob(&saved(config)?, "config.v1+json")?;
+    let manifest = json!({
+        "schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json",
+        "config": config, "layers": [layer],
+    });
+    let (mut manifest, _) = blob(&saved(manifest)?, "manifest.v1+json")?;
+    manifest["annotations"] =
+        json!({"io.containerd.image.name": name, "org.opencontainers.image.ref.name": name});
+    for (file, document) in [
+        ("oci-layout", json!({"imageLayoutVersion": "1.0.0"})),
+        ("index.json", json!({"schemaVersion": 2, "manifests": [manifest]})),
+        // For `docker load` and crane.
+        (
+            "manifest.json",
+            json!([{"Config": config_place, "RepoTags": [name], "Layers": [layer_place]}]),
+        ),
+    ] {
+        append_file(&mut archive, file, &saved(document)?, 0o644)?;
+    }
+    archive.into_inner()?.into_inner()?;
+    Ok(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_completed_as_a_kubelet_completes_them() {
+        for (name, expected) in [
+            ("tombolo:dev", Some("docker.io/library/tombolo:dev")),
+            ("team/tombolo:1", Some("docker.io/team/tombolo:1")),
+            ("localhost/tombolo:1", Some("localhost/tombolo:1")),
+            ("r.example.com:5000/a/b:V1", Some("r.example.com:5000/a/b:V1")),
+            ("tombolo", None),
+            ("r.example.com:5000/tombolo", None),
+            ("Tombolo:1", None),
+            ("a//b:1", None),
+            ("a b:1", None),
+        ] {
+            assert_eq!(reference(name).ok().as_deref(), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn the_dockerfile_sets_what_the_archive_sets() {
+        let dockerfile = include_str!("../../Dockerfile");
+        for line in [
+            format!("USER {USER}"),
+            format!("ENV PATH=/{BIN}"),
+            format!("ENTRYPOINT [\"/{BIN}/tombolo\"]"),
+        ] {
+            assert!(dockerfile.lines().any(|it| it == line), "{line}");
+        }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_script_is_not_taken_for_a_program() {
+        let error = libraries(&shell::root().join(".ci/run")).unwrap_err().to_string();
+        assert!(error.contains("is not a Linux executable"), "{error}");
+    }
+}
