@@ -3,10 +3,12 @@
 
 pub mod app_set;
 pub mod builtin;
+pub mod gateway;
 pub mod keys;
 mod node_bucket;
 pub mod node_pool;
 mod pool_service;
+pub mod raven;
 mod rbac;
 pub mod static_set;
 
@@ -58,6 +60,7 @@ pub fn crds() -> Vec<Value> {
     let kinds: &[fn() -> Value] = &[
         // Traffic.
         pool_service::crd,
+        gateway::crd,
         // Pools and their members.
         node_pool::crd,
         node_bucket::crd,

@@ -18,6 +18,8 @@ use crate::node_pool;
 pub static WEBHOOKS: &[Webhook] = &[
     endpoints::MUTATE_ENDPOINTS,
     endpoints::MUTATE_SLICE,
+    crate::gateway::webhooks::MUTATE,
+    crate::gateway::webhooks::VALIDATE,
     node_pool::webhooks::MUTATE_POOL,
     node_pool::webhooks::VALIDATE_POOL,
     node_pool::node_webhooks::MUTATE_NODE,

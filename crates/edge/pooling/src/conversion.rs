@@ -12,6 +12,7 @@ type Convert = fn(Value, &str) -> Result<Value, String>;
 
 const CONVERSIONS: &[(&str, Convert)] = &[
     // By kind.
+    ("Gateway", crate::gateway::convert),
     ("NodePool", crate::node_pool::convert),
     ("YurtAppSet", crate::app_set::conversion::convert),
 ];
@@ -32,7 +33,7 @@ pub fn convert(object: Value, api_version: &str) -> Result<Value, String> {
     );
     let found = CONVERSIONS
         .iter()
-        .find(|(its, _)| *its == kind && group == APPS_GROUP);
+        .find(|(its, _)| *its == kind && [APPS_GROUP, edge_api::raven::GROUP].contains(&group));
     let (_, convert) = found.ok_or_else(|| format!("{about}: unknown kind"))?;
     let mut converted = convert(object, version).map_err(|why| format!("{about}: {why}"))?;
     converted["apiVersion"] = json!(api_version);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use edge_api::builtin::CSRS;
 use edge_api::keys::EDGE_WORKER_LABEL;
+use edge_api::raven;
 use jiff::Timestamp;
 use machinery::json::items;
 use machinery::{conditions, meta};
@@ -25,8 +26,6 @@ const NODE_USER_PREFIX: &str = "system:node:";
 const NODES_GROUP: &str = "system:nodes";
 const PROXY_GROUP: &str = "openyurt:yurthub";
 const TENANT_GROUP_PREFIX: &str = "openyurt:tenant:";
-const RAVEN_ACCOUNT: &str = "raven-agent-account";
-const RAVEN_SERVER: &str = "system:node:tunnel-proxy-server";
 /// The names by which Pods reach the API server, and so the edge proxy.
 const API_SERVER_NAMES: [&str; 4] = [
     "kubernetes",
@@ -46,6 +45,8 @@ pub struct Snapshot<'a> {
     pub nodes: &'a [Arc<Value>],
     /// The Service `default/kubernetes`.
     pub api_service: Option<&'a Value>,
+    /// All Gateways, for a request [from a Raven agent](agent_node).
+    pub gateways: &'a [Value],
     /// Where Raven's ServiceAccount is.
     pub working_namespace: &'a str,
     /// The time.
@@ -81,6 +82,13 @@ pub fn project(csr: Value) -> Value {
 pub fn requesting_node(csr: &Value) -> Option<&str> {
     let name = csr["spec"]["username"].as_str()?.strip_prefix(NODE_USER_PREFIX);
     name.filter(|name| !name.is_empty() && is_in_group(csr, NODES_GROUP))
+}
+
+/// The node of the Pod that made a request as Raven's ServiceAccount. Kubernetes before 1.30 does not record it.
+pub fn agent_node(csr: &Value) -> Option<&str> {
+    let account = csr["spec"]["username"].as_str()?.rsplit(':').next();
+    let node = csr["spec"]["extra"][raven::NODE_NAME_EXTRA][0].as_str();
+    node.filter(|_| account == Some(raven::SERVICE_ACCOUNT))
 }
 
 /// Approves a request, says in an event why not, or ignores one that is not an edge component's.
@@ -147,11 +155,11 @@ fn recognize(csr: &Value, request: &Request) -> Option<Kind> {
     if is_client && is_node {
         (groups.len() >= 2 && groups.iter().all(is_proxy_group)).then_some(Kind::NodeClient)
     } else if is_client {
-        let is_raven = ["tunnel-proxy-client", "tunnel-agent-client"].contains(&name);
-        (is_raven && *groups == ["openyurt:yurttunnel"]).then_some(Kind::RavenClient)
+        let is_raven = [raven::PROXY_USER, raven::AGENT_USER].contains(&name);
+        (is_raven && *groups == [raven::USER_GROUP]).then_some(Kind::RavenClient)
     } else {
         let has_names = !request.dns_names.is_empty() || !request.addresses.is_empty();
-        let kind = if name == RAVEN_SERVER {
+        let kind = if name == raven::SERVER_USER {
             Kind::RavenServer
         } else {
             Kind::NodeServer
@@ -228,12 +236,16 @@ fn check_raven(csr: &Value, request: &Request, snapshot: &Snapshot<'_>) -> Resul
     let (user, raven) = (
         &csr["spec"]["username"],
         format!(
-            "system:serviceaccount:{}:{RAVEN_ACCOUNT}",
-            snapshot.working_namespace
+            "system:serviceaccount:{}:{}",
+            snapshot.working_namespace,
+            raven::SERVICE_ACCOUNT
         ),
     );
     if *user != raven {
         return Err(format!("the requester {user} is not {raven:?}"));
+    }
+    if let Some(node) = agent_node(csr) {
+        check_raven_node(node, request, snapshot)?;
     }
     let reserved =
         |dns: &&String| dns.contains('*') || API_SERVER_NAMES.iter().any(|it| it.eq_ignore_ascii_case(dns));
@@ -250,6 +262,23 @@ fn check_raven(csr: &Value, request: &Request, snapshot: &Snapshot<'_>) -> Resul
     taken.map_or(Ok(()), |name| {
         Err(format!("{name:?} could stand for the API server"))
     })
+}
+
+/// An agent speaks for its own node, and only a proxy server gets the certificate that kubelets obey.
+fn check_raven_node(node: &str, request: &Request, snapshot: &Snapshot<'_>) -> Result<(), String> {
+    if request.common_name == raven::AGENT_USER {
+        let other = request.dns_names.iter().find(|name| *name != node);
+        return other.map_or(Ok(()), |name| {
+            Err(format!("the agent on Node {node:?} asks for the name {name:?}"))
+        });
+    }
+    let mut gateways = snapshot.gateways.iter().filter_map(crate::gateway::read);
+    if gateways.any(|it| it.is_exposed() && it.candidates(raven::PROXY).any(|it| it.node_name == node)) {
+        return Ok(());
+    }
+    Err(format!(
+        "Node {node:?} is not a proxy endpoint of an exposed Gateway"
+    ))
 }
 
 fn addresses(node: &Value) -> impl Iterator<Item = &str> {

@@ -7,6 +7,7 @@ pub mod autonomy;
 pub mod conversion;
 pub mod csr;
 pub mod daemon_set;
+pub mod gateway;
 pub mod load_balancer;
 pub mod node;
 pub mod node_conversion;

@@ -10,13 +10,13 @@ pub fn object(mut object: Value) -> Value {
     object
 }
 
-/// A Node's metadata, taints and cordon, its InternalIPs, and the conditions `Ready` and `YurtNodeConversionFailed`.
+/// A Node's metadata, taints and cordon, its IP addresses, and the conditions `Ready` and `YurtNodeConversionFailed`.
 pub fn node(mut node: Value) -> Value {
     keep(&mut node["spec"], &["taints", "unschedulable"]);
     let status = &mut node["status"];
     keep(status, &["addresses", "conditions"]);
     for (list, types) in [
-        ("addresses", &["InternalIP"][..]),
+        ("addresses", &["InternalIP", "ExternalIP"][..]),
         ("conditions", &["Ready", NODE_CONVERSION_FAILED_CONDITION]),
     ] {
         if let Some(Value::Array(entries)) = status.get_mut(list) {

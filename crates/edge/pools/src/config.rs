@@ -10,10 +10,6 @@ use crate::{CONTROLLERS, Registration};
 /// Yurt-Manager's controllers that are not built here, by alias and name. `--controllers` may name them.
 const ABSENT: &[(&str, &str)] = &[
     ("delegatelease", "delegate-lease-controller"),
-    ("gatewaydns", "gateway-dns-controller"),
-    ("gatewayinternalservice", "gateway-internal-service-controller"),
-    ("gatewaypickup", "gateway-pickup-controller"),
-    ("gatewaypublicservice", "gateway-public-service-controller"),
     ("platformadmin", "platform-admin-controller"),
 ];
 /// The names that `--disable-independent-webhooks` takes.

@@ -1,5 +1,7 @@
 //! The manifests of the edge product for a cluster.
 
+mod raven;
+
 use std::collections::BTreeSet;
 
 use edge_api::keys::CONFIG_MAP_NAME_LABEL;
@@ -14,7 +16,11 @@ pub const MUTATING_CONFIGURATION: &str = "yurt-manager-mutating-webhook-configur
 /// The ValidatingWebhookConfiguration.
 pub const VALIDATING_CONFIGURATION: &str = "yurt-manager-validating-webhook-configuration";
 /// The CRDs whose `spec.conversion` is kept current.
-pub(crate) const CONVERTED_CRDS: &[&str] = &["nodepools.apps.openyurt.io", "yurtappsets.apps.openyurt.io"];
+pub(crate) const CONVERTED_CRDS: &[&str] = &[
+    "gateways.raven.openyurt.io",
+    "nodepools.apps.openyurt.io",
+    "yurtappsets.apps.openyurt.io",
+];
 /// The Secret with the CA of the webhooks.
 pub const CA_SECRET: &str = "tombolo-pools-ca";
 /// The default port of `/metrics`.
@@ -64,7 +70,7 @@ const NODE_RULES: &[Rule] = &[
     Rule::new("", &["configmaps"], &["get", "list", "watch"]).in_working_namespace(),
 ];
 
-/// Everything that a real cluster needs, in an order in which it can be created. With an image, a Deployment too.
+/// Everything that a real cluster needs, in an order in which it can be created. With an image, the workloads too.
 pub fn manifests(image: Option<&str>) -> Vec<Value> {
     let config = Config::default();
     let mut objects = edge_api::crds();
@@ -97,6 +103,7 @@ pub fn manifests(image: Option<&str>) -> Vec<Value> {
         }));
     }
     objects.extend(image.map(deployment));
+    objects.extend(raven::manifests(image));
     objects
 }
 
@@ -215,7 +222,7 @@ mod tests {
             .filter_map(|object| object.get("rules"))
             .map(Value::to_string)
             .collect();
-        assert_eq!(rules.len(), 4);
+        assert_eq!(rules.len(), 9);
         assert!(rules.iter().all(|rules| !rules.contains("\"*\"")), "{rules:?}");
     }
 

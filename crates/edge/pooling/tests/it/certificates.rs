@@ -104,6 +104,10 @@ fn plan(request: &Value, own: Option<&Value>) -> Plan {
         ]
         .map(Arc::new),
         api_service: Some(&json!({"spec": {"clusterIP": "10.96.0.1"}})),
+        gateways: &[
+            json!({"spec": {"exposeType": "PublicIP", "endpoints": [{"nodeName": "master", "type": "proxy"}, {"nodeName": "vpn", "type": "tunnel"}]}}),
+            json!({"spec": {"endpoints": [{"nodeName": "far", "type": "proxy"}]}}),
+        ],
         working_namespace: "kube-system",
         now: Timestamp::UNIX_EPOCH,
     };
@@ -227,6 +231,26 @@ fn ravens_certificates_go_to_its_service_account() {
             None,
             "the API server",
         );
+    }
+}
+
+#[test]
+fn a_raven_agent_gets_only_the_certificates_of_its_own_node() {
+    let agent = "O=openyurt:yurttunnel CN=tunnel-agent-client DNS=far";
+    let user = "O=openyurt:yurttunnel CN=tunnel-proxy-client";
+    let server = "O=system:nodes CN=system:node:tunnel-proxy-server IP=203.0.113.7";
+    for (node, signer, words, expected) in [
+        ("far", CLIENT_SIGNER, agent, "approved"),
+        ("master", CLIENT_SIGNER, agent, "asks for the name \"far\""),
+        ("master", CLIENT_SIGNER, user, "approved"),
+        ("master", SERVING_SIGNER, server, "approved"),
+        ("far", CLIENT_SIGNER, user, "not a proxy endpoint"),
+        ("vpn", CLIENT_SIGNER, user, "not a proxy endpoint"),
+        ("far", SERVING_SIGNER, server, "not a proxy endpoint"),
+    ] {
+        let mut request = request(signer, RAVEN, words);
+        request["spec"]["extra"] = json!({"authentication.kubernetes.io/node-name": [node]});
+        check(&request, None, expected);
     }
 }
 

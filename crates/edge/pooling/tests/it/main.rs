@@ -5,6 +5,7 @@
 mod app_sets;
 mod autonomy;
 mod certificates;
+mod gateways;
 mod node_conversion;
 mod node_pools;
 mod objects;

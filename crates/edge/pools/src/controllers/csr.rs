@@ -2,8 +2,9 @@
 
 use edge_api::Rule;
 use edge_api::builtin::{CSRS, NODES, SERVICES};
+use edge_api::raven::{self, GATEWAYS};
 use kubeio::controller::{Index, Plan};
-use kubeio::{Change, Error, ObjectKey};
+use kubeio::{Change, Error, ListOptions, ObjectKey};
 use pooling::csr::{self, CLIENT_SIGNER, SERVING_SIGNER, Snapshot};
 use serde_json::Value;
 
@@ -20,6 +21,7 @@ pub(super) const REGISTRATION: Registration = Registration {
         Rule::new(GROUP, &["signers"], &["approve"]).named(&[CLIENT_SIGNER, SERVING_SIGNER]),
         Rule::new("", &["nodes"], &["get", "list", "watch"]),
         Rule::new("", &["services"], &["get"]).named(&["kubernetes"]),
+        Rule::new(raven::GROUP, &["gateways"], &["list", "watch"]),
     ],
     run: |host| Box::pin(run(host)),
 };
@@ -43,13 +45,23 @@ async fn run(host: Host) {
             return Ok(Plan::default());
         };
         let client = host.context.client();
-        // The informer has only the internal addresses.
+        // The informer has no host names.
         let node: Option<Value> = match csr::requesting_node(&request) {
             Some(name) => client.get_opt(&NODES, None, name).await?,
             None => None,
         };
         let api_service = client.get_opt(&SERVICES, Some("default"), "kubernetes").await?;
+        let gateways = match csr::agent_node(&request) {
+            Some(_) => {
+                client
+                    .list_all(&GATEWAYS, None, &ListOptions::default())
+                    .await?
+                    .items
+            }
+            None => Vec::new(),
+        };
         let snapshot = Snapshot {
+            gateways: &gateways,
             node: node.as_ref(),
             nodes: &nodes.list(),
             api_service: api_service.as_ref(),

@@ -4,6 +4,7 @@ mod app_set;
 mod autonomy;
 mod csr;
 mod daemon_set;
+mod gateway;
 mod hub_leader;
 mod node_bucket;
 mod node_conversion;
@@ -34,6 +35,10 @@ pub static CONTROLLERS: &[Registration] = &[
     traffic::ENDPOINTS_TOPOLOGY,
     traffic::SLICE_TOPOLOGY,
     traffic::LOAD_BALANCER_SET,
+    gateway::ELECTION,
+    gateway::DNS,
+    gateway::INTERNAL,
+    gateway::PUBLIC,
     node_pool::REGISTRATION,
     node_bucket::REGISTRATION,
     hub_leader::ELECTION,

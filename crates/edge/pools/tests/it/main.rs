@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
+mod gateways;
 mod node_pools;
 mod nodes;
 mod traffic;

@@ -1,0 +1,326 @@
+//! Gateway in its two versions: a region whose nodes reach each other, and the nodes that connect it to other regions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crd::{Column, Crd, Scope, Version};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+
+use crate::raven::{GROUP, KUBELET_PORT};
+
+crd::kind! {
+    /// A region whose nodes reach each other, and the nodes that connect it to other regions.
+    Gateway {
+        /// The candidates, and how they are reached.
+        spec: Option<Spec>,
+        /// The region's nodes and the elected endpoints.
+        status: Option<Status>,
+    }
+}
+
+crd::kind! {
+    /// A region whose nodes reach each other, and the node that connects it to other regions.
+    GatewayV1alpha1 {
+        /// The candidates, and how they are reached.
+        spec: Option<SpecV1alpha1>,
+        /// The region's nodes and the elected endpoint.
+        status: Option<StatusV1alpha1>,
+    }
+}
+
+/// The spec of v1beta1.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Spec {
+    /// Has no effect: nodes join a Gateway by their label `raven.openyurt.io/gateway`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_selector: Option<LabelSelector>,
+    /// `PublicIP` or `LoadBalancer` if other regions can connect to this one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub expose_type: String,
+    /// The candidates, in order of preference.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
+    pub endpoints: Vec<Endpoint>,
+    /// The layer 7 proxy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxy_config: Option<ProxyConfig>,
+    /// The layer 3 tunnel.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tunnel_config: Option<TunnelConfig>,
+}
+
+/// The layer 7 proxy of a region.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ProxyConfig {
+    /// How many proxy endpoints to elect.
+    #[serde(rename = "Replicas")]
+    #[schemars(schema_with = "integer")]
+    pub replicas: i64,
+    /// The node ports that are proxied as HTTP, separated by commas.
+    #[serde(default, rename = "proxyHTTPPort", skip_serializing_if = "String::is_empty")]
+    pub http_ports: String,
+    /// The node ports that are proxied as HTTPS, separated by commas.
+    #[serde(default, rename = "proxyHTTPSPort", skip_serializing_if = "String::is_empty")]
+    pub https_ports: String,
+}
+
+/// The layer 3 tunnel of a region.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TunnelConfig {
+    /// How many tunnel endpoints to elect: 0 or 1.
+    #[serde(rename = "Replicas")]
+    #[schemars(schema_with = "integer")]
+    pub replicas: i64,
+}
+
+/// A node that can connect its region to others.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Endpoint {
+    /// The name of its Node.
+    pub node_name: String,
+    /// `tunnel` or `proxy`.
+    pub r#type: String,
+    /// The port that other regions connect to. Default 4500 for a tunnel, 10262 for a proxy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "integer")]
+    pub port: Option<i64>,
+    /// The node is behind NAT.
+    #[serde(default, rename = "underNAT", skip_serializing_if = "std::ops::Not::not")]
+    pub under_nat: bool,
+    /// The type of that NAT. Default: what the agent detects.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub nat_type: String,
+    /// The address at which other regions see the node. Default: that of its load balancer, or what the agent detects.
+    #[serde(default, rename = "publicIP", skip_serializing_if = "String::is_empty")]
+    pub public_ip: String,
+    /// The port that the NAT maps the tunnel's port to. Default: what the agent detects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "integer")]
+    pub public_port: Option<i64>,
+    /// Settings for the agents, such as `publicKey`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub config: BTreeMap<String, String>,
+}
+
+/// The status of v1beta1.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Status {
+    /// The region's nodes, sorted by name.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<NodeInfo>,
+    /// The elected endpoints, sorted by node name. What the spec leaves empty is filled in from `agents`.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
+    pub active_endpoints: Vec<Endpoint>,
+    /// What the agents of the candidates report, by node name. Each agent writes its own entry.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub agents: BTreeMap<String, AgentReport>,
+    /// `TunnelElected`, `ProxyElected` and `Valid`.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
+    pub conditions: Vec<Condition>,
+}
+
+/// A node of a region.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeInfo {
+    /// The name of its Node.
+    pub node_name: String,
+    /// Its InternalIP; empty if it has none.
+    #[serde(rename = "privateIP")]
+    pub private_ip: String,
+    /// The CIDRs that are routed to it.
+    #[serde(deserialize_with = "nullable")]
+    pub subnets: Vec<String>,
+}
+
+/// What the agent on a tunnel candidate has generated or detected.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct AgentReport {
+    /// Its WireGuard public key, in base64.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub public_key: String,
+    /// The address at which other regions see the node.
+    #[serde(rename = "publicIP", skip_serializing_if = "String::is_empty")]
+    pub public_ip: String,
+    /// The port that the NAT maps the tunnel's port to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub public_port: Option<i64>,
+    /// The largest tunnel MTU that the node's uplink allows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mtu: Option<i64>,
+    /// The type of the NAT.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub nat_type: String,
+}
+
+/// A condition of a Gateway.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Condition {
+    /// What the condition is about.
+    pub r#type: String,
+    /// `True` or `False`.
+    pub status: String,
+    /// One CamelCase word for programs.
+    pub reason: String,
+    /// Details for people.
+    pub message: String,
+    /// When the status last changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_transition_time: Option<Time>,
+    /// The generation of the Gateway that this was computed from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observed_generation: Option<i64>,
+}
+
+/// The spec of v1alpha1.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SpecV1alpha1 {
+    /// Has no effect: nodes join a Gateway by their label `raven.openyurt.io/gateway`.
+    pub node_selector: Option<LabelSelector>,
+    /// `PublicIP` or `LoadBalancer` if other regions can connect to this one.
+    pub expose_type: Option<String>,
+    /// The candidates for the tunnel, in order of preference.
+    pub endpoints: Vec<EndpointV1alpha1>,
+}
+
+/// A node that can be its region's end of the tunnel.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct EndpointV1alpha1 {
+    /// The name of its Node.
+    pub node_name: String,
+    /// The node is behind NAT.
+    #[serde(rename = "underNAT")]
+    pub under_nat: Option<bool>,
+    /// The address at which other regions see the node.
+    #[serde(rename = "publicIP")]
+    pub public_ip: Option<String>,
+    /// Settings for the agents.
+    pub config: Option<BTreeMap<String, String>>,
+}
+
+/// The status of v1alpha1.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct StatusV1alpha1 {
+    /// The region's nodes, sorted by name.
+    pub nodes: Option<Vec<NodeInfo>>,
+    /// The elected tunnel endpoint.
+    pub active_endpoint: Option<EndpointV1alpha1>,
+}
+
+impl Gateway {
+    /// Its name.
+    pub fn name(&self) -> &str {
+        let name = self.metadata.as_ref().and_then(|it| it.name.as_deref());
+        name.unwrap_or_default()
+    }
+
+    /// Whether other regions can connect to it.
+    pub fn is_exposed(&self) -> bool {
+        self.spec
+            .as_ref()
+            .is_some_and(|spec| !spec.expose_type.is_empty())
+    }
+
+    /// `status.nodes`.
+    pub fn nodes(&self) -> &[NodeInfo] {
+        self.status.as_ref().map_or(&[], |status| &status.nodes)
+    }
+
+    /// The candidates of a type: [`TUNNEL`](crate::raven::TUNNEL) or [`PROXY`](crate::raven::PROXY).
+    pub fn candidates<'a>(&'a self, r#type: &'a str) -> impl Iterator<Item = &'a Endpoint> {
+        let all = self.spec.iter().flat_map(|spec| &spec.endpoints);
+        all.filter(move |endpoint| endpoint.r#type == r#type)
+    }
+
+    /// The elected endpoints of a type.
+    pub fn active<'a>(&'a self, r#type: &'a str) -> impl Iterator<Item = &'a Endpoint> {
+        let all = self.status.iter().flat_map(|status| &status.active_endpoints);
+        all.filter(move |endpoint| endpoint.r#type == r#type)
+    }
+}
+
+/// The node ports that the layer 7 proxy serves.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ProxiedPorts {
+    /// Those that are proxied as HTTP.
+    pub http: BTreeSet<u16>,
+    /// Those that are proxied as HTTPS. A port that is listed as both is here.
+    pub https: BTreeSet<u16>,
+}
+
+impl ProxiedPorts {
+    /// The ports that the exposed Gateways list; the kubelet's if they list no HTTPS port.
+    pub fn of<'a>(gateways: impl IntoIterator<Item = &'a Gateway>) -> Self {
+        let mut all = Self::default();
+        let exposed = gateways.into_iter().filter(|gateway| gateway.is_exposed());
+        for config in exposed.filter_map(|gateway| gateway.spec.as_ref()?.proxy_config.as_ref()) {
+            all.http.extend(parse_ports(&config.http_ports).flatten());
+            all.https.extend(parse_ports(&config.https_ports).flatten());
+        }
+        if all.https.is_empty() {
+            all.https.insert(KUBELET_PORT);
+        }
+        all.http.retain(|port| !all.https.contains(port));
+        all
+    }
+}
+
+/// The entries of a list of ports that are separated by commas. An error is an entry that is no port.
+pub fn parse_ports(list: &str) -> impl Iterator<Item = Result<u16, &str>> {
+    let entries = list.split(',').map(str::trim).filter(|entry| !entry.is_empty());
+    entries.map(|entry| entry.parse().ok().filter(|port| *port > 0).ok_or(entry))
+}
+
+/// Go writes an empty list as `null`.
+fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Vec<T>, D::Error> {
+    Option::deserialize(from).map(Option::unwrap_or_default)
+}
+
+/// An integer without a `format`, as in OpenYurt's CRD.
+fn integer(_: &mut SchemaGenerator) -> Schema {
+    schemars::json_schema!({"type": "integer"})
+}
+
+pub(crate) fn crd() -> Value {
+    let crd = Crd {
+        group: GROUP,
+        kind: "Gateway",
+        plural: "gateways",
+        scope: Scope::Cluster,
+        short_names: &["gw"],
+        categories: &["yurt"],
+        versions: &[
+            Version {
+                status: true,
+                columns: &[Column::text("ActiveEndpoint", ".status.activeEndpoint.nodeName")],
+                ..Version::new("v1alpha1", GatewayV1alpha1::json_schema)
+            },
+            Version {
+                storage: true,
+                status: true,
+                columns: &[
+                    Column::text("Exposed", ".spec.exposeType"),
+                    Column::text(
+                        "Tunnel",
+                        ".status.activeEndpoints[?(@.type==\"tunnel\")].nodeName",
+                    ),
+                    Column::text("Proxy", ".status.activeEndpoints[?(@.type==\"proxy\")].nodeName"),
+                    Column::text("Valid", ".status.conditions[?(@.type==\"Valid\")].status"),
+                    Column::age("Age"),
+                ],
+                ..Version::new("v1beta1", Gateway::json_schema)
+            },
+        ],
+        conversion: crate::WEBHOOK_CONVERSION,
+    };
+    crd.generate().expect("v1beta1 is the one storage version")
+}

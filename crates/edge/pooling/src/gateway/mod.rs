@@ -1,0 +1,20 @@
+//! Gateways: the [`election`] of their endpoints, the [`services`] and the [`hosts`] file that lead to these, their
+//! webhooks and their conversion.
+
+pub mod election;
+pub mod hosts;
+pub mod services;
+pub mod subnets;
+mod versions;
+pub(crate) mod webhooks;
+
+use edge_api::gateway::Gateway;
+use serde::Deserialize as _;
+use serde_json::Value;
+
+pub(crate) use versions::convert;
+
+/// A Gateway as a type; `None` if it does not fit the schema.
+pub fn read(gateway: &Value) -> Option<Gateway> {
+    Gateway::deserialize(gateway).ok()
+}

@@ -1,0 +1,140 @@
+//! Lossless conversion between the versions of Gateway. v1alpha1 shows the tunnel endpoints; the rest travels in an
+//! annotation.
+
+use edge_api::raven::{TUNNEL, TUNNEL_PORT};
+use machinery::json::items;
+use machinery::meta;
+use machinery::resource::split_api_version;
+use serde_json::{Value, json};
+
+use crate::conversion::{stash, take_stash};
+
+/// The fields of an endpoint in v1alpha1.
+const COMMON: [&str; 4] = ["nodeName", "underNAT", "publicIP", "config"];
+/// The fields that v1alpha1 lacks, or has only a part of.
+const STASHED: [(&str, &str); 6] = [
+    ("spec", "endpoints"),
+    ("spec", "proxyConfig"),
+    ("spec", "tunnelConfig"),
+    ("status", "activeEndpoints"),
+    ("status", "agents"),
+    ("status", "conditions"),
+];
+
+pub(crate) fn convert(gateway: Value, to: &str) -> Result<Value, String> {
+    match (split_api_version(meta::api_version(&gateway)).1, to) {
+        ("v1alpha1", "v1beta1") => Ok(upgrade(gateway)),
+        ("v1beta1", "v1alpha1") => Ok(downgrade(gateway)),
+        ("v1alpha1" | "v1beta1", unknown) | (unknown, _) => Err(format!("unknown version {unknown:?}")),
+    }
+}
+
+fn take(gateway: &mut Value, part: &str, field: &str) -> Option<Value> {
+    gateway.get_mut(part)?.as_object_mut()?.remove(field)
+}
+
+fn downgrade(original: Value) -> Value {
+    let (mut gateway, mut lacking) = (original.clone(), json!({}));
+    for (part, field) in STASHED {
+        if let Some(value) = take(&mut gateway, part, field) {
+            lacking[part][field] = value;
+        }
+    }
+    let tunnels = |endpoints: &Value| -> Vec<Value> {
+        let all = items(endpoints).filter(|it| it["type"] == TUNNEL);
+        all.map(|it| with_common(json!({}), it)).collect()
+    };
+    if gateway["spec"].is_object() {
+        gateway["spec"]["endpoints"] = json!(tunnels(&lacking["spec"]["endpoints"]));
+    }
+    if let Some(active) = tunnels(&lacking["status"]["activeEndpoints"]).into_iter().next() {
+        gateway["status"]["activeEndpoint"] = active;
+    }
+    if upgrade(gateway.clone()) != original {
+        stash(&mut gateway, lacking);
+    }
+    gateway
+}
+
+fn upgrade(mut gateway: Value) -> Value {
+    // The API server does not check the result against the schema, and one field of a wrong type breaks every list.
+    let stashed = take_stash(&mut gateway).filter(|data| is_typed(data));
+    let mut fields = stashed.unwrap_or_else(|| {
+        let spec = json!({"proxyConfig": {"Replicas": 1}, "tunnelConfig": {"Replicas": 1}});
+        json!({"spec": spec})
+    });
+    let active = Value::from_iter(take(&mut gateway, "status", "activeEndpoint"));
+    let endpoints = take(&mut gateway, "spec", "endpoints").unwrap_or_default();
+    for (part, field, shown) in [
+        ("spec", "endpoints", endpoints),
+        ("status", "activeEndpoints", active),
+    ] {
+        let merged = merge(&fields[part][field], &shown);
+        if !merged.is_empty() || fields[part][field].is_array() {
+            fields[part][field] = json!(merged);
+        }
+    }
+    for (part, field) in STASHED {
+        if let Some(value) =
+            take(&mut fields, part, field).filter(|it| !it.is_null() && gateway[part].is_object())
+        {
+            gateway[part][field] = value;
+        }
+    }
+    gateway
+}
+
+/// Whether a value fits the schema. Serde alone would also take a list for a struct.
+fn is_typed(data: &Value) -> bool {
+    fn has_shape(value: &Value, typed: &Value) -> bool {
+        match typed {
+            Value::Object(map) => {
+                value.is_object()
+                    && map
+                        .iter()
+                        .all(|(key, it)| value.get(key).is_none_or(|its| has_shape(its, it)))
+            }
+            Value::Array(list) => items(value).zip(list).all(|(its, it)| has_shape(its, it)),
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => true,
+        }
+    }
+    super::read(data).is_some_and(|gateway| has_shape(data, &json!(gateway)))
+}
+
+/// The stashed endpoints, with those that v1alpha1 shows in the places of the tunnel endpoints.
+fn merge(stashed: &Value, shown: &Value) -> Vec<Value> {
+    let mut unused: Vec<&Value> = items(stashed).filter(|it| it["type"] == TUNNEL).collect();
+    let mut tunnels = items(shown).map(|endpoint| {
+        let known = unused
+            .iter()
+            .position(|it| it["nodeName"] == endpoint["nodeName"]);
+        let base = known.map_or_else(
+            || json!({"type": TUNNEL, "port": TUNNEL_PORT}),
+            |at| unused.remove(at).clone(),
+        );
+        with_common(base, endpoint)
+    });
+    let place = |it: &Value| {
+        if it["type"] == TUNNEL {
+            tunnels.next()
+        } else {
+            Some(it.clone())
+        }
+    };
+    let mut merged: Vec<Value> = items(stashed).filter_map(place).collect();
+    merged.extend(tunnels);
+    merged
+}
+
+/// Sets the [`COMMON`] fields of an endpoint to those of another.
+fn with_common(mut endpoint: Value, from: &Value) -> Value {
+    if let Some(map) = endpoint.as_object_mut() {
+        for field in COMMON {
+            match from.get(field) {
+                Some(value) => map.insert(field.to_owned(), value.clone()),
+                None => map.remove(field),
+            };
+        }
+    }
+    endpoint
+}

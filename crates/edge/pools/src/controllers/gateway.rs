@@ -1,0 +1,289 @@
+//! The four controllers of Gateways: the election, the hosts file, and the internal and the public Services.
+
+use std::sync::{Arc, OnceLock};
+
+use edge_api::Rule;
+use edge_api::builtin::{CONFIG_MAPS, ENDPOINTS, NODES, SERVICES};
+use edge_api::gateway::Gateway;
+use edge_api::raven::{
+    AGENT_CONFIG_MAP, GATEWAY_LABEL, GATEWAYS, GROUP, HOSTS_CONFIG_MAP, INTERNAL_SERVICE, SWITCHES_CONFIG_MAP,
+};
+use kubeio::controller::{Index, Watch};
+use kubeio::{Cache, CacheOptions, Change, ObjectKey};
+use machinery::{ApiResource, meta};
+use pooling::gateway::subnets::{BLOCK_AFFINITIES, Subnets, project_member};
+use pooling::gateway::{election, hosts, read, services};
+use pooling::project;
+use serde_json::Value;
+
+use super::{Host, Registration};
+
+const READ: &[&str] = &["list", "watch"];
+const WATCH_GATEWAYS: Rule = Rule::new(GROUP, &["gateways"], READ);
+const WATCH_NODES: Rule = Rule::new("", &["nodes"], READ);
+const WATCH_SERVICES: Rule = Rule::new("", &["services"], READ).in_working_namespace();
+const WATCH_SETTINGS: Rule = Rule::new("", &["configmaps"], READ)
+    .named(&[SWITCHES_CONFIG_MAP, AGENT_CONFIG_MAP])
+    .in_working_namespace();
+const OWN_SERVICES: Rule = Rule::new(
+    "",
+    &["services", "endpoints"],
+    &["list", "watch", "create", "patch", "delete"],
+)
+.in_working_namespace();
+
+pub(super) const ELECTION: Registration = Registration {
+    alias: "gatewaypickup",
+    name: "gateway-pickup-controller",
+    rules: &[
+        WATCH_GATEWAYS,
+        WATCH_NODES,
+        WATCH_SERVICES,
+        WATCH_SETTINGS,
+        Rule::new(GROUP, &["gateways/status"], &["patch"]),
+        Rule::new("crd.projectcalico.org", &["blockaffinities"], READ),
+    ],
+    run: |host| Box::pin(elect(host)),
+};
+
+pub(super) const DNS: Registration = Registration {
+    alias: "gatewaydns",
+    name: "gateway-dns-controller",
+    rules: &[
+        WATCH_GATEWAYS,
+        WATCH_NODES,
+        WATCH_SERVICES,
+        WATCH_SETTINGS,
+        Rule::new("", &["configmaps"], &["create"]).in_working_namespace(),
+        Rule::new("", &["configmaps"], &["list", "watch", "patch"])
+            .named(&[HOSTS_CONFIG_MAP])
+            .in_working_namespace(),
+    ],
+    run: |host| Box::pin(hosts_file(host)),
+};
+
+pub(super) const INTERNAL: Registration = Registration {
+    alias: "gatewayinternalservice",
+    name: "gateway-internal-service-controller",
+    rules: &[WATCH_GATEWAYS, WATCH_SETTINGS, OWN_SERVICES],
+    run: |host| Box::pin(internal_service(host)),
+};
+
+pub(super) const PUBLIC: Registration = Registration {
+    alias: "gatewaypublicservice",
+    name: "gateway-public-service-controller",
+    rules: &[WATCH_GATEWAYS, WATCH_SETTINGS, OWN_SERVICES],
+    run: |host| Box::pin(public_services(host)),
+};
+
+/// The informer of one object in the working namespace.
+fn named(host: &Host, resource: ApiResource, name: &str) -> Cache {
+    let options = CacheOptions {
+        field_selector: format!("metadata.name={name}"),
+        project: project::object,
+        ..CacheOptions::namespace(&host.config.working_namespace)
+    };
+    host.context.informer(resource, options)
+}
+
+/// The informer of the objects in the working namespace that belong to a Gateway.
+fn labelled(host: &Host, resource: ApiResource) -> Cache {
+    let options = CacheOptions {
+        label_selector: GATEWAY_LABEL.to_owned(),
+        project: project::object,
+        ..CacheOptions::namespace(&host.config.working_namespace)
+    };
+    host.context.informer(resource, options)
+}
+
+fn only(informer: &Cache) -> Option<Arc<Value>> {
+    informer.list().pop()
+}
+
+fn all_keys(informer: &Cache) -> Vec<ObjectKey> {
+    informer.list().iter().map(|it| ObjectKey::of(it)).collect()
+}
+
+fn by_label(object: &Value) -> Vec<ObjectKey> {
+    Vec::from_iter(meta::label(object, GATEWAY_LABEL).map(|name| ObjectKey::new("", name)))
+}
+
+fn by_membership(node: &Value) -> Vec<ObjectKey> {
+    Vec::from_iter(node["gateway"].as_str().map(|name| ObjectKey::new("", name)))
+}
+
+/// The exposed Gateways, each parsed once per change.
+fn exposed(gateways: &Cache) -> Index<(), Option<Arc<Gateway>>> {
+    Index::keeping(gateways, if_exposed, |gateway| read(gateway).map(Arc::new))
+}
+
+fn if_exposed(gateway: &Value) -> Vec<()> {
+    let expose_type = gateway["spec"]["exposeType"].as_str();
+    Vec::from_iter(expose_type.filter(|it| !it.is_empty()).map(drop))
+}
+
+async fn elect(host: Host) {
+    let (gateways, services) = (host.informer(GATEWAYS), labelled(&host, SERVICES));
+    let switches = named(&host, CONFIG_MAPS, SWITCHES_CONFIG_MAP);
+    let options = CacheOptions {
+        project: project_member,
+        ..CacheOptions::labels(GATEWAY_LABEL)
+    };
+    let nodes = host.context.informer(NODES, options);
+    let (members, own_services) = (Index::new(&nodes, by_membership), Index::new(&services, by_label));
+    let subnets = Index::keeping(&gateways, |_| vec![()], |it| Arc::new(Subnets::of(it)));
+    let overlapping = |change: &Change| {
+        let own: Vec<Subnets> = change.states().map(Subnets::of).collect();
+        if matches!(&own[..], [old, new] if old == new) {
+            return Vec::new();
+        }
+        let mut others = subnets.find(&());
+        others.retain(|other| own.iter().any(|it| it.overlap(other).is_some()));
+        others.iter().map(|it| ObjectKey::new("", &it.gateway)).collect()
+    };
+    let controller = host
+        .controller()
+        .reconciles(&gateways)
+        .watches_changes(&gateways, overlapping)
+        .watches_changes(&switches, |_| all_keys(&gateways))
+        .watches(&services, by_label)
+        .watches_changes(&nodes, |change| {
+            members.catch_up();
+            let states: Vec<&Value> = change.states().collect();
+            let fields = ["gateway", "ready", "address", "podCIDRs", "calico"];
+            if matches!(states[..], [old, new] if fields.iter().all(|it| old[it] == new[it])) {
+                return Vec::new();
+            }
+            states.into_iter().flat_map(by_membership).collect()
+        });
+    // Only a cluster with Calico serves BlockAffinities.
+    let (handle, calico) = (controller.handle(), OnceLock::<Watch>::new());
+    let watch_blocks = |owner: &ObjectKey| {
+        let nodes = nodes.clone();
+        handle.watch(owner.clone(), host.informer(BLOCK_AFFINITIES), move |block| {
+            let node = block["spec"]["node"]
+                .as_str()
+                .and_then(|name| nodes.get(None, name));
+            node.map(|node| by_membership(&node)).unwrap_or_default()
+        })
+    };
+    controller
+        .run(|key| {
+            let members = members.find(&key);
+            let blocks = members.iter().any(|node| node["calico"] == true);
+            let blocks = blocks.then(|| calico.get_or_init(|| watch_blocks(&key)).informer());
+            let blocks = blocks.filter(|it| it.has_synced()).map(Cache::list);
+            let (switches, services, subnets) = (only(&switches), own_services.find(&key), subnets.find(&()));
+            let snapshot = election::Snapshot {
+                members: &members,
+                switches: switches.as_deref(),
+                services: &services,
+                blocks: blocks.as_deref(),
+                subnets: &subnets,
+                now: host.context.env().now(),
+            };
+            let plan = gateways
+                .get_key(&key)
+                .map(|gateway| election::plan(&gateway, &snapshot));
+            async { Ok(plan.unwrap_or_default()) }
+        })
+        .await;
+}
+
+async fn hosts_file(host: Host) {
+    let (gateways, nodes) = (host.informer(GATEWAYS), host.nodes());
+    let [switches, stored] =
+        [SWITCHES_CONFIG_MAP, HOSTS_CONFIG_MAP].map(|name| named(&host, CONFIG_MAPS, name));
+    let (service, exposed) = (named(&host, SERVICES, INTERNAL_SERVICE), exposed(&gateways));
+    host.controller()
+        .watches(&switches, |_| vec![()])
+        .watches(&stored, |_| vec![()])
+        .watches(&service, |_| vec![()])
+        .watches(&gateways, |gateway| {
+            exposed.catch_up();
+            if_exposed(gateway)
+        })
+        .watches_changes(&nodes, |change| {
+            let [old, new] = [&change.old, &change.new].map(|node| node.as_deref().map(hosts::address));
+            Vec::from_iter((old != new && only(&stored).is_some()).then_some(()))
+        })
+        .run(|()| {
+            let (switches, service, nodes) = (only(&switches), only(&service), nodes.list());
+            let gateways = Vec::from_iter(exposed.find(&()).into_iter().flatten());
+            let snapshot = hosts::Snapshot {
+                switches: switches.as_deref(),
+                service: service.as_deref(),
+                gateways: &gateways,
+                nodes: &nodes,
+                namespace: &host.config.working_namespace,
+            };
+            let plan = hosts::plan(only(&stored).as_deref(), &snapshot);
+            async { Ok(plan) }
+        })
+        .await;
+}
+
+async fn internal_service(host: Host) {
+    let gateways = host.informer(GATEWAYS);
+    let [switches, config] =
+        [SWITCHES_CONFIG_MAP, AGENT_CONFIG_MAP].map(|name| named(&host, CONFIG_MAPS, name));
+    let [service, endpoints] = [SERVICES, ENDPOINTS].map(|resource| named(&host, resource, INTERNAL_SERVICE));
+    let exposed = exposed(&gateways);
+    let controller = host.controller().watches(&gateways, |gateway| {
+        exposed.catch_up();
+        if_exposed(gateway)
+    });
+    [&switches, &config, &service, &endpoints]
+        .into_iter()
+        .fold(controller, |controller, informer| {
+            controller.watches(informer, |_| vec![()])
+        })
+        .run(|()| {
+            let (config, services, endpoints) = (only(&config), service.list(), endpoints.list());
+            let snapshot = services::Snapshot {
+                agent_config: config.as_deref(),
+                services: &services,
+                endpoints: &endpoints,
+                namespace: &host.config.working_namespace,
+            };
+            let gateways = Vec::from_iter(exposed.find(&()).into_iter().flatten());
+            let plan = services::internal(&gateways, only(&switches).as_deref(), &snapshot);
+            async { Ok(plan) }
+        })
+        .await;
+}
+
+async fn public_services(host: Host) {
+    let (gateways, config) = (
+        host.informer(GATEWAYS),
+        named(&host, CONFIG_MAPS, AGENT_CONFIG_MAP),
+    );
+    let stored = [SERVICES, ENDPOINTS].map(|resource| labelled(&host, resource));
+    let by_gateway = stored.each_ref().map(|informer| Index::new(informer, by_label));
+    host.controller()
+        .reconciles(&gateways)
+        .watches(&stored[0], by_label)
+        .watches(&stored[1], by_label)
+        .watches_changes(&config, |_| all_keys(&gateways))
+        .run(|key| {
+            let [services, endpoints] = by_gateway.each_ref().map(|index| {
+                let mut found = index.find(&key);
+                found.retain(|it| services::is_public(it));
+                found
+            });
+            let config = only(&config);
+            let snapshot = services::Snapshot {
+                agent_config: config.as_deref(),
+                services: &services,
+                endpoints: &endpoints,
+                namespace: &host.config.working_namespace,
+            };
+            let plan = match gateways.get_key(&key).map(|it| read(&it)) {
+                // One that cannot be read keeps its load balancers.
+                Some(None) => kubeio::controller::Plan::default(),
+                gateway => services::public(gateway.flatten().as_ref(), &snapshot),
+            };
+            async { Ok(plan) }
+        })
+        .await;
+}

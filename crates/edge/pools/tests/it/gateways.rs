@@ -1,0 +1,104 @@
+//! The four controllers of Gateways together.
+
+use edge_api::builtin::{CONFIG_MAPS, ENDPOINTS, NODES, SERVICES};
+use edge_api::raven::{GATEWAY_LABEL, GATEWAYS, HOSTS_CONFIG_MAP, INTERNAL_SERVICE};
+use machinery::meta;
+use serde_json::{Value, json};
+
+use crate::world::World;
+
+const SYSTEM: Option<&str> = Some("kube-system");
+
+async fn add_member(world: &World, name: &str, gateway: &str, number: u8) {
+    world.add_node(name, "", &format!("192.168.0.{number}")).await;
+    let member = json!({"metadata": {"labels": {GATEWAY_LABEL: gateway}}, "spec": {"podCIDR": format!("10.244.{number}.0/24")}});
+    world.change(&NODES, None, name, &member).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_both_sides() {
+    let world = World::start(&[
+        "gatewaypickup",
+        "gatewaydns",
+        "gatewayinternalservice",
+        "gatewaypublicservice",
+    ])
+    .await;
+    for (name, gateway, number) in [("c1", "cloud", 1), ("c2", "cloud", 2), ("e1", "edge", 3)] {
+        add_member(&world, name, gateway, number).await;
+    }
+    let proxy = |node: &str| json!({"nodeName": node, "type": "proxy", "port": 443});
+    let cloud = json!({"exposeType": "LoadBalancer", "proxyConfig": {"Replicas": 1}, "endpoints": [proxy("c1"), proxy("c2")]});
+    let edge = json!({"tunnelConfig": {"Replicas": 1}, "endpoints": [{"nodeName": "e1", "type": "tunnel"}]});
+    for (name, spec) in [("cloud", cloud), ("edge", edge)] {
+        world
+            .create(
+                &GATEWAYS,
+                None,
+                &json!({"metadata": {"name": name}, "spec": spec}),
+            )
+            .await;
+    }
+    world.assert_quiet().await;
+    let switches = json!({"metadata": {"name": "raven-cfg"}, "data": {"enable-l7-proxy": "true", "enable-l3-tunnel": "true"}});
+    world.create(&CONFIG_MAPS, SYSTEM, &switches).await;
+    let leads_to =
+        |node: &'static str| move |it: &Value| it["subsets"][0]["addresses"][0]["nodeName"] == node;
+    world
+        .await_object(&ENDPOINTS, SYSTEM, INTERNAL_SERVICE, leads_to("c1"))
+        .await;
+    world.assert_quiet().await;
+    let address = world.get(&SERVICES, SYSTEM, INTERNAL_SERVICE).await["spec"]["clusterIP"].take();
+    let hosts = world.get(&CONFIG_MAPS, SYSTEM, HOSTS_CONFIG_MAP).await;
+    let expected = format!(
+        "{}\te1\n192.168.0.1\tc1\n192.168.0.2\tc2",
+        address.as_str().unwrap()
+    );
+    assert_eq!(hosts["data"]["tunnel-nodes"], expected);
+
+    let ready = |status: &str| json!({"conditions": [{"type": "Ready", "status": status}]});
+    world.change_status(&NODES, None, "c1", &ready("Unknown")).await;
+    world
+        .await_object(&ENDPOINTS, SYSTEM, INTERNAL_SERVICE, leads_to("c2"))
+        .await;
+    world.change_status(&NODES, None, "c1", &ready("True")).await;
+    world.assert_quiet().await;
+    let services = world.list(&SERVICES, SYSTEM).await;
+    let [_, public] = &services[..] else {
+        panic!("{services:?}")
+    };
+    assert!(leads_to("c2")(
+        &world.get(&ENDPOINTS, SYSTEM, meta::name(public)).await
+    ));
+    let ingress = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
+    world
+        .change_status(&SERVICES, SYSTEM, meta::name(public), &ingress)
+        .await;
+    world
+        .await_object(&GATEWAYS, None, "cloud", |it| {
+            it["status"]["activeEndpoints"][0]["publicIP"] == "192.0.2.1"
+        })
+        .await;
+
+    for (extra, reason) in [
+        ("10.244.0.0/22", "OverlappingSubnets"),
+        ("172.16.0.0/16", "Valid"),
+    ] {
+        let annotated =
+            json!({"metadata": {"annotations": {edge_api::raven::EXTRA_CIDRS_ANNOTATION: extra}}});
+        world.change(&GATEWAYS, None, "edge", &annotated).await;
+        for name in ["cloud", "edge"] {
+            world
+                .await_object(&GATEWAYS, None, name, |it| {
+                    it["status"]["conditions"][2]["reason"] == reason
+                })
+                .await;
+        }
+    }
+
+    world.delete(&GATEWAYS, None, "cloud").await;
+    world.assert_quiet().await;
+    for resource in [SERVICES, ENDPOINTS] {
+        assert_eq!(world.list(&resource, SYSTEM).await, [Value::Null; 0]);
+    }
+}
