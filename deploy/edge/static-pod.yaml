@@ -10,7 +10,7 @@ spec:
   priority: 2000001000
   containers:
   - name: edge
-    image: REGISTRY/tombolo-node:TAG
+    image: REGISTRY/tombolo:TAG
     command:
     - tombolo-node
     - edge
@@ -21,6 +21,7 @@ spec:
     resources:
       requests: {cpu: 50m, memory: 64Mi}
     securityContext:
+      runAsUser: 0
       allowPrivilegeEscalation: false
       readOnlyRootFilesystem: true
       capabilities: {drop: [ALL], add: [NET_ADMIN]}

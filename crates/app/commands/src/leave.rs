@@ -231,6 +231,22 @@ async fn forget_tokens(hub: &Hub, joined: &Joined, out: &mut (dyn Write + Send))
         let tokens = tokens.map_err(failed())?.items;
         let tokens = tokens.iter().filter(|secret| secret["type"] == TOKEN_TYPE);
         doomed.extend(tokens.map(|token| meta::name(token).to_owned()));
+        let account = api::names::join_account(name);
+        for (resource, namespace) in [
+            (&k8s::SERVICE_ACCOUNTS, Some(SYSTEM_NAMESPACE)),
+            (&k8s::CLUSTER_ROLE_BINDINGS, None),
+        ] {
+            match hub
+                .client
+                .delete(resource, namespace, &account, &DeleteOptions::background())
+                .await
+            {
+                // Only a hub without bootstrap tokens has them, and the binding is useless without the account.
+                Err(error) if error.is_not_found() => break,
+                deleted => deleted.map_err(failed())?,
+            }
+            writeln!(out, "{} {account} removed", resource.kind)?;
+        }
     }
     if let Some(token) = &joined.token {
         let name = token.object_name();

@@ -44,7 +44,7 @@ pub use find::{Find, find, search_kubeconfig};
 pub use get::{Listing, api_resources, get};
 pub use hub::{Hub, Place};
 pub use import_test::{ImportFiles, import_test};
-pub use join::{JoinOptions, ParentUrl, join};
+pub use join::{JoinOptions, ParentUrl, check_version, join};
 pub use kubeconfig::kubeconfig;
 pub use leave::{Brought, leave};
 pub use manifests::{crds, install, print as print_manifests, print_rights, search_crds};

@@ -10,9 +10,11 @@ use api::clusters::SyncMode;
 use api::names;
 use clap::{Args, ValueEnum};
 use clock::Env;
+use kubeio::{Choice, Client, Kubeconfig};
 use runtime::CancellationToken;
 
 use crate::flags::{ClusterArgs, LeaseArgs, LogArgs, StatusArgs, client, duration, identity, lease};
+use crate::join_file::JoinFile;
 use crate::process::Failure;
 use crate::status::Status;
 
@@ -45,6 +47,13 @@ impl From<SyncModeArg> for SyncMode {
 pub struct AgentArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
+    /// The member cluster's context in the kubeconfig [default: the current one].
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+    /// Run outside the cluster, from a file with the output of `tombolo join`. Its objects but the Deployment are applied
+    /// in the member cluster, and the agent impersonates its ServiceAccount. Other flags override the file.
+    #[arg(long, value_name = "FILE")]
+    join_file: Option<PathBuf>,
     /// Its log.
     #[command(flatten)]
     pub log: LogArgs,
@@ -63,16 +72,22 @@ pub struct AgentArgs {
     #[arg(long, value_name = "NUMBER", default_value_t = 100)]
     kube_api_burst: i32,
     /// The parent's API server.
-    #[arg(long, value_name = "URL", env = "TOMBOLO_CLUSTER_REG_PARENT_URL")]
-    cluster_reg_parent_url: String,
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "TOMBOLO_CLUSTER_REG_PARENT_URL",
+        required_unless_present = "join_file"
+    )]
+    cluster_reg_parent_url: Option<String>,
     /// What to register with: a bootstrap token (`abcdef.0123456789abcdef`) or a service account's token.
     #[arg(
         long,
         value_name = "TOKEN",
         env = "TOMBOLO_CLUSTER_REG_TOKEN",
-        hide_env_values = true
+        hide_env_values = true,
+        required_unless_present = "join_file"
     )]
-    cluster_reg_token: String,
+    cluster_reg_token: Option<String>,
     /// The parent's CA certificate, PEM; a CA that the parent announces is trusted too [default: the system's].
     #[arg(long, value_name = "FILE", env = "TOMBOLO_CLUSTER_REG_PARENT_CA")]
     cluster_reg_parent_ca: Option<PathBuf>,
@@ -155,14 +170,23 @@ pub struct AgentArgs {
 }
 
 /// Runs the agent until `shutdown`.
-pub async fn run(args: AgentArgs, shutdown: CancellationToken) -> Result<(), Failure> {
+pub async fn run(mut args: AgentArgs, shutdown: CancellationToken) -> Result<(), Failure> {
     let env = Env::system();
+    let file = args.join_file.as_deref().map(JoinFile::read).transpose();
+    let file = file.map_err(Failure::Usage)?;
+    if let Some(file) = &file {
+        args.fill_from(file);
+    }
     let mut config = agent_config(&args, &env).map_err(Failure::Usage)?;
-    let authority_pem = args.cluster_reg_parent_ca.as_deref().map(read).transpose()?;
-    let client = client(&args.cluster).await?;
+    let mut authority_pem = args.cluster_reg_parent_ca.as_deref().map(read).transpose()?;
+    let mut client = member_client(&args).await?;
+    if let Some(file) = file {
+        client = file.install(&client).await?;
+        authority_pem = authority_pem.or(file.ca);
+    }
     client.server().clone_into(&mut config.child_url);
     let parent = HttpsParent {
-        url: args.cluster_reg_parent_url,
+        url: config.parent_url.clone(),
         authority_pem,
     };
     let counted = config.metrics.clone();
@@ -180,6 +204,36 @@ pub async fn run(args: AgentArgs, shutdown: CancellationToken) -> Result<(), Fai
     Ok(status.beside(&args.status, work, shutdown).await?)
 }
 
+impl AgentArgs {
+    fn fill_from(&mut self, file: &JoinFile) {
+        self.cluster_reg_parent_url
+            .get_or_insert_with(|| file.parent_url.clone());
+        self.cluster_reg_token.get_or_insert_with(|| file.token.clone());
+        self.cluster_reg_name = self.cluster_reg_name.take().or_else(|| file.name.clone());
+        self.cluster_labels = format!("{},{}", file.labels, self.cluster_labels);
+        // Several may run on one machine, and nothing probes them.
+        self.status.secure_port.get_or_insert(0);
+    }
+}
+
+async fn member_client(args: &AgentArgs) -> anyhow::Result<Client> {
+    if args.context.is_none() && args.join_file.is_none() {
+        return client(&args.cluster).await;
+    }
+    let mut files = args.cluster.files();
+    if files.is_empty() {
+        files.extend(std::env::home_dir().map(|home| home.join(".kube/config")));
+    }
+    let choice = Choice {
+        context: args.context.clone(),
+        user: None,
+    };
+    let target = async { Kubeconfig::read(&files)?.choose(&choice).await }.await;
+    Ok(target
+        .with_context(|| format!("cannot use the kubeconfig {files:?}"))?
+        .client)
+}
+
 /// What the flags say, checked.
 pub fn agent_config(args: &AgentArgs, env: &Env) -> anyhow::Result<::agent::Config> {
     if !args.leader_elect {
@@ -188,8 +242,8 @@ pub fn agent_config(args: &AgentArgs, env: &Env) -> anyhow::Result<::agent::Conf
         );
     }
     let mut config = ::agent::Config::new(
-        args.cluster_reg_parent_url.clone(),
-        args.cluster_reg_token.clone(),
+        args.cluster_reg_parent_url.clone().unwrap_or_default(),
+        args.cluster_reg_token.clone().unwrap_or_default(),
         identity(env),
     );
     let lease = lease(&args.lease, names::AGENT, config.identity.clone())?;

@@ -61,7 +61,7 @@ impl ClusterArgs {
 #[derive(Debug, Args)]
 pub struct LogArgs {
     /// How much is logged if --log does not say: info up to 3, debug from 4 on.
-    #[arg(short, long, value_name = "LEVEL")]
+    #[arg(short, long, value_name = "LEVEL", overrides_with = "v")]
     pub v: Option<u8>,
     /// `json` is what --log-json is too.
     #[arg(long, value_name = "FORMAT", default_value = "text")]

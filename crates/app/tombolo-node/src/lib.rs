@@ -8,5 +8,6 @@ pub mod edge;
 mod edge_status;
 pub mod flags;
 pub mod helm;
+mod join_file;
 pub mod process;
 pub mod status;

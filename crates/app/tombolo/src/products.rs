@@ -33,8 +33,11 @@ pub(crate) async fn kubeconfig(args: KubeconfigArgs, out: &mut (dyn Write + Send
     }?)
 }
 
-pub(crate) fn install(args: InstallArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+pub(crate) async fn install(args: InstallArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     let has = |component| args.products.components.contains(&component);
+    if has(Component::Fleet) && args.cluster.is_named() {
+        commands::check_version(&hub(&args.cluster).await?).await?;
+    }
     let search = has(Component::Search).then(|| search_api::install::Options {
         image: args.image.clone(),
         external: args
@@ -43,6 +46,7 @@ pub(crate) fn install(args: InstallArgs, out: &mut (dyn Write + Send)) -> Result
             .map(|name| (name, args.search_port)),
         args: args.search_arg.clone(),
         storage_secret: args.search_storage_secret.clone(),
+        openshift: args.openshift,
     });
     let edge = has(Component::Edge).then(|| pools::install::manifests(args.image.as_deref()));
     let fleet = has(Component::Fleet).then(|| args.into());

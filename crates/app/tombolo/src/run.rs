@@ -274,7 +274,7 @@ async fn person(command: PersonCommand, out: &mut (dyn Write + Send)) -> Result<
         PersonCommand::Backup(args) => recovery::backup(args, out).await?,
         PersonCommand::Restore(args) => recovery::restore(args, out).await?,
         PersonCommand::Import(args) => import_test(&args, out)?,
-        PersonCommand::Install(args) => products::install(args, out)?,
+        PersonCommand::Install(args) => products::install(args, out).await?,
         PersonCommand::Crds(args) => products::crds(&args, out)?,
     }
     Ok(())
@@ -576,6 +576,7 @@ async fn join(args: JoinArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
         image: args.image,
         token_lifetime: SignedDuration::from_hours(24),
         rights,
+        skip_checks: args.skip_checks,
     };
     Ok(commands::join(&hub, &Env::system(), &options, out).await?)
 }

@@ -195,7 +195,7 @@ fn deployment(image: &str) -> Value {
     let in_cloud = json!({"key": edge_api::keys::EDGE_WORKER_LABEL, "operator": "NotIn", "values": ["true"]});
     let pod = json!({
         "serviceAccountName": SERVICE_ACCOUNT, "containers": [container], "priorityClassName": "system-cluster-critical",
-        "securityContext": {"runAsNonRoot": true, "runAsUser": 65_532, "seccompProfile": {"type": "RuntimeDefault"}},
+        "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
         "tolerations": [{"key": "node-role.kubernetes.io/control-plane", "operator": "Exists", "effect": "NoSchedule"}],
         "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {
             "nodeSelectorTerms": [{"matchExpressions": [in_cloud]}],

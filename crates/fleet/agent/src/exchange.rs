@@ -15,6 +15,8 @@ use crate::registration::Membership;
 
 /// How much shorter than asked for a token may last; parents round.
 const SLACK: SignedDuration = SignedDuration::from_mins(1);
+/// The shortest capped token that can be renewed in time. kube-apiserver allows no lower cap.
+const LOWEST_CAP: Duration = Duration::from_hours(1);
 /// Before the announcement is tried again.
 const RETRY: Duration = Duration::from_mins(1);
 
@@ -66,7 +68,7 @@ impl Claims {
         life > limit || now.duration_since(self.begins) >= life / 2
     }
 
-    /// Whether it lasts as long as was asked for.
+    /// Whether it lasts that long.
     fn lasts(&self, lifetime: Duration) -> bool {
         let wanted = SignedDuration::try_from(lifetime).unwrap_or(SignedDuration::MAX);
         self.ends
@@ -87,13 +89,15 @@ pub(crate) async fn exchange(
         return None;
     }
     match request(parent, &held, lifetime).await {
-        Ok(token) if Claims::of(&token).is_some_and(|claims| claims.lasts(lifetime)) => Some(Membership {
-            credential: Credential {
-                token,
-                ca: membership.credential.ca.clone(),
-            },
-            ..membership.clone()
-        }),
+        Ok(token) if Claims::of(&token).is_some_and(|claims| claims.lasts(lifetime.min(LOWEST_CAP))) => {
+            Some(Membership {
+                credential: Credential {
+                    token,
+                    ca: membership.credential.ca.clone(),
+                },
+                ..membership.clone()
+            })
+        }
         Ok(_) => {
             tracing::warn!(
                 asked_s = lifetime.as_secs(),

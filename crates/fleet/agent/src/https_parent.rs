@@ -52,6 +52,14 @@ impl ParentConnector for HttpsParent {
         Client::from_token(&self.connection(credential))
     }
 
+    fn connect_pinned(&self, credential: &Credential) -> Option<Client> {
+        let connection = Connection {
+            trust: Trust::Ca(credential.ca.clone().filter(|pem| !pem.is_empty())?),
+            ..self.connection(credential)
+        };
+        Client::from_token(&connection).ok()
+    }
+
     fn tunnel(&self, credential: &Credential) -> Result<Arc<dyn Connector>, BoxError> {
         Ok(Arc::new(TunnelDialer(Dialer::new(&self.connection(credential))?)))
     }

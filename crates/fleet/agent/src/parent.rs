@@ -29,6 +29,11 @@ pub trait ParentConnector: Send + Sync {
     /// For a CA that cannot be used.
     fn connect(&self, credential: &Credential) -> Result<Client, kubeio::Error>;
 
+    /// A client that sends the credential only to a server with a certificate of the credential's own CA.
+    fn connect_pinned(&self, _credential: &Credential) -> Option<Client> {
+        None
+    }
+
     /// Opens the sockets that the tunnel runs on.
     ///
     /// # Errors

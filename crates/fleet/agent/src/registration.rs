@@ -144,20 +144,27 @@ pub fn parent_secret(
 
 /// Reads a kept membership; `None` if it is not of this parent or lacks something.
 pub fn kept(config: &Config, cluster_id: &str, kept: &Value) -> Option<Membership> {
+    let (url, membership) = kept_with_url(cluster_id, kept)?;
+    (url == config.parent_url).then_some(membership)
+}
+
+/// Reads a kept membership, and the URL of the hub that it was last used with.
+pub fn kept_with_url(cluster_id: &str, kept: &Value) -> Option<(String, Membership)> {
     let text = |field: &str| secret::text(kept, field);
     // Another id means that the Lease was made anew: a new cluster.
     let same_cluster = meta::label(kept, labels::CLUSTER_ID).is_none_or(|id| id == cluster_id);
-    if !same_cluster || text(names::ADVERTISE_URL_KEY)? != config.parent_url {
+    if !same_cluster {
         return None;
     }
-    Some(Membership {
+    let membership = Membership {
         namespace: text("namespace")?,
         cluster: String::new(),
         credential: Credential {
             token: text("token")?,
             ca: secret::bytes(kept, "ca.crt"),
         },
-    })
+    };
+    Some((text(names::ADVERTISE_URL_KEY)?, membership))
 }
 
 #[cfg(test)]

@@ -218,13 +218,13 @@ impl Agent {
 
     /// The membership that is kept in the child, if the parent still takes its credential.
     async fn resume(&self, cluster_id: &str) -> Result<Option<Membership>, Error> {
-        let Some(membership) = self
-            .kept()
-            .await?
-            .and_then(|secret| registration::kept(&self.config, cluster_id, &secret))
-        else {
+        let kept = self.kept().await?;
+        let Some((url, membership)) = kept.and_then(|it| registration::kept_with_url(cluster_id, &it)) else {
             return Ok(None);
         };
+        if url != self.config.parent_url {
+            return self.resume_at_new_url(cluster_id, &url, membership).await;
+        }
         let Ok(client) = self.parent.connect(&membership.credential) else {
             return Ok(None);
         };
@@ -250,6 +250,34 @@ impl Agent {
             }
             Err(source) => Err(Error::doing("reach the parent")(source)),
         }
+    }
+
+    /// The membership, if the new URL leads to the same hub. No other server gets to see its token.
+    async fn resume_at_new_url(
+        &self,
+        cluster_id: &str,
+        old_url: &str,
+        membership: Membership,
+    ) -> Result<Option<Membership>, Error> {
+        let url = &self.config.parent_url;
+        let name = names::for_cluster(cluster_id);
+        let cause = match self.parent.connect_pinned(&membership.credential) {
+            None => "the hub's CA is not known".to_owned(),
+            Some(client) => match client.get(&clusters::REGISTRATION_REQUESTS, None, &name).await {
+                Ok(request) => {
+                    let name = request["spec"]["clusterName"].as_str().unwrap_or_default();
+                    self.keep(cluster_id, name, &membership).await?;
+                    tracing::info!(cluster = %cluster_id, old_url, url, "reconnected to the hub at its new URL");
+                    return Ok(Some(membership));
+                }
+                Err(error) => chain(&error),
+            },
+        };
+        tracing::warn!(
+            cluster = %cluster_id, old_url, url, cause,
+            "the hub's URL has changed, and the saved credential does not work there; registering again"
+        );
+        Ok(None)
     }
 
     /// Fails if a request with this cluster's id was approved for a cluster of another name.

@@ -59,6 +59,11 @@ pub fn join_group(cluster_name: &str) -> String {
     format!("{JOIN_GROUP}:{cluster_name}")
 }
 
+/// The ServiceAccount in [`SYSTEM_NAMESPACE`] that stands in for [`join_group`] on a hub without bootstrap tokens.
+pub fn join_account(cluster_name: &str) -> String {
+    format!("clusternet-join-{cluster_name}")
+}
+
 /// Name of a child's ClusterRegistrationRequest, ClusterRole and ClusterRoleBinding on the parent.
 pub fn for_cluster(cluster_id: &str) -> String {
     format!("{PREFIX}{cluster_id}")

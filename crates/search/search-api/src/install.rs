@@ -24,6 +24,8 @@ pub struct Options {
     pub args: Vec<String>,
     /// A Secret whose key `storage.yaml` is the storage configuration.
     pub storage_secret: Option<String>,
+    /// The cluster assigns the volume's group itself, and refuses a fixed one.
+    pub openshift: bool,
 }
 
 /// Everything that a real host cluster needs, in an order in which it can be created.
@@ -173,11 +175,14 @@ fn workload(image: &str, options: &Options) -> [Value; 2] {
         "volumeMounts": mounts,
         "livenessProbe": probe("/livez"), "readinessProbe": probe("/readyz"),
     });
-    let pod = json!({
+    let mut pod = json!({
         "serviceAccountName": NAME, "containers": [container],
-        "securityContext": {"runAsNonRoot": true, "runAsUser": 65_532, "fsGroup": 65_532, "seccompProfile": {"type": "RuntimeDefault"}},
+        "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
         "volumes": volumes,
     });
+    if !options.openshift {
+        pod["securityContext"]["fsGroup"] = json!(65_532);
+    }
     let deployment = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata(),
         "spec": {
@@ -199,6 +204,7 @@ mod tests {
             args: vec!["--authorize-objects".into()],
             storage_secret: Some("db".into()),
             external: None,
+            openshift: true,
         });
         let deployment = objects.iter().find(|it| it["kind"] == "Deployment").unwrap();
         let pod = &deployment["spec"]["template"]["spec"];
@@ -211,6 +217,7 @@ mod tests {
             ]
         );
         assert_eq!(pod["volumes"][2]["secret"]["secretName"], "db");
+        assert!(!pod.to_string().contains("65532"), "{pod}");
     }
 
     #[test]

@@ -38,6 +38,11 @@ impl HubArgs {
         let folder = self.data_dir.as_deref();
         folder.filter(|folder| self.kubeconfig.is_none() && !folder.as_os_str().is_empty())
     }
+
+    /// Whether a flag names the cluster.
+    pub(crate) fn is_named(&self) -> bool {
+        self.kubeconfig.is_some() || self.context.is_some()
+    }
 }
 
 impl From<&HubArgs> for Place {
@@ -363,21 +368,24 @@ fn edge_flags_exclude(others: &'static [&'static str]) -> impl Fn(clap::Arg) -> 
 }
 
 #[derive(Debug, Args)]
-#[command(mut_args(edge_flags_exclude(&["print_rights", "name", "parent_url", "image", "allow", "allow_all", "kubeconfig"])))]
+#[command(mut_args(edge_flags_exclude(&["print_rights", "name", "parent_url", "image", "skip_checks", "allow", "allow_all", "kubeconfig"])))]
 pub(crate) struct JoinArgs {
-    /// Prints the agent's namespace, identities and permissions only; needs no hub.
+    /// Print only the agent's namespace, ServiceAccounts and RBAC objects. Needs no hub.
     #[arg(long)]
     pub(crate) print_rights: bool,
-    /// The name the cluster gets.
+    /// The member cluster's name, a DNS label.
     #[arg(long, required_unless_present_any = ["print_rights", "edge"])]
     pub(crate) name: Option<String>,
-    /// The parent's address as the child sees it, such as `https://hub.example.com:6443`.
+    /// The hub's API server as the member cluster reaches it, such as `https://hub.example.com:6443`.
     #[arg(long, required_unless_present_any = ["print_rights", "edge"], value_name = "URL")]
     pub(crate) parent_url: Option<ParentUrl>,
-    /// The image with this program.
-    #[arg(long, default_value = "tombolo:latest")]
-    pub(crate) image: String,
-    /// What the parent may send there, as GROUP/RESOURCE (core: just RESOURCE), besides the usual kinds.
+    /// The agent's image. `tombolo agent --join-file` needs none [default: tombolo:latest].
+    #[arg(long)]
+    pub(crate) image: Option<String>,
+    /// Do not check the hub's version and CRDs, nor --parent-url and its certificate.
+    #[arg(long)]
+    pub(crate) skip_checks: bool,
+    /// Let the hub deliver this resource too, besides the common namespaced ones (core group: just RESOURCE).
     #[arg(long, value_name = "GROUP/RESOURCE")]
     pub(crate) allow: Vec<String>,
     /// Give the deployer full RBAC permissions in the cluster, as cluster-admin has them. Operators need this: their CRDs,

@@ -173,21 +173,30 @@ pub(crate) struct InstallArgs {
     /// A Secret in clusterpedia-system whose key storage.yaml is search's --storage-config.
     #[arg(long, value_name = "NAME", requires = "image")]
     pub(crate) search_storage_secret: Option<String>,
-    /// The hub runs outside the cluster, at this DNS name that the parent's API server can resolve. That server must not
-    /// run with --enable-aggregator-routing=true, which takes no Services of type ExternalName.
+    /// `tombolo hub` runs outside the cluster, at this DNS name that the cluster's API server can resolve. That server
+    /// must not run with --enable-aggregator-routing=true, which refuses Services of type ExternalName.
     #[arg(long, value_name = "NAME")]
     pub(crate) hub_external_name: Option<String>,
-    /// The hub's port.
+    /// The port of the hub's Service.
     #[arg(long, default_value_t = 443)]
     pub(crate) hub_port: u16,
-    /// The image with this program: Deployments of the roles become part of the manifests.
+    /// Tombolo's image. Without it the manifests have no Deployments.
     #[arg(long)]
     pub(crate) image: Option<String>,
-    /// Allows anonymous requests to the cluster proxy, as Clusternet does; the child still checks its own credential.
+    /// Leave the group of search's volume to OpenShift, which refuses a fixed fsGroup.
+    #[arg(long)]
+    pub(crate) openshift: bool,
+    /// Allow anonymous requests to the cluster proxy, as Clusternet does. The member cluster still checks its own
+    /// credential.
     #[arg(long)]
     pub(crate) compat_anonymous_proxy: bool,
     #[command(flatten)]
     pub(crate) children: ChildrenArgs,
+    #[command(
+        flatten,
+        next_help_heading = "Check the Kubernetes version first (with --kubeconfig or --context)"
+    )]
+    pub(crate) cluster: super::HubArgs,
 }
 
 impl From<InstallArgs> for ParentOptions {

@@ -83,7 +83,6 @@ fn every_command_that_talks_to_a_hub_takes_a_context() {
         "sim",
         "restore",
         "import",
-        "install",
         "crds",
         "hub",
         "scheduler",

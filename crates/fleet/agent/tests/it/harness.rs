@@ -167,7 +167,8 @@ impl ParentConnector for Connector {
                     if gives_tokens && request.uri().path().ends_with("/serviceaccounts/account/token") {
                         let body = request.into_body().collect().await.unwrap().to_bytes();
                         let mut answer: Value = serde_json::from_slice(&body).unwrap();
-                        let end = now + answer["spec"]["expirationSeconds"].as_i64().unwrap();
+                        // Capped at a day, as on EKS.
+                        let end = now + answer["spec"]["expirationSeconds"].as_i64().unwrap().min(86_400);
                         let subject = format!("system:serviceaccount:{NAMESPACE}:account");
                         let claims = json!({"sub": subject, "iat": now, "exp": end});
                         answer["status"] = json!({"token": signed(&claims)});

@@ -382,6 +382,34 @@ async fn a_token_that_never_ends_is_exchanged_and_what_ends_is_renewed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_token_whose_lifetime_the_hub_caps_is_used_and_renewed() {
+    let mut world = World::start().await;
+    world.config.token_lifetime = Some(Duration::from_hours(720));
+    // Virtual hours cost real time with each request.
+    world.config.collect_interval = Duration::from_hours(1);
+    world.config.report_interval = Duration::from_hours(1);
+    world.config.lease_duration = Duration::from_mins(30);
+    world.config.renew_deadline = Duration::from_mins(20);
+    world.config.retry_period = Duration::from_mins(5);
+    let agent = world.agent();
+    world.approve(&lasting_token()).await;
+    let end = |secret: &Value| end_of(&api::secret::text(secret, "token").unwrap_or_default());
+    let expires_after = async |after: Option<i64>| {
+        let (system, name) = (Some("clusternet-system"), names::PARENT_CLUSTER_SECRET);
+        end(&world
+            .wait(&world.child, &kubernetes::SECRETS, system, name, |it| {
+                end(it) > after
+            })
+            .await)
+    };
+    let first = expires_after(None).await;
+    world.tokens.lock().unwrap().clear();
+    tokio::time::sleep(Duration::from_hours(13)).await;
+    expires_after(first).await;
+    agent.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_token_is_kept_where_the_parent_gives_no_other_or_none_is_wanted() {
     for (lifetime, is_refused) in [(None, false), (Some(std::time::Duration::from_hours(1)), true)] {
         let mut world = World::start().await;

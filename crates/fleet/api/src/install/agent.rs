@@ -1,4 +1,4 @@
-//! The agent's Deployment in a child, and the Secret that lets it register.
+//! The agent's Deployment in a member cluster, and the Secret that lets it register.
 
 use serde_json::{Value, json};
 
@@ -6,11 +6,11 @@ use super::{add_probes, add_scratch_volume};
 use crate::names::{AGENT, SYSTEM_NAMESPACE};
 use crate::secret;
 
-/// The Secret in the child with the token and the parent's authority.
+/// The Secret in the member cluster with the token and the hub's CA.
 pub const BOOTSTRAP_SECRET: &str = "clusternet-agent-bootstrap";
 /// Where it is mounted.
 const MOUNT: &str = "/var/run/tombolo";
-/// The agent's port of health and metrics, as it is when nothing else is said.
+/// The agent's default port for health and metrics.
 const STATUS_PORT: u16 = 10_650;
 
 /// How an agent is run.
@@ -18,7 +18,7 @@ const STATUS_PORT: u16 = 10_650;
 pub struct AgentOptions<'a> {
     /// The image with this program.
     pub image: &'a str,
-    /// The parent's address as the child sees it.
+    /// The hub's address as the member cluster sees it.
     pub parent_url: &'a str,
     /// The name that the cluster asks for; without one the agent makes one up.
     pub name: Option<&'a str>,
@@ -26,11 +26,11 @@ pub struct AgentOptions<'a> {
     pub sync_mode: Option<&'a str>,
     /// How many run; one of them works.
     pub replicas: u32,
-    /// Whether the Secret holds the parent's authority; without one the machine's own are trusted.
+    /// Whether the Secret holds the hub's CA; without it the system's CAs are trusted.
     pub has_authority: bool,
 }
 
-/// What the agent registers with. The authority is in PEM.
+/// What the agent registers with. The CA is in PEM.
 pub fn bootstrap_secret(token: &str, authority: Option<&str>) -> Value {
     let mut data = json!({"token": secret::encode(token)});
     if let Some(authority) = authority {
@@ -42,9 +42,9 @@ pub fn bootstrap_secret(token: &str, authority: Option<&str>) -> Value {
     })
 }
 
-/// The agent's Deployment. Its identity and rights are those of [`child()`](super::child()).
+/// The agent's Deployment. Its ServiceAccount and RBAC objects are those of [`child()`](super::child()).
 pub fn agent(options: &AgentOptions<'_>) -> Value {
-    let mut args = vec!["agent", "--cluster-reg-parent-url", options.parent_url];
+    let mut args = vec!["agent", "--v=2", "--cluster-reg-parent-url", options.parent_url];
     if let Some(name) = options.name {
         args.extend(["--cluster-reg-name", name]);
     }
@@ -65,7 +65,7 @@ pub fn agent(options: &AgentOptions<'_>) -> Value {
                 "metadata": {"labels": {"app": AGENT}},
                 "spec": {
                     "serviceAccountName": AGENT,
-                    "securityContext": {"runAsNonRoot": true, "runAsUser": 65_532, "seccompProfile": {"type": "RuntimeDefault"}},
+                    "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
                     "volumes": [{"name": "bootstrap", "secret": {"secretName": BOOTSTRAP_SECRET}}],
                     "containers": [{
                         "name": "tombolo", "image": options.image, "args": args,

@@ -1,4 +1,4 @@
-//! What a cluster needs that joins.
+//! The ServiceAccounts and RBAC objects of a member cluster.
 
 use serde_json::Value;
 
@@ -68,10 +68,10 @@ impl Kinds {
     }
 }
 
-/// How a child is prepared.
+/// Options of a member cluster's manifests.
 #[derive(Debug, Clone)]
 pub struct ChildOptions {
-    /// What the parent may send there.
+    /// What the hub may deliver to it.
     pub allow: Vec<Kinds>,
     /// Gives the deployer every verb (`escalate` and `bind` too) on every resource and non-resource URL. RBAC lets it
     /// grant only what it holds, so installing an operator's roles takes all of that.
@@ -91,7 +91,7 @@ const DEPLOYER: &str = "clusternet:app-deployer";
 const OBSERVER: &str = "clusternet:agent";
 const VISITOR: &str = "clusternet:visitor";
 
-/// Namespace, identities and rights of the agent, in an order in which they can be made.
+/// The agent's namespace, ServiceAccounts and RBAC objects, in an order in which they can be made.
 pub fn child(options: &ChildOptions) -> Vec<Value> {
     let mut manifests = vec![
         namespace(SYSTEM_NAMESPACE),

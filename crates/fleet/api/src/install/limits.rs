@@ -20,11 +20,11 @@ static KEPT: [ApiResource; 3] = [
 ];
 
 /// What is said of a change that is refused.
-const SPEC: &str = "the spec of a ManagedCluster is the parent's to change, not the child's";
-const LABELS: &str = "a child changes only those labels of its ManagedCluster that it takes over from its nodes: clusters \
-                      are selected by the others";
-const FINALIZERS: &str = "the finalizers of a ManagedCluster are the parent's to change, not the child's";
-const OWNERS: &str = "the owners of this object are the parent's to change: it is deleted with them";
+const SPEC: &str = "a member cluster may not change the spec of its ManagedCluster";
+const LABELS: &str =
+    "a member cluster may change only those labels of its ManagedCluster that it aggregates from its nodes";
+const FINALIZERS: &str = "a member cluster may not change the finalizers of its ManagedCluster";
+const OWNERS: &str = "a member cluster may not change the owner references of this object";
 
 /// The policy for a real parent, and its binding. `prefixes` are those of the labels that children take over.
 pub(super) fn policy(prefixes: &[String]) -> Vec<Value> {

@@ -1,5 +1,5 @@
-//! The objects that prepare a cluster: [`parent()`] for the one that holds the fleet's objects, [`child()`] for one
-//! that joins, with its [`agent()`]. They hold no wildcard and bind nobody to cluster-admin.
+//! The objects that prepare a cluster: [`parent()`] for the hub cluster, [`child()`] for a member cluster,
+//! with its [`agent()`]. They hold no wildcard and bind nobody to cluster-admin.
 
 mod agent;
 mod child;
@@ -10,9 +10,12 @@ use serde_json::{Value, json};
 
 pub use agent::{AgentOptions, BOOTSTRAP_SECRET, agent, bootstrap_secret};
 pub use child::{ChildOptions, Kinds, child};
-pub use parent::{ParentOptions, parent, roles};
+pub use parent::{ParentOptions, join_account, parent, roles};
 
 use crate::names::SYSTEM_NAMESPACE;
+
+/// A hub needs Kubernetes 1.30 or later, for the ValidatingAdmissionPolicy of [`limits`].
+pub const MIN_KUBERNETES_MINOR: u32 = 30;
 
 const RBAC: &str = "rbac.authorization.k8s.io/v1";
 
@@ -27,7 +30,7 @@ fn service_account(name: &str) -> Value {
     })
 }
 
-/// Asking whose a token is, and who may do what: for whoever serves something.
+/// TokenReviews and SubjectAccessReviews, for every role that serves requests.
 fn reviews() -> Value {
     rule(
         &["authentication.k8s.io", "authorization.k8s.io"],
@@ -36,9 +39,10 @@ fn reviews() -> Value {
     )
 }
 
-/// Lets a Deployment's container be probed at what its role serves about itself on a port.
+/// Adds liveness and readiness probes on a port to a Deployment's container.
 pub fn add_probes(deployment: &mut Value, port: u16) {
-    let get = |path: &str| json!({"httpGet": {"path": path, "port": port, "scheme": "HTTPS"}});
+    let get =
+        |path: &str| json!({"httpGet": {"path": path, "port": port, "scheme": "HTTPS"}, "timeoutSeconds": 5});
     let container = &mut deployment["spec"]["template"]["spec"]["containers"][0];
     container["livenessProbe"] = get("/livez");
     container["readinessProbe"] = get("/readyz");
@@ -199,6 +203,26 @@ mod tests {
             let role = "clusternet:system:socketsproxy-impersonator";
             let granted = verbs(&objects, role, "authentication.k8s.io", &resource);
             assert_eq!(granted, "impersonate", "{resource}");
+        }
+    }
+
+    #[test]
+    fn pods_need_no_privileged_port_and_no_fixed_user() {
+        for (hub_port, expected) in [(443, 8_443), (1_023, 8_443), (9_443, 9_443)] {
+            let objects = parent(&ParentOptions {
+                image: Some("tombolo".into()),
+                hub_port,
+                ..ParentOptions::default()
+            });
+            let first = |kind: &str| &objects.iter().find(|it| it["kind"] == kind).unwrap()["spec"];
+            assert_eq!(
+                first("Service")["ports"],
+                json!([{"port": hub_port, "targetPort": expected}])
+            );
+            let hub = &first("Deployment")["template"]["spec"]["containers"][0];
+            assert_eq!(hub["args"][2], expected.to_string());
+            assert_eq!(hub["readinessProbe"]["httpGet"]["port"], expected);
+            assert!(!json!(objects).to_string().contains("runAsUser"));
         }
     }
 

@@ -1,4 +1,4 @@
-//! What a parent cluster needs.
+//! The manifests of a hub cluster.
 
 use serde_json::{Value, json};
 
@@ -19,22 +19,25 @@ const PAYLOADS: &str = "apps.tombolo.io";
 const PROXIES: &str = "proxies.clusternet.io";
 const ROLLOUTS: &str = "apps.tombolo.io";
 const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
+const JOINING: &str = "clusternet:system:joining";
+/// Where the hub listens in its pod instead of on a port below 1024, which would need a capability.
+const UNPRIVILEGED_HUB_PORT: u16 = 8_443;
 const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["get", "list", "watch", "create", "update", "patch", "delete"];
 
-/// How the parent is prepared.
+/// Options of a hub cluster's manifests.
 #[derive(Debug, Clone)]
 pub struct ParentOptions {
-    /// The hub runs outside the cluster, at this DNS name that the parent's API server can resolve.
+    /// The hub runs outside the cluster, at this DNS name that the cluster's API server can resolve.
     pub hub_external_name: Option<String>,
     /// The hub's port.
     pub hub_port: u16,
     /// The image with this program; with it Deployments of the three roles are part of the result.
     pub image: Option<String>,
-    /// Lets anybody reach the proxy's door, as Clusternet does for its kubeconfigs without a parent credential. The
-    /// child's own credential still decides what is allowed there.
+    /// Allows anonymous requests to the cluster proxy, as Clusternet does for its kubeconfigs without a hub credential.
+    /// The member's own credential still decides what is allowed there.
     pub compat_anonymous_proxy: bool,
-    /// Prefixes of the labels of its ManagedCluster that a child may change: those that agents take over from nodes.
+    /// Prefixes of the labels of its ManagedCluster that a member may change: those that agents take over from nodes.
     pub child_label_prefixes: Vec<String>,
 }
 
@@ -50,19 +53,29 @@ impl Default for ParentOptions {
     }
 }
 
-/// All objects that a real parent needs, in an order in which they can be made.
+impl ParentOptions {
+    fn container_port(&self) -> u16 {
+        if self.image.is_some() && self.hub_port < 1_024 {
+            UNPRIVILEGED_HUB_PORT
+        } else {
+            self.hub_port
+        }
+    }
+}
+
+/// All objects that a hub cluster needs, in an order in which they can be made.
 pub fn parent(options: &ParentOptions) -> Vec<Value> {
     let mut objects = crate::crds();
     objects.extend(roles(options));
     objects.extend(limits::policy(&options.child_label_prefixes));
     objects.extend(hub_service(options));
     if let Some(image) = &options.image {
-        objects.extend(deployments(image, options.hub_port));
+        objects.extend(deployments(image, options.container_port()));
     }
     objects
 }
 
-/// Namespaces, identities and rights alone: what the embedded parent needs besides the definitions.
+/// Namespaces, ServiceAccounts and RBAC objects: what the embedded control plane needs besides the CRDs.
 pub fn roles(options: &ParentOptions) -> Vec<Value> {
     let mut objects = vec![namespace(SYSTEM_NAMESPACE), namespace(RESERVED_NAMESPACE)];
     objects.extend([HUB, SCHEDULER, CONTROLLERS, HUB_PROXY].map(service_account));
@@ -103,12 +116,20 @@ fn leases(account: &str) -> Value {
 fn registration() -> Vec<Value> {
     const REQUESTS: &[&str] = &["clusterregistrationrequests"];
     const SHARED: &str = "clusternet:system:bootstrapping";
-    const JOINING: &str = "clusternet:system:joining";
     vec![
         cluster_role(SHARED, vec![rule(&[CLUSTERS], REQUESTS, &["create", "get"])]),
         cluster_binding(SHARED, SHARED, vec![group_subject(BOOTSTRAP_GROUP)]),
         cluster_role(JOINING, vec![rule(&[CLUSTERS], REQUESTS, &["create"])]),
         cluster_binding(JOINING, JOINING, vec![group_subject(JOIN_GROUP)]),
+    ]
+}
+
+/// The ServiceAccount with which one cluster registers at a hub without bootstrap tokens, and its ClusterRoleBinding.
+pub fn join_account(cluster_name: &str) -> [Value; 2] {
+    let name = crate::names::join_account(cluster_name);
+    [
+        service_account(&name),
+        cluster_binding(&name, JOINING, vec![account_subject(&name)]),
     ]
 }
 
@@ -313,7 +334,7 @@ fn proxy_users(options: &ParentOptions) -> Vec<Value> {
 /// The Service and the two APIServices. The hub puts its certificate authority into them when it starts.
 fn hub_service(options: &ParentOptions) -> Vec<Value> {
     let spec = options.hub_external_name.as_ref().map_or_else(
-        || json!({"selector": {"app": HUB}, "ports": [{"port": options.hub_port, "targetPort": options.hub_port}]}),
+        || json!({"selector": {"app": HUB}, "ports": [{"port": options.hub_port, "targetPort": options.container_port()}]}),
         |name| json!({"type": "ExternalName", "externalName": name, "ports": [{"port": options.hub_port}]}),
     );
     let service = json!({
@@ -350,7 +371,7 @@ fn deployments(image: &str, hub_port: u16) -> Vec<Value> {
                     "metadata": {"labels": {"app": name}},
                     "spec": {
                         "serviceAccountName": name,
-                        "securityContext": {"runAsNonRoot": true, "runAsUser": 65_532, "seccompProfile": {"type": "RuntimeDefault"}},
+                        "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
                         "containers": [{
                             "name": "tombolo", "image": image, "args": arguments,
                             "securityContext": {
@@ -371,7 +392,7 @@ fn deployments(image: &str, hub_port: u16) -> Vec<Value> {
     };
     let mut hub = deployment(
         HUB,
-        json!(["hub", "--secure-port", hub_port.to_string()]),
+        json!(["hub", "--secure-port", hub_port.to_string(), "--v=2"]),
         hub_port,
     );
     // So that it can be scaled: each hub says where the others reach it.
@@ -380,10 +401,14 @@ fn deployments(image: &str, hub_port: u16) -> Vec<Value> {
     }]);
     vec![
         hub,
-        deployment(SCHEDULER, json!(["scheduler", "--leader-elect=true"]), 10_659),
+        deployment(
+            SCHEDULER,
+            json!(["scheduler", "--leader-elect=true", "--v=2"]),
+            10_659,
+        ),
         deployment(
             CONTROLLERS,
-            json!(["controllers", "--controllers=*", "--leader-elect=true"]),
+            json!(["controllers", "--controllers=*", "--leader-elect=true", "--v=2"]),
             10_660,
         ),
     ]

@@ -17,8 +17,11 @@ use serde_json::Value;
 
 use plan::{SETTINGS, SETTINGS_NAMESPACE, Settings};
 
-/// The versions that are understood, the best first.
+/// The versions that are understood.
 const VERSIONS: [&str; 3] = ["v1beta1", "v1beta2", "v1alpha4"];
+
+/// How often the preferred versions are looked up again.
+const DISCOVERY_PERIOD: Duration = Duration::from_mins(1);
 
 /// How many namespaces are worked on at a time.
 const WORKERS: usize = 2;
@@ -30,22 +33,48 @@ struct Discovery<'a> {
     sets: ApiResource,
 }
 
-/// Reconciles each namespace with clusters in a management cluster.
+/// Reconciles each namespace with clusters in a management cluster, in the API versions that it prefers.
 pub(crate) async fn run(context: &Context) {
-    let longest = Duration::from_mins(1);
-    let found = kubeio::until_answered("the kinds of Cluster API", longest, context.env(), || async {
-        let served = context.client().discover().await?.resources;
-        Ok(choose(&served, "cluster.x-k8s.io", "clusters").zip(choose(
-            &served,
-            "addons.cluster.x-k8s.io",
-            "clusterresourcesets",
-        )))
-    });
-    let (clusters, sets) = tokio::select! {
+    let mut resources = tokio::select! {
         biased;
         () = context.stop().cancelled() => return,
-        found = found => found,
+        found = preferred(context) => found,
     };
+    loop {
+        let changed = async {
+            loop {
+                tokio::time::sleep(DISCOVERY_PERIOD).await;
+                let found = preferred(context).await;
+                if found != resources {
+                    return found;
+                }
+            }
+        };
+        resources = tokio::select! {
+            biased;
+            () = reconcile(context, resources.clone()) => return,
+            found = changed => found,
+        };
+        tracing::info!(version = %resources.0.version, "the preferred version of Cluster API has changed");
+    }
+}
+
+/// Waits until Clusters and ClusterResourceSets are served.
+async fn preferred(context: &Context) -> (ApiResource, ApiResource) {
+    kubeio::until_answered(
+        "the kinds of Cluster API",
+        DISCOVERY_PERIOD,
+        context.env(),
+        || async {
+            let served = context.client().discover().await?.resources;
+            let sets = choose(&served, "addons.cluster.x-k8s.io", "clusterresourcesets");
+            Ok(choose(&served, "cluster.x-k8s.io", "clusters").zip(sets))
+        },
+    )
+    .await
+}
+
+async fn reconcile(context: &Context, (clusters, sets): (ApiResource, ApiResource)) {
     let settings = CacheOptions {
         namespace: Some(SETTINGS_NAMESPACE.to_owned()),
         field_selector: format!("metadata.name={SETTINGS}"),
@@ -73,15 +102,12 @@ pub(crate) async fn run(context: &Context) {
         .await;
 }
 
-/// The best version of a resource that is served.
+/// The first version of a resource that is understood. Discovery lists the preferred one first.
 fn choose(served: &[Discovered], group: &str, plural: &str) -> Option<ApiResource> {
-    let of_version = |version: &&str| {
-        served
-            .iter()
-            .map(|it| &it.resource)
-            .find(|it| it.group == group && it.plural == plural && it.version == *version)
-    };
-    VERSIONS.iter().find_map(of_version).cloned()
+    let mut resources = served.iter().map(|it| &it.resource);
+    resources
+        .find(|it| it.group == group && it.plural == plural && VERSIONS.contains(&&*it.version))
+        .cloned()
 }
 
 impl Discovery<'_> {
@@ -146,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_version_that_is_understood_is_used() {
+    fn the_preferred_version_that_is_understood_is_used() {
         let served = |versions: &[&str]| -> Vec<Discovered> {
             let of = |version: &&str| Discovered {
                 resource: ApiResource {
@@ -164,8 +190,8 @@ mod tests {
             versions.iter().map(of).collect()
         };
         for (versions, expected) in [
-            (&["v1alpha4", "v1beta1"][..], Some("v1beta1")),
-            (&["v1beta2", "v1beta1"], Some("v1beta1")),
+            (&["v9", "v1beta1", "v1alpha4"][..], Some("v1beta1")),
+            (&["v1beta2", "v1beta1"], Some("v1beta2")),
             (&["v1beta2"], Some("v1beta2")),
             (&["v1alpha4"], Some("v1alpha4")),
             (&["v1alpha3"], None),

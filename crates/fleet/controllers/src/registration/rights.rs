@@ -69,6 +69,7 @@ pub fn cluster_subjects(account: &Value, cluster_name: &str) -> Value {
     json!([
         subject(account),
         {"apiGroup": RBAC, "kind": "Group", "name": names::join_group(cluster_name)},
+        {"kind": "ServiceAccount", "name": names::join_account(cluster_name), "namespace": names::SYSTEM_NAMESPACE},
     ])
 }
 

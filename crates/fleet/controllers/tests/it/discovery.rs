@@ -130,6 +130,39 @@ async fn provisioned_clusters_get_the_agent_and_follow_the_settings() {
             )
             .await;
     }
+
+    // An upgrade of Cluster API stops serving v1beta1.
+    let [clusters, sets] = [CLUSTERS, SETS].map(|old| ApiResource {
+        version: "v1beta2".into(),
+        ..old
+    });
+    for resource in [&clusters, &sets] {
+        let mut crd = definition(resource);
+        let new = crd["spec"]["versions"][0].take();
+        let mut old = new.clone();
+        (old["name"], old["served"], old["storage"]) = (json!("v1beta1"), json!(false), json!(false));
+        crd["spec"]["versions"] = json!([old, new]);
+        let crds = &kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
+        management
+            .change(crds, None, machinery::meta::name(&crd), &crd)
+            .await;
+    }
+    tokio::time::sleep(std::time::Duration::from_mins(2)).await;
+    management.create_namespaces(&["later"]).await;
+    let third = json!({"metadata": {"name": "third"}});
+    management.create(&clusters, Some("later"), &third).await;
+    management
+        .change_status(
+            &clusters,
+            Some("later"),
+            "third",
+            &json!({"phase": "Provisioned"}),
+        )
+        .await;
+    management
+        .await_object(&sets, Some("later"), name, |_| true)
+        .await;
+
     stop.cancel();
     running.await.unwrap().unwrap();
 }

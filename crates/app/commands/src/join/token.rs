@@ -1,0 +1,208 @@
+//! The token with which one member cluster registers: a bootstrap token, or a ServiceAccount's where the hub accepts none.
+
+use std::time::Duration;
+
+use api::install::join_account;
+use api::kubernetes::{CLUSTER_ROLE_BINDINGS, SECRETS, SERVICE_ACCOUNTS, TOKEN_REVIEWS};
+use api::labels::CLUSTER_NAME;
+use api::names::{self, BOOTSTRAP_GROUP, JOIN_GROUP, SYSTEM_NAMESPACE, join_group};
+use clock::Env;
+use kubeio::{DeleteOptions, ListOptions, Patch};
+use machinery::meta;
+use serde_json::{Value, json};
+
+use super::JoinOptions;
+use crate::{Error, Hub};
+
+/// The type of a bootstrap token's Secret.
+pub(crate) const TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
+const NAMESPACE: Option<&str> = Some("kube-system");
+/// kube-apiserver reads bootstrap tokens from a cache, so it accepts a new one only after a moment.
+const REVIEW_PAUSES_MS: [u64; 7] = [0, 50, 100, 250, 500, 1_000, 2_000];
+
+pub(super) struct Token {
+    pub(super) text: String,
+    /// The Secret that was created for it.
+    created: Option<String>,
+}
+
+impl Token {
+    /// Creates a token, or extends the bootstrap token that the cluster has.
+    pub(super) async fn issue(hub: &Hub, env: &Env, options: &JoinOptions) -> Result<Self, Error> {
+        let token = bootstrap_token(hub, env, options).await?;
+        if is_accepted(hub, &token.text).await {
+            return Ok(token);
+        }
+        token.revoke(hub).await?;
+        hub.warn(&format!(
+            "the hub does not accept bootstrap tokens, so the agent gets a token of the ServiceAccount {SYSTEM_NAMESPACE}/{}",
+            names::join_account(&options.name)
+        ));
+        let text = account_token(hub, options).await;
+        Ok(Self {
+            text: text.map_err(Error::hub("cannot create a ServiceAccount token on the hub"))?,
+            created: None,
+        })
+    }
+
+    /// Deletes a new bootstrap token that nobody has received.
+    pub(super) async fn revoke(&self, hub: &Hub) -> Result<(), Error> {
+        let Some(name) = &self.created else { return Ok(()) };
+        let deleted = hub
+            .client
+            .delete(&SECRETS, NAMESPACE, name, &DeleteOptions::background())
+            .await;
+        deleted.map_err(Error::hub(format!(
+            "cannot delete the unused Secret kube-system/{name}"
+        )))
+    }
+}
+
+async fn bootstrap_token(hub: &Hub, env: &Env, options: &JoinOptions) -> Result<Token, Error> {
+    let (name, lifetime) = (&options.name, options.token_lifetime);
+    let expiration = env
+        .now()
+        .checked_add(lifetime)
+        .map_err(|error| Error::Usage(format!("a token cannot last {lifetime}: {error}")))?
+        .to_string();
+    let own = ListOptions::labels(format!("{CLUSTER_NAME}={name}"));
+    let tokens = hub.client.list_all(&SECRETS, NAMESPACE, &own).await;
+    let tokens = tokens.map_err(Error::hub("cannot list the bootstrap tokens on the hub"))?;
+    let existing = tokens
+        .items
+        .iter()
+        .find_map(|secret| Some((meta::name(secret), token(secret, name)?)));
+    if let Some((secret, text)) = existing {
+        let patch = json!({"stringData": {"expiration": expiration, "auth-extra-groups": groups(name)}});
+        let patched = hub
+            .client
+            .patch(&SECRETS, NAMESPACE, secret, None, Patch::Merge, &patch)
+            .await;
+        patched.map_err(Error::hub("cannot extend the bootstrap token on the hub"))?;
+        return Ok(Token { text, created: None });
+    }
+    let (id, secret) = (env.suffix(6), env.suffix(16));
+    let object = json!({
+        "apiVersion": "v1", "kind": "Secret", "type": TOKEN_TYPE,
+        "metadata": {"name": format!("bootstrap-token-{id}"), "namespace": NAMESPACE, "labels": {CLUSTER_NAME: name}},
+        "stringData": {
+            "token-id": id, "token-secret": secret, "usage-bootstrap-authentication": "true",
+            "auth-extra-groups": groups(name), "expiration": expiration,
+            "description": format!("lets cluster {name} join"),
+        },
+    });
+    let created = hub.client.create(&SECRETS, NAMESPACE, &object).await;
+    created.map_err(Error::hub("cannot create a bootstrap token on the hub"))?;
+    Ok(Token {
+        text: format!("{id}.{secret}"),
+        created: Some(meta::name(&object).to_owned()),
+    })
+}
+
+/// Whether the hub authenticates a token. True also if the user may not ask.
+async fn is_accepted(hub: &Hub, token: &str) -> bool {
+    let review =
+        json!({"apiVersion": TOKEN_REVIEWS.api_version(), "kind": "TokenReview", "spec": {"token": token}});
+    for pause in REVIEW_PAUSES_MS {
+        tokio::time::sleep(Duration::from_millis(pause)).await;
+        match hub.client.create(&TOKEN_REVIEWS, None, &review).await {
+            Ok(answer) if answer["status"]["authenticated"] == true => return true,
+            Ok(_) => {}
+            Err(error) => {
+                hub.warn(&format!(
+                    "cannot check that the hub accepts bootstrap tokens: {error}"
+                ));
+                return true;
+            }
+        }
+    }
+    false
+}
+
+async fn account_token(hub: &Hub, options: &JoinOptions) -> Result<String, kubeio::Error> {
+    let [account, binding] = join_account(&options.name);
+    let namespace = Some(SYSTEM_NAMESPACE);
+    for (resource, namespace, object) in [
+        (&SERVICE_ACCOUNTS, namespace, &account),
+        (&CLUSTER_ROLE_BINDINGS, None, &binding),
+    ] {
+        hub.client.create_or_get(resource, namespace, object).await?;
+    }
+    let request = json!({
+        "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
+        "spec": {"audiences": [], "expirationSeconds": options.token_lifetime.as_secs()},
+    });
+    let answer = hub
+        .client
+        .create_subresource(
+            &SERVICE_ACCOUNTS,
+            namespace,
+            meta::name(&account),
+            "token",
+            &request,
+        )
+        .await?;
+    Ok(answer["status"]["token"].as_str().unwrap_or_default().to_owned())
+}
+
+/// The groups of a cluster's token: it may create a registration request, and read the one for that cluster's name.
+fn groups(cluster_name: &str) -> String {
+    format!("{JOIN_GROUP},{}", join_group(cluster_name))
+}
+
+/// The token in a Secret, if the named cluster can join with it. Earlier versions put such tokens into the shared group.
+fn token(secret: &Value, cluster_name: &str) -> Option<String> {
+    let text = |key: &str| api::secret::text(secret, key);
+    let lets_in = secret["type"] == TOKEN_TYPE
+        && !meta::is_deleting(secret)
+        && text("usage-bootstrap-authentication").as_deref() == Some("true")
+        && text("auth-extra-groups")
+            .is_some_and(|held| held == groups(cluster_name) || held == BOOTSTRAP_GROUP);
+    lets_in
+        .then(|| Some(format!("{}.{}", text("token-id")?, text("token-secret")?)))
+        .flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_used_again_if_a_cluster_can_join_with_it() {
+        let data = |pairs: &[(&str, &str)]| -> Value {
+            let encoded = pairs
+                .iter()
+                .map(|(key, value)| ((*key).to_owned(), json!(api::secret::encode(value))));
+            Value::Object(encoded.collect())
+        };
+        let (own, others) = (groups("edge-7"), groups("edge-8"));
+        let with = |groups| {
+            [
+                ("token-id", "abcdef"),
+                ("token-secret", "0123456789abcdef"),
+                ("usage-bootstrap-authentication", "true"),
+                ("auth-extra-groups", groups),
+            ]
+        };
+        let secret = |data: Value| json!({"type": TOKEN_TYPE, "data": data});
+        for (groups, expected) in [
+            (own.as_str(), Some("abcdef.0123456789abcdef")),
+            (BOOTSTRAP_GROUP, Some("abcdef.0123456789abcdef")),
+            (others.as_str(), None),
+            (JOIN_GROUP, None),
+        ] {
+            let found = token(&secret(data(&with(groups))), "edge-7");
+            assert_eq!(found.as_deref(), expected, "{groups}");
+        }
+        let good = with(&own);
+        for missing in 0..good.len() {
+            let mut less = good.to_vec();
+            less.remove(missing);
+            let found = token(&secret(data(&less)), "edge-7");
+            assert_eq!(found, None, "without {}", good[missing].0);
+        }
+        let mut other = secret(data(&good));
+        other["type"] = json!("Opaque");
+        assert_eq!(token(&other, "edge-7"), None);
+    }
+}

@@ -1,0 +1,160 @@
+//! `agent --join-file`: the output of `tombolo join`, for an agent that runs as a process instead of a pod.
+
+use std::path::Path;
+
+use anyhow::{Context as _, bail};
+use api::install::BOOTSTRAP_SECRET;
+use api::names::{AGENT, SYSTEM_NAMESPACE};
+use api::{kubernetes, secret};
+use http::{HeaderMap, HeaderName, HeaderValue};
+use kubeio::{Client, Patch};
+use machinery::json::items;
+use machinery::meta;
+use serde_json::Value;
+
+/// The agent's settings, and the objects that it needs in the member cluster.
+#[derive(Default)]
+pub(crate) struct JoinFile {
+    pub(crate) parent_url: String,
+    pub(crate) token: String,
+    pub(crate) ca: Option<String>,
+    pub(crate) name: Option<String>,
+    pub(crate) labels: String,
+    /// All but the Deployment.
+    objects: Vec<Value>,
+}
+
+impl JoinFile {
+    pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
+        let read = || Self::parse(&std::fs::read_to_string(path)?);
+        read().with_context(|| format!("--join-file {}", path.display()))
+    }
+
+    fn parse(text: &str) -> anyhow::Result<Self> {
+        let mut objects = codec::yaml::parse(text)?;
+        objects.retain(Value::is_object);
+        let find = |kind: &str, name: &str| {
+            let found = objects
+                .iter()
+                .position(|it| meta::kind(it) == kind && meta::name(it) == name);
+            found.with_context(|| {
+                format!("it has no {kind} {name}: save the output of `tombolo join --name NAME …` in it")
+            })
+        };
+        let (bootstrap, deployment) = (
+            &objects[find("Secret", BOOTSTRAP_SECRET)?],
+            find("Deployment", AGENT)?,
+        );
+        let mut file = Self {
+            token: secret::text(bootstrap, "token").context("its Secret has no token")?,
+            ca: secret::text(bootstrap, "ca.crt"),
+            ..Self::default()
+        };
+        let deployment = objects.remove(deployment);
+        let arguments = items(&deployment["spec"]["template"]["spec"]["containers"][0]["args"]);
+        let mut words = arguments.skip(1).filter_map(Value::as_str);
+        while let Some(word) = words.next() {
+            let (flag, inline) = word
+                .split_once('=')
+                .map_or((word, None), |(flag, value)| (flag, Some(value)));
+            let mut value = || inline.or_else(|| words.next()).unwrap_or_default().to_owned();
+            match flag {
+                "--cluster-reg-parent-url" => file.parent_url = value(),
+                "--cluster-reg-name" => file.name = Some(value()),
+                "--cluster-labels" => file.labels = value(),
+                "--cluster-reg-parent-ca" | "--v" => drop(value()),
+                _ => bail!("its Deployment has the argument {flag}: move that to the command line"),
+            }
+        }
+        Ok(Self { objects, ..file })
+    }
+
+    /// Applies the objects as the kubeconfig's user. Returns a client with the permissions of the agent's pod.
+    pub(crate) async fn install(&self, admin: &Client) -> anyhow::Result<Client> {
+        for object in &self.objects {
+            let (kind, name) = (meta::kind(object), meta::name(object));
+            let resource = kubernetes::ALL.iter().find(|resource| resource.kind == kind);
+            let resource =
+                resource.with_context(|| format!("--join-file: `tombolo join` prints no {kind}"))?;
+            let namespace = Some(meta::namespace(object)).filter(|_| resource.namespaced);
+            let apply = Patch::Apply {
+                manager: AGENT.to_owned(),
+                force: true,
+            };
+            let applied = admin.patch(resource, namespace, name, None, apply, object).await;
+            applied.with_context(|| {
+                format!(
+                    "cannot apply {kind} {name} in the member cluster at {}",
+                    admin.server()
+                )
+            })?;
+        }
+        let account = HeaderValue::try_from(format!("system:serviceaccount:{SYSTEM_NAMESPACE}:{AGENT}"))?;
+        Ok(admin.through(
+            "",
+            HeaderMap::from_iter([(HeaderName::from_static("impersonate-user"), account)]),
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::install::{AgentOptions, ChildOptions, agent, bootstrap_secret, child};
+
+    use super::*;
+
+    fn printed() -> String {
+        let mut objects = child(&ChildOptions::default());
+        objects.push(bootstrap_secret("a.b", Some("pem")));
+        objects.push(agent(&AgentOptions {
+            image: "tombolo",
+            parent_url: "https://hub",
+            name: Some("west"),
+            sync_mode: None,
+            replicas: 1,
+            has_authority: true,
+        }));
+        objects
+            .iter()
+            .map(|it| format!("---\n{}", codec::yaml::to_string(it)))
+            .collect()
+    }
+
+    #[test]
+    fn the_settings_are_read_also_after_an_editor_has_saved_the_file() {
+        for text in [
+            printed(),
+            format!("\u{feff}# west\n{}---\n", printed()).replace('\n', "\r\n"),
+        ] {
+            let file = JoinFile::parse(&text).unwrap();
+            assert_eq!(
+                (
+                    &*file.parent_url,
+                    &*file.token,
+                    file.ca.as_deref(),
+                    file.name.as_deref()
+                ),
+                ("https://hub", "a.b", Some("pem"), Some("west"))
+            );
+            assert!(file.objects.iter().all(|it| meta::kind(it) != "Deployment"));
+        }
+    }
+
+    #[test]
+    fn other_files_are_refused_with_the_cause() {
+        for (text, expected) in [
+            (String::new(), "has no Secret clusternet-agent-bootstrap"),
+            (
+                printed().replace("kind: Deployment", "kind: Job"),
+                "has no Deployment",
+            ),
+            (
+                printed().replace("--cluster-reg-name", "--feature-gates"),
+                "the argument --feature-gates",
+            ),
+        ] {
+            let error = JoinFile::parse(&text).err().unwrap().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}
