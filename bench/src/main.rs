@@ -15,6 +15,7 @@ mod null;
 mod phases;
 mod plane;
 mod pools;
+mod raven;
 mod report;
 mod scale;
 mod search;
@@ -58,9 +59,10 @@ fn main() -> ExitCode {
         ["fleet", parts @ ..] => runtime.block_on(the_fleet(parts)),
         ["pools", parts @ ..] => runtime.block_on(the_pools(parts)),
         ["edge", size @ ..] => runtime.block_on(the_edge(size)),
+        ["raven", parts @ ..] => runtime.block_on(the_pod_network(parts)),
         ["search", parts @ ..] => runtime.block_on(the_search(parts)),
         _ => Err(anyhow::anyhow!(
-            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], search [PART…], edge [small], pools [small], tunnels [CLUSTERS], hop"
+            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], search [PART…], edge [small], pools [small], raven [small], tunnels [CLUSTERS], hop"
         )),
     };
     match outcome {
@@ -105,6 +107,11 @@ async fn the_edge(size: &[&str]) -> anyhow::Result<()> {
 async fn the_pools(parts: &[&str]) -> anyhow::Result<()> {
     let (realkube, scratch) = folders()?;
     pools::run(parts, &realkube, &scratch).await
+}
+
+async fn the_pod_network(parts: &[&str]) -> anyhow::Result<()> {
+    let (_, scratch) = folders()?;
+    raven::run(parts, &scratch.canonicalize()?).await
 }
 
 async fn the_tunnels(count: usize) -> anyhow::Result<()> {

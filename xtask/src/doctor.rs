@@ -5,7 +5,7 @@ use anyhow::bail;
 use crate::shell;
 
 /// What is looked for: program, argument that makes it print its version, whether it must be there, what for.
-const WANTED: [(&str, &str, bool, &str); 11] = [
+const WANTED: &[(&str, &str, bool, &str)] = &[
     ("rustc", "--version", true, "builds everything"),
     ("cc", "--version", true, "compiles aws-lc"),
     ("git", "--version", true, "lists the files that tidy reads"),
@@ -47,11 +47,16 @@ const WANTED: [(&str, &str, bool, &str); 11] = [
         false,
         "runs the pods of real nodes; .ci/run names the other packages that they need",
     ),
+    ("nft", "--version", false, "writes the rules of the pod network"),
+    ("turnserver", "--version", false, "is the STUN server in its test"),
+    ("wireguard-go", "--version", false, "is the stock peer there"),
+    ("wg", "--version", false, "configures that peer"),
+    ("iperf3", "--version", false, "sends traffic through the tunnels"),
 ];
 
 pub(crate) fn run() -> anyhow::Result<()> {
     let mut missing = false;
-    for (program, argument, must, purpose) in WANTED {
+    for &(program, argument, must, purpose) in WANTED {
         let there = shell::has(program, argument);
         missing |= must && !there;
         let verdict = match (there, must) {

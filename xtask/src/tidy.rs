@@ -44,8 +44,28 @@ const LICENCES: [&str; 14] = [
     "CDLA-Permissive-2.0",
     "MIT-0",
 ];
+/// Crates whose licence is taken for them alone. The MPL binds their own files, which we use unchanged; the README says so.
+const LICENCE_EXCEPTIONS: [(&str, &str); 1] = [("gotatun", "MPL-2.0")];
+/// Why a crate of WireGuard's stands in the graph twice.
+const GOTATUN_IS_BEHIND: &str = "gotatun's dependencies are behind; ends with its next releases";
 /// Crates that stand in our graph in several versions: why, and what ends it.
-const DUPLICATES: [(&str, &str); 6] = [
+const DUPLICATES: &[(&str, &str)] = &[
+    ("block-buffer", GOTATUN_IS_BEHIND),
+    ("chacha20", GOTATUN_IS_BEHIND),
+    ("cpufeatures", GOTATUN_IS_BEHIND),
+    ("crypto-common", GOTATUN_IS_BEHIND),
+    ("digest", GOTATUN_IS_BEHIND),
+    ("getrandom", GOTATUN_IS_BEHIND),
+    ("hmac", GOTATUN_IS_BEHIND),
+    ("r-efi", GOTATUN_IS_BEHIND),
+    ("rand", GOTATUN_IS_BEHIND),
+    ("rand_core", GOTATUN_IS_BEHIND),
+    ("thiserror", GOTATUN_IS_BEHIND),
+    ("thiserror-impl", GOTATUN_IS_BEHIND),
+    (
+        "netlink-packet-route",
+        "tun-rs is one behind rtnetlink; not built for Linux",
+    ),
     (
         "base64",
         "k8s-openapi and tower-http are one behind; ends with their next releases",
@@ -341,7 +361,8 @@ impl Graph {
             {
                 problems.push(format!("{title} does not come from the registry"));
             }
-            if !licence_fits(&package.licence) {
+            let is_excepted = LICENCE_EXCEPTIONS.contains(&(&package.name, &package.licence));
+            if !is_excepted && !licence_fits(&package.licence) {
                 problems.push(format!(
                     "{title} has the licence {:?}, which is not on the list",
                     package.licence
@@ -364,7 +385,7 @@ impl Graph {
                 ));
             }
         }
-        for (name, _) in DUPLICATES {
+        for &(name, _) in DUPLICATES {
             if versions.get(name).is_none_or(|found| found.len() < 2) {
                 problems.push(format!(
                     "{name} is listed as a duplicate but is none any more: unlist it"

@@ -11,6 +11,7 @@ pub const ROLES: &[(&str, &str)] = &[
     ("edge", "yurthub"),
     ("hub", "clusternet-hub"),
     ("pools", "yurt-manager"),
+    ("raven", "raven-agent-ds"),
     ("scheduler", "clusternet-scheduler"),
     ("search", "binding-apiserver"),
 ];
@@ -187,7 +188,7 @@ pub const IDLE: &[Idle] = &[
             ("skip-log-headers", Nothing),
             ("stderrthreshold", Value),
         ],
-        roles: &["edge", "pools"],
+        roles: &["edge", "pools", "raven"],
         why: "log lines are written to standard error",
     },
     Idle {
@@ -208,8 +209,13 @@ pub const IDLE: &[Idle] = &[
     },
     Idle {
         flags: &[("feature-gates", Value)],
-        roles: &["pools"],
+        roles: &["pools", "raven"],
         why: "it has no feature gates",
+    },
+    Idle {
+        flags: &[("sync-raven-rules", Nothing), ("sync-raven-rules-period", Value)],
+        roles: &["raven"],
+        why: "links, routes and rules are checked every 10 s",
     },
     Idle {
         flags: &[("storage-name", Value)],

@@ -24,7 +24,7 @@ pub(crate) struct EdgeStatusArgs {
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum Format {
+pub(crate) enum Format {
     Table,
     Json,
     Yaml,
@@ -44,6 +44,10 @@ pub(crate) async fn print(args: &EdgeStatusArgs) -> anyhow::Result<()> {
         Format::Json => format!("{status:#}\n"),
         Format::Yaml => codec::yaml::to_string(&status),
     };
+    write_stdout(&text)
+}
+
+pub(crate) fn write_stdout(text: &str) -> anyhow::Result<()> {
     match std::io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(()),
@@ -128,7 +132,7 @@ fn describe(status: &Status, now: Timestamp) -> String {
     )
 }
 
-fn age(seconds: u64) -> String {
+pub(crate) fn age(seconds: u64) -> String {
     match seconds {
         ..120 => format!("{seconds}s"),
         120..7_200 => format!("{}m", seconds / 60),
@@ -138,7 +142,7 @@ fn age(seconds: u64) -> String {
 }
 
 /// Pods choose selectors, so control characters are left out.
-fn columns<const N: usize>(mut rows: Vec<[String; N]>) -> String {
+pub(crate) fn columns<const N: usize>(mut rows: Vec<[String; N]>) -> String {
     for cell in rows.iter_mut().flatten() {
         cell.retain(|letter| !letter.is_control());
         cell.extend(cell.is_empty().then_some('-'));

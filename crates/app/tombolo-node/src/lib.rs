@@ -10,4 +10,6 @@ pub mod flags;
 pub mod helm;
 mod join_file;
 pub mod process;
+pub mod raven;
+mod raven_diagnose;
 pub mod status;

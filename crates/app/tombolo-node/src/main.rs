@@ -7,6 +7,7 @@ use tombolo_node::agent::{self, AgentArgs};
 use tombolo_node::edge::{self, EdgeArgs};
 use tombolo_node::flags::GlobalArgs;
 use tombolo_node::process::{Failure, complain, on_signal, prepare};
+use tombolo_node::raven::{self, RavenArgs};
 use tombolo_node::{compat, conversion};
 
 #[global_allocator]
@@ -30,6 +31,9 @@ enum Command {
     /// Runs the proxy of an edge node, in place of YurtHub; `edge status` shows its state.
     #[command(version)]
     Edge(Box<EdgeArgs>),
+    /// Runs the agent of the pod network across regions, in place of Raven's; `raven diagnose` shows its paths.
+    #[command(version)]
+    Raven(Box<RavenArgs>),
     /// Runs the agent in a child cluster.
     #[command(version)]
     Agent(Box<AgentArgs>),
@@ -46,6 +50,7 @@ fn main() -> ExitCode {
     let cli = Cli::parse_from(words);
     let role = match &cli.command {
         Command::Edge(args) => Some(&args.log),
+        Command::Raven(args) => Some(&args.log),
         Command::Agent(args) => Some(&args.log),
         Command::Join(_) | Command::Leave(_) => None,
     };
@@ -63,6 +68,7 @@ fn run(command: Command) -> Result<(), Failure> {
     runtime.map_err(anyhow::Error::from)?.block_on(async {
         match command {
             Command::Edge(args) => edge::run(*args, on_signal()?).await,
+            Command::Raven(args) => raven::run(*args, on_signal()?).await,
             Command::Agent(args) => agent::run(*args, on_signal()?).await,
             Command::Join(args) => Ok(conversion::join(&args, &mut std::io::stdout()).await?),
             Command::Leave(args) => Ok(conversion::leave(&args, &mut std::io::stdout()).await?),

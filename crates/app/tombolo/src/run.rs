@@ -134,6 +134,7 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
                 RoleCommand::Pools(args) => crate::pools::run(*args, shutdown).await,
                 RoleCommand::Search(args) => roles::search(*args, shutdown).await,
                 RoleCommand::Agent(args) => Ok(tombolo_node::agent::run(*args, shutdown).await?),
+                RoleCommand::Raven(args) => Ok(tombolo_node::raven::run(*args, shutdown).await?),
                 RoleCommand::Edge(args) => Ok(tombolo_node::edge::run(*args, shutdown).await?),
             }
         }

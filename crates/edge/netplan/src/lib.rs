@@ -1,1 +1,17 @@
-//! Plans the pod network across regions: what each node sets up.
+//! The pod network across regions as a value: from the Gateways, [`plan`] computes one node's WireGuard peers, links,
+//! routes, rules and nftables table. No sockets, no netlink, no clock. IPv4 only.
+
+mod key;
+mod nat;
+pub mod network;
+mod nftables;
+mod plan;
+mod region;
+pub mod report;
+mod subnets;
+
+pub use key::PublicKey;
+pub use nat::NatType;
+pub use plan::{Candidate, Host, Peer, Plan, Remote, Role, Settings, Tunnel, plan};
+pub use region::{Problem, read_gateway};
+pub use subnets::SubnetMap;

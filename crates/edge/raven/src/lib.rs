@@ -1,1 +1,101 @@
-//! The network agent on each node: tunnels between regions.
+//! Layer 3 of the Raven agent: [`run`] watches the Gateways, plans with `netplan`, and keeps WireGuard and the kernel
+//! in line with the plan. It knows neither how endpoints are elected nor the layer 7 proxy.
+
+mod agent;
+mod kernel;
+mod publish;
+mod state;
+mod status;
+mod stun;
+mod wireguard;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clock::Env;
+use futures::future::BoxFuture;
+use kubeio::Client;
+use runtime::CancellationToken;
+use sha2::{Digest as _, Sha256};
+
+pub use kernel::cleanup;
+pub use publish::report_interval;
+
+/// The agent's settings.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// What plans depend on.
+    pub settings: netplan::Settings,
+    /// The node's address.
+    pub node_ip: Ipv4Addr,
+    /// The address that WireGuard listens on.
+    pub bind_ip: Ipv4Addr,
+    /// Mixed into every handshake; all agents need the same one.
+    pub preshared_key: Option<PresharedKey>,
+    /// When peers are probed and given up.
+    pub keepalive: Keepalive,
+    /// STUN servers as `host:port`. Without any, the agents of the public regions are asked.
+    pub stun_servers: Vec<String>,
+    /// Where the private key and the last known Gateways are stored.
+    pub state_dir: PathBuf,
+    /// Where `/metrics` and `/report` are served.
+    pub metrics_address: SocketAddr,
+    /// Where `/healthz` and `/readyz` are served.
+    pub health_address: SocketAddr,
+}
+
+/// When peers are probed and given up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Keepalive {
+    /// The time between two keepalives to a peer.
+    pub interval: Duration,
+    /// The silence after which a direct path counts as down.
+    pub timeout: Duration,
+}
+
+/// WireGuard's pre-shared key. `Debug` does not show it.
+#[derive(Clone, Copy)]
+pub struct PresharedKey([u8; 32]);
+
+impl PresharedKey {
+    /// The SHA-256 of a text, without surrounding whitespace; none for an empty text.
+    pub fn derive(text: &str) -> Option<Self> {
+        let text = text.trim();
+        (!text.is_empty()).then(|| Self(Sha256::digest(text).into()))
+    }
+}
+
+impl std::fmt::Debug for PresharedKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PresharedKey(..)")
+    }
+}
+
+/// A step on this machine that failed.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {action}")]
+pub struct Error {
+    action: String,
+    source: std::io::Error,
+}
+
+impl Error {
+    /// For `map_err`: names what was being done.
+    fn during(action: impl std::fmt::Display) -> impl FnOnce(std::io::Error) -> Self {
+        move |source| Self {
+            action: action.to_string(),
+            source,
+        }
+    }
+}
+
+/// Runs until `shutdown`. Whatever fails is reported and retried. Links, routes and rules outlive it, so that during a
+/// restart traffic is dropped instead of taking the default route unencrypted; [`cleanup`] removes them.
+pub fn run(config: Config, client: Client, env: Env, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        shutdown
+            .run_until_cancelled(agent::run(config, client, env))
+            .await;
+    })
+}

@@ -19,6 +19,7 @@ use runtime::LogFormat;
 use tombolo_node::agent::AgentArgs;
 use tombolo_node::edge::EdgeArgs;
 use tombolo_node::flags::GlobalArgs;
+use tombolo_node::raven::RavenArgs;
 
 pub(crate) use daemon::read;
 pub(crate) use fleet::{
@@ -55,6 +56,7 @@ impl Cli {
             Command::Role(RoleCommand::Controllers(args)) => Some(&args.role.log),
             Command::Role(RoleCommand::Agent(args)) => Some(&args.log),
             Command::Role(RoleCommand::Edge(args)) => Some(&args.log),
+            Command::Role(RoleCommand::Raven(args)) => Some(&args.log),
             Command::Role(RoleCommand::Search(args)) => Some(&args.role.log),
             Command::Role(RoleCommand::Pools(args)) => Some(&args.role.log),
             Command::Up(_) | Command::Sim(_) | Command::UpgradeStaticPod(_) | Command::Person(_) => None,
@@ -180,6 +182,9 @@ pub(crate) enum RoleCommand {
     /// Runs the proxy of an edge node, in place of YurtHub; `edge status` shows its state.
     #[command(version)]
     Edge(Box<EdgeArgs>),
+    /// Runs the agent of the pod network across regions, in place of Raven's; `raven diagnose` shows its paths.
+    #[command(version)]
+    Raven(Box<RavenArgs>),
     /// Runs search on a host cluster: the search API, the synchronization and the import controllers.
     #[command(version)]
     Search(Box<SearchRoleArgs>),

@@ -89,6 +89,7 @@ fn every_command_that_talks_to_a_hub_takes_a_context() {
         "controllers",
         "agent",
         "edge",
+        "raven",
         "search",
         "pools",
         "upgrade-static-pod",

@@ -3,6 +3,7 @@
 mod node_pools;
 mod nodes;
 mod real_nodes;
+mod regions;
 mod traffic;
 mod workloads;
 

@@ -1,0 +1,409 @@
+//! One node's part of the network: its role, how it reaches each other region, and its routes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use edge_api::gateway::Gateway;
+use edge_api::raven::{GATEWAY_LABEL, TUNNEL};
+use ipnet::Ipv4Net;
+
+use crate::network::{MEMBER_TABLE, MTU_RANGE, Network, REMOTE_TABLE, Route, Rule, Vxlan};
+use crate::region::{Endpoint, Problem, Region, regions};
+use crate::{NatType, PublicKey, nftables};
+
+/// What WireGuard's tools reserve: an IPv6 header, UDP and its own 32 bytes. Over IPv4 the rest covers its padding.
+const WIREGUARD_OVERHEAD: u32 = 80;
+const VXLAN_OVERHEAD: u32 = 50;
+
+/// The agent's flags that a plan depends on.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// This node's name.
+    pub node: String,
+    /// Whether holes are punched between regions behind NAT.
+    pub nat_traversal: bool,
+    /// Whether node addresses are routed too.
+    pub forward_node_ip: bool,
+    /// The local UDP port of WireGuard.
+    pub port: u16,
+    /// The first bytes of the VXLAN MAC addresses; the node address is the rest.
+    pub mac_prefix: [u8; 2],
+    /// The tunnel's MTU, instead of the one that follows from the uplink.
+    pub tunnel_mtu: Option<u32>,
+}
+
+/// What the kernel says about this node.
+#[derive(Debug, Clone)]
+pub struct Host {
+    /// The addresses of all links, with their prefix lengths.
+    pub addresses: Vec<Ipv4Net>,
+    /// The MTU of the link with the node's address.
+    pub lan_mtu: u32,
+    /// The MTU of the link with the default route.
+    pub uplink_mtu: u32,
+}
+
+/// What a node does.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Role {
+    /// Nothing, for this reason.
+    Idle(String),
+    /// It sends traffic for other regions to this node, its region's elected endpoint.
+    Member(String),
+    /// It is its region's elected endpoint.
+    Endpoint,
+}
+
+/// Everything that one node sets up.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use]
+pub struct Plan {
+    /// The Gateway that lists this node.
+    pub gateway: Option<String>,
+    /// What the node does.
+    pub role: Role,
+    /// Set on a node that is or may become the endpoint.
+    pub candidate: Option<Candidate>,
+    /// The WireGuard peers; none unless the node is the endpoint.
+    pub tunnel: Tunnel,
+    /// The other regions, oldest first; none unless the node is the endpoint.
+    pub remotes: Vec<Remote>,
+    /// The kernel's part.
+    pub network: Network,
+    /// What was left out of any Gateway.
+    pub problems: BTreeSet<Problem>,
+}
+
+/// What a candidate needs to publish its key and address ahead of its election.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Candidate {
+    /// Its `underNAT`.
+    pub under_nat: bool,
+    /// Whether the Gateway has no public address for it, and no load balancer will give it one.
+    pub lacks_public_ip: bool,
+    /// The endpoints of public regions, whose agents answer STUN requests.
+    pub reflectors: Vec<SocketAddrV4>,
+}
+
+/// The configuration of WireGuard.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Tunnel {
+    /// The destinations that may come out of the tunnel.
+    pub local_subnets: Vec<Ipv4Net>,
+    /// The peers. Their keys are distinct and their subnets disjoint.
+    pub peers: Vec<Peer>,
+    /// The peer that carries traffic while a direct path is down; none on the central gateway itself.
+    pub relay: Option<PublicKey>,
+}
+
+/// The endpoint of another region.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Peer {
+    /// Its key.
+    pub key: PublicKey,
+    /// The subnets behind it.
+    pub subnets: Vec<Ipv4Net>,
+    /// Its private address if it may be on our LAN. It is tried first.
+    pub lan: Option<SocketAddrV4>,
+    /// The public addresses to try. Without any address, we wait for the peer.
+    pub public: Vec<SocketAddrV4>,
+}
+
+/// How another region is reached, for people.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Remote {
+    /// Its Gateway.
+    pub gateway: String,
+    /// Its elected node.
+    pub node: Option<String>,
+    /// Its peer in [`Tunnel::peers`], if it has one.
+    pub key: Option<PublicKey>,
+    /// Its NAT, if it is behind one.
+    pub nat: Option<NatType>,
+    /// The path MTU.
+    pub mtu: u32,
+    /// The explanation for the case that there is no direct path.
+    pub cause: String,
+}
+
+/// Plans one node. It takes O(n log n) time in the number of subnets.
+pub fn plan(gateways: &[&Gateway], host: &Host, settings: &Settings) -> Plan {
+    let node = settings.node.as_str();
+    // While a node moves, two Gateways list it.
+    let listing = gateways
+        .iter()
+        .filter(|it| it.nodes().iter().any(|it| it.node_name == node));
+    let own = listing.min_by_key(|it| it.name());
+    let mut plan = Plan {
+        gateway: own.map(|own| own.name().to_owned()),
+        role: Role::Idle(format!(
+            "no Gateway lists node {node:?}; check its label {GATEWAY_LABEL}"
+        )),
+        candidate: None,
+        tunnel: Tunnel::default(),
+        remotes: Vec::new(),
+        network: Network::default(),
+        problems: BTreeSet::new(),
+    };
+    let Some(own) = own else {
+        return plan;
+    };
+    let regions = regions(gateways, own.name(), settings.forward_node_ip, &mut plan.problems);
+    let Some(local) = regions.iter().find(|region| region.name == own.name()) else {
+        return plan;
+    };
+    let Some(elected) = &local.endpoint else {
+        plan.role = Role::Idle(not_elected(local));
+        return plan;
+    };
+    let mtu = host.uplink_mtu.saturating_sub(WIREGUARD_OVERHEAD);
+    let mtu = settings
+        .tunnel_mtu
+        .unwrap_or(mtu)
+        .clamp(*MTU_RANGE.start(), *MTU_RANGE.end());
+    plan.candidate = candidate(own, &regions, node);
+    plan.network.tunnel_mtu = plan.candidate.as_ref().map(|_| mtu);
+    let planner = Planner {
+        host,
+        settings,
+        local,
+        elected,
+        remotes: regions
+            .iter()
+            .filter(|it| it.has_tunnel && it.name != local.name)
+            .collect(),
+        central: central(&regions),
+        mtu: elected.mtu.filter(|_| elected.node != node).unwrap_or(mtu),
+    };
+    if elected.node == node {
+        plan.role = Role::Endpoint;
+        planner.peers(&mut plan);
+    } else {
+        plan.role = Role::Member(elected.node.to_owned());
+    }
+    planner.routes(&mut plan.network);
+    plan
+}
+
+fn not_elected(region: &Region<'_>) -> String {
+    let name = region.name;
+    format!("Gateway {name:?} has no active tunnel endpoint; see its condition TunnelElected")
+}
+
+fn candidate(own: &Gateway, regions: &[Region<'_>], node: &str) -> Option<Candidate> {
+    let listed = own.spec.iter().flat_map(|spec| &spec.endpoints);
+    let mut listed = listed.chain(own.active(TUNNEL));
+    let endpoint = listed.find(|it| it.node_name == node && it.r#type == TUNNEL)?;
+    let balanced = own.spec.as_ref().map(|spec| spec.expose_type.as_str());
+    let balanced = balanced == Some(edge_api::raven::EXPOSE_LOAD_BALANCER);
+    let public = regions.iter().filter(|region| region.name != own.name());
+    let public = public.filter_map(|region| region.endpoint.as_ref());
+    let public = public.filter(|it| !it.under_nat && it.mtu.is_some());
+    Some(Candidate {
+        under_nat: endpoint.under_nat,
+        lacks_public_ip: endpoint.public_ip.is_empty() && !balanced,
+        reflectors: public
+            .filter_map(|it| it.public.first().copied().or(it.private))
+            .take(3)
+            .collect(),
+    })
+}
+
+/// The relay is the oldest region that is not behind NAT, so adding a Gateway does not move it. One with a public
+/// address and one of our agents is preferred.
+fn central<'a>(regions: &'a [Region<'a>]) -> Option<&'a Endpoint<'a>> {
+    let endpoints = regions.iter().filter_map(|region| region.endpoint.as_ref());
+    let usable = endpoints.filter(|it| !it.under_nat && it.key.is_some());
+    usable.min_by_key(|it| (it.public.is_empty(), it.mtu.is_none()))
+}
+
+struct Planner<'a> {
+    host: &'a Host,
+    settings: &'a Settings,
+    local: &'a Region<'a>,
+    elected: &'a Endpoint<'a>,
+    remotes: Vec<&'a Region<'a>>,
+    central: Option<&'a Endpoint<'a>>,
+    /// The tunnel MTU of the local endpoint.
+    mtu: u32,
+}
+
+impl Planner<'_> {
+    fn peers(&self, plan: &mut Plan) {
+        plan.tunnel.local_subnets.clone_from(&self.local.subnets);
+        let relay = self.central.filter(|it| it.key != self.elected.key);
+        plan.tunnel.relay = relay.and_then(|it| it.key);
+        for region in &self.remotes {
+            let mut remote = Remote {
+                gateway: region.name.to_owned(),
+                node: None,
+                key: None,
+                nat: None,
+                mtu: self.mtu,
+                cause: not_elected(region),
+            };
+            if let Some(endpoint) = &region.endpoint {
+                remote.node = Some(endpoint.node.to_owned());
+                remote.key = endpoint.key;
+                remote.nat = endpoint.under_nat.then_some(endpoint.nat);
+                remote.mtu = self.path_mtu(endpoint);
+                remote.cause = match endpoint.key {
+                    Some(key) => {
+                        let (peer, cause) = self.peer(key, region, endpoint);
+                        plan.tunnel.peers.push(peer);
+                        cause
+                    }
+                    None => format!(
+                        "node {:?} has no usable public key; check its agent",
+                        endpoint.node
+                    ),
+                };
+            }
+            plan.remotes.push(remote);
+        }
+    }
+
+    /// A peer, and what to say if no handshake with it completes.
+    fn peer(&self, key: PublicKey, region: &Region<'_>, remote: &Endpoint<'_>) -> (Peer, String) {
+        let (local, node) = (self.elected, remote.node);
+        let behind_one_nat = |theirs: &SocketAddrV4| local.public.iter().any(|it| it.ip() == theirs.ip());
+        let lan = remote.private.filter(|private| {
+            let mut addresses = self.host.addresses.iter();
+            let on_link = addresses.clone().any(|subnet| subnet.contains(private.ip()));
+            // Without a public address, or without a relay, the private address is the only chance.
+            let last_resort = remote.public.is_empty() && (!remote.under_nat || self.central.is_none());
+            (on_link || last_resort || remote.public.iter().any(behind_one_nat))
+                && !addresses.any(|own| own.addr() == *private.ip())
+        });
+        let obstacle = if !remote.under_nat {
+            None
+        } else if !local.under_nat {
+            Some(format!(
+                "node {node:?} is behind NAT and has not connected; check its agent, the pre-shared key, and \
+                 that it can reach this node's UDP port"
+            ))
+        } else if !self.settings.nat_traversal {
+            Some("both regions are behind NAT, and --nat-traversal is off".to_owned())
+        } else if local.nat == NatType::Undefined || remote.nat == NatType::Undefined {
+            let unknown = if local.nat == NatType::Undefined {
+                local.node
+            } else {
+                node
+            };
+            Some(format!(
+                "the NAT type of node {unknown:?} is unknown: no STUN server has answered it"
+            ))
+        } else if !local.nat.can_punch(remote.nat) {
+            let (ours, theirs) = (local.nat.name(), remote.nat.name());
+            Some(format!("no hole can be punched between {ours} and {theirs}"))
+        } else {
+            None
+        };
+        let public = if obstacle.is_none() {
+            remote.public.clone()
+        } else {
+            Vec::new()
+        };
+        let cause = obstacle.unwrap_or_else(|| {
+            let tried: Vec<String> = lan.iter().chain(&public).map(SocketAddrV4::to_string).collect();
+            if tried.is_empty() {
+                return format!("node {node:?} has no address to connect to; set its publicIP");
+            }
+            let tried = tried.join(" or ");
+            format!("no answer from UDP {tried}; check its agent, the firewalls and the pre-shared key")
+        });
+        let subnets = region.subnets.clone();
+        (
+            Peer {
+                key,
+                subnets,
+                lan,
+                public,
+            },
+            cause,
+        )
+    }
+
+    /// Any path may fall back to the relay, so its MTU counts too.
+    fn path_mtu(&self, remote: &Endpoint<'_>) -> u32 {
+        let others = [Some(remote), self.central.filter(|it| it.key != self.elected.key)];
+        others
+            .into_iter()
+            .filter_map(|it| it?.mtu)
+            .fold(self.mtu, u32::min)
+    }
+
+    fn routes(&self, network: &mut Network) {
+        let remote: Vec<Ipv4Net> = self.remotes.iter().flat_map(|it| &it.subnets).copied().collect();
+        let this = self.local.nodes.iter().find(|it| it.name == self.settings.node);
+        let Some(this) = this.filter(|_| !remote.is_empty()) else {
+            return;
+        };
+        let is_endpoint = this.name == self.elected.node;
+        let via = self.elected.private.map(|it| *it.ip()).filter(|_| !is_endpoint);
+        if !is_endpoint && (via.is_none() || this.ip.is_none()) {
+            return;
+        }
+        // The node's address on its pod network, which other regions route back to it.
+        let source = this.subnets.iter().find_map(|subnet| {
+            let mut addresses = self.host.addresses.iter().map(Ipv4Net::addr);
+            addresses.find(|address| subnet.contains(address))
+        });
+        let vxlan_mtu = self
+            .host
+            .lan_mtu
+            .saturating_sub(VXLAN_OVERHEAD)
+            .min(*MTU_RANGE.end());
+        for region in &self.remotes {
+            let mtu = region.endpoint.as_ref().map_or(self.mtu, |it| self.path_mtu(it));
+            let mtu = if is_endpoint { mtu } else { mtu.min(vxlan_mtu) };
+            for subnet in &region.subnets {
+                network
+                    .routes
+                    .insert((REMOTE_TABLE, *subnet), Route { via, source, mtu });
+            }
+        }
+        network
+            .rules
+            .insert(if is_endpoint && self.settings.forward_node_ip {
+                Rule::RemoteExceptPort(self.settings.port)
+            } else {
+                Rule::Remote
+            });
+        network.nftables = Some(nftables::table(&self.local.subnets, &remote, source));
+
+        let Some(local) = this.ip else {
+            return;
+        };
+        let mut neighbors: BTreeMap<_, _> = via.map(|ip| (ip, self.mac(ip))).into_iter().collect();
+        for member in self.local.nodes.iter().filter(|_| is_endpoint) {
+            let Some(ip) = member.ip.filter(|ip| *ip != local) else {
+                continue;
+            };
+            neighbors.insert(ip, self.mac(ip));
+            network.rules.insert(Rule::Members);
+            let route = Route {
+                via: Some(ip),
+                source: None,
+                mtu: vxlan_mtu,
+            };
+            network.routes.extend(
+                member
+                    .subnets
+                    .iter()
+                    .map(|subnet| ((MEMBER_TABLE, *subnet), route)),
+            );
+        }
+        network.vxlan = (!neighbors.is_empty()).then(|| Vxlan {
+            local,
+            mac: self.mac(local),
+            mtu: vxlan_mtu,
+            neighbors,
+        });
+    }
+
+    fn mac(&self, ip: Ipv4Addr) -> [u8; 6] {
+        let ([a, b], [c, d, e, f]) = (self.settings.mac_prefix, ip.octets());
+        [a, b, c, d, e, f]
+    }
+}

@@ -1,0 +1,64 @@
+//! Makes the kernel match a [`Network`]. Each pass reads what is there and changes only what differs, and only links,
+//! tables and rules that carry our names and numbers.
+
+mod leftovers;
+mod netlink;
+mod nft;
+
+use std::io;
+use std::net::Ipv4Addr;
+
+use netplan::Host;
+use netplan::network::Network;
+
+use self::netlink::Netlink;
+use crate::Error;
+
+#[derive(Default)]
+pub(crate) struct Kernel {
+    nftables: nft::Table,
+}
+
+impl Kernel {
+    /// Returns the steps that failed; one failure does not stop the others.
+    pub(crate) async fn apply(&mut self, network: &Network) -> Vec<Error> {
+        // First, so that no connection is masqueraded on a new route.
+        let nftables = self.nftables.apply(network.nftables.as_deref()).await;
+        let routing = Netlink::session(|netlink| async move {
+            Ok([
+                netlink.tunnel(network.tunnel_mtu).await,
+                netlink.vxlan(network.vxlan.as_ref()).await,
+                netlink.routes(&network.routes).await,
+                netlink.rules(&network.rules).await,
+            ])
+        });
+        let mut results = vec![nftables];
+        match routing.await {
+            Ok(steps) => results.extend(steps),
+            Err(error) => results.push(Err(error)),
+        }
+        let forwarding = std::fs::read_to_string("/proc/sys/net/ipv4/ip_forward");
+        if !network.routes.is_empty() && forwarding.is_ok_and(|value| value.trim() == "0") {
+            results.push(Err(Error::during("forward packets")(io::Error::other(
+                "net.ipv4.ip_forward is 0",
+            ))));
+        }
+        results.into_iter().filter_map(Result::err).collect()
+    }
+}
+
+pub(crate) async fn host(node_ip: Ipv4Addr) -> Result<Host, Error> {
+    Netlink::session(|netlink| async move { netlink.host(node_ip).await }).await
+}
+
+pub(crate) use leftovers::remove as remove_leftovers;
+
+/// Removes every link, route, rule and nftables table of this agent and of Raven's from the node.
+///
+/// # Errors
+/// The first step that failed; the others are still taken.
+pub async fn cleanup() -> Result<(), Error> {
+    let errors = Kernel::default().apply(&Network::default()).await;
+    let leftovers = remove_leftovers().await;
+    errors.into_iter().next().map_or(leftovers, Err)
+}

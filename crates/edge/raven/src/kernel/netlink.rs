@@ -1,0 +1,439 @@
+//! Links, neighbors, routes and rules over rtnetlink.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use futures::{Stream, TryStreamExt as _};
+use ipnet::Ipv4Net;
+use netplan::Host;
+use netplan::network::{MEMBER_TABLE, REMOTE_TABLE, Route, Rule, TUNNEL_LINK, VNI, VXLAN_LINK, Vxlan, diff};
+use rtnetlink::packet_route::address::AddressAttribute;
+use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use rtnetlink::packet_route::neighbour::{
+    NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
+};
+use rtnetlink::packet_route::route::{
+    RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteScope,
+};
+use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage, RulePortRange};
+use rtnetlink::packet_route::{AddressFamily, IpProtocol};
+use rtnetlink::{Handle, IpVersion, LinkUnspec, LinkVxlan, RouteMessageBuilder};
+use rustix::io::Errno;
+
+use crate::Error;
+
+const SESSION_TIMEOUT: Duration = Duration::from_secs(60);
+const MAIN_TABLE: u32 = 254;
+const ETHERNET_MTU: u32 = 1500;
+
+/// The first attribute of a message that is of one variant.
+macro_rules! attribute {
+    ($attributes:expr, $pattern:pat => $value:expr) => {
+        $attributes
+            .iter()
+            .find_map(|it| if let $pattern = it { Some($value) } else { None })
+    };
+}
+
+pub(super) struct Netlink(Handle);
+
+impl Netlink {
+    /// Runs `work` on a socket of its own, so that no failure outlasts a pass.
+    pub(super) async fn session<T, F>(work: impl FnOnce(Self) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let (connection, handle, _unsolicited) =
+            rtnetlink::new_connection().map_err(Error::during("open a netlink socket"))?;
+        let failure = tokio::select! {
+            biased;
+            done = work(Self(handle)) => return done,
+            () = connection => io::ErrorKind::ConnectionAborted,
+            () = tokio::time::sleep(SESSION_TIMEOUT) => io::ErrorKind::TimedOut,
+        };
+        Err(Error::during("use netlink")(failure.into()))
+    }
+
+    pub(super) async fn host(&self, node_ip: Ipv4Addr) -> Result<Host, Error> {
+        let mut request = self.0.address().get();
+        request.message_mut().header.family = AddressFamily::Inet;
+        let (mut addresses, mut lan) = (Vec::new(), None);
+        for message in dump(request.execute(), |_| true)
+            .await
+            .map_err(failed("list addresses"))?
+        {
+            if let Some(ip) = attribute!(message.attributes, AddressAttribute::Local(IpAddr::V4(ip)) => *ip) {
+                addresses.extend(Ipv4Net::new(ip, message.header.prefix_len));
+                lan = lan.or((ip == node_ip).then_some(message.header.index));
+            }
+        }
+        let defaults =
+            self.list_routes(|it| it.header.destination_prefix_length == 0 && table(it) == MAIN_TABLE);
+        // The kernel lists them by metric.
+        let uplink = defaults
+            .await?
+            .iter()
+            .find_map(|it| attribute!(it.attributes, RouteAttribute::Oif(it) => *it));
+        let mut mtus = [ETHERNET_MTU; 2];
+        for (mtu, index) in mtus.iter_mut().zip([lan.or(uplink), uplink.or(lan)]) {
+            let Some(index) = index else { continue };
+            let links = dump(self.0.link().get().match_index(index).execute(), |_| true).await;
+            *mtu = links
+                .map_err(failed("read the node's link"))?
+                .first()
+                .and_then(link_mtu)
+                .unwrap_or(*mtu);
+        }
+        let [lan_mtu, uplink_mtu] = mtus;
+        Ok(Host {
+            addresses,
+            lan_mtu,
+            uplink_mtu,
+        })
+    }
+
+    async fn link(&self, name: &str) -> Result<Option<LinkMessage>, Error> {
+        match dump(self.0.link().get().match_name(name.to_owned()).execute(), |_| {
+            true
+        })
+        .await
+        {
+            Ok(mut links) => Ok(links.pop()),
+            Err(error) if errno(&error) == Some(Errno::NODEV) => Ok(None),
+            Err(error) => Err(failed(format!("read the link {name}"))(error)),
+        }
+    }
+
+    pub(super) async fn delete_link(&self, name: &str) -> Result<(), Error> {
+        let Some(link) = self.link(name).await? else {
+            return Ok(());
+        };
+        tracing::info!(name, "deleting a link");
+        let deleted = self.0.link().del(link.header.index).execute().await;
+        deleted.map_err(failed(format!("delete the link {name}")))
+    }
+
+    /// Brings a link up with an MTU, and returns its index.
+    async fn set_up(&self, name: &str, mtu: u32) -> Result<u32, Error> {
+        let action = format!("set the link {name} up with MTU {mtu}");
+        let link = self.link(name).await?;
+        let link = link.ok_or_else(|| Error::during(&action)(Errno::NODEV.into()))?;
+        if link_mtu(&link) != Some(mtu) || !link.header.flags.contains(LinkFlags::Up) {
+            let change = LinkUnspec::new_with_index(link.header.index)
+                .mtu(mtu)
+                .up()
+                .build();
+            self.0
+                .link()
+                .set(change)
+                .execute()
+                .await
+                .map_err(failed(action))?;
+        }
+        Ok(link.header.index)
+    }
+
+    /// The device is created by whoever opens it.
+    pub(super) async fn tunnel(&self, mtu: Option<u32>) -> Result<(), Error> {
+        match mtu {
+            Some(mtu) => self.set_up(TUNNEL_LINK, mtu).await.map(drop),
+            None => self.delete_link(TUNNEL_LINK).await,
+        }
+    }
+
+    pub(super) async fn vxlan(&self, vxlan: Option<&Vxlan>) -> Result<(), Error> {
+        let Some(vxlan) = vxlan else {
+            return self.delete_link(VXLAN_LINK).await;
+        };
+        if !self
+            .link(VXLAN_LINK)
+            .await?
+            .is_some_and(|link| is_vxlan(&link, vxlan))
+        {
+            self.delete_link(VXLAN_LINK).await?;
+            let link = LinkVxlan::new(VXLAN_LINK, VNI)
+                .port(edge_api::raven::VXLAN_PORT)
+                .local(vxlan.local);
+            let link = link.learning(false).address(vxlan.mac.to_vec()).build();
+            let added = self.0.link().add(link).execute().await;
+            added.map_err(failed(format!("create the link {VXLAN_LINK}")))?;
+        }
+        let index = self.set_up(VXLAN_LINK, vxlan.mtu).await?;
+        for family in [AddressFamily::Inet, AddressFamily::Bridge] {
+            let written = self.neighbors(index, family, &vxlan.neighbors).await;
+            written.map_err(failed(format!("write the neighbors of {VXLAN_LINK}")))?;
+        }
+        Ok(())
+    }
+
+    /// The ARP table (`Inet`) or the FDB (`Bridge`) of a link.
+    async fn neighbors(
+        &self,
+        index: u32,
+        family: AddressFamily,
+        desired: &BTreeMap<Ipv4Addr, [u8; 6]>,
+    ) -> Result<(), rtnetlink::Error> {
+        let neighbors = self.0.neighbours();
+        let request = neighbors.get().set_address_family(family).execute();
+        let mut missing = desired.clone();
+        for message in dump(request, |it| it.header.ifindex == index).await? {
+            match neighbor(&message) {
+                Some((ip, mac)) if desired.get(&ip) == Some(&mac) => drop(missing.remove(&ip)),
+                // The kernel's own entries, such as those for multicast, expire by themselves.
+                None => {}
+                Some(_) => neighbors.del(message).execute().await?,
+            }
+        }
+        for (ip, mac) in missing {
+            let request = if family == AddressFamily::Bridge {
+                neighbors
+                    .add_bridge(index, &mac)
+                    .destination(ip.into())
+                    .flags(NeighbourFlags::Own)
+            } else {
+                neighbors.add(index, ip.into()).link_layer_address(&mac)
+            };
+            request.replace().execute().await?;
+        }
+        Ok(())
+    }
+
+    async fn list_routes(&self, keep: fn(&RouteMessage) -> bool) -> Result<Vec<RouteMessage>, Error> {
+        let request = self.0.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build());
+        dump(request.execute(), keep).await.map_err(failed("list routes"))
+    }
+
+    pub(super) async fn routes(&self, desired: &BTreeMap<(u32, Ipv4Net), Route>) -> Result<(), Error> {
+        let tunnel = self.link(TUNNEL_LINK).await?.map(|link| link.header.index);
+        let vxlan = self.link(VXLAN_LINK).await?.map(|link| link.header.index);
+        let link_of = |route: &Route| if route.via.is_some() { vxlan } else { tunnel };
+        let (mut current, mut messages, mut stale) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        for message in self
+            .list_routes(|it| [REMOTE_TABLE, MEMBER_TABLE].contains(&table(it)))
+            .await?
+        {
+            match route(&message) {
+                Some((key, route, link)) if Some(link) == link_of(&route) && !current.contains_key(&key) => {
+                    current.insert(key, route);
+                    messages.insert(key, message);
+                }
+                Some(_) | None => stale.push(message),
+            }
+        }
+        let (delete, set) = diff(&current, desired);
+        // One route that fails must not keep the others out.
+        let mut outcome = Ok(());
+        for message in stale {
+            outcome = outcome.and(self.delete_route(message).await);
+        }
+        for ((table, subnet), route) in set {
+            // A missing link has been reported.
+            let Some(link) = link_of(&route) else { continue };
+            let request = self
+                .0
+                .route()
+                .add(route_message(table, subnet, &route, link))
+                .replace();
+            outcome = outcome.and(
+                request
+                    .execute()
+                    .await
+                    .map_err(failed(format!("add the route to {subnet}"))),
+            );
+        }
+        // Last, so that a subnet that was merged into a larger one is never without a route.
+        for key in delete {
+            if let Some(message) = messages.remove(&key) {
+                outcome = outcome.and(self.delete_route(message).await);
+            }
+        }
+        outcome
+    }
+
+    async fn delete_route(&self, mut route: RouteMessage) -> Result<(), Error> {
+        // Flags such as "linkdown" are the kernel's to set.
+        route.header.flags = RouteFlags::empty();
+        self.0
+            .route()
+            .del(route)
+            .execute()
+            .await
+            .map_err(failed("delete a route"))
+    }
+
+    async fn list_rules(&self, tables: &[u32]) -> Result<Vec<RuleMessage>, Error> {
+        let is_ours = |rule: &RuleMessage| {
+            attribute!(rule.attributes, RuleAttribute::Table(it) => it).is_some_and(|it| tables.contains(it))
+        };
+        dump(self.0.rule().get(IpVersion::V4).execute(), is_ours)
+            .await
+            .map_err(failed("list rules"))
+    }
+
+    async fn delete_rule(&self, rule: RuleMessage) -> Result<(), Error> {
+        self.0
+            .rule()
+            .del(rule)
+            .execute()
+            .await
+            .map_err(failed("delete a rule"))
+    }
+
+    pub(super) async fn delete_rules(&self, tables: &[u32]) -> Result<(), Error> {
+        for rule in self.list_rules(tables).await? {
+            self.delete_rule(rule).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn rules(&self, desired: &BTreeSet<Rule>) -> Result<(), Error> {
+        let mut missing: Vec<RuleMessage> = desired.iter().copied().map(rule_message).collect();
+        for rule in self.list_rules(&[REMOTE_TABLE, MEMBER_TABLE]).await? {
+            match missing.iter().position(|wanted| is_same_rule(wanted, &rule)) {
+                Some(position) => drop(missing.swap_remove(position)),
+                None => self.delete_rule(rule).await?,
+            }
+        }
+        for rule in missing {
+            let mut request = self.0.rule().add();
+            *request.message_mut() = rule;
+            request.execute().await.map_err(failed("add a rule"))?;
+        }
+        Ok(())
+    }
+}
+
+async fn dump<T>(
+    messages: impl Stream<Item = Result<T, rtnetlink::Error>>,
+    keep: impl Fn(&T) -> bool,
+) -> Result<Vec<T>, rtnetlink::Error> {
+    messages
+        .try_filter(|message| ready(keep(message)))
+        .try_collect()
+        .await
+}
+
+fn errno(error: &rtnetlink::Error) -> Option<Errno> {
+    let rtnetlink::Error::NetlinkError(message) = error else {
+        return None;
+    };
+    Errno::from_io_error(&message.to_io())
+}
+
+fn failed(action: impl std::fmt::Display) -> impl FnOnce(rtnetlink::Error) -> Error {
+    |error| Error::during(action)(errno(&error).map_or_else(|| io::Error::other(error), Into::into))
+}
+
+fn link_mtu(link: &LinkMessage) -> Option<u32> {
+    attribute!(link.attributes, LinkAttribute::Mtu(mtu) => *mtu)
+}
+
+/// Whether a link has the settings that cannot be changed in place.
+fn is_vxlan(link: &LinkMessage, vxlan: &Vxlan) -> bool {
+    let info = attribute!(link.attributes, LinkAttribute::LinkInfo(info) => info);
+    let settings = info.and_then(|info| attribute!(info, LinkInfo::Data(InfoData::Vxlan(it)) => it));
+    let wanted = [
+        InfoVxlan::Id(VNI),
+        InfoVxlan::Port(edge_api::raven::VXLAN_PORT),
+        InfoVxlan::Local(vxlan.local),
+        InfoVxlan::Learning(false),
+    ];
+    link.attributes
+        .contains(&LinkAttribute::Address(vxlan.mac.to_vec()))
+        && settings.is_some_and(|settings| wanted.iter().all(|it| settings.contains(it)))
+}
+
+/// The addresses of a permanent entry.
+fn neighbor(message: &NeighbourMessage) -> Option<(Ipv4Addr, [u8; 6])> {
+    let ip = match attribute!(message.attributes, NeighbourAttribute::Destination(it) => it)? {
+        NeighbourAddress::Inet(ip) => *ip,
+        NeighbourAddress::Other(bytes) => <[u8; 4]>::try_from(&bytes[..]).ok()?.into(),
+        NeighbourAddress::Inet6(_) | _ => return None,
+    };
+    let mac = attribute!(message.attributes, NeighbourAttribute::LinkLayerAddress(it) => &it[..])?;
+    let is_permanent = u16::from(message.header.state) & u16::from(NeighbourState::Permanent) != 0;
+    is_permanent.then_some((ip, mac.try_into().ok()?))
+}
+
+fn table(route: &RouteMessage) -> u32 {
+    attribute!(route.attributes, RouteAttribute::Table(it) => *it).unwrap_or(route.header.table.into())
+}
+
+/// A route of the form that we write, and its link.
+fn route(message: &RouteMessage) -> Option<((u32, Ipv4Net), Route, u32)> {
+    let attributes = &message.attributes;
+    let destination = attribute!(attributes, RouteAttribute::Destination(RouteAddress::Inet(it)) => *it)?;
+    let subnet = Ipv4Net::new(destination, message.header.destination_prefix_length).ok()?;
+    let metrics = attribute!(attributes, RouteAttribute::Metrics(it) => it)?;
+    let route = Route {
+        via: attribute!(attributes, RouteAttribute::Gateway(RouteAddress::Inet(it)) => *it),
+        source: attribute!(attributes, RouteAttribute::PrefSource(RouteAddress::Inet(it)) => *it),
+        mtu: attribute!(metrics, RouteMetric::Mtu(it) => *it)?,
+    };
+    let link = attribute!(attributes, RouteAttribute::Oif(it) => *it)?;
+    let priority = attribute!(attributes, RouteAttribute::Priority(it) => *it);
+    priority
+        .is_none()
+        .then_some(((table(message), subnet), route, link))
+}
+
+fn route_message(table: u32, subnet: Ipv4Net, route: &Route, link: u32) -> RouteMessage {
+    let builder = RouteMessageBuilder::<Ipv4Addr>::new()
+        .table_id(table)
+        .output_interface(link);
+    let mut builder = builder.destination_prefix(subnet.addr(), subnet.prefix_len());
+    builder = match route.via {
+        Some(via) => builder.gateway(via).onlink(),
+        None => builder.scope(RouteScope::Link),
+    };
+    if let Some(source) = route.source {
+        builder = builder.pref_source(source);
+    }
+    let mut message = builder.build();
+    message
+        .attributes
+        .push(RouteAttribute::Metrics(vec![RouteMetric::Mtu(route.mtu)]));
+    message
+}
+
+fn rule_message(rule: Rule) -> RuleMessage {
+    let (priority, table) = rule.priority_and_table();
+    let mut message = RuleMessage::default();
+    (message.header.family, message.header.action) = (AddressFamily::Inet, RuleAction::ToTable);
+    message.attributes = vec![RuleAttribute::Priority(priority), RuleAttribute::Table(table)];
+    match rule {
+        Rule::Remote => {}
+        Rule::Members => message
+            .attributes
+            .push(RuleAttribute::Iifname(TUNNEL_LINK.into())),
+        Rule::RemoteExceptPort(port) => {
+            message.header.flags = RuleFlags::Invert;
+            message.attributes.extend([
+                RuleAttribute::Iifname("lo".into()),
+                RuleAttribute::IpProtocol(IpProtocol::Udp),
+                RuleAttribute::SourcePortRange(RulePortRange {
+                    start: port,
+                    end: port,
+                }),
+            ]);
+        }
+    }
+    message
+}
+
+/// Whether a rule as the kernel lists it is the wanted one. The kernel adds attributes of its own to every rule.
+fn is_same_rule(wanted: &RuleMessage, listed: &RuleMessage) -> bool {
+    let is_added = |it: &&RuleAttribute| {
+        matches!(
+            it,
+            RuleAttribute::Protocol(_) | RuleAttribute::SuppressPrefixLen(u32::MAX) | RuleAttribute::Other(_)
+        )
+    };
+    let selectors = listed.attributes.iter().filter(|it| !is_added(it));
+    wanted.header.flags == listed.header.flags & RuleFlags::Invert
+        && selectors.count() == wanted.attributes.len()
+        && wanted.attributes.iter().all(|it| listed.attributes.contains(it))
+}

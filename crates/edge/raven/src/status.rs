@@ -1,0 +1,97 @@
+//! Health checks, metrics and the node's report over plain HTTP.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use http::{Request, StatusCode};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use netplan::report::{PathKind, Report};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use rest::respond;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+/// Open connections. One more closes them all, so idle ones cannot starve the probes.
+const CONNECTIONS: usize = 64;
+
+type Reports = watch::Receiver<(Report, Option<String>)>;
+
+/// Serves `/healthz` and `/readyz`, and with `reports` also `/metrics` and `/report`. Never returns.
+pub(crate) async fn serve(address: SocketAddr, reports: Option<Reports>) {
+    let listener = loop {
+        match rest::listen::bind(address).await {
+            Ok(listener) => break listener,
+            Err(error) => tracing::warn!(%address, %error, "cannot listen; retrying"),
+        }
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    };
+    let answer = move |request: Request<Incoming>| {
+        let text = "text/plain; charset=utf-8";
+        let (code, kind, body) = match (request.uri().path(), &reports) {
+            ("/healthz" | "/readyz", _) => (StatusCode::OK, text, "ok".to_owned()),
+            ("/metrics", Some(reports)) => (StatusCode::OK, text, metrics(&reports.borrow().0)),
+            ("/report", Some(reports)) => (
+                StatusCode::OK,
+                "application/json",
+                serde_json::json!(reports.borrow().0).to_string(),
+            ),
+            _ => (StatusCode::NOT_FOUND, text, "not found".to_owned()),
+        };
+        async move { Ok::<_, Infallible>(respond::bytes(code, kind, body.into())) }
+    };
+    let mut connections = JoinSet::new();
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            continue;
+        };
+        while connections.try_join_next().is_some() {}
+        if connections.len() >= CONNECTIONS {
+            connections.shutdown().await;
+        }
+        let mut builder = http1::Builder::new();
+        builder.timer(TokioTimer::new());
+        connections.spawn(builder.serve_connection(TokioIo::new(stream), service_fn(answer.clone())));
+    }
+}
+
+fn metrics(report: &Report) -> String {
+    type ByGateway<M> = Family<Vec<(&'static str, String)>, M>;
+    let (up, handshake) = (ByGateway::<Gauge>::default(), ByGateway::<Gauge>::default());
+    let (sent, received) = (ByGateway::<Counter>::default(), ByGateway::<Counter>::default());
+    for path in &report.paths {
+        let mut labels = vec![("gateway", path.gateway.clone())];
+        sent.get_or_create(&labels).inc_by(path.sent_bytes);
+        received.get_or_create(&labels).inc_by(path.received_bytes);
+        if let Some(time) = path.handshake {
+            handshake.get_or_create(&labels).set(time);
+        }
+        labels.push(("path", path.kind.name().to_owned()));
+        up.get_or_create(&labels)
+            .set((path.kind != PathKind::Down).into());
+    }
+    let errors = Gauge::<i64>::default();
+    errors.set(report.errors.len().try_into().unwrap_or(i64::MAX));
+    let mut registry = Registry::with_prefix("raven_tunnel");
+    registry.register("up", "Whether there is a path to a region", up);
+    registry.register(
+        "last_handshake_timestamp_seconds",
+        "The last handshake on that path",
+        handshake,
+    );
+    registry.register("sent_bytes", "Bytes sent to a region's endpoint", sent);
+    registry.register(
+        "received_bytes",
+        "Bytes received from a region's endpoint",
+        received,
+    );
+    registry.register("errors", "The number of errors in this node's report", errors);
+    rest::metrics::to_text(&registry)
+}

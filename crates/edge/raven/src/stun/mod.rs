@@ -1,0 +1,262 @@
+//! Detects the node's public address and NAT type with STUN, from the socket of the tunnel, and keeps them current.
+
+mod message;
+
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
+use std::sync::Weak;
+use std::time::Duration;
+
+use netplan::NatType;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, timeout};
+
+use self::message::Change;
+pub(crate) use self::message::{Response, answer, is_stun};
+
+const TRIES: usize = 3;
+const TRY_TIMEOUT: Duration = Duration::from_millis(600);
+const DNS_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY: Duration = Duration::from_secs(3);
+/// Below the 30 s after which NATs may forget a mapping.
+const REFRESH: Duration = Duration::from_secs(25);
+const REDETECT: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Detected {
+    pub(crate) nat: NatType,
+    pub(crate) address: SocketAddrV4,
+}
+
+/// What detection has found so far.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Outcome {
+    /// The last result. It is kept while no server answers.
+    pub(crate) detected: Option<Detected>,
+    pub(crate) error: Option<String>,
+}
+
+pub(crate) struct Client {
+    socket: Weak<UdpSocket>,
+    responses: mpsc::Receiver<(SocketAddrV4, Response)>,
+}
+
+/// One Binding transaction: the response and where it came from.
+trait Binding {
+    async fn binding(&mut self, server: SocketAddrV4, change: Change) -> Option<(SocketAddrV4, Response)>;
+}
+
+impl Binding for Client {
+    async fn binding(&mut self, server: SocketAddrV4, change: Change) -> Option<(SocketAddrV4, Response)> {
+        let mut id = [0; 12];
+        getrandom::fill(&mut id).ok()?;
+        for _ in 0..TRIES {
+            self.socket
+                .upgrade()?
+                .send_to(&message::request(id, change), server)
+                .ok()?;
+            let response = timeout(TRY_TIMEOUT, async {
+                loop {
+                    let (from, response) = self.responses.recv().await?;
+                    if response.id == id {
+                        return Some((from, response));
+                    }
+                }
+            });
+            if let Ok(response) = response.await {
+                return response;
+            }
+        }
+        None
+    }
+}
+
+impl Client {
+    pub(crate) fn new(socket: Weak<UdpSocket>, responses: mpsc::Receiver<(SocketAddrV4, Response)>) -> Self {
+        Self { socket, responses }
+    }
+
+    /// Asks `servers`, none if the list is empty, until their sender is dropped.
+    pub(crate) async fn run(
+        mut self,
+        node_ip: Ipv4Addr,
+        mut servers: watch::Receiver<Vec<String>>,
+        outcome: watch::Sender<Outcome>,
+    ) {
+        loop {
+            let names = servers.borrow_and_update().clone();
+            tokio::select! {
+                () = self.follow(&names, node_ip, &outcome) => {}
+                changed = servers.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
+    /// Detects once, and returns when the result needs another check.
+    async fn follow(&mut self, names: &[String], node_ip: Ipv4Addr, outcome: &watch::Sender<Outcome>) {
+        if names.is_empty() {
+            outcome.send_replace(Outcome::default());
+            return std::future::pending().await;
+        }
+        let Some((server, detected)) = detect(self, &resolve(names).await, node_ip).await else {
+            let error = format!("no STUN server answers: {}", names.join(", "));
+            outcome.send_modify(|outcome| outcome.error = Some(error));
+            return tokio::time::sleep(RETRY).await;
+        };
+        outcome.send_replace(Outcome {
+            detected: Some(detected),
+            error: None,
+        });
+        let until = Instant::now() + REDETECT;
+        while Instant::now() < until {
+            tokio::time::sleep(REFRESH).await;
+            let response = self.binding(server, Change::Nothing).await;
+            if response.is_none_or(|(_, response)| response.mapped != detected.address) {
+                return;
+            }
+        }
+    }
+}
+
+async fn resolve(names: &[String]) -> Vec<SocketAddrV4> {
+    let mut servers = Vec::new();
+    for name in names {
+        if let Ok(Ok(mut addresses)) = timeout(DNS_TIMEOUT, tokio::net::lookup_host(name)).await {
+            servers.extend(addresses.find_map(|address| match address {
+                SocketAddr::V4(address) => Some(address),
+                SocketAddr::V6(_) => None,
+            }));
+        }
+    }
+    servers
+}
+
+/// The tests of RFC 5780, section 4, and the server that answered. A symmetric NAT shows only to a second server
+/// address, and a permissive filter only to a server that has two; otherwise the commonest type is assumed.
+async fn detect(
+    client: &mut impl Binding,
+    servers: &[SocketAddrV4],
+    node_ip: Ipv4Addr,
+) -> Option<(SocketAddrV4, Detected)> {
+    let mut servers = servers.iter().copied();
+    let (server, first) = loop {
+        let server = servers.next()?;
+        if let Some((_, response)) = client.binding(server, Change::Nothing).await {
+            break (server, response);
+        }
+    };
+    let found = |nat| {
+        Some((
+            server,
+            Detected {
+                nat,
+                address: first.mapped,
+            },
+        ))
+    };
+    if *first.mapped.ip() == node_ip {
+        return found(NatType::None);
+    }
+    // Before the mapping test, which opens the filter for the other address. A repeated detection may therefore take a
+    // restricted cone for a full one; both punch alike.
+    let mut cone = NatType::PortRestrictedCone;
+    if first.other.is_some() {
+        let response = client.binding(server, Change::AddressAndPort).await;
+        if response.is_some_and(|(from, _)| from.ip() != server.ip()) {
+            cone = NatType::FullCone;
+        } else if client
+            .binding(server, Change::Port)
+            .await
+            .is_some_and(|(from, _)| from != server)
+        {
+            cone = NatType::RestrictedCone;
+        }
+    }
+    // Not the other port, which must stay closed for the next detection.
+    let other = first
+        .other
+        .map(|other| SocketAddrV4::new(*other.ip(), server.port()));
+    for second in other.into_iter().chain(servers).filter(|it| *it != server) {
+        if let Some((_, response)) = client.binding(second, Change::Nothing).await {
+            return found(if response.mapped == first.mapped {
+                cone
+            } else {
+                NatType::Symmetric
+            });
+        }
+    }
+    found(cone)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A NAT in front of servers on 203.0.113.1 and .2, which may be one server with both addresses.
+    struct Model {
+        nat: NatType,
+        one_server: bool,
+        contacted: Vec<SocketAddrV4>,
+    }
+
+    fn server(last: u8, port: u16) -> SocketAddrV4 {
+        SocketAddrV4::new(Ipv4Addr::new(203, 0, 113, last), port)
+    }
+
+    const NODE: Ipv4Addr = Ipv4Addr::new(192, 168, 1, 2);
+
+    impl Binding for Model {
+        async fn binding(&mut self, to: SocketAddrV4, change: Change) -> Option<(SocketAddrV4, Response)> {
+            let last = to.ip().octets()[3];
+            self.contacted.push(to);
+            let from = match change {
+                Change::Nothing => to,
+                Change::Port => server(last, 3479),
+                Change::AddressAndPort => server(3 - last, 3479),
+            };
+            let (passes, mapped) = match self.nat {
+                NatType::None | NatType::Undefined => (true, SocketAddrV4::new(NODE, 4500)),
+                NatType::FullCone => (true, server(9, 4500)),
+                NatType::RestrictedCone => (
+                    self.contacted.iter().any(|it| it.ip() == from.ip()),
+                    server(9, 4500),
+                ),
+                NatType::PortRestrictedCone => (self.contacted.contains(&from), server(9, 4500)),
+                NatType::Symmetric => (from == to, server(9, last.into())),
+            };
+            let other = self.one_server.then(|| server(2, 3479));
+            (passes && last <= 2).then_some((
+                from,
+                Response {
+                    id: [0; 12],
+                    mapped,
+                    other,
+                },
+            ))
+        }
+    }
+
+    #[tokio::test]
+    async fn detects_what_the_servers_can_show() {
+        use NatType::{FullCone, PortRestrictedCone, RestrictedCone, Symmetric};
+        for (nat, one_server, servers, expected) in [
+            (NatType::None, true, &[1][..], Some(NatType::None)),
+            (FullCone, true, &[1], Some(FullCone)),
+            (RestrictedCone, true, &[1], Some(RestrictedCone)),
+            (PortRestrictedCone, true, &[1], Some(PortRestrictedCone)),
+            (Symmetric, true, &[7, 1], Some(Symmetric)),
+            (Symmetric, false, &[1, 7, 2], Some(Symmetric)),
+            (Symmetric, false, &[1], Some(PortRestrictedCone)),
+            (FullCone, false, &[1, 2], Some(PortRestrictedCone)),
+            (FullCone, true, &[7], None),
+        ] {
+            let mut model = Model {
+                nat,
+                one_server,
+                contacted: Vec::new(),
+            };
+            let addresses: Vec<_> = servers.iter().map(|last| server(*last, 3478)).collect();
+            let found = detect(&mut model, &addresses, NODE).await.map(|(_, it)| it.nat);
+            assert_eq!(found, expected, "{nat:?} {one_server} {servers:?}");
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! WireGuard for many peers without I/O: which peer a packet goes to, which packets a peer may send, and relaying.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use gotatun::noise::handshake::parse_handshake_anon;
+use gotatun::noise::index_table::IndexTable;
+use gotatun::noise::rate_limiter::RateLimiter;
+use gotatun::noise::{Tunn, TunnResult};
+use gotatun::packet::{Packet, WgKind};
+use gotatun::x25519::{self, StaticSecret};
+use netplan::report::PeerState;
+use netplan::{PublicKey, SubnetMap, Tunnel};
+
+use super::peer::Peer;
+use crate::{Keepalive, PresharedKey};
+
+/// Handshakes a second from one address before it must prove that address with a cookie.
+const HANDSHAKE_RATE: u64 = 100;
+/// WireGuard's `Rekey-After-Time`. The end with the greater key waits a little longer, so that only one end rekeys.
+const REKEY_AFTER: [Duration; 2] = [Duration::from_secs(120), Duration::from_secs(135)];
+
+/// Where an engine's results go.
+pub(super) trait Output {
+    /// A message for the network.
+    fn datagram(&mut self, to: SocketAddrV4, datagram: &[u8]);
+    /// A decrypted IP packet for this region.
+    fn packet(&mut self, packet: &[u8]);
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Owner {
+    Local,
+    /// A position in `Engine::peers`.
+    Peer(usize),
+}
+
+pub(crate) struct Engine {
+    secret: StaticSecret,
+    public: x25519::PublicKey,
+    preshared_key: Option<PresharedKey>,
+    keepalive: Keepalive,
+    limiter: Arc<RateLimiter>,
+    indices: IndexTable,
+    /// Where peers were before a restart. One behind NAT cannot be found otherwise.
+    last_addresses: BTreeMap<PublicKey, SocketAddrV4>,
+    /// Sorted by key.
+    peers: Vec<Peer>,
+    /// The peer of each session index that we have handed out.
+    sessions: BTreeMap<u32, usize>,
+    owners: SubnetMap<Owner>,
+    relay: Option<usize>,
+    /// Packets are split off this buffer and dropped before the next one, so it is reused.
+    scratch: BytesMut,
+}
+
+impl Engine {
+    pub(crate) fn new(
+        secret: StaticSecret,
+        preshared_key: Option<PresharedKey>,
+        keepalive: Keepalive,
+        last_addresses: BTreeMap<PublicKey, SocketAddrV4>,
+    ) -> Self {
+        let public = x25519::PublicKey::from(&secret);
+        Self {
+            secret,
+            public,
+            preshared_key,
+            keepalive,
+            limiter: Arc::new(RateLimiter::new(&public, HANDSHAKE_RATE)),
+            indices: IndexTable::from_os_rng(),
+            last_addresses,
+            peers: Vec::new(),
+            sessions: BTreeMap::new(),
+            owners: SubnetMap::default(),
+            relay: None,
+            scratch: BytesMut::new(),
+        }
+    }
+
+    pub(super) fn configure(&mut self, mut tunnel: Tunnel, now: Instant) {
+        let old_keys: Vec<PublicKey> = self.peers.iter().map(|peer| peer.config.key).collect();
+        let mut old: BTreeMap<_, _> = old_keys.iter().zip(std::mem::take(&mut self.peers)).collect();
+        self.owners = SubnetMap::default();
+        for subnet in tunnel.local_subnets {
+            self.owners.insert(subnet, Owner::Local);
+        }
+        tunnel.peers.sort_by_key(|peer| peer.key);
+        for (position, config) in tunnel.peers.into_iter().enumerate() {
+            for subnet in &config.subnets {
+                self.owners.insert(*subnet, Owner::Peer(position));
+            }
+            let peer = match old.remove(&config.key) {
+                Some(mut peer) => {
+                    peer.reconfigure(config, now);
+                    peer
+                }
+                None => self.new_peer(config, now),
+            };
+            self.peers.push(peer);
+        }
+        let sessions = std::mem::take(&mut self.sessions).into_iter();
+        let sessions = sessions.filter_map(|(index, old)| Some((index, self.position(old_keys[old])?)));
+        self.sessions = sessions.collect();
+        self.relay = tunnel.relay.and_then(|key| self.position(key));
+    }
+
+    fn new_peer(&mut self, config: netplan::Peer, now: Instant) -> Peer {
+        let tunn = Tunn::new(
+            self.secret.clone(),
+            config.key.0.into(),
+            self.preshared_key.map(|key| key.0),
+            None,
+            self.indices.clone(),
+            self.limiter.clone(),
+        );
+        let rekey_after = REKEY_AFTER[usize::from(self.public.as_bytes() > &config.key.0)];
+        let address = self.last_addresses.remove(&config.key);
+        Peer::new(config, tunn, address, rekey_after, now)
+    }
+
+    fn position(&self, key: PublicKey) -> Option<usize> {
+        self.peers.binary_search_by_key(&key, |peer| peer.config.key).ok()
+    }
+
+    pub(super) fn peers(&self) -> BTreeMap<PublicKey, PeerState> {
+        self.peers
+            .iter()
+            .map(|peer| (peer.config.key, peer.state()))
+            .collect()
+    }
+
+    pub(super) fn tick(&mut self, now: Instant, out: &mut impl Output) {
+        self.limiter.try_reset_count();
+        self.sessions.retain(|index, _| self.indices.in_use(*index));
+        for position in 0..self.peers.len() {
+            if let Some((message, targets)) = self.peers[position].tick(self.keepalive, now) {
+                self.transmit(position, message, &targets, out);
+            }
+        }
+    }
+
+    /// Encrypts an IP packet of this region: for its owner while that is alive, and else for the relay.
+    pub(super) fn send(&mut self, packet: &[u8], out: &mut impl Output) {
+        let Some(header) = Header::parse(packet) else {
+            return;
+        };
+        if let Some(&Owner::Peer(owner)) = self.owners.get(header.destination) {
+            let relay = self.relay.filter(|_| !self.peers[owner].is_alive());
+            self.scratch.extend_from_slice(packet);
+            // The protocol pads, to hide exact lengths.
+            self.scratch.resize(packet.len().next_multiple_of(16), 0);
+            let packet = Packet::from_bytes(self.scratch.split());
+            self.encrypt(relay.unwrap_or(owner), packet, out);
+        }
+    }
+
+    fn encrypt(&mut self, position: usize, packet: Packet, out: &mut impl Output) {
+        let peer = &mut self.peers[position];
+        if let Some(address) = peer.address
+            && let Ok(data) = peer.tunn.encapsulate_with_session(packet)
+        {
+            out.datagram(address, &data.into_bytes());
+        }
+    }
+
+    /// Handles a datagram from anybody. What is not authentic is dropped without an answer.
+    pub(super) fn receive(
+        &mut self,
+        from: SocketAddrV4,
+        datagram: &[u8],
+        now: Instant,
+        out: &mut impl Output,
+    ) {
+        self.scratch.extend_from_slice(datagram);
+        let datagram = Packet::from_bytes(self.scratch.split());
+        let message = match self.limiter.verify_packet(from.into(), datagram) {
+            Ok(message) => message,
+            Err(TunnResult::WriteToNetwork(cookie)) => return out.datagram(from, &Packet::from(cookie)),
+            Err(_) => return,
+        };
+        let Some(position) = self.sender(&message) else {
+            return;
+        };
+        let is_initiation = matches!(message, WgKind::HandshakeInit(_));
+        let peer = &mut self.peers[position];
+        match peer.tunn.handle_incoming_packet(message) {
+            TunnResult::WriteToTunnel(packet) => {
+                peer.heard_from(from, now);
+                self.deliver(position, packet, out);
+            }
+            TunnResult::WriteToNetwork(answer) => {
+                if is_initiation {
+                    peer.initiated_from(from, now);
+                } else {
+                    peer.heard_from(from, now);
+                }
+                self.transmit(position, answer, &[from], out);
+            }
+            TunnResult::Done | TunnResult::Err(_) => {}
+        }
+    }
+
+    fn sender(&self, message: &WgKind) -> Option<usize> {
+        let index = match message {
+            WgKind::Data(data) => data.header.receiver_idx,
+            WgKind::HandshakeResp(response) => response.receiver_idx,
+            WgKind::CookieReply(cookie) => cookie.receiver_idx,
+            WgKind::HandshakeInit(initiation) => {
+                let sender = parse_handshake_anon(&self.secret, &self.public, initiation).ok()?;
+                return self.position(PublicKey(sender.peer_static_public));
+            }
+        };
+        self.sessions.get(&index.get()).copied()
+    }
+
+    fn transmit(&mut self, position: usize, message: WgKind, to: &[SocketAddrV4], out: &mut impl Output) {
+        let index = match &message {
+            WgKind::HandshakeInit(initiation) => Some(initiation.sender_idx.get()),
+            WgKind::HandshakeResp(response) => Some(response.sender_idx.get()),
+            WgKind::CookieReply(_) | WgKind::Data(_) => None,
+        };
+        self.sessions.extend(index.map(|index| (index, position)));
+        let datagram = Packet::from(message);
+        to.iter().for_each(|address| out.datagram(*address, &datagram));
+    }
+
+    /// A peer may use only its own source addresses; the relay, those of any peer. A packet is relayed at most once, so
+    /// none can loop while gateways disagree about the relay.
+    fn deliver(&mut self, sender: usize, packet: Packet, out: &mut impl Output) {
+        let Some(header) = Header::parse(&packet) else {
+            return;
+        };
+        let Some(&Owner::Peer(source)) = self.owners.get(header.source) else {
+            return;
+        };
+        match self.owners.get(header.destination) {
+            Some(Owner::Local) if source == sender || self.relay == Some(sender) => {
+                out.packet(&packet[..header.length]);
+            }
+            Some(&Owner::Peer(next)) if source == sender && next != sender => self.encrypt(next, packet, out),
+            Some(Owner::Local | Owner::Peer(_)) | None => {}
+        }
+    }
+}
+
+struct Header {
+    source: Ipv4Addr,
+    destination: Ipv4Addr,
+    /// The packet's length without padding.
+    length: usize,
+}
+
+impl Header {
+    fn parse(packet: &[u8]) -> Option<Self> {
+        let header = packet.first_chunk::<20>()?;
+        let length = usize::from(u16::from_be_bytes([header[2], header[3]]));
+        let address = |at: usize| Ipv4Addr::new(header[at], header[at + 1], header[at + 2], header[at + 3]);
+        (header[0] >> 4 == 4 && (20..=packet.len()).contains(&length)).then(|| Self {
+            source: address(12),
+            destination: address(16),
+            length,
+        })
+    }
+}

@@ -1,0 +1,134 @@
+//! One peer: its WireGuard sessions, whether it is alive, and when and where to send a handshake.
+//!
+//! Handshakes do not wait for traffic: sending them from both sides is what punches holes. Keepalives go only to a peer
+//! that is heard, so a path that works in one direction goes down at both ends.
+
+use std::net::SocketAddrV4;
+use std::time::{Duration, Instant};
+
+use gotatun::noise::Tunn;
+use gotatun::packet::{Packet, WgKind};
+use netplan::report::PeerState;
+
+use crate::Keepalive;
+
+/// The waits after the first handshakes of a series, in milliseconds; the last one repeats.
+const RETRY_MS: [u64; 8] = [500, 500, 1000, 1000, 1000, 2000, 2000, 5000];
+
+pub(super) struct Peer {
+    pub(super) config: netplan::Peer,
+    pub(super) tunn: Tunn,
+    /// Where it was last heard from.
+    pub(super) address: Option<SocketAddrV4>,
+    /// When it last proved that it hears us; none once that is too long ago.
+    heard: Option<Instant>,
+    rekey_after: Duration,
+    attempts: usize,
+    next_handshake: Instant,
+    next_keepalive: Instant,
+}
+
+impl Peer {
+    pub(super) fn new(
+        config: netplan::Peer,
+        tunn: Tunn,
+        address: Option<SocketAddrV4>,
+        rekey_after: Duration,
+        now: Instant,
+    ) -> Self {
+        Self {
+            config,
+            tunn,
+            address,
+            heard: None,
+            rekey_after,
+            attempts: 0,
+            next_handshake: now,
+            next_keepalive: now,
+        }
+    }
+
+    pub(super) fn reconfigure(&mut self, config: netplan::Peer, now: Instant) {
+        if (config.lan, &config.public) != (self.config.lan, &self.config.public) {
+            (self.attempts, self.next_handshake) = (0, now);
+        }
+        self.config = config;
+    }
+
+    pub(super) fn is_alive(&self) -> bool {
+        self.heard.is_some()
+    }
+
+    /// It has answered a handshake or sent an authentic packet.
+    pub(super) fn heard_from(&mut self, address: SocketAddrV4, now: Instant) {
+        (self.address, self.heard) = (Some(address), Some(now));
+    }
+
+    /// It has begun a handshake, which gets a moment to finish before we begin ours.
+    pub(super) fn initiated_from(&mut self, address: SocketAddrV4, now: Instant) {
+        self.next_handshake = self.next_handshake.max(now + Duration::from_millis(500));
+        if !self.is_alive() {
+            self.address = Some(address);
+        }
+    }
+
+    /// Runs the timers. Returns a message and the addresses that it goes to.
+    pub(super) fn tick(&mut self, keepalive: Keepalive, now: Instant) -> Option<(WgKind, Vec<SocketAddrV4>)> {
+        // An expired connection has no session, which is seen below.
+        let mut message = self.tunn.update_timers().ok().flatten();
+        let age = self.tunn.time_since_last_handshake();
+        self.heard = self
+            .heard
+            .filter(|heard| now - *heard < keepalive.timeout && age.is_some());
+        // Other implementations do not send keepalives, but answer a handshake.
+        let is_quiet = self
+            .heard
+            .is_none_or(|heard| now - heard >= keepalive.timeout * 2 / 3);
+        let targets = self.targets(is_quiet);
+        if targets.is_empty() {
+            return None;
+        }
+        if !is_quiet && age.is_some_and(|age| age < self.rekey_after) {
+            self.attempts = 0;
+        } else if now >= self.next_handshake {
+            if !matches!(message, Some(WgKind::HandshakeInit(_))) {
+                message = self.tunn.format_handshake_initiation(true).map(WgKind::from);
+            }
+            let wait = RETRY_MS[self.attempts.min(RETRY_MS.len() - 1)];
+            self.next_handshake = now + Duration::from_millis(wait);
+            self.attempts += 1;
+        }
+        if message.is_none() && self.is_alive() && now >= self.next_keepalive {
+            self.next_keepalive = now + keepalive.interval;
+            let empty = self.tunn.encapsulate_with_session(Packet::default());
+            message = empty.ok().map(WgKind::from);
+        }
+        Some((message?, targets))
+    }
+
+    fn targets(&self, is_quiet: bool) -> Vec<SocketAddrV4> {
+        if !is_quiet {
+            return Vec::from_iter(self.address);
+        }
+        let mut targets = Vec::from_iter(self.config.lan);
+        if targets.is_empty() || self.attempts > 0 {
+            for address in self.config.public.iter().chain(&self.address) {
+                if !targets.contains(address) {
+                    targets.push(*address);
+                }
+            }
+        }
+        targets
+    }
+
+    pub(super) fn state(&self) -> PeerState {
+        let (age, sent, received, ..) = self.tunn.stats();
+        PeerState {
+            alive: self.is_alive(),
+            address: self.address,
+            handshake_age_seconds: age.map(|age| age.as_secs()),
+            sent_bytes: sent as u64,
+            received_bytes: received as u64,
+        }
+    }
+}

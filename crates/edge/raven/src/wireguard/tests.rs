@@ -1,0 +1,235 @@
+//! Engines against each other over a simulated network.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::{Duration, Instant};
+
+use gotatun::x25519::{self, StaticSecret};
+use ipnet::Ipv4Net;
+use netplan::{Peer, PublicKey, Tunnel};
+
+use super::TICK;
+use super::engine::{Engine, Output};
+use crate::{Keepalive, PresharedKey};
+
+const KEEPALIVE: Keepalive = Keepalive {
+    interval: Duration::from_secs(5),
+    timeout: Duration::from_secs(15),
+};
+
+#[derive(Default)]
+struct Collected {
+    datagrams: Vec<(SocketAddrV4, Vec<u8>)>,
+    packets: Vec<Vec<u8>>,
+}
+
+impl Output for Collected {
+    fn datagram(&mut self, to: SocketAddrV4, datagram: &[u8]) {
+        self.datagrams.push((to, datagram.to_vec()));
+    }
+
+    fn packet(&mut self, packet: &[u8]) {
+        self.packets.push(packet.to_vec());
+    }
+}
+
+/// Gateway N has the address 192.0.2.N and the subnet 10.N.0.0/16. Gateway 0 is the relay, and dials nobody.
+struct Net {
+    engines: Vec<Engine>,
+    /// From, to.
+    blocked: BTreeSet<(u8, u8)>,
+    now: Instant,
+}
+
+fn secret(gateway: u8) -> StaticSecret {
+    StaticSecret::from([gateway + 1; 32])
+}
+
+fn key(gateway: u8) -> PublicKey {
+    PublicKey(x25519::PublicKey::from(&secret(gateway)).to_bytes())
+}
+
+fn address(gateway: u8) -> SocketAddrV4 {
+    SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, gateway), 4500)
+}
+
+fn tunnel(own: u8, others: &[u8]) -> Tunnel {
+    let subnets = |gateway| vec![Ipv4Net::new(Ipv4Addr::new(10, gateway, 0, 0), 16).unwrap()];
+    let peer = |other: &u8| Peer {
+        key: key(*other),
+        subnets: subnets(*other),
+        lan: None,
+        public: Vec::from_iter((own != 0).then(|| address(*other))),
+    };
+    Tunnel {
+        local_subnets: subnets(own),
+        peers: others.iter().filter(|other| **other != own).map(peer).collect(),
+        relay: (own != 0).then(|| key(0)),
+    }
+}
+
+fn packet(source: u8, destination: u8) -> Vec<u8> {
+    vec![
+        0x45,
+        0,
+        0,
+        23,
+        0,
+        0,
+        0,
+        0,
+        64,
+        17,
+        0,
+        0,
+        10,
+        source,
+        0,
+        1,
+        10,
+        destination,
+        0,
+        1,
+        1,
+        2,
+        3,
+    ]
+}
+
+impl Net {
+    fn new(preshared_keys: [&str; 3]) -> Self {
+        let now = Instant::now();
+        let engines = (0..).zip(preshared_keys).map(|(own, text)| {
+            let mut engine = Engine::new(
+                secret(own),
+                PresharedKey::derive(text),
+                KEEPALIVE,
+                BTreeMap::new(),
+            );
+            engine.configure(tunnel(own, &[0, 1, 2]), now);
+            engine
+        });
+        let mut net = Self {
+            engines: engines.collect(),
+            blocked: BTreeSet::new(),
+            now,
+        };
+        net.run(1);
+        net
+    }
+
+    fn run(&mut self, seconds: u64) {
+        let until = self.now + Duration::from_secs(seconds);
+        while self.now < until {
+            self.now += TICK;
+            for gateway in 0..3 {
+                let mut out = Collected::default();
+                self.engines[usize::from(gateway)].tick(self.now, &mut out);
+                self.carry(gateway, out);
+            }
+        }
+    }
+
+    /// Returns the gateways that datagrams passed, and the packets that came out.
+    fn carry(&mut self, from: u8, out: Collected) -> (Vec<u8>, Vec<Vec<u8>>) {
+        let (mut hops, mut packets) = (Vec::new(), Vec::new());
+        let mut queue: VecDeque<_> = out.datagrams.into_iter().map(|it| (from, it)).collect();
+        while let Some((from, (to, datagram))) = queue.pop_front() {
+            let (to, mut out) = (to.ip().octets()[3], Collected::default());
+            if !self.blocked.contains(&(from, to)) {
+                hops.push(to);
+                self.engines[usize::from(to)].receive(address(from), &datagram, self.now, &mut out);
+                packets.extend(out.packets);
+                queue.extend(out.datagrams.into_iter().map(|it| (to, it)));
+            }
+        }
+        (hops, packets)
+    }
+
+    /// The hops of a packet that arrives intact.
+    fn trace(&mut self, from: u8, packet: &[u8]) -> Option<Vec<u8>> {
+        let mut out = Collected::default();
+        self.engines[usize::from(from)].send(packet, &mut out);
+        let (hops, packets) = self.carry(from, out);
+        (packets == [packet]).then_some(hops)
+    }
+}
+
+#[test]
+fn a_path_that_fails_in_either_direction_is_relayed_until_it_works_again() {
+    for blocked in [&[(1, 2)][..], &[(2, 1)], &[(1, 2), (2, 1)]] {
+        let mut net = Net::new([""; 3]);
+        assert_eq!(net.trace(1, &packet(1, 2)), Some(vec![2]));
+        net.blocked.extend(blocked);
+        net.run(31);
+        assert_eq!(net.trace(1, &packet(1, 2)), Some(vec![0, 2]), "{blocked:?}");
+        assert_eq!(net.trace(2, &packet(2, 1)), Some(vec![0, 1]), "{blocked:?}");
+        net.blocked.clear();
+        net.run(6);
+        assert_eq!(net.trace(1, &packet(1, 2)), Some(vec![2]), "{blocked:?}");
+        assert_eq!(net.trace(2, &packet(2, 1)), Some(vec![1]), "{blocked:?}");
+    }
+}
+
+#[test]
+fn a_peer_can_use_only_its_own_sources_and_reach_only_known_subnets() {
+    let mut net = Net::new([""; 3]);
+    assert_eq!(net.trace(1, &packet(1, 0)), Some(vec![0]));
+    for source in [0, 2, 9] {
+        assert_eq!(net.trace(1, &packet(source, 0)), None, "{source}");
+        assert_eq!(net.trace(1, &packet(source, 2)), None, "{source}");
+    }
+    let mut wider = tunnel(1, &[0]);
+    wider.peers[0].subnets.push("10.9.0.0/16".parse().unwrap());
+    net.engines[1].configure(wider, net.now);
+    assert_eq!(net.trace(1, &packet(1, 9)), None);
+}
+
+#[test]
+fn the_preshared_keys_must_match() {
+    let mut net = Net::new(["secret", "secret\n", ""]);
+    assert_eq!(net.trace(1, &packet(1, 0)), Some(vec![0]));
+    assert_eq!(net.trace(2, &packet(2, 0)), None);
+    assert!(net.engines[2].peers().values().all(|peer| !peer.alive));
+}
+
+#[test]
+fn removing_one_peer_keeps_the_sessions_of_the_other() {
+    for (kept, removed) in [(1, 2), (2, 1)] {
+        let mut net = Net::new([""; 3]);
+        net.engines[0].configure(tunnel(0, &[kept]), net.now);
+        assert_eq!(net.trace(kept, &packet(kept, 0)), Some(vec![0]));
+        assert_eq!(net.trace(removed, &packet(removed, 0)), None);
+    }
+}
+
+#[test]
+fn a_restarted_gateway_dials_its_peers_where_it_last_heard_them() {
+    let mut net = Net::new([""; 3]);
+    net.engines[0] = Engine::new(secret(0), None, KEEPALIVE, [(key(1), address(1))].into());
+    net.engines[0].configure(tunnel(0, &[1, 2]), net.now);
+    net.run(1);
+    assert_eq!(net.trace(1, &packet(1, 0)), Some(vec![0]));
+    assert_eq!(net.trace(2, &packet(2, 0)), None);
+    net.run(12);
+    assert_eq!(net.trace(2, &packet(2, 0)), Some(vec![0]));
+}
+
+#[test]
+fn damaged_and_replayed_datagrams_change_nothing() {
+    let mut net = Net::new([""; 3]);
+    let (mut sent, mut out) = (Collected::default(), Collected::default());
+    net.engines[1].send(&packet(1, 0), &mut sent);
+    let datagram = &sent.datagrams[0].1;
+    // Bytes 1 to 3 are reserved and not authenticated.
+    for at in (0..datagram.len()).filter(|at| !(1..4).contains(at)) {
+        let mut damaged = datagram.clone();
+        damaged[at] ^= 0x05;
+        net.engines[0].receive(address(9), &damaged, net.now, &mut out);
+        net.engines[0].receive(address(9), &datagram[..at], net.now, &mut out);
+    }
+    net.engines[0].receive(address(1), datagram, net.now, &mut out);
+    net.engines[0].receive(address(9), datagram, net.now, &mut out);
+    assert_eq!((out.packets, out.datagrams), (vec![packet(1, 0)], Vec::new()));
+    assert_eq!(net.engines[0].peers()[&key(1)].address, Some(address(1)));
+}
