@@ -52,14 +52,31 @@ pub(crate) async fn run(config: Config, context: Context) {
         discovery: tokio::sync::Mutex::default(),
     };
     let members = async {
-        if config.import_members {
+        if config.import_members && fleet_is_installed(&context).await {
             import_members(&host, informer(MANAGED_CLUSTERS, members::project)).await;
         }
     };
     futures::future::join3(policies::run(&host), lifecycles::run(&host), members).await;
 }
 
-/// Does nothing until the ManagedClusters are listed, so also nothing while their CRD is absent.
+/// Waits for the CRD of ManagedClusters; `false` on shutdown. Search runs without a fleet too, and an informer would
+/// warn about the missing resource.
+async fn fleet_is_installed(context: &Context) -> bool {
+    let one = kubeio::ListOptions {
+        limit: 1,
+        ..kubeio::ListOptions::default()
+    };
+    let installed = async {
+        loop {
+            match context.client().list(&MANAGED_CLUSTERS, None, &one).await {
+                Err(error) if error.api().is_none_or(|it| it.code == 404) => tokio::time::sleep(RETRY).await,
+                Ok(_) | Err(_) => return,
+            }
+        }
+    };
+    context.stop().run_until_cancelled(installed).await.is_some()
+}
+
 async fn import_members(host: &Host, managed: Cache) {
     let by_member = Index::new(&host.clusters, members::member_of);
     Controller::new("member-import", &host.context)

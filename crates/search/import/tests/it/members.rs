@@ -114,3 +114,15 @@ async fn the_import_of_members_can_be_switched_off() {
     world.run(import::Config::default());
     assert_eq!(meta::name(&world.everything().await[0]), "edge");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_host_without_a_fleet_is_no_reason_for_a_warning() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt()
+        .with_writer(log.reopen().unwrap())
+        .with_max_level(tracing::Level::WARN);
+    let _tracing = runtime::trace_thread(subscriber.finish());
+    let world = World::start().await;
+    assert!(world.names(&PEDIA_CLUSTERS).await.is_empty());
+    assert_eq!(std::fs::read_to_string(log.path()).unwrap(), "");
+}
