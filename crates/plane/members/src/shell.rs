@@ -219,9 +219,19 @@ async fn apply(client: &Client, caches: &Caches, action: Action) -> bool {
             tracing::debug!(?action, %error, "planned on an old snapshot");
             false
         }
+        // Deleting a namespace removes pods before their owners, which then ask for new ones.
+        Err(error) if is_namespace_terminating(&error) => {
+            tracing::debug!(?action, %error, "the namespace is terminating");
+            true
+        }
         Err(error) => {
             tracing::warn!(?action, %error, "a simulated cluster's write failed");
             true
         }
     }
+}
+
+fn is_namespace_terminating(error: &kubeio::Error) -> bool {
+    let mut causes = error.api().into_iter().flat_map(|error| &error.causes);
+    causes.any(|cause| cause.reason == "NamespaceTerminating")
 }
