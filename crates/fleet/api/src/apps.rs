@@ -60,7 +60,15 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         short_names: &["sub", "subs"],
         categories: CATEGORIES,
         status: true,
-        columns: &[Column::age("AGE")],
+        columns: &[
+            Column::new("CLUSTERS", ".status.desiredReleases", "integer"),
+            Column::text("APPLIED", r#".status.conditions[?(@.type=="Applied")].status"#),
+            Column::text(
+                "AVAILABLE",
+                r#".status.conditions[?(@.type=="Available")].status"#,
+            ),
+            Column::age("AGE"),
+        ],
         schema: Subscription::json_schema,
     },
     Definition {

@@ -30,6 +30,8 @@ const DIFFERENCES: &[&str] = &[
     "clusterregistrationrequests.clusters.clusternet.io: v1beta1:spec.clusterName maxLength: want 30, have 60",
     r#"managedclusters.clusters.clusternet.io: v1beta1:spec.clusterId pattern: want "[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}", have "^[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}$""#,
     r#"managedclusters.clusters.clusternet.io: v1beta1:spec.clusterId x-kubernetes-validations: want nothing, have ["self == oldSelf"]"#,
+    // Our own columns come before it.
+    r#"subscriptions.apps.clusternet.io: v1alpha1 column AGE: want "0 date .metadata.creationTimestamp 0", have "3 date .metadata.creationTimestamp 0""#,
     r#"subscriptions.apps.clusternet.io: v1alpha1:status.aggregatedStatuses[].feedStatusDetails[].clusterId pattern: want "[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}", have "^[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}$""#,
     "subscriptions.apps.clusternet.io: v1alpha1:status.aggregatedStatuses[].feedStatusDetails[].clusterName maxLength: want 30, have 60",
 ];
