@@ -99,7 +99,7 @@ pub(crate) fn serve(plane: &Plane) {
                 piece: BytesMut::new(),
             };
             if let Err(error) = write(out, keys.as_ref(), |disk| store.backup(disk)) {
-                tracing::warn!(%error, "a backup was not finished");
+                tracing::warn!(%error, "backup failed");
                 // Nobody may be there to be told.
                 sender.blocking_send(Err(error)).ok();
             }
@@ -297,7 +297,9 @@ async fn fill(
     })?);
     let contents = unpack(&mut file, &mut |name| {
         if ![KEYS, OBJECTS].contains(&name) {
-            return Err(io::Error::other(format!("{name:?} in it is of a newer program")));
+            return Err(io::Error::other(format!(
+                "its entry {name:?} was written by a newer version"
+            )));
         }
         let disk = Arc::new(SystemDisk::open(&folder.join(name))?);
         disks.push((name.to_owned(), disk.clone()));
@@ -375,7 +377,11 @@ async fn hold(store: &Arc<Store>, pki: &Pki, env: &Env) -> Result<usize, Error> 
                 )
                 .await
                 .map_err(|source| Error::Object {
-                    object: format!("the mark of {} {:?}", resource.kind, meta::name(&object)),
+                    object: format!(
+                        "the restore annotation of {} {:?}",
+                        resource.kind,
+                        meta::name(&object)
+                    ),
                     source,
                 })?;
             clusters += usize::from(*resource == MANAGED_CLUSTERS);
@@ -411,7 +417,7 @@ fn refuse_what_is_there(root: &Path) -> Result<(), Error> {
 fn beside(root: &Path) -> Result<PathBuf, Error> {
     let name = root.file_name().ok_or_else(|| Error::Folder {
         path: root.to_owned(),
-        source: io::Error::new(io::ErrorKind::InvalidInput, "it has no name of its own"),
+        source: io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name"),
     })?;
     let mut beside = std::ffi::OsString::from(".");
     beside.push(name);

@@ -65,7 +65,7 @@ impl Certificates {
                     (due, failed) = (next, next <= self.env.now());
                 }
                 Err(error) => {
-                    tracing::error!(control_plane = self.name, error = %Chain(&error), "certificates are not renewed");
+                    tracing::error!(control_plane = self.name, error = %Chain(&error), "cannot renew the certificates");
                     failed = true;
                 }
             }
@@ -78,11 +78,7 @@ impl Certificates {
         let mut pki = load()?;
         if self.step_at(&pki) <= self.env.now() {
             let step = Pki::succeed(&*self.disk, &self.env)?;
-            tracing::info!(
-                control_plane = self.name,
-                ?step,
-                "one certificate authority follows another"
-            );
+            tracing::info!(control_plane = self.name, ?step, "CA rotation advanced");
             pki = load()?;
         }
         self.trusted

@@ -145,7 +145,7 @@ pub(crate) async fn rewrite_private(folder: PathBuf, mut files: watch::Receiver<
     while files.changed().await.is_ok() {
         let now = files.borrow_and_update().clone();
         while let Err(error) = write_all_private(&folder, &now) {
-            tracing::error!(path = %folder.display(), %error, "a file is not rewritten");
+            tracing::error!(path = %folder.display(), %error, "cannot rewrite a file");
             tokio::time::sleep(REWRITE_PERIOD).await;
         }
     }

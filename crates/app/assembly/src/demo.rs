@@ -45,14 +45,10 @@ pub(crate) struct Sample {
 
 impl fmt::Display for Sample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verdict = if self.was_stored {
-            "found as it was"
-        } else {
-            "stored"
-        };
+        let verdict = if self.was_stored { "unchanged" } else { "stored" };
         write!(f, "sample application {verdict}")?;
         if !self.deleted.is_empty() {
-            write!(f, ", without what was deleted: {}", self.deleted.join(", "))?;
+            write!(f, ", except these deleted objects: {}", self.deleted.join(", "))?;
         }
         Ok(())
     }

@@ -34,7 +34,8 @@ pub(crate) fn read(file: Option<&Path>, data_dir: &Path) -> Result<Encryption, E
         && path.starts_with(folder)
     {
         return Err(refused(
-            "it lies in the data folder, where whoever gets the data gets the keys: move it".to_owned(),
+            "it is inside the data directory, next to the data that its keys protect: move it elsewhere"
+                .to_owned(),
         ));
     }
     parse(&text).map_err(refused)
@@ -45,7 +46,7 @@ fn parse(text: &str) -> Result<Encryption, String> {
         .ok()
         .ok_or("it is neither YAML nor JSON")?;
     if config["kind"] != "EncryptionConfiguration" || config["apiVersion"] != "apiserver.config.k8s.io/v1" {
-        return Err("it is no EncryptionConfiguration of apiserver.config.k8s.io/v1".to_owned());
+        return Err("it is not an EncryptionConfiguration of apiserver.config.k8s.io/v1".to_owned());
     }
     let mut rules: Vec<Rule> = Vec::new();
     for (path, entry) in items("", &config, "resources")? {

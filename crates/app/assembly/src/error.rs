@@ -5,7 +5,7 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The data folder cannot be used.
-    #[error("the data folder {path:?} cannot be used")]
+    #[error("cannot use the data directory {path:?}")]
     Folder {
         /// Which folder.
         path: PathBuf,
@@ -15,7 +15,7 @@ pub enum Error {
     },
     /// Somebody else uses the data folder.
     #[error(
-        "the data folder {path:?} is in use by {holder}: stop that first, or name another with --data-dir"
+        "the data directory {path:?} is in use by {holder}: stop that first, or choose another with --data-dir"
     )]
     Locked {
         /// Which folder.
@@ -24,10 +24,10 @@ pub enum Error {
         holder: String,
     },
     /// The search database cannot be opened.
-    #[error("the search database cannot be opened")]
+    #[error("cannot open the search database")]
     Catalog(#[from] catalog::Error),
     /// A file cannot be used.
-    #[error("the file {path:?} cannot be used")]
+    #[error("cannot use the file {path:?}")]
     File {
         /// Which file.
         path: PathBuf,
@@ -36,7 +36,7 @@ pub enum Error {
         source: io::Error,
     },
     /// An `EncryptionConfiguration` is refused.
-    #[error("the encryption configuration {path:?} cannot be used: {problem}")]
+    #[error("cannot use the encryption configuration {path:?}: {problem}")]
     Encryption {
         /// Which file.
         path: PathBuf,
@@ -44,13 +44,13 @@ pub enum Error {
         problem: String,
     },
     /// The file of a backup is there already.
-    #[error("the file {path:?} is there already: name another, or replace it with --force")]
+    #[error("the file {path:?} already exists: choose another name, or overwrite it with --force")]
     Exists {
         /// Which file.
         path: PathBuf,
     },
     /// A file is no whole backup.
-    #[error("the backup {path:?} cannot be used")]
+    #[error("cannot use the backup {path:?}")]
     Archive {
         /// Which file.
         path: PathBuf,
@@ -59,7 +59,7 @@ pub enum Error {
         source: store::archive::ArchiveError,
     },
     /// A backup is whole, but none of a hub.
-    #[error("the backup {path:?} lacks {missing:?}: it is none of a hub")]
+    #[error("{path:?} is not the backup of a hub: it has no {missing:?}")]
     Incomplete {
         /// Which file.
         path: PathBuf,
@@ -67,7 +67,7 @@ pub enum Error {
         missing: String,
     },
     /// A backup is not restored into a folder that is in use.
-    #[error("{path:?} is not empty ({names}): name a folder that is not there yet with --data-dir")]
+    #[error("{path:?} is not empty ({names}): choose a new directory with --data-dir")]
     NotEmpty {
         /// Which folder.
         path: PathBuf,
@@ -75,13 +75,13 @@ pub enum Error {
         names: String,
     },
     /// There is no hub to make a backup of.
-    #[error("there is no hub in {path:?}: name the data folder of a `tombolo up` with --data-dir")]
+    #[error("there is no hub in {path:?}: set --data-dir to the data directory of `tombolo up`")]
     NoHub {
         /// Which folder.
         path: PathBuf,
     },
     /// The address cannot be listened on.
-    #[error("{address} cannot be listened on; name another address with --listen")]
+    #[error("cannot listen on {address}; choose another address with --listen")]
     Listen {
         /// Which address.
         address: String,
@@ -90,7 +90,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The object store does not open.
-    #[error("the object store in {path:?} does not open")]
+    #[error("cannot open the object store in {path:?}")]
     Store {
         /// Its folder.
         path: PathBuf,
@@ -99,25 +99,25 @@ pub enum Error {
         source: store::OpenError,
     },
     /// The object store takes and gives nothing any more.
-    #[error("the object store is closed ({reason}): check its disk, and start again")]
+    #[error("the object store is closed ({reason}): check its disk, then restart")]
     Closed {
         /// Why.
         reason: String,
     },
     /// Keys and certificates cannot be had.
-    #[error("keys and certificates cannot be had")]
+    #[error("cannot load or create keys and certificates")]
     Pki(#[from] rest::pki::PkiError),
     /// What is said about the OpenID Connect provider cannot be used.
-    #[error("the OpenID Connect provider cannot be used: check --oidc-issuer-url and --oidc-ca-file")]
+    #[error("cannot use the OpenID Connect provider: check --oidc-issuer-url and --oidc-ca-file")]
     Oidc(#[source] apiserver::outbound::Error),
     /// The API server does not start.
-    #[error("the API server does not start")]
+    #[error("cannot start the API server")]
     ApiServer(#[from] apiserver::server::Error),
     /// A client cannot be made.
-    #[error("a client cannot be made")]
+    #[error("cannot create a client")]
     Client(#[from] kubeio::Error),
     /// An object that the fleet needs cannot be made.
-    #[error("{object} cannot be made")]
+    #[error("cannot create {object}")]
     Object {
         /// Which object.
         object: String,
@@ -137,6 +137,6 @@ pub enum Error {
         missing: String,
     },
     /// What is printed cannot be written.
-    #[error("the output cannot be written")]
+    #[error("cannot write the output")]
     Output(#[source] io::Error),
 }

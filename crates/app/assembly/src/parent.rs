@@ -58,7 +58,7 @@ pub(crate) async fn prepare(
     let (administrator, shutdown) = (administrator.clone(), tasks.shutdown().clone());
     let trying = async move {
         while let Err(error) = install(&administrator, objects).await {
-            tracing::warn!(error = %Chain(&error), "the objects that roles need are not all there yet");
+            tracing::warn!(error = %Chain(&error), "cannot create the hub's system objects yet");
             tokio::time::sleep(ROOM_PERIOD).await;
         }
     };

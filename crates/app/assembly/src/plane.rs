@@ -268,13 +268,13 @@ impl Government {
             if let Some(authenticator) = self.server.gate().authenticator()
                 && let Err(error) = authenticator.trust(&pem)
             {
-                tracing::error!(error = %Chain(&error), "certificates of another authority are not accepted");
+                tracing::error!(error = %Chain(&error), "cannot trust client certificates of the other CA");
             }
             self.facts.authority_pem = Some(pem.clone());
             self.facts.client_authorities_pem = Some(pem);
             self.end().await;
             while let Err(error) = self.again().await {
-                tracing::error!(error = %Chain(&error), "it is not told whom to trust");
+                tracing::error!(error = %Chain(&error), "cannot update the trusted CAs");
                 let pause = tokio::time::sleep(RETRY_PERIOD);
                 if self.shutdown.run_until_cancelled(pause).await.is_none() {
                     return;

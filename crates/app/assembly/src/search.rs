@@ -177,7 +177,7 @@ pub(crate) async fn start(
                 match Search::open(&config, &folder, &client, &env).await {
                     Ok(search) => return search,
                     Err(error) => {
-                        tracing::warn!(error = %Chain(&error), "the search database cannot be opened")
+                        tracing::warn!(error = %Chain(&error), "cannot open the search database")
                     }
                 }
                 tried = None;

@@ -149,7 +149,7 @@ async fn start(
     hand_out_kubeconfigs(folder, &parent, &mut tasks.roles)?;
     let (made, changed) = (prepared.created, prepared.changed);
     say(format!(
-        "{:>8}  {} running ({made} objects made, {changed} changed)",
+        "{:>8}  {} running ({made} objects created, {changed} updated)",
         shown(begin.elapsed()),
         running(&config.without)
     ))?;
@@ -307,7 +307,7 @@ fn replace_keys(
             .join(plane::KEYS)
             .join(Pki::retire_service_account_key(&keys()?)?);
         say(format!(
-            "a new key signs service-account tokens: those of the old one hold until a start without {}",
+            "a new key signs service account tokens: tokens of the old key stay valid until a start without {}",
             retired.display()
         ))?;
     }
@@ -318,13 +318,13 @@ fn replace_keys(
 fn told(step: Step) -> &'static str {
     match step {
         Step::Announce => {
-            "a new certificate authority is announced: it signs in 30 days, or from the next start with --rotate-ca"
+            "a new CA is announced: it starts signing in 30 days, or at the next start with --rotate-ca"
         }
         Step::Succeed => {
-            "the new certificate authority signs: the old one is trusted until 60 days after the announcement, or the next \
-             start with --rotate-ca"
+            "the new CA is signing: the old one is trusted until 60 days after the announcement, or the next start \
+             with --rotate-ca"
         }
-        Step::Forget => "the old certificate authority is trusted no longer",
+        Step::Forget => "the old CA is no longer trusted",
     }
 }
 
@@ -363,6 +363,7 @@ fn print_next_steps(
     let kubeconfig = folder.kubeconfig();
     let (kubeconfig, data_dir) = (kubeconfig.display(), folder.root().display());
     writeln!(out, "\nTry next, in another terminal:")?;
+    writeln!(out, "  tombolo status --data-dir {data_dir}")?;
     writeln!(out, "  kubectl --kubeconfig {kubeconfig} get mcls,subs,desc -A")?;
     writeln!(
         out,
@@ -382,7 +383,10 @@ fn print_next_steps(
             "  tombolo kubeconfig --search --data-dir {data_dir} > s && kubectl --kubeconfig s get deployments -A"
         )?;
     }
-    writeln!(out, "Ctrl-C stops everything; the next start finds it as it was.")
+    writeln!(
+        out,
+        "Ctrl-C stops everything; the data is kept for the next start."
+    )
 }
 
 /// The bootstrap token of the simulated members: the one that is there, or a new one.

@@ -2,12 +2,14 @@
 
 use std::io::Write;
 
+use api::feed::Feed;
 use kubeio::{Client, Patch};
 use machinery::meta;
 use machinery::patch::merge_diff;
 use serde_json::Value;
 
 use crate::error::Failures;
+use crate::history::Recorder;
 use crate::output::print_objects;
 use crate::resolve::{SHADOW, by_kind};
 use crate::subscription::Subscribe;
@@ -57,9 +59,20 @@ pub async fn apply(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let all = wanted(hub, sources).await?;
+    let history = if options.trial == Trial::No {
+        let feeds: Vec<Feed> = all
+            .iter()
+            .flatten()
+            .map(|it| Feed::of_object(&it.object))
+            .collect();
+        Recorder::start(hub, subscribe.map(|it| &it.name), &feeds).await
+    } else {
+        Recorder::default()
+    };
     let mut report = Report::new(hub, options, out);
     let Some(subscribe) = subscribe else {
         report.write_all(all, Some(tracking)).await?;
+        history.record(hub).await;
         return report.end();
     };
     let feeds = subscribe.feeds(all.iter().flatten())?;
@@ -76,6 +89,7 @@ pub async fn apply(
             subscribe.name.to_string()
         )))
     };
+    history.record(hub).await;
     report.take(&subscribe.title(), outcome)?;
     report.end()
 }

@@ -8,38 +8,61 @@ use api::proxies::SOCKETS;
 use jiff::Timestamp;
 use kubeio::ListOptions;
 use machinery::meta;
+use machinery::selector::LabelSelector;
 use machinery::table::human_duration;
 use serde_json::Value;
 
+use crate::error::Failures;
 use crate::output::{print_objects, print_table};
-use crate::{Error, Format, Hub};
+use crate::resolve::Named;
+use crate::{Error, Existing, Format, Hub, Words, words};
 
-/// Prints all clusters; `now` is what their last heartbeat is compared with.
+/// Which clusters are printed, and how.
+#[derive(Debug, Clone, Default)]
+pub struct ClusterListing {
+    /// A label selector; empty for all.
+    pub selector: String,
+    /// Whether a table has a last column with the labels.
+    pub show_labels: bool,
+    /// The output format.
+    pub format: Format,
+}
+
+async fn list(hub: &Hub, selector: &str) -> Result<Vec<Value>, Error> {
+    LabelSelector::parse(selector)
+        .map_err(|error| Error::Usage(format!("--selector {selector:?}: {error}")))?;
+    let options = ListOptions::labels(selector);
+    let listed = hub.client.list_all(&MANAGED_CLUSTERS, None, &options).await;
+    let mut clusters = listed.map_err(Error::hub("cannot list the clusters"))?.items;
+    // The server's order is that of the generated namespaces.
+    clusters.sort_by(|a, b| meta::name(a).cmp(meta::name(b)));
+    Ok(clusters)
+}
+
+/// Prints the member clusters; `now` is what their last heartbeat is compared with.
 ///
 /// # Errors
-/// [`Error`] if the hub does not answer.
+/// [`Error`] if the selector is invalid or the hub does not respond.
 pub async fn clusters(
     hub: &Hub,
-    format: &Format,
+    listing: &ClusterListing,
     now: Timestamp,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let listed = hub
-        .client
-        .list_all(&MANAGED_CLUSTERS, None, &ListOptions::default())
-        .await
-        .map_err(Error::hub("the clusters cannot be listed"))?;
+    let (clusters, format) = (list(hub, &listing.selector).await?, &listing.format);
     match format {
         Format::Json | Format::Yaml | Format::Name | Format::JsonPath(_) | Format::Columns(_) => {
-            return print_objects(out, format, listed.items, false);
+            return print_objects(out, format, clusters, false);
         }
         Format::Table | Format::Wide => {}
     }
-    if listed.items.is_empty() {
-        writeln!(out, "No clusters yet: `tombolo join` says how one joins")?;
-        return Ok(());
+    if clusters.is_empty() {
+        return Ok(match &*listing.selector {
+            "" => writeln!(out, "No clusters yet: add one with `tombolo join`"),
+            selector => writeln!(out, "No clusters match {selector}"),
+        }?);
     }
-    let header = [
+    let mut header = [
         "NAME",
         "NAMESPACE",
         "READY",
@@ -49,42 +72,78 @@ pub async fn clusters(
         "TUNNEL",
         "HEARTBEAT",
     ]
-    .map(ToOwned::to_owned);
-    let connected = if listed.items.iter().any(uses_tunnel) {
-        connected(hub).await
-    } else {
-        None
-    };
-    let rows: Vec<Vec<String>> = listed
-        .items
+    .map(ToOwned::to_owned)
+    .to_vec();
+    let mut connected = None;
+    if clusters.iter().any(uses_tunnel) {
+        let warn =
+            |error: &kubeio::Error| hub.warn(&format!("cannot list the tunnels: {}", runtime::Chain(error)));
+        connected = tunnels(hub).await.inspect_err(warn).ok();
+    }
+    let mut rows: Vec<Vec<String>> = clusters
         .iter()
-        .map(|cluster| row(cluster, connected.as_ref(), now))
+        .map(|it| row(it, connected.as_ref(), now))
         .collect();
+    if listing.show_labels {
+        header.push("LABELS".to_owned());
+        for (row, cluster) in rows.iter_mut().zip(&clusters) {
+            let labels = meta::labels(cluster).into_iter().flatten();
+            let labels = labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
+            row.push(labels.collect::<Vec<_>>().join(","));
+        }
+    }
     print_table(out, &header, &rows)
 }
 
-fn uses_tunnel(cluster: &Value) -> bool {
+/// Sets and removes labels of the named clusters, or of those that match a selector.
+///
+/// # Errors
+/// [`Error`] before anything is changed if a name is unknown; else those of the clusters that refuse the change.
+pub async fn label_clusters(
+    hub: &Hub,
+    names: &[String],
+    selector: Option<&str>,
+    changes: &Words,
+    existing: Existing,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    if names.is_empty() == selector.is_none() {
+        return Err(Error::Usage(
+            "name the clusters or use --selector, but not both".into(),
+        ));
+    }
+    let all = list(hub, selector.unwrap_or_default()).await?;
+    let chosen: Vec<&Value> = match selector {
+        Some(selector) if all.is_empty() => {
+            return Err(Error::Missing(format!("no clusters match {selector}")));
+        }
+        Some(_) => all.iter().collect(),
+        None => names
+            .iter()
+            .map(|name| named(&all, name))
+            .collect::<Result<_, _>>()?,
+    };
+    let mut failures = Failures::default();
+    for cluster in chosen {
+        let object = Named {
+            resource: MANAGED_CLUSTERS,
+            namespace: Some(meta::namespace(cluster).to_owned()),
+            name: meta::name(cluster).to_owned(),
+        };
+        let outcome = words::change_one(hub, &object, changes, existing, ("labels", "labeled")).await;
+        failures.take(outcome.and_then(|verdict| Ok(writeln!(out, "{} {verdict}", object.title())?)))?;
+    }
+    failures.end()
+}
+
+pub(crate) fn uses_tunnel(cluster: &Value) -> bool {
     cluster["status"]["useSocket"] == true
 }
 
-/// The ids of the clusters that have a tunnel to any peer of the hub now; `None` if the hub does not say.
-async fn connected(hub: &Hub) -> Option<BTreeSet<String>> {
-    match hub.client.list(&SOCKETS, None, &ListOptions::default()).await {
-        Ok(sockets) => Some(
-            sockets
-                .items
-                .iter()
-                .map(|socket| meta::name(socket).to_owned())
-                .collect(),
-        ),
-        Err(error) => {
-            hub.warn(&format!(
-                "the tunnels cannot be listed: {}",
-                runtime::Chain(&error)
-            ));
-            None
-        }
-    }
+/// The ids of the clusters that have a tunnel to any replica of the hub now.
+pub(crate) async fn tunnels(hub: &Hub) -> Result<BTreeSet<String>, kubeio::Error> {
+    let sockets = hub.client.list(&SOCKETS, None, &ListOptions::default()).await?;
+    Ok(sockets.items.iter().map(|it| meta::name(it).to_owned()).collect())
 }
 
 fn row(cluster: &Value, connected: Option<&BTreeSet<String>>, now: Timestamp) -> Vec<String> {
@@ -129,25 +188,24 @@ fn row(cluster: &Value, connected: Option<&BTreeSet<String>>, now: Timestamp) ->
 
 /// The one cluster of a name, `NAMESPACE/NAME` or cluster id.
 pub(crate) async fn find(hub: &Hub, wanted: &str) -> Result<Value, Error> {
-    let listed = hub
-        .client
-        .list_all(&MANAGED_CLUSTERS, None, &ListOptions::default())
-        .await
-        .map_err(Error::hub("the clusters cannot be listed"))?;
-    let fits = |cluster: &Value| {
+    named(&list(hub, "").await?, wanted).cloned()
+}
+
+fn named<'a>(clusters: &'a [Value], wanted: &str) -> Result<&'a Value, Error> {
+    let fits = |cluster: &&Value| {
         let qualified = format!("{}/{}", meta::namespace(cluster), meta::name(cluster));
         meta::name(cluster) == wanted || qualified == wanted || cluster["spec"]["clusterId"] == wanted
     };
-    let mut found = listed.items.into_iter().filter(fits);
+    let mut found = clusters.iter().filter(fits);
     let first = found
         .next()
         .ok_or_else(|| Error::UnknownCluster(wanted.to_owned()))?;
     match found.next() {
         None => Ok(first),
         Some(second) => Err(Error::Usage(format!(
-            "{wanted:?} names several clusters: say {}/{wanted} or {}/{wanted}",
-            meta::namespace(&first),
-            meta::namespace(&second)
+            "several clusters are named {wanted:?}: use {}/{wanted} or {}/{wanted}",
+            meta::namespace(first),
+            meta::namespace(second)
         ))),
     }
 }

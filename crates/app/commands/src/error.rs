@@ -9,12 +9,10 @@ pub enum Error {
     #[error("{0}")]
     Usage(String),
     /// No hub is known.
-    #[error(
-        "no hub is known: start one with `tombolo up`, or name its kubeconfig with --kubeconfig or KUBECONFIG"
-    )]
+    #[error("no hub is configured: start one with `tombolo up`, or set --kubeconfig or KUBECONFIG")]
     NoHub,
     /// A file cannot be read.
-    #[error("{path:?} cannot be read")]
+    #[error("cannot read {path:?}")]
     Read {
         /// Which file.
         path: PathBuf,
@@ -34,9 +32,7 @@ pub enum Error {
     #[error("the hub has no resource type {0:?}: `tombolo api-resources` lists them")]
     UnknownType(String),
     /// The hub knows the kind, and keeps another group's templates under its plural.
-    #[error(
-        "{word:?} can have no templates: the hub keeps {plural} of one API group only, which is {group:?}"
-    )]
+    #[error("cannot create templates of {word:?}: the hub stores {plural} of only one API group, {group:?}")]
     PluralTaken {
         /// What was asked for.
         word: String,
@@ -47,12 +43,13 @@ pub enum Error {
     },
     /// The hub serves no templates.
     #[error(
-        "the hub serves no templates: its API group shadow/v1alpha1 is missing; see that `tombolo hub` (or \
-         clusternet-hub with its gate ShadowAPI) runs and that the APIService v1alpha1.shadow is Available"
+        "the hub serves no templates: the API group shadow/v1alpha1 is missing; check that `tombolo hub` (or \
+         clusternet-hub with the feature gate ShadowAPI) is running and that the APIService v1alpha1.shadow is \
+         Available"
     )]
     NoTemplates,
     /// There is no such cluster.
-    #[error("no cluster is named {0:?}: `tombolo clusters` lists them")]
+    #[error("cluster {0:?} not found: `tombolo clusters` lists them")]
     UnknownCluster(String),
     /// Something that a command needs is not there (yet).
     #[error("{0}")]
@@ -70,7 +67,7 @@ pub enum Error {
         source: kubeio::Error,
     },
     /// What a command prints cannot be written.
-    #[error("the output cannot be written")]
+    #[error("cannot write the output")]
     Output(#[from] std::io::Error),
     /// More than one object failed; each is told of in a line of its own.
     #[error("{}", lines(.0))]

@@ -38,32 +38,24 @@ pub async fn explain(
     format: &Format,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let name = subscription_name(name)?;
-    let namespace = hub.scope.of(&SUBSCRIPTIONS, "")?;
-    let object = hub
-        .client
-        .get(&SUBSCRIPTIONS, namespace, name)
-        .await
-        .map_err(Error::hub(format!(
-            "Subscription {}/{name} cannot be read",
-            namespace.unwrap_or_default()
-        )))?;
+    let object = subscription(hub, name).await?;
+    let (namespace, name) = (Some(meta::namespace(&object)), meta::name(&object));
     let inventory = hub
         .client
         .get_opt(&FEED_INVENTORIES, namespace, name)
         .await
-        .map_err(Error::hub("its FeedInventory cannot be read"))?;
+        .map_err(Error::hub("cannot get its FeedInventory"))?;
     let members = hub
         .client
         .list_all(&MANAGED_CLUSTERS, None, &ListOptions::default())
         .await
-        .map_err(Error::hub("the clusters cannot be listed"))?;
+        .map_err(Error::hub("cannot list the clusters"))?;
     let parts = parts(hub, &object, &members.items).await?;
     let unfit = |why: String| Error::Usage(format!("Subscription {name:?}: {why}"));
     let subscription = Subscription::from_value(&object).map_err(|error| unfit(error.to_string()))?;
     let profile = config.profile(&subscription.scheduler_name).ok_or_else(|| {
         unfit(format!(
-            "spec.schedulerName {:?} is no profile of this scheduler: name its file with --scheduler-config",
+            "spec.schedulerName {:?} is not a profile of the default scheduler configuration: pass --scheduler-config",
             subscription.scheduler_name
         ))
     })?;
@@ -126,14 +118,12 @@ async fn parts(hub: &Hub, subscription: &Value, members: &[Value]) -> Result<BTr
     let all = |items: Vec<Value>| -> Vec<Arc<Value>> { items.into_iter().map(Arc::new).collect() };
     let own = format!("{}={}", labels::SUBSCRIPTION_UID, meta::uid(subscription));
     let bases = hub.client.list_all(&BASES, None, &ListOptions::labels(own)).await;
-    let bases = all(bases.map_err(Error::hub("its Bases cannot be listed"))?.items);
+    let bases = all(bases.map_err(Error::hub("cannot list its Bases"))?.items);
     let (home, everything) = (Some(meta::namespace(subscription)), ListOptions::default());
     let rollouts = match hub.client.list_all(&ROLLOUTS, home, &everything).await {
         // The hub was prepared by a version without them.
         Err(error) if error.is_not_found() => Vec::new(),
-        rollouts => all(rollouts
-            .map_err(Error::hub("its Rollouts cannot be listed"))?
-            .items),
+        rollouts => all(rollouts.map_err(Error::hub("cannot list its Rollouts"))?.items),
     };
     let names = |it: &Arc<Value>| it["spec"]["subscription"] == meta::name(subscription);
     let rollouts: Vec<Arc<Value>> = rollouts.into_iter().filter(names).collect();
@@ -155,22 +145,38 @@ async fn parts(hub: &Hub, subscription: &Value, members: &[Value]) -> Result<BTr
     Ok(parts)
 }
 
-/// The name in `NAME` or `TYPE/NAME`.
-fn subscription_name(text: &str) -> Result<&str, Error> {
-    const TYPES: [&str; 5] = [
+/// The Subscription that `NAME`, `NAMESPACE/NAME` or `subscription/NAME` names.
+pub(crate) async fn subscription(hub: &Hub, text: &str) -> Result<Value, Error> {
+    let (own, name) = subscription_name(text)?;
+    let namespace = hub.scope.of(&SUBSCRIPTIONS, own)?;
+    let title = format!("Subscription {}/{name}", namespace.unwrap_or_default());
+    let found = hub.client.get_opt(&SUBSCRIPTIONS, namespace, name).await;
+    let found = found.map_err(Error::hub(format!("cannot get {title}")))?;
+    found.ok_or_else(|| {
+        Error::Missing(format!(
+            "{title} not found: `tombolo get subscriptions -A` lists them"
+        ))
+    })
+}
+
+/// The namespace, which may be empty, and the name in `NAME`, `NAMESPACE/NAME` or `subscription/NAME`.
+pub(crate) fn subscription_name(text: &str) -> Result<(&str, &str), Error> {
+    const TYPES: [&str; 6] = [
         "sub",
         "subs",
         "subscription",
         "subscriptions",
+        "subscription.apps.clusternet.io",
         "subscriptions.apps.clusternet.io",
     ];
-    match text.split_once('/') {
-        None => Ok(text),
-        Some((kind, name)) if TYPES.contains(&kind.to_lowercase().as_str()) && !name.is_empty() => Ok(name),
-        Some(_) => Err(Error::Usage(format!(
-            "{text:?}: only Subscriptions are explained: NAME or subscription/NAME"
-        ))),
+    let (namespace, name) = text.split_once('/').unwrap_or(("", text));
+    if name.is_empty() || name.contains('/') {
+        return Err(Error::Usage(format!(
+            "invalid Subscription {text:?}: use NAME, NAMESPACE/NAME or subscription/NAME"
+        )));
     }
+    let is_type = TYPES.contains(&namespace.to_lowercase().as_str());
+    Ok((if is_type { "" } else { namespace }, name))
 }
 
 fn table(
@@ -194,7 +200,7 @@ fn table(
     let mut header = vec!["CLUSTER", "BOUND", "VERDICT", "SCORE", "REPLICAS"];
     let has_room = rows.iter().any(|row| !row.room.is_empty());
     if has_room {
-        header.push("ROOM");
+        header.push("CAPACITY");
     }
     if !parts.is_empty() {
         header.extend(["VERSION", "WAVE"]);
@@ -272,7 +278,7 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
         return "It is being deleted.".to_owned();
     }
     if api::change_set::is_frozen(object) {
-        return "It stays where it is, without fail-over, while a change set is incomplete.".to_owned();
+        return "Its placement is frozen, without fail-over, while a change set is incomplete.".to_owned();
     }
     match decision {
         Decision::Bind {
@@ -287,7 +293,9 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
                 "Nothing is about to change.".to_owned()
             };
             for (feed, count) in short {
-                text.push_str(&format!(" No cluster has room for {count} replica(s) of {feed}."));
+                text.push_str(&format!(
+                    " No cluster has capacity for {count} replica(s) of {feed}."
+                ));
             }
             if *is_undivided {
                 text.push_str(&format!(" But {UNDIVIDED}."));
@@ -295,19 +303,19 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
             text
         }
         Decision::Predict(clusters) => format!(
-            "The scheduler asks {} cluster(s) for their room first; what they answer decides.",
+            "The placement depends on the free capacity that {} cluster(s) report to the scheduler.",
             clusters.len()
         ),
         Decision::Unfit { error, kept } => {
             let bound = object["status"]["bindingClusters"].as_array().map_or(0, Vec::len);
             match kept.as_ref().map_or(bound, |kept| kept.clusters().len()) {
                 0 => error.to_string(),
-                left => format!("{error} The present binding to {left} cluster(s) is kept."),
+                left => format!("{error} The current binding to {left} cluster(s) is kept."),
             }
         }
         Decision::Failed(failure) => format!("It cannot be scheduled: {failure}."),
         Decision::Waiting(_) => {
-            "The scheduler waits for its FeedInventory: are its feeds there as templates?".to_owned()
+            "The scheduler is waiting for its FeedInventory: check that every feed has a template.".to_owned()
         }
     }
 }
@@ -315,8 +323,7 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
 /// What is wrong with the content of a Subscription, whatever is decided about its place.
 fn troubles(object: &Value) -> Vec<String> {
     let frozen = meta::annotation(object, annotations::FROZEN_BY).filter(|sets| !sets.is_empty());
-    let frozen =
-        frozen.map(|sets| format!("Its edits wait until all objects of a change set are there: {sets}."));
+    let frozen = frozen.map(|sets| format!("Edits are held until these change sets are complete: {sets}."));
     let message = |kind: &str, status: &str| {
         let mut conditions = object["status"]["conditions"].as_array()?.iter();
         conditions.find(|it| it["type"] == kind && it["status"] == status)?["message"].as_str()
@@ -327,7 +334,7 @@ fn troubles(object: &Value) -> Vec<String> {
         ("Not applied", unapplied),
         ("Not available", unavailable),
         (
-            "Overrides dropped whole, since a path is missing",
+            "Overrides dropped because a path is missing",
             message(reasons::OVERRIDES_DROPPED, "True"),
         ),
         ("Warnings", message(reasons::WARNINGS, "True")),
@@ -382,10 +389,11 @@ mod tests {
     #[test]
     fn a_subscription_is_named_alone_or_with_its_type() {
         for (text, expected) in [
-            ("app", Some("app")),
-            ("subs/app", Some("app")),
-            ("Subscription/app", Some("app")),
-            ("deployment/app", None),
+            ("app", Some(("", "app"))),
+            ("subs/app", Some(("", "app"))),
+            ("Subscription/app", Some(("", "app"))),
+            ("shop/app", Some(("shop", "app"))),
+            ("a/b/c", None),
             ("subs/", None),
         ] {
             assert_eq!(subscription_name(text).ok(), expected, "{text}");
@@ -425,7 +433,7 @@ mod tests {
             troubles(&object),
             [
                 "Not available: a",
-                "Overrides dropped whole, since a path is missing: b",
+                "Overrides dropped because a path is missing: b",
                 "Warnings: c"
             ]
         );
@@ -476,7 +484,10 @@ mod tests {
         let mut out = Vec::new();
         table(&mut out, &subscription, &rows, &none, 2).expect("it is written");
         let text = String::from_utf8_lossy(&out);
-        assert!(text.contains("ROOM\n") && text.contains("7 of web\n"), "{text}");
+        assert!(
+            text.contains("CAPACITY\n") && text.contains("7 of web\n"),
+            "{text}"
+        );
         let document = document(&subscription, &rows, &parts, "Nothing.");
         assert_eq!(document["clusters"][0]["version"], "0d9e42c7");
         assert_eq!(document["clusters"][0]["wave"], "canary");

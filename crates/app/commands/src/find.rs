@@ -301,6 +301,6 @@ pub async fn search_kubeconfig(
     let (kubeconfig, choice) = &hub.source;
     let document = kubeconfig
         .below(choice, &path, cluster.unwrap_or("search"))
-        .map_err(Error::hub("the kubeconfig cannot be copied"))?;
+        .map_err(Error::hub("cannot copy the kubeconfig"))?;
     Ok(write!(out, "{}", codec::yaml::to_string(&document))?)
 }

@@ -99,7 +99,7 @@ impl Hub {
     pub async fn connect(place: &Place, namespaces: Namespaces) -> Result<Self, Error> {
         let files = place.files()?;
         let names: Vec<String> = files.iter().map(|path| path.display().to_string()).collect();
-        let failed = || Error::hub(format!("the kubeconfig {} cannot be used", names.join(":")));
+        let failed = || Error::hub(format!("cannot use kubeconfig {}", names.join(":")));
         let kubeconfig = Kubeconfig::read(&files).map_err(failed())?;
         let target = kubeconfig.choose(&place.choice).await.map_err(failed())?;
         Ok(Self {
@@ -147,7 +147,7 @@ impl Hub {
 
     pub(crate) async fn discover(&self) -> Result<Served, Error> {
         let discovery = self.client.discover().await;
-        let discovery = discovery.map_err(Error::hub("the hub does not say what it serves"))?;
+        let discovery = discovery.map_err(Error::hub("API discovery failed"))?;
         // Without it, as with any group whose server is away, the fleet's own kinds are still there.
         let shadow = self.client.get_path("/apis/shadow/v1alpha1").await;
         Ok(Served::new(discovery.resources, shadow.unwrap_or_default()))

@@ -46,7 +46,7 @@ pub fn import_test(files: &ImportFiles, options: ExplainOptions, out: &mut dyn W
 fn read_some(flag: &str, files: &[Source]) -> Result<Vec<Value>, Error> {
     let objects = read(files)?;
     if objects.is_empty() {
-        return Err(Error::Usage(format!("the files of {flag} hold no object")));
+        return Err(Error::Usage(format!("the files of {flag} contain no objects")));
     }
     Ok(objects)
 }

@@ -62,6 +62,8 @@ pub struct JoinOptions {
     pub parent_url: ParentUrl,
     /// The agent's image, if one was given.
     pub image: Option<String>,
+    /// The labels that its ManagedCluster gets when it registers, as `KEY=VALUE`.
+    pub labels: Vec<String>,
     /// How long the token is valid.
     pub token_lifetime: SignedDuration,
     /// What the hub may deliver to the cluster.
@@ -92,14 +94,21 @@ pub async fn join(
     let token = Token::issue(hub, env, options).await?;
     let mut objects = child(&options.rights);
     objects.push(bootstrap_secret(&token.text, ca.as_deref()));
-    objects.push(agent(&AgentOptions {
+    let mut deployment = agent(&AgentOptions {
         image: options.image.as_deref().unwrap_or("tombolo:latest"),
         parent_url: &options.parent_url.0,
         name: Some(&options.name),
         sync_mode: None,
         replicas: 1,
         has_authority: ca.is_some(),
-    }));
+    });
+    if !options.labels.is_empty()
+        && let Some(serde_json::Value::Array(args)) =
+            deployment.pointer_mut("/spec/template/spec/containers/0/args")
+    {
+        args.extend(["--cluster-labels".into(), options.labels.join(",").into()]);
+    }
+    objects.push(deployment);
     let printed = print(out, &objects).and_then(|()| Ok(out.flush()?));
     if printed.is_err() {
         token.revoke(hub).await?;

@@ -59,17 +59,17 @@ pub async fn leave(
     };
     let left = agent::leave(child, Some(&hub.client), &leaving)
         .await
-        .map_err(|error| Error::Missing(format!("the cluster cannot be asked who it is: {error}")))?;
+        .map_err(|error| Error::Missing(format!("cannot read the cluster's id: {error}")))?;
     for removed in &left.removed {
         writeln!(out, "{removed} removed")?;
     }
     for kept in &left.kept {
-        writeln!(out, "{kept} stays, as the cluster's own")?;
+        writeln!(out, "{kept} kept, no longer managed")?;
     }
     remaining.extend(left.remaining);
     if left.remains_in_parent {
         return Err(Error::Missing(format!(
-            "the hub still knows the cluster, which keeps its id until this is run again; left behind: {}",
+            "the cluster is still registered with the hub and keeps its id; run this command again; left behind: {}",
             remaining.join("; ")
         )));
     }
@@ -89,7 +89,7 @@ pub async fn leave(
             continue;
         };
         if shared && meta::kind(object) == "Namespace" {
-            writeln!(out, "Namespace {SYSTEM_NAMESPACE} stays: others use it")?;
+            writeln!(out, "Namespace {SYSTEM_NAMESPACE} kept: other components use it")?;
             continue;
         }
         let namespace = Some(meta::namespace(object)).filter(|namespace| !namespace.is_empty());
@@ -180,7 +180,7 @@ impl Token {
 /// Reads what `join` put into the cluster, and what its agent kept once it was registered.
 async fn joined(child: &Client) -> Result<Joined, Error> {
     let namespace = Some(SYSTEM_NAMESPACE);
-    let failed = || Error::hub("the cluster does not say who it is");
+    let failed = || Error::hub("cannot read the cluster's id");
     let kept = child
         .get_opt(&k8s::SECRETS, namespace, PARENT_CLUSTER_SECRET)
         .await;
@@ -220,7 +220,7 @@ fn from_objects(kept: Option<&Value>, bootstrap: Option<&Value>, agent: Option<&
 /// Nobody may join again with a token that was made for this cluster: neither with those that carry its name nor with
 /// the one that it holds.
 async fn forget_tokens(hub: &Hub, joined: &Joined, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-    let failed = || Error::hub("the cluster's bootstrap tokens cannot be removed");
+    let failed = || Error::hub("cannot delete the cluster's bootstrap tokens");
     let namespace = Some(TOKENS_NAMESPACE);
     let mut doomed = Vec::new();
     if let Some(name) = &joined.name
@@ -279,7 +279,7 @@ async fn may_bear(hub: &Hub, name: &str, id: Option<&str>) -> Result<bool, Error
         .client
         .list_all(&MANAGED_CLUSTERS, None, &named)
         .await
-        .map_err(Error::hub("the clusters cannot be listed"))?
+        .map_err(Error::hub("cannot list the clusters"))?
         .items;
     Ok(bearers.is_empty() || bearers.iter().any(|it| it["spec"]["clusterId"].as_str() == id))
 }
@@ -291,14 +291,14 @@ async fn await_end(child: &Client) -> Result<(), Error> {
         let pods = child
             .list_all(&k8s::PODS, Some(SYSTEM_NAMESPACE), &selector)
             .await
-            .map_err(Error::hub("the agent's pods cannot be listed"))?;
+            .map_err(Error::hub("cannot list the agent's pods"))?;
         if pods.items.is_empty() {
             return Ok(());
         }
         tokio::time::sleep(END_PAUSE).await;
     }
     Err(Error::Missing(
-        "the agent's pods do not end: look at them, then try again".into(),
+        "timed out waiting for the agent's pods to terminate: check them, then try again".into(),
     ))
 }
 
@@ -312,7 +312,7 @@ async fn is_shared(child: &Client) -> Result<bool, Error> {
         )
         .await
         .map_err(Error::hub(
-            "the accounts of the system namespace cannot be listed",
+            "cannot list the ServiceAccounts of the system namespace",
         ))?;
     Ok(accounts
         .items

@@ -90,9 +90,8 @@ impl KubectlWords {
             let short = word.starts_with("-s").then_some("-s");
             if let Some(name) = short.or(Some(name).filter(|name| ELSEWHERE.contains(name))) {
                 return Err(Error::Usage(format!(
-                    "{name} stands among kubectl's words, where it does not say which hub is meant: name the hub \
-                     before them, with --kubeconfig, --context or --data-dir, as in `tombolo {command} --kubeconfig \
-                     FILE …`"
+                    "{name} comes after the arguments for kubectl, where it does not select the hub: put \
+                     --kubeconfig, --context or --data-dir first, as in `tombolo {command} --kubeconfig FILE …`"
                 )));
             }
         }
@@ -105,7 +104,7 @@ async fn run(mut command: Command, kubectl: &str) -> Result<u8, Error> {
     let status = match ended {
         Ok(Ok(status)) => status,
         Ok(Err(source)) => return Err(missing(kubectl, &source)),
-        Err(error) => return Err(Error::Missing(format!("kubectl was not waited for: {error}"))),
+        Err(error) => return Err(Error::Missing(format!("cannot wait for kubectl: {error}"))),
     };
     // Ended by a signal: as shells say it.
     let code = status.code().or_else(|| Some(128 + status.signal()?));
@@ -114,7 +113,7 @@ async fn run(mut command: Command, kubectl: &str) -> Result<u8, Error> {
 
 fn missing(kubectl: &str, source: &std::io::Error) -> Error {
     Error::Missing(format!(
-        "{kubectl:?} cannot be started: {source}; install kubectl, or name it with --kubectl or TOMBOLO_KUBECTL"
+        "cannot run {kubectl:?}: {source}; install kubectl, or set --kubectl or TOMBOLO_KUBECTL"
     ))
 }
 

@@ -83,8 +83,8 @@ async fn request(client: &Client, node: &str, env: &Env) -> Result<Identity, Box
     let issued = tokio::time::timeout(SIGNING_DEADLINE, pending.issued(client, env)).await;
     issued.map_err(|_| {
         format!(
-            "CertificateSigningRequest {} was not signed within {SIGNING_DEADLINE:?}; for a `tombolo up`, name its \
-             folder with --data-dir",
+            "CertificateSigningRequest {} was not signed within {SIGNING_DEADLINE:?}; if the hub is `tombolo up`, \
+             pass its --data-dir",
             pending.name
         )
     })?

@@ -1,16 +1,19 @@
 //! `rollout`: how far a Rollout is, and what people tell it.
 
 use std::io::Write;
+use std::sync::Arc;
 
 use api::annotations::{RETRY, UNDO};
+use api::apps::SUBSCRIPTIONS;
 use api::reasons;
 use api::rollouts::{ROLLOUTS, RolloutPhase};
-use kubeio::{Patch, WatchOptions};
+use jiff::Timestamp;
+use kubeio::{ListOptions, Patch, WatchOptions};
 use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::output::{plain, print_objects, print_table};
-use crate::{Error, Format, Hub};
+use crate::{Error, Format, Hub, explain, history};
 
 /// Whether to stay until a Rollout has come to an end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,8 +31,8 @@ pub enum Order {
     Pause,
     /// It is to go on.
     Resume,
-    /// All are to go back to the version before.
-    Undo,
+    /// Roll back to the previous version, or to this revision of a Subscription's history.
+    Undo(Option<u64>),
     /// The version that failed is to go out again.
     Retry,
 }
@@ -45,7 +48,7 @@ pub async fn rollout_status(
     format: &Format,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let mut rollout = read(hub, name).await?;
+    let mut rollout = find(hub, name).await?.rollout()?;
     let is_table = matches!(format, Format::Table | Format::Wide);
     let mut said = String::new();
     while follow == Follow::ToTheEnd && !is_over(&rollout) {
@@ -55,7 +58,7 @@ pub async fn rollout_status(
             out.flush()?;
             said = now;
         }
-        rollout = next(hub, name, &rollout).await?;
+        rollout = next(hub, &rollout).await?;
     }
     let title = summary(&rollout);
     let bad = failure(&rollout);
@@ -80,40 +83,108 @@ pub async fn rollout_order(
     order: Order,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let rollout = read(hub, name).await?;
+    let rollout = match (find(hub, name).await?, order) {
+        (Found::Subscription(subscription), Order::Undo(to)) => {
+            return history::undo(hub, &subscription, to, out).await;
+        }
+        (found, _) => found.rollout()?,
+    };
+    let name = meta::name(&rollout);
     let (patch, done) = order_patch(&rollout, order)?;
     hub.client
         .patch(
             &ROLLOUTS,
-            hub.scope.of(&ROLLOUTS, "")?,
+            Some(meta::namespace(&rollout)),
             name,
             None,
             Patch::Merge,
             &patch,
         )
         .await
-        .map_err(Error::hub(format!("Rollout {name} cannot be changed")))?;
+        .map_err(Error::hub(format!("cannot update Rollout {name}")))?;
     Ok(writeln!(out, "rollout.apps.tombolo.io/{name} {done}")?)
 }
 
-async fn read(hub: &Hub, name: &str) -> Result<Value, Error> {
-    let namespace = hub.scope.of(&ROLLOUTS, "")?;
-    let title = format!("Rollout {}/{name}", namespace.unwrap_or_default());
-    hub.client
-        .get(&ROLLOUTS, namespace, name)
+/// Prints the revisions of a Subscription that has no Rollout.
+///
+/// # Errors
+/// [`Error`] if there is no such Subscription, or it has no history.
+pub async fn rollout_history(
+    hub: &Hub,
+    name: &str,
+    format: &Format,
+    now: Timestamp,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    match find(hub, name).await? {
+        Found::Subscription(subscription) => history::print(hub, &subscription, format, now, out).await,
+        Found::Rollout(rollout) => Err(Error::Missing(format!(
+            "Rollout {0} keeps versions instead of a history: `tombolo rollout status {0}` shows them",
+            meta::name(&rollout)
+        ))),
+    }
+}
+
+/// What a name on the command line stands for.
+enum Found {
+    /// The Rollout of that name, or the one in charge of the Subscription of that name.
+    Rollout(Value),
+    /// A Subscription without a Rollout.
+    Subscription(Value),
+}
+
+impl Found {
+    fn rollout(self) -> Result<Value, Error> {
+        match self {
+            Self::Rollout(rollout) => Ok(rollout),
+            Self::Subscription(it) => Err(Error::Missing(format!(
+                "Subscription {0}/{1} has no Rollout: `tombolo status {0}/{1}` shows its state",
+                meta::namespace(&it),
+                meta::name(&it)
+            ))),
+        }
+    }
+}
+
+async fn find(hub: &Hub, text: &str) -> Result<Found, Error> {
+    let (own, name) = explain::subscription_name(text.strip_prefix("rollout/").unwrap_or(text))?;
+    let namespace = hub.scope.of(&ROLLOUTS, own)?;
+    let title = format!("{}/{name}", namespace.unwrap_or_default());
+    match hub.client.get(&ROLLOUTS, namespace, name).await {
+        Ok(rollout) => return Ok(Found::Rollout(rollout)),
+        Err(error) if error.is_not_found() => {}
+        Err(error) => return Err(Error::hub(format!("cannot get Rollout {title}"))(error)),
+    }
+    let subscription = hub.client.get_opt(&SUBSCRIPTIONS, namespace, name).await;
+    let subscription = subscription
+        .map_err(Error::hub(format!("cannot get Subscription {title}")))?
+        .ok_or_else(|| Error::Missing(format!("Rollout or Subscription {title} not found")))?;
+    let all = match hub
+        .client
+        .list_all(&ROLLOUTS, namespace, &ListOptions::default())
         .await
-        .map_err(Error::hub(format!("{title} cannot be read")))
+    {
+        // The hub has no CRD for them.
+        Err(error) if error.is_not_found() => Vec::new(),
+        listed => listed.map_err(Error::hub("cannot list Rollouts"))?.items,
+    };
+    let own = all.into_iter().filter(|it| it["spec"]["subscription"] == name);
+    let own: Vec<Arc<Value>> = own.map(Arc::new).collect();
+    Ok(match distribution::rollout::in_charge(&own) {
+        Some(rollout) => Found::Rollout(Value::clone(rollout)),
+        None => Found::Subscription(subscription),
+    })
 }
 
 /// A Rollout's next state, when there is one.
-async fn next(hub: &Hub, name: &str, rollout: &Value) -> Result<Value, Error> {
+async fn next(hub: &Hub, rollout: &Value) -> Result<Value, Error> {
+    let (namespace, name) = (Some(meta::namespace(rollout)), meta::name(rollout));
     let options = WatchOptions {
         field_selector: format!("metadata.name={name}"),
         resource_version: meta::resource_version(rollout).to_owned(),
         ..WatchOptions::default()
     };
-    let lost = || Error::hub(format!("Rollout {name} cannot be watched"));
-    let namespace = hub.scope.of(&ROLLOUTS, "")?;
+    let lost = || Error::hub(format!("cannot watch Rollout {name}"));
     let mut changes = hub
         .client
         .watch(&ROLLOUTS, namespace, &options)
@@ -122,7 +193,7 @@ async fn next(hub: &Hub, name: &str, rollout: &Value) -> Result<Value, Error> {
     // Whatever it is that comes, or if the watch ends: what counts is how things are then.
     match changes.next().await {
         Some(Err(error)) if !error.is_expired() => Err(lost()(error)),
-        Some(_) | None => read(hub, name).await,
+        Some(_) | None => hub.client.get(&ROLLOUTS, namespace, name).await.map_err(lost()),
     }
 }
 
@@ -141,15 +212,16 @@ fn failure(rollout: &Value) -> Option<String> {
     let name = meta::name(rollout);
     match phase(rollout)? {
         RolloutPhase::Failed => Some(format!(
-            "Rollout {name} failed; `tombolo rollout retry {name}` tries again, `tombolo rollout undo {name}` goes back"
+            "Rollout {name} failed; retry with `tombolo rollout retry {name}`, or roll back with `tombolo rollout \
+             undo {name}`"
         )),
         RolloutPhase::RollingBack | RolloutPhase::RolledBack => Some(format!(
-            "Rollout {name} failed and went back; change the content, or try again with `tombolo rollout retry {name}`"
+            "Rollout {name} was rolled back; fix the templates, or retry with `tombolo rollout retry {name}`"
         )),
         RolloutPhase::Progressing | RolloutPhase::Paused | RolloutPhase::Complete => {
             blocked(rollout).map(|why| {
                 format!(
-                    "Rollout {name} does not go on, the newest content cannot go out: {}",
+                    "Rollout {name} is blocked, the latest version cannot be delivered: {}",
                     plain(why)
                 )
             })
@@ -185,7 +257,9 @@ fn summary(rollout: &Value) -> String {
 }
 
 fn message<'a>(rollout: &'a Value, kind: &str) -> &'a str {
-    condition(rollout, kind).map_or("nobody has looked at it yet", |it| text(it, "message"))
+    condition(rollout, kind).map_or("the controllers have not processed it yet", |it| {
+        text(it, "message")
+    })
 }
 
 /// The waves, and what failed.
@@ -211,10 +285,10 @@ fn table(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Error> {
             let mut row = vec![text(wave, "name").to_owned()];
             row.extend(numbers.map(|field| wave[field].as_i64().unwrap_or(0).to_string()));
             let state = match (&wave["startedAt"], &wave["completedAt"]) {
-                (_, Value::String(_)) => "through",
-                (Value::String(_), _) => "on",
-                (_, _) if is_complete => "through",
-                (_, _) => "waits",
+                (_, Value::String(_)) => "Complete",
+                (Value::String(_), _) => "Progressing",
+                (_, _) if is_complete => "Complete",
+                (_, _) => "Pending",
             };
             row.push(state.to_owned());
             row
@@ -237,9 +311,12 @@ fn order_patch(rollout: &Value, order: Order) -> Result<(Value, &'static str), E
     match order {
         Order::Pause => Ok((json!({"spec": {"paused": true}}), "paused")),
         Order::Resume => Ok((json!({"spec": {"paused": null}}), "resumed")),
-        Order::Undo => {
+        Order::Undo(Some(_)) => Err(nothing(
+            "--to-revision is only for a Subscription without a Rollout",
+        )),
+        Order::Undo(None) => {
             if target.is_null() {
-                return Err(nothing("nothing has gone out yet"));
+                return Err(nothing("no version has been rolled out yet"));
             }
             let back = if status["stableVersion"] == *target {
                 "previousVersion"
@@ -247,20 +324,20 @@ fn order_patch(rollout: &Value, order: Order) -> Result<(Value, &'static str), E
                 "stableVersion"
             };
             if status[back].is_null() {
-                return Err(nothing("there is no version before this one to go back to"));
+                return Err(nothing("there is no earlier version to roll back to"));
             }
             if status["failedVersion"] == *target && status["phase"] != "Failed" {
-                return Err(nothing("it is going back already, or is back"));
+                return Err(nothing("it is already rolling back or rolled back"));
             }
             let annotations = json!({UNDO: target, RETRY: null});
             Ok((json!({"metadata": {"annotations": annotations}}), "undone"))
         }
         Order::Retry => {
             if status["failedVersion"].is_null() || status["failedVersion"] != *target {
-                return Err(nothing("what it brings out has not failed"));
+                return Err(nothing("its current version has not failed"));
             }
             let annotations = json!({RETRY: target, UNDO: null});
-            Ok((json!({"metadata": {"annotations": annotations}}), "tried again"))
+            Ok((json!({"metadata": {"annotations": annotations}}), "retried"))
         }
     }
 }
@@ -278,51 +355,55 @@ mod tests {
         for (order, status, expected) in [
             (Order::Pause, json!({}), "paused"),
             (Order::Resume, json!({}), "resumed"),
-            (Order::Undo, json!({}), "Rollout web: nothing has gone out yet"),
             (
-                Order::Undo,
-                json!({"targetVersion": "b"}),
-                "Rollout web: there is no version before this one to go back to",
+                Order::Undo(None),
+                json!({}),
+                "Rollout web: no version has been rolled out yet",
             ),
             (
-                Order::Undo,
+                Order::Undo(None),
+                json!({"targetVersion": "b"}),
+                "Rollout web: there is no earlier version to roll back to",
+            ),
+            (
+                Order::Undo(None),
                 json!({"targetVersion": "b", "stableVersion": "a"}),
                 "undone",
             ),
             (
-                Order::Undo,
+                Order::Undo(None),
                 json!({"targetVersion": "b", "stableVersion": "b"}),
-                "Rollout web: there is no version before this one to go back to",
+                "Rollout web: there is no earlier version to roll back to",
             ),
             (
-                Order::Undo,
+                Order::Undo(None),
                 json!({"targetVersion": "b", "stableVersion": "b", "previousVersion": "a"}),
                 "undone",
             ),
             (
-                Order::Undo,
+                Order::Undo(None),
                 json!({"phase": "Failed", "targetVersion": "b", "failedVersion": "b", "stableVersion": "a"}),
                 "undone",
             ),
             (
-                Order::Undo,
+                Order::Undo(None),
                 json!({"phase": "RolledBack", "targetVersion": "b", "failedVersion": "b", "stableVersion": "a"}),
-                "Rollout web: it is going back already, or is back",
+                "Rollout web: it is already rolling back or rolled back",
             ),
             (
                 Order::Retry,
                 json!({"targetVersion": "b"}),
-                "Rollout web: what it brings out has not failed",
+                "Rollout web: its current version has not failed",
             ),
             (
                 Order::Retry,
                 json!({"targetVersion": "b", "failedVersion": "a"}),
-                "Rollout web: what it brings out has not failed",
+                "Rollout web: its current version has not failed",
             ),
             (
                 Order::Retry,
                 json!({"targetVersion": "b", "failedVersion": "b"}),
-                "tried again",
+                "retried",
             ),
         ] {
             let said = match order_patch(&rollout(status.clone()), order) {
@@ -358,8 +439,8 @@ mod tests {
             String::from_utf8(out).unwrap(),
             "target 01234567, stable abcdefgh, failed 01234567\n\
              WAVE     CLUSTERS   UPDATED   AVAILABLE   FAILED   UNREACHABLE   STATE\n\
-             canary   1          0         0           1        0             on\n\
-             rest     2          0         0           0        1             waits\n\
+             canary   1          0         0           1        0             Progressing\n\
+             rest     2          0         0           0        1             Pending\n\
              edge-7: Deployment shop/web is not available^[[2J\n"
         );
         assert_eq!(

@@ -48,6 +48,11 @@ impl Scope {
         }
     }
 
+    /// The context's namespace.
+    pub(crate) fn usual(&self) -> &str {
+        &self.usual
+    }
+
     /// The namespace in which objects are listed; `None` for all.
     pub(crate) fn listed(&self, resource: &ApiResource) -> Option<&str> {
         match &self.said {

@@ -14,7 +14,7 @@ pub async fn version(hub: &Hub, client: &str, out: &mut (dyn Write + Send)) -> R
         .client
         .get_path("/version")
         .await
-        .map_err(Error::hub("the hub does not say its version"))?;
+        .map_err(Error::hub("cannot get the hub's version"))?;
     let version = answer["gitVersion"].as_str().unwrap_or("unknown");
     writeln!(out, "Server Version: {version}")?;
     Ok(())

@@ -117,7 +117,7 @@ async fn change(
     failures.end()
 }
 
-async fn change_one<'a>(
+pub(crate) async fn change_one<'a>(
     hub: &Hub,
     object: &Named,
     words: &Words,

@@ -21,13 +21,13 @@ use crate::status::Status;
 /// Who applies in a cluster.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum SyncModeArg {
-    /// The agent.
+    /// The agent applies objects.
     #[value(name = "Pull")]
     Pull,
-    /// The parent.
+    /// The hub applies objects.
     #[value(name = "Push")]
     Push,
-    /// The parent where it may, else the agent.
+    /// The hub if the feature gate AppPusher is on, otherwise the agent.
     #[value(name = "Dual")]
     Dual,
 }
@@ -59,19 +59,18 @@ pub struct AgentArgs {
     pub log: LogArgs,
     #[command(flatten)]
     status: StatusArgs,
-    /// Of several agents of one cluster, the one that holds the Lease works. Always so: the UID of that Lease is the
-    /// cluster's id. `false` is refused.
+    /// Leader election is always on, because the UID of the Lease is the cluster's id. `false` is rejected.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     leader_elect: bool,
     #[command(flatten)]
     lease: LeaseArgs,
-    /// How many requests a second the parent may send when it applies.
+    /// The QPS limit of the hub's requests to this cluster in Push mode.
     #[arg(long, value_name = "NUMBER", default_value_t = 50.0)]
     kube_api_qps: f64,
-    /// How many at once.
+    /// The burst limit of those requests.
     #[arg(long, value_name = "NUMBER", default_value_t = 100)]
     kube_api_burst: i32,
-    /// The parent's API server.
+    /// The URL of the hub's API server.
     #[arg(
         long,
         value_name = "URL",
@@ -79,7 +78,7 @@ pub struct AgentArgs {
         required_unless_present = "join_file"
     )]
     cluster_reg_parent_url: Option<String>,
-    /// What to register with: a bootstrap token (`abcdef.0123456789abcdef`) or a service account's token.
+    /// The token to register with: a bootstrap token (`abcdef.0123456789abcdef`) or a service account token.
     #[arg(
         long,
         value_name = "TOKEN",
@@ -88,7 +87,7 @@ pub struct AgentArgs {
         required_unless_present = "join_file"
     )]
     cluster_reg_token: Option<String>,
-    /// The parent's CA certificate, PEM; a CA that the parent announces is trusted too [default: the system's].
+    /// The hub's CA certificate (PEM). A new CA that the hub announces is trusted too [default: the system's].
     #[arg(long, value_name = "FILE", env = "TOMBOLO_CLUSTER_REG_PARENT_CA")]
     cluster_reg_parent_ca: Option<PathBuf>,
     /// The cluster's name [default: generated].
@@ -97,22 +96,22 @@ pub struct AgentArgs {
     /// The prefix of a generated name.
     #[arg(long, default_value = "clusternet-cluster")]
     cluster_reg_name_prefix: String,
-    /// The namespace to ask for on the parent [default: generated].
+    /// The cluster's namespace on the hub [default: generated].
     #[arg(long, value_name = "NAME")]
     cluster_reg_namespace: Option<String>,
-    /// What kind of cluster it is.
+    /// The cluster's type, recorded in its ManagedCluster.
     #[arg(long, default_value = "StandardCluster")]
     cluster_reg_type: String,
-    /// Who applies, to begin with: the agent (Pull), the parent (Push), or the parent where it may and else the agent
-    /// (Dual). Later the ManagedCluster's spec.syncMode counts. Push needs `--feature-gates AppPusher=true`.
+    /// The initial sync mode; later the ManagedCluster's spec.syncMode decides. Push needs `--feature-gates
+    /// AppPusher=true`.
     #[arg(long, value_enum, default_value = "Pull", ignore_case = true)]
     cluster_sync_mode: SyncModeArg,
-    /// Labels of the cluster, KEY=VALUE separated by commas. What is none is left out, with a warning.
+    /// Labels that the cluster registers with, KEY=VALUE separated by commas. Invalid ones are skipped with a warning.
     #[arg(long, default_value = "")]
     cluster_labels: String,
-    /// How long the tokens last with which the agent works on the parent, such as 24h. It asks for them itself, renews
-    /// each at half of its time, and the parent puts the one away that never ends. An agent that is away for longer needs a
-    /// bootstrap token again. 0s keeps the one that never ends.
+    /// The lifetime of the agent's tokens for the hub, such as 24h. The agent renews each at half its lifetime, and the
+    /// hub revokes the non-expiring token. An agent that is offline for longer needs a new bootstrap token. 0s keeps
+    /// the non-expiring token.
     #[arg(
         long,
         default_value = "720h",
@@ -120,21 +119,20 @@ pub struct AgentArgs {
         env = "TOMBOLO_CLUSTER_TOKEN_LIFETIME"
     )]
     cluster_token_lifetime: String,
-    /// How often the status goes to the parent, such as 3m.
+    /// How often the cluster's status is reported to the hub, such as 3m.
     #[arg(long, default_value = "3m")]
     cluster_status_update_frequency: String,
     /// How often the status is collected, such as 20s.
     #[arg(long, default_value = "20s")]
     cluster_status_collect_frequency: String,
-    /// Node labels are taken over when this share of the nodes has them.
+    /// Copy a node label to the ManagedCluster when this fraction of the nodes has it.
     #[arg(long, default_value_t = 0.8)]
     labels_aggregate_threshold: f64,
-    /// Prefixes of node labels that are taken over, separated by commas.
+    /// Prefixes of the node labels to copy, separated by commas.
     #[arg(long, default_value = "node.clusternet.io/", value_delimiter = ',')]
     labels_aggregate_prefix: Vec<String>,
-    /// What can be reached through the tunnel besides the cluster's API server and predictor, such as
-    /// grafana.monitoring:3000, separated by commas; * for all that the agent reaches. TLS is verified by the cluster's
-    /// CA.
+    /// Addresses that the hub may reach through the tunnel besides the API server and the predictor, such as
+    /// grafana.monitoring:3000, separated by commas; * allows all. TLS is verified with the cluster's CA.
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -142,27 +140,27 @@ pub struct AgentArgs {
         env = "TOMBOLO_TUNNEL_TARGETS"
     )]
     tunnel_targets: Vec<String>,
-    /// The services' addresses, told to the parent if no pod of the control plane says them.
+    /// The Service CIDR to report if it cannot be read from the control plane's pods.
     #[arg(long, value_name = "CIDR", env = "SERVICE_CIDR")]
     service_cidr: Option<String>,
-    /// The pods' addresses, likewise.
+    /// The pod CIDR to report if it cannot be read from the control plane's pods.
     #[arg(long, value_name = "CIDR", env = "CLUSTER_CIDR")]
     cluster_cidr: Option<String>,
-    /// What is switched on or off, NAME=true|false separated by commas: SocketConnection (the tunnel), AppPusher (the
-    /// parent may apply), Recovery (undo drift, report the objects' status), Predictor, MultiClusterService (what
-    /// ServiceExports name is exported).
+    /// Feature gates, NAME=true|false separated by commas: SocketConnection (the tunnel), AppPusher (the hub may apply
+    /// objects), Recovery (revert drift and report object status), Predictor, MultiClusterService (export the Services
+    /// that ServiceExports name).
     #[arg(long, default_value = "", env = "TOMBOLO_FEATURE_GATES")]
     feature_gates: String,
-    /// Where a predictor answers that is to be asked instead of the built-in one, an http or https URL.
+    /// The http or https URL of a predictor to use instead of the built-in one.
     #[arg(long, value_name = "URL", default_value = "", env = "TOMBOLO_PREDICTOR_ADDR")]
     predictor_addr: String,
-    /// The scheduler may ask that predictor without the tunnel.
+    /// Let the scheduler call that predictor directly, without the tunnel.
     #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     predictor_direct_access: bool,
-    /// The port by which the built-in predictor is known in the tunnel. Nothing listens on it.
+    /// The port that identifies the built-in predictor in the tunnel. Nothing listens on it.
     #[arg(long, default_value_t = 8080)]
     predictor_port: u16,
-    /// Reads usage from metrics.k8s.io.
+    /// Report resource usage from metrics.k8s.io.
     #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     use_metrics_server: bool,
     #[command(flatten, next_help_heading = "Helm")]
@@ -238,7 +236,7 @@ async fn member_client(args: &AgentArgs) -> anyhow::Result<Client> {
 pub fn agent_config(args: &AgentArgs, env: &Env) -> anyhow::Result<::agent::Config> {
     if !args.leader_elect {
         bail!(
-            "--leader-elect=false: an agent works under its Lease, whose UID is the cluster's id; leave the flag out"
+            "--leader-elect=false is not supported: the UID of the agent's Lease is the cluster's id; remove the flag"
         );
     }
     let mut config = ::agent::Config::new(
@@ -261,7 +259,7 @@ pub fn agent_config(args: &AgentArgs, env: &Env) -> anyhow::Result<::agent::Conf
     config.sync_mode = args.cluster_sync_mode.into();
     let (labels, problems) = labels(&args.cluster_labels);
     for problem in problems {
-        tracing::warn!(problem, "a label of --cluster-labels is left out");
+        tracing::warn!(problem, "skipping an invalid label in --cluster-labels");
     }
     config.cluster_labels = labels;
     config.gates = ::agent::Gates::parse(&args.feature_gates)?;

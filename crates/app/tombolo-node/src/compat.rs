@@ -53,7 +53,7 @@ pub const IDLE: &[Idle] = &[
             ("tls-private-key-file", Value),
             ("tls-sni-cert-key", Value),
         ],
-        "it makes its serving certificate itself",
+        "it generates its own serving certificate",
     ),
     everywhere(
         &[("tls-cipher-suites", Value), ("tls-min-version", Value)],
@@ -66,11 +66,11 @@ pub const IDLE: &[Idle] = &[
             ("permit-address-sharing", Nothing),
             ("permit-port-sharing", Nothing),
         ],
-        "how connections are taken is fixed",
+        "the listener's settings are fixed",
     ),
     everywhere(
         &[("contention-profiling", Nothing), ("profiling", Nothing)],
-        "it serves no profiles",
+        "it has no profiling endpoints",
     ),
     everywhere(
         &[
@@ -89,9 +89,9 @@ pub const IDLE: &[Idle] = &[
             ("log-text-info-buffer-size", Value),
             ("log-text-split-stream", Nothing),
         ],
-        "log lines are written to standard error at once",
+        "logs go to standard error, unbuffered",
     ),
-    everywhere(&[("vmodule", Value)], "parts of the log are chosen with --log"),
+    everywhere(&[("vmodule", Value)], "use --log to filter by module"),
     everywhere(
         &[("leader-elect-resource-lock", Value)],
         "the lock is always a Lease",
@@ -99,7 +99,7 @@ pub const IDLE: &[Idle] = &[
     Idle {
         flags: &[("kube-api-burst", Value), ("kube-api-qps", Value)],
         roles: &["controllers", "hub", "scheduler", "search"],
-        why: "how many requests it may send is the API server's to say (API Priority and Fairness)",
+        why: "the API server limits its request rate (API Priority and Fairness)",
     },
     Idle {
         flags: &[
@@ -111,12 +111,12 @@ pub const IDLE: &[Idle] = &[
             ("leader-elect-retry-period", Value),
         ],
         roles: &["hub"],
-        why: "all hubs serve, none leads",
+        why: "all hub replicas serve requests, without leader election",
     },
     Idle {
         flags: &[("peer-token", Value)],
         roles: &["hub"],
-        why: "hubs know each other by certificates",
+        why: "hub replicas authenticate each other with certificates",
     },
     Idle {
         flags: &[
@@ -137,7 +137,7 @@ pub const IDLE: &[Idle] = &[
             ("requestheader-username-headers", Value),
         ],
         roles: &["hub", "search"],
-        why: "who callers are and what they may do is asked of the parent that --kubeconfig names",
+        why: "authentication and authorization are delegated to the API server of --kubeconfig",
     },
     Idle {
         flags: &[
@@ -152,17 +152,17 @@ pub const IDLE: &[Idle] = &[
             ("enable-priority-and-fairness", Nothing),
         ],
         roles: &["hub", "search"],
-        why: "it writes no audit log of its own; the parent's has every request",
+        why: "it has no audit log; that of the hub cluster's API server records every request",
     },
     Idle {
         flags: &[("enable-tunnel-logging", Nothing)],
         roles: &["agent", "hub"],
-        why: "--log info,tunnel=debug shows what tunnels do",
+        why: "use --log info,tunnel=debug for tunnel logs",
     },
     Idle {
         flags: &[("anonymous-auth-supported", Nothing)],
         roles: &["controllers"],
-        why: "they come to the hub's proxy with their own account",
+        why: "clients authenticate to the hub's proxy with their own service account",
     },
     Idle {
         flags: &[("enable-iptables", Nothing), ("max-requests-in-flight", Value)],

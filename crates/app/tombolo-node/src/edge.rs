@@ -27,22 +27,23 @@ pub struct EdgeArgs {
     /// The name of this node.
     #[arg(long, value_name = "NAME", required = true)]
     node_name: Option<String>,
-    /// The name of its NodePool.
+    /// The name of the node's NodePool.
     #[arg(long, value_name = "NAME", required = true)]
     nodepool_name: Option<String>,
-    /// Its address, at which it serves the pool [default: the one that leads to the API server].
+    /// The node's IP address, at which it serves its pool [default: the source address of connections to the API
+    /// server].
     #[arg(long, value_name = "IP")]
     node_ip: Option<String>,
-    /// `edge` keeps what it reads on disk and serves it offline; `cloud` is for nodes beside the control plane.
+    /// `edge` caches responses on disk and serves them offline; `cloud` is for nodes next to the control plane.
     #[arg(long, value_name = "MODE", default_value = "edge")]
     working_mode: WorkingMode,
     /// The namespace of the ConfigMaps yurt-hub-cfg and leader-hub-POOL.
     #[arg(long, value_name = "NAME", default_value = "kube-system")]
     namespace: String,
-    /// Where certificates and keys are kept.
+    /// The directory for certificates and keys.
     #[arg(long, value_name = "DIR", default_value = "/var/lib/yurthub")]
     root_dir: PathBuf,
-    /// Where the objects that were read are kept.
+    /// The directory of the object cache.
     #[arg(long, value_name = "DIR", default_value = "/etc/kubernetes/cache/")]
     disk_cache_path: PathBuf,
     /// The kubelet's static pod manifests, for OTA upgrades.
@@ -51,11 +52,11 @@ pub struct EdgeArgs {
     /// Minutes between two garbage collections of the cache; 0 means 60.
     #[arg(long, value_name = "MINUTES", default_value_t = 120)]
     gc_frequency: u32,
-    /// A watch that names no timeout lasts between this and twice this.
+    /// A watch without a timeout ends after between one and two times this duration.
     #[arg(long, value_name = "DURATION", default_value = "30m")]
     min_request_timeout: String,
-    /// Further resources that are read through the pool leader, as GROUP/VERSION/RESOURCE separated by commas.
-    /// Services and EndpointSlices always are.
+    /// Additional resources to read through the pool leader, as GROUP/VERSION/RESOURCE separated by commas. Services
+    /// and EndpointSlices always are.
     #[arg(long, value_name = "RESOURCE", value_delimiter = ',', value_parser = pool_scope_resource)]
     pool_scope_resources: Vec<(String, String, String)>,
     /// Its log.
@@ -73,7 +74,7 @@ pub struct EdgeArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Shows whether the proxy on this machine is online, its streams, its queued writes and the pool leader.
+    /// Show whether the proxy on this machine is online, its streams, its queued writes and the pool leader.
     Status(edge_status::EdgeStatusArgs),
 }
 
@@ -102,19 +103,19 @@ struct ServerArgs {
     /// The API servers, as `https://HOST:PORT` separated by commas [default: the server of --kubeconfig].
     #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = server_url)]
     server_addr: Vec<String>,
-    /// Which healthy server gets a request: each in turn, or the first.
+    /// How a healthy server is chosen: round robin, or by priority.
     #[arg(long, value_name = "MODE", default_value = "rr")]
     lb_mode: LbMode,
-    /// Between two probes of a server, and between two renewals of the node's Lease.
+    /// The interval of health probes, and of renewals of the node's Lease.
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     heartbeat_interval_seconds: u32,
-    /// How long a probe may take.
+    /// The timeout of a health probe.
     #[arg(long, value_name = "SECONDS", default_value_t = 2)]
     heartbeat_timeout_seconds: u32,
-    /// Failed probes in a row that make a server unhealthy.
+    /// Consecutive failed probes after which a server is unhealthy.
     #[arg(long, value_name = "N", default_value_t = 3)]
     heartbeat_failed_retry: u32,
-    /// Good probes in a row that make it healthy again.
+    /// Consecutive successful probes after which it is healthy again.
     #[arg(long, value_name = "N", default_value_t = 2)]
     heartbeat_healthy_threshold: u32,
     /// How long the node's Lease is renewed after the kubelet last wrote it.
@@ -133,7 +134,7 @@ struct CredentialArgs {
     /// A kubeconfig with a bootstrap token.
     #[arg(long, value_name = "FILE")]
     bootstrap_file: Option<String>,
-    /// A bootstrap token, in place of that file.
+    /// A bootstrap token, instead of --bootstrap-file.
     #[arg(
         long,
         value_name = "TOKEN",
@@ -144,10 +145,11 @@ struct CredentialArgs {
     /// The hash of the cluster CA's public key, sha256:HEX, as for `kubeadm join`; several are separated by commas.
     #[arg(long, value_name = "HASH", value_delimiter = ',')]
     discovery_token_ca_cert_hash: Vec<String>,
-    /// Trust the CA without such a hash. Whoever knows the token can then pose as the cluster.
+    /// Trust the CA without verifying its hash. Anyone who knows the token can then impersonate the cluster.
     #[arg(long, value_name = "BOOL", default_value_t = false, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     discovery_token_unsafe_skip_ca_verification: bool,
-    /// Further organizations of the certificate, separated by commas; openyurt:tenant:NAMESPACE names a tenant.
+    /// Additional organizations of the client certificate, separated by commas; openyurt:tenant:NAMESPACE names a
+    /// tenant.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     hub_cert_organizations: Vec<String>,
     /// The cluster CA, with kubeletcertificate.
@@ -164,16 +166,16 @@ struct CredentialArgs {
 
 #[derive(Debug, Args)]
 struct ListenerArgs {
-    /// The address of health, metrics, status and upgrades.
+    /// The address of the health, metrics, status and upgrade endpoints.
     #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
     bind_address: IpAddr,
-    /// Their port.
+    /// The port of the health, metrics, status and upgrade endpoints.
     #[arg(long, value_name = "PORT", default_value_t = 10_267)]
     serve_port: u16,
     /// The address of the proxy without TLS. Only callers on loopback get the node's identity.
     #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
     bind_proxy_address: IpAddr,
-    /// Its port, also on the dummy interface.
+    /// The port of the proxy without TLS, also on the dummy interface.
     #[arg(long, value_name = "PORT", default_value_t = 10_261)]
     proxy_port: u16,
     /// The port of the proxy with TLS, on the dummy interface or else on --bind-proxy-address.
@@ -182,29 +184,29 @@ struct ListenerArgs {
     /// The port at which pool leaders serve their followers.
     #[arg(long, value_name = "PORT", default_value_t = 10_269)]
     multiplexer_port: u16,
-    /// Give pods a fixed address of the proxy, on an interface of its own. Needs CAP_NET_ADMIN.
+    /// Serve pods at a fixed address on a dummy interface. Needs CAP_NET_ADMIN.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     enable_dummy_if: bool,
-    /// That address [default: 169.254.2.1, or fd00::2:1 if --bind-address is IPv6].
+    /// The address of the dummy interface [default: 169.254.2.1, or fd00::2:1 if --bind-address is IPv6].
     #[arg(long, value_name = "IP")]
     dummy_if_ip: Option<String>,
-    /// That interface. One that exists is used, whatever its type.
+    /// The name of the dummy interface. An existing interface is used, whatever its type.
     #[arg(long, value_name = "NAME", default_value = "hub-dummy0")]
     dummy_if_name: String,
 }
 
 #[derive(Debug, Args)]
 struct FilterArgs {
-    /// Whether filters change what the node's components see.
+    /// Enable the filters that rewrite responses for the node's components.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     enable_resource_filter: bool,
-    /// Filters that are off, separated by commas; * for all.
+    /// Filters to disable, separated by commas; * for all.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     disabled_resource_filters: Vec<String>,
     /// Service topology reads the pool's nodes from its NodePool.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     enable_node_pool: bool,
-    /// Service topology reads them from NodeBuckets instead.
+    /// Service topology reads the pool's nodes from NodeBuckets.
     #[arg(long, value_name = "BOOL", default_value_t = false, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     enable_pool_service_topology: bool,
 }

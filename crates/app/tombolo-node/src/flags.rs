@@ -13,10 +13,10 @@ use runtime::LogFormat;
 /// How the log is written, for every command.
 #[derive(Debug, Args)]
 pub struct GlobalArgs {
-    /// Which log lines go to standard error, such as `info` or `warn,tunnel=debug` [default: warn].
+    /// The log filter, such as `info` or `warn,tunnel=debug` [default: warnings, and clusters that join].
     #[arg(long, global = true, env = "TOMBOLO_LOG", value_name = "FILTER")]
     pub log: Option<String>,
-    /// Log lines as JSON.
+    /// Log in JSON.
     #[arg(long, global = true, env = "TOMBOLO_LOG_JSON")]
     pub log_json: bool,
 }
@@ -25,7 +25,9 @@ impl GlobalArgs {
     /// Which log lines are written, and in which form. These flags win over those of a role.
     pub fn logging(&self, role: Option<&LogArgs>) -> (&str, LogFormat) {
         let by_level = match role.and_then(|role| role.v) {
-            None => "warn",
+            // Each side logs that a cluster has joined. `up` is no role, and the hub's line covers its simulated agents.
+            None if role.is_some() => "warn,joined=info",
+            None => "warn,joined::hub=info",
             Some(0..=3) => "info",
             // The network libraries log every frame. A target is a prefix, so `hyper` covers `hyper_util`.
             Some(4..) => "debug,h2=info,hyper=info,rustls=info,tower=info",
@@ -60,10 +62,10 @@ impl ClusterArgs {
 /// How a role's log is written, in the words of Clusternet's daemons.
 #[derive(Debug, Args)]
 pub struct LogArgs {
-    /// How much is logged if --log does not say: info up to 3, debug from 4 on.
+    /// The log level, unless --log is set: info up to 3, debug from 4.
     #[arg(short, long, value_name = "LEVEL", overrides_with = "v")]
     pub v: Option<u8>,
-    /// `json` is what --log-json is too.
+    /// The log format; `json` is the same as --log-json.
     #[arg(long, value_name = "FORMAT", default_value = "text")]
     pub logging_format: LoggingFormat,
 }
@@ -71,28 +73,29 @@ pub struct LogArgs {
 /// A form of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum LoggingFormat {
-    /// For people.
+    /// Plain text.
     Text,
-    /// For programs.
+    /// One JSON object per line.
     Json,
 }
 
 /// The Lease under which one of several replicas works.
 #[derive(Debug, Args)]
 pub struct LeaseArgs {
-    /// The Lease's namespace.
+    /// The namespace of the leader election Lease.
     #[arg(long, value_name = "NAME", default_value = api::names::SYSTEM_NAMESPACE)]
     pub leader_elect_resource_namespace: String,
-    /// The Lease's name [default: clusternet-agent, clusternet-scheduler, clusternet-controller-manager].
+    /// The name of the leader election Lease [default: clusternet-agent, clusternet-scheduler,
+    /// clusternet-controller-manager].
     #[arg(long, value_name = "NAME")]
     pub leader_elect_resource_name: Option<String>,
-    /// How long others respect a Lease that is not renewed.
+    /// How long other replicas wait before they take over a Lease that is not renewed.
     #[arg(long, value_name = "DURATION", default_value = "15s")]
     pub leader_elect_lease_duration: String,
-    /// How long renewing is tried before the work is given up.
+    /// How long the leader tries to renew its Lease before it stops leading.
     #[arg(long, value_name = "DURATION", default_value = "10s")]
     pub leader_elect_renew_deadline: String,
-    /// Between two tries.
+    /// The interval between attempts to acquire or renew the Lease.
     #[arg(long, value_name = "DURATION", default_value = "2s")]
     pub leader_elect_retry_period: String,
 }
@@ -100,11 +103,11 @@ pub struct LeaseArgs {
 /// What a role serves about itself.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// The port of /healthz, /livez, /readyz and /metrics, with TLS; 0 for none [default: 10650 for the agent, 10659
-    /// for the scheduler, 10660 for the controllers].
+    /// The HTTPS port of /healthz, /livez, /readyz and /metrics; 0 disables it [default: 10650 for the agent, 10659 for
+    /// the scheduler, 10660 for the controllers].
     #[arg(long, env = "TOMBOLO_SECURE_PORT")]
     pub secure_port: Option<u16>,
-    /// The address to serve them on.
+    /// The address for --secure-port.
     #[arg(long, default_value = "0.0.0.0", env = "TOMBOLO_BIND_ADDRESS")]
     pub bind_address: IpAddr,
 }
@@ -114,7 +117,7 @@ pub async fn client(cluster: &ClusterArgs) -> anyhow::Result<Client> {
     let files = cluster.files();
     if files.is_empty() {
         return Client::in_cluster()
-            .context("no --kubeconfig or KUBECONFIG, and this is no pod with a service account");
+            .context("no --kubeconfig or KUBECONFIG is set, and there is no in-cluster service account");
     }
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     Client::from_kubeconfig_files(files)
@@ -145,7 +148,7 @@ pub fn lease(args: &LeaseArgs, name: &str, identity: String) -> anyhow::Result<E
 pub fn duration(flag: &str, text: &str) -> anyhow::Result<Duration> {
     machinery::cel::duration(text)
         .and_then(|read| Duration::try_from(read).ok())
-        .ok_or_else(|| anyhow!("{flag} {text:?} is no duration such as 90s, 3m or 1m30s"))
+        .ok_or_else(|| anyhow!("{flag} {text:?} is not a duration such as 90s, 3m or 1m30s"))
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub struct HelmArgs {
     /// agent, else false].
     #[arg(long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     helm_schema_validation: Option<bool>,
-    /// Namespaces of the parent whose pull secrets every HelmChart may use, separated by commas.
+    /// Namespaces on the hub whose pull secrets every HelmChart may use, separated by commas.
     #[arg(long, value_name = "NAMESPACES", value_delimiter = ',')]
     helm_pull_secret_namespaces: Vec<String>,
 }

@@ -16,7 +16,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Each thread has a heap of its own, so more would cost memory on a machine with many cores.
 const WORKERS: usize = 2;
 
-/// The roles of Tombolo that run on small machines. They take the same flags as in `tombolo`.
+/// The Tombolo components for small machines. They take the same flags as in `tombolo`.
 #[derive(Debug, Parser)]
 #[command(version, max_term_width = 100)]
 struct Cli {
@@ -28,19 +28,19 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs the proxy of an edge node, in place of YurtHub; `edge status` shows its state.
+    /// Run the proxy of an edge node (replaces YurtHub); `edge status` shows its state.
     #[command(version)]
     Edge(Box<EdgeArgs>),
-    /// Runs the agent of the pod network across regions, in place of Raven's; `raven diagnose` shows its paths.
+    /// Run the agent of the pod network across regions (replaces Raven's); `raven diagnose` shows its paths.
     #[command(version)]
     Raven(Box<RavenArgs>),
-    /// Runs the agent in a child cluster.
+    /// Run the agent of a member cluster.
     #[command(version)]
     Agent(Box<AgentArgs>),
-    /// Makes this machine an edge node.
+    /// Convert this machine to an edge node.
     #[command(mut_arg("edge", |arg| arg.required(true)))]
     Join(Box<convert::JoinArgs>),
-    /// Reverts this edge node.
+    /// Revert this edge node.
     #[command(mut_arg("edge", |arg| arg.required(true)))]
     Leave(Box<convert::HostArgs>),
 }

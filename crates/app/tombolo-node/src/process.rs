@@ -30,7 +30,7 @@ impl From<anyhow::Error> for Failure {
 pub fn prepare((filter, format): (&str, LogFormat), passed_over: &[Passed]) -> anyhow::Result<()> {
     runtime::init_tracing(filter, format).map_err(|error| anyhow::anyhow!("--log {filter:?}: {error}"))?;
     for Passed { flag, why } in passed_over {
-        tracing::warn!(flag, why, "a flag does nothing here");
+        tracing::warn!(flag, why, "ignoring a flag that has no effect");
     }
     allow_all_descriptors();
     Ok(())
@@ -41,7 +41,7 @@ fn allow_all_descriptors() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        tracing::debug!(%error, "the limit of open files cannot be raised");
+        tracing::debug!(%error, "cannot raise the open file limit");
     }
 }
 

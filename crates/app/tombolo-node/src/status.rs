@@ -71,7 +71,7 @@ impl Status {
 pub async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
     rest::listen::bind(address)
         .await
-        .with_context(|| format!("--bind-address, --secure-port: {address} cannot be listened on"))
+        .with_context(|| format!("cannot listen on {address} (--bind-address, --secure-port)"))
 }
 
 /// Serves `/healthz`, `/livez`, `/readyz` and `/metrics` over TLS until `shutdown`. `client` has the role's rights, and

@@ -7,10 +7,11 @@ mod products;
 mod recovery;
 mod roles;
 mod run;
+mod status;
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
+use clap::FromArgMatches as _;
 use tombolo_node::process::{complain, prepare};
 
 #[global_allocator]
@@ -18,7 +19,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let (words, passed_over) = cli::read(std::env::args_os().collect());
-    let cli = cli::Cli::parse_from(words);
+    let matches = cli::command().get_matches_from(words);
+    let cli = cli::Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     if let Err(error) = prepare(cli.logging(), &passed_over) {
         return complain(&error, 2);
     }

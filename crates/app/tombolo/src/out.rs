@@ -50,8 +50,7 @@ impl<W: Write> Out<W> {
             (Some(kind), on_loss) => {
                 outcome?;
                 let error = flushed.err().unwrap_or_else(|| io::Error::from(kind));
-                let failure =
-                    Failure::from(anyhow::Error::new(error).context("the output cannot be written"));
+                let failure = Failure::from(anyhow::Error::new(error).context("cannot write the output"));
                 Err(if on_loss == OnLoss::GoOnTelling {
                     failure.untold()
                 } else {

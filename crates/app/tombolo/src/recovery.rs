@@ -48,8 +48,8 @@ pub(crate) async fn backup(args: BackupArgs, out: &mut (dyn Write + Send)) -> Re
         ),
         SummaryFormat::Text => writeln!(
             out,
-            "{file}: {objects} objects at revision {revision}, {bytes} bytes. It holds the hub's keys: who reads it can \
-             act as the hub."
+            "{file}: {objects} objects at revision {revision}, {bytes} bytes. It holds the hub's keys: anyone who \
+             can read it can act as the hub."
         ),
     }
     .map_err(anyhow::Error::from)?;
@@ -71,9 +71,10 @@ pub(crate) async fn restore(args: RestoreArgs, out: &mut (dyn Write + Send)) -> 
         ),
         SummaryFormat::Text => writeln!(
             out,
-            "{folder}: {objects} objects of revision {revision}.\n{clusters} clusters keep what the backup does not know. \
-             Once you have looked at them:\n  kubectl annotate managedclusters.clusters.clusternet.io -A --all {}-\n\
-             Next: tombolo up --data-dir {folder} --listen ADDRESS:PORT, at the address that the clusters know.",
+            "{folder}: {objects} objects of revision {revision}.\n{clusters} clusters keep objects that are not in \
+             the backup. Review them, then allow their deletion:\n  kubectl annotate \
+             managedclusters.clusters.clusternet.io -A --all {}-\nNext: tombolo up --data-dir {folder} --listen \
+             ADDRESS:PORT, at the address that the clusters connect to.",
             api::annotations::HOLD_ORPHANS
         ),
     }

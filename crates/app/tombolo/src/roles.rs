@@ -62,11 +62,11 @@ fn own_address(server: &str) -> anyhow::Result<String> {
             .parse::<http::Uri>()
             .ok()
             .and_then(|uri| uri.into_parts().authority);
-        let authority = authority.ok_or_else(|| std::io::Error::other("it names no host"))?;
+        let authority = authority.ok_or_else(|| std::io::Error::other("the URL has no host"))?;
         let host = authority.host().trim_matches(['[', ']']);
         let port = authority.port_u16().unwrap_or(443);
         let targets = (host, port).to_socket_addrs()?;
-        let mut found = Err(std::io::Error::other("its name has no address"));
+        let mut found = Err(std::io::Error::other("the host name does not resolve"));
         for target in targets {
             let any: IpAddr = if target.is_ipv6() {
                 Ipv6Addr::UNSPECIFIED.into()
@@ -82,7 +82,7 @@ fn own_address(server: &str) -> anyhow::Result<String> {
         found
     };
     let address = find().with_context(|| {
-        format!("--peer-advertise-address: no address of this host leads to {server:?}; name one")
+        format!("cannot find a local address with a route to {server:?}: set --peer-advertise-address")
     })?;
     Ok(address.ip().to_string())
 }
@@ -187,7 +187,7 @@ fn search_config(args: &crate::cli::SearchRoleArgs, env: &Env) -> anyhow::Result
     let runs = |part| !config.without.contains(&part);
     if config.storage.is_none() && runs(assembly::SearchPart::Api) != runs(assembly::SearchPart::Sync) {
         bail!(
-            "--without: the API and the synchronization can be apart only on PostgreSQL; name it with --storage-config"
+            "--without: running the API and synchronization separately needs PostgreSQL; set --storage-config"
         );
     }
     config.sync_election = election(&args.role, "clusterpedia-clustersynchro-manager", env)?;
@@ -296,7 +296,7 @@ mod tests {
              --tunnel-targets=c:3 --service-cidr=10.96.0.0/12 --cluster-cidr=10.244.0.0/16"
         );
         let cli = parse(&line);
-        assert_eq!(cli.logging(), ("warn", runtime::LogFormat::Text));
+        assert_eq!(cli.logging(), ("warn,joined=info", runtime::LogFormat::Text));
         let Command::Role(RoleCommand::Agent(args)) = cli.command else {
             panic!("an agent was asked for");
         };

@@ -21,7 +21,7 @@ use crate::cli::{
     WordsArgs,
 };
 use crate::out::{OnLoss, Out};
-use crate::{products, recovery, roles};
+use crate::{products, recovery, roles, status};
 
 /// What failed, and the exit code that says so.
 pub(crate) struct Failure {
@@ -147,17 +147,19 @@ fn on_loss(command: &PersonCommand) -> OnLoss {
         PersonCommand::Get(_)
         | PersonCommand::ApiResources(_)
         | PersonCommand::Version(_)
-        | PersonCommand::Clusters(_)
+        | PersonCommand::Completion(_)
         | PersonCommand::Explain(_)
         | PersonCommand::Kubeconfig(_)
         | PersonCommand::Install(_)
         | PersonCommand::Find(_)
         | PersonCommand::Crds(_) => OnLoss::Stop,
         PersonCommand::Rollout(args) if args.action == RolloutAction::Status => OnLoss::Stop,
+        PersonCommand::Clusters(args) if args.command.is_none() => OnLoss::Stop,
+        PersonCommand::Status(args) if args.watch => OnLoss::Stop,
         PersonCommand::Join(args) if args.print_rights => OnLoss::Stop,
         PersonCommand::Join(args) if args.node.host.edge => OnLoss::GoOn,
         PersonCommand::Join(_) => OnLoss::Fail,
-        PersonCommand::Diff(_) | PersonCommand::Plan(_) => OnLoss::GoOnTelling,
+        PersonCommand::Diff(_) | PersonCommand::Plan(_) | PersonCommand::Status(_) => OnLoss::GoOnTelling,
         PersonCommand::Apply(_)
         | PersonCommand::Create(_)
         | PersonCommand::Edit(_)
@@ -169,6 +171,7 @@ fn on_loss(command: &PersonCommand) -> OnLoss {
         | PersonCommand::Logs(_)
         | PersonCommand::PortForward(_)
         | PersonCommand::Rollout(_)
+        | PersonCommand::Clusters(_)
         | PersonCommand::Leave(_)
         | PersonCommand::Import(_)
         | PersonCommand::Backup(_)
@@ -181,7 +184,7 @@ pub(crate) async fn hub(args: &HubArgs) -> Result<Hub, Failure> {
     hub_in(args, Namespaces::Usual).await
 }
 
-async fn hub_in(args: &HubArgs, namespaces: impl Into<Namespaces>) -> Result<Hub, Failure> {
+pub(crate) async fn hub_in(args: &HubArgs, namespaces: impl Into<Namespaces>) -> Result<Hub, Failure> {
     Ok(Hub::connect(&Place::from(args), namespaces.into())
         .await?
         .with_warnings(warn))
@@ -253,10 +256,11 @@ async fn person(command: PersonCommand, out: &mut (dyn Write + Send)) -> Result<
             commands::annotate(&hub, &selection, &words, existing, out).await?;
         }
         PersonCommand::ApiResources(args) => commands::api_resources(&hub(&args).await?, out).await?,
-        PersonCommand::Clusters(args) => {
-            let hub = hub(&args.hub).await?;
-            commands::clusters(&hub, &args.output.output, Env::system().now(), out).await?;
-        }
+        PersonCommand::Status(args) => status::status(args, out).await?,
+        PersonCommand::Clusters(args) => status::clusters(args, out).await?,
+        PersonCommand::Completion(args) => out
+            .write_all(&args.shell.script())
+            .map_err(commands::Error::from)?,
         PersonCommand::Explain(args) => explain(args, out).await?,
         PersonCommand::Plan(args) => plan(args, out).await?,
         PersonCommand::Rollout(args) => rollout(args, out).await?,
@@ -333,11 +337,17 @@ async fn explain(args: ExplainArgs, out: &mut (dyn Write + Send)) -> Result<(), 
 async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     if args.watch && args.action != RolloutAction::Status {
         return Err(Failure::usage(anyhow::anyhow!(
-            "--watch: only `rollout status` watches; leave it out"
+            "--watch is only for `rollout status`"
         )));
     }
-    if args.output.output != commands::Format::Table && args.action != RolloutAction::Status {
-        warn("--output has no effect: only `rollout status` takes it");
+    if args.to_revision.is_some() && args.action != RolloutAction::Undo {
+        return Err(Failure::usage(anyhow::anyhow!(
+            "--to-revision is only for `rollout undo`"
+        )));
+    }
+    let prints = matches!(args.action, RolloutAction::Status | RolloutAction::History);
+    if args.output.output != commands::Format::Table && !prints {
+        warn("--output has no effect: only `rollout status` and `rollout history` take it");
     }
     let hub = hub_in(&args.hub, &args.namespace).await?;
     let order = match args.action {
@@ -347,7 +357,11 @@ async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), 
         }
         RolloutAction::Pause => Order::Pause,
         RolloutAction::Resume => Order::Resume,
-        RolloutAction::Undo => Order::Undo,
+        RolloutAction::Undo => Order::Undo(args.to_revision),
+        RolloutAction::History => {
+            let (format, now) = (&args.output.output, Env::system().now());
+            return Ok(commands::rollout_history(&hub, &args.name, format, now, out).await?);
+        }
         RolloutAction::Retry => Order::Retry,
     };
     Ok(commands::rollout_order(&hub, &args.name, order, out).await?)
@@ -387,6 +401,10 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
         placement: roles::placement_config(args.scheduler_config.as_deref()).map_err(Failure::usage)?,
         own_kinds: args.replica_path,
         now: Some(Env::system().now()),
+        subscribe: args.subscription.map(|name| commands::Subscribe {
+            name,
+            to: args.to.or(args.to_all.then(commands::ClusterSelector::all)),
+        }),
     };
     let intent = if args.delete {
         Intent::Delete
@@ -434,7 +452,7 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
     };
     if args.clusters == 0 || args.clusters > MOST_SIMULATED {
         return Err(Failure::usage(anyhow::anyhow!(
-            "--clusters {}: give a number from 1 to {MOST_SIMULATED}",
+            "--clusters {}: must be between 1 and {MOST_SIMULATED}",
             args.clusters
         )));
     }
@@ -478,7 +496,7 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
     let first = args.seed.unwrap_or_else(|| env.random_u64() % 1_000_000_000);
     let end = env.now() + span;
     let runs = assembly::sim::run_fresh(config(first), || env.now() < end, out).map_err(failed)?;
-    Ok(writeln!(out, "{runs} seeds went well, from {first} on").map_err(anyhow::Error::from)?)
+    Ok(writeln!(out, "{runs} seeds passed, starting at {first}").map_err(anyhow::Error::from)?)
 }
 
 fn up_config(args: UpArgs) -> anyhow::Result<UpConfig> {
@@ -575,6 +593,7 @@ async fn join(args: JoinArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
         name,
         parent_url,
         image: args.image,
+        labels: args.label,
         token_lifetime: SignedDuration::from_hours(24),
         rights,
         skip_checks: args.skip_checks,

@@ -370,7 +370,10 @@ impl Agent {
                         granted => granted,
                     };
                     self.keep(cluster_id, name, &membership).await?;
-                    tracing::info!(cluster = %cluster_id, name, namespace = %membership.namespace, "registered");
+                    tracing::info!(
+                        target: "joined::agent", cluster = %cluster_id, name, namespace = %membership.namespace,
+                        "joined the hub"
+                    );
                     return Ok(membership);
                 }
                 Answer::Refused(why) => {

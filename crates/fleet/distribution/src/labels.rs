@@ -100,7 +100,7 @@ pub(crate) fn is_uid(key: &str) -> bool {
 
 /// Whether a label says that a Base or a Subscription uses its object. Others may have such a value too: the kind of a template,
 /// or any of a person's.
-pub(crate) fn names_a_user(key: &str, value: &Value) -> bool {
+pub fn names_a_user(key: &str, value: &Value) -> bool {
     is_uid(key) && (value == "Base" || value == "Subscription")
 }
 

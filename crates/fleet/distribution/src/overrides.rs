@@ -291,7 +291,10 @@ pub(crate) fn strip_chart(chart: &mut Value) {
 }
 
 /// The policies for a feed, in the order in which they are applied.
-fn policies<'a>(overrides: &Overrides<'a>, feed: &Feed) -> Result<Vec<&'a Arc<Value>>, OverrideError> {
+///
+/// # Errors
+/// A Globalization whose `clusterAffinity` is invalid.
+pub fn policies<'a>(overrides: &Overrides<'a>, feed: &Feed) -> Result<Vec<&'a Arc<Value>>, OverrideError> {
     let mut chosen = Vec::new();
     for policy in sorted(overrides.globalizations, feed) {
         if matches_cluster(policy, overrides.clusters)? {

@@ -268,7 +268,7 @@ fn a_plan_comes_true() {
     }
     // It touches the Subscription, and changes no cluster.
     let (code, text) = plan(&up, &affinity("  annotations: {note: none}\n"), &[]);
-    contains(&text, &["2 cluster(s) now, 2 then", "Nothing would change."]);
+    contains(&text, &["2 cluster(s) now, 2 after", "Nothing would change."]);
     assert_eq!(code, Some(0), "{text}");
     let (code, text) = plan(&up, &replicas.to_string(), &["--delete"]);
     contains(&text, &["spec.replicas: 5 -> 2"]);

@@ -24,5 +24,6 @@ mod rollouts;
 mod search;
 mod self_registered;
 mod serial;
+mod status;
 mod templates;
 mod webhooks;

@@ -105,7 +105,7 @@ fn refuses_what_is_no_backup_or_no_place_for_one(bench: &Bench, folder: &Path, b
     let line = ["backup", text(&cut), "--data-dir", text(&nowhere)];
     contains(&complaint(bench, &line), &["there is no hub in"]);
     let line = ["backup", text(&cut), "--data-dir", text(&data)];
-    contains(&complaint(bench, &line), &["is there already", "--force"]);
+    contains(&complaint(bench, &line), &["already exists", "--force"]);
     contains(
         &String::from_utf8_lossy(&run(bench, &[&line[..], &["--force", "-o", "json"]].concat()).stdout),
         &["\"objects\":", "\"revision\":"],
@@ -147,7 +147,10 @@ fn a_restored_hub_has_its_clusters_back_and_takes_nothing_from_them() {
         assert!(output.status.success(), "{output:?}");
         contains(
             &String::from_utf8_lossy(&output.stdout),
-            &["2 clusters keep what the backup does not know", "hold-orphans-"],
+            &[
+                "2 clusters keep objects that are not in the backup",
+                "hold-orphans-",
+            ],
         );
         // The clusters are not the hub's: they were not lost.
         let rename = |from: &Path, to: &Path| std::fs::rename(from, to).expect("a folder can be renamed");
@@ -231,7 +234,7 @@ fn a_cluster_leaves_one_hub_for_another_with_what_runs_in_it() {
     agent.stop(Duration::from_secs(10)).expect("it ends");
     let kubeconfig = child.data().join("kubeconfig");
     let said = old.ours(&["leave", "--keep-objects", "--child-kubeconfig", text(&kubeconfig)]);
-    contains(&said, &["Deployment web/late stays, as the cluster's own"]);
+    contains(&said, &["Deployment web/late kept, no longer managed"]);
     wait_for("the old hub has let go", LIMIT, || {
         let left = old.kubectl().run("get mcls,desc,base -A -o name");
         (left.lines().count() == 1).then_some(()).ok_or(left)

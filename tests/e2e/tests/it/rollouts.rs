@@ -149,7 +149,7 @@ fn a_bad_version_is_seen_by_its_canary_alone() {
     let complaint = up
         .try_ours(&["rollout", "status", "shop"])
         .expect_err("it failed");
-    contains(&complaint, &["went back", "tombolo rollout retry shop"]);
+    contains(&complaint, &["was rolled back", "tombolo rollout retry shop"]);
     contains(
         &kubectl.run("get events --field-selector involvedObject.kind=Rollout"),
         &[

@@ -115,7 +115,7 @@ impl fmt::Display for SimReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "seed {}: well after {:.0} virtual seconds and {} faults, {} lines of trace, hash {}",
+            "seed {}: passed after {:.0} virtual seconds and {} faults, {} lines of trace, hash {}",
             self.seed,
             self.virtual_seconds,
             self.faults.len(),
@@ -155,7 +155,7 @@ impl fmt::Display for SimFailure {
         let told: Vec<&String> = trace.iter().filter(|line| !is_sign_of_life(line)).collect();
         writeln!(
             f,
-            "the last of {} lines of trace, without signs of life:",
+            "the last of {} lines of trace, without heartbeats:",
             trace.len()
         )?;
         told[told.len().saturating_sub(TAIL)..]
@@ -234,7 +234,7 @@ fn record(config: &SimConfig, trace: Trace, story: Story) -> Result<SimReport, B
         Err(panic) => {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-            Err(format!("a part panicked: {}", text.unwrap_or_default()))
+            Err(format!("a task panicked: {}", text.unwrap_or_default()))
         }
     };
     match outcome {
@@ -267,7 +267,7 @@ fn live(config: &SimConfig, trace: &Trace, story: Story) -> Result<f64, String> 
         .enable_time()
         .start_paused(true)
         .build()
-        .map_err(|error| format!("no runtime: {error}"))?;
+        .map_err(|error| format!("cannot start a runtime: {error}"))?;
     runtime.block_on(async {
         trace.begin(config);
         story(config, trace).await?;

@@ -295,7 +295,7 @@ fn decoded(description: &Value) -> Result<Vec<Content>, Error> {
             .map(|(index, object)| {
                 object.ok_or_else(|| {
                     Error::Missing(format!(
-                        "{} cannot be compared: spec.{field}[{index}] is no JSON in base64",
+                        "cannot compare {}: spec.{field}[{index}] is not base64-encoded JSON",
                         title(description)
                     ))
                 })
@@ -312,7 +312,7 @@ fn decoded(description: &Value) -> Result<Vec<Content>, Error> {
             });
         return entries
             .collect::<Result<_, String>>()
-            .map_err(|why| Error::Missing(format!("{} cannot be compared: {why}", title(description))));
+            .map_err(|why| Error::Missing(format!("cannot compare {}: {why}", title(description))));
     }
     let mut charts = list("chartRaw")?;
     for (chart, values) in charts.iter_mut().zip(list("raw")?) {
@@ -353,7 +353,7 @@ mod tests {
         let error = decoded(&description).unwrap_err().to_string();
         assert_eq!(
             error,
-            "Description ns/d cannot be compared: spec.raw[0] is no JSON in base64"
+            "cannot compare Description ns/d: spec.raw[0] is not base64-encoded JSON"
         );
     }
 

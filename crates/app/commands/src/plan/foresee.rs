@@ -105,14 +105,14 @@ pub(super) fn foresee(
     let (descriptions, held) = descriptions_after(&after, inventory.as_ref(), live, &bases, world);
     notes.extend(not_compared(&live.descriptions));
     for (why, count) in held {
-        notes.push(format!("Nothing changes in {count} cluster(s) meanwhile: {why}."));
+        notes.push(format!("Nothing changes in {count} cluster(s) for now: {why}."));
     }
     if live
         .bases
         .iter()
         .any(|it| meta::annotation(it, annotations::VERSION).is_some())
     {
-        notes.push("A Rollout brings it out wave by wave; shown is what it comes to.".to_owned());
+        notes.push("A Rollout delivers this in waves; the plan shows the final state.".to_owned());
     }
     let clusters = Comparison {
         before: &read,
@@ -159,7 +159,7 @@ fn awaited(after: &Value, world: &World) -> Vec<String> {
     };
     let sets = change_set::standing(after, &concerning, &carriers, &was_complete).incomplete;
     sets.iter()
-        .map(|set| format!("What is shown would wait: {set}."))
+        .map(|set| format!("These changes would be held: {set}."))
         .collect()
 }
 
@@ -180,7 +180,7 @@ fn inventory_after(
         own_kinds: &own_kinds,
     });
     if let Next::Blocked(why) = &plan.next {
-        notes.push(format!("What is to be divided stays as it was: {why}."));
+        notes.push(format!("The division of replicas does not change: {why}."));
     }
     let have = live.inventory.clone().map(Arc::new).into_iter().collect();
     let after = carried_out(have, &apps::FEED_INVENTORIES, plan.actions).pop();
@@ -255,8 +255,8 @@ impl Scheduling<'_> {
     fn bind(&self, after: &mut Value, notes: &mut Vec<String>) -> Ranges {
         let Some(profile) = self.rules.placement.profile(&self.subscription.scheduler_name) else {
             notes.push(format!(
-                "It stays where it is, as far as is known: spec.schedulerName {:?} is no profile of this scheduler; \
-                 name its file with --scheduler-config.",
+                "The placement is assumed not to change: spec.schedulerName {:?} is not a profile of the default \
+                 scheduler configuration; pass --scheduler-config.",
                 self.subscription.scheduler_name
             ));
             return Ranges::new();
@@ -275,7 +275,7 @@ impl Scheduling<'_> {
         let mut verdicts = placement.verdicts.values();
         if verdicts.any(|verdict| *verdict == Verdict::Unsampled) {
             notes.push(
-                "More clusters fit than the scheduler looks at; which it takes depends on whose turn it is."
+                "More clusters are feasible than the scheduler scores, so it may choose different ones."
                     .to_owned(),
             );
         }
@@ -287,7 +287,9 @@ impl Scheduling<'_> {
             } => {
                 write_binding(after, &binding);
                 for (feed, count) in short {
-                    notes.push(format!("No cluster has room for {count} replica(s) of {feed}."));
+                    notes.push(format!(
+                        "No cluster has capacity for {count} replica(s) of {feed}."
+                    ));
                 }
                 if is_undivided {
                     notes.push(format!("But {UNDIVIDED}."));
@@ -298,11 +300,11 @@ impl Scheduling<'_> {
                 if let Some(kept) = kept {
                     write_binding(after, &kept);
                 }
-                notes.push(format!("It stays where it is: {error}"));
+                notes.push(format!("The placement does not change: {error}"));
                 Ranges::new()
             }
             Decision::Waiting(_) => {
-                notes.push("The scheduler would wait until all its feeds are there as templates.".to_owned());
+                notes.push("The scheduler would wait until every feed has a template.".to_owned());
                 Ranges::new()
             }
             Decision::Failed(failure) => {
@@ -335,15 +337,14 @@ fn bounds(
     let (none, plenty) = (answers(0), answers(PLENTY));
     let (Some((least, open)), Some((most, _))) = (answered(snapshot, &none), answered(snapshot, &plenty))
     else {
-        notes.push(
-            "Where it goes depends on what clusters answer when they are asked for their room.".to_owned(),
-        );
+        notes.push("The placement depends on the free capacity that the clusters report.".to_owned());
         return Ranges::new();
     };
     for wanted in snapshot.inventory.into_iter().flat_map(|it| &it.feeds) {
         if let Some(count) = open.get(&wanted.feed.key()) {
             notes.push(format!(
-                "{count} replica(s) of {} go where there is room: bounds, until {} cluster(s) are asked.",
+                "{count} replica(s) of {} are placed by free capacity: the plan shows ranges until {} cluster(s) \
+                 report theirs.",
                 wanted.feed,
                 asked.len()
             ));
@@ -476,7 +477,7 @@ fn not_compared(descriptions: &[Arc<Value>]) -> Option<String> {
     (!sealed.is_empty()).then(|| {
         let names: Vec<String> = sealed.into_iter().collect();
         format!(
-            "Whether the content of {} changes is not known here: it is encrypted for its clusters.",
+            "Cannot tell whether {} changes: it is encrypted for its clusters.",
             names.join(", ")
         )
     })

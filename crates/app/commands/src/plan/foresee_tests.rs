@@ -256,7 +256,7 @@ fn templates_and_overrides_change_fields() {
     assert_eq!(
         lines(&fleet.look()),
         [
-            "Nothing changes in 1 cluster(s) meanwhile: Localization ns-b/more: override \"r\": unsupported type \"Magic\"."
+            "Nothing changes in 1 cluster(s) for now: Localization ns-b/more: override \"r\": unsupported type \"Magic\"."
         ]
     );
 }
@@ -274,7 +274,7 @@ fn a_missing_feed_holds_everything_back() {
     fleet.world.templates.remove(&gone);
     assert_eq!(
         lines(&fleet.look()),
-        ["Nothing changes in 2 cluster(s) meanwhile: Secret shop/key in v1 does not exist."]
+        ["Nothing changes in 2 cluster(s) for now: Secret shop/key in v1 does not exist."]
     );
 }
 
@@ -314,8 +314,8 @@ fn weights_move_replicas_and_nothing_else() {
 fn what_depends_on_room_has_bounds() {
     let open = |count: u32, asked: usize| {
         format!(
-            "{count} replica(s) of Deployment shop/web go where there is room: bounds, until {asked} cluster(s) are \
-             asked."
+            "{count} replica(s) of Deployment shop/web are placed by free capacity: the plan shows ranges until {asked} \
+             cluster(s) report theirs."
         )
     };
     // Nobody has anything yet.
@@ -364,17 +364,14 @@ fn what_depends_on_room_has_bounds() {
 #[test]
 fn what_cannot_be_decided_is_said() {
     for (change, part) in [
-        (
-            json!({"schedulerName": "other"}),
-            "\"other\" is no profile of this scheduler",
-        ),
+        (json!({"schedulerName": "other"}), "\"other\" is not a profile of"),
         (
             json!({"schedulingBySubGroup": true}),
             "It cannot be scheduled: spec.subscribers[0].subGroupStrategy",
         ),
         (
             json!({"subscribers": [{"clusterAffinity": {"matchLabels": {"zone": "none"}}}]}),
-            "It stays where it is: 0/3 clusters",
+            "The placement does not change: 0/3 clusters",
         ),
         (
             json!({"schedulingStrategy": "Dividing",
@@ -442,7 +439,8 @@ fn a_change_set_that_would_be_waited_for_is_told() {
     meta::set_annotation(&mut web, annotations::CHANGE_SET, "x/2");
     fleet.template(&web);
     fleet.world.feeds.insert(Feed::of_object(&web));
-    let waits = "What is shown would wait: change set x/2 lacks 1 object(s); there are Deployment shop/web.";
+    let waits =
+        "These changes would be held: change set x/2 lacks 1 object(s); there are Deployment shop/web.";
     assert_eq!(fleet.look().notes, [waits]);
     for key in [annotations::CHANGE_SET, annotations::CHANGE_SETS_TAKEN] {
         fleet.world.subscriptions = vec![Arc::new(json!({"metadata": {"annotations": {key: "x/2"}}}))];

@@ -32,7 +32,7 @@ use crate::error::Failures;
 use crate::output::print_objects;
 use crate::resolve::SHADOW;
 use crate::wanted::{Wanted, wanted};
-use crate::{Error, Format, Hub, Source, Trial};
+use crate::{Error, Format, Hub, Source, Subscribe, Trial};
 
 /// What is to become of the objects that files name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +52,8 @@ pub struct PlanOptions {
     pub own_kinds: Vec<OwnKind>,
     /// When the scheduler decides; without it whatever is not ready counts as lost.
     pub now: Option<jiff::Timestamp>,
+    /// The Subscription that `apply --subscription` or `delete --subscription` would write too.
+    pub subscribe: Option<Subscribe>,
 }
 
 /// Prints what an edit would change: for each Subscription that it touches which clusters, how many replicas, and which
@@ -68,7 +70,12 @@ pub async fn plan(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let (mut failures, mut edits) = (Failures::default(), Vec::new());
-    for wanted in last_of_each(wanted(hub, sources).await?) {
+    let all = last_of_each(wanted(hub, sources).await?);
+    if let Some(subscribe) = &options.subscribe {
+        let feeds = subscribe.feeds(all.iter().flatten())?;
+        edits.extend(Edit::of_subscription(hub, subscribe, &feeds, intent).await?);
+    }
+    for wanted in all {
         let edit = async { Edit::new(hub, &wanted?, intent).await };
         failures.take(edit.await.map(|edit| edits.extend(edit)))?;
     }
@@ -132,8 +139,8 @@ impl Edit {
         let Wanted { resource, object, .. } = wanted;
         if resource.group != SHADOW && !known.contains(resource) {
             return Err(Error::Usage(format!(
-                "{}: what a {} changes is not foreseen: plan takes Subscriptions, Globalizations, Localizations, \
-                 HelmCharts and templates",
+                "{}: cannot plan a {}: plan takes Subscriptions, Globalizations, Localizations, HelmCharts and \
+                 templates",
                 wanted.title(),
                 meta::kind(object)
             )));
@@ -149,6 +156,32 @@ impl Edit {
         Ok(Some(Self {
             title: wanted.title(),
             resource: resource.clone(),
+            before,
+            after,
+        }))
+    }
+
+    /// What `--subscription` would do; `None` if the Subscription would stay as it is.
+    async fn of_subscription(
+        hub: &Hub,
+        subscribe: &Subscribe,
+        feeds: &[Value],
+        intent: Intent,
+    ) -> Result<Option<Self>, Error> {
+        let (namespace, name) = (&subscribe.name.namespace, &subscribe.name.name);
+        let before = hub.client.get_opt(&SUBSCRIPTIONS, Some(namespace), name).await;
+        let before = before.map_err(Error::hub(format!("cannot get Subscription {}", subscribe.name)))?;
+        let after = match intent {
+            Intent::Apply => Some(subscribe.write(hub, feeds, Trial::Server).await?.object),
+            Intent::Delete => Some(going(before.as_ref().ok_or_else(|| {
+                Error::Missing(format!("Subscription {} not found", subscribe.name))
+            })?)),
+        };
+        let is_same = intent == Intent::Apply
+            && before.as_ref().map(|it| &it["spec"]) == after.as_ref().map(|it| &it["spec"]);
+        Ok((!is_same).then(|| Self {
+            title: subscribe.title(),
+            resource: SUBSCRIPTIONS,
             before,
             after,
         }))
@@ -170,7 +203,7 @@ impl Edit {
         let tried = hub
             .client
             .delete(&wanted.resource, wanted.namespace.as_deref(), name, &options);
-        let failed = Error::hub(format!("{} cannot be deleted", wanted.title()));
+        let failed = Error::hub(format!("cannot delete {}", wanted.title()));
         tried.await.map_err(failed)?;
         // Of a template it is the Manifest that may be held.
         let can_stay = wanted.resource.group != SHADOW;
@@ -219,7 +252,7 @@ async fn listed(
         .client
         .list_all(resource, namespace, &ListOptions::labels(selector))
         .await
-        .map_err(Error::hub(format!("the {} cannot be listed", resource.plural)))?;
+        .map_err(Error::hub(format!("cannot list {}", resource.plural)))?;
     Ok(listed.items.into_iter().map(Arc::new).collect())
 }
 
@@ -295,7 +328,7 @@ impl Edits {
         let waiting: Vec<&str> = self.0.iter().filter(waits).map(|it| &*it.title).collect();
         if !waiting.is_empty() {
             notes.push(format!(
-                "Not ApplyNow, so in force with the next other change of their templates or Subscriptions: {}.",
+                "These are ApplyLater, and take effect with the next change of their templates or Subscriptions: {}.",
                 waiting.join(", ")
             ));
         }
@@ -354,7 +387,7 @@ impl Edits {
             });
             if matches!(plan.next, Next::Blocked(_)) {
                 notes.push(format!(
-                    "{} stays in force until no Subscription uses it.",
+                    "{} is still delivered until no Subscription uses it.",
                     edit.title
                 ));
             }
@@ -433,7 +466,7 @@ async fn live(hub: &Hub, subscription: &Value) -> Result<Live, Error> {
         .client
         .get_opt(&FEED_INVENTORIES, Some(namespace), name)
         .await
-        .map_err(Error::hub("its FeedInventory cannot be read"))?;
+        .map_err(Error::hub("cannot get its FeedInventory"))?;
     if uid.is_empty() {
         return Ok(Live {
             inventory,
@@ -516,7 +549,7 @@ mod tests {
             (
                 finalizers::FEED_PROTECTION,
                 1,
-                "configmap/web stays in force until no Subscription uses it.",
+                "configmap/web is still delivered until no Subscription uses it.",
             ),
             (finalizers::APP, 0, ""),
         ] {

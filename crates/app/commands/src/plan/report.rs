@@ -129,7 +129,7 @@ impl Report {
             format!(" ({})", moves.join(", "))
         };
         let open = if sums.open {
-            "; replicas depend on room"
+            "; replicas depend on free capacity"
         } else {
             ""
         };
@@ -176,7 +176,7 @@ impl Report {
         let (gained, kept, lost) = (on(Course::Gained), on(Course::Kept), on(Course::Lost));
         writeln!(
             out,
-            "Subscription {}/{}, {}: {} cluster(s) now, {} then",
+            "Subscription {}/{}, {}: {} cluster(s) now, {} after",
             outlook.namespace,
             outlook.name,
             outlook.strategy,
@@ -221,7 +221,7 @@ impl Report {
             return Ok(());
         }
         writeln!(out)?;
-        let header = ["REPLICAS OF", "NOW", "THEN", "CLUSTERS"].map(ToOwned::to_owned);
+        let header = ["REPLICAS OF", "NOW", "AFTER", "CLUSTERS"].map(ToOwned::to_owned);
         let cells: Vec<Vec<String>> = lines
             .into_iter()
             .map(|(line, clusters)| [&line[..], &[self.names.list(&clusters)]].concat())
@@ -381,7 +381,7 @@ mod tests {
         clusters.push(fate("f", Course::Lost, vec![ObjectChange { object, verdict }]));
         assert_eq!(
             printed(&report(clusters)),
-            "Subscription default/app, replicated: 10 cluster(s) now, 9 then\n  lost: f\n\
+            "Subscription default/app, replicated: 10 cluster(s) now, 9 after\n  lost: f\n\
              \nIn 7 cluster(s) (c1, c2, c3, c4, c5 and 2 more):\n  ~ Deployment web/nginx\n      spec.x: 1 -> 2\n\
              \nIn 1 cluster(s) (d):\n  ~ Deployment web/nginx\n      spec.x: 1 -> 3\n\
              \nIn 1 cluster(s) (f):\n  - Deployment web/nginx\n\
@@ -409,12 +409,12 @@ mod tests {
         let report = report(clusters);
         assert_eq!(
             printed(&report),
-            "Subscription default/app, replicated: 4 cluster(s) now, 4 then\n\
-             \nREPLICAS OF            NOW   THEN     CLUSTERS\n\
+            "Subscription default/app, replicated: 4 cluster(s) now, 4 after\n\
+             \nREPLICAS OF            NOW   AFTER    CLUSTERS\n\
              Deployment web/nginx   -     0 to 3   d\n\
              Deployment web/nginx   1     2        a, b\n\
              \nIn 1 cluster(s) (a):\n  ~ Deployment web/nginx\n      spec.x: 1 -> 2\n\
-             \n3 cluster(s) would change; objects: 0 added, 3 changed, 0 removed; replicas depend on room.\n"
+             \n3 cluster(s) would change; objects: 0 added, 3 changed, 0 removed; replicas depend on free capacity.\n"
         );
         let document = report.document();
         let clusters = &document["subscriptions"][0]["clusters"];

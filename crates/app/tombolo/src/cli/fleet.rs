@@ -180,14 +180,14 @@ impl EditArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct MemberArgs {
-    /// The cluster: its name, NAMESPACE/NAME or id.
+    /// The member cluster: its name, NAMESPACE/NAME or id.
     #[arg(long)]
     pub(crate) cluster: String,
     #[command(flatten)]
     pub(crate) kubectl: KubectlArgs,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
-    /// What kubectl takes; needs kubectl. Everything from here on is for kubectl.
+    /// Arguments for kubectl, which must be installed. Everything from here on is passed to it.
     #[arg(
         required = true,
         trailing_var_arg = true,
@@ -246,18 +246,10 @@ pub(crate) struct WordsArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct ClustersArgs {
-    #[command(flatten)]
-    pub(crate) output: OutputArgs,
-    #[command(flatten)]
-    pub(crate) hub: HubArgs,
-}
-
-#[derive(Debug, Args)]
 pub(crate) struct ExplainArgs {
-    /// The Subscription: its name, alone or as subscription/NAME.
+    /// The Subscription: NAME, NAMESPACE/NAME or subscription/NAME.
     pub(crate) name: String,
-    /// The configuration file of the scheduler that decides [default: none].
+    /// The scheduler's configuration file, if it runs with one.
     #[arg(long, value_name = "FILE")]
     pub(crate) scheduler_config: Option<PathBuf>,
     #[command(flatten)]
@@ -271,26 +263,31 @@ pub(crate) struct ExplainArgs {
 /// What is asked of a Rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RolloutAction {
-    /// Says how far it is, wave by wave; exit code 1 if it failed.
+    /// Show a Rollout's progress by wave; exit code 1 if it failed.
     Status,
-    /// Lets nothing new go out.
+    /// Stop a Rollout from updating more clusters.
     Pause,
-    /// Lets it go on.
+    /// Resume a paused Rollout.
     Resume,
-    /// Takes all clusters back to the version before this one.
+    /// Roll all clusters back to the previous version.
     Undo,
-    /// Brings out the version that failed once more.
+    /// List the revisions of a Subscription that has no Rollout.
+    History,
+    /// Retry a Rollout's failed version.
     Retry,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RolloutArgs {
-    /// What is asked of it.
+    /// The action.
     #[arg(value_enum)]
     pub(crate) action: RolloutAction,
-    /// The Rollout.
+    /// The Rollout or its Subscription: NAME or NAMESPACE/NAME.
     pub(crate) name: String,
-    /// With status: says what changes, until it is complete, back or failed.
+    /// With undo, for a Subscription that has no Rollout: the revision to restore [default: the previous one].
+    #[arg(long, value_name = "N")]
+    pub(crate) to_revision: Option<u64>,
+    /// With status: print changes until the Rollout is complete, rolled back or failed.
     #[arg(short, long)]
     pub(crate) watch: bool,
     #[command(flatten)]
@@ -303,18 +300,32 @@ pub(crate) struct RolloutArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
-    /// A file, a folder, or - for standard input; may be given several times. Subscriptions, Globalizations,
-    /// Localizations, HelmCharts and templates, as they would be after the edit.
+    /// A file, a directory, or - for standard input; may be repeated. It holds the changed templates, Subscriptions,
+    /// Globalizations, Localizations or HelmCharts.
     #[arg(short, long, required = true, value_name = "FILE")]
     pub(crate) filename: Vec<String>,
-    /// Shows what deleting the objects would change.
+    /// Preview deleting the objects instead of applying them.
     #[arg(long)]
     pub(crate) delete: bool,
-    /// The configuration file of the scheduler that would decide [default: none].
+    /// Also plan the change to this Subscription that `apply --subscription` or `delete --subscription` would make.
+    #[arg(long, value_name = "[NAMESPACE/]NAME")]
+    pub(crate) subscription: Option<commands::SubscriptionName>,
+    /// The clusters that the Subscription would select, as a label selector [default: its current selector].
+    #[arg(
+        long,
+        value_name = "SELECTOR",
+        requires = "subscription",
+        conflicts_with = "delete"
+    )]
+    pub(crate) to: Option<commands::ClusterSelector>,
+    /// The Subscription would select every cluster.
+    #[arg(long, requires = "subscription", conflicts_with_all = ["to", "delete"])]
+    pub(crate) to_all: bool,
+    /// The scheduler's configuration file, if it runs with one.
     #[arg(long, value_name = "FILE")]
     pub(crate) scheduler_config: Option<PathBuf>,
-    /// A custom kind whose replicas can be divided, as the controllers are told: `KIND.GROUP=REPLICAS[:TEMPLATE]`. Those
-    /// that the Subscription divides already are known. May be given several times.
+    /// A custom kind whose replicas can be divided, as given to the controllers: `KIND.GROUP=REPLICAS[:TEMPLATE]`. Not
+    /// needed for kinds that the Subscription already divides. May be repeated.
     #[arg(long, value_name = "KIND")]
     pub(crate) replica_path: Vec<controllers::OwnKind>,
     #[command(flatten)]
@@ -329,10 +340,10 @@ pub(crate) struct PlanArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
-    /// The file. Only its owner may read it.
+    /// The backup file to write, with mode 0600.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
-    /// Replaces a file that is there already, once the backup is whole.
+    /// Overwrite an existing file, once the backup is complete.
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
@@ -379,6 +390,9 @@ pub(crate) struct JoinArgs {
     /// The hub's API server as the member cluster reaches it, such as `https://hub.example.com:6443`.
     #[arg(long, required_unless_present_any = ["print_rights", "edge"], value_name = "URL")]
     pub(crate) parent_url: Option<ParentUrl>,
+    /// A label that the cluster gets when it first joins; may be repeated. Change it later with `tombolo clusters label`.
+    #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = super::status::label, conflicts_with_all = ["edge", "print_rights"])]
+    pub(crate) label: Vec<String>,
     /// The agent's image. `tombolo agent --join-file` needs none [default: tombolo:latest].
     #[arg(long)]
     pub(crate) image: Option<String>,
@@ -401,11 +415,11 @@ pub(crate) struct JoinArgs {
 #[derive(Debug, Args)]
 #[command(mut_args(edge_flags_exclude(&["child_kubeconfig", "keep_objects", "kubeconfig"])))]
 pub(crate) struct LeaveArgs {
-    /// The kubeconfig of the cluster that leaves.
+    /// The kubeconfig of the member cluster to remove.
     #[arg(long, value_name = "FILE", required_unless_present = "edge")]
     pub(crate) child_kubeconfig: Option<PathBuf>,
-    /// Leaves what the fleet brought into the cluster where it is, running, as the cluster's own. Another hub that is
-    /// joined then takes over what it sends of the same name.
+    /// Leave the delivered objects running in the cluster. If it later joins another hub, that hub adopts the objects
+    /// that it delivers under the same names.
     #[arg(long)]
     pub(crate) keep_objects: bool,
     #[command(flatten)]

@@ -4,28 +4,28 @@ use clap::{Args, ValueEnum};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ImportAction {
-    /// Renders a policy for objects from files and explains the result.
+    /// Render a policy for objects from files and explain the result.
     Test,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// What to do.
+    /// The action.
     #[arg(value_enum)]
     pub(crate) action: ImportAction,
-    /// The ClusterImportPolicy: a file, a folder, or - for standard input; may be given several times.
+    /// The ClusterImportPolicy: a file, a directory, or - for standard input; may be repeated.
     #[arg(short, long, required = true, value_name = "FILE")]
     pub(crate) filename: Vec<String>,
-    /// Objects of the policy's source resource; may be given several times.
+    /// Objects of the policy's source resource; may be repeated.
     #[arg(long, required = true, value_name = "FILE")]
     pub(crate) source: Vec<String>,
-    /// Objects that the policy's references name, such as Secrets; may be given several times.
+    /// Objects that the policy references, such as Secrets; may be repeated.
     #[arg(long, value_name = "FILE")]
     pub(crate) reference: Vec<String>,
-    /// Prints credentials instead of redacting them.
+    /// Print credentials instead of redacting them.
     #[arg(long)]
     pub(crate) show_credentials: bool,
-    /// Accepts an adminKubeConfig with exec, auth-provider or a file path. Nothing is run or read.
+    /// Accept an adminKubeConfig with exec, auth-provider or a file path. Nothing is run or read.
     #[arg(long)]
     pub(crate) allow_unsafe_kubeconfigs: bool,
 }

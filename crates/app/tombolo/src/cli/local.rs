@@ -12,13 +12,13 @@ use super::plane::PlaneArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
-    /// Joins simulated members and distributes a sample application to them.
+    /// Start simulated member clusters and deliver a sample application to them.
     #[arg(long)]
     pub(crate) demo: bool,
-    /// How many simulated members join, at most 1,000 [default: 3 with --demo, else 0].
+    /// The number of simulated member clusters, at most 1,000 [default: 3 with --demo, else 0].
     #[arg(long, value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(..=1_000))]
     pub(crate) members: Option<usize>,
-    /// Where everything is kept.
+    /// The data directory: objects, keys, the search database and the admin kubeconfig.
     #[arg(
         long,
         default_value = ".tombolo",
@@ -26,7 +26,7 @@ pub(crate) struct UpArgs {
         env = "TOMBOLO_DATA_DIR"
     )]
     pub(crate) data_dir: PathBuf,
-    /// Where to listen; port 0 picks a free one, seen in the kubeconfig.
+    /// The address to listen on; port 0 picks a free port and writes it to the kubeconfig.
     #[arg(
         long,
         default_value = "127.0.0.1:8443",
@@ -34,17 +34,17 @@ pub(crate) struct UpArgs {
         env = "TOMBOLO_LISTEN"
     )]
     pub(crate) listen: SocketAddr,
-    /// Ends with 0 once everything asked for is ready, with 1 after 60 s otherwise.
+    /// Exit with 0 once everything is ready, or with 1 after 60 s.
     #[arg(long)]
     pub(crate) exit_when_ready: bool,
-    /// Takes the next step of rotating the hub's CA at once: announce a new CA, sign with it, remove the old one.
-    /// Without this flag each step comes on schedule, starting two years before the CA expires.
+    /// Take the next step of rotating the hub's CA now: announce a new CA, sign with it, remove the old one. Without
+    /// this flag each step happens on schedule, starting two years before the CA expires.
     #[arg(long)]
     pub(crate) rotate_ca: bool,
-    /// Signs service-account tokens with a new key from now on. Those of earlier keys stay valid.
+    /// Sign service account tokens with a new key. Tokens signed with earlier keys stay valid.
     #[arg(long)]
     pub(crate) rotate_service_account_key: bool,
-    /// Roles that do not run in this process: `tombolo scheduler` and `tombolo controllers` run them elsewhere.
+    /// Components to leave out, separated by commas, for example to run `tombolo scheduler` elsewhere.
     #[arg(long, value_name = "ROLE", value_enum, value_delimiter = ',')]
     pub(crate) without: Vec<RoleName>,
     #[command(flatten)]
@@ -58,18 +58,18 @@ pub(crate) struct UpArgs {
 /// What a hub lets its children do.
 #[derive(Debug, Args)]
 pub(crate) struct ChildrenArgs {
-    /// The prefix of labels of its ManagedCluster that a child may change: what its agent is told with
-    /// --labels-aggregate-prefix. May be given several times.
+    /// A prefix of the ManagedCluster labels that a member cluster may change; match its agent's
+    /// --labels-aggregate-prefix. May be repeated.
     #[arg(long, value_name = "PREFIX", default_value = api::labels::NODE_PREFIX)]
     pub(crate) child_label_prefix: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// The backup.
+    /// The backup file.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
-    /// The folder that is made. It must not be there yet, or be empty.
+    /// The data directory to create. It must not exist, or be empty.
     #[arg(
         long,
         default_value = ".tombolo",
@@ -86,8 +86,8 @@ pub(crate) struct RestoreArgs {
 /// For whoever opens a hub's store.
 #[derive(Debug, Args)]
 pub(crate) struct EncryptionArgs {
-    /// A Kubernetes EncryptionConfiguration (providers aesgcm and identity) outside the data folder: what is encrypted
-    /// at rest, and with which keys.
+    /// A Kubernetes EncryptionConfiguration (providers aesgcm and identity) for encryption at rest. It must be outside
+    /// the data directory.
     #[arg(long, value_name = "FILE", env = "TOMBOLO_ENCRYPTION_PROVIDER_CONFIG")]
     pub(crate) encryption_provider_config: Option<PathBuf>,
 }
@@ -95,7 +95,7 @@ pub(crate) struct EncryptionArgs {
 /// How it is said what was done.
 #[derive(Debug, Args)]
 pub(crate) struct SummaryArgs {
-    /// How to say what was done.
+    /// Output format.
     #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
     pub(crate) output: SummaryFormat,
 }
@@ -103,7 +103,7 @@ pub(crate) struct SummaryArgs {
 /// For whom.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum SummaryFormat {
-    /// Sentences.
+    /// Plain text.
     Text,
     /// One JSON document.
     Json,
@@ -112,9 +112,9 @@ pub(crate) enum SummaryFormat {
 /// A role that `up` can leave to another process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RoleName {
-    /// Decides where Subscriptions go.
+    /// Schedules Subscriptions to member clusters.
     Scheduler,
-    /// Carries out what is decided.
+    /// Registers member clusters, and renders Bases and Descriptions for scheduled Subscriptions.
     Controllers,
     /// Synchronizes and searches the objects of all clusters.
     Search,
@@ -135,24 +135,23 @@ impl From<RoleName> for assembly::Role {
 
 #[derive(Debug, Args)]
 pub(crate) struct SimArgs {
-    /// The seed: the same one gives the same run, to the byte of its trace [default: 1, or with --fresh-seeds-for a
-    /// random first one].
+    /// The seed; the same seed gives an identical trace [default: 1, or a random first seed with --fresh-seeds-for].
     #[arg(long)]
     pub(crate) seed: Option<u64>,
-    /// Runs seed after seed for that long, such as `60s`, until one fails; this time is the real one.
+    /// Run one seed after another for this much real time, such as `60s`, and stop at the first failure.
     #[arg(long, value_name = "DURATION")]
     pub(crate) fresh_seeds_for: Option<SignedDuration>,
-    /// How many faults a run has at most at its beginning; in each later part, half as many [default: 6, or one for
-    /// each 20 clusters if that is more].
+    /// The maximum number of faults in the first phase; later phases have half as many [default: 6, or one per 20
+    /// clusters if that is more].
     #[arg(long, value_name = "N")]
     pub(crate) faults: Option<usize>,
-    /// How many clusters are simulated beside the parent, at most 5,000; each takes some 5 to 10 MB of memory.
+    /// The number of member clusters, at most 5,000; each needs 5 to 10 MB of memory.
     #[arg(long, value_name = "N", default_value_t = 3)]
     pub(crate) clusters: usize,
-    /// For how long, in virtual time, things go on happening, such as `1h`; without it, a few things happen once.
+    /// Keep generating changes for this much virtual time, such as `1h` [default: one short scenario].
     #[arg(long = "for", value_name = "DURATION")]
     pub(crate) lasts: Option<SignedDuration>,
-    /// Prints the trace itself: every write and every fault, of a long run the last million.
+    /// Print the trace: every write and fault, up to the last million.
     #[arg(long)]
     pub(crate) trace: bool,
 }

@@ -1,6 +1,7 @@
 //! The command line: what can be typed. No logic; `main` maps it to what the crates below take.
 
 mod daemon;
+mod examples;
 mod fleet;
 mod import;
 mod local;
@@ -12,9 +13,10 @@ mod roles;
 mod search;
 mod security;
 mod static_pod;
+mod status;
 mod write;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 use runtime::LogFormat;
 use tombolo_node::agent::AgentArgs;
 use tombolo_node::edge::EdgeArgs;
@@ -23,8 +25,8 @@ use tombolo_node::raven::RavenArgs;
 
 pub(crate) use daemon::read;
 pub(crate) use fleet::{
-    BackupArgs, ClustersArgs, EditArgs, ExplainArgs, FileArgs, GetArgs, HubArgs, JoinArgs, KubeconfigArgs,
-    LeaveArgs, MemberArgs, PlanArgs, RolloutAction, RolloutArgs, ScaleArgs, WordsArgs,
+    BackupArgs, EditArgs, ExplainArgs, FileArgs, GetArgs, HubArgs, JoinArgs, KubeconfigArgs, LeaveArgs,
+    MemberArgs, PlanArgs, RolloutAction, RolloutArgs, ScaleArgs, WordsArgs,
 };
 pub(crate) use import::{ImportAction, ImportArgs};
 pub(crate) use local::{InstallArgs, RestoreArgs, SimArgs, SummaryArgs, SummaryFormat, UpArgs};
@@ -32,12 +34,13 @@ pub(crate) use pools::PoolsArgs;
 pub(crate) use roles::{ControllersArgs, HubRoleArgs, RoleArgs, SchedulerArgs};
 pub(crate) use search::{Component, ComponentArgs, FindArgs, SearchRoleArgs};
 use static_pod::StaticPodArgs;
+pub(crate) use status::{ClustersArgs, ClustersCommand, CompletionArgs, StatusArgs};
 pub(crate) use write::{ApplyArgs, CreateArgs, DeleteArgs};
 
-/// Joins Kubernetes clusters to one control plane, and distributes to them.
+/// Manage many Kubernetes clusters from one hub: deliver applications, search their objects, run edge nodes.
 ///
-/// Start with `tombolo up --demo`: three simulated clusters in one process. Then `tombolo clusters`,
-/// `tombolo get deployments -A`, and kubectl with the kubeconfig that `up` names.
+/// Start with `tombolo up --demo`, which runs a hub and three simulated member clusters in one process. Then try
+/// `tombolo status`. Clusternet calls the hub "parent" and a member cluster "child", and so do some flags.
 #[derive(Debug, Parser)]
 #[command(version, about, max_term_width = 100)]
 pub(crate) struct Cli {
@@ -45,6 +48,11 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
     #[command(flatten)]
     pub(crate) global: GlobalArgs,
+}
+
+/// The command line with its examples.
+pub(crate) fn command() -> clap::Command {
+    examples::add(Cli::command())
 }
 
 impl Cli {
@@ -67,32 +75,28 @@ impl Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Runs a whole fleet's control plane in this process.
+    /// Run a hub with an embedded control plane in this process.
     Up(Box<UpArgs>),
-    /// Runs one deterministic simulation of a fleet, with faults.
+    /// Run a deterministic simulation of a fleet with injected faults.
     ///
-    /// Members, agents, tunnels, hub, scheduler and controllers run in this one process, on virtual time: the very code
-    /// that runs in earnest, on simulated disks, clocks and networks. An application is sent out, changed, moved between
-    /// clusters and taken back; clusters leave the fleet and join it. Meanwhile things go wrong as the seed says:
-    /// partitions, silence, lost answers, writes and events that arrive twice or late, clocks that are set, full disks,
-    /// crashes between any two writes.
+    /// The real code of the agents, tunnels, hub, scheduler and controllers runs in one process, on simulated disks,
+    /// clocks and networks. An application is delivered, changed, moved between clusters and deleted, while clusters
+    /// leave and join. The seed decides the faults: partitions, lost responses, duplicated or delayed writes and
+    /// events, clock jumps, full disks, and crashes between any two writes.
     ///
-    /// At each write it is checked that nothing is made outside a Subscription, nothing is deleted that is wanted or not
-    /// ours, replicas that move stay above their floor, and revisions and generations only grow. Whenever nothing has
-    /// gone wrong for a while, everything must have come right: each object where it should be and nowhere else, each
-    /// deletion at its end, each status true, and no write without need.
+    /// Every write is checked: nothing is created outside a Subscription, nothing desired or foreign is deleted, moving
+    /// replicas stay above their minimum, and revisions and generations only increase. After a period without faults
+    /// the fleet must have converged: each object is where it belongs and nowhere else, deletions have finished,
+    /// statuses are correct, and there are no needless writes.
     ///
-    /// Exit code 0 says that all of it held. Otherwise the seed, what was violated, what had gone wrong and the
-    /// command that repeats the run are printed.
-    ///
-    /// Examples: `tombolo sim --seed 7`; `tombolo sim --fresh-seeds-for 60s`; `tombolo sim --seed 7 --clusters 1000
-    /// --for 1h`.
+    /// Exit code 0 means that every invariant held. Otherwise the seed, the violation, the faults and the command that
+    /// replays the run are printed.
     Sim(SimArgs),
     #[command(flatten)]
     Person(PersonCommand),
     #[command(flatten)]
     Role(RoleCommand),
-    /// Replaces a static pod's manifest, and restores it unless that is confirmed. The workers of a YurtStaticSet run it.
+    /// Replace a static pod's manifest, and restore it unless the upgrade is confirmed. Run by YurtStaticSet workers.
     UpgradeStaticPod(StaticPodArgs),
 }
 
@@ -107,7 +111,7 @@ pub(crate) enum PersonCommand {
     Diff(FileArgs),
     /// Prints templates and the fleet's own objects.
     Get(GetArgs),
-    /// Searches the objects of all clusters: `find kind:pod image:nginx* -status.phase:Running`.
+    /// Search the objects of all clusters.
     Find(FindArgs),
     /// Opens templates in an editor.
     Edit(EditArgs),
@@ -121,74 +125,83 @@ pub(crate) enum PersonCommand {
     Annotate(WordsArgs),
     /// Prints which kinds of templates the hub takes.
     ApiResources(HubArgs),
-    /// Prints the version of this program and of the hub.
+    /// Print the version of this program and of the hub.
     Version(HubArgs),
-    /// Prints the clusters, and whether their tunnels are connected.
+    /// Show the health of clusters, Subscriptions, Rollouts and search, problems first.
+    ///
+    /// Each problem comes with its cause, down to why a pod does not start, and with the command to run next. Exit code: 0 if
+    /// there are only warnings, 1 if there are errors, 2 if the hub cannot be read.
+    Status(StatusArgs),
+    /// List or label member clusters.
     Clusters(ClustersArgs),
-    /// Says of each cluster whether a Subscription goes there, why, and what would have to change.
+    /// Explain why a Subscription is or is not scheduled to each cluster.
     Explain(ExplainArgs),
-    /// Shows what an edit would change in the clusters, before anybody makes it; exit code 1 if anything.
+    /// Preview what a change would do in the member clusters.
+    ///
+    /// Nothing is written. Exit code: 0 if nothing would change, 1 if something would, 2 on failure.
     Plan(PlanArgs),
-    /// Says how far a Rollout is, and stops, resumes, undoes and retries it.
+    /// Roll back a Subscription, or follow, pause, resume and retry its Rollout.
     Rollout(RolloutArgs),
     /// Prints a kubeconfig that reaches a cluster through the hub, the search API (--search), or that is a node's (--node).
     Kubeconfig(KubeconfigArgs),
-    /// Runs a command in a pod of a cluster: `exec --cluster NAME -n NAMESPACE POD -- COMMAND`.
+    /// Run a command in a pod of a member cluster.
     Exec(MemberArgs),
-    /// Prints the logs of a cluster's pods: `logs --cluster NAME -n NAMESPACE POD`.
+    /// Print the logs of a pod in a member cluster.
     Logs(MemberArgs),
-    /// Forwards local ports to a pod of a cluster: `port-forward --cluster NAME -n NAMESPACE POD PORT`.
+    /// Forward local ports to a pod in a member cluster.
     PortForward(MemberArgs),
     /// Prints what a cluster needs to join; with --edge, makes this machine an edge node.
     Join(JoinArgs),
-    /// Takes a cluster out of the fleet, leaving nothing behind on either side; with --edge, reverts this edge node.
+    /// Remove a member cluster from the fleet and clean up both sides, or revert an edge node (--edge).
     Leave(LeaveArgs),
-    /// Writes a backup of the hub of a `tombolo up` to a file: all its objects at one moment, and its keys.
+    /// Back up the hub of `tombolo up` to a file.
     ///
-    /// The hub may run meanwhile; with --data-dir it need not. Whoever reads the file can act as the hub: it holds the keys
-    /// of its CAs and all Secrets. Simulated members are clusters of their own and not in it.
+    /// The backup is a consistent snapshot of all objects, plus the hub's keys. The hub may be running; with --data-dir
+    /// it may also be stopped. The file holds the CA keys and all Secrets, so anyone who can read it can act as the
+    /// hub. Simulated member clusters are not included.
     Backup(BackupArgs),
-    /// Makes the data folder of a hub of a backup; `tombolo up` then serves it.
+    /// Restore a backup into a new data directory for `tombolo up`.
     ///
-    /// What clusters have and the backup does not know stays in them until somebody says otherwise: see docs/recovery.md.
+    /// Objects in member clusters that the backup does not know are kept until you release them: see docs/recovery.md.
     Restore(RestoreArgs),
-    /// Shows what an import policy would do with an object, and why; exit code 1 if the policy fails.
+    /// Test an import policy against objects from files.
     ///
-    /// It needs no cluster: `tombolo import test -f policy.yaml --source cluster.yaml --reference secret.yaml`. See
-    /// docs/import.md.
+    /// It needs no cluster, and explains each result. Exit code 1 if the policy fails. See docs/import.md.
     Import(ImportArgs),
     /// Prints the manifests that prepare a real parent cluster.
     Install(InstallArgs),
-    /// Prints the custom resource definitions alone.
+    /// Print only the CRDs.
     Crds(ComponentArgs),
+    /// Print a shell completion script for bash, zsh or fish.
+    Completion(CompletionArgs),
 }
 
 /// One role, against a cluster. The command line of Clusternet's daemon of that role is taken too; of its flags that do
 /// nothing here the log says why.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RoleCommand {
-    /// Runs the hub on a parent cluster: shadow API, cluster proxy, tunnels.
+    /// Run the hub's API server extension in a Kubernetes cluster: templates, cluster proxy and tunnels.
     #[command(version)]
     Hub(HubRoleArgs),
-    /// Runs the scheduler on a parent cluster.
+    /// Run the scheduler against a hub cluster.
     #[command(version)]
     Scheduler(SchedulerArgs),
-    /// Runs the controllers on a parent cluster.
+    /// Run the controllers against a hub cluster.
     #[command(version)]
     Controllers(ControllersArgs),
-    /// Runs the agent in a child cluster.
+    /// Run the agent of a member cluster.
     #[command(version)]
     Agent(Box<AgentArgs>),
-    /// Runs the proxy of an edge node, in place of YurtHub; `edge status` shows its state.
+    /// Run the proxy of an edge node (replaces YurtHub); `edge status` shows its state.
     #[command(version)]
     Edge(Box<EdgeArgs>),
-    /// Runs the agent of the pod network across regions, in place of Raven's; `raven diagnose` shows its paths.
+    /// Run the agent of the pod network across regions (replaces Raven's); `raven diagnose` shows its paths.
     #[command(version)]
     Raven(Box<RavenArgs>),
-    /// Runs search on a host cluster: the search API, the synchronization and the import controllers.
+    /// Run fleet search against a Kubernetes cluster: the search API, synchronization and import controllers.
     #[command(version)]
     Search(Box<SearchRoleArgs>),
-    /// Runs the node pool controllers and their webhooks, in place of Yurt-Manager.
+    /// Run the node pool controllers and their webhooks (replaces Yurt-Manager).
     #[command(version)]
     Pools(Box<PoolsArgs>),
 }

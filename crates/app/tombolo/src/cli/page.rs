@@ -12,7 +12,7 @@ fn page() -> String {
     let mut text = String::from(
         "# The command line\n\nGenerated from `tombolo --help` by `cargo xtask codegen cli`; do not edit.\n",
     );
-    let mut root = Cli::command();
+    let mut root = super::command();
     root.build();
     for command in root.get_subcommands_mut() {
         if command.get_name() == "help" {
@@ -84,6 +84,7 @@ fn every_command_that_talks_to_a_hub_takes_a_context() {
         "restore",
         "import",
         "crds",
+        "completion",
         "hub",
         "scheduler",
         "controllers",

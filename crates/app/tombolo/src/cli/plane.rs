@@ -14,7 +14,7 @@ pub(crate) struct PlaneArgs {
     children: ChildrenArgs,
     #[command(flatten)]
     encryption: EncryptionArgs,
-    /// A further host name or address by which clients reach it, for its certificate. May be given several times.
+    /// An additional host name or IP address for the serving certificate. May be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = subject_name)]
     tls_san: Vec<String>,
     #[command(flatten)]
@@ -44,5 +44,5 @@ fn subject_name(text: &str) -> Result<String, &'static str> {
     let is_host = machinery::names::is_dns1123_subdomain(name.strip_prefix("*.").unwrap_or(&name)).is_ok();
     is_host
         .then_some(name)
-        .ok_or("it is neither an IP address nor a host name (no scheme, no port)")
+        .ok_or("must be an IP address or a host name, without scheme or port")
 }

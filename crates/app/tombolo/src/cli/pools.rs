@@ -30,10 +30,10 @@ pub(crate) struct PoolsArgs {
     /// The namespace of the ServiceAccount, the webhooks' Service and CA, and the edge proxies' ConfigMaps.
     #[arg(long, value_name = "NAME", default_value = edge_api::NAMESPACE)]
     working_namespace: String,
-    /// Where /metrics is served, over HTTP; 0 for nowhere.
+    /// The HTTP address of /metrics; 0 disables it.
     #[arg(long, value_name = "[HOST]:PORT", default_value = ":10271", value_parser = address)]
     pub(crate) metrics_addr: Address,
-    /// Where /healthz and /readyz are served, over HTTP; 0 for nowhere.
+    /// The HTTP address of /healthz and /readyz; 0 disables it.
     #[arg(long, value_name = "[HOST]:PORT", default_value = ":10272", value_parser = address)]
     pub(crate) health_probe_addr: Address,
     /// The port of the webhooks.
@@ -51,7 +51,7 @@ pub(crate) struct PoolsArgs {
     /// Give nodes the labels, annotations and taints of their pool.
     #[arg(long, default_value_t = true, action = Set, num_args = 0..=1, default_missing_value = "true")]
     enable_sync_nodepool_configurations: bool,
-    /// How many nodes a NodeBucket lists at most.
+    /// The maximum number of nodes in a NodeBucket.
     #[arg(long, value_name = "N", default_value = "100")]
     max_nodes_per_bucket: std::num::NonZeroUsize,
     /// The image with this program, for the Pods that upgrade static Pods and convert nodes.
@@ -69,19 +69,19 @@ pub(crate) struct PoolsArgs {
 /// The flags of `nodelifecycle`, which are kube-controller-manager's.
 #[derive(Debug, Args)]
 struct LifecycleArgs {
-    /// How long a node that has never reported may be silent.
+    /// How long a node that has never reported may be unresponsive before it is marked unhealthy.
     #[arg(long, value_name = "DURATION", default_value = "60s")]
     node_startup_grace_period: String,
-    /// How long any other node may be silent.
+    /// How long a running node may be unresponsive before it is marked unhealthy.
     #[arg(long, value_name = "DURATION", default_value = "40s")]
     node_monitor_grace_period: String,
     /// Nodes per second whose Pods are evicted in a healthy zone.
     #[arg(long, value_name = "RATE", default_value = "0.1", value_parser = not_negative)]
     node_eviction_rate: f64,
-    /// The same in an unhealthy zone that is large.
+    /// Nodes per second whose Pods are evicted in a large unhealthy zone.
     #[arg(long, value_name = "RATE", default_value = "0.01", value_parser = not_negative)]
     secondary_node_eviction_rate: f64,
-    /// A zone with more nodes is large. An unhealthy zone that is not has no evictions.
+    /// A zone with more nodes than this is large. Evictions stop in smaller zones that are unhealthy.
     #[arg(long, value_name = "N", default_value_t = 50)]
     large_cluster_size_threshold: usize,
     /// A zone is unhealthy when this share of its nodes, and at least three, are not ready.

@@ -14,7 +14,7 @@ pub(crate) struct RoleArgs {
     pub(crate) cluster: ClusterArgs,
     #[command(flatten)]
     pub(crate) log: LogArgs,
-    /// Works only while it holds the role's Lease, so that several replicas can run.
+    /// Use leader election, so that several replicas can run.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) leader_elect: bool,
     #[command(flatten)]
@@ -33,7 +33,7 @@ pub(crate) struct HubRoleArgs {
     /// The address to listen on.
     #[arg(long, default_value = "0.0.0.0", env = "TOMBOLO_BIND_ADDRESS")]
     pub(crate) bind_address: IpAddr,
-    /// Where Manifests are kept.
+    /// The namespace that stores templates as Manifests.
     #[arg(
         long,
         default_value = "clusternet-reserved",
@@ -42,19 +42,19 @@ pub(crate) struct HubRoleArgs {
     pub(crate) reserved_namespace: String,
     #[command(flatten)]
     pub(crate) peers: PeerArgs,
-    /// What is switched on or off, NAME=true|false separated by commas: ShadowAPI (templates), SocketConnection (tunnels
-    /// and the proxy).
+    /// Feature gates, NAME=true|false separated by commas: ShadowAPI (templates), SocketConnection (tunnels and the
+    /// cluster proxy).
     #[arg(long, default_value = "", env = "TOMBOLO_FEATURE_GATES")]
     pub(crate) feature_gates: String,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PeerArgs {
-    /// The host name or address under which other hubs of the parent reach this one [default: with --peer-port the
-    /// address from which it reaches the parent, else it works alone].
+    /// The host name or address at which other hub replicas reach this one [default: with --peer-port, the source
+    /// address of its connection to the API server; otherwise it runs without peers].
     #[arg(long, value_name = "HOST", env = "TOMBOLO_PEER_ADVERTISE_ADDRESS")]
     pub(crate) peer_advertise_address: Option<String>,
-    /// The port for them [default: 8123].
+    /// The port for other hub replicas [default: 8123].
     #[arg(long, env = "TOMBOLO_PEER_PORT")]
     pub(crate) peer_port: Option<u16>,
 }
@@ -68,12 +68,12 @@ pub(crate) struct SchedulerArgs {
     /// Profiles and plugins, in the file format of Clusternet's scheduler.
     #[arg(long, value_name = "FILE", env = "TOMBOLO_CONFIG")]
     pub(crate) config: Option<PathBuf>,
-    /// For how long edits of what is distributed already have to be still before they take effect, such as 250ms or 2s;
-    /// 0 for not at all. A Subscription's annotation apps.tombolo.io/settle goes before.
+    /// How long edits of a delivered Subscription must pause before they take effect, such as 250ms or 2s; 0 for no
+    /// delay. The Subscription's annotation apps.tombolo.io/settle takes precedence.
     #[arg(long, value_name = "TIME", default_value = "250ms", value_parser = api::settle::parse, env = "TOMBOLO_SETTLE")]
     pub(crate) settle: Duration,
-    /// The networks in which clusters' predictors may be asked without the tunnel, such as 10.0.0.0/8, separated by
-    /// commas: where they are is the clusters' word [default: any but loopback, link-local and multicast addresses].
+    /// CIDRs, separated by commas, in which the scheduler may call a predictor without the tunnel. Member clusters
+    /// report these addresses themselves [default: any but loopback, link-local and multicast addresses].
     #[arg(
         long,
         value_name = "CIDR",
@@ -81,8 +81,8 @@ pub(crate) struct SchedulerArgs {
         env = "TOMBOLO_PREDICTOR_DIRECT_ACCESS_CIDRS"
     )]
     pub(crate) predictor_direct_access_cidrs: Vec<scheduler::Network>,
-    /// What is switched on or off, NAME=true|false separated by commas: FailOver (replicas leave a
-    /// cluster that is not ready), FeasibleClustersToleration (some clusters may fail to say what room they have).
+    /// Feature gates, NAME=true|false separated by commas: FailOver (move replicas out of clusters that are not ready),
+    /// FeasibleClustersToleration (schedule even if some clusters fail to report their free capacity).
     #[arg(long, default_value = "", env = "TOMBOLO_FEATURE_GATES")]
     pub(crate) feature_gates: String,
 }
@@ -93,34 +93,34 @@ pub(crate) struct ControllersArgs {
     pub(crate) role: RoleArgs,
     #[command(flatten)]
     pub(crate) status: StatusArgs,
-    /// Which controllers run: names, `*` for all, `-NAME` for all but one.
+    /// The controllers to run: NAME enables one, `-NAME` disables it, and `*` enables all others.
     #[arg(long, default_value = "*", value_delimiter = ',', allow_hyphen_values = true)]
     pub(crate) controllers: Vec<String>,
-    /// Where Manifests are kept, and what Rollouts may go back to.
+    /// The namespace that stores templates as Manifests, and the revisions of Rollouts.
     #[arg(
         long,
         default_value = "clusternet-reserved",
         env = "TOMBOLO_RESERVED_NAMESPACE"
     )]
     pub(crate) reserved_namespace: String,
-    /// How many objects of one controller are worked on at a time.
+    /// The number of workers of each controller.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) threadiness: u16,
-    /// A custom kind whose replicas can be divided, as `KIND.GROUP=REPLICAS[:TEMPLATE]` with JSON pointers to the number
-    /// and to the pod template, such as Rollout.argoproj.io=/spec/replicas:/spec/template. May be given several times.
+    /// A custom kind whose replicas can be divided, as `KIND.GROUP=REPLICAS[:TEMPLATE]` with JSON pointers to the
+    /// replica count and the pod template, such as Rollout.argoproj.io=/spec/replicas:/spec/template. May be repeated.
     #[arg(long, value_name = "KIND")]
     pub(crate) replica_path: Vec<controllers::OwnKind>,
-    /// A kubeconfig of a management cluster of Cluster API: its clusters join by themselves, as the Secret
-    /// clusternet-cluster-api in its namespace capi-system says (docs/cluster-api.md).
+    /// The kubeconfig of a Cluster API management cluster. Its workload clusters join automatically, as configured in
+    /// its Secret capi-system/clusternet-cluster-api (see docs/cluster-api.md).
     #[arg(long, value_name = "FILE", env = "TOMBOLO_CLUSTER_API_KUBECONFIG")]
     pub(crate) cluster_api_kubeconfig: Option<PathBuf>,
-    /// For how long edits of what is distributed already have to be still before they take effect, such as 250ms or 2s;
-    /// 0 for not at all. A Subscription's annotation apps.tombolo.io/settle goes before.
+    /// How long edits of a delivered Subscription must pause before they take effect, such as 250ms or 2s; 0 for no
+    /// delay. The Subscription's annotation apps.tombolo.io/settle takes precedence.
     #[arg(long, value_name = "TIME", default_value = "250ms", value_parser = api::settle::parse, env = "TOMBOLO_SETTLE")]
     pub(crate) settle: Duration,
-    /// What is switched on or off, NAME=true|false separated by commas: ClusterInit (new clusters wait for their init
-    /// workload), Deployer (the controller of that name), FeedInUseProtection (a template in use cannot be deleted), FeedInventory, MultiClusterService
-    /// (ServiceImports get what clusters export).
+    /// Feature gates, NAME=true|false separated by commas: ClusterInit (new clusters wait for their init workload),
+    /// Deployer (the deployer controller), FeedInUseProtection (a template in use cannot be deleted), FeedInventory,
+    /// MultiClusterService (fill ServiceImports from the Services that clusters export).
     #[arg(long, default_value = "", env = "TOMBOLO_FEATURE_GATES")]
     pub(crate) feature_gates: String,
     #[command(flatten, next_help_heading = "Helm")]

@@ -32,7 +32,7 @@ pub(crate) struct FindArgs {
 /// What `up` and `search` both take.
 #[derive(Debug, Args)]
 pub(crate) struct SearchArgs {
-    /// The search database, in Clusterpedia's format [default: SQLite in the data folder].
+    /// The search database configuration, in Clusterpedia's format [default: SQLite in the data directory].
     #[arg(long, value_name = "FILE", env = "TOMBOLO_STORAGE_CONFIG")]
     storage_config: Option<PathBuf>,
     /// Clusterpedia's feature gates, NAME=true|false separated by commas.
@@ -44,19 +44,19 @@ pub(crate) struct SearchArgs {
     /// Authorize each query by cluster, namespace and resource (see docs/search.md).
     #[arg(long)]
     authorize_objects: bool,
-    /// Do not import the fleet's members automatically.
+    /// Do not import member clusters automatically.
     #[arg(long)]
     no_member_import: bool,
     /// Subresources that are forwarded to clusters, such as pods/log or exec.
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     allowed_proxy_subresources: Vec<String>,
-    /// Forward what follows /clusters/NAME/proxy in a URL.
+    /// Proxy requests below /clusters/NAME/proxy to the cluster.
     #[arg(long, default_value_t = false, action = Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     enable_proxy_path_for_forward_request: bool,
     /// Also forward requests about resources that are not synchronized.
     #[arg(long, default_value_t = false, action = Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_forward_unsync_resource_request: bool,
-    /// Give forwarded requests without a credential the PediaCluster's own.
+    /// Use the PediaCluster's credential for forwarded requests that have none.
     #[arg(long, default_value_t = false, action = Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_pediacluster_config_for_proxy_request: bool,
 }
@@ -122,7 +122,7 @@ pub(crate) struct SearchRoleArgs {
     pub(crate) role: RoleArgs,
     #[command(flatten)]
     pub(crate) search: SearchArgs,
-    /// The folder of the SQLite database.
+    /// The directory of the SQLite database.
     #[arg(
         long,
         default_value = ".tombolo",
@@ -142,7 +142,7 @@ pub(crate) struct SearchRoleArgs {
     /// Synchronize the PediaClusters with this spec.shardingName.
     #[arg(long, default_value = "", value_name = "NAME")]
     pub(crate) sharding_name: String,
-    /// Objects in one page of a list from a cluster; 0 means 500.
+    /// The page size of lists from a cluster; 0 means 500.
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub(crate) page_size: u32,
     /// Parts that run in other processes, on the same PostgreSQL database.
@@ -157,7 +157,7 @@ pub(crate) enum Component {
     Fleet,
     /// Search and import policies.
     Search,
-    /// Node pools, and what edge proxies need.
+    /// Node pools, and the RBAC and configuration of edge proxies.
     Edge,
 }
 

@@ -9,31 +9,31 @@ use jiff::SignedDuration;
 #[derive(Debug, Args)]
 #[group(requires_all = ["oidc_issuer_url", "oidc_client_id"])]
 pub(super) struct OidcArgs {
-    /// Accepts the ID tokens of this OpenID Connect provider.
+    /// Accept ID tokens of this OpenID Connect issuer.
     #[arg(long, value_name = "URL", value_parser = issuer)]
     oidc_issuer_url: Option<String>,
-    /// Whom those tokens must be for.
+    /// The client ID that tokens must have as their audience.
     #[arg(long, value_name = "ID")]
     oidc_client_id: Option<String>,
-    /// The CAs that sign the provider's certificate [default: those of this machine].
+    /// The CA bundle that verifies the issuer's certificate [default: the system's].
     #[arg(long, value_name = "FILE", value_parser = |path: &str| std::fs::read_to_string(path))]
     oidc_ca_file: Option<String>,
-    /// The algorithms that tokens may be signed with.
+    /// The accepted signing algorithms.
     #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "RS256")]
     oidc_signing_algs: Vec<SigningAlgorithm>,
-    /// The claim with the user's name.
+    /// The claim to use as the user name.
     #[arg(long, value_name = "CLAIM", default_value = "sub")]
     oidc_username_claim: String,
-    /// What is put before the name, `-` for nothing [default: the issuer and `#`; nothing for the claim `email`].
+    /// A prefix for user names, `-` for none [default: the issuer and `#`; none for the claim `email`].
     #[arg(long, value_name = "PREFIX")]
     oidc_username_prefix: Option<String>,
-    /// The claim with the user's groups.
+    /// The claim to use as the user's groups.
     #[arg(long, value_name = "CLAIM")]
     oidc_groups_claim: Option<String>,
-    /// What is put before each group. Without it the provider can name `system:masters`.
+    /// A prefix for group names. Without one, the issuer can grant `system:masters`.
     #[arg(long, value_name = "PREFIX")]
     oidc_groups_prefix: Option<String>,
-    /// A claim that tokens must have, with its value. May be given several times.
+    /// A claim and value that tokens must have. May be repeated.
     #[arg(long, value_name = "CLAIM=VALUE", value_parser = claim)]
     oidc_required_claim: Vec<(String, String)>,
 }
@@ -58,30 +58,30 @@ fn issuer(url: &str) -> Result<String, &'static str> {
     let is_plain = url.starts_with("https://") && !url.contains(['?', '#', '@']);
     is_plain
         .then(|| url.to_owned())
-        .ok_or("it must begin with https:// and have no user, query or fragment")
+        .ok_or("must begin with https:// and have no user, query or fragment")
 }
 
 fn claim(text: &str) -> Result<(String, String), &'static str> {
-    let (name, value) = text.split_once('=').ok_or("it lacks the =")?;
+    let (name, value) = text.split_once('=').ok_or("expected CLAIM=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
 #[derive(Debug, Args)]
 #[group(requires_all = ["audit_policy_file", "audit_log_path"])]
 pub(super) struct AuditArgs {
-    /// What the audit log records: a Policy of audit.k8s.io/v1.
+    /// The audit policy file (audit.k8s.io/v1 Policy).
     #[arg(long, value_name = "FILE", value_parser = policy)]
     audit_policy_file: Option<AuditPolicy>,
-    /// Where the audit log is written, an event a line; `-` is standard output.
+    /// The audit log file, one event per line; `-` is standard output.
     #[arg(long, value_name = "FILE")]
     audit_log_path: Option<PathBuf>,
-    /// The size at which it becomes a backup and another is begun.
+    /// The size at which the audit log is rotated.
     #[arg(long, value_name = "MIB", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     audit_log_maxsize: u32,
-    /// How many backups stay; 0 for all.
+    /// The number of rotated files to keep; 0 keeps all.
     #[arg(long, value_name = "N", default_value_t = 0)]
     audit_log_maxbackup: usize,
-    /// For how long they stay; 0 for ever.
+    /// How long to keep rotated files; 0 for no limit.
     #[arg(long, value_name = "DAYS", default_value_t = 0)]
     audit_log_maxage: u32,
 }

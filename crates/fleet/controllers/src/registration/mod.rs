@@ -92,7 +92,15 @@ async fn answer(shared: &Shared, request: &Value, name: &str, looks: u32) -> boo
             }
             false
         }
-        Ok(Next::Done) => true,
+        Ok(Next::Done) => {
+            let requests = shared.cache(&clusters::REGISTRATION_REQUESTS);
+            let answered = requests.get_key(&ObjectKey::of(request));
+            if let Some(approved) = answered.filter(|it| it["status"]["result"] == "Approved") {
+                let namespace = approved["status"]["dedicatedNamespace"].as_str();
+                tracing::info!(target: "joined::hub", name, namespace, "member cluster joined");
+            }
+            true
+        }
         Ok(Next::Blocked(why)) => {
             surface(shared, request, &why).await;
             false

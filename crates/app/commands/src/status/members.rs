@@ -1,0 +1,102 @@
+//! Reads pods and their events from a member, through the hub's proxy and with the user's own permissions on the hub.
+
+use std::time::Duration;
+
+use api::apps::DESCRIPTIONS;
+use api::kubernetes::SECRETS;
+use api::labels::SUBSCRIPTION_UID;
+use api::names::CHILD_DEPLOYER_SECRET;
+use http::{HeaderMap, HeaderValue};
+use kubeio::{Bounds, Client, ListOptions};
+use machinery::selector::LabelSelector;
+use machinery::{ApiResource, meta};
+use overview::{FailingPod, Probe};
+use runtime::Chain;
+
+use crate::{Error, Hub};
+
+const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
+const EVENTS: ApiResource = ApiResource::namespaced("", "v1", "events", "Event");
+/// How long one member may take.
+const DEADLINE: Duration = Duration::from_secs(10);
+/// How many pods of a workload, and events of a pod, are read.
+const MAX_OBJECTS: u32 = 500;
+/// The largest response of a member, in bytes.
+const MAX_RESPONSE: usize = 16 << 20;
+
+/// The pod that explains why a feed is not available in a cluster, or why the cluster cannot be asked.
+pub(super) async fn inspect(hub: &Hub, probe: &Probe) -> Result<Option<FailingPod>, String> {
+    match tokio::time::timeout(DEADLINE, failing_pod(hub, probe)).await {
+        Ok(outcome) => outcome.map_err(|error| Chain(&error).to_string()),
+        Err(_) => Err(format!("no response within {}s", DEADLINE.as_secs())),
+    }
+}
+
+async fn connect(hub: &Hub, probe: &Probe) -> Result<Client, Error> {
+    let secret = hub
+        .client
+        .get(&SECRETS, Some(&probe.cluster_namespace), CHILD_DEPLOYER_SECRET)
+        .await;
+    let secret = secret.map_err(Error::hub("cannot read its credential"))?;
+    let token = api::secret::text(&secret, "token").and_then(|it| HeaderValue::from_str(it.trim()).ok());
+    let mut token =
+        token.ok_or_else(|| Error::Missing(format!("its Secret {CHILD_DEPLOYER_SECRET} has no token")))?;
+    token.set_sensitive(true);
+    let mut headers = HeaderMap::new();
+    headers.insert("impersonate-user", HeaderValue::from_static("clusternet"));
+    headers.insert("impersonate-extra-clusternet-token", token);
+    let proxy = format!(
+        "{}/proxy/direct",
+        api::proxies::SOCKETS.path(None, Some(&probe.cluster_id))
+    );
+    let bounds = Bounds {
+        answer: MAX_RESPONSE,
+        ..Bounds::default()
+    };
+    Ok(hub.client.through(&proxy, headers).bounded(bounds))
+}
+
+async fn failing_pod(hub: &Hub, probe: &Probe) -> Result<Option<FailingPod>, Error> {
+    let mut descriptions = Vec::new();
+    if probe.feed.is_chart() {
+        let own = ListOptions::labels(format!("{SUBSCRIPTION_UID}={}", probe.subscription));
+        let listed = hub
+            .client
+            .list(&DESCRIPTIONS, Some(&probe.cluster_namespace), &own)
+            .await;
+        descriptions = listed.map_err(Error::hub("cannot list its Descriptions"))?.items;
+    }
+    let member = connect(hub, probe).await?;
+    let mut pods = Vec::new();
+    for (resource, workload) in overview::workloads(&probe.feed, &descriptions) {
+        let namespace = Some(&*workload.namespace);
+        let object = member.get_opt(&resource, namespace, &workload.name).await;
+        let Some(object) = object.map_err(Error::hub(format!("cannot get {workload}")))? else {
+            continue;
+        };
+        if resource == PODS {
+            pods.push(object);
+        } else if let Ok(selector) = LabelSelector::from_value(&object["spec"]["selector"]) {
+            let options = ListOptions {
+                limit: MAX_OBJECTS,
+                ..ListOptions::labels(selector.to_string())
+            };
+            let listed = member.list(&PODS, namespace, &options).await;
+            pods.extend(listed.map_err(Error::hub("cannot list pods"))?.items);
+        }
+        // A chart may have many workloads: keep one pod, not all.
+        pods = overview::failing_pod(pods).into_iter().collect();
+    }
+    let Some(pod) = pods.pop() else {
+        return Ok(None);
+    };
+    let about = ListOptions {
+        field_selector: format!("involvedObject.uid={}", meta::uid(&pod)),
+        limit: MAX_OBJECTS,
+        ..ListOptions::default()
+    };
+    // Events only refine what the pod's status says.
+    let events = member.list(&EVENTS, Some(meta::namespace(&pod)), &about).await;
+    let events = events.map(|listed| listed.items).unwrap_or_default();
+    Ok(Some(FailingPod { pod, events }))
+}

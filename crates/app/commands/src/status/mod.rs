@@ -1,0 +1,271 @@
+//! `status`: reads a snapshot from the hub and a sample of its members, and prints the report of [`overview`].
+
+mod members;
+mod text;
+
+use std::io::Write;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::apps::{DESCRIPTIONS, GLOBALIZATIONS, HELM_CHARTS, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
+use api::clusters::{MANAGED_CLUSTERS, REGISTRATION_REQUESTS};
+use api::labels;
+use api::rollouts::ROLLOUTS;
+use clock::Env;
+use distribution::{FeedIndex, division};
+use futures::StreamExt as _;
+use jiff::Timestamp;
+use kubeio::ListOptions;
+use machinery::{ApiResource, meta};
+use overview::{Report, Scope, Snapshot};
+use runtime::Chain;
+use search_api::PEDIA_CLUSTERS;
+use serde_json::Value;
+
+use self::text::Detail;
+use crate::output::print_objects;
+use crate::{Error, Format, Hub, clusters, explain, history};
+
+/// The shortest time between two snapshots of a watch.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// A watch pauses this many times as long as a snapshot took, so that it does not load a large hub.
+const PAUSE_FACTOR: u32 = 4;
+/// For how many unavailable Subscriptions the history is read.
+const MAX_HISTORIES: usize = 20;
+
+/// What `status` shows.
+#[derive(Debug, Clone, Default)]
+pub struct StatusOptions {
+    /// One Subscription, as `NAME`, `NAMESPACE/NAME` or `subscription/NAME`; `None` for the fleet.
+    pub subscription: Option<String>,
+    /// Whether to print the report again whenever it changes.
+    pub watch: bool,
+    /// [`Format::Wide`] lifts the limits that keep the text on one screen.
+    pub format: Format,
+}
+
+/// Prints the health of the fleet or of a Subscription, and returns whether it is healthy. A watch does not return.
+///
+/// # Errors
+/// [`Error`] if the hub cannot be read. A watch outlasts that once it has printed a report.
+pub async fn status(
+    hub: &Hub,
+    options: &StatusOptions,
+    env: &Env,
+    out: &mut (dyn Write + Send),
+) -> Result<bool, Error> {
+    if options.format == Format::Name {
+        return Err(Error::Usage(
+            "--output name: the status is not an object; use json, yaml, wide or jsonpath".into(),
+        ));
+    }
+    let mut printed: Option<Report> = None;
+    let mut is_failing = false;
+    loop {
+        let started = tokio::time::Instant::now();
+        match snapshot(hub, options.subscription.as_deref(), env.now()).await {
+            Ok(snapshot) => {
+                let report = overview::report(&snapshot);
+                if std::mem::take(&mut is_failing) || printed.as_ref() != Some(&report) {
+                    print(&report, options, snapshot.now, out)?;
+                }
+                if !options.watch {
+                    return Ok(report.healthy);
+                }
+                printed = Some(report);
+            }
+            Err(error) if printed.is_none() => return Err(error),
+            Err(error) => {
+                is_failing = true;
+                hub.warn(&format!("{}; retrying", Chain(&error)));
+            }
+        }
+        tokio::time::sleep(INTERVAL.max(started.elapsed() * PAUSE_FACTOR)).await;
+    }
+}
+
+fn print(
+    report: &Report,
+    options: &StatusOptions,
+    now: Timestamp,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let format = &options.format;
+    if matches!(format, Format::Table | Format::Wide) {
+        if options.watch {
+            writeln!(out, "--- {}", machinery::conditions::time(now))?;
+        }
+        let detail = Detail {
+            unlimited: *format == Format::Wide,
+            feeds: options.subscription.is_some(),
+        };
+        text::print(report, detail, now, out)?;
+    } else {
+        if options.watch && *format == Format::Yaml {
+            writeln!(out, "---")?;
+        }
+        let document = serde_json::to_value(report).expect("a report has only string keys");
+        print_objects(out, format, vec![document], true)?;
+    }
+    Ok(out.flush()?)
+}
+
+/// Lists resources, and notes those that the user may not list.
+struct Reader<'a> {
+    hub: &'a Hub,
+    skipped: Vec<String>,
+}
+
+impl Reader<'_> {
+    /// `None` if the resource is forbidden or not installed.
+    async fn list(
+        &mut self,
+        resource: &ApiResource,
+        namespace: Option<&str>,
+        selector: &str,
+    ) -> Result<Option<Vec<Arc<Value>>>, Error> {
+        let options = ListOptions::labels(selector);
+        match self.hub.client.list_all(resource, namespace, &options).await {
+            Ok(listed) => Ok(Some(listed.items.into_iter().map(Arc::new).collect())),
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) if error.is_forbidden() => {
+                let place = match namespace {
+                    Some(namespace) => format!(" in namespace {namespace}"),
+                    None if resource.namespaced => " across namespaces".to_owned(),
+                    None => String::new(),
+                };
+                let note = format!("{}{place} (forbidden)", resource.plural);
+                if !self.skipped.contains(&note) {
+                    self.skipped.push(note);
+                }
+                Ok(None)
+            }
+            Err(error) => Err(Error::hub(format!("cannot list {}", resource.plural))(error)),
+        }
+    }
+
+    async fn all(&mut self, resource: &ApiResource) -> Result<Vec<Arc<Value>>, Error> {
+        Ok(self.list(resource, None, "").await?.unwrap_or_default())
+    }
+}
+
+async fn snapshot(hub: &Hub, subscription: Option<&str>, now: Timestamp) -> Result<Snapshot, Error> {
+    let mut reader = Reader {
+        hub,
+        skipped: Vec::new(),
+    };
+    let mut snapshot = Snapshot {
+        now,
+        clusters: reader.list(&MANAGED_CLUSTERS, None, "").await?,
+        ..Snapshot::default()
+    };
+    let mut namespace = hub.scope.listed(&SUBSCRIPTIONS).map(str::to_owned);
+    if let Some(name) = subscription {
+        let object = explain::subscription(hub, name).await?;
+        namespace = Some(meta::namespace(&object).to_owned());
+        (snapshot.scope, snapshot.subscriptions) = (Scope::Subscriptions, vec![Arc::new(object)]);
+    } else {
+        let mut listed = reader.list(&SUBSCRIPTIONS, namespace.as_deref(), "").await?;
+        if listed.is_none() && namespace.is_none() {
+            namespace = Some(hub.scope.usual().to_owned());
+            listed = reader.list(&SUBSCRIPTIONS, namespace.as_deref(), "").await?;
+        } else if namespace.is_some() {
+            snapshot.scope = Scope::Subscriptions;
+        }
+        let search = reader.list(&PEDIA_CLUSTERS, None, "").await?;
+        if listed.is_none() && snapshot.clusters.is_none() && search.is_none() {
+            return Err(nothing_to_read(hub, &reader.skipped));
+        }
+        (snapshot.subscriptions, snapshot.pedia_clusters) =
+            (listed.unwrap_or_default(), search.unwrap_or_default());
+        if snapshot.scope == Scope::Fleet {
+            snapshot.requests = reader.all(&REGISTRATION_REQUESTS).await?;
+        }
+    }
+    snapshot.rollouts = reader
+        .list(&ROLLOUTS, namespace.as_deref(), "")
+        .await?
+        .unwrap_or_default();
+    if snapshot
+        .clusters
+        .iter()
+        .flatten()
+        .any(|it| clusters::uses_tunnel(it))
+    {
+        match clusters::tunnels(hub).await {
+            Ok(tunnels) => snapshot.tunnels = Some(tunnels),
+            Err(error) => reader.skipped.push(format!("tunnels ({})", Chain(&error))),
+        }
+    }
+    read_overrides(&mut reader, &mut snapshot).await?;
+    read_causes(hub, &mut snapshot).await;
+    snapshot.skipped = reader.skipped;
+    Ok(snapshot)
+}
+
+fn nothing_to_read(hub: &Hub, skipped: &[String]) -> Error {
+    let server = hub.client.server();
+    Error::Missing(if skipped.is_empty() {
+        format!(
+            "{server} is not a hub: it has no ManagedClusters, Subscriptions or PediaClusters; check --kubeconfig and --context"
+        )
+    } else {
+        format!("cannot list anything on {server}: {}", skipped.join(", "))
+    })
+}
+
+/// Templates and Descriptions are large, so they are only read if there are overrides to check.
+async fn read_overrides(reader: &mut Reader<'_>, snapshot: &mut Snapshot) -> Result<(), Error> {
+    snapshot.globalizations = reader.all(&GLOBALIZATIONS).await?;
+    snapshot.localizations = reader.all(&LOCALIZATIONS).await?;
+    snapshot.localizations.retain(|it| !division::is_made_here(it));
+    if snapshot.globalizations.is_empty() && snapshot.localizations.is_empty() {
+        return Ok(());
+    }
+    let (Some(manifests), Some(charts)) = (
+        reader.list(&MANIFESTS, None, "").await?,
+        reader.list(&HELM_CHARTS, None, "").await?,
+    ) else {
+        return Ok(());
+    };
+    let mut templates = FeedIndex::default();
+    manifests
+        .iter()
+        .chain(&charts)
+        .for_each(|it| templates.insert(it));
+    snapshot.templates = Some(templates);
+    for uid in overview::needs_descriptions(snapshot) {
+        let selector = format!("{}={uid}", labels::SUBSCRIPTION_UID);
+        let descriptions = reader.list(&DESCRIPTIONS, None, &selector).await?;
+        snapshot.descriptions.extend(descriptions.map(|it| (uid, it)));
+    }
+    Ok(())
+}
+
+/// Asks members about pods, and the history whether there is something to roll back to.
+async fn read_causes(hub: &Hub, snapshot: &mut Snapshot) {
+    let probes = overview::probes(snapshot).into_iter().map(|probe| async move {
+        let outcome = members::inspect(hub, &probe).await;
+        (probe, outcome)
+    });
+    snapshot.pods = futures::stream::FuturesUnordered::from_iter(probes)
+        .collect()
+        .await;
+    let is_unavailable = |it: &&Arc<Value>| {
+        let mut conditions = machinery::json::items(&it["status"]["conditions"]);
+        conditions.any(|it| it["type"] == api::reasons::AVAILABLE && it["status"] == "False")
+    };
+    let mut unavailable: Vec<&Arc<Value>> = snapshot.subscriptions.iter().filter(is_unavailable).collect();
+    unavailable.sort_by_key(|it| {
+        !snapshot
+            .pods
+            .keys()
+            .any(|probe| probe.subscription == meta::uid(it))
+    });
+    for subscription in unavailable.into_iter().take(MAX_HISTORIES) {
+        // Whoever may not read the history cannot roll back either.
+        if history::can_undo(hub, subscription).await.unwrap_or(false) {
+            snapshot.revertible.insert(meta::uid(subscription).to_owned());
+        }
+    }
+}

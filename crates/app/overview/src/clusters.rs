@@ -1,0 +1,185 @@
+//! Problems of member clusters, their registration and their synchronization for search. Clusters with one reason share
+//! one problem, so that a fleet of thousands fits on a screen.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api::reasons;
+use jiff::Timestamp;
+use machinery::meta;
+use serde_json::Value;
+
+use crate::model::{ClusterCounts, Problem, SearchStatus, Severity};
+use crate::{Members, condition, count, qualified, since, text};
+
+/// How many objects of a group are named with their message.
+const EXAMPLES: usize = 3;
+
+/// Objects that have the same problem.
+#[derive(Default)]
+struct Group {
+    objects: Vec<String>,
+    /// Names by message.
+    messages: BTreeMap<String, Vec<String>>,
+    since: Option<Timestamp>,
+}
+
+impl Group {
+    fn add(&mut self, object: &Value, name: &str, message: &str, since: Option<Timestamp>) {
+        self.objects.push(qualified(object));
+        let names = self.messages.entry(message.to_owned()).or_default();
+        names.push(name.to_owned());
+        self.since = self.since.into_iter().chain(since).min();
+    }
+
+    /// `summary` follows the count: its forms for one object and for several.
+    fn problem(
+        self,
+        severity: Severity,
+        reason: &'static str,
+        kind: &str,
+        summary: (&str, &str),
+    ) -> Option<Problem> {
+        if self.objects.is_empty() {
+            return None;
+        }
+        let summary = count(self.objects.len(), summary.0, summary.1);
+        let mut messages: Vec<(String, Vec<String>)> = self.messages.into_iter().collect();
+        messages.sort_by_key(|(_, names)| std::cmp::Reverse(names.len()));
+        let others: usize = messages.iter().skip(EXAMPLES).map(|(_, names)| names.len()).sum();
+        let shown = messages.iter().take(EXAMPLES);
+        let mut causes: Vec<String> = shown
+            .map(|(message, names)| format!("{}: {message}", examples(names)))
+            .collect();
+        causes.extend((others > 0).then(|| format!("and {others} more")));
+        Some(Problem {
+            since: self.since,
+            causes,
+            ..Problem::new(severity, reason, kind, self.objects, summary)
+        })
+    }
+}
+
+/// The first few names in order, and how many others there are.
+pub(crate) fn examples(names: &[String]) -> String {
+    let mut names: Vec<&str> = names.iter().map(String::as_str).collect();
+    names.sort_unstable();
+    match names.split_at_checked(EXAMPLES) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        Some(_) | None => names.join(", "),
+    }
+}
+
+/// Whether a cluster uses a tunnel that is known not to be connected.
+pub(crate) fn lost_tunnel(cluster: &Value, tunnels: Option<&BTreeSet<String>>) -> bool {
+    cluster["status"]["useSocket"] == true
+        && tunnels.is_some_and(|ids| !ids.contains(text(&cluster["spec"]["clusterId"])))
+}
+
+pub(crate) fn members(
+    members: &Members<'_>,
+    tunnels: Option<&BTreeSet<String>>,
+    problems: &mut Vec<Problem>,
+) -> ClusterCounts {
+    let (mut unready, mut lost) = (Group::default(), Group::default());
+    for cluster in members.values() {
+        let (ready, name) = (condition(cluster, reasons::READY), meta::name(cluster));
+        if ready["status"] != "True" {
+            let message = ready["message"]
+                .as_str()
+                .unwrap_or("its agent has not reported yet");
+            unready.add(cluster, name, message, since(ready));
+        } else if lost_tunnel(cluster, tunnels) {
+            // Ready follows heartbeats, which take minutes to be missed.
+            lost.add(cluster, name, "the agent is down or cannot reach the hub", None);
+        }
+    }
+    let ready = members.len() - unready.objects.len() - lost.objects.len();
+    let groups = [
+        (
+            unready,
+            "ClusterNotReady",
+            ("cluster is not ready", "clusters are not ready"),
+        ),
+        (
+            lost,
+            "TunnelLost",
+            ("cluster has lost its tunnel", "clusters have lost their tunnels"),
+        ),
+    ];
+    for (group, reason, summary) in groups {
+        if let Some(mut problem) = group.problem(Severity::Error, reason, "ManagedCluster", summary) {
+            let logs = format!(
+                "kubectl logs -n {} deployment/{}",
+                api::names::SYSTEM_NAMESPACE,
+                api::names::AGENT
+            );
+            problem.hint("In the member", logs);
+            problems.push(problem);
+        }
+    }
+    ClusterCounts {
+        total: members.len(),
+        ready,
+    }
+}
+
+pub(crate) fn requests(requests: &[Arc<Value>], problems: &mut Vec<Problem>) {
+    let mut group = Group::default();
+    for request in requests.iter().filter(|it| it["status"]["result"] != "Approved") {
+        let message = match text(&request["status"]["errorMessage"]) {
+            "" => request["status"]["result"]
+                .as_str()
+                .unwrap_or("waiting for approval"),
+            message => message,
+        };
+        let created = meta::creation_timestamp(request).parse().ok();
+        group.add(request, text(&request["spec"]["clusterName"]), message, created);
+    }
+    let summary = ("cluster has not joined", "clusters have not joined");
+    problems.extend(group.problem(
+        Severity::Warning,
+        "NotJoined",
+        "ClusterRegistrationRequest",
+        summary,
+    ));
+}
+
+pub(crate) fn search(clusters: &[Arc<Value>], problems: &mut Vec<Problem>) -> Option<SearchStatus> {
+    let mut group = Group::default();
+    for cluster in clusters {
+        let synced = condition(cluster, "ResourcesSynced");
+        // Clusterpedia writes no ResourcesSynced.
+        let verdict = if synced.is_null() {
+            condition(cluster, "Ready")
+        } else {
+            synced
+        };
+        if verdict["status"] == "True" {
+            continue;
+        }
+        let conditions =
+            ["Validated", "ClusterHealthy", "SynchroRunning"].map(|kind| condition(cluster, kind));
+        let cause = conditions
+            .into_iter()
+            .find(|it| it["status"] == "False")
+            .unwrap_or(verdict);
+        let message = match (text(&cause["reason"]), text(&cause["message"])) {
+            ("", _) => "synchronization has not started".to_owned(),
+            (reason, "") => reason.to_owned(),
+            (reason, message) => format!("{reason}: {message}"),
+        };
+        group.add(cluster, meta::name(cluster), &message, since(verdict));
+    }
+    let status = SearchStatus {
+        total: clusters.len(),
+        synced: clusters.len() - group.objects.len(),
+        stale_since: group.since,
+    };
+    let summary = (
+        "cluster is not in sync for search",
+        "clusters are not in sync for search",
+    );
+    problems.extend(group.problem(Severity::Warning, "SearchNotSynced", "PediaCluster", summary));
+    (!clusters.is_empty()).then_some(status)
+}

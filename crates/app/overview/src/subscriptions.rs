@@ -1,0 +1,306 @@
+//! The state and the problems of Subscriptions and their Rollouts. Causes are the controllers' own condition messages.
+
+use api::feed::Feed;
+use api::rollouts::RolloutPhase;
+use api::{annotations, reasons};
+use jiff::SignedDuration;
+use machinery::json::{items, list};
+use machinery::meta;
+use serde_json::Value;
+
+use crate::clusters::examples;
+use crate::model::{FeedStatus, Problem, RolloutStatus, Severity, SubscriptionStatus};
+use crate::{
+    Members, Scope, Snapshot, arguments, bound, condition, count, is_rollout_of, pods, qualified, since, text,
+};
+
+const KIND: &str = "Subscription";
+/// The state of a Subscription that is available in every cluster that is ready, but not in all.
+const CLUSTERS_NOT_READY: &str = "ClustersNotReady";
+/// A rollback is suggested after this long, or as soon as a pod fails.
+const GRACE: SignedDuration = SignedDuration::from_secs(60);
+
+pub(crate) fn all(
+    snapshot: &Snapshot,
+    members: &Members<'_>,
+    problems: &mut Vec<Problem>,
+) -> Vec<SubscriptionStatus> {
+    let (mut all, mut collateral) = (Vec::new(), Vec::new());
+    for subscription in &snapshot.subscriptions {
+        let problem = problem(snapshot, subscription, members);
+        all.push(status(snapshot, subscription, problem.as_ref()));
+        match problem {
+            // One cluster that is down must not fill the screen with every Subscription that is bound to it.
+            Some(problem) if problem.reason == CLUSTERS_NOT_READY => collateral.push(qualified(subscription)),
+            problem => problems.extend(problem),
+        }
+        problems.extend(notices(subscription));
+    }
+    if !collateral.is_empty() {
+        let subject = count(collateral.len(), "Subscription is", "Subscriptions are");
+        let summary = format!("{subject} available except in clusters that are not ready");
+        problems.push(Problem {
+            causes: vec![examples(&collateral)],
+            ..Problem::new(Severity::Error, CLUSTERS_NOT_READY, KIND, collateral, summary)
+        });
+    }
+    all.sort_by(|a, b| {
+        let rank = |it: &SubscriptionStatus| (it.healthy, it.state == CLUSTERS_NOT_READY);
+        (rank(a), &a.namespace, &a.name).cmp(&(rank(b), &b.namespace, &b.name))
+    });
+    all
+}
+
+/// How many clusters it is bound to, and in how many everything is available.
+fn counts(subscription: &Value) -> (usize, usize) {
+    let status = &subscription["status"];
+    let completed = status["completedReleases"]
+        .as_u64()
+        .and_then(|it| usize::try_from(it).ok());
+    (list(&status["bindingClusters"]).len(), completed.unwrap_or(0))
+}
+
+fn status(snapshot: &Snapshot, subscription: &Value, problem: Option<&Problem>) -> SubscriptionStatus {
+    let feed = |status: &Value| {
+        let summary = &status["feedStatusSummary"];
+        FeedStatus {
+            feed: Feed::from_value(status).to_string(),
+            available: summary["available"] == true,
+            replicas: summary["replicaStatus"]["replicas"].as_u64(),
+            ready_replicas: summary["replicaStatus"]["readyReplicas"].as_u64().unwrap_or(0),
+        }
+    };
+    let (clusters, available_clusters) = counts(subscription);
+    SubscriptionStatus {
+        namespace: meta::namespace(subscription).to_owned(),
+        name: meta::name(subscription).to_owned(),
+        healthy: problem.is_none(),
+        state: problem.map_or("Available", |it| it.reason),
+        clusters,
+        available_clusters,
+        feeds: items(&subscription["status"]["aggregatedStatuses"])
+            .map(feed)
+            .collect(),
+        rollout: snapshot.rollout_of(subscription).map(|rollout| RolloutStatus {
+            name: meta::name(&rollout).to_owned(),
+            phase: text(&rollout["status"]["phase"]).to_owned(),
+            wave: text(&rollout["status"]["wave"]).to_owned(),
+            updated: text(&rollout["status"]["updated"]).to_owned(),
+        }),
+    }
+}
+
+fn new(severity: Severity, reason: &'static str, object: &Value, what: &str, condition: &Value) -> Problem {
+    let (kind, name) = (meta::kind(object), qualified(object));
+    let summary = format!("{kind} {name} {what}");
+    Problem {
+        since: since(condition),
+        causes: lines(text(&condition["message"])),
+        ..Problem::new(severity, reason, kind, vec![name], summary)
+    }
+}
+
+/// A condition's message with a line for each cause. Causes are joined by `; ` and begin with a count.
+fn lines(message: &str) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for part in message.split("; ").filter(|part| !part.is_empty()) {
+        match lines.last_mut() {
+            Some(last) if !part.starts_with(|c: char| c.is_ascii_digit()) => {
+                *last = format!("{last}; {part}")
+            }
+            Some(_) | None => lines.push(part.to_owned()),
+        }
+    }
+    lines
+}
+
+/// What keeps a Subscription from being healthy.
+fn problem(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>) -> Option<Problem> {
+    let [scheduled, applied, available] =
+        [reasons::SCHEDULED_CONDITION, reasons::APPLIED, reasons::AVAILABLE]
+            .map(|it| condition(subscription, it));
+    let error = |reason, what, condition| new(Severity::Error, reason, subscription, what, condition);
+    let (total, completed) = counts(subscription);
+    if meta::is_deleting(subscription) {
+        return Some(Problem {
+            since: meta::deletion_timestamp(subscription).and_then(|it| it.parse().ok()),
+            ..new(
+                Severity::Warning,
+                "Deleting",
+                subscription,
+                "is being deleted",
+                available,
+            )
+        });
+    }
+    if scheduled["status"] == "False" || total == 0 {
+        let mut problem = error("NotScheduled", "is not scheduled", scheduled);
+        if scheduled.is_null() {
+            problem
+                .causes
+                .push("no scheduler has processed it yet".to_owned());
+        }
+        problem.hint("Explain", format!("tombolo explain {}", arguments(subscription)));
+        return Some(problem);
+    }
+    // Clusternet's controllers write no conditions.
+    let is_available = available["status"] == "True" || (available.is_null() && completed >= total);
+    if is_available {
+        let observed = available["observedGeneration"].as_i64();
+        if observed.is_some_and(|it| it < meta::generation(subscription)) {
+            return Some(error(
+                "Progressing",
+                "has an edit that has not taken effect yet",
+                &Value::Null,
+            ));
+        }
+        return (applied["status"] == "False").then(|| error("NotApplied", "is not fully applied", applied));
+    }
+    let bound = bound(subscription, members);
+    let unready = bound.iter().filter(|it| !api::clusters::is_ready(it)).count();
+    if unready > 0 && completed + unready >= total {
+        return Some(error(CLUSTERS_NOT_READY, "", available));
+    }
+    let what = format!(
+        "is not available in {} of {}",
+        total.saturating_sub(completed),
+        count(total, "cluster", "clusters")
+    );
+    let mut problem = error("NotAvailable", &what, available);
+    add_pods(snapshot, subscription, &mut problem);
+    let is_overdue = problem
+        .since
+        .is_some_and(|it| snapshot.now.duration_since(it) > GRACE);
+    let is_frozen = meta::annotation(subscription, annotations::FROZEN_BY).is_some_and(|it| !it.is_empty());
+    if !is_frozen && (is_overdue || problem.pods.iter().any(|it| !it.is_starting())) {
+        add_rollback(snapshot, subscription, &mut problem);
+    }
+    Some(problem)
+}
+
+fn add_pods(snapshot: &Snapshot, subscription: &Value, problem: &mut Problem) {
+    let own = snapshot
+        .pods
+        .iter()
+        .filter(|(probe, _)| probe.subscription == meta::uid(subscription));
+    let mut failure = None;
+    for (probe, outcome) in own {
+        let cause = match outcome {
+            Ok(failing) => failing.as_ref().and_then(|it| pods::cause(probe, it)),
+            Err(why) => {
+                failure.get_or_insert_with(|| format!("cannot inspect the pods in {}: {why}", probe.cluster));
+                None
+            }
+        };
+        let Some(cause) = cause else { continue };
+        let mut known = problem.pods.iter_mut();
+        match known.find(|it| {
+            (&it.feed, &it.container, &it.reason) == (&cause.feed, &cause.container, &cause.reason)
+        }) {
+            Some(same) => same.clusters.extend(cause.clusters),
+            None => problem.pods.push(cause),
+        }
+    }
+    problem.causes.extend(failure);
+    if let Some(command) = problem.pods.iter().find_map(|it| it.logs_command()) {
+        problem.hint("Logs", command);
+    }
+}
+
+fn add_rollback(snapshot: &Snapshot, subscription: &Value, problem: &mut Problem) {
+    let target = match snapshot.rollout_of(subscription) {
+        Some(rollout) => can_undo(&rollout).then(|| arguments(&rollout)),
+        None => snapshot
+            .revertible
+            .contains(meta::uid(subscription))
+            .then(|| arguments(subscription)),
+    };
+    if let Some(target) = target {
+        problem.hint("Roll back", format!("tombolo rollout undo {target}"));
+    }
+}
+
+fn phase(rollout: &Value) -> Option<RolloutPhase> {
+    RolloutPhase::parse(text(&rollout["status"]["phase"]))
+}
+
+fn can_undo(rollout: &Value) -> bool {
+    let status = &rollout["status"];
+    let earlier = if status["stableVersion"] == status["targetVersion"] {
+        "previousVersion"
+    } else {
+        "stableVersion"
+    };
+    !status[earlier].is_null()
+        && !matches!(
+            phase(rollout),
+            Some(RolloutPhase::RollingBack | RolloutPhase::RolledBack)
+        )
+}
+
+/// Conditions that are worth knowing about a Subscription that may well be healthy.
+fn notices(subscription: &Value) -> impl Iterator<Item = Problem> {
+    let notices = [
+        (reasons::WARNINGS, "was accepted with warnings"),
+        (reasons::FAIL_OVER, "is affected by fail-over"),
+    ];
+    notices.into_iter().filter_map(|(kind, what)| {
+        let condition = condition(subscription, kind);
+        (condition["status"] == "True").then(|| new(Severity::Warning, kind, subscription, what, condition))
+    })
+}
+
+pub(crate) fn rollouts(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
+    let is_covered = |rollout: &Value| {
+        snapshot.scope == Scope::Fleet || snapshot.subscriptions.iter().any(|it| is_rollout_of(rollout, it))
+    };
+    let covered = snapshot
+        .rollouts
+        .iter()
+        .filter(|it| is_covered(it) && !meta::is_deleting(it));
+    problems.extend(covered.filter_map(|it| rollout(it)));
+}
+
+fn rollout(rollout: &Value) -> Option<Problem> {
+    use {RolloutPhase as Phase, Severity::Error, Severity::Warning};
+    let progressing = condition(rollout, reasons::PROGRESSING);
+    let (severity, reason, what) = match (text(&progressing["reason"]), phase(rollout)) {
+        (reasons::ROLLOUT_BLOCKED, _) => (Error, reasons::ROLLOUT_BLOCKED, "is blocked"),
+        (reasons::INVALID_ROLLOUT, _) => (Error, reasons::INVALID_ROLLOUT, "is invalid"),
+        (reasons::ANOTHER_ROLLOUT, _) => (Warning, reasons::ANOTHER_ROLLOUT, "has no effect"),
+        (reasons::SUBSCRIPTION_NOT_FOUND, _) => (Warning, reasons::SUBSCRIPTION_NOT_FOUND, "has no effect"),
+        (_, Some(Phase::Failed)) => (Error, reasons::ROLLOUT_FAILED, "failed"),
+        (_, Some(Phase::RollingBack)) => (Error, reasons::ROLLING_BACK, "is rolling back"),
+        (_, Some(Phase::RolledBack)) => (
+            Warning,
+            reasons::ROLLED_BACK,
+            "was rolled back; the templates still hold the failed version",
+        ),
+        (_, Some(Phase::Paused)) => (Warning, reasons::ROLLOUT_PAUSED, "is paused"),
+        (_, Some(Phase::Progressing | Phase::Complete) | None) => return None,
+    };
+    let mut problem = new(severity, reason, rollout, what, progressing);
+    let failures = list(&rollout["status"]["failures"]);
+    let names: Vec<String> = failures
+        .iter()
+        .map(|it| text(&it["cluster"]).to_owned())
+        .collect();
+    if let Some(first) = failures.first() {
+        problem.causes.push(format!(
+            "failed in {}; {}: {}",
+            examples(&names),
+            names[0],
+            text(&first["reason"])
+        ));
+    }
+    let command = |verb: &str| format!("tombolo rollout {verb} {}", arguments(rollout));
+    if reason == reasons::ROLLOUT_FAILED && can_undo(rollout) {
+        problem.hint("Roll back", command("undo"));
+    }
+    match reason {
+        reasons::ROLLOUT_FAILED | reasons::ROLLED_BACK => problem.hint("Retry", command("retry")),
+        reasons::ROLLOUT_PAUSED => problem.hint("Resume", command("resume")),
+        _ => {}
+    }
+    Some(problem)
+}

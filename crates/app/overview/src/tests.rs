@@ -1,0 +1,504 @@
+use api::entry::Entry;
+use api::feed::Feed;
+use serde_json::json;
+
+use super::*;
+
+const START: &str = "2026-01-01T00:00:00Z";
+
+fn at(seconds: i64) -> Timestamp {
+    START.parse::<Timestamp>().unwrap() + jiff::SignedDuration::from_secs(seconds)
+}
+
+fn cond(kind: &str, status: &str, message: &str) -> Value {
+    json!({"type": kind, "status": status, "message": message, "lastTransitionTime": START})
+}
+
+fn cluster(name: &str, ready: &str) -> Arc<Value> {
+    Arc::new(json!({
+        "metadata": {"namespace": format!("ns-{name}"), "name": name, "labels": {"site": name}},
+        "spec": {"clusterId": name},
+        "status": {"useSocket": true, "conditions": [cond("Ready", ready, "no heartbeat")]},
+    }))
+}
+
+fn web() -> Value {
+    json!({"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "shop", "name": "web"})
+}
+
+/// Subscription `default/web` on clusters `a` and `b`, not available in those named.
+fn fleet(broken: &[&str]) -> Snapshot {
+    let verdict = if broken.is_empty() { "True" } else { "False" };
+    let mut feed = web();
+    feed["feedStatusSummary"] = json!({"available": broken.is_empty()});
+    feed["feedStatusDetails"] =
+        json!(["a", "b"].map(|it| json!({"clusterId": it, "available": !broken.contains(&it)})));
+    let subscription = json!({
+        "kind": "Subscription", "metadata": {"namespace": "default", "name": "web", "uid": "u", "generation": 1},
+        "spec": {"feeds": [web()]},
+        "status": {
+            "bindingClusters": ["ns-a/a", "ns-b/b"], "completedReleases": 2 - broken.len(), "aggregatedStatuses": [feed],
+            "conditions": [cond("Applied", "True", ""), cond("Available", verdict, "1 of 2: x; y (a); 1 of 2: z (b)")],
+        },
+    });
+    Snapshot {
+        clusters: Some(vec![cluster("a", "True"), cluster("b", "True")]),
+        subscriptions: vec![Arc::new(subscription)],
+        now: at(5),
+        ..Snapshot::default()
+    }
+}
+
+fn edit(snapshot: &mut Snapshot, patch: Value) {
+    machinery::patch::merge_patch(Arc::make_mut(&mut snapshot.subscriptions[0]), &patch);
+}
+
+fn reasons(snapshot: &Snapshot) -> Vec<&'static str> {
+    report(snapshot).problems.iter().map(|it| it.reason).collect()
+}
+
+fn commands(snapshot: &Snapshot) -> Vec<String> {
+    let hints = report(snapshot).problems.into_iter().flat_map(|it| it.hints);
+    hints.map(|it| it.command).collect()
+}
+
+fn pod(name: &str, status: Value) -> Value {
+    json!({"metadata": {"namespace": "shop", "name": name, "creationTimestamp": name}, "status": status})
+}
+
+fn waiting(reason: &str) -> Value {
+    json!({"containerStatuses": [{"name": "app", "state": {"waiting": {"reason": reason, "message": "m"}}}]})
+}
+
+/// Answers every probe with this pod.
+fn answer(snapshot: &mut Snapshot, pod: &Value, events: &[Value]) {
+    let failing = FailingPod {
+        pod: pod.clone(),
+        events: events.to_vec(),
+    };
+    snapshot.pods = probes(snapshot)
+        .into_iter()
+        .map(|it| (it, Ok(Some(failing.clone()))))
+        .collect();
+}
+
+#[test]
+fn a_subscription_is_judged_by_its_conditions() {
+    let conditions = |all: Value| json!({"status": {"conditions": all}});
+    let mut old = cond("Available", "True", "");
+    old["observedGeneration"] = json!(0);
+    for (patch, expected, healthy) in [
+        (json!({}), &[][..], true),
+        (json!({"status": null}), &["NotScheduled"], false),
+        (
+            conditions(json!([cond("Scheduled", "False", "")])),
+            &["NotScheduled"],
+            false,
+        ),
+        (conditions(json!([old])), &["Progressing"], false),
+        (
+            conditions(json!([
+                cond("Available", "True", ""),
+                cond("Applied", "False", "")
+            ])),
+            &["NotApplied"],
+            false,
+        ),
+        (
+            conditions(json!([
+                cond("Available", "True", ""),
+                cond("Warnings", "True", "")
+            ])),
+            &["Warnings"],
+            true,
+        ),
+        (
+            json!({"metadata": {"deletionTimestamp": START}}),
+            &["Deleting"],
+            true,
+        ),
+        // Clusternet's controllers only count.
+        (conditions(Value::Null), &[], true),
+        (
+            json!({"status": {"conditions": null, "completedReleases": 1}}),
+            &["NotAvailable"],
+            false,
+        ),
+    ] {
+        let mut snapshot = fleet(&[]);
+        edit(&mut snapshot, patch.clone());
+        assert_eq!(
+            (&reasons(&snapshot)[..], report(&snapshot).healthy),
+            (expected, healthy),
+            "{patch}"
+        );
+    }
+}
+
+#[test]
+fn a_cluster_that_is_down_is_not_blamed_on_the_application() {
+    let mut snapshot = fleet(&["b"]);
+    snapshot.clusters = Some(vec![
+        cluster("a", "True"),
+        cluster("b", "Unknown"),
+        cluster("c", "True"),
+    ]);
+    (snapshot.now, snapshot.revertible) = (at(600), BTreeSet::from(["u".to_owned()]));
+    snapshot.tunnels = Some(BTreeSet::from(["a".to_owned()]));
+    assert_eq!(
+        reasons(&snapshot),
+        ["ClusterNotReady", "TunnelLost", "ClustersNotReady"]
+    );
+    assert!(probes(&snapshot).is_empty() && !commands(&snapshot).join("\n").contains("undo"));
+    assert_eq!(
+        report(&snapshot).clusters,
+        Some(ClusterCounts { total: 3, ready: 1 })
+    );
+    snapshot.scope = Scope::Subscriptions;
+    assert_eq!(reasons(&snapshot), ["ClusterNotReady", "ClustersNotReady"]);
+}
+
+#[test]
+fn a_rollback_is_suggested_once_a_pod_fails_or_a_minute_has_passed() {
+    let undo = ["tombolo rollout undo web -n default"];
+    let mut snapshot = fleet(&["a", "b"]);
+    snapshot.revertible.insert("u".to_owned());
+    answer(&mut snapshot, &pod("p", waiting("ContainerCreating")), &[]);
+    assert!(commands(&snapshot).is_empty());
+    snapshot.now = at(61);
+    assert_eq!(commands(&snapshot), undo);
+    snapshot.now = at(5);
+    answer(&mut snapshot, &pod("p", waiting("ImagePullBackOff")), &[]);
+    assert_eq!(commands(&snapshot), undo);
+    assert_eq!(
+        serde_json::to_value(&report(&snapshot).problems).unwrap(),
+        json!([{
+            "severity": "Error", "reason": "NotAvailable", "kind": "Subscription", "objects": ["default/web"],
+            "summary": "Subscription default/web is not available in 2 of 2 clusters", "since": START,
+            "causes": ["1 of 2: x; y (a)", "1 of 2: z (b)"],
+            "pods": [{"feed": "Deployment shop/web", "clusters": ["a", "b"], "namespace": "shop", "pod": "p",
+                "container": "app", "reason": "ImagePullBackOff", "message": "m"}],
+            "hints": [{"purpose": "Roll back", "command": undo[0]}],
+        }])
+    );
+    snapshot.revertible.clear();
+    assert!(commands(&snapshot).is_empty());
+}
+
+#[test]
+fn says_why_a_pod_does_not_run() {
+    let container =
+        |it: Value| json!({"phase": "Running", "containerStatuses": [{"name": "ok", "ready": true}, it]});
+    let killed = json!({"terminated": {"exitCode": 137, "reason": "OOMKilled"}});
+    let event = |reason: &str| json!({"type": "Warning", "reason": reason, "message": "e"});
+    let mut unschedulable = cond("PodScheduled", "False", "0/3 nodes");
+    unschedulable["reason"] = json!("Unschedulable");
+    let mut init = waiting("PodInitializing");
+    init["initContainerStatuses"] = json!([
+        {"name": "done", "state": {"terminated": {"exitCode": 0}}},
+        {"name": "migrate", "state": {"terminated": {"exitCode": 2, "reason": "Error"}}},
+    ]);
+    for (status, events, expected) in [
+        (
+            waiting("CreateContainerConfigError"),
+            vec![event("Failed")],
+            "app CreateContainerConfigError m",
+        ),
+        (
+            container(
+                json!({"name": "app", "state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": killed}),
+            ),
+            vec![],
+            "app CrashLoopBackOff exit code 137 (OOMKilled)",
+        ),
+        (
+            container(json!({"name": "app", "state": {"running": {}}, "lastState": killed})),
+            vec![],
+            "app Restarting exit code 137 (OOMKilled)",
+        ),
+        (
+            container(json!({"name": "app", "state": {"running": {}}})),
+            vec![event("Unhealthy")],
+            "app Unhealthy e",
+        ),
+        (
+            waiting("ContainerCreating"),
+            vec![event("FailedMount")],
+            "app FailedMount e",
+        ),
+        (
+            waiting("ContainerCreating"),
+            vec![event("FailedScheduling")],
+            "app ContainerCreating m",
+        ),
+        (init, vec![], "migrate Terminated exit code 2 (Error)"),
+        (
+            json!({"conditions": [unschedulable]}),
+            vec![],
+            " Unschedulable 0/3 nodes",
+        ),
+        (
+            json!({"phase": "Failed", "reason": "Evicted", "message": "disk"}),
+            vec![],
+            " Evicted disk",
+        ),
+        (json!({}), vec![], " Pending "),
+    ] {
+        let mut snapshot = fleet(&["a"]);
+        answer(&mut snapshot, &pod("p", status), &events);
+        let found = report(&snapshot).problems.remove(0).pods.remove(0);
+        assert_eq!(
+            [found.container.unwrap_or_default(), found.reason, found.message].join(" "),
+            expected
+        );
+    }
+}
+
+#[test]
+fn the_newest_failing_pod_explains_a_workload() {
+    let ready = pod("4", json!({"conditions": [cond("Ready", "True", "")]}));
+    let pods = [
+        ("1", "ErrImagePull"),
+        ("2", "CrashLoopBackOff"),
+        ("3", "ContainerCreating"),
+    ];
+    let mut pods: Vec<Value> = pods.map(|(name, reason)| pod(name, waiting(reason))).to_vec();
+    pods.push(ready.clone());
+    assert_eq!(meta::name(&failing_pod(pods).unwrap()), "2");
+    assert_eq!(failing_pod(vec![ready]), None);
+}
+
+#[test]
+fn a_command_holds_only_valid_names() {
+    for (name, expected) in [
+        ("p", &["tombolo logs --cluster a -n shop p -c app"][..]),
+        ("p; id", &[]),
+    ] {
+        let mut snapshot = fleet(&["a"]);
+        answer(&mut snapshot, &pod(name, waiting("CrashLoopBackOff")), &[]);
+        assert_eq!(commands(&snapshot), expected);
+    }
+}
+
+#[test]
+fn a_member_that_cannot_be_asked_is_named() {
+    let mut snapshot = fleet(&["b"]);
+    snapshot.pods = probes(&snapshot)
+        .into_iter()
+        .map(|it| (it, Err("forbidden".to_owned())))
+        .collect();
+    assert_eq!(
+        report(&snapshot).problems[0].causes[2],
+        "cannot inspect the pods in b: forbidden"
+    );
+}
+
+#[test]
+fn probes_are_limited_and_spread_over_the_subscriptions() {
+    let mut snapshot = fleet(&["a", "b"]);
+    let copy = |index: usize| {
+        let mut copy = Value::clone(&snapshot.subscriptions[0]);
+        copy["metadata"]["uid"] = json!(index.to_string());
+        Arc::new(copy)
+    };
+    snapshot.subscriptions = (0..50).map(copy).collect();
+    let probes = probes(&snapshot);
+    let asked: BTreeSet<&String> = probes.iter().map(|it| &it.subscription).collect();
+    assert_eq!((probes.len(), asked.len()), (60, 50));
+}
+
+#[test]
+fn a_chart_stands_for_the_workloads_of_its_release() {
+    let mut status = json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "namespace": "n", "name": "c"});
+    status["observedStatus"] = json!({"workloads": [web()]});
+    let found = workloads(
+        &Feed::from_value(&status),
+        &[json!({"status": {"manifestStatuses": [status]}})],
+    );
+    assert_eq!(
+        found.iter().map(|(_, it)| it.to_string()).collect::<Vec<_>>(),
+        ["Deployment shop/web"]
+    );
+}
+
+#[test]
+fn a_rollout_says_what_to_run_next() {
+    for (status, expected, verbs) in [
+        (json!({"phase": "Complete"}), &[][..], &[][..]),
+        (json!({"phase": "Progressing"}), &[], &[]),
+        (json!({"phase": "Paused"}), &["RolloutPaused"], &["resume"]),
+        (
+            json!({"phase": "Failed", "targetVersion": "b"}),
+            &["RolloutFailed"],
+            &["retry"],
+        ),
+        (
+            json!({"phase": "Failed", "targetVersion": "b", "stableVersion": "a"}),
+            &["RolloutFailed"],
+            &["undo", "retry"],
+        ),
+        (json!({"phase": "RolledBack"}), &["RolledBack"], &["retry"]),
+        (
+            json!({"phase": "Complete", "conditions": [{"type": "Progressing", "reason": "RolloutBlocked"}]}),
+            &["RolloutBlocked"],
+            &[],
+        ),
+    ] {
+        let mut snapshot = fleet(&[]);
+        snapshot.rollouts = vec![Arc::new(json!({
+            "kind": "Rollout", "metadata": {"namespace": "default", "name": "r"}, "spec": {"subscription": "web"}, "status": status,
+        }))];
+        let wanted: Vec<String> = verbs
+            .iter()
+            .map(|it| format!("tombolo rollout {it} r -n default"))
+            .collect();
+        assert_eq!(
+            (&reasons(&snapshot)[..], commands(&snapshot)),
+            (expected, wanted),
+            "{status}"
+        );
+    }
+}
+
+/// The healthy fleet with a Globalization that sets `spec.paused` in cluster `a`, whose Description holds this.
+fn with_override(spec: Value, listed: &str, delivered: Value) -> Snapshot {
+    let object = |spec: Value| json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"namespace": "shop", "name": "web"}, "spec": spec});
+    let mut snapshot = fleet(&[]);
+    let mut policy = json!({"kind": "Globalization", "metadata": {"name": "g"}, "spec": {
+        "feed": web(), "clusterAffinity": {"matchLabels": {"site": "a"}},
+        "overrides": [{"type": "MergePatch", "value": "spec: {paused: true}"}],
+    }});
+    machinery::patch::merge_patch(&mut policy["spec"], &spec);
+    snapshot.globalizations = vec![Arc::new(policy)];
+    let labels = [
+        ("group", "apps"),
+        ("version", "v1"),
+        ("kind", "Deployment"),
+        ("namespace", "shop"),
+        ("name", "web"),
+    ];
+    let labels =
+        BTreeMap::from(labels.map(|(key, value)| (format!("apps.clusternet.io/config.{key}"), value)));
+    let manifest = json!({"metadata": {"labels": labels}, "template": object(json!({"replicas": 4}))});
+    snapshot
+        .templates
+        .get_or_insert_default()
+        .insert(&Arc::new(manifest));
+    let description = |namespace: &str, listed: &str, spec: Value| {
+        Arc::new(json!({
+            "metadata": {"namespace": namespace, "annotations": {api::annotations::OVERRIDES: listed}},
+            "spec": {"deployer": "Generic", "raw": [Entry::Object(object(spec)).to_raw()]},
+        }))
+    };
+    let descriptions = vec![
+        description("ns-a", listed, delivered),
+        description("ns-b", "", json!({"replicas": 4})),
+    ];
+    snapshot.descriptions = needs_descriptions(&snapshot)
+        .into_iter()
+        .map(|it| (it, descriptions.clone()))
+        .collect();
+    snapshot
+}
+
+#[test]
+fn an_apply_later_override_shows_until_it_is_delivered() {
+    let (before, after) = (json!({"replicas": 4}), json!({"replicas": 4, "paused": true}));
+    for (spec, listed, delivered, is_waiting) in [
+        (json!({}), "", &before, true),
+        (json!({}), "Globalization g2", &before, true),
+        (json!({}), "Globalization g", &before, true),
+        (
+            json!({}),
+            "Globalization x; Globalization g (no effect: o)",
+            &after,
+            false,
+        ),
+        (json!({"overridePolicy": "ApplyNow"}), "", &before, false),
+        (
+            json!({"clusterAffinity": {"matchLabels": {"site": "c"}}}),
+            "",
+            &before,
+            false,
+        ),
+    ] {
+        let snapshot = with_override(spec.clone(), listed, delivered.clone());
+        assert_eq!(
+            reasons(&snapshot) == ["OverrideWaiting"],
+            is_waiting,
+            "{spec} {listed}"
+        );
+        assert!(report(&snapshot).healthy);
+    }
+    let waiting = report(&with_override(json!({}), "", before)).problems.remove(0);
+    assert!(waiting.causes[0].ends_with("(a)"), "{waiting:?}");
+
+    // Neither a share of the replicas nor a template on its way is the override's doing.
+    let share = json!({"replicas": 1, "paused": true});
+    for patch in [
+        json!({"status": {"replicas": {"apps/v1/Deployment/shop/web": [1, 3]}}}),
+        json!({"status": {"conditions": [cond("Available", "True", "")]}}),
+    ] {
+        let mut snapshot = with_override(json!({}), "Globalization g", share.clone());
+        assert_eq!(reasons(&snapshot), ["OverrideWaiting"]);
+        edit(&mut snapshot, patch);
+        assert_eq!(reasons(&snapshot), [""; 0]);
+    }
+}
+
+#[test]
+fn an_override_without_a_template_is_reported_with_the_likely_feed() {
+    for (feed, expected) in [
+        (
+            json!({"name": "wep"}),
+            Some("spec.feed is Deployment shop/wep (apps/v1); did you mean Deployment shop/web (apps/v1)?"),
+        ),
+        (
+            json!({"namespace": null}),
+            Some("spec.feed is Deployment web (apps/v1); did you mean Deployment shop/web (apps/v1)?"),
+        ),
+        (
+            json!({"kind": "Job", "name": "x"}),
+            Some("spec.feed is Job shop/x (apps/v1)"),
+        ),
+        (Value::Null, Some("spec.feed is not set")),
+        (json!({"apiVersion": "apps/v1beta2"}), None),
+    ] {
+        let snapshot = with_override(json!({"feed": feed, "overridePolicy": "ApplyNow"}), "", json!({}));
+        let problems = report(&snapshot).problems;
+        assert_eq!(problems.first().map(|it| &*it.causes[0]), expected);
+    }
+}
+
+#[test]
+fn search_lag_and_refused_registrations_are_warnings() {
+    let pedia = |name: &str, conditions: Value| {
+        Arc::new(json!({"metadata": {"name": name}, "status": {"conditions": conditions}}))
+    };
+    let mut unreachable = cond("ClusterHealthy", "False", "timeout");
+    unreachable["reason"] = json!("NotReachable");
+    let request = |status: Value| Arc::new(json!({"spec": {"clusterName": "a"}, "status": status}));
+    let report = report(&Snapshot {
+        pedia_clusters: vec![
+            pedia("a", json!([cond("ResourcesSynced", "True", "")])),
+            pedia("b", json!([cond("Ready", "True", "")])),
+            pedia("c", json!([unreachable, cond("ResourcesSynced", "False", "")])),
+        ],
+        requests: vec![
+            request(json!({"result": "Approved"})),
+            request(json!({"result": "Denied", "errorMessage": "taken"})),
+        ],
+        ..Snapshot::default()
+    });
+    let causes: Vec<&String> = report.problems.iter().flat_map(|it| &it.causes).collect();
+    assert_eq!(causes, ["a: taken", "c: NotReachable: timeout"]);
+    assert_eq!(
+        report.search,
+        Some(SearchStatus {
+            total: 3,
+            synced: 2,
+            stale_since: Some(at(0))
+        })
+    );
+    assert!(report.healthy);
+}

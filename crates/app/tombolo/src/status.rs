@@ -1,0 +1,56 @@
+//! `status` and `clusters`: from their arguments to what `commands` takes.
+
+use std::io::Write;
+
+use clock::Env;
+use commands::{ClusterListing, Existing, Namespaces, StatusOptions, Words};
+
+use crate::cli::{ClustersArgs, ClustersCommand, StatusArgs};
+use crate::run::{Failure, hub, hub_in};
+
+/// Exit code 1 means unhealthy, so every other failure has 2.
+pub(crate) async fn status(args: StatusArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+    let namespaces = match (args.namespace, &args.subscription) {
+        (Some(namespace), _) => Namespaces::Given(namespace),
+        (None, Some(_)) => Namespaces::Usual,
+        (None, None) => Namespaces::All,
+    };
+    let hub = hub_in(&args.hub, namespaces).await.map_err(Failure::untold)?;
+    let options = StatusOptions {
+        subscription: args.subscription,
+        watch: args.watch,
+        format: args.output,
+    };
+    match commands::status(&hub, &options, &Env::system(), out).await {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Failure { error: None, code: 1 }),
+        Err(error) => Err(Failure::from(error).untold()),
+    }
+}
+
+pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+    let Some(ClustersCommand::Label {
+        words,
+        selector,
+        overwrite,
+    }) = args.command
+    else {
+        let listing = ClusterListing {
+            selector: args.selector.unwrap_or_default(),
+            show_labels: args.show_labels,
+            format: args.output.output,
+        };
+        return Ok(commands::clusters(&hub(&args.hub).await?, &listing, Env::system().now(), out).await?);
+    };
+    let (changes, names): (Vec<String>, Vec<String>) = words
+        .into_iter()
+        .partition(|it| it.contains('=') || it.ends_with('-'));
+    let (changes, selector) = (Words::parse(&changes)?, selector.or(args.selector));
+    let existing = if overwrite {
+        Existing::Replace
+    } else {
+        Existing::Keep
+    };
+    let hub = hub(&args.hub).await?;
+    Ok(commands::label_clusters(&hub, &names, selector.as_deref(), &changes, existing, out).await?)
+}
