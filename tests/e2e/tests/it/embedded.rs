@@ -429,7 +429,7 @@ fn restarts(up: &mut Up) {
         .run("get mcls,base,desc -A -o jsonpath={.items[*].metadata.uid}");
     up.restart();
     let output = up.process.output();
-    contains(&output, &["(0 objects made, 0 changed)"]);
+    contains(&output, &["(0 objects created, 0 updated)"]);
     let kubectl = up.kubectl();
     assert_eq!(
         kubectl.run("get mcls,base,desc -A -o jsonpath={.items[*].metadata.uid}"),
@@ -458,7 +458,7 @@ fn withdraws(up: &mut Up) {
     up.restart_until("Try next");
     contains(
         &up.process.output(),
-        &["found as it was, without what was deleted: Subscription \"nginx\""],
+        &["unchanged, except these deleted objects: Subscription \"nginx\""],
     );
     assert_eq!(up.kubectl().run("get subs -A -o name"), "");
 }
