@@ -21,7 +21,7 @@ pub struct Config {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The reserved namespace is no namespace's name.
-    #[error("reserved namespace {name:?} is not usable: {problem}")]
+    #[error("invalid reserved namespace {name:?}: {problem}")]
     ReservedNamespace {
         /// The name.
         name: String,

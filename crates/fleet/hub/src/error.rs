@@ -7,13 +7,13 @@ use std::net::SocketAddr;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The configuration cannot be used.
-    #[error("the hub's configuration is not usable")]
+    #[error("invalid hub configuration")]
     Config(#[from] crate::ConfigError),
     /// The parent does not answer.
-    #[error("the parent cluster cannot be read")]
+    #[error("cannot reach the hub cluster's API server")]
     Parent(#[from] kubeio::Error),
     /// The port for other hubs cannot be listened on.
-    #[error("other hubs cannot be heard at {address}")]
+    #[error("cannot listen for other hub replicas on {address}")]
     Peers {
         /// Where it was tried.
         address: SocketAddr,
@@ -22,6 +22,6 @@ pub enum Error {
         source: io::Error,
     },
     /// The serving certificate or its authority cannot be used or made.
-    #[error("the hub's serving certificate is not usable")]
+    #[error("cannot load or issue the hub's serving certificate")]
     Pki(#[from] rest::pki::PkiError),
 }

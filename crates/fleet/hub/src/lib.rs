@@ -57,18 +57,24 @@ impl Hub {
     pub fn new(client: Client, env: Env, config: Config, shutdown: CancellationToken) -> Self {
         let config = Arc::new(config);
         let registry = Registry::new(env.clone(), config.tunnel.clone());
+        let shadow = Arc::new(Shadow::new(
+            client.clone(),
+            env,
+            Arc::clone(&config),
+            shutdown.clone(),
+        ));
         let proxy = Proxy::new(
             Arc::clone(&config),
             registry.clone(),
-            client.clone(),
+            client,
+            Arc::clone(&shadow),
             shutdown.clone(),
         );
-        let shadow = Shadow::new(client, env, Arc::clone(&config), shutdown.clone());
         Self {
             config,
             registry,
             proxy: Arc::new(proxy),
-            shadow: Arc::new(shadow),
+            shadow,
             shutdown,
         }
     }

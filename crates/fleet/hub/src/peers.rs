@@ -70,7 +70,7 @@ pub struct PeerAddress {
 
 /// Why a Lease's holder is no hub.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} does not say where a hub is: it has no {field}")]
+#[error("invalid hub replica address {text:?}: missing {field}")]
 pub struct BadPeer {
     text: String,
     field: &'static str,
@@ -194,7 +194,7 @@ async fn in_time<T>(peer: &PeerAddress, answer: impl Future<Output = io::Result<
     let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     answer
         .inspect_err(|error| {
-            tracing::warn!(peer = peer.id, host = peer.host, error = %runtime::Chain(error), "a hub does not answer");
+            tracing::warn!(peer = peer.id, host = peer.host, error = %runtime::Chain(error), "a hub replica is unreachable");
         })
         .ok()
 }
@@ -222,7 +222,7 @@ pub(crate) fn answer(registry: &Registry, mut request: Request<Body>) -> Respons
     );
     if request.uri().path() != "/connect" || request.headers().get(UPGRADE) != Some(&PROTOCOL) {
         return respond::error(&ApiError::bad_request(
-            "hubs ask for clusters and streams here, and for nothing else",
+            "the peer port serves only cluster lists and streams for other hub replicas",
         ));
     }
     let mut stream = match registry.dial(cluster_id, "tcp", address) {
@@ -243,7 +243,7 @@ pub(crate) fn answer(registry: &Registry, mut request: Request<Body>) -> Respons
         };
         let mut peer = TokioIo::new(upgraded);
         if let Err(error) = tokio::io::copy_bidirectional(&mut peer, &mut stream).await {
-            tracing::debug!(%error, "a peer's stream broke");
+            tracing::debug!(%error, "a peer's stream failed");
         }
     });
     let mut response = Response::new(Body::from(Bytes::new()));
@@ -287,7 +287,7 @@ impl Roll {
         tokio::pin!(end);
         loop {
             if let Err(error) = self.renew().await {
-                tracing::warn!(error = %runtime::Chain(&error), "this hub's Lease is not renewed: the others do not find it");
+                tracing::warn!(error = %runtime::Chain(&error), "failed to renew this replica's Lease; other hub replicas cannot find it");
             }
             tokio::select! {
                 biased;
@@ -336,7 +336,7 @@ impl Roll {
         if let Err(error) = removed
             && !error.is_not_found()
         {
-            tracing::debug!(name, error = %runtime::Chain(&error), "a hub's Lease is not removed");
+            tracing::debug!(name, error = %runtime::Chain(&error), "failed to delete a hub replica's Lease");
         }
     }
 }
@@ -355,7 +355,7 @@ fn others<'a>(leases: impl Iterator<Item = &'a Value>, own: &str, now: Timestamp
             let holder = lease["spec"]["holderIdentity"].as_str().unwrap_or_default();
             PeerAddress::parse(holder)
                 .inspect_err(
-                    |error| tracing::debug!(name = meta::name(lease), %error, "a Lease is passed over"),
+                    |error| tracing::debug!(name = meta::name(lease), %error, "skipping an invalid Lease"),
                 )
                 .ok()
         })

@@ -176,7 +176,7 @@ fn for_peers(
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
         .build()
         .map_err(|error| PkiError::Pem {
-            what: "the hubs' authority",
+            what: "the hub's CA",
             why: error.to_string(),
         })?;
     let mut config = ServerConfig::builder_with_provider(provider)

@@ -238,13 +238,40 @@ fn controllers() -> Vec<Value> {
     )]
 }
 
+/// The user extras of Kubernetes, AKS, EKS, GKE, OpenShift and Rancher, by which their authorizers decide. RBAC has no
+/// wildcard for them alone.
+const USER_EXTRAS: &[&str] = &[
+    "userextras/authentication.kubernetes.io/credential-id",
+    "userextras/authentication.kubernetes.io/node-name",
+    "userextras/authentication.kubernetes.io/node-uid",
+    "userextras/authentication.kubernetes.io/pod-name",
+    "userextras/authentication.kubernetes.io/pod-uid",
+    "userextras/oid",
+    "userextras/accesskeyid",
+    "userextras/arn",
+    "userextras/canonicalarn",
+    "userextras/principalid",
+    "userextras/sessionname",
+    "userextras/sigs.k8s.io/aws-iam-authenticator/principalid",
+    "userextras/iam.gke.io/user-assertion",
+    "userextras/user-assertion.cloud.google.com",
+    "userextras/scopes.authorization.openshift.io",
+    "userextras/username",
+];
+
 fn hub() -> Vec<Value> {
+    const ENDPOINT: &str = "clusternet:system:templates-endpoint";
+    let methods = &["create", "delete", "get", "patch", "update"];
     vec![
+        // This grants only discovery: the hub authorizes each request below the path.
+        cluster_role(ENDPOINT, vec![rule(&[PROXIES], &["templates/proxy"], methods)]),
+        cluster_binding(ENDPOINT, ENDPOINT, vec![group_subject("system:authenticated")]),
         cluster_role(
             HUB,
             vec![
                 rule(&[APPS], &["manifests"], WRITE),
                 rule(&[APPS], &["manifests"], &["deletecollection"]),
+                rule(&[APPS], &["subscriptions"], &["get", "list"]),
                 rule(&[CLUSTERS], &["managedclusters"], READ),
                 // A child gets the payloads that its Descriptions name.
                 rule(&[APPS], &["descriptions"], &["get"]),
@@ -256,6 +283,7 @@ fn hub() -> Vec<Value> {
                 // Templates are tried on the parent as the user who wrote them, never with rights of the hub's own.
                 rule(&[""], &["users", "groups", "serviceaccounts"], &["impersonate"]),
                 rule(&["authentication.k8s.io"], &["uids"], &["impersonate"]),
+                rule(&["authentication.k8s.io"], USER_EXTRAS, &["impersonate"]),
                 reviews(),
                 named_rule(
                     &["apiregistration.k8s.io"],

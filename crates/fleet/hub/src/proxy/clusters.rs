@@ -62,7 +62,7 @@ impl Clusters {
         tokio::time::timeout(READY_DEADLINE, ready).await.map_err(|_| {
             ApiError::new(
                 Reason::ServiceUnavailable,
-                "the hub has not read the lists of clusters and their namespaces yet",
+                "the hub's caches of clusters and namespaces have not synced yet",
             )
         })?;
         Ok(pick(&self.namespaces.list(), id, |namespace| {

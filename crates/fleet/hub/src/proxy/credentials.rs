@@ -63,11 +63,12 @@ impl Credentials {
                 "certificate" => certificate = Some(decode(&lower, first)?),
                 "privatekey" => key = Some(decode(&lower, first)?),
                 _ => {
-                    let header = HeaderName::try_from(rest)
-                        .map_err(|_| ApiError::bad_request(format!("extra {name:?} is no header's name")))?;
+                    let header = HeaderName::try_from(rest).map_err(|_| {
+                        ApiError::bad_request(format!("extra {name:?} is not a valid header name"))
+                    })?;
                     if rest::relay::belongs_to_connection(&header) {
                         return Err(ApiError::bad_request(format!(
-                            "extra {name:?} may not be passed on"
+                            "extra {name:?} cannot be forwarded"
                         )));
                     }
                     for value in values {
@@ -98,7 +99,9 @@ impl Credentials {
 
 fn header_value(name: &str, text: &str) -> Result<HeaderValue, ApiError> {
     let mut value = HeaderValue::try_from(text).map_err(|_| {
-        ApiError::bad_request(format!("extra {name:?} has characters that no header may have"))
+        ApiError::bad_request(format!(
+            "extra {name:?} contains characters that are not allowed in a header"
+        ))
     })?;
     value.set_sensitive(true);
     Ok(value)

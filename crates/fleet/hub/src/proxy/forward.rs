@@ -109,11 +109,11 @@ fn prepare(call: &Call<'_>, request: Request<Body>) -> Result<Request<Body>, Api
     parts.version = Version::HTTP_11;
     parts.extensions.clear();
     let path = PathAndQuery::try_from(call.destination.path_and_query.as_str())
-        .map_err(|error| ApiError::bad_request(format!("the path cannot be passed on: {error}")))?;
+        .map_err(|error| ApiError::bad_request(format!("cannot forward the path: {error}")))?;
     parts.uri = Uri::from(path);
     relay::for_backend(&mut parts.headers, &["clusternet-"]);
     let host = HeaderValue::try_from(call.destination.authority.as_str())
-        .map_err(|_| ApiError::bad_request("the host cannot be passed on"))?;
+        .map_err(|_| ApiError::bad_request("cannot forward the host"))?;
     parts.headers.insert(HOST, host);
     for (name, value) in &call.credentials.headers {
         parts.headers.append(name.clone(), value.clone());
@@ -138,7 +138,7 @@ async fn send(
             Ok(response) => return Ok((response, sender)),
             Err(mut error) => match error.take_message() {
                 Some(unsent) => request = unsent,
-                None => return Err(call.failed("no answer from", error.error())),
+                None => return Err(call.failed("no response from", error.error())),
             },
         }
     }
@@ -149,7 +149,7 @@ async fn send(
     let response = sender
         .send_request(request)
         .await
-        .map_err(|error| call.failed("no answer from", &error))?;
+        .map_err(|error| call.failed("no response from", &error))?;
     Ok((response, sender))
 }
 
@@ -181,8 +181,9 @@ async fn secure(
     config: Arc<rustls::ClientConfig>,
     stream: BoxIo,
 ) -> Result<tokio_rustls::client::TlsStream<BoxIo>, ApiError> {
-    let name = ServerName::try_from(call.destination.host.clone())
-        .map_err(|_| ApiError::bad_request(format!("{:?} is not a host's name", call.destination.host)))?;
+    let name = ServerName::try_from(call.destination.host.clone()).map_err(|_| {
+        ApiError::bad_request(format!("{:?} is not a valid host name", call.destination.host))
+    })?;
     tokio_rustls::TlsConnector::from(config)
         .connect(name, stream)
         .await
@@ -199,7 +200,7 @@ where
     let cluster_id = call.cluster_id.to_owned();
     tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(cluster = cluster_id, %error, "proxied connection broke");
+            tracing::debug!(cluster = cluster_id, %error, "proxied connection failed");
         }
     });
     Ok(sender)

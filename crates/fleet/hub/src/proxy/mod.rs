@@ -5,6 +5,7 @@
 //!   into the cluster. Whose authority it has there is in the child credential that the caller hands over as
 //!   impersonation extras ([`credentials`]); nothing of the caller's own credential goes along.
 //! - `GET sockets/{id}/payloads/{digest}?description=NAME` is what a Description of the cluster refers to.
+//! - `templates/{name}/proxy/…` is the [templates endpoint](crate::shadow::endpoint_path).
 
 mod clusters;
 mod credentials;
@@ -34,6 +35,7 @@ pub(crate) use self::target::Target;
 use crate::Config;
 use crate::peers::Peers;
 use crate::respond;
+use crate::shadow::{ENDPOINT, Shadow};
 
 /// How long an agent's HTTP connection may take to become a WebSocket.
 const UPGRADE_DEADLINE: std::time::Duration = std::time::Duration::from_secs(5);
@@ -49,6 +51,7 @@ pub struct Proxy {
     client: Client,
     clusters: Clusters,
     pool: Arc<Pool>,
+    shadow: Arc<Shadow>,
     shutdown: CancellationToken,
 }
 
@@ -57,6 +60,7 @@ impl Proxy {
         config: Arc<Config>,
         registry: Registry,
         client: Client,
+        shadow: Arc<Shadow>,
         shutdown: CancellationToken,
     ) -> Self {
         Self {
@@ -66,6 +70,7 @@ impl Proxy {
             clusters: Clusters::start(client.clone()),
             client,
             pool: Arc::new(Pool::default()),
+            shadow,
             shutdown,
         }
     }
@@ -83,6 +88,9 @@ impl Proxy {
         user: UserInfo,
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
+        if info.resource == ENDPOINT {
+            return Box::pin(self.shadow.endpoint(&info, &user, request)).await;
+        }
         if info.subresource == "payloads" && *info.resource == *api::proxies::SOCKETS.plural {
             if request.method() != Method::GET {
                 return Err(rest::error::no_such_verb());
@@ -91,7 +99,7 @@ impl Proxy {
             return payloads::get(&self.client, &self.clusters, id, digest, request.uri()).await;
         }
         if !self.config.socket_connection {
-            let text = "tunnels are switched off on this hub (feature gate SocketConnection)";
+            let text = "tunnels are disabled on this hub (feature gate SocketConnection)";
             return Err(ApiError::new(Reason::ServiceUnavailable, text));
         }
         if *info.resource != *api::proxies::SOCKETS.plural {
@@ -240,7 +248,7 @@ fn socket(id: &str) -> Value {
 /// 400, as existing clients expect it.
 pub(crate) fn not_connected(id: &str) -> ApiError {
     ApiError::bad_request(format!(
-        "cluster {id:?} is not connected: its agent has no tunnel to this hub or another; check that the agent runs, can \
+        "cluster {id:?} is not connected: its agent has no tunnel to any hub replica; check that the agent is running, can \
          reach the hub, and can reach its own API server, where it holds a Lease"
     ))
     .about(api::proxies::GROUP, "sockets", id)

@@ -29,9 +29,8 @@ pub(super) async fn get(
     let digest: Digest = digest
         .parse()
         .map_err(|why: entry::InvalidDigest| ApiError::bad_request(why.to_string()))?;
-    let name = description_name(uri).ok_or_else(|| {
-        ApiError::bad_request("the query names no Description: ?description=NAME is missing")
-    })?;
+    let name = description_name(uri)
+        .ok_or_else(|| ApiError::bad_request("the query parameter description=NAME is required"))?;
     let cluster = clusters
         .find(id)
         .await?
@@ -75,7 +74,7 @@ async fn read(client: &Client, reference: &Reference) -> Result<Vec<u8>, ApiErro
     let Reference { digest, size, .. } = reference;
     if *size > LARGEST {
         return Err(ApiError::bad_request(format!(
-            "payload {digest} is said to have {size} bytes (limit {LARGEST})"
+            "payload {digest} declares {size} bytes (limit {LARGEST})"
         )));
     }
     let mut bytes = Vec::new();
@@ -88,7 +87,7 @@ async fn read(client: &Client, reference: &Reference) -> Result<Vec<u8>, ApiErro
         let data = piece.as_ref().and_then(payloads::data).ok_or_else(|| {
             ApiError::new(
                 Reason::ServiceUnavailable,
-                format!("piece {name} of payload {digest} is not there, or no longer"),
+                format!("piece {name} of payload {digest} was not found"),
             )
         })?;
         bytes.extend(data);

@@ -45,7 +45,7 @@ impl Target {
     /// Reads `…/sockets/{id}/proxy/…`. What follows the target's own parts is passed on as it was sent.
     pub(crate) fn parse(uri: &Uri) -> Result<Self, ApiError> {
         const FORMS: &str =
-            "the path after \"proxy\" is none of direct/…, http/HOST[:PORT]/…, https/HOST[:PORT]/…";
+            "the path after \"proxy\" must be direct/…, http/HOST[:PORT]/… or https/HOST[:PORT]/…";
         let rest = uri
             .path()
             .split_once("/proxy")
@@ -100,7 +100,7 @@ impl Target {
                     .ok_or_else(|| ApiError::not_found("clusters.clusternet.io", "managedclusters", id))?;
                 let url = cluster["status"]["apiserverURL"].as_str().unwrap_or_default();
                 let bad = || {
-                    let text = format!("cluster {id:?} reports no usable API server URL: {url:?}");
+                    let text = format!("cluster {id:?} reports an invalid API server URL: {url:?}");
                     ApiError::new(machinery::Reason::ServiceUnavailable, text)
                 };
                 let uri: Uri = url.parse().map_err(|_| bad())?;

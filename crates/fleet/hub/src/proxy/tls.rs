@@ -51,24 +51,23 @@ fn make(ca: &[u8], identity: Option<&Identity>) -> Result<ClientConfig, ApiError
     for certificate in CertificateDer::pem_slice_iter(ca).flatten() {
         if let Err(error) = roots.add(certificate) {
             // One certificate that is not understood does not spoil the bundle.
-            tracing::debug!(%error, "a certificate of a cluster's CA bundle is left out");
+            tracing::debug!(%error, "skipping an invalid certificate in a cluster's CA bundle");
         }
     }
     if roots.is_empty() {
         return Err(respond::bad_gateway(
-            "the cluster's CA bundle holds no certificate".to_owned(),
+            "the cluster's CA bundle contains no certificate".to_owned(),
         ));
     }
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(|error| ApiError::internal(format!("TLS cannot be set up: {error}")))?
+        .map_err(|error| ApiError::internal(format!("cannot configure TLS: {error}")))?
         .with_root_certificates(roots);
     let mut config = match identity {
         None => builder.with_no_client_auth(),
         Some(identity) => {
-            let bad =
-                |what: &str| ApiError::bad_request(format!("the client certificate is not usable: {what}"));
+            let bad = |what: &str| ApiError::bad_request(format!("invalid client certificate: {what}"));
             let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(&identity.certificate)
                 .collect::<Result<_, _>>()
                 .map_err(|_| bad("it is not PEM"))?;

@@ -68,7 +68,7 @@ pub(crate) async fn read_patch(user: &str, headers: &HeaderMap, body: Body) -> R
     };
     if !fits {
         return Err(ApiError::bad_request(format!(
-            "the body is no patch of type {known}"
+            "the request body is not a valid {known} patch"
         )));
     }
     Ok(Read {

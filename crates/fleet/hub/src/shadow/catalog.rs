@@ -17,6 +17,10 @@ use super::template;
 pub(crate) struct Mirror {
     /// In its preferred version.
     pub(crate) resource: ApiResource,
+    /// All served versions.
+    pub(crate) versions: Vec<String>,
+    pub(crate) short_names: Vec<String>,
+    pub(crate) categories: Vec<String>,
     pub(crate) has_scale: bool,
     pub(crate) source: Source,
     /// Whether the bare plural addresses it. `<plural>.<group>` always does.
@@ -32,9 +36,32 @@ pub(crate) enum Source {
     Template(String),
     /// Nothing any more, but templates of it remain.
     Orphaned,
+    /// It has no templates: the templates endpoint passes its requests on to the API server.
+    Hub,
 }
 
 impl Mirror {
+    fn discovered(found: &Discovered, source: Source) -> Self {
+        Self {
+            resource: found.resource.clone(),
+            versions: vec![found.resource.version.to_string()],
+            short_names: found.short_names.clone(),
+            categories: found.categories.clone(),
+            has_scale: found.subresources.iter().any(|it| it == "scale"),
+            source,
+            holds_plural: false,
+        }
+    }
+
+    /// Its resource name in the group `shadow`, which is what RBAC rules name.
+    pub(crate) fn shadow_name(&self) -> String {
+        if self.holds_plural {
+            self.resource.plural.to_string()
+        } else {
+            self.qualified_name()
+        }
+    }
+
     /// `<plural>.<group>`, which is also the name of its CRD.
     pub(crate) fn qualified_name(&self) -> String {
         format!("{}.{}", self.resource.plural, self.resource.group)
@@ -56,6 +83,8 @@ impl Mirror {
 pub(crate) struct Catalog {
     /// By plural, the holder of the bare plural first.
     kinds: BTreeMap<String, Vec<Mirror>>,
+    /// The kinds of [`Source::Hub`].
+    pub(crate) direct: Vec<Mirror>,
     /// The UID and generation of each CRD template's Manifest, by its name.
     pub(crate) definitions: BTreeMap<String, (String, i64)>,
 }
@@ -120,15 +149,20 @@ impl Catalog {
 
     /// A CRD template replaces a custom kind of the parent; otherwise the first of a group and plural stays.
     fn add(&mut self, mirror: Mirror) {
-        let rivals = self.kinds.entry(mirror.resource.plural.to_string()).or_default();
-        match rivals
-            .iter_mut()
-            .find(|it| it.resource.group == mirror.resource.group)
-        {
+        let rivals = match mirror.source {
+            Source::Hub => &mut self.direct,
+            Source::Parent | Source::Template(_) | Source::Orphaned => {
+                self.kinds.entry(mirror.resource.plural.to_string()).or_default()
+            }
+        };
+        match rivals.iter_mut().find(|it| {
+            it.resource.group == mirror.resource.group && it.resource.plural == mirror.resource.plural
+        }) {
             None => rivals.push(mirror),
             Some(known) if matches!(mirror.source, Source::Template(_)) && !known.is_built_in() => {
                 *known = mirror
             }
+            Some(known) if known.source == mirror.source => known.versions.extend(mirror.versions),
             Some(_) => {}
         }
     }
@@ -147,6 +181,12 @@ impl Catalog {
                 .iter()
                 .find(|it| it.resource.group == group),
         }
+    }
+
+    /// A kind of the templates endpoint.
+    pub(crate) fn serving(&self, group: &str, plural: &str) -> Option<&Mirror> {
+        let mut candidates = self.kinds.get(plural).into_iter().flatten().chain(&self.direct);
+        candidates.find(|it| it.resource.group == group && it.resource.plural == plural)
     }
 
     /// The `APIResourceList`. Short names are left out: kubectl warns of every one that two groups share.
@@ -194,15 +234,21 @@ pub(crate) fn select(resources: &[Discovered]) -> (Vec<Mirror>, BTreeSet<String>
         if !has("create") || resource.kind.is_empty() {
             left_out.insert(resource.api_version());
         } else if has("get") && !resource.plural.contains('/') {
-            mirrors.push(Mirror {
-                resource: resource.clone(),
-                has_scale: found.subresources.iter().any(|it| it == "scale"),
-                source: Source::Parent,
-                holds_plural: false,
-            });
+            mirrors.push(Mirror::discovered(found, Source::Parent));
         }
     }
+    let direct = resources.iter().filter(|it| is_direct(&it.resource));
+    mirrors.extend(direct.map(|found| Mirror::discovered(found, Source::Hub)));
     (mirrors, left_out)
+}
+
+/// The fleet's own stored kinds, and the reviews behind `kubectl auth can-i` and `whoami`.
+fn is_direct(resource: &ApiResource) -> bool {
+    match (&*resource.group, &*resource.plural) {
+        ("authorization.k8s.io", "selfsubjectaccessreviews")
+        | ("authentication.k8s.io", "selfsubjectreviews") => true,
+        (group, _) => api::is_own_group(group) && group != api::proxies::GROUP,
+    }
 }
 
 /// Groups that are not served: ours, and metrics.
@@ -237,13 +283,15 @@ pub(crate) fn summary(manifest: Value) -> Value {
         }
         let spec = &object["spec"];
         let served = list(&spec["versions"]).iter().filter(|it| it["served"] == true);
+        let versions: Vec<&Value> = served.clone().map(|it| &it["name"]).collect();
         let preferred = served
             .min_by_key(|it| it["storage"] != true)
             .unwrap_or(&Value::Null);
         summary["definition"] = json!({
             "group": spec["group"], "version": preferred["name"], "kind": spec["names"]["kind"],
             "plural": spec["names"]["plural"], "namespaced": spec["scope"] == "Namespaced",
-            "scale": preferred["subresources"]["scale"].is_object(),
+            "scale": preferred["subresources"]["scale"].is_object(), "versions": versions,
+            "shortNames": spec["names"]["shortNames"], "categories": spec["names"]["categories"],
         });
     }
     summary
@@ -274,7 +322,11 @@ fn mirror(names: &Value, source: Source) -> Option<Mirror> {
         kind: text("kind")?,
         namespaced: names["namespaced"] == true,
     };
+    let texts = |field: &str| serde_json::from_value::<Vec<String>>(names[field].clone()).ok();
     (!is_skipped(&resource.group)).then(|| Mirror {
+        versions: texts("versions").unwrap_or_else(|| vec![resource.version.to_string()]),
+        short_names: texts("shortNames").unwrap_or_default(),
+        categories: texts("categories").unwrap_or_default(),
         resource,
         has_scale: names["scale"] == true,
         source,

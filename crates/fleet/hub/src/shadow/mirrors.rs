@@ -131,7 +131,7 @@ impl Mirrors {
         let discovery = match self.client.discover().await {
             Ok(discovery) => discovery,
             Err(error) => {
-                tracing::warn!(error = %runtime::Chain(&error), "the parent's kinds cannot be read");
+                tracing::warn!(error = %runtime::Chain(&error), "API discovery failed");
                 return false;
             }
         };
@@ -142,7 +142,7 @@ impl Mirrors {
             if lock(&self.logged).insert(group_version.clone()) {
                 tracing::info!(
                     group_version,
-                    "resources without their own reads are not shadowed"
+                    "resources that cannot be created have no templates"
                 );
             }
         }
@@ -160,6 +160,18 @@ impl Mirrors {
 
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
         Arc::clone(&self.catalog.borrow())
+    }
+
+    /// The catalog, which is read first if the hub has only just started.
+    pub(crate) async fn loaded(&self) -> Arc<Catalog> {
+        if self
+            .catalog()
+            .serving(&MANIFESTS.group, &MANIFESTS.plural)
+            .is_none()
+        {
+            self.refresh().await;
+        }
+        self.catalog()
     }
 
     /// Waits until the catalog has a CRD template that was just written, so that its kind is usable at once.
@@ -208,7 +220,7 @@ impl Mirrors {
         let newest = match &mirror.source {
             Source::Parent => self.definitions.get(None, &name).map(|it| revision(&it)),
             Source::Template(manifest) => self.catalog().definitions.get(manifest).cloned(),
-            Source::Orphaned => return Ok(None),
+            Source::Orphaned | Source::Hub => return Ok(None),
         };
         let key = (name, version.to_owned());
         if let Some((known, kind)) = lock(&self.kinds).get(&key)
@@ -222,7 +234,7 @@ impl Mirrors {
                     .get_opt(&MANIFESTS, Some(&self.reserved), manifest)
                     .await
             }
-            Source::Parent | Source::Orphaned => {
+            Source::Parent | Source::Orphaned | Source::Hub => {
                 self.client
                     .get_opt(&CUSTOM_RESOURCE_DEFINITIONS, None, &key.0)
                     .await
@@ -244,15 +256,17 @@ impl Mirrors {
     }
 
     /// The columns and scale of a kind, for reads: they do not fail for want of its CRD.
-    pub(crate) async fn preferred_kind(&self, mirror: &Mirror) -> Kind {
-        let kind = self
-            .kind(mirror, &mirror.resource.version)
-            .await
-            .unwrap_or_else(|error| {
-                tracing::debug!(name = mirror.qualified_name(), %error, "a CRD cannot be read");
-                None
-            });
-        kind.unwrap_or_else(|| Kind::plain(&mirror.resource))
+    pub(crate) async fn kind_or_plain(&self, mirror: &Mirror, version: &str) -> Kind {
+        let kind = self.kind(mirror, version).await.unwrap_or_else(|error| {
+            tracing::debug!(name = mirror.qualified_name(), %error, "failed to read a CRD");
+            None
+        });
+        kind.unwrap_or_else(|| {
+            Kind::plain(&ApiResource {
+                version: version.to_owned().into(),
+                ..mirror.resource.clone()
+            })
+        })
     }
 
     /// A text that changes with the kinds and their schemas.
@@ -278,6 +292,6 @@ fn established(template: &Value) -> Value {
     definition
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

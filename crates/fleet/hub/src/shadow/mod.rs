@@ -3,12 +3,15 @@
 //! `/apis/shadow/v1alpha1[/namespaces/{ns}]/{plural}[/{name}[/scale]]` takes and gives objects in their own
 //! `apiVersion` and `kind`; each is stored as a Manifest in the reserved namespace. It is stored as written, without
 //! defaults. [`template`] says how objects and Manifests correspond, [`catalog`] which kinds there are, [`validate`] what
-//! is refused. `managedFields` are kept in a template from its first server-side apply on.
+//! is refused. `managedFields` are kept in a template from its first server-side apply on. [`endpoint`] serves the same
+//! templates under the standard URLs.
 
 mod body;
 mod catalog;
 mod client_apply;
 mod delete;
+mod endpoint;
+mod feeds;
 mod mirrors;
 mod output;
 mod parent;
@@ -40,6 +43,10 @@ use serde_json::{Value, json};
 use self::body::Read;
 use self::catalog::Mirror;
 use self::delete::Deletion;
+pub(crate) use self::endpoint::RESOURCE as ENDPOINT;
+pub use self::endpoint::{endpoint_path, split_endpoint_url};
+use self::feeds::Scope;
+pub use self::feeds::is_bookkeeping;
 use self::mirrors::Mirrors;
 pub(crate) use self::parent::Parameters;
 use self::parent::Parent;
@@ -69,10 +76,27 @@ pub struct Shadow {
     mirrors: Arc<Mirrors>,
     env: Env,
     shutdown: CancellationToken,
+    /// Serialize edits of a Subscription's feeds, by a hash of its name.
+    feed_locks: [tokio::sync::Mutex<()>; 32],
+}
+
+/// How a request addresses its template.
+enum Route {
+    /// In the group `shadow`.
+    Shadow,
+    /// Through the templates endpoint.
+    Endpoint {
+        /// The API version in the URL.
+        version: String,
+        scope: Option<Scope>,
+    },
 }
 
 /// What one request is about.
 struct Call<'a> {
+    route: Route,
+    /// From the URL; for a create that takes over an existing template, from the body.
+    name: String,
     mirror: Mirror,
     kind: Kind,
     info: &'a RequestInfo,
@@ -102,7 +126,18 @@ impl Call<'_> {
     }
 
     fn name(&self) -> &str {
-        &self.info.name
+        &self.name
+    }
+
+    fn is_endpoint(&self) -> bool {
+        matches!(self.route, Route::Endpoint { .. })
+    }
+
+    fn scope(&self) -> Option<&Scope> {
+        match &self.route {
+            Route::Endpoint { scope, .. } => scope.as_ref(),
+            Route::Shadow => None,
+        }
     }
 
     fn not_found(&self) -> ApiError {
@@ -177,7 +212,16 @@ impl Shadow {
             mirrors,
             env,
             shutdown,
+            feed_locks: Default::default(),
         }
+    }
+
+    fn require_enabled(&self) -> Result<(), ApiError> {
+        if self.config.shadow_api {
+            return Ok(());
+        }
+        let text = "the shadow API is disabled on this hub (feature gate ShadowAPI)";
+        Err(ApiError::new(Reason::ServiceUnavailable, text))
     }
 
     /// Reads the parent's kinds now instead of a moment later; says whether it could.
@@ -191,9 +235,22 @@ impl Shadow {
         user: &UserInfo,
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
+        self.require_enabled()?;
         let Some(mirror) = self.mirrors.find(&info.resource).await else {
             return Err(ApiError::not_found(GROUP, &info.resource, &info.name));
         };
+        self.answer_about(mirror, Route::Shadow, info, user, request)
+            .await
+    }
+
+    async fn answer_about(
+        &self,
+        mirror: Mirror,
+        route: Route,
+        info: &RequestInfo,
+        user: &UserInfo,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, ApiError> {
         if !mirror.resource.namespaced && !info.namespace.is_empty() && mirror.resource.plural != "namespaces"
         {
             return Err(ApiError::not_found(GROUP, &info.resource, &info.name));
@@ -206,7 +263,11 @@ impl Shadow {
                 _ => return Err(ApiError::not_found(GROUP, &info.resource, &info.name)),
             }
         }
-        let kind = self.mirrors.preferred_kind(&mirror).await;
+        let version = match &route {
+            Route::Shadow => &*mirror.resource.version,
+            Route::Endpoint { version, .. } => version,
+        };
+        let kind = self.mirrors.kind_or_plain(&mirror, version).await;
         let (parts, body) = request.into_parts();
         let query = Query::parse(parts.uri.query().unwrap_or_default());
         let options = match Writes::of(&info.verb, body::media_type(&parts.headers)) {
@@ -214,6 +275,8 @@ impl Shadow {
             None => WriteOptions::default(),
         };
         let mut call = Call {
+            route,
+            name: info.name.to_string(),
             env: &self.env,
             accepted: output::accepted(&parts.headers, &kind)?,
             options,
@@ -297,6 +360,12 @@ impl Shadow {
                 self.patch_scale(call, &patch).await
             }
             (_, "" | "status" | "scale") => Err(rest::error::no_such_verb()),
+            (_, other) if call.is_endpoint() => Err(ApiError::new(
+                Reason::NotFound,
+                format!(
+                    "a template has no subresource {other:?}; reach a running object with `tombolo kubeconfig CLUSTER`"
+                ),
+            )),
             (_, other) => Err(ApiError::not_found(
                 GROUP,
                 &format!("{}/{other}", call.info.resource),
@@ -305,8 +374,15 @@ impl Shadow {
         }
     }
 
-    /// The Manifest that stands for the object asked for.
+    /// The Manifest of the requested object, if it is in the call's scope.
     async fn manifest(&self, call: &Call<'_>) -> Result<Value, ApiError> {
+        let manifest = self.any_manifest(call).await?;
+        let is_shown = call.scope().is_none_or(|scope| scope.shows(&manifest));
+        is_shown.then_some(manifest).ok_or_else(|| call.not_found())
+    }
+
+    /// The Manifest of the requested object, in any scope.
+    async fn any_manifest(&self, call: &Call<'_>) -> Result<Value, ApiError> {
         let found = self
             .find_manifest(call.resource(), call.namespace(), call.name())
             .await?;
@@ -359,7 +435,7 @@ impl GroupHandler for Shadow {
             let mut kinds = Vec::new();
             let catalog = self.mirrors.catalog();
             for mirror in catalog.all().filter(|it| it.holds_plural) {
-                kinds.push(self.mirrors.preferred_kind(mirror).await);
+                kinds.push(self.mirrors.kind_or_plain(mirror, &mirror.resource.version).await);
             }
             let mut document = kinds::openapi(GROUP, VERSION, &kinds);
             if let Some(Value::Object(schemas)) = document.pointer_mut("/components/schemas") {
@@ -376,10 +452,6 @@ impl GroupHandler for Shadow {
         request: Request<Body>,
     ) -> BoxFuture<'_, Response<Body>> {
         Box::pin(async move {
-            if !self.config.shadow_api {
-                let text = "the shadow API is switched off on this hub (feature gate ShadowAPI)";
-                return respond::error(&ApiError::new(Reason::ServiceUnavailable, text));
-            }
             match self.answer(&info, &user, request).await {
                 Ok(response) => response,
                 Err(error) => respond::error(&error),

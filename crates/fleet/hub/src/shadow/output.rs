@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use http::header::ACCEPT;
 use http::{HeaderMap, Response, StatusCode};
-use machinery::ApiError;
+use machinery::patch::{merge_diff, merge_patch};
+use machinery::{ApiError, meta};
 use rest::Body;
 use rest::kinds::Kind;
 use rest::negotiate::{Accepted, Encoding, Offer, negotiate};
@@ -13,6 +14,8 @@ use rest::table::Subject;
 use serde_json::{Value, json};
 
 use super::Call;
+use super::catalog::is_definition;
+use super::template::to_object;
 
 /// The form that is asked for.
 ///
@@ -31,7 +34,72 @@ pub(super) fn accepted(headers: &HeaderMap, kind: &Kind) -> Result<Accepted, Api
     negotiate(&accept.join(","), offer)
 }
 
+/// How templates are shown to one client.
+pub(super) struct View {
+    is_endpoint: bool,
+    /// The kind, if the client is shown its defaults.
+    defaults: Option<Kind>,
+}
+
+impl View {
+    /// The object of a Manifest.
+    pub(super) fn object(&self, manifest: &Value) -> Value {
+        let mut object = self.defaulted(to_object(manifest));
+        // Helm and others wait for these before they go on, and both are true of a template.
+        if self.is_endpoint && is_definition(&object) {
+            let condition = |kind: &str| json!({"type": kind, "status": "True", "reason": "TemplateStored"});
+            object["status"] = json!({
+                "conditions": [condition("NamesAccepted"), condition("Established")],
+                "acceptedNames": object["spec"]["names"],
+            });
+        } else if self.is_endpoint && (meta::api_version(&object), meta::kind(&object)) == ("v1", "Namespace")
+        {
+            let phase = if meta::is_deleting(&object) {
+                "Terminating"
+            } else {
+                "Active"
+            };
+            object["status"] = json!({"phase": phase});
+        }
+        object
+    }
+
+    /// The template that an update means: defaults that the client only sends back are not stored.
+    pub(super) fn without_shown_defaults(&self, current: &Value, sent: &Value) -> Value {
+        if self.defaults.is_none() || !sent.is_object() {
+            return sent.clone();
+        }
+        let mut object = current.clone();
+        merge_patch(&mut object, &merge_diff(&self.defaulted(current.clone()), sent));
+        object["metadata"] = sent["metadata"].clone();
+        object
+    }
+
+    fn defaulted(&self, object: Value) -> Value {
+        match &self.defaults {
+            Some(kind) if kind.descriptor().api_version == meta::api_version(&object) => {
+                kind.defaulted(&object)
+            }
+            Some(_) | None => object,
+        }
+    }
+}
+
 impl Call<'_> {
+    /// client-go's typed clients rely on defaults: `kubectl describe` panics on a Deployment without `replicas`. They are
+    /// known by their `Accept` header. Other clients see a template as it was written.
+    pub(super) fn view(&self) -> View {
+        let is_typed = self.accepted.encoding == Encoding::Protobuf
+            || self
+                .headers
+                .get(ACCEPT)
+                .is_some_and(|it| it == "application/json, */*");
+        View {
+            is_endpoint: self.is_endpoint(),
+            defaults: (self.is_endpoint() && is_typed && self.kind.has_protobuf()).then(|| self.kind.clone()),
+        }
+    }
+
     pub(super) fn presenter(&self) -> Result<Presenter, ApiError> {
         let resource = self.kind.descriptor().clone();
         Presenter::new(

@@ -1,24 +1,41 @@
-//! Requests to the parent: Manifests with the hub's rights, dry runs with the caller's.
+//! Requests to the hub cluster's API server: Manifests with the hub's own permissions, other writes with the caller's.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Mutex;
+use std::time::Duration;
 
-use api::apps::MANIFESTS;
+use api::apps::{MANIFESTS, SUBSCRIPTIONS};
 use bytes::Bytes;
 use extension::delegated::AccessReviewer as _;
-use http::header::{ACCEPT, CONTENT_TYPE, WARNING};
-use http::{HeaderValue, Method, Request, Response};
-use kubeio::{Client, WatchOptions, WatchStream};
-use machinery::ApiError;
-use rest::UserInfo;
+use http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, ETAG, RETRY_AFTER, VARY, WARNING};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
+use kubeio::{Client, ListOptions, WatchOptions, WatchStream};
+use machinery::{ApiError, ApiResource};
 use rest::authz::{Attributes, Verdict};
-use serde_json::Value;
+use rest::{Body, UserInfo};
+use serde_json::{Value, json};
+use tokio::time::Instant;
 
+use super::mirrors::lock;
 use crate::respond;
+
+const SELF_REVIEWS: ApiResource = ApiResource::cluster(
+    "authorization.k8s.io",
+    "v1",
+    "selfsubjectaccessreviews",
+    "SelfSubjectAccessReview",
+);
+
+/// How long it is remembered whether the hub may impersonate a key of the user extras.
+const EXTRAS_TTL: Duration = Duration::from_secs(60);
 
 /// The parent.
 pub(crate) struct Parent {
     client: Client,
     reserved: String,
+    /// Whether the hub may impersonate each key of the user extras, and when that expires.
+    extras: Mutex<BTreeMap<String, (bool, Instant)>>,
 }
 
 /// An answer with what the parent warns of.
@@ -40,15 +57,21 @@ impl Parameters {
         self.0.push(if self.0.is_empty() { '?' } else { '&' });
         self.0.push_str(key);
         self.0.push('=');
-        for byte in value.bytes() {
-            if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {
-                self.0.push(char::from(byte));
-            } else {
-                self.0.push_str(&format!("%{byte:02X}"));
-            }
-        }
+        self.0.push_str(&percent_encoded(value));
         self
     }
+}
+
+fn percent_encoded(text: &str) -> String {
+    let mut encoded = String::new();
+    for byte in text.bytes() {
+        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {
+            encoded.push(char::from(byte));
+        } else {
+            encoded.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    encoded
 }
 
 impl fmt::Display for Parameters {
@@ -59,7 +82,11 @@ impl fmt::Display for Parameters {
 
 impl Parent {
     pub(crate) fn new(client: Client, reserved: String) -> Self {
-        Self { client, reserved }
+        Self {
+            client,
+            reserved,
+            extras: Mutex::default(),
+        }
     }
 
     /// The namespace of the Manifests.
@@ -133,6 +160,126 @@ impl Parent {
         Ok(reviews.review(user, attributes).await?.verdict == Verdict::Allowed)
     }
 
+    /// Fails with 403 unless the user is allowed.
+    pub(crate) async fn require(&self, user: &UserInfo, attributes: &Attributes) -> Result<(), ApiError> {
+        let reviews = crate::reviews(self.client.clone());
+        reviews.review(user, attributes).await?.enforce(user, attributes)
+    }
+
+    pub(crate) async fn get_path(&self, path: &str) -> Result<Value, ApiError> {
+        self.client.get_path(path).await.map_err(extension::from_parent)
+    }
+
+    pub(crate) async fn get_subscription(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Value>, ApiError> {
+        let found = self.client.get_opt(&SUBSCRIPTIONS, Some(namespace), name).await;
+        found.map_err(extension::from_parent)
+    }
+
+    pub(crate) async fn list_subscriptions(&self) -> Result<Vec<Value>, ApiError> {
+        let listed = self
+            .client
+            .list_all(&SUBSCRIPTIONS, None, &ListOptions::default())
+            .await;
+        Ok(listed.map_err(extension::from_parent)?.items)
+    }
+
+    /// Sends a merge patch as the user.
+    pub(crate) async fn patch_subscription(
+        &self,
+        namespace: &str,
+        name: &str,
+        patch: &Value,
+        user: &UserInfo,
+    ) -> Result<(), ApiError> {
+        let path = SUBSCRIPTIONS.path(Some(namespace), Some(name));
+        self.send(
+            Method::PATCH,
+            &path,
+            &Parameters::default(),
+            Some(patch),
+            Some(user),
+        )
+        .await
+        .map(drop)
+    }
+
+    /// Forwards a request, as the user if one is given, and streams the response.
+    pub(crate) async fn relay(
+        &self,
+        mut request: Request<Bytes>,
+        user: Option<&UserInfo>,
+    ) -> Result<Response<Body>, ApiError> {
+        if let Some(user) = user {
+            self.impersonate(user, request.headers_mut()).await?;
+        }
+        let response = self.client.forward(request).await;
+        let mut response = response.map_err(extension::from_parent)?.map(Body::new);
+        let headers = std::mem::take(response.headers_mut());
+        for name in [CONTENT_ENCODING, CONTENT_TYPE, ETAG, RETRY_AFTER, VARY, WARNING] {
+            for value in headers.get_all(&name) {
+                response.headers_mut().append(&name, value.clone());
+            }
+        }
+        Ok(response)
+    }
+
+    /// Adds the headers that make a request the user's. Authorizers such as Azure's decide by the extras, but RBAC grants
+    /// their impersonation key by key: a key that the hub may not set is left out, as it would fail the request.
+    async fn impersonate(&self, user: &UserInfo, headers: &mut HeaderMap) -> Result<(), ApiError> {
+        let mut pairs = vec![("user".to_owned(), &user.name)];
+        pairs.extend((!user.uid.is_empty()).then(|| ("uid".to_owned(), &user.uid)));
+        pairs.extend(user.groups.iter().map(|group| ("group".to_owned(), group)));
+        for (key, values) in user.extra.iter().filter(|(key, _)| !crate::is_credential(key)) {
+            if self.may_impersonate_extra(key).await? {
+                let name = format!("extra-{}", percent_encoded(key));
+                pairs.extend(values.iter().map(|value| (name.clone(), value)));
+            }
+        }
+        for (name, value) in pairs {
+            let header = HeaderName::try_from(format!("impersonate-{name}")).ok();
+            let Some((header, value)) = header.zip(HeaderValue::try_from(value).ok()) else {
+                let text = format!(
+                    "cannot impersonate {:?}: its {name} is not a valid header",
+                    user.name
+                );
+                return Err(ApiError::bad_request(text));
+            };
+            headers.append(header, value);
+        }
+        Ok(())
+    }
+
+    async fn may_impersonate_extra(&self, key: &str) -> Result<bool, ApiError> {
+        let known = {
+            let mut extras = lock(&self.extras);
+            extras.retain(|_, (_, expires)| *expires > Instant::now());
+            extras.get(key).map(|(allowed, _)| *allowed)
+        };
+        if let Some(allowed) = known {
+            return Ok(allowed);
+        }
+        let review = json!({
+            "apiVersion": SELF_REVIEWS.api_version(), "kind": SELF_REVIEWS.kind,
+            "spec": {"resourceAttributes": {
+                "verb": "impersonate", "group": "authentication.k8s.io", "resource": "userextras", "subresource": key,
+            }},
+        });
+        let review = self.client.create(&SELF_REVIEWS, None, &review).await;
+        let allowed = review.map_err(extension::from_parent)?["status"]["allowed"] == true;
+        if !allowed {
+            tracing::info!(
+                key,
+                "dropping a user extra: the hub may not impersonate userextras/KEY"
+            );
+        }
+        lock(&self.extras).insert(key.to_owned(), (allowed, Instant::now() + EXTRAS_TTL));
+        Ok(allowed)
+    }
+
     /// Posts an object as somebody else, without effect.
     pub(crate) async fn dry_run(
         &self,
@@ -153,22 +300,23 @@ impl Parent {
         body: Option<&Value>,
         user: Option<&UserInfo>,
     ) -> Result<Answer, ApiError> {
-        let mut request = Request::builder()
+        let content_type = if method == Method::PATCH {
+            "application/merge-patch+json"
+        } else {
+            "application/json"
+        };
+        let request = Request::builder()
             .method(method)
             .uri(format!("{path}{parameters}"))
             .header(ACCEPT, "application/json")
-            .header(CONTENT_TYPE, "application/json");
-        if let Some(user) = user {
-            request = request.header("impersonate-user", user.name.as_str());
-            // Extras say nothing to authorization, and each would need a right of its own to be passed on.
-            for group in &user.groups {
-                request = request.header("impersonate-group", group.as_str());
-            }
-        }
+            .header(CONTENT_TYPE, content_type);
         let body = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
-        let request = request
+        let mut request = request
             .body(body)
-            .map_err(|error| ApiError::bad_request(format!("the request cannot be passed on: {error}")))?;
+            .map_err(|error| ApiError::bad_request(format!("cannot forward the request: {error}")))?;
+        if let Some(user) = user {
+            self.impersonate(user, request.headers_mut()).await?;
+        }
         let response = self
             .client
             .request(request)
@@ -183,7 +331,7 @@ fn read(response: &Response<Bytes>) -> Result<Answer, ApiError> {
         return Err(ApiError::from_body(response.status().as_u16(), response.body()));
     }
     let value = serde_json::from_slice(response.body())
-        .map_err(|error| respond::bad_gateway(format!("the parent's answer is not JSON: {error}")))?;
+        .map_err(|error| respond::bad_gateway(format!("the API server's response is not JSON: {error}")))?;
     Ok(Answer {
         value,
         warnings: response.headers().get_all(WARNING).iter().cloned().collect(),

@@ -2,20 +2,20 @@
 
 use api::labels::{CONFIG_GROUP, CONFIG_KIND, CONFIG_NAME, CONFIG_NAMESPACE};
 use http::{Response, StatusCode};
-use machinery::selector::FieldOp;
+use machinery::selector::{FieldOp, FieldSelector};
 use machinery::{ApiError, ApiResource};
 use rest::Body;
 use rest::options::ListOptions;
 use serde_json::Value;
 
 use super::parent::Parameters;
-use super::template::{label_value, to_object};
+use super::template::label_value;
 use super::{Call, Shadow};
 
 impl Shadow {
     pub(super) async fn get(&self, call: &Call<'_>) -> Result<Response<Body>, ApiError> {
         rest::options::get_revision(&call.query)?;
-        let object = to_object(&self.manifest(call).await?);
+        let object = call.view().object(&self.manifest(call).await?);
         call.object(StatusCode::OK, object)
     }
 
@@ -25,7 +25,8 @@ impl Shadow {
         options: &ListOptions,
     ) -> Result<Response<Body>, ApiError> {
         let list = self.read_list(call, options).await?;
-        let items: Vec<Value> = items(&list).iter().map(to_object).collect();
+        let view = call.view();
+        let items: Vec<Value> = items(&list, options).map(|it| view.object(it)).collect();
         call.list(items, &list["metadata"])
     }
 
@@ -53,21 +54,55 @@ impl Shadow {
     }
 }
 
-pub(super) fn items(list: &Value) -> &[Value] {
-    list["items"].as_array().map(Vec::as_slice).unwrap_or_default()
+/// The Manifests of a list that the field selector matches.
+pub(super) fn items<'a>(list: &'a Value, options: &'a ListOptions) -> impl Iterator<Item = &'a Value> {
+    let all = machinery::json::list(&list["items"]).iter();
+    all.filter(|manifest| has_fields(manifest, &options.fields))
+}
+
+/// Whether a field selector matches a Manifest's template. A field that is not set is empty.
+pub(super) fn has_fields(manifest: &Value, fields: &FieldSelector) -> bool {
+    fields.requirements().iter().all(|wanted| {
+        let value = wanted
+            .path
+            .split('.')
+            .fold(&manifest["template"], |value, key| &value[key]);
+        let is_equal = match value {
+            Value::Null => wanted.value.is_empty(),
+            Value::String(text) => *text == wanted.value,
+            Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
+                wanted.value.parse::<Value>().is_ok_and(|it| it == *value)
+            }
+        };
+        is_equal == (wanted.op == FieldOp::Eq)
+    })
 }
 
 /// The label selector over Manifests that says what a request selects.
 pub(super) fn selector(call: &Call<'_>, options: &ListOptions) -> Result<String, ApiError> {
-    select(call.resource(), call.namespace(), call.name(), options)
+    let selectable = &call.kind.descriptor().selectable;
+    let is_known = |path: &str| {
+        matches!(path, "metadata.name" | "metadata.namespace") || selectable.iter().any(|it| it == path)
+    };
+    if let Some(unknown) = options
+        .fields
+        .requirements()
+        .iter()
+        .find(|it| !is_known(&it.path))
+    {
+        return Err(ApiError::bad_request(format!(
+            "field label not supported: {}",
+            unknown.path
+        )));
+    }
+    let selector = select(call.resource(), call.namespace(), call.name(), options);
+    Ok(match call.scope() {
+        Some(scope) => format!("{selector},{}", scope.label),
+        None => selector,
+    })
 }
 
-fn select(
-    resource: &ApiResource,
-    namespace: &str,
-    name: &str,
-    options: &ListOptions,
-) -> Result<String, ApiError> {
+fn select(resource: &ApiResource, namespace: &str, name: &str, options: &ListOptions) -> String {
     let mut terms = vec![
         format!("{CONFIG_KIND}={}", resource.kind),
         format!("{CONFIG_GROUP}={}", resource.group),
@@ -82,11 +117,7 @@ fn select(
         let label = match requirement.path.as_str() {
             "metadata.name" => CONFIG_NAME,
             "metadata.namespace" => CONFIG_NAMESPACE,
-            other => {
-                return Err(ApiError::bad_request(format!(
-                    "field label not supported: {other}: templates select metadata.name and metadata.namespace"
-                )));
-            }
+            _ => continue,
         };
         let op = match requirement.op {
             FieldOp::Eq => "=",
@@ -97,7 +128,7 @@ fn select(
     if !options.labels.is_everything() {
         terms.push(options.labels.to_string());
     }
-    Ok(terms.join(","))
+    terms.join(",")
 }
 
 #[cfg(test)]
@@ -110,14 +141,14 @@ mod tests {
     fn a_selection_names_kind_and_group() {
         let deployments = ApiResource::namespaced("apps", "v1", "deployments", "Deployment");
         let select = |namespace: &str, query: &str| {
-            let options = ListOptions::of_query(false, &Query::parse(query))?;
+            let options = ListOptions::of_query(false, &Query::parse(query)).unwrap();
             select(&deployments, namespace, "", &options)
         };
         let check = |namespace: &str, query: &str, rest: &str| {
             let expected = format!(
                 "apps.clusternet.io/config.kind=Deployment,apps.clusternet.io/config.group=apps{rest}"
             );
-            assert_eq!(select(namespace, query), Ok(expected));
+            assert_eq!(select(namespace, query), expected);
         };
         check("", "", "");
         check("shop", "", ",apps.clusternet.io/config.namespace=shop");
@@ -132,6 +163,5 @@ mod tests {
             "fieldSelector=metadata.namespace!=shop",
             ",apps.clusternet.io/config.namespace!=shop",
         );
-        assert_eq!(select("", "fieldSelector=spec.x=1").unwrap_err().code, 400);
     }
 }

@@ -40,6 +40,7 @@ impl Shadow {
         let stored = self
             .change(
                 call,
+                self.manifest(call).await?,
                 write::Validation::Skip,
                 write::Tracked::ByDifference,
                 |object| {

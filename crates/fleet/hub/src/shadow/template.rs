@@ -68,12 +68,15 @@ pub(crate) fn label_value(text: &str) -> String {
     }
 }
 
-/// FNV-1a, 64 bits: stable across versions and machines, which is all that is asked of it.
 fn digest(text: &str) -> String {
-    let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+    format!("{:016x}", hash(text))
+}
+
+/// FNV-1a, 64 bits: stable across versions and machines, which is all that is asked of it.
+pub(super) fn hash(text: &str) -> u64 {
+    text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    });
-    format!("{hash:016x}")
+    })
 }
 
 /// The labels that say what a Manifest stands for.

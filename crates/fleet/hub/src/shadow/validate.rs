@@ -40,7 +40,7 @@ impl Shadow {
         let version = meta::gvk(&object).version;
         let kind = self.mirrors.kind(&call.mirror, &version).await?;
         match (&call.mirror.source, kind) {
-            (Source::Orphaned, _) => as_written(object, Vec::new()),
+            (Source::Orphaned | Source::Hub, _) => as_written(object, Vec::new()),
             (Source::Template(_), Some(kind)) => check(call, &kind, &object).map(|(answer, _)| answer),
             (Source::Template(_), None) => Err(ApiError::bad_request(format!(
                 "{} {:?}: apiVersion {:?} is not served by the CRD template {:?}",
@@ -219,8 +219,8 @@ fn explain(mut error: ApiError, resource: &ApiResource, name: &str) -> ApiError 
         return error;
     }
     error.message = format!(
-        "{} (a template needs the permission to create the object on the parent; annotation \
-         {SKIP_VALIDATING}=\"true\" on it skips that)",
+        "{} (a template needs the permission to create the same object on the hub; the annotation \
+         {SKIP_VALIDATING}=\"true\" skips this check)",
         error.message
     );
     error.about(&resource.group, &resource.plural, name)

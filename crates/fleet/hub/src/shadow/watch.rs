@@ -8,12 +8,14 @@ use futures::stream;
 use http::Response;
 use kubeio::{WatchEvent, WatchOptions, WatchStream};
 use machinery::ApiError;
+use machinery::selector::FieldSelector;
 use rest::options::ListOptions;
 use rest::present::Presenter;
 use rest::{Body, BoxError};
 use runtime::CancellationToken;
+use serde_json::Value;
 
-use super::template::to_object;
+use super::output::View;
 use super::{Call, Shadow, read};
 
 /// How long a watch lasts if the client does not say.
@@ -21,6 +23,8 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 struct Watching {
     presenter: Presenter,
+    view: View,
+    fields: FieldSelector,
     bookmarks: bool,
     waiting: VecDeque<Bytes>,
     events: Option<WatchStream>,
@@ -33,16 +37,14 @@ impl Shadow {
         call: &Call<'_>,
         asked: &ListOptions,
     ) -> Result<Response<Body>, ApiError> {
-        let presenter = call.presenter()?;
+        let (presenter, view) = (call.presenter()?, call.view());
         let mut waiting = VecDeque::new();
         let mut from = asked.revision.clone();
         if asked.initial == Some(true) {
             // The list and the watch after it make one stream: the client asked to start with all that is there.
             let list = self.read_all(call, asked).await?;
             waiting.extend(
-                read::items(&list)
-                    .iter()
-                    .map(|manifest| presenter.event("ADDED", to_object(manifest))),
+                read::items(&list, asked).map(|manifest| presenter.event("ADDED", view.object(manifest))),
             );
             from = list["metadata"]["resourceVersion"]
                 .as_str()
@@ -65,6 +67,8 @@ impl Shadow {
             .map_err(|error| call.translate(error, ""))?;
         let watching = Watching {
             presenter,
+            view,
+            fields: asked.fields.clone(),
             bookmarks: asked.bookmarks,
             waiting,
             events: Some(events),
@@ -114,6 +118,14 @@ fn timeout(asked: &ListOptions) -> Duration {
 }
 
 impl Watching {
+    fn selects(&self, manifest: &Value) -> bool {
+        read::has_fields(manifest, &self.fields)
+    }
+
+    fn frame(&self, event_type: &str, manifest: &Value) -> Bytes {
+        self.presenter.event(event_type, self.view.object(manifest))
+    }
+
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             if let Some(frame) = self.waiting.pop_front() {
@@ -126,19 +138,21 @@ impl Watching {
                 event = events.next() => event?,
             };
             match event {
-                Ok(WatchEvent::Added(manifest)) => {
-                    return Some(self.presenter.event("ADDED", to_object(&manifest)));
+                Ok(WatchEvent::Added(manifest)) if self.selects(&manifest) => {
+                    return Some(self.frame("ADDED", &manifest));
                 }
-                Ok(WatchEvent::Modified(manifest)) => {
-                    return Some(self.presenter.event("MODIFIED", to_object(&manifest)));
+                Ok(WatchEvent::Modified(manifest)) if self.selects(&manifest) => {
+                    return Some(self.frame("MODIFIED", &manifest));
                 }
-                Ok(WatchEvent::Deleted(manifest)) => {
-                    return Some(self.presenter.event("DELETED", to_object(&manifest)));
+                Ok(WatchEvent::Deleted(manifest)) if self.selects(&manifest) => {
+                    return Some(self.frame("DELETED", &manifest));
                 }
+                // It may have matched before the change; clients ignore the deletion of what they do not hold.
+                Ok(WatchEvent::Modified(manifest)) => return Some(self.frame("DELETED", &manifest)),
                 Ok(WatchEvent::Bookmark(version)) if self.bookmarks => {
                     return Some(self.presenter.bookmark(&version, false));
                 }
-                Ok(WatchEvent::Bookmark(_)) => {}
+                Ok(WatchEvent::Added(_) | WatchEvent::Deleted(_) | WatchEvent::Bookmark(_)) => {}
                 Err(error) => {
                     self.events = None;
                     return Some(self.presenter.failure(&extension::from_parent(error)));

@@ -1,11 +1,12 @@
 //! Creating and changing templates.
 
-use http::header::WARNING;
+use http::header::{USER_AGENT, WARNING};
 use http::{Response, StatusCode};
 use machinery::managed::{self, FieldSet, Writer};
 use machinery::patch;
 use machinery::schema::Schema;
 use machinery::{ApiError, ApiResource, Cause, Reason, builtin, meta};
+use rest::authz::Attributes;
 use rest::kinds::Kind;
 use rest::{Body, identity};
 use serde_json::{Value, json};
@@ -14,7 +15,7 @@ use super::body::Patch;
 use super::catalog::Source;
 use super::parent::{Answer, Parameters};
 use super::template::{qualified_name, stands_for, to_manifest, to_object};
-use super::{Call, Shadow, client_apply, conflict};
+use super::{Call, GROUP, Shadow, client_apply, conflict, feeds};
 
 /// Whether a changed object is validated before it is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,19 +36,47 @@ pub(super) enum Tracked {
 impl Shadow {
     pub(super) async fn create(
         &self,
-        call: &Call<'_>,
+        call: &mut Call<'_>,
         mut object: Value,
     ) -> Result<Response<Body>, ApiError> {
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.remove("managedFields");
         }
-        let stored = self.store(call, object).await?;
+        default_type(call, &mut object);
+        let stored = match self.store(call, object.clone()).await {
+            Err(exists) if exists.reason == Reason::AlreadyExists && call.scope().is_some() => {
+                call.name.clone_from(&exists.name);
+                self.adopt(call, object).await?.ok_or(exists)?
+            }
+            stored => stored?,
+        };
         self.written(call, StatusCode::CREATED, stored).await
+    }
+
+    /// Creates, in the call's scope, a template that exists outside it. `None` if it exists inside.
+    async fn adopt(&self, call: &Call<'_>, object: Value) -> Result<Option<Answer>, ApiError> {
+        let manifest = self.any_manifest(call).await?;
+        if call.scope().is_none_or(|scope| scope.shows(&manifest)) {
+            return Ok(None);
+        }
+        let info = call.info;
+        let update = Attributes::resource("update", GROUP, &info.resource, &info.namespace, call.name());
+        self.parent.require(call.user, &update).await?;
+        let is_shared = feeds::is_namespace(call.resource());
+        let adopted = self.change(
+            call,
+            manifest,
+            Validation::Full,
+            Tracked::ByDifference,
+            |current| Ok(if is_shared { current } else { &object }.clone()),
+        );
+        adopted.await.map(Some)
     }
 
     /// Stores an object that is not there yet.
     async fn store(&self, call: &Call<'_>, mut object: Value) -> Result<Answer, ApiError> {
         self.check(call, &mut object, call.name())?;
+        refuse_helm_hook(call, &object)?;
         if meta::name(&object).is_empty() {
             let prefix = meta::generate_name(&object);
             if prefix.is_empty() {
@@ -65,7 +94,7 @@ impl Shadow {
         } = resource;
         if call.mirror.source == Source::Orphaned {
             return Err(ApiError::bad_request(format!(
-                "{kind} {name:?}: CRD {:?} no longer exists, neither as a template nor on the hub; store it first",
+                "{kind} {name:?}: CRD {:?} no longer exists, neither as a template nor on the hub; apply the CRD first",
                 call.mirror.qualified_name()
             )));
         }
@@ -86,6 +115,7 @@ impl Shadow {
                 &qualified_name(group, plural, namespace, &name),
             );
         }
+        self.admit(call, None, &mut manifest).await?;
         let stored = self.parent.create_manifest(&manifest, &options(call)).await;
         Ok(Answer {
             value: stored.map_err(|error| call.translate(error, &name))?,
@@ -93,11 +123,21 @@ impl Shadow {
         })
     }
 
-    pub(super) async fn update(&self, call: &Call<'_>, object: Value) -> Result<Response<Body>, ApiError> {
+    pub(super) async fn update(
+        &self,
+        call: &Call<'_>,
+        mut object: Value,
+    ) -> Result<Response<Body>, ApiError> {
+        default_type(call, &mut object);
+        let (manifest, view) = (self.manifest(call).await?, call.view());
         let stored = self
-            .change(call, Validation::Full, Tracked::ByDifference, |_| {
-                Ok(object.clone())
-            })
+            .change(
+                call,
+                manifest,
+                Validation::Full,
+                Tracked::ByDifference,
+                |current| Ok(view.without_shown_defaults(current, &object)),
+            )
             .await?;
         self.written(call, StatusCode::OK, stored).await
     }
@@ -107,9 +147,13 @@ impl Shadow {
             return self.apply(call, config).await;
         }
         let stored = self
-            .change(call, Validation::Full, Tracked::ByDifference, |object| {
-                patched(call, &patch, object)
-            })
+            .change(
+                call,
+                self.manifest(call).await?,
+                Validation::Full,
+                Tracked::ByDifference,
+                |object| patched(call, &patch, object),
+            )
             .await?;
         self.written(call, StatusCode::OK, stored).await
     }
@@ -129,20 +173,20 @@ impl Shadow {
             .kind(&call.mirror, &meta::gvk(config).version)
             .await?;
         let kind = kind.as_ref();
-        match self.manifest(call).await {
-            Ok(_) => {}
+        let manifest = match self.any_manifest(call).await {
+            Ok(manifest) => manifest,
             Err(error) if error.reason == Reason::NotFound => {
                 let stored = self.store(call, applied_anew(call, kind, config)?).await;
                 match stored {
                     // Somebody was quicker: it is applied to theirs.
-                    Err(error) if error.reason == Reason::AlreadyExists => {}
+                    Err(error) if error.reason == Reason::AlreadyExists => self.any_manifest(call).await?,
                     stored => return self.written(call, StatusCode::CREATED, stored?).await,
                 }
             }
             Err(error) => return Err(error),
-        }
+        };
         let stored = self
-            .change(call, Validation::Full, Tracked::Already, |object| {
+            .change(call, manifest, Validation::Full, Tracked::Already, |object| {
                 applied(call, kind, object, config)
             })
             .await?;
@@ -156,9 +200,10 @@ impl Shadow {
         stored: Answer,
     ) -> Result<Response<Body>, ApiError> {
         if !call.options.dry_run {
+            self.subscribe(call, &stored.value).await?;
             self.mirrors.observe(&stored.value).await;
         }
-        let mut response = call.object(status, to_object(&stored.value))?;
+        let mut response = call.object(status, call.view().object(&stored.value))?;
         for warning in stored.warnings {
             response.headers_mut().append(WARNING, warning);
         }
@@ -170,11 +215,11 @@ impl Shadow {
     pub(super) async fn change(
         &self,
         call: &Call<'_>,
+        mut manifest: Value,
         validation: Validation,
         tracked: Tracked,
         change: impl Fn(&Value) -> Result<Value, ApiError> + Sync,
     ) -> Result<Answer, ApiError> {
-        let mut manifest = self.manifest(call).await?;
         loop {
             let current = to_object(&manifest);
             let mut object = change(&current)?;
@@ -210,7 +255,8 @@ impl Shadow {
                 let kind = self.mirrors.kind(&call.mirror, &meta::gvk(&next).version).await?;
                 next = tracked_by_difference(call, kind.as_ref(), &current, next);
             }
-            let next = to_manifest(call.resource(), self.parent.reserved(), next, Some(&manifest));
+            let mut next = to_manifest(call.resource(), self.parent.reserved(), next, Some(&manifest));
+            self.admit(call, Some(&manifest), &mut next).await?;
             match self.parent.replace_manifest(&next, &options(call)).await {
                 Ok(value) => {
                     return Ok(Answer {
@@ -222,7 +268,7 @@ impl Shadow {
                 Err(error) if error.reason == Reason::Conflict => {}
                 Err(error) => return Err(call.translate(error, call.name())),
             }
-            let newer = self.manifest(call).await?;
+            let newer = self.any_manifest(call).await?;
             // Nobody was faster: the parent's admission calls its refusal a conflict.
             if meta::resource_version(&newer) == meta::resource_version(&manifest) {
                 return Err(conflict(call.resource(), call.name()));
@@ -235,7 +281,9 @@ impl Shadow {
     fn check(&self, call: &Call<'_>, object: &mut Value, name: &str) -> Result<(), ApiError> {
         let resource = call.resource();
         if !object.is_object() || !(object["metadata"].is_object() || object["metadata"].is_null()) {
-            return Err(ApiError::bad_request("the body is no Kubernetes object"));
+            return Err(ApiError::bad_request(
+                "the request body is not a Kubernetes object",
+            ));
         }
         let gvk = meta::gvk(object);
         if gvk.kind != *resource.kind || gvk.group != *resource.group || gvk.version.is_empty() {
@@ -270,6 +318,36 @@ impl Shadow {
         }
         meta::set_label(object, api::labels::CREATED_BY, api::labels::CREATED_BY_HUB);
         Ok(())
+    }
+}
+
+/// A standard URL says which type a body has, and clients such as Python's leave it out.
+fn default_type(call: &Call<'_>, object: &mut Value) {
+    if let Some(fields) = object.as_object_mut().filter(|_| call.is_endpoint()) {
+        let kind = call.kind.descriptor();
+        fields
+            .entry("apiVersion")
+            .or_insert_with(|| json!(&*kind.api_version));
+        fields.entry("kind").or_insert_with(|| json!(&*kind.kind));
+    }
+}
+
+/// Helm would wait for the status of a hook's Job or Pod until its timeout, and then name no cause.
+fn refuse_helm_hook(call: &Call<'_>, object: &Value) -> Result<(), ApiError> {
+    let agent = call.headers.get(USER_AGENT);
+    let is_helm = agent.is_some_and(|agent| agent.as_bytes().to_ascii_lowercase().starts_with(b"helm"));
+    let is_awaited = matches!(
+        (meta::api_version(object), meta::kind(object)),
+        ("batch/v1", "Job") | ("v1", "Pod")
+    );
+    match meta::annotation(object, "helm.sh/hook") {
+        Some(hook) if call.is_endpoint() && is_helm && is_awaited => Err(ApiError::bad_request(format!(
+            "{} {:?} is a Helm hook ({hook}), and a template never completes; use --no-hooks, or deliver the chart as \
+             a HelmChart, whose hooks run in each member cluster",
+            meta::kind(object),
+            meta::name(object)
+        ))),
+        Some(_) | None => Ok(()),
     }
 }
 

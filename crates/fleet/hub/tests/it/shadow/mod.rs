@@ -2,6 +2,7 @@
 
 mod as_written;
 mod definitions;
+mod endpoint;
 mod identities;
 mod lone;
 mod plurals;
@@ -42,6 +43,14 @@ impl Fixture {
     }
 
     async fn start_in(env: Env, group: Option<Arc<dyn GroupHandler>>) -> Self {
+        Self::start_with(env, group, Arc::new(apiserver::authz::AllowAll)).await
+    }
+
+    async fn start_with(
+        env: Env,
+        group: Option<Arc<dyn GroupHandler>>,
+        authorizer: Arc<dyn apiserver::authz::Authorizer>,
+    ) -> Self {
         let disk = clock::disk::SimDisk::new(1);
         let store = store::Store::open(
             Arc::new(disk),
@@ -49,7 +58,7 @@ impl Fixture {
             store::Mode::Inline,
         )
         .expect("an empty disk");
-        let config = apiserver::Config::new(store, env.clone(), Arc::new(apiserver::authz::AllowAll));
+        let config = apiserver::Config::new(store, env.clone(), authorizer);
         let server = ApiServer::start(config).await.expect("an empty store");
         if let Some(group) = group {
             server.add_group(group);
@@ -101,7 +110,19 @@ impl Fixture {
         headers: &[(&str, &str)],
         body: &Value,
     ) -> (u16, Value) {
-        let mut request = Request::builder().method(method).uri(format!("{SHADOW}{path}"));
+        let (user, path) = (UserInfo::new(user, &[]), format!("{SHADOW}{path}"));
+        self.request(user, method, &path, headers, body).await
+    }
+
+    async fn request(
+        &self,
+        user: UserInfo,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &Value,
+    ) -> (u16, Value) {
+        let mut request = Request::builder().method(method).uri(path);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
@@ -111,10 +132,7 @@ impl Fixture {
             Body::from(body.to_string())
         };
         let request = request.body(body).expect("good parts");
-        let response = self
-            .server
-            .handle(request, Caller::User(UserInfo::new(user, &[])))
-            .await;
+        let response = self.server.handle(request, Caller::User(user)).await;
         let status = response.status().as_u16();
         let bytes = response
             .into_body()

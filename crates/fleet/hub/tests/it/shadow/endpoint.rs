@@ -1,0 +1,266 @@
+//! The templates endpoint: what a scope shows and changes, and whose permissions count.
+
+use apiserver::authz::{AllowAll, Authorizer, RoleRef, Rule};
+use futures::future::BoxFuture;
+use hub::shadow::endpoint_path;
+use machinery::ApiError;
+use rest::authz::{Attributes, Decision};
+
+use super::*;
+
+const MAPS: &str = "/api/v1/namespaces/shop/configmaps";
+const MAP: &str = "/api/v1/namespaces/shop/configmaps/m";
+const MERGE: [(&str, &str); 1] = [("content-type", "application/merge-patch+json")];
+
+fn config_map(value: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}, "data": {"k": value}})
+}
+
+impl Fixture {
+    async fn with_subscriptions(self, names: &[&str]) -> Self {
+        for name in names {
+            let subscription = json!({
+                "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Subscription", "metadata": {"name": name},
+                "spec": {"subscribers": [{"clusterAffinity": {}}], "feeds": []},
+            });
+            self.client
+                .create(&apps::SUBSCRIPTIONS, Some("default"), &subscription)
+                .await
+                .expect("a valid Subscription");
+        }
+        self
+    }
+
+    /// Sends `METHOD PATH` through the scope of a Subscription, or with an empty name without one.
+    async fn through(
+        &self,
+        scope: &str,
+        request: &str,
+        headers: &[(&str, &str)],
+        body: &Value,
+    ) -> (u16, Value) {
+        let (method, path) = request.split_once(' ').expect("a method and a path");
+        let root = endpoint_path((!scope.is_empty()).then_some(("default", scope)));
+        let user = UserInfo::new("jane", &[]);
+        self.request(user, method, &format!("{root}{path}"), headers, body)
+            .await
+    }
+
+    async fn status(&self, scope: &str, method: &str, path: &str, body: &Value) -> u16 {
+        let headers: &[_] = if method == "PATCH" { &MERGE } else { &[] };
+        self.through(scope, &format!("{method} {path}"), headers, body)
+            .await
+            .0
+    }
+
+    async fn feeds(&self, name: &str) -> Vec<String> {
+        let subscription = self.client.get(&apps::SUBSCRIPTIONS, Some("default"), name).await;
+        let feeds = api::feed::Feed::all_of(&subscription.expect("it exists"));
+        feeds.into_iter().map(|feed| feed.name).collect()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scope_changes_nothing_that_another_subscription_delivers() {
+    let it = Fixture::start().await.with_subscriptions(&["a", "b"]).await;
+    let (none, edit) = (Value::Null, json!({"data": {"k": "2"}}));
+    assert_eq!(it.status("a", "POST", MAPS, &config_map("1")).await, 201);
+    assert_eq!(it.status("a", "POST", MAPS, &config_map("1")).await, 409);
+    for (method, body) in [
+        ("GET", &none),
+        ("PATCH", &edit),
+        ("PUT", &config_map("2")),
+        ("DELETE", &none),
+    ] {
+        assert_eq!(it.status("b", method, MAP, body).await, 404, "{method}");
+    }
+    assert_eq!(
+        it.through("b", &format!("GET {MAPS}"), &[], &none).await.1["items"],
+        json!([])
+    );
+    assert_eq!(it.status("b", "DELETE", MAPS, &none).await, 200);
+    assert_eq!(it.status("b", "POST", MAPS, &config_map("2")).await, 409);
+    let apply = format!("PATCH {MAP}?fieldManager=x&force=true");
+    assert_eq!(it.through("b", &apply, &APPLY, &config_map("2")).await.0, 409);
+    assert!(it.feeds("b").await.is_empty());
+
+    assert_eq!(
+        it.status("b", "POST", MAPS, &config_map("1")).await,
+        201,
+        "equal content is shared"
+    );
+    assert_eq!(it.status("b", "PATCH", MAP, &edit).await, 409);
+    assert_eq!(it.status("a", "DELETE", MAP, &none).await, 200);
+    assert_eq!((it.feeds("a").await.len(), it.feeds("b").await.len()), (0, 1));
+    assert_eq!(it.status("a", "GET", MAP, &none).await, 404);
+    assert_eq!(it.status("b", "PATCH", MAP, &edit).await, 200);
+    assert_eq!(it.status("b", "DELETE", MAP, &none).await, 200);
+    assert_eq!(it.status("", "GET", MAP, &none).await, 404);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_real_writes_of_deliverable_objects_change_feeds() {
+    let it = Fixture::start().await.with_subscriptions(&["a"]).await;
+    assert_eq!(it.status("missing", "POST", MAPS, &config_map("1")).await, 400);
+    assert_eq!(
+        it.status("a", "POST", &format!("{MAPS}?dryRun=All"), &config_map("1"))
+            .await,
+        201
+    );
+    for metadata in [
+        json!({"name": "sh.helm.release.v1.web.v1"}),
+        json!({"name": "set", "labels": {"applyset.kubernetes.io/id": "x"}}),
+    ] {
+        for plural in ["secrets", "configmaps"] {
+            let path = format!("/api/v1/namespaces/shop/{plural}");
+            assert_eq!(
+                it.status("a", "POST", &path, &json!({"metadata": metadata}))
+                    .await,
+                201
+            );
+            let path = format!("{path}/{}", metadata["name"].as_str().unwrap());
+            assert_eq!(it.status("a", "GET", &path, &Value::Null).await, 200);
+        }
+    }
+    assert!(it.feeds("a").await.is_empty());
+    assert_eq!(it.status("a", "POST", MAPS, &config_map("1")).await, 201);
+    assert_eq!(
+        it.status("a", "DELETE", &format!("{MAP}?dryRun=All"), &Value::Null)
+            .await,
+        200
+    );
+    assert_eq!(
+        it.status("a", "DELETE", MAP, &json!({"preconditions": {"uid": "other"}}))
+            .await,
+        409
+    );
+    assert_eq!(it.feeds("a").await, ["m"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn applying_again_restores_a_lost_feed() {
+    let it = Fixture::start().await.with_subscriptions(&["a"]).await;
+    assert_eq!(it.status("a", "POST", MAPS, &config_map("1")).await, 201);
+    let path = "/apis/apps.clusternet.io/v1alpha1/namespaces/default/subscriptions/a";
+    assert_eq!(
+        it.status("a", "PATCH", path, &json!({"spec": {"feeds": []}}))
+            .await,
+        200
+    );
+    assert_eq!(it.status("a", "GET", MAP, &Value::Null).await, 404);
+    assert_eq!(it.status("a", "POST", MAPS, &config_map("2")).await, 201);
+    assert_eq!(it.feeds("a").await, ["m"]);
+    assert_eq!(
+        it.manifest("configmaps.shop.m").await["template"]["data"]["k"],
+        "2"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn defaults_that_a_typed_client_sends_back_are_not_stored() {
+    let it = Fixture::start().await;
+    it.create(DEPLOYMENTS, &deployment("web")).await;
+    let (path, typed) = (
+        "/apis/apps/v1/namespaces/shop/deployments/web",
+        [("accept", "application/json, */*")],
+    );
+    let (_, mut shown) = it.through("", &format!("GET {path}"), &typed, &Value::Null).await;
+    assert_eq!(shown["spec"]["replicas"], 1);
+    shown["spec"]["paused"] = json!(true);
+    assert_eq!(
+        it.through("", &format!("PUT {path}"), &typed, &shown).await.0,
+        200
+    );
+    let mut expected = deployment("web")["spec"].clone();
+    expected["paused"] = json!(true);
+    assert_eq!(
+        it.manifest("deployments.shop.web").await["template"]["spec"],
+        expected
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn field_selectors_are_those_of_the_kind() {
+    let it = Fixture::start().await;
+    let secrets = "/api/v1/namespaces/shop/secrets";
+    for name in ["a", "b"] {
+        let secret = json!({"metadata": {"name": name}, "type": format!("example.com/{name}")});
+        assert_eq!(it.status("", "POST", secrets, &secret).await, 201);
+    }
+    for (selector, name) in [("type=example.com/a", "a"), ("type!=example.com/a", "b")] {
+        let request = format!("GET {secrets}?fieldSelector={selector}");
+        let (_, list) = it.through("", &request, &[], &Value::Null).await;
+        let names: Vec<&str> = list["items"].as_array().unwrap().iter().map(meta::name).collect();
+        assert_eq!(names, [name]);
+    }
+    assert_eq!(
+        it.status("", "GET", &format!("{secrets}?fieldSelector=x=1"), &Value::Null)
+            .await,
+        400
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_endpoint_leads_nowhere_else() {
+    let it = Fixture::start().await;
+    for path in [
+        "/metrics",
+        "/openapi/v3/../../metrics",
+        "/apis/shadow/v1alpha1/secrets",
+        "/apis/proxies.clusternet.io/v1alpha1/sockets",
+        "/apis/apps.clusternet.io/v1alpha1/namespaces/../subscriptions",
+        "/apis/apps.clusternet.io/v1alpha1/globalizations/a/status/../..",
+        "/apis/apps/v9/deployments",
+    ] {
+        assert_eq!(it.status("", "GET", path, &Value::Null).await, 404, "{path}");
+    }
+}
+
+/// Knows users by an extra, as Azure RBAC does.
+#[derive(Debug)]
+struct ByExtra;
+
+impl Authorizer for ByExtra {
+    fn authorize<'a>(
+        &'a self,
+        user: &'a UserInfo,
+        _: &'a Attributes,
+    ) -> BoxFuture<'a, Result<Decision, ApiError>> {
+        let is_known = user.name != "jane" || user.extra.get("oid").is_some_and(|it| *it == ["1"]);
+        Box::pin(async move {
+            Ok(if is_known {
+                Decision::allowed("")
+            } else {
+                Decision::no_opinion()
+            })
+        })
+    }
+
+    fn rules<'a>(
+        &'a self,
+        user: &'a UserInfo,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Rule>, ApiError>> {
+        AllowAll.rules(user, namespace)
+    }
+
+    fn role<'a>(
+        &'a self,
+        role: &'a RoleRef,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Option<Vec<Rule>>, ApiError>> {
+        AllowAll.role(role, namespace)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_made_for_a_user_carry_the_extras() {
+    let it = Fixture::start_with(Env::system(), None, Arc::new(ByExtra)).await;
+    let it = it.with_subscriptions(&["a"]).await;
+    let mut jane = UserInfo::new("jane", &[]);
+    jane.extra.insert("oid".into(), vec!["1".into()]);
+    let path = format!("{}{MAPS}", endpoint_path(Some(("default", "a"))));
+    let (status, created) = it.request(jane, "POST", &path, &[], &config_map("1")).await;
+    assert_eq!(status, 201, "{created}");
+    assert_eq!(it.feeds("a").await, ["m"]);
+}
