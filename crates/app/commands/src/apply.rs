@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::error::Failures;
 use crate::history::Recorder;
-use crate::output::print_objects;
+use crate::output::Results;
 use crate::resolve::{SHADOW, by_kind};
 use crate::subscription::Subscribe;
 use crate::three_way::{Merge, annotated};
@@ -85,7 +85,7 @@ pub async fn apply(
         subscribe.write(hub, &feeds, options.trial).await
     } else {
         Err(Error::Failed(format!(
-            "subscription {:?} is not created or changed, because objects were refused",
+            "subscription {:?} was not created or updated, because some objects failed",
             subscribe.name.to_string()
         )))
     };
@@ -115,7 +115,7 @@ struct Report<'a> {
     options: &'a WriteOptions,
     out: &'a mut (dyn Write + Send),
     failures: Failures,
-    objects: Vec<Value>,
+    results: Results<'a>,
 }
 
 impl<'a> Report<'a> {
@@ -125,7 +125,7 @@ impl<'a> Report<'a> {
             options,
             out,
             failures: Failures::default(),
-            objects: Vec::new(),
+            results: Results::new(options.output.as_ref()),
         }
     }
 
@@ -136,6 +136,12 @@ impl<'a> Report<'a> {
         tracking: Option<&Tracking>,
     ) -> Result<(), Error> {
         let (hub, trial) = (self.hub, self.options.trial);
+        if let Some(subscription) = &hub.scoped_to {
+            hub.warn(&format!(
+                "the kubeconfig's subscription {subscription:?} applies to kubectl and Helm only: this command changes \
+                 feeds only with --subscription"
+            ));
+        }
         let mut with_crds = None;
         for wanted in all {
             let mut wanted = match wanted {
@@ -149,7 +155,7 @@ impl<'a> Report<'a> {
             {
                 let (title, kind, name) = (wanted.title(), owner.kind, owner.name);
                 hub.warn(&format!(
-                    "{title} was created by the controller of {kind} {name:?}: deliver only that one"
+                    "{title} is managed by {kind} {name:?}; deliver only the {kind}"
                 ));
             }
             if wanted.crd_version.is_some() && trial == Trial::No {
@@ -178,20 +184,12 @@ impl<'a> Report<'a> {
                 "{title} is being deleted, and applying it does not cancel that: apply it again once it is gone"
             ));
         }
-        match self.options.output {
-            Some(Format::Table | Format::Wide) | None => {
-                writeln!(self.out, "{title} {verdict}{}", self.options.trial.suffix())?;
-            }
-            Some(_) => self.objects.push(object),
-        }
-        Ok(())
+        let line = format!("{title} {verdict}{}", self.options.trial.suffix());
+        self.results.add(self.out, &line, object)
     }
 
     fn end(self) -> Result<(), Error> {
-        if let Some(format) = self.options.output.as_ref().filter(|_| !self.objects.is_empty()) {
-            let alone = self.objects.len() == 1;
-            print_objects(self.out, format, self.objects, alone)?;
-        }
+        self.results.end(self.out)?;
         self.failures.end()
     }
 }
@@ -206,7 +204,7 @@ async fn write(
         None => {
             let trial = effective(hub, wanted, trial)?;
             let created = post(&hub.client, wanted, &wanted.object, trial).await;
-            let failed = Error::hub(format!("{} cannot be created", wanted.title()));
+            let failed = Error::hub(format!("cannot create {}", wanted.title()));
             (created.map_err(failed)?, "created")
         }
         Some(Tracking::Annotation) => {
@@ -246,7 +244,7 @@ pub(crate) async fn apply_client_side(
         });
     };
     let merge = Merge::new(&wanted.object, live)
-        .map_err(|error| Error::Missing(format!("{} cannot be compared: {error}", wanted.title())))?;
+        .map_err(|error| Error::Missing(format!("cannot compute a patch for {}: {error}", wanted.title())))?;
     let object = if merge.is_empty() || trial == Trial::Client {
         merge.merged
     } else {
@@ -282,7 +280,7 @@ fn effective(hub: &Hub, wanted: &Wanted, trial: Trial) -> Result<Trial, Error> {
 }
 
 fn not_applied(wanted: &Wanted) -> impl FnOnce(kubeio::Error) -> Error {
-    Error::hub(format!("{} cannot be applied", wanted.title()))
+    Error::hub(format!("cannot apply {}", wanted.title()))
 }
 
 pub(crate) async fn post(

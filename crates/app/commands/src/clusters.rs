@@ -131,7 +131,7 @@ pub async fn label_clusters(
             name: meta::name(cluster).to_owned(),
         };
         let outcome = words::change_one(hub, &object, changes, existing, ("labels", "labeled")).await;
-        failures.take(outcome.and_then(|verdict| Ok(writeln!(out, "{} {verdict}", object.title())?)))?;
+        failures.take(outcome.and_then(|(verdict, _)| Ok(writeln!(out, "{} {verdict}", object.title())?)))?;
     }
     failures.end()
 }

@@ -13,9 +13,9 @@ use tokio::time::Instant;
 
 use crate::error::Failures;
 use crate::output::plain;
-use crate::resolve::{Named, SHADOW};
+use crate::resolve::{Named, SHADOW, Served};
 use crate::wanted::{Wanted, resolve};
-use crate::{Error, Hub, Selection, Source, SubscriptionName, kept, read};
+use crate::{Error, Hub, Selection, Source, SubscriptionName, kept};
 
 /// The pause between two checks of what is left starts at the first and doubles up to the second.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
@@ -56,6 +56,8 @@ pub struct Deletion {
     pub wait: Option<Duration>,
     /// Is deleted first. Templates that another Subscription feeds are then kept.
     pub subscription: Option<SubscriptionName>,
+    /// Prints only the names of the deleted objects (`--output name`).
+    pub names_only: bool,
 }
 
 /// Deletes the objects that are named in files or selected, and waits until they are gone.
@@ -70,14 +72,18 @@ pub async fn delete(
     deletion: &Deletion,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let objects = read(sources)?;
+    let objects = if sources.is_empty() {
+        Vec::new()
+    } else {
+        hub.read(sources)?
+    };
     let discovery = hub.discover().await?;
     let mut failures = Failures::default();
     let mut in_files = Vec::new();
     for wanted in resolve(&discovery, &hub.scope, objects) {
         failures.take(wanted.map(|wanted| in_files.push(wanted)))?;
     }
-    let started = Instant::now();
+    let (started, mut silent) = (Instant::now(), std::io::sink());
     if let Some(subscription) = &deletion.subscription {
         let named = Named {
             resource: SUBSCRIPTIONS,
@@ -86,13 +92,14 @@ pub async fn delete(
         };
         let untouched = || {
             Error::Failed(
-                "no template is deleted; if the Subscription is gone, add --ignore-not-found".into(),
+                "no template was deleted; if the Subscription is gone, add --ignore-not-found".into(),
             )
         };
-        delete_all(hub, vec![named], deletion, started, out)
+        delete_all(hub, &discovery, vec![named], deletion, started, out)
             .await
             .map_err(|error| Error::Several(vec![error, untouched()]))?;
-        in_files = unshared(hub, subscription, in_files, out).await?;
+        let notes: &mut (dyn Write + Send) = if deletion.names_only { &mut silent } else { out };
+        in_files = unshared(hub, subscription, in_files, notes).await?;
     }
     let named = |wanted: Wanted| Named {
         name: wanted.name().to_owned(),
@@ -100,8 +107,9 @@ pub async fn delete(
         namespace: wanted.namespace,
     };
     let mut doomed: Vec<Named> = in_files.into_iter().map(named).collect();
-    doomed.extend(Named::find(hub, &discovery, selection, out).await?);
-    failures.take(delete_all(hub, doomed, deletion, started, out).await)?;
+    let notes: &mut (dyn Write + Send) = if deletion.names_only { &mut silent } else { out };
+    doomed.extend(Named::find(hub, &discovery, selection, notes).await?);
+    failures.take(delete_all(hub, &discovery, doomed, deletion, started, out).await)?;
     failures.end()
 }
 
@@ -119,11 +127,7 @@ async fn unshared(
     {
         // The wait names the users, then.
         Err(error) if error.is_forbidden() => return Ok(objects),
-        listed => {
-            listed
-                .map_err(Error::hub("the subscriptions cannot be listed"))?
-                .items
-        }
+        listed => listed.map_err(Error::hub("cannot list subscriptions"))?.items,
     };
     let mut leaving: Vec<String> = vec![deleted.to_string()];
     let in_files = objects.iter().filter(|wanted| wanted.resource == SUBSCRIPTIONS);
@@ -166,12 +170,20 @@ fn title(object: &Named) -> String {
 
 async fn delete_all(
     hub: &Hub,
+    discovery: &Served,
     objects: Vec<Named>,
     deletion: &Deletion,
     started: Instant,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let (mut failures, mut pending) = (Failures::default(), Vec::new());
+    let deleted = |object: &Named| {
+        if deletion.names_only {
+            discovery.name_of(object)
+        } else {
+            format!("{} deleted{}", title(object), deletion.trial.suffix())
+        }
+    };
     let mut descriptions = Vec::new();
     for object in objects
         .iter()
@@ -183,14 +195,14 @@ async fn delete_all(
     for object in objects.into_iter().rev() {
         match request(hub, &object, deletion.trial).await {
             Err(error) if error.is_not_found() && deletion.ignore_not_found => {}
-            Err(error) => failures.take(Err(Error::hub(format!("{} cannot be deleted", title(&object)))(
+            Err(error) => failures.take(Err(Error::hub(format!("cannot delete {}", title(&object)))(
                 error,
             )))?,
             Ok(()) if deletion.trial == Trial::No => pending.push(Pending {
                 object,
                 reported: String::new(),
             }),
-            Ok(()) => writeln!(out, "{} deleted{}", title(&object), deletion.trial.suffix())?,
+            Ok(()) => writeln!(out, "{}", deleted(&object))?,
         }
     }
     let (waiting_since, mut pause) = (Instant::now(), PAUSES.0);
@@ -205,15 +217,15 @@ async fn delete_all(
             let live = match live {
                 Ok(live) => live.filter(meta::is_deleting),
                 Err(error) => {
-                    failures.take(Err(Error::hub(format!(
-                        "{title} cannot be read after its deletion"
-                    ))(error)))?;
+                    failures.take(Err(Error::hub(format!("cannot get {title} after deleting it"))(
+                        error,
+                    )))?;
                     continue;
                 }
             };
             // One of that name that is not terminating was created since.
             let Some(live) = live else {
-                writeln!(out, "{title} deleted")?;
+                writeln!(out, "{}", deleted(&object))?;
                 continue;
             };
             let reason = waits_for(&object, &live);
@@ -223,7 +235,12 @@ async fn delete_all(
                 ))))?;
                 continue;
             }
-            if reason != reported && (is_last || waiting_since.elapsed() >= QUIET) {
+            if deletion.names_only && is_last {
+                writeln!(out, "{}", deleted(&object))?;
+            } else if !deletion.names_only
+                && reason != reported
+                && (is_last || waiting_since.elapsed() >= QUIET)
+            {
                 writeln!(out, "{title} is terminating, and waits for {reason}")?;
                 reported = reason;
             }

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use machinery::meta;
 use serde_json::Value;
 
+use crate::objects::{parse, unreadable};
 use crate::resolve::Named;
 use crate::{Error, Hub, Selection};
 
@@ -29,8 +30,8 @@ pub async fn edit(
             .client
             .get(resource, namespace, name)
             .await
-            .map_err(Error::hub(format!("{title} cannot be read")))?;
-        let Some(edited) = ask(editor, &live)? else {
+            .map_err(Error::hub(format!("cannot get {title}")))?;
+        let Some(edited) = ask(editor, &live, &|warning| hub.warn(warning))? else {
             writeln!(out, "{title} unchanged")?;
             continue;
         };
@@ -41,7 +42,7 @@ pub async fn edit(
             .await;
         if let Err(source) = stored {
             let doing = format!(
-                "{title} cannot be stored; what you typed is in {}",
+                "cannot update {title}; your changes are saved in {}",
                 edited.keep()?
             );
             return Err(Error::Hub { doing, source });
@@ -65,7 +66,7 @@ impl Edited {
 }
 
 /// Lets a person edit an object; `None` if nothing was changed.
-fn ask(editor: &str, live: &Value) -> Result<Option<Edited>, Error> {
+fn ask(editor: &str, live: &Value, warn: &dyn Fn(&str)) -> Result<Option<Edited>, Error> {
     let mut shown = live.clone();
     meta::ensure_metadata(&mut shown).remove("managedFields");
     let before = codec::yaml::to_string(&shown);
@@ -80,7 +81,7 @@ fn ask(editor: &str, live: &Value) -> Result<Option<Edited>, Error> {
         .args(["-c", &format!("{editor} \"$1\""), "sh"])
         .arg(file.path());
     let status = command.stdin(Stdio::inherit()).status()?;
-    match outcome(editor, status, file.path(), &before) {
+    match outcome(editor, status, file.path(), &before, warn) {
         Ok(None) => Ok(None),
         Ok(Some(object)) => Ok(Some(Edited { object, file })),
         Err(error) => {
@@ -89,7 +90,7 @@ fn ask(editor: &str, live: &Value) -> Result<Option<Edited>, Error> {
                 return Err(error);
             }
             let (_, path) = file.keep().map_err(|error| Error::Output(error.error))?;
-            let what = format!("{error}; what you typed is in {}", path.display());
+            let what = format!("{error}; your changes are saved in {}", path.display());
             Err(Error::Missing(what))
         }
     }
@@ -101,24 +102,22 @@ fn outcome(
     status: std::process::ExitStatus,
     file: &Path,
     before: &str,
+    warn: &dyn Fn(&str),
 ) -> Result<Option<Value>, Error> {
     if !status.success() {
         return Err(Error::Missing(format!(
-            "the editor {editor:?} failed ({status}); nothing is stored"
+            "the editor {editor:?} failed ({status}); nothing was changed"
         )));
     }
-    let after = std::fs::read_to_string(file).map_err(|source| Error::Read {
-        path: file.to_owned(),
-        source,
-    })?;
-    if after == before || after.trim().is_empty() {
+    let after = std::fs::read(file).map_err(unreadable(file))?;
+    if after == before.as_bytes() || after.trim_ascii().is_empty() {
         return Ok(None);
     }
-    let mut objects = crate::objects::parse(&file.display().to_string(), &after)?;
+    let mut objects = parse(&file.display().to_string(), &after, warn)?;
     match objects.len() {
         1 => Ok(Some(objects.remove(0))),
         several => Err(Error::Missing(format!(
-            "one object was asked for, {several} came"
+            "expected one object in the edited file, found {several}"
         ))),
     }
 }
@@ -133,17 +132,20 @@ mod tests {
     fn an_editor_changes_what_it_is_shown() {
         let live = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "managedFields": []},
             "data": {"colour": "red"}});
-        let blue = ask("sed -i s/red/blue/", &live)
+        let blue = ask("sed -i s/red/blue/", &live, &|_| {})
             .expect("an editor")
             .expect("a change");
         assert_eq!(
             blue.object,
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"colour": "blue"}})
         );
-        assert!(ask("true", &live).expect("an editor").is_none());
-        assert!(ask("truncate -s 0", &live).expect("an editor").is_none());
-        let complaint = ask("false", &live).err().expect("the editor failed").to_string();
-        assert!(!complaint.contains("what you typed"), "{complaint}");
+        assert!(ask("true", &live, &|_| {}).expect("an editor").is_none());
+        assert!(ask("truncate -s 0", &live, &|_| {}).expect("an editor").is_none());
+        let complaint = ask("false", &live, &|_| {})
+            .err()
+            .expect("the editor failed")
+            .to_string();
+        assert!(!complaint.contains("your changes"), "{complaint}");
     }
 
     #[test]
@@ -154,8 +156,13 @@ mod tests {
             "f() { echo '--- # mine\n{kind: Other}' >> \"$1\"; }; f",
             "f() { echo '{ # mine' >> \"$1\"; }; f",
         ] {
-            let complaint = ask(editor, &live).err().expect("it cannot be stored").to_string();
-            let (_, path) = complaint.rsplit_once("what you typed is in ").expect(&complaint);
+            let complaint = ask(editor, &live, &|_| {})
+                .err()
+                .expect("it cannot be stored")
+                .to_string();
+            let (_, path) = complaint
+                .rsplit_once("your changes are saved in ")
+                .expect(&complaint);
             let kept = std::fs::read_to_string(path).expect("the file is there");
             assert!(kept.contains("# mine"), "{kept}");
             std::fs::remove_file(path).expect("it was ours");

@@ -24,6 +24,8 @@ pub struct Listing {
     pub format: Format,
     /// Whether changes are printed too, until somebody ends it.
     pub watch: bool,
+    /// Whether tables end in a column of labels.
+    pub show_labels: bool,
 }
 
 /// Objects of one type: all, or those named.
@@ -46,8 +48,13 @@ pub async fn get(
         && !listing.selector.is_empty()
     {
         return Err(Error::Usage(format!(
-            "{name:?} is named: --selector is for types alone"
+            "the name {name:?} cannot be combined with --selector"
         )));
+    }
+    if listing.show_labels && !matches!(listing.format, Format::Table | Format::Wide) {
+        return Err(Error::Usage(
+            "--show-labels works only with --output table or wide".into(),
+        ));
     }
     let discovery = hub.discover().await?;
     let mut queries: Vec<Query> = Vec::new();
@@ -66,7 +73,7 @@ pub async fn get(
         return match &queries[..] {
             [query] if query.names.len() < 2 => watch(hub, query, listing, out).await,
             _ => Err(Error::Usage(
-                "--watch is for one type, or for one object of it".into(),
+                "--watch takes a single resource type, or a single object".into(),
             )),
         };
     }
@@ -88,7 +95,7 @@ async fn objects(
     let mut objects = Vec::new();
     for Query { kind, names } in queries {
         let resource = &kind.resource;
-        let failed = || Error::hub(format!("{} cannot be read", resource.plural));
+        let failed = || Error::hub(format!("cannot get {}", resource.plural));
         if names.is_empty() {
             let options = ListOptions::labels(&listing.selector);
             let listed = hub
@@ -146,7 +153,7 @@ async fn tables(
         match namespace {
             Some(name) => writeln!(
                 out,
-                "No resources found in namespace {name:?}: --all-namespaces looks in all"
+                "No resources found in namespace {name:?}; use -A to list all namespaces"
             )?,
             None => writeln!(out, "No resources found")?,
         }
@@ -157,7 +164,7 @@ async fn tables(
 /// The tables that the hub answers a query with: one of all objects, or one for each name.
 async fn answers(hub: &Hub, query: &Query, listing: &Listing) -> Result<Vec<Result<Value, Error>>, Error> {
     let resource = &query.kind.resource;
-    let failed = || Error::hub(format!("{} cannot be read", resource.plural));
+    let failed = || Error::hub(format!("cannot get {}", resource.plural));
     let options = ListOptions::labels(&listing.selector);
     if query.names.is_empty() {
         let namespace = hub.scope.listed(resource);
@@ -228,6 +235,7 @@ impl<'a> Printer<'a> {
                 wide: listing.format == Format::Wide,
                 namespaces: resource.namespaced && !one && hub.scope.listed(resource).is_none(),
                 prefix: String::new(),
+                labels: listing.show_labels,
             },
             columns: Columns::default(),
             places: None,
@@ -278,7 +286,7 @@ async fn watch(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let resource = &query.kind.resource;
-    let failed = || Error::hub(format!("{} cannot be watched", resource.plural));
+    let failed = || Error::hub(format!("cannot watch {}", resource.plural));
     let name = query.names.first();
     let namespace = match name {
         Some(_) => hub.scope.of(resource, "")?,
@@ -286,7 +294,7 @@ async fn watch(
     };
     if let Some(name) = name {
         let found = hub.client.get(resource, namespace, name).await;
-        found.map_err(Error::hub(format!("{} cannot be read", resource.plural)))?;
+        found.map_err(Error::hub(format!("cannot get {}", resource.plural)))?;
     }
     let field_selector = name
         .map(|name| format!("metadata.name={name}"))

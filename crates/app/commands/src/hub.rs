@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kubeio::{Choice, Client, FieldValidation, Kubeconfig};
+use machinery::selector::LabelSelector;
 
 use crate::Error;
 use crate::output::plain;
@@ -63,6 +64,10 @@ pub struct Hub {
     /// The kubeconfig that it was reached with.
     pub(crate) source: (Kubeconfig, Choice),
     pub(crate) validation: FieldValidation,
+    /// Which objects of files are meant.
+    pub(crate) selector: LabelSelector,
+    /// `NAMESPACE/NAME` of the Subscription that the kubeconfig is scoped to; commands do not use that scope.
+    pub(crate) scoped_to: Option<String>,
     warn: Option<Warnings>,
 }
 
@@ -101,7 +106,8 @@ impl Hub {
         let names: Vec<String> = files.iter().map(|path| path.display().to_string()).collect();
         let failed = || Error::hub(format!("cannot use kubeconfig {}", names.join(":")));
         let kubeconfig = Kubeconfig::read(&files).map_err(failed())?;
-        let target = kubeconfig.choose(&place.choice).await.map_err(failed())?;
+        let (kubeconfig, choice, scoped_to) = crate::kubeconfig::above_templates(kubeconfig, &place.choice);
+        let target = kubeconfig.choose(&choice).await.map_err(failed())?;
         Ok(Self {
             client: target.client,
             scope: Scope::new(namespaces, target.namespace),
@@ -109,7 +115,9 @@ impl Hub {
                 server: target.server.trim_end_matches('/').to_owned(),
                 authority: target.authority,
             },
-            source: (kubeconfig, place.choice.clone()),
+            source: (kubeconfig, choice),
+            selector: LabelSelector::everything(),
+            scoped_to,
             validation: FieldValidation::Warn,
             warn: None,
         })
@@ -137,6 +145,16 @@ impl Hub {
             validation,
             ..self
         }
+    }
+
+    /// The same hub, for which only the objects of files that match a label selector count (`--selector`).
+    ///
+    /// # Errors
+    /// [`Error::Usage`] if the selector is invalid.
+    pub fn with_selector(self, selector: Option<&str>) -> Result<Self, Error> {
+        let selector = LabelSelector::parse(selector.unwrap_or_default());
+        let selector = selector.map_err(|error| Error::Usage(format!("--selector: {error}")))?;
+        Ok(Self { selector, ..self })
     }
 
     pub(crate) fn warn(&self, text: &str) {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::{Error, KubectlWords};
+use crate::{Error, Hub, KubectlWords, text};
 
 /// Where objects come from (`-f`).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,6 +14,8 @@ pub enum Source {
     Input,
     /// A file, or a folder whose `.yaml`, `.yml` and `.json` files are meant.
     Path(PathBuf),
+    /// The same, with subdirectories (`-R`).
+    Tree(PathBuf),
     /// What kubectl makes of `create` and these words, such as `deployment web --image nginx`.
     Generated {
         /// kubectl, as it is started.
@@ -33,35 +35,54 @@ impl From<&str> for Source {
     }
 }
 
-/// Reads all objects, in order; `List` objects are taken apart.
+/// Reads all objects, in order; `List` objects are flattened.
 ///
 /// # Errors
 /// [`Error::Read`] and [`Error::Parse`], naming the file.
 pub fn read(sources: &[Source]) -> Result<Vec<Value>, Error> {
+    read_with(sources, &|warning| {
+        tracing::warn!(warning, "a file was read leniently")
+    })
+}
+
+impl Hub {
+    /// The objects of the files that `--selector` matches; there is at least one.
+    pub(crate) fn read(&self, sources: &[Source]) -> Result<Vec<Value>, Error> {
+        let mut objects = read_with(sources, &|warning| self.warn(warning))?;
+        if objects.is_empty() {
+            return Err(Error::Usage(
+                "no objects found in the given files; subdirectories are read only with -R".into(),
+            ));
+        }
+        objects.retain(|object| self.selector.matches_labels(&object["metadata"]["labels"]));
+        if objects.is_empty() {
+            let selector = self.selector.to_string();
+            return Err(Error::Missing(format!(
+                "no object in the given files matches {selector:?}"
+            )));
+        }
+        Ok(objects)
+    }
+}
+
+fn read_with(sources: &[Source], warn: &dyn Fn(&str)) -> Result<Vec<Value>, Error> {
     let mut objects = Vec::new();
     for source in sources {
         match source {
             Source::Generated { kubectl, words } => {
-                let text = crate::member::generate(kubectl, words)?;
-                objects.extend(parse("kubectl's answer", &String::from_utf8_lossy(&text))?);
+                let bytes = crate::member::generate(kubectl, words)?;
+                objects.extend(parse("kubectl's output", &bytes, warn)?);
             }
             Source::Input => {
-                let mut text = String::new();
-                std::io::stdin()
-                    .read_to_string(&mut text)
-                    .map_err(|source| Error::Read {
-                        path: "standard input".into(),
-                        source,
-                    })?;
-                objects.extend(parse("standard input", &text)?);
+                let (name, mut bytes) = ("standard input", Vec::new());
+                let read = std::io::stdin().read_to_end(&mut bytes);
+                read.map_err(unreadable(Path::new(name)))?;
+                objects.extend(parse(name, &bytes, warn)?);
             }
-            Source::Path(path) => {
-                for file in files(path)? {
-                    let text = std::fs::read_to_string(&file).map_err(|source| Error::Read {
-                        path: file.clone(),
-                        source,
-                    })?;
-                    objects.extend(parse(&file.display().to_string(), &text)?);
+            Source::Path(path) | Source::Tree(path) => {
+                for file in files(path, source)? {
+                    let bytes = std::fs::read(&file).map_err(unreadable(&file))?;
+                    objects.extend(parse(&file.display().to_string(), &bytes, warn)?);
                 }
             }
         }
@@ -69,38 +90,55 @@ pub fn read(sources: &[Source]) -> Result<Vec<Value>, Error> {
     Ok(objects)
 }
 
-fn files(path: &Path) -> Result<Vec<PathBuf>, Error> {
+pub(crate) fn unreadable(path: &Path) -> impl Fn(std::io::Error) -> Error {
+    move |source| Error::Read {
+        path: path.to_owned(),
+        source,
+    }
+}
+
+/// In lexical order. As with kubectl, symbolic links to subdirectories are not followed.
+fn files(path: &Path, source: &Source) -> Result<Vec<PathBuf>, Error> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
-    let failed = |source| Error::Read {
-        path: path.to_owned(),
-        source,
-    };
-    let mut files = Vec::new();
-    for entry in std::fs::read_dir(path).map_err(failed)? {
-        let file = entry.map_err(failed)?.path();
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(path).map_err(unreadable(path))? {
+        let file = entry.map_err(unreadable(path))?.path();
         let is_manifest = file
             .extension()
             .is_some_and(|extension| extension == "yaml" || extension == "yml" || extension == "json");
         if is_manifest && file.is_file() {
-            files.push(file);
+            found.push(file);
+        } else if matches!(source, Source::Tree(_)) && file.is_dir() && !file.is_symlink() {
+            found.extend(files(&file, source)?);
         }
     }
-    files.sort();
-    Ok(files)
+    found.sort();
+    Ok(found)
 }
 
-/// The objects of a text with any number of documents.
-pub(crate) fn parse(path: &str, text: &str) -> Result<Vec<Value>, Error> {
+/// The objects of a file with any number of documents.
+pub(crate) fn parse(path: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec<Value>, Error> {
     let failed = |problem: String| Error::Parse {
         path: path.to_owned(),
         problem,
     };
-    let documents = codec::yaml::parse(text).map_err(|error| failed(error.to_string()))?;
+    let documents = text::documents(bytes, &mut |warning| warn(&format!("{path}: {warning}")));
+    let is_kustomization = Path::new(path)
+        .file_stem()
+        .is_some_and(|stem| stem == "kustomization");
     let mut objects = Vec::new();
-    for (index, document) in documents.into_iter().enumerate() {
+    for (index, document) in documents.map_err(failed)?.into_iter().enumerate() {
         for object in items(document) {
+            let api_version = object["apiVersion"].as_str();
+            if api_version.map_or(is_kustomization, |it| it.starts_with("kustomize.config.k8s.io/")) {
+                return Err(failed(
+                    "this is a kustomization; pipe `kubectl kustomize DIR` into `-f -`, or use `kubectl apply -k DIR` \
+                     with `tombolo kubeconfig --templates`"
+                        .into(),
+                ));
+            }
             for field in ["apiVersion", "kind"] {
                 if object[field].as_str().is_none_or(str::is_empty) {
                     return Err(failed(format!("document {} has no {field}", index + 1)));
@@ -142,7 +180,7 @@ mod tests {
         let text = "apiVersion: v1\nkind: A\n---\n---\napiVersion: v1\nkind: List\nitems:\n- {apiVersion: v1, kind: B}\n\
             - {apiVersion: v1, kind: CList, items: [{}]}\n---\n{apiVersion: v1, kind: DList, items: null}\n\
             ---\n{apiVersion: v1, kind: AccessList}\n";
-        let kinds: Vec<String> = parse("x", text)
+        let kinds: Vec<String> = parse("x", text.as_bytes(), &|_| {})
             .expect("it parses")
             .iter()
             .map(|object| object["kind"].as_str().unwrap_or_default().to_owned())
@@ -151,8 +189,36 @@ mod tests {
     }
 
     #[test]
+    fn subdirectories_are_read_only_recursively() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(root.path().join("b/deep")).unwrap();
+        for (file, kind) in [
+            ("c.yml", "C"),
+            ("b/deep/x.json", "B"),
+            ("a.yaml", "A"),
+            ("b/notes.txt", "X"),
+        ] {
+            std::fs::write(
+                root.path().join(file),
+                format!("{{apiVersion: v1, kind: {kind}}}"),
+            )
+            .unwrap();
+        }
+        std::os::unix::fs::symlink(root.path(), root.path().join("b/loop")).unwrap();
+        let kinds = |source| -> String {
+            read(&[source])
+                .unwrap()
+                .iter()
+                .map(machinery::meta::kind)
+                .collect()
+        };
+        assert_eq!(kinds(Source::Path(root.path().into())), "AC");
+        assert_eq!(kinds(Source::Tree(root.path().into())), "ABC");
+    }
+
+    #[test]
     fn names_the_file_and_the_document_without_a_kind() {
-        let error = parse("web.yaml", "apiVersion: v1\nkind: A\n---\na: 1\n").expect_err("no kind");
+        let error = parse("web.yaml", b"apiVersion: v1\nkind: A\n---\na: 1\n", &|_| {}).expect_err("no kind");
         assert_eq!(error.to_string(), "web.yaml: document 2 has no apiVersion");
     }
 }

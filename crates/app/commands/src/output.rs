@@ -54,12 +54,15 @@ impl FromStr for Format {
                 .collect::<Result<_, _>>()
                 .map(Self::Columns)
                 .map_err(bad),
-            ("jsonpath", _) => Err(bad("write jsonpath=TEMPLATE, such as jsonpath={.spec.replicas}".into())),
+            ("jsonpath", _) => Err(bad(
+                "write jsonpath=TEMPLATE, such as jsonpath={.spec.replicas}".into()
+            )),
             ("custom-columns", _) => Err(bad(
                 "write custom-columns=HEADER:PATH,…, such as custom-columns=NAME:.metadata.name".into(),
             )),
             _ => Err(bad(
-                "it is none of table, wide, json, yaml, name, jsonpath=TEMPLATE and custom-columns=HEADER:PATH,…".into(),
+                "expected table, wide, json, yaml, name, jsonpath=TEMPLATE or custom-columns=HEADER:PATH,…"
+                    .into(),
             )),
         }
     }
@@ -151,6 +154,8 @@ pub(crate) struct View {
     pub(crate) namespaces: bool,
     /// What stands before each name, such as `deployment.apps/`.
     pub(crate) prefix: String,
+    /// With a last column of each object's labels.
+    pub(crate) labels: bool,
 }
 
 impl View {
@@ -168,6 +173,7 @@ impl View {
         if self.namespaces {
             header.insert(0, "NAMESPACE".into());
         }
+        header.extend(self.labels.then(|| "LABELS".to_owned()));
         (places, header)
     }
 
@@ -181,12 +187,56 @@ impl View {
             if self.namespaces {
                 cells.insert(0, meta::namespace(&row["object"]).to_owned());
             }
+            cells.extend(self.labels.then(|| labels_cell(&row["object"])));
             if meta::is_deleting(&row["object"]) && !cells.iter().any(|cell| cell == "Terminating") {
                 cells.push("(Terminating)".into());
             }
             cells
         };
         table["rows"].as_array().into_iter().flatten().map(row).collect()
+    }
+}
+
+fn labels_cell(object: &Value) -> String {
+    let labels = meta::labels(object).into_iter().flatten();
+    let mut pairs: Vec<String> = labels
+        .map(|(key, value)| format!("{key}={}", cell(value)))
+        .collect();
+    pairs.sort();
+    if pairs.is_empty() {
+        "<none>".into()
+    } else {
+        pairs.join(",")
+    }
+}
+
+/// Reports what a command did: a line for each object, or with `--output` the objects at the end.
+pub(crate) struct Results<'a> {
+    format: Option<&'a Format>,
+    objects: Vec<Value>,
+}
+
+impl<'a> Results<'a> {
+    pub(crate) fn new(format: Option<&'a Format>) -> Self {
+        Self {
+            format: format.filter(|format| !matches!(format, Format::Table | Format::Wide)),
+            objects: Vec::new(),
+        }
+    }
+
+    pub(crate) fn add(&mut self, out: &mut dyn Write, line: &str, object: Value) -> Result<(), Error> {
+        match self.format {
+            Some(_) => self.objects.push(object),
+            None => writeln!(out, "{line}")?,
+        }
+        Ok(())
+    }
+
+    pub(crate) fn end(self, out: &mut dyn Write) -> Result<(), Error> {
+        match (self.format, self.objects.len()) {
+            (None, _) | (_, 0) => Ok(()),
+            (Some(format), count) => print_objects(out, format, self.objects, count == 1),
+        }
     }
 }
 
@@ -233,7 +283,8 @@ pub(crate) fn print_objects(
         Format::Yaml => write!(out, "{}", codec::yaml::to_string(&document))?,
         Format::JsonPath(template) => {
             let text = template.render(&document);
-            let text = text.map_err(|error| Error::Usage(format!("the template does not fit: {error}")))?;
+            let text =
+                text.map_err(|error| Error::Usage(format!("cannot execute the jsonpath template: {error}")))?;
             write!(out, "{text}")?;
         }
         Format::Table | Format::Wide | Format::Json | Format::Name | Format::Columns(_) => {
@@ -322,8 +373,8 @@ mod tests {
     #[test]
     fn formats_are_read_and_bad_ones_say_what_to_write() {
         for (text, part) in [
-            ("csv", "none of table, wide"),
-            ("json=x", "none of table"),
+            ("csv", "expected table"),
+            ("json=x", "expected table"),
             ("jsonpath", "jsonpath=TEMPLATE"),
             ("jsonpath=", "jsonpath=TEMPLATE"),
             ("jsonpath={.a", "unclosed"),

@@ -29,7 +29,7 @@ impl Target {
     pub fn parse(words: &[String]) -> Result<Vec<Self>, Error> {
         let Some((first, names)) = words.split_first() else {
             return Err(Error::Usage(
-                "say which type: TYPE, TYPE NAME or TYPE/NAME".into(),
+                "specify a resource type: TYPE, TYPE NAME or TYPE/NAME".into(),
             ));
         };
         if first.contains('/') {
@@ -39,7 +39,7 @@ impl Target {
         for kind in first.split(',') {
             if kind.is_empty() {
                 return Err(Error::Usage(format!(
-                    "{first:?} has an empty place where a type is meant: write TYPE,TYPE"
+                    "{first:?} contains an empty resource type; write TYPE,TYPE"
                 )));
             }
             let target = |name: Option<&String>| Self {
@@ -51,9 +51,7 @@ impl Target {
             }
             for name in names {
                 if name.is_empty() || name.contains('/') {
-                    return Err(Error::Usage(format!(
-                        "{name:?} is no name of an object of type {kind}"
-                    )));
+                    return Err(Error::Usage(format!("{name:?} is not a valid name for {kind}")));
                 }
                 targets.push(target(Some(name)));
             }
@@ -106,11 +104,11 @@ impl Selection {
         let nameless = targets.iter().find(|target| target.name.is_none());
         match (&which, named, nameless) {
             (Which::Named, _, Some(target)) => Err(Error::Usage(format!(
-                "say which of the {} to {doing}: by name, with --selector, or --all",
+                "specify which {} to {doing}: by name, with --selector, or with --all",
                 target.kind
             ))),
             (Which::Labelled(_) | Which::All, Some(target), _) => Err(Error::Usage(format!(
-                "{} {:?} is named: --selector and --all are for types alone",
+                "{} {:?}: a name cannot be combined with --selector or --all",
                 target.kind,
                 target.name.as_deref().unwrap_or_default()
             ))),
@@ -152,6 +150,16 @@ impl Served {
             });
         }
         Self { resources, shadow }
+    }
+
+    /// `KIND.GROUP/NAME`, as `--output name` prints it.
+    pub(crate) fn name_of(&self, object: &Named) -> String {
+        let (kind, group) = (
+            object.resource.kind.to_lowercase(),
+            self.group_of(&object.resource),
+        );
+        let dot = if group.is_empty() { "" } else { "." };
+        format!("{kind}{dot}{group}/{}", object.name)
     }
 
     /// What the shadow group says of one of its resources.
@@ -345,7 +353,7 @@ impl Named {
                 &ListOptions::labels(selector),
             )
             .await
-            .map_err(Error::hub(format!("{} cannot be read", resource.plural)))?;
+            .map_err(Error::hub(format!("cannot list {}", resource.plural)))?;
         let named = |object: &Value| Self {
             resource: resource.clone(),
             namespace: resource.namespaced.then(|| meta::namespace(object).to_owned()),

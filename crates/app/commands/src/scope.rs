@@ -36,13 +36,13 @@ impl Scope {
         }
         match &self.said {
             Namespaces::Given(given) if !own.is_empty() && own != given => Err(Error::Usage(format!(
-                "the object's namespace {own:?} is not the given one, {given:?}"
+                "the object's namespace {own:?} does not match --namespace {given:?}"
             ))),
             Namespaces::Usual | Namespaces::Given(_) | Namespaces::All if !own.is_empty() => Ok(Some(own)),
             Namespaces::Usual => Ok(Some(&self.usual)),
             Namespaces::Given(given) => Ok(Some(given)),
             Namespaces::All => Err(Error::Usage(format!(
-                "one of the {} by its name is in one namespace: say which with --namespace instead of --all-namespaces",
+                "{} cannot be addressed by name across all namespaces; use --namespace instead of --all-namespaces",
                 resource.plural
             ))),
         }
@@ -78,7 +78,7 @@ mod tests {
             (Namespaces::Usual, "b", Ok("b"), Some("shop")),
             (given(), "", Ok("a"), Some("a")),
             (given(), "a", Ok("a"), Some("a")),
-            (given(), "b", Err("not the given one"), Some("a")),
+            (given(), "b", Err("does not match"), Some("a")),
             (Namespaces::All, "", Err("--namespace"), None),
             (Namespaces::All, "b", Ok("b"), None),
         ] {

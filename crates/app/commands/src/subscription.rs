@@ -127,7 +127,8 @@ impl Subscribe {
                 )));
             }
             let feed = feed.to_value();
-            if (wanted.resource.group == SHADOW || wanted.resource == HELM_CHARTS) && !feeds.contains(&feed) {
+            let is_template = wanted.resource.group == SHADOW && !hub::shadow::is_bookkeeping(&wanted.object);
+            if (is_template || wanted.resource == HELM_CHARTS) && !feeds.contains(&feed) {
                 feeds.push(feed);
             }
         }
@@ -142,9 +143,6 @@ impl Subscribe {
                 self.name.to_string()
             )))
         };
-        if feeds.is_empty() {
-            return refused("would have no feeds: the files hold no templates");
-        }
         let mut spec = live.map_or_else(|| json!({}), |live| live["spec"].clone());
         spec["feeds"] = json!(feeds);
         match (&self.to, spec["subscribers"].as_array().map_or(0, Vec::len)) {
@@ -196,7 +194,22 @@ impl Subscribe {
         }
     }
 
+    /// Makes sure that the Subscription exists and has the selector, without changing its feeds.
+    pub(crate) async fn ensure(&self, hub: &Hub) -> Result<(), Error> {
+        self.write_with(hub, None, Trial::No).await.map(drop)
+    }
+
     pub(crate) async fn write(&self, hub: &Hub, feeds: &[Value], trial: Trial) -> Result<Written, Error> {
+        if feeds.is_empty() {
+            return Err(Error::Usage(format!(
+                "subscription {:?} would have no feeds: the files contain no templates",
+                self.name.to_string()
+            )));
+        }
+        self.write_with(hub, Some(feeds), trial).await
+    }
+
+    async fn write_with(&self, hub: &Hub, feeds: Option<&[Value]>, trial: Trial) -> Result<Written, Error> {
         let SubscriptionName { namespace, name } = &self.name;
         let mut wanted = Wanted {
             resource: SUBSCRIPTIONS,
@@ -208,6 +221,10 @@ impl Subscribe {
             crd_version: None,
         };
         let live = wanted.live(hub).await?;
+        let kept = live
+            .as_ref()
+            .map(|live| machinery::json::list(&live["spec"]["feeds"]));
+        let feeds = feeds.or(kept).unwrap_or_default();
         wanted.object["spec"] = self.spec(live.as_ref(), feeds)?;
         self.warn_of_surprises(hub, live.as_ref(), &wanted.object).await;
         let failed = Error::hub(format!(

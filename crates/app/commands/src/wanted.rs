@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::resolve::{SHADOW, Served, by_kind};
 use crate::scope::Scope;
-use crate::{Error, Hub, Source, read};
+use crate::{Error, Hub, Source};
 
 /// Metadata that an API server sets. `kubectl get -o yaml` prints it; sent back, it would act as a precondition.
 const SERVER_METADATA: [&str; 8] = [
@@ -83,7 +83,7 @@ impl Wanted {
         hub.client
             .get_opt(&self.resource, self.namespace.as_deref(), self.name())
             .await
-            .map_err(Error::hub(format!("{} cannot be read", self.title())))
+            .map_err(Error::hub(format!("cannot get {}", self.title())))
     }
 
     /// Validates the object against the CRD in its files, which the hub does not have during a dry run.
@@ -103,7 +103,7 @@ impl Wanted {
             .map(|path| format!("unknown field {path:?}"))
             .collect();
         let refused =
-            |error: ApiError| Error::hub(format!("{} is refused by its CRD", self.title()))(error.into());
+            |error: ApiError| Error::hub(format!("{} does not match its CRD", self.title()))(error.into());
         match hub.validation {
             FieldValidation::Strict if !unknown.is_empty() => {
                 let message = format!("strict decoding error: {}", unknown.join(", "));
@@ -147,10 +147,7 @@ fn defined_by<'a>(crd: &'a Value, gvk: &Gvk) -> Option<(ApiResource, &'a Value)>
 
 /// What the files ask for; see [`resolve`].
 pub(crate) async fn wanted(hub: &Hub, sources: &[Source]) -> Result<Vec<Result<Wanted, Error>>, Error> {
-    let objects = read(sources)?;
-    if objects.is_empty() {
-        return Err(Error::Usage("the files hold no objects".into()));
-    }
+    let objects = hub.read(sources)?;
     Ok(resolve(&hub.discover().await?, &hub.scope, objects))
 }
 

@@ -6,8 +6,9 @@ use kubeio::Patch;
 use serde_json::{Map, Value, json};
 
 use crate::error::Failures;
+use crate::output::Results;
 use crate::resolve::Named;
-use crate::{Error, Hub, Selection};
+use crate::{Error, Format, Hub, Selection};
 
 /// `KEY=VALUE` sets, `KEY-` removes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,7 +45,7 @@ impl Words {
         }
         if parsed.is_empty() {
             return Err(Error::Usage(
-                "say what to set or remove: KEY=VALUE sets, KEY- removes".into(),
+                "specify what to set or remove: KEY=VALUE sets, KEY- removes".into(),
             ));
         }
         Ok(Self(parsed))
@@ -78,9 +79,19 @@ pub async fn label(
     selection: &Selection,
     words: &Words,
     existing: Existing,
+    output: Option<&Format>,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    change(hub, selection, words, existing, ("labels", "labeled"), out).await
+    change(
+        hub,
+        selection,
+        words,
+        existing,
+        ("labels", "labeled"),
+        output,
+        out,
+    )
+    .await
 }
 
 /// Sets and removes annotations of templates.
@@ -92,9 +103,19 @@ pub async fn annotate(
     selection: &Selection,
     words: &Words,
     existing: Existing,
+    output: Option<&Format>,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    change(hub, selection, words, existing, ("annotations", "annotated"), out).await
+    change(
+        hub,
+        selection,
+        words,
+        existing,
+        ("annotations", "annotated"),
+        output,
+        out,
+    )
+    .await
 }
 
 async fn change(
@@ -103,17 +124,17 @@ async fn change(
     words: &Words,
     existing: Existing,
     (field, done): (&str, &str),
+    output: Option<&Format>,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let discovery = hub.discover().await?;
-    let mut failures = Failures::default();
+    let (mut failures, mut results) = (Failures::default(), Results::new(output));
     for object in Named::find(hub, &discovery, selection, out).await? {
-        let outcome = async {
-            let verdict = change_one(hub, &object, words, existing, (field, done)).await?;
-            Ok(writeln!(out, "{} {verdict}", object.title())?)
-        };
-        failures.take(outcome.await)?;
+        let changed = change_one(hub, &object, words, existing, (field, done)).await;
+        let report = |(verdict, live)| results.add(out, &format!("{} {verdict}", object.title()), live);
+        failures.take(changed.and_then(report))?;
     }
+    results.end(out)?;
     failures.end()
 }
 
@@ -123,22 +144,24 @@ pub(crate) async fn change_one<'a>(
     words: &Words,
     existing: Existing,
     (field, done): (&str, &'a str),
-) -> Result<&'a str, Error> {
+) -> Result<(&'a str, Value), Error> {
     let (resource, namespace, name) = (&object.resource, object.namespace.as_deref(), &object.name);
-    let failed = || format!("{} cannot be {done}", object.title());
+    let failed = || format!("cannot update the {field} of {}", object.title());
     let live = hub.client.get(resource, namespace, name).await;
     let live = live.map_err(Error::hub(failed()))?;
     let change = words.change(&live, field, existing);
     let change = change.map_err(|problem| Error::Missing(format!("{}: {problem}", failed())))?;
     if change.is_empty() {
-        return Ok("unchanged");
+        return Ok(("unchanged", live));
     }
     let patch = json!({"metadata": {field: change}});
     let patched = hub
         .client
         .patch(resource, namespace, name, None, Patch::Merge, &patch)
         .await;
-    patched.map(|_| done).map_err(Error::hub(failed()))
+    patched
+        .map(|patched| (done, patched))
+        .map_err(Error::hub(failed()))
 }
 
 #[cfg(test)]

@@ -27,7 +27,10 @@ pub(crate) async fn kubeconfig(args: KubeconfigArgs, out: &mut (dyn Write + Send
         return Ok(commands::node_kubeconfig(&place, node, &Env::system(), out).await?);
     }
     let hub = hub(&args.hub).await?;
+    let to = args.to.or(args.to_all.then(commands::ClusterSelector::all));
+    let subscribe = args.subscription.map(|name| commands::Subscribe { name, to });
     Ok(match args.cluster.as_deref() {
+        _ if args.templates => commands::templates_kubeconfig(&hub, subscribe.as_ref(), out).await,
         Some(cluster) if !args.search => commands::kubeconfig(&hub, cluster, out).await,
         cluster => commands::search_kubeconfig(&hub, cluster, out).await,
     }?)

@@ -228,6 +228,7 @@ async fn person(command: PersonCommand, out: &mut (dyn Write + Send)) -> Result<
                 selector: args.selector,
                 format: args.output.output,
                 watch: args.watch,
+                show_labels: args.show_labels,
             };
             commands::get(&hub, &targets, &listing, out).await?;
         }
@@ -235,25 +236,15 @@ async fn person(command: PersonCommand, out: &mut (dyn Write + Send)) -> Result<
         PersonCommand::Scale(args) => {
             let selection = Selection::parse(&args.targets, Which::from(&args.which), "scale")?;
             let hub = hub_in(&args.hub, &args.which.namespaces).await?;
-            commands::scale(&hub, &selection, args.replicas, out).await?;
+            commands::scale(&hub, &selection, args.replicas, args.print.output.as_ref(), out).await?;
         }
         PersonCommand::Label(args) => {
-            let Change {
-                hub,
-                selection,
-                words,
-                existing,
-            } = change(&args, "label").await?;
-            commands::label(&hub, &selection, &words, existing, out).await?;
+            let (it, output) = (change(&args, "label").await?, args.print.output.as_ref());
+            commands::label(&it.hub, &it.selection, &it.words, it.existing, output, out).await?;
         }
         PersonCommand::Annotate(args) => {
-            let Change {
-                hub,
-                selection,
-                words,
-                existing,
-            } = change(&args, "annotate").await?;
-            commands::annotate(&hub, &selection, &words, existing, out).await?;
+            let (it, output) = (change(&args, "annotate").await?, args.print.output.as_ref());
+            commands::annotate(&it.hub, &it.selection, &it.words, it.existing, output, out).await?;
         }
         PersonCommand::ApiResources(args) => commands::api_resources(&hub(&args).await?, out).await?,
         PersonCommand::Status(args) => status::status(args, out).await?,
@@ -298,7 +289,7 @@ async fn create(mut args: CreateArgs, out: &mut (dyn Write + Send)) -> Result<()
             "{flag} has no effect: kubectl only generates the object"
         ));
     }
-    let mut sources = sources(&args.filename);
+    let mut sources = args.tree.sources(&args.filename);
     if !args.words.is_empty() {
         sources.push(Source::Generated {
             kubectl: args.kubectl.kubectl,
@@ -307,18 +298,21 @@ async fn create(mut args: CreateArgs, out: &mut (dyn Write + Send)) -> Result<()
     }
     let hub = hub_in(&args.hub, &args.namespace).await?;
     let hub = hub.with_validation((&args.validate).into());
+    let hub = hub.with_selector(args.selector.as_deref())?;
     Ok(commands::create(&hub, &sources, &(&args.write).into(), out).await?)
 }
 
 async fn delete(args: DeleteArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
-    let sources = sources(&args.filename);
+    let sources = args.tree.sources(&args.filename);
     let selection = if args.targets.is_empty() {
         Selection::default()
     } else {
         Selection::parse(&args.targets, Which::from(&args.which), "delete")?
     };
     let hub = hub_in(&args.hub, &args.which.namespaces).await?;
+    let hub = hub.with_selector(args.which.selector.as_deref())?;
     let deletion = Deletion {
+        names_only: args.output.is_some(),
         ignore_not_found: args.ignore_not_found,
         trial: args.dry_run.into(),
         wait: args.wait.then_some(args.timeout),
@@ -335,9 +329,10 @@ async fn explain(args: ExplainArgs, out: &mut (dyn Write + Send)) -> Result<(), 
 }
 
 async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
-    if args.watch && args.action != RolloutAction::Status {
+    let watch = args.watch || args.timeout.is_some();
+    if watch && args.action != RolloutAction::Status {
         return Err(Failure::usage(anyhow::anyhow!(
-            "--watch is only for `rollout status`"
+            "--watch and --timeout work only with `rollout status`"
         )));
     }
     if args.to_revision.is_some() && args.action != RolloutAction::Undo {
@@ -352,8 +347,16 @@ async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), 
     let hub = hub_in(&args.hub, &args.namespace).await?;
     let order = match args.action {
         RolloutAction::Status => {
-            let follow = if args.watch { Follow::ToTheEnd } else { Follow::Now };
-            return Ok(commands::rollout_status(&hub, &args.name, follow, &args.output.output, out).await?);
+            let follow = if watch { Follow::ToTheEnd } else { Follow::Now };
+            let status = commands::rollout_status(&hub, &args.name, follow, &args.output.output, out);
+            let limit = args.timeout.unwrap_or(Duration::MAX);
+            let late = |_| {
+                anyhow::anyhow!(
+                    "rollout {:?} has not finished after {limit:?} (--timeout)",
+                    args.name
+                )
+            };
+            return Ok(tokio::time::timeout(limit, status).await.map_err(late)??);
         }
         RolloutAction::Pause => Order::Pause,
         RolloutAction::Resume => Order::Resume,
@@ -415,7 +418,7 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
         .await
         .map_err(Failure::untold)?
         .with_validation((&args.validate).into());
-    let sources = sources(&args.filename);
+    let sources = args.tree.sources(&args.filename);
     diff(commands::plan(&hub, &sources, intent, &options, &args.output.output, out).await)
 }
 
@@ -540,9 +543,10 @@ fn sources(names: &[String]) -> Vec<Source> {
 
 async fn files(args: &FileArgs) -> Result<(Hub, Vec<Source>), Failure> {
     let hub = hub_in(&args.hub, &args.namespace).await?;
+    let hub = hub.with_selector(args.selector.as_deref())?;
     Ok((
         hub.with_validation((&args.validate).into()),
-        sources(&args.filename),
+        args.tree.sources(&args.filename),
     ))
 }
 

@@ -119,7 +119,7 @@ fn one_command_delivers_an_application_and_one_removes_it() {
     );
     contains(
         &run(&up, 1, apply, &(one.clone() + MISSPELT_TEMPLATE)),
-        &["is not created or changed"],
+        &["was not created or updated"],
     );
     assert_eq!(get(&up, "subscription shop")["spec"], spec);
     let mistyped = run(&up, 0, &format!("{apply} --to env=nope --dry-run=server"), &one);
@@ -148,7 +148,7 @@ fn one_command_delivers_an_application_and_one_removes_it() {
     has(0, "a c");
     contains(
         &run(&up, 1, "delete -f - --subscription shpo", &two),
-        &["no template is deleted"],
+        &["no template was deleted"],
     );
     let deleted = run(&up, 0, "delete -f - --subscription default/shop", &two);
     contains(
@@ -455,4 +455,57 @@ fn a_cluster_joins_with_full_permissions_shows_its_lost_tunnel_and_leaves() {
         !left.contains("clusternet:app-deployer") && !left.contains("-deploys"),
         "{left}"
     );
+}
+
+#[test]
+fn the_everyday_flags_of_kubectl_work() {
+    let Some(bench) = Bench::find("the_everyday_flags_of_kubectl_work") else {
+        return;
+    };
+    let up = Up::start(&bench, &[]);
+    let folder = up.folder.path().join("app");
+    std::fs::create_dir_all(folder.join("web")).unwrap();
+    let mut web = e2e::deployment("web", 1, 1);
+    web["metadata"] = json!({"name": "web", "labels": {"tier": "front"}});
+    // As Windows PowerShell saves it.
+    let text = format!("\u{feff}{web:#}").replace('\n', "\r\n");
+    let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(folder.join("web/web.json"), utf16).unwrap();
+    std::fs::write(folder.join("web/notes.yaml"), config_map("notes")).unwrap();
+    let run = |code, line: &str| {
+        run(
+            &up,
+            code,
+            &format!("-n shop {line}").replace("DIR", folder.to_str().unwrap()),
+            "",
+        )
+    };
+
+    contains(&run(2, "apply -f DIR"), &["-R"]);
+    contains(&run(1, "apply -Rf DIR -l tier=back"), &["no object", "tier=back"]);
+    assert_eq!(
+        run(0, "create -Rf DIR -l tier=front -o name"),
+        "deployment.apps/web\n"
+    );
+    assert_eq!(run(0, "diff -Rf DIR -l tier"), "");
+    contains(&run(1, "diff -Rf DIR"), &["configmap/notes"]);
+    contains(&run(0, "apply -Rf DIR"), &["configmap/notes created"]);
+    run(0, "plan -Rf DIR");
+    assert_eq!(
+        run(0, "scale deploy web --replicas 4 -o jsonpath={.spec.replicas}"),
+        "4"
+    );
+    assert_eq!(
+        run(0, "label deploy web a=b -o jsonpath={.metadata.labels.a}"),
+        "b"
+    );
+    contains(
+        &run(0, "get deploy --show-labels"),
+        &["LABELS", "a=b,", ",tier=front"],
+    );
+    assert_eq!(
+        run(0, "delete -Rf DIR -l tier -o name --timeout 1m"),
+        "deployment.apps/web\n"
+    );
+    assert_eq!(run(0, "get cm,deploy -o name"), "configmap/notes\n");
 }

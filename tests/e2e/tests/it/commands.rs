@@ -276,10 +276,7 @@ fn a_plan_comes_true() {
     let (code, text) = plan(&up, &SUBSCRIPTION.replace("Replication", "Random"), &[]);
     contains(
         &text,
-        &[
-            "subscription.apps.clusternet.io/nginx cannot be applied",
-            "Random",
-        ],
+        &["cannot apply subscription.apps.clusternet.io/nginx", "Random"],
     );
     assert_eq!(code, Some(2), "{text}");
     // That nothing can be told is not that something differs.

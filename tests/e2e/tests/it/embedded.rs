@@ -412,7 +412,7 @@ fn deletes_what_is_there(up: &Up, file: &str) {
     contains(
         &complaint,
         &[
-            "error: configmap \"nothing\" cannot be deleted",
+            "error: cannot delete configmap \"nothing\"",
             "error: configmap \"none\"",
         ],
     );

@@ -26,4 +26,5 @@ mod self_registered;
 mod serial;
 mod status;
 mod templates;
+mod templates_endpoint;
 mod webhooks;

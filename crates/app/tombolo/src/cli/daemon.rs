@@ -5,9 +5,11 @@ use std::ffi::OsString;
 use tombolo_node::compat::{self, Passed};
 
 /// What is left for our own flags, and what was passed over.
-pub(crate) fn read(mut words: Vec<OsString>) -> (Vec<OsString>, Vec<Passed>) {
+pub(crate) fn read(words: Vec<OsString>) -> (Vec<OsString>, Vec<Passed>) {
+    let (mut words, passed) = compat::read(words);
+    super::leading::move_behind_command(&mut words);
     super::search::protect_terms(&mut words);
-    compat::read(words)
+    (words, passed)
 }
 
 #[cfg(test)]

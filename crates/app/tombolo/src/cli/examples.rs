@@ -15,7 +15,11 @@ tombolo sim --seed 7 --clusters 1000 --for 1h"),
     ("apply", "# Deliver an application to the clusters labeled env=prod
 tombolo apply -f app.yaml --subscription web --to env=prod
 # Deliver a new version to the same clusters
-tombolo apply -f app.yaml --subscription web"),
+tombolo apply -f app.yaml --subscription web
+# Apply a directory tree
+tombolo apply -R -f manifests/ --subscription web
+# For `kubectl apply -k`, `--prune` and Helm, get a kubeconfig
+tombolo kubeconfig --templates --subscription web > web.kubeconfig"),
     ("create", "# Create templates from a file, or from kubectl's generators
 tombolo create -f app.yaml
 tombolo create deployment web --image nginx:1.29"),
@@ -72,6 +76,8 @@ tombolo rollout undo web --to-revision 3
 tombolo rollout status shop -w"),
     ("kubeconfig", "# Use kubectl on a member cluster, through the hub
 tombolo kubeconfig edge-7 > edge-7.kubeconfig
+# Use kubectl or Helm to deliver to the clusters labeled env=prod
+tombolo kubeconfig --templates --subscription shop --to env=prod > shop.kubeconfig
 # Use kubectl on the objects of all clusters
 tombolo kubeconfig --search > search.kubeconfig"),
     ("exec", "tombolo exec --cluster edge-7 -n shop deployment/web -it -- sh"),

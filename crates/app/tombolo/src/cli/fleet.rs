@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
-use commands::{Format, Namespaces, ParentUrl, Place, Which};
+use commands::{ClusterSelector, Format, Namespaces, ParentUrl, Place, SubscriptionName, Which};
 use kubeio::Choice;
 
 use super::SummaryArgs;
-use super::write::ValidateArgs;
+use super::write::{PrintArgs, RecursiveArgs, ValidateArgs};
 
 /// Where the hub is.
 #[derive(Debug, Args)]
@@ -97,10 +97,10 @@ impl From<&NamespacesArgs> for Namespaces {
 /// Which objects of types are meant.
 #[derive(Debug, Args)]
 pub(crate) struct WhichArgs {
-    /// Those with these labels.
+    /// Only objects that match this label selector, such as `app=web,tier!=db`.
     #[arg(short = 'l', long, conflicts_with = "all")]
     pub(crate) selector: Option<String>,
-    /// All of the types.
+    /// All objects of the given types.
     #[arg(long)]
     pub(crate) all: bool,
     #[command(flatten)]
@@ -128,9 +128,14 @@ pub(crate) struct OutputArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct FileArgs {
-    /// A file, a folder, or - for standard input; may be given several times.
+    /// A file, a directory, or - for standard input. Can be repeated.
     #[arg(short, long, required = true, value_name = "FILE")]
     pub(crate) filename: Vec<String>,
+    #[command(flatten)]
+    pub(crate) tree: RecursiveArgs,
+    /// Only the objects of the files that match this label selector.
+    #[arg(short = 'l', long)]
+    pub(crate) selector: Option<String>,
     #[command(flatten)]
     pub(crate) namespace: NamespaceArgs,
     #[command(flatten)]
@@ -199,16 +204,18 @@ pub(crate) struct MemberArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct GetArgs {
-    /// TYPE, TYPE NAME… or TYPE/NAME…; TYPE,TYPE means several, and a category such as `all` means its
-    /// members.
+    /// TYPE, TYPE NAME… or TYPE/NAME…. TYPE can be a comma-separated list, or a category such as `all`.
     #[arg(required = true, value_name = "TYPE[/NAME]")]
     pub(crate) targets: Vec<String>,
     #[command(flatten)]
     pub(crate) namespaces: NamespacesArgs,
-    /// Only objects with these labels.
+    /// Only objects that match this label selector, such as `app=web,tier!=db`.
     #[arg(short = 'l', long, default_value = "")]
     pub(crate) selector: String,
-    /// Prints changes too, until it is ended.
+    /// Show the labels of each object as the last column.
+    #[arg(long)]
+    pub(crate) show_labels: bool,
+    /// After listing the objects, watch for changes.
     #[arg(short, long)]
     pub(crate) watch: bool,
     #[command(flatten)]
@@ -219,12 +226,14 @@ pub(crate) struct GetArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ScaleArgs {
-    /// TYPE NAME… or TYPE/NAME…; with --selector or --all just TYPE, or TYPE,TYPE.
+    /// TYPE NAME… or TYPE/NAME…; with --selector or --all, TYPE or TYPE,TYPE.
     #[arg(required = true, value_name = "TYPE/NAME")]
     pub(crate) targets: Vec<String>,
-    /// How many.
+    /// The new number of replicas.
     #[arg(long, value_parser = clap::value_parser!(u32).range(..=i64::from(i32::MAX)))]
     pub(crate) replicas: u32,
+    #[command(flatten)]
+    pub(crate) print: PrintArgs,
     #[command(flatten)]
     pub(crate) which: WhichArgs,
     #[command(flatten)]
@@ -233,12 +242,14 @@ pub(crate) struct ScaleArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct WordsArgs {
-    /// TYPE/NAME or TYPE NAME (with --selector or --all just TYPE, or TYPE,TYPE), then KEY=VALUE and KEY- words.
+    /// TYPE/NAME or TYPE NAME (with --selector or --all, TYPE or TYPE,TYPE), then KEY=VALUE and KEY- arguments.
     #[arg(required = true, value_name = "TYPE/NAME KEY=VALUE")]
     pub(crate) words: Vec<String>,
-    /// Replaces values that are there already; without it, that is an error.
+    /// Replace existing values; without this flag, changing one is an error.
     #[arg(long)]
     pub(crate) overwrite: bool,
+    #[command(flatten)]
+    pub(crate) print: PrintArgs,
     #[command(flatten)]
     pub(crate) which: WhichArgs,
     #[command(flatten)]
@@ -290,6 +301,9 @@ pub(crate) struct RolloutArgs {
     /// With status: print changes until the Rollout is complete, rolled back or failed.
     #[arg(short, long)]
     pub(crate) watch: bool,
+    /// With status: watch, and fail if the rollout has not finished after this long. 0 waits indefinitely.
+    #[arg(long, value_name = "DURATION", value_parser = super::write::timeout)]
+    pub(crate) timeout: Option<std::time::Duration>,
     #[command(flatten)]
     pub(crate) namespace: NamespaceArgs,
     #[command(flatten)]
@@ -304,6 +318,8 @@ pub(crate) struct PlanArgs {
     /// Globalizations, Localizations or HelmCharts.
     #[arg(short, long, required = true, value_name = "FILE")]
     pub(crate) filename: Vec<String>,
+    #[command(flatten)]
+    pub(crate) tree: RecursiveArgs,
     /// Preview deleting the objects instead of applying them.
     #[arg(long)]
     pub(crate) delete: bool,
@@ -356,13 +372,27 @@ pub(crate) struct BackupArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct KubeconfigArgs {
-    /// The cluster: its name, NAMESPACE/NAME or id.
-    #[arg(required_unless_present_any = ["search", "node"])]
+    /// The member cluster to reach through the hub: its name, NAMESPACE/NAME or ID. The credential expires after an hour.
+    #[arg(required_unless_present_any = ["search", "node", "templates"])]
     pub(crate) cluster: Option<String>,
-    /// For the search API: all clusters, or the PediaCluster that is named. It holds your own credential.
+    /// For kubectl, Helm and other tools to manage templates as if they were a cluster's objects. It contains your own
+    /// credential. See docs/templates.md.
+    #[arg(long, conflicts_with_all = ["cluster", "search", "node"])]
+    pub(crate) templates: bool,
+    /// With --templates: show only this Subscription's templates, and add what is created to its feeds. Its namespace
+    /// defaults to `default`.
+    #[arg(long, value_name = "[NAMESPACE/]NAME", requires = "templates", conflicts_with_all = ["cluster", "search", "node"])]
+    pub(crate) subscription: Option<SubscriptionName>,
+    /// Create or update the Subscription so that it delivers to the clusters that match this label selector.
+    #[arg(long, value_name = "SELECTOR", requires = "subscription")]
+    pub(crate) to: Option<ClusterSelector>,
+    /// Create or update the Subscription so that it delivers to all clusters.
+    #[arg(long, requires = "subscription", conflicts_with = "to")]
+    pub(crate) to_all: bool,
+    /// For the search API: all clusters, or the named PediaCluster. It contains your own credential.
     #[arg(long)]
     pub(crate) search: bool,
-    /// With the identity of this node and no more, for `tombolo edge --kubeconfig`. It cannot be revoked, and expires
+    /// With the identity of this node, for `tombolo edge --kubeconfig`. It cannot be revoked, and expires
     /// after a year unless the cluster's signer says otherwise.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["cluster", "search"])]
     pub(crate) node: Option<String>,

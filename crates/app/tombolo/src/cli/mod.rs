@@ -4,6 +4,7 @@ mod daemon;
 mod examples;
 mod fleet;
 mod import;
+mod leading;
 mod local;
 #[cfg(test)]
 mod page;
@@ -103,27 +104,27 @@ pub(crate) enum Command {
 /// What a person does with a hub.
 #[derive(Debug, Subcommand)]
 pub(crate) enum PersonCommand {
-    /// Creates or updates templates on the hub from files, and with --subscription delivers them.
+    /// Create or update templates on the hub from files; with --subscription, deliver them.
     Apply(ApplyArgs),
-    /// Makes templates that must not be there yet.
+    /// Create templates; fail for those that already exist.
     Create(CreateArgs),
-    /// Shows what apply would change; exit code 1 if anything.
+    /// Show what apply would change on the hub. Exits with 1 if there are differences.
     Diff(FileArgs),
-    /// Prints templates and the fleet's own objects.
+    /// List templates, Subscriptions and other objects of the hub.
     Get(GetArgs),
     /// Search the objects of all clusters.
     Find(FindArgs),
-    /// Opens templates in an editor.
+    /// Edit templates or Subscriptions in your editor.
     Edit(EditArgs),
-    /// Deletes templates or the fleet's own objects, and waits until they are gone.
+    /// Delete templates, Subscriptions or other objects of the hub, and wait until they are gone.
     Delete(DeleteArgs),
-    /// Sets a template's number of replicas.
+    /// Set the number of replicas of a template.
     Scale(ScaleArgs),
-    /// Sets (KEY=VALUE) and removes (KEY-) labels of a template.
+    /// Set (KEY=VALUE) or remove (KEY-) labels of templates.
     Label(WordsArgs),
-    /// Sets (KEY=VALUE) and removes (KEY-) annotations of a template.
+    /// Set (KEY=VALUE) or remove (KEY-) annotations of templates.
     Annotate(WordsArgs),
-    /// Prints which kinds of templates the hub takes.
+    /// List the resource types that can be templates.
     ApiResources(HubArgs),
     /// Print the version of this program and of the hub.
     Version(HubArgs),
@@ -142,7 +143,7 @@ pub(crate) enum PersonCommand {
     Plan(PlanArgs),
     /// Roll back a Subscription, or follow, pause, resume and retry its Rollout.
     Rollout(RolloutArgs),
-    /// Prints a kubeconfig that reaches a cluster through the hub, the search API (--search), or that is a node's (--node).
+    /// Print a kubeconfig for a member cluster, for templates (--templates), for search (--search) or for a node (--node).
     Kubeconfig(KubeconfigArgs),
     /// Run a command in a pod of a member cluster.
     Exec(MemberArgs),

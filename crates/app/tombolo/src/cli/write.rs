@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{ArgAction, Args, Parser, ValueEnum};
-use commands::{ClusterSelector, Format, Subscribe, SubscriptionName, Trial, WriteOptions};
+use commands::{ClusterSelector, Format, Source, Subscribe, SubscriptionName, Trial, WriteOptions};
 use jiff::SignedDuration;
 use kubeio::FieldValidation;
 
@@ -12,11 +12,11 @@ use super::fleet::{FileArgs, HubArgs, KubectlArgs, NamespaceArgs, WhichArgs};
 /// `--dry-run`.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum TrialArg {
-    /// It is done.
+    /// Make the change.
     None,
-    /// It is only said what would be done.
+    /// Only print what would be changed.
     Client,
-    /// The hub tries it, and changes nothing.
+    /// Have the hub validate the request without storing it.
     Server,
 }
 
@@ -33,19 +33,19 @@ impl From<TrialArg> for Trial {
 /// `--validate`.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum ValidateArg {
-    /// Refuse the object (also `true`).
+    /// Reject the object (also `true`).
     #[value(alias = "true")]
     Strict,
     /// Print a warning.
     Warn,
-    /// Say nothing (also `false`).
+    /// Drop them silently (also `false`).
     #[value(alias = "false")]
     Ignore,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ValidateArgs {
-    /// What to do about unknown fields [default: strict].
+    /// How to treat unknown fields [default: strict].
     #[arg(long, value_enum, value_name = "HOW", num_args = 0..=1, require_equals = true, default_missing_value = "strict")]
     validate: Option<ValidateArg>,
 }
@@ -62,19 +62,43 @@ impl From<&ValidateArgs> for FieldValidation {
 
 #[derive(Debug, Args)]
 pub(crate) struct WriteArgs {
-    /// Store nothing: client only says what would be written, server also validates it [default: none].
+    /// Preview the change without storing anything [default: none].
     #[arg(long, value_enum, value_name = "HOW", num_args = 0..=1, default_missing_value = "client")]
     dry_run: Option<TrialArg>,
+    #[command(flatten)]
+    print: PrintArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PrintArgs {
     /// Print the resulting objects: json, yaml, name, jsonpath=TEMPLATE, custom-columns=HEADER:PATH,….
     #[arg(short, long, value_name = "FORMAT")]
-    output: Option<Format>,
+    pub(crate) output: Option<Format>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RecursiveArgs {
+    /// Also read the subdirectories of a directory given with -f.
+    #[arg(short = 'R', long)]
+    recursive: bool,
+}
+
+impl RecursiveArgs {
+    /// What the values of `-f` stand for.
+    pub(crate) fn sources(&self, names: &[String]) -> Vec<Source> {
+        let source = |name: &String| match Source::from(name.as_str()) {
+            Source::Path(path) if self.recursive => Source::Tree(path),
+            other @ (Source::Path(_) | Source::Tree(_) | Source::Input | Source::Generated { .. }) => other,
+        };
+        names.iter().map(source).collect()
+    }
 }
 
 impl From<&WriteArgs> for WriteOptions {
     fn from(args: &WriteArgs) -> Self {
         Self {
             trial: args.dry_run.map_or(Trial::No, Trial::from),
-            output: args.output.clone(),
+            output: args.print.output.clone(),
         }
     }
 }
@@ -83,15 +107,15 @@ impl From<&WriteArgs> for WriteOptions {
 pub(crate) struct ApplyArgs {
     #[command(flatten)]
     pub(crate) files: FileArgs,
-    /// Also create or update this Subscription, with a feed for every template in the files. Its other fields stay as
-    /// they are. Its namespace defaults to `default`.
-    #[arg(long, value_name = "[NAMESPACE/]NAME")]
+    /// Also create or update this Subscription, with a feed for every template in the files. Its other fields are
+    /// kept. Its namespace defaults to `default`.
+    #[arg(long, value_name = "[NAMESPACE/]NAME", conflicts_with = "selector")]
     subscription: Option<SubscriptionName>,
-    /// The clusters that the Subscription goes to, as a label selector such as `env=prod,region in (eu,us)` [default: those
-    /// that it goes to now].
+    /// Deliver to the clusters that match this label selector, such as `env=prod,region in (eu,us)` [default: the
+    /// Subscription's current selector].
     #[arg(long, value_name = "SELECTOR", requires = "subscription")]
     to: Option<ClusterSelector>,
-    /// The Subscription goes to every cluster.
+    /// Deliver to all clusters.
     #[arg(long, requires = "subscription", conflicts_with = "to")]
     to_all: bool,
     #[command(flatten)]
@@ -99,10 +123,10 @@ pub(crate) struct ApplyArgs {
     /// Use server-side apply instead of the last-applied annotation.
     #[arg(long)]
     server_side: bool,
-    /// Takes over fields that another manager owns.
+    /// Take ownership of fields that another field manager owns.
     #[arg(long, requires = "server_side")]
     force_conflicts: bool,
-    /// The name under which the fields are owned.
+    /// The field manager of server-side apply.
     #[arg(
         long,
         default_value = "kubectl",
@@ -134,9 +158,14 @@ impl ApplyArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
-    /// A file, a folder, or - for standard input; may be given several times.
+    /// A file, a directory, or - for standard input. Can be repeated.
     #[arg(short, long, value_name = "FILE", conflicts_with = "words")]
     pub(crate) filename: Vec<String>,
+    #[command(flatten)]
+    pub(crate) tree: RecursiveArgs,
+    /// Only the objects of the files that match this label selector.
+    #[arg(short = 'l', long, requires = "filename")]
+    pub(crate) selector: Option<String>,
     #[command(flatten)]
     pub(crate) namespace: NamespaceArgs,
     #[command(flatten)]
@@ -147,8 +176,8 @@ pub(crate) struct CreateArgs {
     pub(crate) kubectl: KubectlArgs,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
-    /// What kubectl create takes, such as `deployment web --image nginx`; needs kubectl. Everything from here on is for
-    /// kubectl, except --dry-run, --output and --validate.
+    /// Arguments of `kubectl create`, such as `deployment web --image nginx`; requires kubectl. Everything from here on is
+    /// passed to kubectl, except --dry-run, --output and --validate.
     #[arg(
         required_unless_present = "filename",
         trailing_var_arg = true,
@@ -209,19 +238,21 @@ impl CreateArgs {
         let TrailingFlags { validate, write } = TrailingFlags::try_parse_from(own)?;
         self.validate.validate = validate.validate.or(self.validate.validate);
         self.write.dry_run = write.dry_run.or(self.write.dry_run);
-        self.write.output = write.output.or(self.write.output.take());
+        self.write.print.output = write.print.output.or(self.write.print.output.take());
         Ok(ignored)
     }
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArgs {
-    /// TYPE NAME… or TYPE/NAME…; with --selector or --all just TYPE, or TYPE,TYPE.
+    /// TYPE NAME… or TYPE/NAME…; with --selector or --all, TYPE or TYPE,TYPE.
     #[arg(value_name = "TYPE/NAME", required_unless_present = "filename")]
     pub(crate) targets: Vec<String>,
-    /// A file, a folder, or - for standard input; may be given several times.
-    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["targets", "selector", "all", "all_namespaces"])]
+    /// A file, a directory, or - for standard input. Can be repeated.
+    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["targets", "all", "all_namespaces"])]
     pub(crate) filename: Vec<String>,
+    #[command(flatten)]
+    pub(crate) tree: RecursiveArgs,
     #[command(flatten)]
     pub(crate) which: WhichArgs,
     /// Delete this Subscription first and wait until it is gone; undoes `apply --subscription`. Templates that another
@@ -230,19 +261,22 @@ pub(crate) struct DeleteArgs {
         long,
         value_name = "[NAMESPACE/]NAME",
         requires = "filename",
-        conflicts_with = "targets"
+        conflicts_with_all = ["targets", "selector"]
     )]
     pub(crate) subscription: Option<SubscriptionName>,
-    /// Wait until the objects are gone, and say what each waits for.
+    /// Wait until the objects are gone, and report what blocks each one.
     #[arg(long, action = ArgAction::Set, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true")]
     pub(crate) wait: bool,
-    /// Fail if they are not gone after this long; their deletion goes on. 0 waits without limit.
+    /// Fail if the objects are not gone after this long; their deletion continues. 0 waits indefinitely.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = timeout)]
     pub(crate) timeout: Duration,
-    /// What is not there is no error.
+    /// Treat an object that does not exist as deleted.
     #[arg(long)]
     pub(crate) ignore_not_found: bool,
-    /// Deletes nothing: client says what would be deleted, server lets the hub try it.
+    /// Print only TYPE/NAME of each deleted object.
+    #[arg(short, long, value_name = "FORMAT", value_parser = ["name"])]
+    pub(crate) output: Option<String>,
+    /// Preview the deletion without deleting anything.
     #[arg(long, value_enum, default_value = "none", value_name = "HOW")]
     pub(crate) dry_run: TrialArg,
     #[command(flatten)]
@@ -250,7 +284,7 @@ pub(crate) struct DeleteArgs {
 }
 
 /// Zero means no limit, as with kubectl.
-fn timeout(text: &str) -> Result<Duration, jiff::Error> {
+pub(super) fn timeout(text: &str) -> Result<Duration, jiff::Error> {
     let limit: SignedDuration = if text == "0" {
         SignedDuration::ZERO
     } else {

@@ -1,0 +1,4 @@
+greeting: hello
+pages: 12
+hook: false
+voucher: false
