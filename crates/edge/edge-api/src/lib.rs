@@ -3,10 +3,12 @@
 
 pub mod app_set;
 pub mod builtin;
+pub mod device;
 pub mod gateway;
 pub mod keys;
 mod node_bucket;
 pub mod node_pool;
+pub mod platform_admin;
 mod pool_service;
 pub mod raven;
 mod rbac;
@@ -67,6 +69,11 @@ pub fn crds() -> Vec<Value> {
         // Workloads.
         app_set::crd,
         static_set::crd,
+        // Devices.
+        device::device_crd,
+        device::service_crd,
+        device::profile_crd,
+        platform_admin::crd,
     ];
     kinds.iter().map(|crd| crd()).collect()
 }

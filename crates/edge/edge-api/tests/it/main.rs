@@ -39,7 +39,13 @@ fn tables_are_current() {
     for crd in edge_api::crds() {
         let (plural, group) = meta::name(&crd).split_once('.').unwrap();
         let text = std::fs::read_to_string(folder.join(format!("{group}_{plural}.yaml"))).unwrap();
-        let table = crd::facts::derive(&codec::yaml::parse(&text).unwrap()[0]);
+        let mut theirs = codec::yaml::parse(&text).unwrap().remove(0);
+        if plural == "platformadmins" {
+            // No client can use the others, whose schemas embed whole Deployments.
+            let versions = theirs["spec"]["versions"].as_array_mut().unwrap();
+            versions.retain(|version| version["served"] == true);
+        }
+        let table = crd::facts::derive(&theirs);
         let path = facts_file(&crd);
         if std::env::var_os("UPDATE_FACTS").is_some() {
             std::fs::write(&path, &table).unwrap();
