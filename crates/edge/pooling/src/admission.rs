@@ -27,6 +27,8 @@ pub static WEBHOOKS: &[Webhook] = &[
     node_pool::node_webhooks::MUTATE_POD,
     crate::app_set::admission::MUTATE,
     crate::app_set::admission::VALIDATE,
+    crate::platform::admission::MUTATE,
+    crate::platform::admission::VALIDATE,
     crate::static_set::admission::MUTATE,
     crate::static_set::admission::VALIDATE,
 ];

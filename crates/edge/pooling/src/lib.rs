@@ -12,6 +12,7 @@ pub mod load_balancer;
 pub mod node;
 pub mod node_conversion;
 pub mod node_pool;
+pub mod platform;
 pub mod project;
 pub mod static_set;
 mod template;

@@ -8,10 +8,7 @@ use pooling::autonomy::monitor;
 use crate::{CONTROLLERS, Registration};
 
 /// Yurt-Manager's controllers that are not built here, by alias and name. `--controllers` may name them.
-const ABSENT: &[(&str, &str)] = &[
-    ("delegatelease", "delegate-lease-controller"),
-    ("platformadmin", "platform-admin-controller"),
-];
+const ABSENT: &[(&str, &str)] = &[("delegatelease", "delegate-lease-controller")];
 /// The names that `--disable-independent-webhooks` takes.
 const INDEPENDENT_WEBHOOKS: [&str; 5] = ["*", "node", "pod", "endpoints", "endpointslice"];
 
@@ -33,7 +30,7 @@ pub struct Config {
     pub node_lifecycle: monitor::Settings,
     /// How many nodes a NodeBucket lists at most; at least 1. Default 100.
     pub max_nodes_per_bucket: usize,
-    /// Tombolo's own image, for the Pods that upgrade static Pods and convert nodes. Default none.
+    /// Tombolo's own image, for the Pods that upgrade static Pods, convert nodes and run `tombolo iot`. Default none.
     pub image: Option<String>,
     /// OpenYurt's node-servant image, which then upgrades static Pods instead. Default none.
     pub node_servant_image: Option<String>,

@@ -4,6 +4,7 @@ mod raven;
 
 use std::collections::BTreeSet;
 
+use edge_api::device::{DOCK_ACCOUNT, DOCK_RULES};
 use edge_api::keys::CONFIG_MAP_NAME_LABEL;
 use edge_api::{APPS_GROUP, NAMESPACE, Rule, SERVICE_ACCOUNT, WEBHOOK_SERVICE};
 use pooling::node_pool::leader_config::MULTIPLEXER_ROLE;
@@ -119,6 +120,11 @@ pub fn controller_roles(config: &Config) -> Vec<Value> {
         "apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": SERVICE_ACCOUNT, "namespace": namespace},
     })];
     objects.extend(grant(SERVICE_ACCOUNT, namespace, &rules.collect(), &subject));
+    // A PlatformAdmin binds it in its namespace.
+    objects.push(json!({
+        "apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRole", "metadata": {"name": DOCK_ACCOUNT},
+        "rules": DOCK_RULES.iter().map(Rule::to_value).collect::<Value>(),
+    }));
     objects
 }
 
@@ -222,7 +228,7 @@ mod tests {
             .filter_map(|object| object.get("rules"))
             .map(Value::to_string)
             .collect();
-        assert_eq!(rules.len(), 9);
+        assert_eq!(rules.len(), 10);
         assert!(rules.iter().all(|rules| !rules.contains("\"*\"")), "{rules:?}");
     }
 

@@ -9,6 +9,7 @@ mod gateways;
 mod node_conversion;
 mod node_pools;
 mod objects;
+mod platform;
 mod pool_leaders;
 mod pool_webhooks;
 mod traffic;

@@ -9,6 +9,7 @@ mod hub_leader;
 mod node_bucket;
 mod node_conversion;
 mod node_pool;
+mod platform_admin;
 mod static_set;
 mod traffic;
 mod watches;
@@ -45,6 +46,7 @@ pub static CONTROLLERS: &[Registration] = &[
     hub_leader::CONFIG,
     hub_leader::RBAC,
     app_set::REGISTRATION,
+    platform_admin::REGISTRATION,
     static_set::REGISTRATION,
     daemon_set::UPDATER,
     daemon_set::PREHEAT,

@@ -5,6 +5,7 @@
 mod gateways;
 mod node_pools;
 mod nodes;
+mod platform;
 mod traffic;
 mod workloads;
 mod world;

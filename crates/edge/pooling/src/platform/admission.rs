@@ -1,0 +1,134 @@
+//! Defaults and validation of PlatformAdmins.
+
+use edge_api::device::GROUP;
+use edge_api::platform_admin::PLATFORM_ADMINS;
+use edge_api::{APPS_GROUP, NODE_POOLS, Rule};
+use machinery::json::list;
+use machinery::{Cause, meta};
+use serde_json::{Value, json};
+
+use super::catalog::VERSIONS;
+use super::{component_names, set_name};
+use crate::admission::{Failure, Handler, Lookups, Operation, Request, Switch, Webhook, invalid};
+
+const PLATFORM: &str = "edgex";
+/// That of a YurtAppSet's name.
+const NAME_LIMIT: usize = 63;
+
+pub(crate) const MUTATE: Webhook = Webhook {
+    name: "mplatformadmin.kb.io",
+    resource: PLATFORM_ADMINS,
+    operations: &[Operation::Create, Operation::Update],
+    failure: Failure::Fail,
+    switch: Switch::Controller("platformadmin"),
+    match_condition: None,
+    rules: &[],
+    handler: Handler::Mutate(|_, _, admin| {
+        let spec = meta::ensure_map(admin, "spec");
+        for (field, default) in [("version", VERSIONS[0]), ("platform", PLATFORM)] {
+            if spec.get(field).is_none_or(|it| it == "") {
+                spec.insert(field.to_owned(), json!(default));
+            }
+        }
+        Ok(())
+    }),
+};
+
+pub(crate) const VALIDATE: Webhook = Webhook {
+    name: "vplatformadmin.kb.io",
+    resource: PLATFORM_ADMINS,
+    operations: &[Operation::Create, Operation::Update],
+    failure: Failure::Fail,
+    switch: Switch::Controller("platformadmin"),
+    match_condition: None,
+    rules: &[
+        Rule::new(APPS_GROUP, &["nodepools"], &["get"]),
+        Rule::new(GROUP, &["platformadmins"], &["list"]),
+    ],
+    handler: Handler::Validate(|request, lookups| {
+        invalid(&PLATFORM_ADMINS, &request.object, problems(request, lookups))
+    }),
+};
+
+/// What the controller cannot deploy. Yurt-Manager's webhook is never called, so stored objects may have any of it.
+pub(super) fn unsupported(spec: &Value) -> Vec<Cause> {
+    let mut causes = Vec::new();
+    for (field, known) in [("version", &VERSIONS[..]), ("platform", &[PLATFORM])] {
+        if spec[field]
+            .as_str()
+            .is_some_and(|it| !it.is_empty() && !known.contains(&it))
+        {
+            causes.push(Cause::not_supported(
+                &format!("spec.{field}"),
+                &spec[field],
+                known,
+            ));
+        }
+    }
+    if spec["security"] == true {
+        let why =
+            "EdgeX's secure mode is not supported; deploy it yourself and run `tombolo iot --token-file`";
+        causes.push(Cause::invalid("spec.security", &spec["security"], why));
+    }
+    let registry = spec["imageRegistry"].as_str().unwrap_or_default();
+    if registry.contains("://") || registry.contains(char::is_whitespace) {
+        causes.push(Cause::invalid(
+            "spec.imageRegistry",
+            &spec["imageRegistry"],
+            "must be HOST[:PORT][/PATH]",
+        ));
+    }
+    causes
+}
+
+fn problems(request: &Request, lookups: &Lookups) -> Vec<Cause> {
+    let (admin, old) = (&request.object, &request.old_object);
+    // A stored object that is invalid can still lose a finalizer.
+    if meta::is_deleting(admin) || admin["spec"] == old["spec"] {
+        return Vec::new();
+    }
+    let mut causes = unsupported(&admin["spec"]);
+    let longest = component_names(admin)
+        .into_iter()
+        .max_by_key(|name| name.len())
+        .unwrap_or_default();
+    if set_name(admin, longest).len() > NAME_LIMIT {
+        let why =
+            format!("the name of the YurtAppSet NAME-{longest} may have at most {NAME_LIMIT} characters");
+        causes.push(Cause::invalid("metadata.name", &json!(meta::name(admin)), &why));
+    }
+    let pools = list(&admin["spec"]["nodepools"]);
+    if pools.is_empty() {
+        causes.push(Cause::required("spec.nodepools", "name at least one NodePool"));
+    }
+    let is_other =
+        |it: &&Value| (meta::namespace(it), meta::name(it)) != (meta::namespace(admin), meta::name(admin));
+    for (index, pool) in pools.iter().enumerate() {
+        let (field, name) = (
+            format!("spec.nodepools[{index}]"),
+            pool.as_str().unwrap_or_default(),
+        );
+        if pools[..index].contains(pool) {
+            causes.push(Cause::duplicate(&field, pool));
+        } else if list(&old["spec"]["nodepools"]).contains(pool) {
+            // It may have been deleted since, which must not block other edits.
+        } else if machinery::names::is_dns1123_subdomain(name).is_err()
+            || lookups.get(&NODE_POOLS, "", name).is_none()
+        {
+            causes.push(Cause::not_found(&field, pool));
+        } else if let Some(other) = lookups
+            .list(&PLATFORM_ADMINS, "", "")
+            .iter()
+            .filter(is_other)
+            .find(|it| list(&it["spec"]["nodepools"]).contains(pool))
+        {
+            let why = format!(
+                "already in PlatformAdmin {}/{}",
+                meta::namespace(other),
+                meta::name(other)
+            );
+            causes.push(Cause::invalid(&field, pool, &why));
+        }
+    }
+    causes
+}

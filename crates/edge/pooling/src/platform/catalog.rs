@@ -1,0 +1,214 @@
+//! The standard components of EdgeX 3 without security: their images, ports and settings.
+
+use edge_api::device::DOCK_ACCOUNT;
+use edge_api::keys::POOL_NAME_LABEL;
+use serde_json::{Value, json};
+
+/// The supported versions, the default first.
+pub(super) const VERSIONS: [&str; 2] = ["napa", "minnesota"];
+/// The component that runs `tombolo iot`, under YurtIoTDock's name.
+pub(super) const DOCK: &str = "yurt-iot-dock";
+/// In the framework, it stands for the image of this program.
+pub(super) const OWN_IMAGE: &str = "tombolo";
+/// The ConfigMap from which every EdgeX component takes environment variables.
+pub(super) const VARIABLES: &str = "common-variables";
+
+const METADATA: &str = "edgex-core-metadata";
+const REDIS: &str = "edgex-redis";
+const CONSUL: &str = "edgex-core-consul";
+const EDGEX_TAGS: [&str; 2] = ["3.1.1", "3.0.0"];
+const DOCK_HEALTH_PORT: u16 = 8081;
+
+/// A row of the table.
+pub(super) struct Standard {
+    pub(super) name: &'static str,
+    pub(super) is_required: bool,
+    repository: &'static str,
+    /// In the order of [`VERSIONS`].
+    tags: [&'static str; 2],
+    port: Option<u16>,
+    args: &'static [&'static str],
+    variables: &'static [(&'static str, &'static str)],
+    /// Where it writes.
+    directory: Option<&'static str>,
+}
+
+const fn optional(name: &'static str, repository: &'static str, port: u16) -> Standard {
+    Standard {
+        name,
+        is_required: false,
+        repository,
+        tags: EDGEX_TAGS,
+        port: Some(port),
+        args: &[],
+        variables: &[],
+        directory: None,
+    }
+}
+
+const fn required(name: &'static str, repository: &'static str, port: u16) -> Standard {
+    Standard {
+        is_required: true,
+        ..optional(name, repository, port)
+    }
+}
+
+pub(super) const STANDARD: &[Standard] = &[
+    Standard {
+        tags: ["1.16.6", "1.15.2"],
+        args: &["agent", "-server", "-bootstrap", "-client", "0.0.0.0"],
+        directory: Some("/consul/data"),
+        ..required(CONSUL, "hashicorp/consul", 8500)
+    },
+    Standard {
+        tags: ["7.0.15-alpine", "7.0.11-alpine"],
+        directory: Some("/data"),
+        ..required(REDIS, "library/redis", 6379)
+    },
+    Standard {
+        port: None,
+        variables: &[
+            ("ALL_SERVICES_DATABASE_HOST", REDIS),
+            ("ALL_SERVICES_MESSAGEBUS_HOST", REDIS),
+            ("ALL_SERVICES_REGISTRY_HOST", CONSUL),
+            ("APP_SERVICES_CLIENTS_CORE_METADATA_HOST", METADATA),
+            ("DEVICE_SERVICES_CLIENTS_CORE_METADATA_HOST", METADATA),
+        ],
+        ..required(
+            "edgex-core-common-config-bootstrapper",
+            "edgexfoundry/core-common-config-bootstrapper",
+            0,
+        )
+    },
+    required(METADATA, "edgexfoundry/core-metadata", 59_881),
+    required("edgex-core-command", "edgexfoundry/core-command", 59_882),
+    optional("edgex-core-data", "edgexfoundry/core-data", 59_880),
+    optional("edgex-device-virtual", "edgexfoundry/device-virtual", 59_900),
+    optional("edgex-device-rest", "edgexfoundry/device-rest", 59_986),
+    optional(
+        "edgex-support-notifications",
+        "edgexfoundry/support-notifications",
+        59_860,
+    ),
+    Standard {
+        variables: &[
+            ("INTERVALACTIONS_SCRUBAGED_HOST", "edgex-core-data"),
+            ("INTERVALACTIONS_SCRUBPUSHED_HOST", "edgex-core-data"),
+        ],
+        ..optional(
+            "edgex-support-scheduler",
+            "edgexfoundry/support-scheduler",
+            59_861,
+        )
+    },
+    Standard {
+        tags: ["3.1.1", "3.0.1"],
+        variables: &[("EDGEX_PROFILE", "rules-engine")],
+        ..optional(
+            "edgex-app-rules-engine",
+            "edgexfoundry/app-service-configurable",
+            59_701,
+        )
+    },
+    Standard {
+        tags: ["1.11.5-alpine", "1.9.2-alpine"],
+        variables: &[
+            ("EDGEX__DEFAULT__TYPE", "redis"),
+            ("EDGEX__DEFAULT__PROTOCOL", "redis"),
+            ("EDGEX__DEFAULT__SERVER", REDIS),
+            ("EDGEX__DEFAULT__PORT", "6379"),
+            ("EDGEX__DEFAULT__TOPIC", "edgex/rules-events"),
+            ("KUIPER__BASIC__CONSOLELOG", "true"),
+            ("KUIPER__BASIC__RESTPORT", "59720"),
+        ],
+        directory: Some("/kuiper/data"),
+        ..optional("edgex-kuiper", "lfedge/ekuiper", 59_720)
+    },
+    Standard {
+        tags: ["3.1.0", "3.0.0"],
+        ..optional("edgex-ui-go", "edgexfoundry/edgex-ui", 4000)
+    },
+];
+
+impl Standard {
+    /// Its entry in the framework. The image has no tag, so that it follows the version.
+    pub(super) fn entry(&self) -> Value {
+        let own = [
+            ("EDGEX_SECURITY_SECRET_STORE", "false"),
+            ("SERVICE_HOST", self.name),
+        ];
+        let own = own
+            .iter()
+            .filter(|_| self.repository.starts_with("edgexfoundry/"));
+        let variables = own
+            .chain(self.variables)
+            .map(|(name, value)| json!({"name": name, "value": value}));
+        let mut container = json!({
+            "name": self.name, "image": self.repository, "env": variables.collect::<Value>(),
+            "envFrom": [{"configMapRef": {"name": VARIABLES}}],
+        });
+        // An EdgeX service listens on the address of its SERVICE_HOST, which the host name makes the pod's own.
+        let (mut pod, mut entry) = (
+            json!({"hostname": self.name, "automountServiceAccountToken": false}),
+            json!({}),
+        );
+        if !self.args.is_empty() {
+            container["args"] = json!(self.args);
+        }
+        if let Some(directory) = self.directory {
+            container["volumeMounts"] = json!([{"name": "data", "mountPath": directory}]);
+            pod["volumes"] = json!([{"name": "data", "emptyDir": {}}]);
+        }
+        if let Some(port) = self.port {
+            container["ports"] = json!([{"containerPort": port}]);
+            container["readinessProbe"] = json!({"tcpSocket": {"port": port}});
+            let ports =
+                json!([{"name": format!("tcp-{port}"), "port": port, "targetPort": port, "protocol": "TCP"}]);
+            entry["service"] = json!({"selector": {"app": self.name}, "ports": ports});
+        }
+        entry["name"] = json!(self.name);
+        entry["deployment"] = deployment(json!({"app": self.name}), pod, container);
+        entry
+    }
+
+    /// The image for an index of [`VERSIONS`], if `image` is this component's: our repository without a tag, or
+    /// OpenYurt's mirror with the tag of any version.
+    pub(super) fn image(&self, image: &str, version: usize) -> Option<String> {
+        let (_, name) = self.repository.split_once('/')?;
+        let mirror = format!("openyurt/{name}");
+        if self.tags.iter().any(|tag| image == format!("{mirror}:{tag}")) {
+            return Some(format!("{mirror}:{}", self.tags[version]));
+        }
+        (image == self.repository).then(|| format!("{image}:{}", self.tags[version]))
+    }
+}
+
+/// The dock's entry in the framework.
+pub(super) fn dock() -> Value {
+    let field =
+        |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
+    let probe = |path: &str| json!({"httpGet": {"path": path, "port": DOCK_HEALTH_PORT}});
+    let container = json!({
+        "name": DOCK, "image": OWN_IMAGE, "args": ["iot", "--nodepool=$(POOL)", "--namespace=$(NAMESPACE)"],
+        "env": [field("POOL", &format!("metadata.labels['{POOL_NAME_LABEL}']")), field("NAMESPACE", "metadata.namespace")],
+        "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}},
+        "resources": {"requests": {"cpu": "50m", "memory": "32Mi"}},
+        "livenessProbe": probe("/healthz"), "readinessProbe": probe("/readyz"),
+    });
+    let pod = json!({
+        "serviceAccountName": DOCK_ACCOUNT,
+        "securityContext": {"runAsNonRoot": true, "runAsUser": 65_532, "seccompProfile": {"type": "RuntimeDefault"}},
+    });
+    json!({"name": DOCK, "deployment": deployment(json!({"app": DOCK}), pod, container)})
+}
+
+fn deployment(labels: Value, mut pod: Value, container: Value) -> Value {
+    pod["containers"] = Value::Array(vec![container]);
+    // EdgeX reads its settings from variables, with which those of Services could collide.
+    pod["enableServiceLinks"] = json!(false);
+    json!({
+        "selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod},
+        // Two databases must not serve one pool at once.
+        "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}},
+    })
+}

@@ -1,0 +1,95 @@
+//! Runs [`pooling::platform`].
+
+use edge_api::builtin::{CONFIG_MAPS, DEPLOYMENTS, SERVICES};
+use edge_api::device::{DOCK_ACCOUNT, GROUP};
+use edge_api::keys::APP_SET_LABEL;
+use edge_api::platform_admin::PLATFORM_ADMINS;
+use edge_api::{APPS_GROUP, Rule, YURT_APP_SETS};
+use kubeio::controller::Plan;
+use kubeio::{CacheOptions, ObjectKey};
+use pooling::platform::{self, ROLE_BINDINGS, SERVICE_ACCOUNTS, Snapshot};
+
+use super::watches::{Filter, Watches};
+use super::{Host, Registration};
+
+const RBAC: &str = "rbac.authorization.k8s.io";
+const WRITE: &[&str] = &["list", "watch", "create", "patch", "delete"];
+
+pub(super) const REGISTRATION: Registration = Registration {
+    alias: "platformadmin",
+    name: "platform-admin-controller",
+    rules: &[
+        Rule::new(GROUP, &["platformadmins"], &["list", "watch", "patch"]),
+        Rule::new(GROUP, &["platformadmins/status"], &["patch"]),
+        // For `blockOwnerDeletion`.
+        Rule::new(GROUP, &["platformadmins/finalizers"], &["update"]),
+        Rule::new(APPS_GROUP, &["yurtappsets"], WRITE),
+        Rule::new("", &["configmaps", "services"], WRITE),
+        Rule::new("apps", &["deployments"], &["list", "watch"]),
+        // RBAC cannot restrict `create` to a name.
+        Rule::new("", &["serviceaccounts"], &["create"]),
+        Rule::new("", &["serviceaccounts"], WRITE).named(&[DOCK_ACCOUNT]),
+        Rule::new(RBAC, &["rolebindings"], &["create"]),
+        Rule::new(RBAC, &["rolebindings"], WRITE).named(&[DOCK_ACCOUNT]),
+        Rule::new(RBAC, &["clusterroles"], &["bind"]).named(&[DOCK_ACCOUNT]),
+    ],
+    run: |host| Box::pin(run(host)),
+};
+
+async fn run(host: Host) {
+    let admins = host.informer(PLATFORM_ADMINS);
+    let controller = host.controller().reconciles(&admins);
+    let watches = Watches::new(&host.context, controller.handle());
+    let plan = |key: &ObjectKey| {
+        let Some(admin) = admins.get_key(key) else {
+            watches.remove(key);
+            return None;
+        };
+        let any: Filter = |_, _| true;
+        let all = || CacheOptions {
+            project: platform::project,
+            ..CacheOptions::default()
+        };
+        let of_dock = || CacheOptions {
+            field_selector: format!("metadata.name={DOCK_ACCOUNT}"),
+            ..all()
+        };
+        let of_sets = CacheOptions {
+            project: platform::project_deployment,
+            ..CacheOptions::labels(APP_SET_LABEL)
+        };
+        let informers = watches.get(
+            &admin,
+            [
+                (CONFIG_MAPS, all(), any),
+                (SERVICES, all(), any),
+                (YURT_APP_SETS, all(), any),
+                (SERVICE_ACCOUNTS, of_dock(), any),
+                (ROLE_BINDINGS, of_dock(), any),
+                (DEPLOYMENTS, of_sets, |admin, it| {
+                    it["set"].as_str().is_some_and(|set| set.starts_with(&admin.name))
+                }),
+            ],
+        )?;
+        let [config_maps, services, sets, accounts, bindings, deployments] = &informers.map(|it| it.list());
+        Some(platform::plan(&Snapshot {
+            admin: &admin,
+            config_maps,
+            services,
+            sets,
+            accounts,
+            bindings,
+            deployments,
+            image: host.config.image.as_deref(),
+            now: host.context.env().now(),
+        }))
+    };
+    controller
+        .on_error(|key, error| {
+            if let Some(admin) = admins.get_key(key) {
+                host.context.record_error(&admin, "ReconcileError", error);
+            }
+        })
+        .run(|key| std::future::ready(Ok::<Plan, _>(plan(&key).unwrap_or_default())))
+        .await;
+}

@@ -1,0 +1,326 @@
+//! The controller of PlatformAdmins, with that of YurtAppSets.
+
+use std::path::Path;
+use std::time::Duration;
+
+use edge_api::YURT_APP_SETS;
+use edge_api::builtin::{CONFIG_MAPS, DEPLOYMENTS, SERVICES};
+use edge_api::device::DOCK_ACCOUNT;
+use edge_api::keys::{POOL_NAME_LABEL, TOPOLOGY_KEYS_ANNOTATION};
+use edge_api::platform_admin::{FRAMEWORK_CONFIG_MAP, GENERATED_LABEL, PLATFORM_ADMINS};
+use kubeio::{Client, ListOptions};
+use machinery::json::items;
+use machinery::meta;
+use pools::Config;
+use rest::UserInfo;
+use serde_json::{Value, json};
+
+use crate::world::World;
+
+const NS: Option<&str> = Some("default");
+
+async fn start(image: Option<&str>) -> World {
+    let controllers = ["platformadmin", "yurtappset"].map(str::to_owned).into();
+    let world = World::start_with(Config {
+        controllers,
+        image: image.map(str::to_owned),
+        ..Config::default()
+    })
+    .await;
+    for pool in ["harbor", "airport", "depot"] {
+        world.add_pool(pool, json!({})).await;
+    }
+    world
+}
+
+fn example() -> Value {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../examples/devices/platform.yaml");
+    codec::yaml::parse_one(&std::fs::read_to_string(path).unwrap()).unwrap()
+}
+
+impl World {
+    /// The PlatformAdmin `edgex`, once the controllers have settled.
+    async fn settled(&self) -> Value {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        self.get(&PLATFORM_ADMINS, NS, "edgex").await
+    }
+
+    async fn edit_admin(&self, spec: Value) -> Value {
+        self.change(&PLATFORM_ADMINS, NS, "edgex", &json!({"spec": spec}))
+            .await;
+        self.settled().await
+    }
+
+    async fn make_ready(&self, pool: &str) -> Value {
+        for deployment in self
+            .list(&DEPLOYMENTS, NS)
+            .await
+            .iter()
+            .filter(|it| meta::label(it, POOL_NAME_LABEL) == Some(pool))
+        {
+            let status = json!({"observedGeneration": meta::generation(deployment), "replicas": 1, "updatedReplicas": 1, "readyReplicas": 1});
+            self.change_status(&DEPLOYMENTS, NS, meta::name(deployment), &status)
+                .await;
+        }
+        self.settled().await
+    }
+
+    /// The first container of a component in a pool; null if it is not deployed.
+    async fn container(&self, component: &str, pool: &str) -> Value {
+        let all = self.list(&DEPLOYMENTS, NS).await;
+        let found = all.iter().find(|it| {
+            meta::label(it, "app") == Some(component) && meta::label(it, POOL_NAME_LABEL) == Some(pool)
+        });
+        found
+            .map(|it| it["spec"]["template"]["spec"]["containers"][0].clone())
+            .unwrap_or_default()
+    }
+
+    async fn edit_framework(&self, edit: impl FnOnce(&str) -> String) -> Value {
+        let stored = self.get(&CONFIG_MAPS, NS, FRAMEWORK_CONFIG_MAP).await;
+        let patch = json!({"data": {"framework": edit(stored["data"]["framework"].as_str().unwrap())}});
+        self.change(&CONFIG_MAPS, NS, FRAMEWORK_CONFIG_MAP, &patch).await;
+        self.settled().await
+    }
+}
+
+fn messages(admin: &Value) -> String {
+    Vec::from_iter(items(&admin["status"]["conditions"]).filter_map(|it| it["message"].as_str())).join("\n")
+}
+
+#[tokio::test(start_paused = true)]
+async fn deploys_to_each_pool_and_follows_the_spec() {
+    let world = start(Some("registry.example/tombolo:1")).await;
+    world.create(&PLATFORM_ADMINS, NS, &example()).await;
+    assert_eq!(
+        messages(&world.settled().await),
+        r#"not ready in "harbor", "airport""#
+    );
+    assert_eq!(world.list(&DEPLOYMENTS, NS).await.len(), 2 * 7);
+    assert_eq!(
+        world.container("edgex-core-metadata", "harbor").await["image"],
+        "edgexfoundry/core-metadata:3.1.1"
+    );
+    assert_eq!(
+        world.container("yurt-iot-dock", "airport").await["image"],
+        "registry.example/tombolo:1"
+    );
+    let service = world.get(&SERVICES, NS, "edgex-core-command").await;
+    assert_eq!(
+        meta::annotation(&service, TOPOLOGY_KEYS_ANNOTATION),
+        Some("openyurt.io/nodepool")
+    );
+    let dock = Client::from_service(
+        world
+            .server
+            .client_service(UserInfo::service_account("default", DOCK_ACCOUNT)),
+    );
+    for (namespace, is_allowed) in [("default", true), ("kube-system", false)] {
+        let listed = dock
+            .list(
+                &edge_api::device::DEVICES,
+                Some(namespace),
+                &ListOptions::default(),
+            )
+            .await;
+        assert_eq!(listed.is_ok(), is_allowed);
+    }
+
+    let status = &world.make_ready("harbor").await["status"];
+    assert_eq!(
+        (&status["ready"], &status["unreadyComponentNum"]),
+        (&json!(false), &json!(7))
+    );
+    assert_eq!(
+        (&status["pools"][0], &status["pools"][1]["ready"]),
+        (&json!({"name": "harbor", "ready": true}), &json!(false))
+    );
+    let status = &world.make_ready("airport").await["status"];
+    assert_eq!(
+        (&status["ready"], &status["readyComponentNum"]),
+        (&json!(true), &json!(7))
+    );
+    world.assert_quiet().await;
+
+    let admin = world
+        .edit_admin(json!({"nodepools": ["harbor"], "components": null}))
+        .await;
+    assert_eq!(
+        (
+            &admin["status"]["ready"],
+            world.list(&DEPLOYMENTS, NS).await.len()
+        ),
+        (&json!(true), 6)
+    );
+    world.await_gone(&SERVICES, NS, "edgex-device-virtual").await;
+    let admin = world
+        .edit_admin(json!({"version": "minnesota", "imageRegistry": "mirror.example:5000/"}))
+        .await;
+    assert_eq!(
+        admin["status"]["pools"][0]["unreadyComponents"]
+            .as_array()
+            .unwrap()
+            .len(),
+        5
+    );
+    assert_eq!(
+        world.container("edgex-core-metadata", "harbor").await["image"],
+        "mirror.example:5000/edgexfoundry/core-metadata:3.0.0"
+    );
+
+    let admin = world.edit_admin(json!({"nodepools": []})).await;
+    assert_eq!(
+        (&*messages(&admin), world.list(&DEPLOYMENTS, NS).await.len()),
+        ("spec.nodepools is empty", 0)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_standard_component_is_valid_and_an_edited_framework_wins() {
+    let world = start(Some("tombolo:1")).await;
+    world.create(&PLATFORM_ADMINS, NS, &example()).await;
+    world.settled().await;
+    let mut names = Value::Null;
+    let edit = |text: &str| {
+        let mut framework = codec::yaml::parse_one(text).unwrap();
+        let mut custom = framework["components"][1].clone();
+        custom["name"] = json!("cache");
+        framework["components"].as_array_mut().unwrap().push(custom);
+        names = items(&framework["components"])
+            .map(|it| json!({"name": it["name"]}))
+            .collect();
+        framework["configMaps"][0]["data"] = json!({"WRITABLE_LOGLEVEL": "DEBUG"});
+        framework["components"][3]["deployment"]["template"]["spec"]["containers"][0]["args"] = json!(["-o"]);
+        codec::yaml::to_string(&framework)
+            .replace("edgexfoundry/core-command", "own/command:9")
+            .replace('\n', "\r\n")
+    };
+    world.edit_framework(edit).await;
+    let admin = world
+        .edit_admin(json!({"version": "minnesota", "components": names, "nodepools": ["harbor"]}))
+        .await;
+    assert_eq!(
+        (&*messages(&admin), world.list(&DEPLOYMENTS, NS).await.len()),
+        (r#"not ready in "harbor""#, 15)
+    );
+    let metadata = world.container("edgex-core-metadata", "harbor").await;
+    assert_eq!(
+        (&metadata["args"], &metadata["image"]),
+        (&json!(["-o"]), &json!("edgexfoundry/core-metadata:3.0.0"))
+    );
+    assert_eq!(
+        world.container("edgex-core-command", "harbor").await["image"],
+        "own/command:9"
+    );
+    assert_eq!(
+        world.get(&CONFIG_MAPS, NS, "common-variables").await["data"]["WRITABLE_LOGLEVEL"],
+        "DEBUG"
+    );
+    world.assert_quiet().await;
+
+    let before = world.list(&YURT_APP_SETS, NS).await;
+    for (from, to, message) in [
+        (
+            "containerPort: 59881",
+            "containerPort: many",
+            r#"component "edgex-core-metadata": "#,
+        ),
+        (
+            "name: tcp-6379",
+            "name: Not Valid",
+            r#"component "edgex-redis": its Service is invalid"#,
+        ),
+        (
+            "components:",
+            "components: [",
+            "ConfigMap platformadmin-framework, key framework: ",
+        ),
+    ] {
+        let admin = world.edit_framework(|text| text.replace(from, to)).await;
+        assert!(messages(&admin).contains(message), "{}", messages(&admin));
+        assert_eq!(world.list(&YURT_APP_SETS, NS).await, before);
+    }
+    world.delete(&CONFIG_MAPS, NS, FRAMEWORK_CONFIG_MAP).await;
+    assert!(
+        messages(&world.settled().await)
+            .contains(r#""cache": it is neither a standard component nor in the framework"#)
+    );
+    assert!(world.container("edgex-core-metadata", "harbor").await["args"].is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_in_a_namespace_share_services_and_leave_other_objects_alone() {
+    let world = start(None).await;
+    let theirs = json!({"metadata": {"name": "edgex-device-virtual"}, "spec": {"ports": [{"port": 1}]}});
+    let theirs = world.create(&SERVICES, NS, &theirs).await;
+    world.create(&PLATFORM_ADMINS, NS, &example()).await;
+    let other =
+        json!({"metadata": {"name": "other"}, "spec": {"version": "minnesota", "nodepools": ["depot"]}});
+    world.create(&PLATFORM_ADMINS, NS, &other).await;
+    let messages = messages(&world.settled().await);
+    assert!(
+        messages.contains("with --image") && messages.contains("does not belong to this PlatformAdmin"),
+        "{messages}"
+    );
+    assert_eq!(
+        world.container("edgex-redis", "depot").await["image"],
+        "library/redis:7.0.11-alpine"
+    );
+    world.assert_quiet().await;
+
+    let shared = world.get(&SERVICES, NS, "edgex-redis").await;
+    for (name, services, deployments) in [("edgex", 4, 5), ("other", 0, 0)] {
+        assert_eq!(
+            meta::uid(&world.get(&SERVICES, NS, "edgex-redis").await),
+            meta::uid(&shared)
+        );
+        world.delete(&PLATFORM_ADMINS, NS, name).await;
+        tokio::time::sleep(Duration::from_mins(1)).await;
+        let generated = world
+            .list(&SERVICES, NS)
+            .await
+            .iter()
+            .filter(|it| meta::label(it, GENERATED_LABEL).is_some())
+            .count();
+        assert_eq!(
+            (generated, world.list(&DEPLOYMENTS, NS).await.len()),
+            (services, deployments)
+        );
+    }
+    assert_eq!(world.get(&SERVICES, NS, "edgex-device-virtual").await, theirs);
+}
+
+#[tokio::test(start_paused = true)]
+async fn takes_over_what_yurt_manager_has_left() {
+    let world = start(Some("tombolo:1")).await;
+    let component = |name: &str, image: &str| {
+        let labels = json!({"app": name, "control-plane": "platformadmin-controller"});
+        let template = json!({"metadata": {"creationTimestamp": null, "labels": labels}, "spec": {"containers": [{"name": name, "image": image}]}});
+        json!({"name": name, "deployment": {"selector": {"matchLabels": labels}, "strategy": {}, "template": template}})
+    };
+    let components = [
+        component("edgex-core-metadata", "openyurt/core-metadata:3.0.0"),
+        component("yurt-iot-dock", "openyurt/yurt-iot-dock:v1.4.0"),
+    ];
+    let framework = json!({
+        "metadata": {"name": FRAMEWORK_CONFIG_MAP, "labels": {GENERATED_LABEL: "Framework"}, "finalizers": ["kubernetes.io/platformadmin-framework"]},
+        "data": {"framework": codec::yaml::to_string(&json!({"components": components}))},
+    });
+    world.create(&CONFIG_MAPS, NS, &framework).await;
+    let mut admin = example();
+    admin["metadata"]["finalizers"] = json!(["iot.openyurt.io"]);
+    admin["spec"]["security"] = json!(true);
+    world.create(&PLATFORM_ADMINS, NS, &admin).await;
+    assert!(messages(&world.settled().await).contains("secure mode is not supported"));
+    assert_eq!(world.list(&YURT_APP_SETS, NS).await.len(), 0);
+
+    world.edit_admin(json!({"security": false})).await;
+    assert_eq!(
+        world.container("edgex-core-metadata", "harbor").await["image"],
+        "openyurt/core-metadata:3.1.1"
+    );
+    assert_eq!(world.container("yurt-iot-dock", "harbor").await["args"][0], "iot");
+    world.assert_quiet().await;
+    world.delete(&PLATFORM_ADMINS, NS, "edgex").await;
+    world.await_gone(&CONFIG_MAPS, NS, FRAMEWORK_CONFIG_MAP).await;
+}
