@@ -11,6 +11,7 @@ mod edge;
 mod figures;
 mod fleet;
 mod hop;
+mod iot;
 mod null;
 mod phases;
 mod plane;
@@ -60,9 +61,10 @@ fn main() -> ExitCode {
         ["pools", parts @ ..] => runtime.block_on(the_pools(parts)),
         ["edge", size @ ..] => runtime.block_on(the_edge(size)),
         ["raven", parts @ ..] => runtime.block_on(the_pod_network(parts)),
+        ["iot", size @ ..] => runtime.block_on(the_devices(size)),
         ["search", parts @ ..] => runtime.block_on(the_search(parts)),
         _ => Err(anyhow::anyhow!(
-            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], search [PART…], edge [small], pools [small], raven [small], tunnels [CLUSTERS], hop"
+            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], search [PART…], edge [small], pools [small], raven [small], iot [small], tunnels [CLUSTERS], hop"
         )),
     };
     match outcome {
@@ -102,6 +104,11 @@ async fn the_search(parts: &[&str]) -> anyhow::Result<()> {
 async fn the_edge(size: &[&str]) -> anyhow::Result<()> {
     let (realkube, scratch) = folders()?;
     edge::run(size, &realkube, &scratch).await
+}
+
+async fn the_devices(size: &[&str]) -> anyhow::Result<()> {
+    let (realkube, scratch) = folders()?;
+    iot::run(size, &realkube, &scratch).await
 }
 
 async fn the_pools(parts: &[&str]) -> anyhow::Result<()> {

@@ -1,5 +1,7 @@
 //! What this machine lacks.
 
+use std::process::Command;
+
 use anyhow::bail;
 
 use crate::shell;
@@ -40,6 +42,12 @@ const WANTED: &[(&str, &str, bool, &str)] = &[
         false,
         "gives `conformance` a network of its own",
     ),
+    (
+        "mosquitto",
+        "-h",
+        false,
+        "is the message bus in the tests of devices",
+    ),
     ("ip", "-V", false, "sets that network up"),
     (
         "containerd",
@@ -57,7 +65,9 @@ const WANTED: &[(&str, &str, bool, &str)] = &[
 pub(crate) fn run() -> anyhow::Result<()> {
     let mut missing = false;
     for &(program, argument, must, purpose) in WANTED {
-        let there = shell::has(program, argument);
+        // Mosquitto prints its version only with its help, and then fails.
+        let output = Command::new(program).arg(argument).output();
+        let there = output.is_ok_and(|it| it.status.success() || !it.stdout.is_empty());
         missing |= must && !there;
         let verdict = match (there, must) {
             (true, _) => "ok",

@@ -10,6 +10,7 @@ pub const ROLES: &[(&str, &str)] = &[
     ("controllers", "clusternet-controller-manager"),
     ("edge", "yurthub"),
     ("hub", "clusternet-hub"),
+    ("iot", "yurt-iot-dock"),
     ("pools", "yurt-manager"),
     ("raven", "raven-agent-ds"),
     ("scheduler", "clusternet-scheduler"),
@@ -188,7 +189,7 @@ pub const IDLE: &[Idle] = &[
             ("skip-log-headers", Nothing),
             ("stderrthreshold", Value),
         ],
-        roles: &["edge", "pools", "raven"],
+        roles: &["edge", "iot", "pools", "raven"],
         why: "log lines are written to standard error",
     },
     Idle {
@@ -202,10 +203,9 @@ pub const IDLE: &[Idle] = &[
             ("concurrent-gateway-internal-svc-workers", Value),
             ("concurrent-gateway-pickup-workers", Value),
             ("concurrent-gateway-public-svc-workers", Value),
-            ("concurrent-platform-administrator-workers", Value),
         ],
         roles: &["pools"],
-        why: "it has no controllers for Gateways and PlatformAdmins",
+        why: "it has no controllers for Gateways",
     },
     Idle {
         flags: &[("feature-gates", Value)],
@@ -216,6 +216,11 @@ pub const IDLE: &[Idle] = &[
         flags: &[("sync-raven-rules", Nothing), ("sync-raven-rules-period", Value)],
         roles: &["raven"],
         why: "links, routes and rules are checked every 10 s",
+    },
+    Idle {
+        flags: &[("core-data-address", Value)],
+        roles: &["iot"],
+        why: "values are read through core-command",
     },
     Idle {
         flags: &[("storage-name", Value)],
@@ -280,8 +285,8 @@ pub fn read(words: Vec<OsString>) -> (Vec<OsString>, Vec<Passed>) {
                 given.next();
             }
             passed.push(idle);
-        } else if name == "version" {
-            // In whatever form it was asked for.
+        } else if name == "version" && role != "iot" {
+            // In whatever form it was asked for. That of `iot` names EdgeX's.
             words.push("--version".into());
         } else if name.is_empty() {
             words.push(word);

@@ -1,6 +1,6 @@
 //! The flags that roles share, and what is made of them.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -142,6 +142,31 @@ pub fn lease(args: &LeaseArgs, name: &str, identity: String) -> anyhow::Result<E
         bail!("--leader-elect-*: retry period < renew deadline < lease duration must hold");
     }
     Ok(config)
+}
+
+/// Where to listen, if anywhere.
+#[derive(Debug, Clone, Copy)]
+pub struct Address(pub Option<SocketAddr>);
+
+/// As Go reads it: without a host, it means all addresses.
+pub fn address(text: &str) -> Result<Address, String> {
+    if ["", "0"].contains(&text) {
+        return Ok(Address(None));
+    }
+    let found = match text.strip_prefix(':') {
+        Some(port) => port
+            .parse::<u16>()
+            .ok()
+            .map(|port| (Ipv4Addr::UNSPECIFIED, port).into()),
+        None => text
+            .to_socket_addrs()
+            .ok()
+            .and_then(|mut addresses| addresses.next()),
+    };
+    found
+        .map(Some)
+        .map(Address)
+        .ok_or_else(|| "expected :PORT, HOST:PORT or 0".to_owned())
 }
 
 /// A duration as Go's programs take it: `90s`, `1m30s`, `1.5h`; none is less than nothing.

@@ -8,6 +8,7 @@ pub mod edge;
 mod edge_status;
 pub mod flags;
 pub mod helm;
+pub mod iot;
 mod join_file;
 pub mod process;
 pub mod raven;

@@ -6,6 +6,7 @@ use clap::{Parser, Subcommand};
 use tombolo_node::agent::{self, AgentArgs};
 use tombolo_node::edge::{self, EdgeArgs};
 use tombolo_node::flags::GlobalArgs;
+use tombolo_node::iot::{self, IotArgs};
 use tombolo_node::process::{Failure, complain, on_signal, prepare};
 use tombolo_node::raven::{self, RavenArgs};
 use tombolo_node::{compat, conversion};
@@ -34,6 +35,8 @@ enum Command {
     /// Run the agent of the pod network across regions (replaces Raven's); `raven diagnose` shows its paths.
     #[command(version)]
     Raven(Box<RavenArgs>),
+    /// Synchronize the devices of a node pool with EdgeX (replaces YurtIoTDock).
+    Iot(Box<IotArgs>),
     /// Run the agent of a member cluster.
     #[command(version)]
     Agent(Box<AgentArgs>),
@@ -52,6 +55,7 @@ fn main() -> ExitCode {
         Command::Edge(args) => Some(&args.log),
         Command::Raven(args) => Some(&args.log),
         Command::Agent(args) => Some(&args.log),
+        Command::Iot(args) => Some(&args.log),
         Command::Join(_) | Command::Leave(_) => None,
     };
     let prepared = prepare(cli.global.logging(role), &passed_over).map_err(Failure::Usage);
@@ -70,6 +74,7 @@ fn run(command: Command) -> Result<(), Failure> {
             Command::Edge(args) => edge::run(*args, on_signal()?).await,
             Command::Raven(args) => raven::run(*args, on_signal()?).await,
             Command::Agent(args) => agent::run(*args, on_signal()?).await,
+            Command::Iot(args) => iot::run(*args, on_signal()?).await,
             Command::Join(args) => Ok(conversion::join(&args, &mut std::io::stdout()).await?),
             Command::Leave(args) => Ok(conversion::leave(&args, &mut std::io::stdout()).await?),
         }

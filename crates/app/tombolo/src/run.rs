@@ -120,6 +120,7 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
             let upgrade = args.upgrade().map_err(Failure::usage)?;
             Ok(upgrade.run(&on_signal()?).await.map_err(anyhow::Error::from)?)
         }
+        Command::SimulateEdgex(args) => Ok(crate::edgex::run(args, on_signal()?).await?),
         Command::Person(command) => {
             let mut out = Out::new(std::io::stdout(), on_loss(&command));
             let outcome = person(command, &mut out).await;
@@ -132,6 +133,7 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
                 RoleCommand::Scheduler(args) => roles::scheduler(args, shutdown).await,
                 RoleCommand::Controllers(args) => roles::controllers(args, shutdown).await,
                 RoleCommand::Pools(args) => crate::pools::run(*args, shutdown).await,
+                RoleCommand::Iot(args) => Ok(tombolo_node::iot::run(*args, shutdown).await?),
                 RoleCommand::Search(args) => roles::search(*args, shutdown).await,
                 RoleCommand::Agent(args) => Ok(tombolo_node::agent::run(*args, shutdown).await?),
                 RoleCommand::Raven(args) => Ok(tombolo_node::raven::run(*args, shutdown).await?),

@@ -1,1 +1,20 @@
-//! Keeps one node pool's device objects and its EdgeX in step.
+//! Keeps one node pool's device objects and its EdgeX in step, in place of YurtIoTDock: the shell around `twin`. The
+//! entry type is [`Dock`]. It does not know how EdgeX is deployed.
+//!
+//! Lists and system events only say which names to reconcile. Each reconcile reads that one name from EdgeX, so no
+//! write follows from a stale or partial list, and only a digest of each EdgeX object is kept.
+
+mod bus;
+mod discovery;
+mod dock;
+pub mod edgex;
+pub mod http;
+mod objects;
+mod poll;
+mod reconcile;
+pub mod simulator;
+
+pub use bus::Bus;
+pub use discovery::{DiscoveryError, discover_pool};
+pub use dock::{Config, Dock};
+pub use twin::properties::Scope;

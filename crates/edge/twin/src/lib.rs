@@ -1,1 +1,30 @@
-//! Compares device objects with EdgeX, and plans what to write on each side.
+//! Compares device objects with EdgeX, and plans what to write on each side. [`plan`] decides about metadata,
+//! [`properties`] about values, and [`status`] reports both. Objects are JSON on both sides. No I/O: `iot` does that.
+
+pub mod convert;
+pub mod event;
+mod kind;
+pub mod names;
+pub mod plan;
+pub mod properties;
+pub mod status;
+pub mod value;
+
+pub use kind::Kind;
+
+use serde_json::Value;
+
+/// A string field; empty if it is anything else.
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// The entries of an object; none of anything else.
+fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    value.as_object().into_iter().flatten()
+}
+
+/// The start of a text from a device or from EdgeX, at most `limit` bytes long.
+pub fn clip(text: &str, limit: usize) -> &str {
+    &text[..text.floor_char_boundary(limit)]
+}

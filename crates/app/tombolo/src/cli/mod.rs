@@ -22,6 +22,7 @@ use runtime::LogFormat;
 use tombolo_node::agent::AgentArgs;
 use tombolo_node::edge::EdgeArgs;
 use tombolo_node::flags::GlobalArgs;
+use tombolo_node::iot::IotArgs;
 use tombolo_node::raven::RavenArgs;
 
 pub(crate) use daemon::read;
@@ -66,9 +67,14 @@ impl Cli {
             Command::Role(RoleCommand::Agent(args)) => Some(&args.log),
             Command::Role(RoleCommand::Edge(args)) => Some(&args.log),
             Command::Role(RoleCommand::Raven(args)) => Some(&args.log),
+            Command::Role(RoleCommand::Iot(args)) => Some(&args.log),
             Command::Role(RoleCommand::Search(args)) => Some(&args.role.log),
             Command::Role(RoleCommand::Pools(args)) => Some(&args.role.log),
-            Command::Up(_) | Command::Sim(_) | Command::UpgradeStaticPod(_) | Command::Person(_) => None,
+            Command::Up(_)
+            | Command::Sim(_)
+            | Command::SimulateEdgex(_)
+            | Command::UpgradeStaticPod(_)
+            | Command::Person(_) => None,
         };
         self.global.logging(role)
     }
@@ -93,6 +99,8 @@ pub(crate) enum Command {
     /// Exit code 0 means that every invariant held. Otherwise the seed, the violation, the faults and the command that
     /// replays the run are printed.
     Sim(SimArgs),
+    /// Serve a simulated EdgeX from memory, to try `tombolo iot` without one.
+    SimulateEdgex(crate::edgex::SimulateEdgexArgs),
     #[command(flatten)]
     Person(PersonCommand),
     #[command(flatten)]
@@ -199,6 +207,8 @@ pub(crate) enum RoleCommand {
     /// Run the agent of the pod network across regions (replaces Raven's); `raven diagnose` shows its paths.
     #[command(version)]
     Raven(Box<RavenArgs>),
+    /// Synchronize the devices of a node pool with EdgeX (replaces YurtIoTDock).
+    Iot(Box<IotArgs>),
     /// Run fleet search against a Kubernetes cluster: the search API, synchronization and import controllers.
     #[command(version)]
     Search(Box<SearchRoleArgs>),

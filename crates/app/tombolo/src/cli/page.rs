@@ -81,6 +81,7 @@ fn every_command_that_talks_to_a_hub_takes_a_context() {
     let known = [
         "up",
         "sim",
+        "simulate-edgex",
         "restore",
         "import",
         "crds",
@@ -91,6 +92,7 @@ fn every_command_that_talks_to_a_hub_takes_a_context() {
         "agent",
         "edge",
         "raven",
+        "iot",
         "search",
         "pools",
         "upgrade-static-pod",

@@ -1,11 +1,11 @@
 //! The flags of `pools`, which are Yurt-Manager's.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
+use std::net::IpAddr;
 
 use clap::ArgAction::Set;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
-use tombolo_node::flags::duration;
+use tombolo_node::flags::{Address, address, duration};
 
 use super::roles::RoleArgs;
 
@@ -54,7 +54,7 @@ pub(crate) struct PoolsArgs {
     /// The maximum number of nodes in a NodeBucket.
     #[arg(long, value_name = "N", default_value = "100")]
     max_nodes_per_bucket: std::num::NonZeroUsize,
-    /// The image with this program, for the Pods that upgrade static Pods and convert nodes.
+    /// The image with this program, for the Pods that upgrade static Pods, convert nodes and run `tombolo iot`.
     #[arg(long)]
     image: Option<String>,
     /// OpenYurt's node-servant image, which then upgrades static Pods instead.
@@ -139,33 +139,8 @@ impl PoolsArgs {
     }
 }
 
-/// Where to listen, if anywhere.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Address(pub(crate) Option<SocketAddr>);
-
-/// As Go reads it: without a host, it means all addresses.
-fn address(text: &str) -> Result<Address, String> {
-    if ["", "0"].contains(&text) {
-        return Ok(Address(None));
-    }
-    let found = match text.strip_prefix(':') {
-        Some(port) => port
-            .parse::<u16>()
-            .ok()
-            .map(|port| (Ipv4Addr::UNSPECIFIED, port).into()),
-        None => text
-            .to_socket_addrs()
-            .ok()
-            .and_then(|mut addresses| addresses.next()),
-    };
-    found
-        .map(Some)
-        .map(Address)
-        .ok_or_else(|| "expected :PORT, HOST:PORT or 0".to_owned())
-}
-
 /// The flags for the number of workers, and their controllers.
-const WORKER_FLAGS: [(&str, &str); 14] = [
+const WORKER_FLAGS: [(&str, &str); 15] = [
     ("concurrent-csr-approver-workers", "csrapprover"),
     ("concurrent-daemonpod-updater-workers", "daemonpodupdater"),
     ("concurrent-endpoints-workers", "servicetopologyendpoints"),
@@ -179,6 +154,7 @@ const WORKER_FLAGS: [(&str, &str); 14] = [
     ("concurrent-load-balancer-set-workers", "loadbalancerset"),
     ("concurrent-node-bucket-workers", "nodebucket"),
     ("concurrent-nodepool-workers", "nodepool"),
+    ("concurrent-platform-administrator-workers", "platformadmin"),
     ("concurrent-podbinding-workers", "podbinding"),
     ("concurrent-yurtappset-workers", "yurtappset"),
     ("concurrent-yurtnodeconversion-workers", "yurtnodeconversion"),

@@ -1,5 +1,6 @@
 //! `tombolo pools` on one real control plane with kwok's nodes, installed as the docs say, and inside `tombolo up`.
 
+mod devices;
 mod node_pools;
 mod nodes;
 mod real_nodes;
@@ -166,6 +167,7 @@ fn every_controller_and_webhook_works_on_a_real_control_plane() {
     nodes::steps(&site);
     traffic::steps(&site);
     workloads::steps(&site);
+    devices::steps(&site);
 
     contains(
         &http_get(first.port + 2, "/metrics").unwrap(),

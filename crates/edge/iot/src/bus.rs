@@ -1,0 +1,101 @@
+//! The subscription to EdgeX's system events on an MQTT broker.
+
+use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
+
+use rumqttc::{
+    AsyncClient, Broker, Event, MqttOptions, Packet, QoS, SubscribeReasonCode, TlsConfiguration, Transport,
+};
+use runtime::{BoxError, Chain};
+
+use crate::dock::Term;
+
+/// Bytes of a message. The event of a profile holds all of it.
+const MESSAGE_LIMIT: usize = 8 << 20;
+const KEEP_ALIVE_SECONDS: u16 = 10;
+
+/// The MQTT broker that is EdgeX's message bus.
+#[derive(Clone)]
+pub struct Bus {
+    /// Its host.
+    pub host: String,
+    /// Its port.
+    pub port: u16,
+    /// The CA certificates (PEM) for TLS; none for plain TCP.
+    pub ca: Option<Vec<u8>>,
+    /// The user name and password.
+    pub login: Option<(String, String)>,
+    /// EdgeX's `BaseTopicPrefix`, which is `edgex` by default.
+    pub base_topic: String,
+}
+
+impl fmt::Debug for Bus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Bus({}:{})", self.host, self.port)
+    }
+}
+
+impl Term<'_> {
+    /// Stays subscribed, if there is a bus.
+    pub(crate) async fn listen(&self) {
+        let Some(bus) = &self.dock.config.bus else { return };
+        let mut is_logged = false;
+        loop {
+            let Err(error) = self.subscribe(bus).await;
+            if self.is_subscribed.swap(false, Relaxed) || !is_logged {
+                is_logged = true;
+                tracing::warn!(?bus, error = %Chain(&*error), "no system events, polling EdgeX instead");
+            }
+            tokio::time::sleep(self.dock.config.period).await;
+        }
+    }
+
+    async fn subscribe(&self, bus: &Bus) -> Result<std::convert::Infallible, BoxError> {
+        let id = format!("tombolo{}", self.context.env().suffix(12));
+        let mut options = MqttOptions::new(id, Broker::tcp(&bus.host, bus.port));
+        options
+            .set_keep_alive(KEEP_ALIVE_SECONDS)
+            .set_max_packet_size(MESSAGE_LIMIT, MESSAGE_LIMIT);
+        if let Some((user, password)) = bus.login.clone() {
+            options.set_credentials(user, password);
+        }
+        if let Some(ca) = bus.ca.clone() {
+            options.set_transport(Transport::Tls(TlsConfiguration::Simple {
+                ca,
+                alpn: None,
+                client_auth: None,
+            }));
+        }
+        let (client, mut connection) = AsyncClient::builder(options).capacity(1).try_build()?;
+        let topic = format!("{}/system-events/core-metadata/#", bus.base_topic);
+        client.try_subscribe(topic.as_str(), QoS::AtMostOnce)?;
+        loop {
+            let event = connection.poll().await?;
+            if let Event::Incoming(Packet::SubAck(ack)) = &event {
+                if ack.return_codes.contains(&SubscribeReasonCode::Failure) {
+                    return Err(format!("the broker refuses a subscription to {topic}").into());
+                }
+                tracing::info!(?bus, topic, "subscribed to system events");
+                self.is_subscribed.store(true, Relaxed);
+                // For what has happened until now.
+                self.wants_list.store(true, Relaxed);
+            } else if let Event::Incoming(Packet::Publish(message)) = &event {
+                self.on_message(&message.payload);
+            }
+        }
+    }
+
+    fn on_message(&self, message: &[u8]) {
+        let Some(event) = twin::event::parse(message) else {
+            return self.wants_list.store(true, Relaxed);
+        };
+        let key = (event.kind, event.name.into_boxed_str());
+        if event.is_deletion {
+            self.listed(key.0).listing.digests.remove(&key.1);
+        }
+        // Its own failing write may have caused the event, which must not cut the back-off short.
+        if self.queue.failures(&key) == 0 {
+            self.queue.add(key);
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! The dock's configuration, the state that its tasks share, and its probes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use http::{Request, Response, StatusCode};
+use kubeio::controller::{Context, Manager};
+use kubeio::{CancellationToken, Queue, QueueOptions};
+use serde_json::{Map, Value};
+use twin::Kind;
+
+use crate::edgex::EdgeX;
+use crate::http::respond;
+use crate::objects::Objects;
+use crate::poll::Listed;
+use crate::{Bus, Scope};
+
+/// Names that are reconciled at a time. Most of that time is spent waiting for a device.
+pub(crate) const WORKERS: usize = 64;
+const BACKOFF: QueueOptions = QueueOptions {
+    base: Duration::from_millis(100),
+    max: Duration::from_secs(30),
+};
+
+/// What a dock works on.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// Objects with another `spec.nodePool` are ignored.
+    pub pool: String,
+    /// Where the objects are.
+    pub namespace: String,
+    /// Between two lists of EdgeX, and between two passes over the devices' properties.
+    pub period: Duration,
+    /// Which properties are read.
+    pub properties: Scope,
+    /// How many devices a pass reads per second at most.
+    pub devices_per_second: NonZeroU32,
+    /// Where EdgeX publishes its system events.
+    pub bus: Option<Bus>,
+}
+
+/// Synchronizes one pool. Clones share everything.
+#[derive(Debug, Clone)]
+pub struct Dock {
+    pub(crate) config: Arc<Config>,
+    pub(crate) edgex: Arc<EdgeX>,
+    manager: Manager,
+    /// Why it is not ready.
+    pub(crate) problem: Arc<Mutex<Option<String>>>,
+}
+
+/// A kind and an EdgeX name.
+pub(crate) type Key = (Kind, Box<str>);
+
+/// The state of one term as the leader.
+pub(crate) struct Term<'a> {
+    pub(crate) dock: &'a Dock,
+    pub(crate) context: Context,
+    pub(crate) queue: Queue<Key>,
+    objects: [Objects; 3],
+    listed: [Mutex<Listed>; 3],
+    /// Whether the next round must list, although system events arrive.
+    pub(crate) wants_list: AtomicBool,
+    pub(crate) is_subscribed: AtomicBool,
+    /// Reconciles under way.
+    pub(crate) busy: AtomicUsize,
+    /// The devices whose properties the next reconcile reads.
+    pub(crate) due: Mutex<BTreeSet<Box<str>>>,
+    /// By uid, properties with a write that no status records yet. The cloud may be unreachable for long.
+    pub(crate) unsaved: Mutex<BTreeMap<String, Map<String, Value>>>,
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no holder panics")
+}
+
+impl Dock {
+    /// A dock that does not run yet.
+    pub fn new(config: Config, edgex: EdgeX, manager: Manager) -> Self {
+        Self {
+            config: Arc::new(config),
+            edgex: Arc::new(edgex),
+            manager,
+            problem: Arc::default(),
+        }
+    }
+
+    /// Runs until `shutdown`.
+    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+        // A replica that waits for the Lease is ready, so that a rolling update can go on.
+        if self.manager.election.is_none() {
+            *lock(&self.problem) = Some("starting".to_owned());
+        }
+        Box::pin(async move { self.manager.run(&shutdown, |context| self.lead(context)).await })
+    }
+
+    async fn lead(&self, context: Context) {
+        *lock(&self.problem) =
+            Some("waiting for the API server to list Devices, DeviceServices and DeviceProfiles".to_owned());
+        let term = Term {
+            dock: self,
+            queue: context.queue("iot", BACKOFF),
+            objects: Kind::ALL.map(|kind| Objects::start(context.client(), kind, &self.config)),
+            context,
+            listed: Default::default(),
+            wants_list: AtomicBool::new(true),
+            is_subscribed: AtomicBool::new(false),
+            busy: AtomicUsize::new(0),
+            due: Mutex::default(),
+            unsaved: Mutex::default(),
+        };
+        let (term, stop) = (&term, term.context.stop());
+        let synced = join_all(term.objects.iter().map(Objects::ready));
+        if stop.run_until_cancelled(synced).await.is_some() {
+            let routes = Kind::ALL.map(|kind| {
+                term.objects(kind)
+                    .route(move |name| term.queue.add((kind, name.into())))
+            });
+            tokio::select! {
+                biased;
+                _ = futures::future::join4(join_all(routes), term.poll(), term.sweep(), term.listen()) => {}
+                () = term.queue.serve(WORKERS, stop, |key| term.reconcile(key)) => {}
+            }
+        }
+        *lock(&self.problem) = None;
+    }
+
+    /// Answers `/healthz` and `/readyz`. It is ready while core-metadata and core-command answer.
+    pub fn probe(&self, request: &Request<Bytes>) -> Response<Bytes> {
+        let (status, text) = match (request.uri().path(), lock(&self.problem).clone()) {
+            ("/readyz", Some(problem)) => (StatusCode::SERVICE_UNAVAILABLE, problem),
+            ("/healthz" | "/readyz", _) => (StatusCode::OK, "ok".to_owned()),
+            _ => (StatusCode::NOT_FOUND, "not found".to_owned()),
+        };
+        respond(status, "text/plain; charset=utf-8", text)
+    }
+
+    /// Answers `/metrics`, and the probes.
+    pub fn metrics(&self, request: &Request<Bytes>) -> Response<Bytes> {
+        if request.uri().path() != "/metrics" {
+            return self.probe(request);
+        }
+        let text = self.edgex.metrics() + &self.manager.metrics.render();
+        respond(StatusCode::OK, "text/plain; version=0.0.4", text)
+    }
+}
+
+impl Term<'_> {
+    pub(crate) fn objects(&self, kind: Kind) -> &Objects {
+        &self.objects[kind as usize]
+    }
+
+    pub(crate) fn listed(&self, kind: Kind) -> MutexGuard<'_, Listed> {
+        lock(&self.listed[kind as usize])
+    }
+}

@@ -1,0 +1,406 @@
+//! The client of core-metadata and core-command, whose API `/api/v3` is the same in EdgeX 3 and 4.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderValue, Method, Request, header};
+use kubeio::Client;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode_byte, utf8_percent_encode};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+use twin::Kind;
+
+/// Bytes of a page of a list, which has up to 1,024 objects.
+const PAGE_LIMIT: usize = 64 << 20;
+/// Bytes of any other response. Kubernetes stores no object of this size.
+const RESPONSE_LIMIT: usize = 4 << 20;
+/// Ends a list whose pages never do.
+const MAX_OBJECTS: usize = 1_000_000;
+/// Bytes of an error response that are quoted.
+const QUOTE_LIMIT: usize = 400;
+const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+
+/// Why a call failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// There was no response, or it was too large.
+    #[error("{service}")]
+    Transport {
+        /// `core-metadata` or `core-command`.
+        service: &'static str,
+        /// What happened.
+        source: kubeio::Error,
+    },
+    /// EdgeX itself has refused it.
+    #[error("EdgeX answered {code}: {message}")]
+    Refused {
+        /// Its `statusCode`.
+        code: u16,
+        /// Its `message`.
+        message: String,
+    },
+    /// The response is not one of EdgeX's API, such as a gateway's.
+    #[error("unexpected response with HTTP status {status}: {body:?}")]
+    Unexpected {
+        /// The HTTP status.
+        status: u16,
+        /// The start of the body.
+        body: String,
+    },
+    /// The token cannot be used.
+    #[error("cannot read a bearer token from {}", path.display())]
+    Token {
+        /// Its file.
+        path: PathBuf,
+        /// Why not.
+        source: std::io::Error,
+    },
+    /// A name is too long for a URL.
+    #[error("cannot build the request")]
+    Request(#[from] http::Error),
+}
+
+/// A list as digests by name.
+#[derive(Debug, Default)]
+pub(crate) struct Listing {
+    pub(crate) digests: BTreeMap<Box<str>, u64>,
+    /// False if objects changed between the pages, so that some may be missing.
+    pub(crate) is_complete: bool,
+}
+
+/// One EdgeX.
+#[derive(Debug)]
+pub struct EdgeX {
+    metadata: Service,
+    command: Service,
+    timeout: Duration,
+    token_file: Option<PathBuf>,
+    authorization: Mutex<Option<HeaderValue>>,
+    /// By service, method and HTTP status; 0 for no response.
+    requests: Mutex<BTreeMap<(&'static str, &'static str, u16), u64>>,
+}
+
+#[derive(Debug)]
+struct Service {
+    name: &'static str,
+    client: Client,
+}
+
+/// EdgeX decodes a path twice if it is encoded just as Go would encode it, so a name with a `%` is encoded throughout.
+fn segment(name: &str) -> String {
+    if name.contains('%') {
+        return name.bytes().map(percent_encode_byte).collect();
+    }
+    utf8_percent_encode(name, SEGMENT).to_string()
+}
+
+fn named(kind: Kind, name: &str) -> String {
+    format!("{}/name/{}", kind.path(), segment(name))
+}
+
+impl EdgeX {
+    /// A client whose every call ends after `timeout`. The token file is read now, and again in each round.
+    ///
+    /// # Errors
+    /// [`Error::Token`].
+    pub fn new(
+        metadata: Client,
+        command: Client,
+        timeout: Duration,
+        token_file: Option<PathBuf>,
+    ) -> Result<Self, Error> {
+        let edgex = Self {
+            metadata: Service {
+                name: "core-metadata",
+                client: metadata,
+            },
+            command: Service {
+                name: "core-command",
+                client: command,
+            },
+            timeout,
+            token_file,
+            authorization: Mutex::default(),
+            requests: Mutex::default(),
+        };
+        edgex.reload_token()?;
+        Ok(edgex)
+    }
+
+    pub(crate) fn reload_token(&self) -> Result<(), Error> {
+        let Some(path) = &self.token_file else {
+            return Ok(());
+        };
+        let read = std::fs::read_to_string(path).and_then(|text| {
+            let token = text.trim_start_matches('\u{feff}').trim();
+            let value = HeaderValue::try_from(format!("Bearer {token}"))
+                .ok()
+                .filter(|_| !token.is_empty());
+            value.ok_or_else(|| std::io::Error::other("expected one line of text"))
+        });
+        let mut value = read.map_err(|source| Error::Token {
+            path: path.clone(),
+            source,
+        })?;
+        value.set_sensitive(true);
+        *self.authorization.lock().expect("no holder panics") = Some(value);
+        Ok(())
+    }
+
+    /// The request counters in Prometheus' text format.
+    pub(crate) fn metrics(&self) -> String {
+        let name = "tombolo_iot_edgex_requests_total";
+        let mut text =
+            format!("# HELP {name} Requests to EdgeX; code 0 had no response.\n# TYPE {name} counter\n");
+        for ((service, method, code), count) in &*self.requests.lock().expect("no holder panics") {
+            writeln!(
+                text,
+                "{name}{{service=\"{service}\",method=\"{method}\",code=\"{code}\"}} {count}"
+            )
+            .ok();
+        }
+        text
+    }
+
+    /// The body of a response with a 2xx status.
+    async fn send(
+        &self,
+        service: &Service,
+        method: &'static str,
+        path: &str,
+        body: Option<&Value>,
+        limit: usize,
+    ) -> Result<Bytes, Error> {
+        let mut request = Request::builder().method(method).uri(format!("/api/v3/{path}"));
+        if let Some(value) = &*self.authorization.lock().expect("no holder panics") {
+            request = request.header(header::AUTHORIZATION, value);
+        }
+        if method != Method::GET.as_str() {
+            request = request.header(header::CONTENT_TYPE, "application/json");
+        }
+        let request = request.body(body.map(Value::to_string).unwrap_or_default().into_bytes())?;
+        let response =
+            tokio::time::timeout(self.timeout, service.client.request_at_most(request, limit)).await;
+        let response = response.unwrap_or_else(|_| {
+            Err(kubeio::Error::Timeout {
+                request: format!("{method} /api/v3/{path}"),
+                limit: self.timeout,
+            })
+        });
+        let status = response.as_ref().map_or(0, |it| it.status().as_u16());
+        *self
+            .requests
+            .lock()
+            .expect("no holder panics")
+            .entry((service.name, method, status))
+            .or_default() += 1;
+        let body = response
+            .map_err(|source| Error::Transport {
+                service: service.name,
+                source,
+            })?
+            .into_body();
+        if (200..300).contains(&status) {
+            return Ok(body);
+        }
+        let parsed: Value = serde_json::from_slice(&body).unwrap_or_default();
+        Err(refusal(&parsed).unwrap_or_else(|| unexpected(status, &body)))
+    }
+
+    /// A successful response; of a 207, its one item.
+    async fn call(
+        &self,
+        service: &Service,
+        method: &'static str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, Error> {
+        let bytes = self.send(service, method, path, body, RESPONSE_LIMIT).await?;
+        let mut response: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        if let Some(item) = response.get_mut(0) {
+            response = item.take();
+        }
+        match refusal(&response) {
+            Some(error) => Err(error),
+            None if response["apiVersion"].is_string() => Ok(response),
+            None => Err(unexpected(200, &bytes)),
+        }
+    }
+
+    /// One field of a successful response, which must be an object.
+    async fn fetch(&self, service: &Service, path: &str, field: &str) -> Result<Value, Error> {
+        let mut response = self.call(service, "GET", path, None).await?;
+        let found = response
+            .get_mut(field)
+            .filter(|it| it.is_object())
+            .map(Value::take);
+        found.ok_or_else(|| unexpected(200, response.to_string().as_bytes()))
+    }
+
+    pub(crate) async fn ping_metadata(&self) -> Result<(), Error> {
+        self.call(&self.metadata, "GET", "ping", None).await.map(drop)
+    }
+
+    pub(crate) async fn ping_command(&self) -> Result<(), Error> {
+        self.call(&self.command, "GET", "ping", None).await.map(drop)
+    }
+
+    /// All pages of a list.
+    pub(crate) async fn list(&self, kind: Kind) -> Result<Listing, Error> {
+        #[derive(Deserialize)]
+        struct Page<'a> {
+            #[serde(rename = "totalCount")]
+            total: usize,
+            #[serde(borrow, alias = "devices", alias = "services", alias = "profiles")]
+            items: Option<Vec<&'a RawValue>>,
+        }
+        #[derive(Deserialize)]
+        struct Named {
+            name: Box<str>,
+        }
+        let (mut listing, mut offset, mut first_total) = (Listing::default(), 0, None);
+        loop {
+            // -1 is as many as the server allows.
+            let path = format!("{}/all?offset={offset}&limit=-1", kind.path());
+            let bytes = match self.send(&self.metadata, "GET", &path, None, PAGE_LIMIT).await {
+                Err(Error::Refused { code: 416, .. }) if offset > 0 => return Ok(listing),
+                other => other?,
+            };
+            let page: Page<'_> = serde_json::from_slice(&bytes).map_err(|_| unexpected(200, &bytes))?;
+            let (items, before) = (page.items.unwrap_or_default(), listing.digests.len());
+            for item in &items {
+                if let Ok(Named { name }) = serde_json::from_str(item.get()) {
+                    let mut digest = DefaultHasher::new();
+                    item.get().hash(&mut digest);
+                    listing.digests.insert(name, digest.finish());
+                }
+            }
+            offset += items.len();
+            let total = *first_total.get_or_insert(page.total);
+            if offset >= page.total.min(MAX_OBJECTS) || listing.digests.len() == before {
+                listing.is_complete = total == page.total && listing.digests.len() == total;
+                return Ok(listing);
+            }
+        }
+    }
+
+    /// One object, or `None` if EdgeX itself says that it has none.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn get(&self, kind: Kind, name: &str) -> Result<Option<Value>, Error> {
+        match self.fetch(&self.metadata, &named(kind, name), kind.field()).await {
+            Ok(object) if object["name"] == name => Ok(Some(object)),
+            Ok(other) => Err(unexpected(200, other.to_string().as_bytes())),
+            Err(Error::Refused { code: 404, .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Each object goes in a request of its own, because EdgeX refuses a whole batch for one invalid item.
+    async fn write(&self, method: &'static str, kind: Kind, object: &Value) -> Result<(), Error> {
+        let body = json!([{"apiVersion": "v3", kind.field(): object}]);
+        self.call(&self.metadata, method, kind.path(), Some(&body))
+            .await
+            .map(drop)
+    }
+
+    /// Creates an object.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn create(&self, kind: Kind, object: &Value) -> Result<(), Error> {
+        self.write("POST", kind, object).await
+    }
+
+    /// Changes some fields of a device or service, or replaces a profile.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn update(&self, kind: Kind, object: &Value) -> Result<(), Error> {
+        self.write(if kind == Kind::Profile { "PUT" } else { "PATCH" }, kind, object)
+            .await
+    }
+
+    /// Deletes an object, if it exists.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn delete(&self, kind: Kind, name: &str) -> Result<(), Error> {
+        match self
+            .call(&self.metadata, "DELETE", &named(kind, name), None)
+            .await
+        {
+            Ok(_) | Err(Error::Refused { code: 404, .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The `deviceCoreCommand` of a device.
+    pub(crate) async fn commands(&self, device: &str) -> Result<Value, Error> {
+        self.fetch(&self.command, &named(Kind::Device, device), "deviceCoreCommand")
+            .await
+    }
+
+    /// The event of a read command. The URL that core-command reports is not used: it may be `localhost`.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn read(&self, device: &str, command: &str) -> Result<Value, Error> {
+        let path = format!("{}/{}", named(Kind::Device, device), segment(command));
+        self.fetch(&self.command, &path, "event").await
+    }
+
+    /// Issues a write command.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn set(&self, device: &str, command: &str, values: &Value) -> Result<(), Error> {
+        let path = format!("{}/{}", named(Kind::Device, device), segment(command));
+        let response = self.call(&self.command, "PUT", &path, Some(values)).await?;
+        // Some device services report a failed write with the status 200.
+        match response["message"]
+            .as_str()
+            .filter(|it| it.contains("execWriteCmd"))
+        {
+            Some(message) => Err(Error::Refused {
+                code: 200,
+                message: twin::clip(message, QUOTE_LIMIT).to_owned(),
+            }),
+            None => Ok(()),
+        }
+    }
+}
+
+fn refusal(response: &Value) -> Option<Error> {
+    let code = response["statusCode"]
+        .as_u64()
+        .filter(|code| *code >= 300 && response["apiVersion"].is_string())?;
+    // core-command quotes the whole response of the device service.
+    let message = response["message"].as_str().unwrap_or_default();
+    let quoted = message
+        .split_once(", err: ")
+        .and_then(|(_, rest)| serde_json::from_str::<Value>(rest).ok());
+    let message = quoted
+        .as_ref()
+        .and_then(|it| it["message"].as_str())
+        .unwrap_or(message);
+    Some(Error::Refused {
+        code: code.try_into().ok()?,
+        message: twin::clip(message, QUOTE_LIMIT).to_owned(),
+    })
+}
+
+fn unexpected(status: u16, body: &[u8]) -> Error {
+    let body = String::from_utf8_lossy(&body[..body.len().min(QUOTE_LIMIT)]);
+    Error::Unexpected {
+        status,
+        body: body.trim().to_owned(),
+    }
+}

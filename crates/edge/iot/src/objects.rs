@@ -1,0 +1,155 @@
+//! The watch cache of one kind, by EdgeX name. Objects are kept as JSON text, which is a tenth of a parsed value.
+
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::{Mutex, MutexGuard};
+
+use edge_api::device::{NAME_ANNOTATION, NAME_LABEL};
+use kubeio::{Bounds, Cache, CacheOptions, Changes, Client};
+use machinery::meta;
+use serde_json::Value;
+use twin::{Kind, names, properties};
+
+use crate::Config;
+
+/// Objects in a page of a list, which is parsed whole.
+const PAGE: u32 = 100;
+
+/// An object of this pool.
+#[derive(Debug, PartialEq)]
+struct Stored {
+    edgex_name: Box<str>,
+    json: Box<str>,
+    /// A digest of what asks for a reconcile. The status is not part of it, or each new reading would ask for another.
+    intent: u64,
+    has_listed_properties: bool,
+}
+
+/// `None` for an object of another pool, of which only the name matters.
+type Entry = Option<Stored>;
+
+pub(crate) struct Objects {
+    cache: Cache<Entry>,
+    namespace: String,
+    index: Mutex<Index>,
+}
+
+struct Index {
+    changes: Changes<Entry>,
+    /// EdgeX names, each with the name of an object.
+    names: BTreeSet<(Box<str>, Box<str>)>,
+}
+
+fn store(mut object: Value) -> Stored {
+    meta::ensure_metadata(&mut object).remove("managedFields");
+    meta::ensure_labels(&mut object).retain(|key, _| key == NAME_LABEL);
+    meta::ensure_annotations(&mut object).retain(|key, _| key == NAME_ANNOTATION);
+    let (name, mut intent) = (names::edgex_name(&object), DefaultHasher::new());
+    let finalizers = Vec::from_iter(meta::finalizers(&object));
+    (
+        name,
+        meta::uid(&object),
+        meta::generation(&object),
+        meta::is_deleting(&object),
+        finalizers,
+    )
+        .hash(&mut intent);
+    Stored {
+        edgex_name: name.into(),
+        // A copy, because a string that has grown keeps its larger allocation.
+        json: object.to_string().as_str().into(),
+        intent: intent.finish(),
+        has_listed_properties: properties::has_listed(&object),
+    }
+}
+
+impl Objects {
+    pub(crate) fn start(client: &Client, kind: Kind, config: &Config) -> Self {
+        let client = client.clone().bounded(Bounds {
+            page: PAGE,
+            ..Bounds::default()
+        });
+        let (pool, options) = (config.pool.clone(), CacheOptions::namespace(&config.namespace));
+        let read = move |object: Value| (object["spec"]["nodePool"] == pool).then(|| store(object));
+        let cache = Cache::start_reading(client, kind.resource(), options, read);
+        let index = Mutex::new(Index {
+            changes: cache.subscribe(),
+            names: BTreeSet::new(),
+        });
+        Self {
+            cache,
+            namespace: config.namespace.clone(),
+            index,
+        }
+    }
+
+    pub(crate) async fn ready(&self) {
+        self.cache.ready().await;
+    }
+
+    /// Calls `wake` with the EdgeX name of each object that appears, goes or is edited. Never returns.
+    pub(crate) async fn route(&self, wake: impl Fn(&str)) {
+        let mut changes = self.cache.subscribe();
+        loop {
+            let change = changes.next().await;
+            let [old, new] = [&change.old, &change.new].map(|it| it.as_deref().and_then(Option::as_ref));
+            if old.map(|it| it.intent) != new.map(|it| it.intent) {
+                old.into_iter().chain(new).for_each(|it| wake(&it.edgex_name));
+            }
+        }
+    }
+
+    fn index(&self) -> MutexGuard<'_, Index> {
+        let mut index = self.index.lock().expect("no holder panics");
+        while let Some(change) = index.changes.try_next() {
+            let [old, new] = [&change.old, &change.new].map(|it| {
+                let stored = it.as_deref()?.as_ref()?;
+                Some((stored.edgex_name.clone(), change.key.name.as_str().into()))
+            });
+            if let Some(old) = old {
+                index.names.remove(&old);
+            }
+            index.names.extend(new);
+        }
+        index
+    }
+
+    /// What `read` makes of each object with an EdgeX name.
+    fn map<T>(&self, edgex_name: &str, read: impl Fn(&Stored) -> Option<T>) -> Vec<T> {
+        let index = self.index();
+        let from = index.names.range((edgex_name.into(), Box::default())..);
+        from.take_while(|(name, _)| **name == *edgex_name)
+            .filter_map(|(_, name)| {
+                let entry = self.cache.get(Some(&self.namespace), name)?;
+                read((*entry).as_ref().filter(|it| *it.edgex_name == *edgex_name)?)
+            })
+            .collect()
+    }
+
+    /// The objects with an EdgeX name.
+    pub(crate) fn find(&self, edgex_name: &str) -> Vec<Value> {
+        self.map(edgex_name, |it| serde_json::from_str(&it.json).ok())
+    }
+
+    pub(crate) fn has_listed_properties(&self, edgex_name: &str) -> bool {
+        self.map(edgex_name, |it| Some(it.has_listed_properties))
+            .contains(&true)
+    }
+
+    /// The EdgeX names of all objects.
+    pub(crate) fn edgex_names(&self) -> BTreeSet<Box<str>> {
+        self.index().names.iter().map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Whether the namespace has an object of this name for another pool or EdgeX name. The import of `edgex_name` itself
+    /// may arrive at any moment, and must not cause a second one.
+    pub(crate) fn is_taken(&self, name: &str, edgex_name: &str) -> bool {
+        let entry = self.cache.get(Some(&self.namespace), name);
+        entry.is_some_and(|entry| (*entry).as_ref().is_none_or(|it| *it.edgex_name != *edgex_name))
+    }
+
+    /// Takes in the response to a write, so that the next reconcile sees it.
+    pub(crate) fn put(&self, object: Value) {
+        self.cache.put(object);
+    }
+}

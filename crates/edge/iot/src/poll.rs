@@ -1,0 +1,103 @@
+//! The two periodic tasks: lists of EdgeX, which find the names to reconcile, and passes over the devices' properties.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use runtime::Chain;
+use tokio::time::{Instant, MissedTickBehavior, sleep, sleep_until};
+use twin::Kind;
+
+use crate::Scope;
+use crate::dock::{Term, WORKERS, lock};
+use crate::edgex::{Error, Listing};
+
+/// While system events arrive, one round in this many lists, for the events that were lost.
+const ROUNDS_PER_LIST: u32 = 12;
+/// How often a pass checks whether workers are free.
+const YIELD: Duration = Duration::from_millis(20);
+
+/// What the last list of a kind gave.
+#[derive(Debug, Default)]
+pub(crate) struct Listed {
+    pub(crate) listing: Listing,
+    pub(crate) has_failed: bool,
+}
+
+impl Term<'_> {
+    /// Never returns.
+    pub(crate) async fn poll(&self) {
+        let mut rounds = tokio::time::interval(self.dock.config.period);
+        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut skipped = 0;
+        loop {
+            rounds.tick().await;
+            let edgex = &self.dock.edgex;
+            let token = edgex.reload_token();
+            let may_skip = !self.wants_list.swap(false, Relaxed) && self.is_subscribed.load(Relaxed);
+            let mut outcome = Ok(());
+            skipped += 1;
+            if !may_skip || skipped >= ROUNDS_PER_LIST || edgex.ping_metadata().await.is_err() {
+                skipped = 0;
+                for kind in Kind::ALL {
+                    outcome = outcome.and(self.list(kind).await);
+                }
+            }
+            let problem = token.and(outcome).and(edgex.ping_command().await).err();
+            let problem = problem.map(|error| Chain(&error).to_string());
+            if std::mem::replace(&mut *lock(&self.dock.problem), problem.clone()) != problem {
+                match problem {
+                    Some(error) => tracing::warn!(error, "EdgeX is unavailable"),
+                    None => tracing::info!("EdgeX is available"),
+                }
+            }
+        }
+    }
+
+    /// Queues the names that have changed in EdgeX or exist on one side only; all, if the list starts or stops failing.
+    async fn list(&self, kind: Kind) -> Result<(), Error> {
+        let (listing, outcome) = match self.dock.edgex.list(kind).await {
+            Ok(listing) => (listing, Ok(())),
+            Err(error) => (Listing::default(), Err(error)),
+        };
+        let ours = self.objects(kind).edgex_names();
+        let mut listed = self.listed(kind);
+        let has_failed = outcome.is_err();
+        let changed = listing.digests.iter().filter(|(name, digest)| {
+            listed.listing.digests.get(*name) != Some(digest) || !ours.contains(*name)
+        });
+        let wakes_missing = listing.is_complete || has_failed != listed.has_failed;
+        let missing = ours
+            .iter()
+            .filter(|name| wakes_missing && !listing.digests.contains_key(*name));
+        for name in changed.map(|(name, _)| name).chain(missing) {
+            self.queue.add((kind, name.clone()));
+        }
+        if !listing.is_complete {
+            self.wants_list.store(true, Relaxed);
+        }
+        *listed = Listed { listing, has_failed };
+        outcome
+    }
+
+    /// Queues one device after another for reading. Half of the workers stay free for edits. Never returns.
+    pub(crate) async fn sweep(&self) {
+        let (config, devices) = (&self.dock.config, self.objects(Kind::Device));
+        let pace = Duration::from_secs(1) / config.devices_per_second.get();
+        loop {
+            let next_pass = Instant::now() + config.period;
+            for name in devices.edgex_names() {
+                let is_wanted = config.properties == Scope::All || devices.has_listed_properties(&name);
+                if !is_wanted || self.listed(Kind::Device).has_failed {
+                    continue;
+                }
+                while self.queue.len() + self.busy.load(Relaxed) >= WORKERS / 2 {
+                    sleep(YIELD).await;
+                }
+                lock(&self.due).insert(name.clone());
+                self.queue.add((Kind::Device, name));
+                sleep(pace).await;
+            }
+            sleep_until(next_pass).await;
+        }
+    }
+}

@@ -1,0 +1,375 @@
+//! Reconciles one EdgeX name: reads it, executes `twin`'s steps on both sides, and writes the status.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use kubeio::controller::{EventKind, is_stale};
+use kubeio::{DeleteOptions, Outcome, Patch};
+use machinery::json::list;
+use machinery::meta;
+use runtime::Chain;
+use serde_json::{Value, json};
+use twin::plan::{self, Remote, Snapshot, Step};
+use twin::properties::{self, Property, Report};
+use twin::status::{self, Findings, Problem, UNAVAILABLE};
+use twin::{Kind, names};
+
+use crate::dock::{Key, Term, lock};
+use crate::edgex;
+
+const READ_FAILED: &str = "ReadFailed";
+const WRITE_FAILED: &str = "WriteFailed";
+
+fn describe(error: &edgex::Error) -> String {
+    Chain(error).to_string()
+}
+
+impl Term<'_> {
+    pub(crate) async fn reconcile(&self, key: Key) -> Outcome {
+        let (kind, name) = (key.0, &*key.1);
+        self.busy.fetch_add(1, Relaxed);
+        // On the heap, so that an idle worker takes no memory for it.
+        let outcome = Box::pin(self.reconcile_name(kind, name)).await;
+        self.busy.fetch_sub(1, Relaxed);
+        outcome.unwrap_or_else(|error| {
+            let (kind, message) = (kind.path(), Chain(&error));
+            if is_stale(&error) || self.queue.failures(&key) > 0 {
+                tracing::debug!(kind, name, error = %message, "reconcile failed, retrying");
+            } else {
+                tracing::warn!(kind, name, error = %message, "reconcile failed, retrying");
+            }
+            Outcome::Retry
+        })
+    }
+
+    async fn reconcile_name(&self, kind: Kind, name: &str) -> Result<Outcome, kubeio::Error> {
+        let is_due = kind == Kind::Device && lock(&self.due).remove(name);
+        let mut remote = self.read_remote(kind, name).await;
+        let objects = self.objects(kind).find(name);
+        if let (Remote::Found(theirs), []) = (&remote, objects.as_slice()) {
+            let config = &self.dock.config;
+            let object = plan::import(kind, &config.pool, theirs, |it| {
+                self.objects(kind).is_taken(it, name)
+            });
+            // Its arrival in the cache brings the reconcile that writes its status.
+            self.context
+                .client()
+                .create(&kind.resource(), Some(&config.namespace), &object)
+                .await?;
+        }
+        let owner = plan::owner(&objects).map(str::to_owned);
+        let mut outcome = Outcome::Done;
+        for object in objects {
+            match self
+                .converge(kind, object, owner.as_deref(), &mut remote, is_due)
+                .await?
+            {
+                Outcome::Done => {}
+                again @ (Outcome::Retry | Outcome::After(_)) => outcome = again,
+            }
+        }
+        Ok(outcome)
+    }
+
+    async fn read_remote(&self, kind: Kind, name: &str) -> Remote {
+        match self.dock.edgex.get(kind, name).await {
+            Ok(Some(object)) => Remote::Found(object),
+            Ok(None) => {
+                let listing = &self.listed(kind).listing;
+                if listing.is_complete && !listing.digests.contains_key(name) {
+                    Remote::Absent
+                } else {
+                    Remote::Unconfirmed
+                }
+            }
+            Err(error) => Remote::Unavailable(describe(&error)),
+        }
+    }
+
+    /// Executes steps until the plan ends. A step that comes up twice has not worked.
+    async fn converge(
+        &self,
+        kind: Kind,
+        mut object: Value,
+        owner: Option<&str>,
+        remote: &mut Remote,
+        is_due: bool,
+    ) -> Result<Outcome, kubeio::Error> {
+        let (edgex, name) = (&self.dock.edgex, names::edgex_name(&object).to_owned());
+        let mut taken = Vec::new();
+        let problem = loop {
+            let step = plan::plan(&Snapshot {
+                kind,
+                object: &object,
+                owner,
+                remote,
+            });
+            if taken.contains(&std::mem::discriminant(&step)) {
+                let message = "a write has succeeded, but EdgeX and the spec still differ".to_owned();
+                break Some(Problem {
+                    reason: "NotApplied",
+                    message,
+                });
+            }
+            taken.push(std::mem::discriminant(&step));
+            let (reason, written) = match step {
+                Step::Report(problem) => break problem,
+                Step::Done => return Ok(Outcome::Done),
+                Step::AwaitList => {
+                    self.wants_list.store(true, Relaxed);
+                    return Ok(Outcome::Done);
+                }
+                Step::Hold => {
+                    meta::add_finalizer(&mut object, kind.finalizer());
+                    object = self.patch_finalizers(kind, &object).await?;
+                    continue;
+                }
+                Step::Release | Step::Discard => {
+                    self.release(kind, object).await?;
+                    return Ok(Outcome::Done);
+                }
+                Step::PatchSpec(patch) => {
+                    object = self.patch_spec(kind, &object, patch).await?;
+                    continue;
+                }
+                Step::Create(wanted) => ("CreateFailed", edgex.create(kind, &wanted).await),
+                Step::Update(wanted) => ("UpdateFailed", edgex.update(kind, &wanted).await),
+                Step::Delete => ("DeleteFailed", edgex.delete(kind, &name).await),
+            };
+            if let Err(error) = written {
+                break Some(Problem {
+                    reason,
+                    message: describe(&error),
+                });
+            }
+            *remote = self.read_remote(kind, &name).await;
+        };
+        let mut report = None;
+        if let Remote::Found(theirs) = &*remote
+            && (problem.is_none() || (is_due && owner == Some(meta::name(&object))))
+            && (is_due || properties::is_affected(&object))
+        {
+            report = Some(self.sync_properties(&object, theirs, problem.as_ref()).await);
+        }
+        let findings = Findings {
+            remote,
+            problem: problem.as_ref(),
+            properties: report.as_ref(),
+        };
+        self.write_status(kind, &object, &findings).await?;
+        Ok(self.next(kind, &object, &findings))
+    }
+
+    /// When to reconcile again, if nothing changes.
+    fn next(&self, kind: Kind, object: &Value, findings: &Findings<'_>) -> Outcome {
+        let of_properties = findings.properties.and_then(|it| it.problem.as_ref());
+        match (
+            findings.problem.map(|it| it.reason),
+            of_properties.map(|it| it.reason),
+        ) {
+            // The first list that succeeds queues everything.
+            (Some(UNAVAILABLE), _) if self.listed(kind).has_failed => Outcome::Done,
+            (Some(status::DUPLICATE), _) => Outcome::Done,
+            (Some(_), _) => Outcome::Retry,
+            (None, Some(READ_FAILED | WRITE_FAILED | UNAVAILABLE)) if properties::has_listed(object) => {
+                Outcome::After(self.dock.config.period)
+            }
+            (None, _) => Outcome::Done,
+        }
+    }
+
+    async fn patch(
+        &self,
+        kind: Kind,
+        object: &Value,
+        subresource: Option<&str>,
+        mut patch: Value,
+    ) -> Result<Value, kubeio::Error> {
+        patch["metadata"]["uid"] = json!(meta::uid(object));
+        // Nobody else writes the status, so that patch cannot lose anybody's change.
+        if subresource.is_none() {
+            patch["metadata"]["resourceVersion"] = json!(meta::resource_version(object));
+        }
+        let (client, resource, namespace) = (
+            self.context.client(),
+            kind.resource(),
+            Some(meta::namespace(object)),
+        );
+        let patched = client
+            .patch(
+                &resource,
+                namespace,
+                meta::name(object),
+                subresource,
+                Patch::Merge,
+                &patch,
+            )
+            .await?;
+        self.objects(kind).put(patched.clone());
+        Ok(patched)
+    }
+
+    async fn patch_finalizers(&self, kind: Kind, object: &Value) -> Result<Value, kubeio::Error> {
+        let finalizers = Vec::from_iter(meta::finalizers(object));
+        self.patch(
+            kind,
+            object,
+            None,
+            json!({"metadata": {"finalizers": finalizers}}),
+        )
+        .await
+    }
+
+    async fn patch_spec(&self, kind: Kind, object: &Value, patch: Value) -> Result<Value, kubeio::Error> {
+        let fields = Vec::from_iter(
+            patch
+                .as_object()
+                .into_iter()
+                .flatten()
+                .map(|(field, _)| field.as_str()),
+        )
+        .join(", ");
+        let patched = self.patch(kind, object, None, json!({"spec": patch})).await?;
+        if status::is_edited(object) || !status::is_synced(object) {
+            let note = format!(
+                "EdgeX's values have replaced {fields}; set spec.managed to true to change them in EdgeX"
+            );
+            self.context
+                .record(object, EventKind::Warning, "SpecOverwritten", &note);
+        }
+        Ok(patched)
+    }
+
+    /// Removes the finalizer first, so that the deletion cannot reach an object that EdgeX has created since.
+    async fn release(&self, kind: Kind, mut object: Value) -> Result<(), kubeio::Error> {
+        lock(&self.unsaved).remove(meta::uid(&object));
+        if meta::remove_finalizer(&mut object, kind.finalizer()) {
+            object = self.patch_finalizers(kind, &object).await?;
+        }
+        if meta::is_deleting(&object) {
+            return Ok(());
+        }
+        let options = DeleteOptions {
+            uid: Some(meta::uid(&object).to_owned()),
+            resource_version: Some(meta::resource_version(&object).to_owned()),
+            ..DeleteOptions::background()
+        };
+        let (client, resource) = (self.context.client(), kind.resource());
+        client
+            .delete(
+                &resource,
+                Some(meta::namespace(&object)),
+                meta::name(&object),
+                &options,
+            )
+            .await
+    }
+
+    async fn write_status(
+        &self,
+        kind: Kind,
+        object: &Value,
+        findings: &Findings<'_>,
+    ) -> Result<(), kubeio::Error> {
+        if let Some(patch) = status::patch(kind, object, findings, self.context.env().now()) {
+            self.patch(kind, object, Some("status"), json!({"status": patch}))
+                .await?;
+        }
+        if findings.properties.is_some() {
+            lock(&self.unsaved).remove(meta::uid(object));
+        }
+        Ok(())
+    }
+
+    /// Reads and writes a device's properties, one at a time.
+    async fn sync_properties(&self, object: &Value, remote: &Value, problem: Option<&Problem>) -> Report {
+        let (uid, device) = (meta::uid(object), names::edgex_name(object));
+        let mut report = Report::new(object);
+        if let Some(unsaved) = lock(&self.unsaved).get(uid) {
+            report.values.clone_from(unsaved);
+        }
+        // A spec that locks the device counts even if EdgeX has not taken it.
+        report.problem =
+            properties::blocked(remote).or_else(|| problem.and(properties::blocked(&object["spec"])));
+        if report.problem.is_some() {
+            return report;
+        }
+        let commands = match self.dock.edgex.commands(device).await {
+            Ok(commands) => commands,
+            Err(error) => {
+                report.problem = Some(Problem {
+                    reason: UNAVAILABLE,
+                    message: describe(&error),
+                });
+                return report;
+            }
+        };
+        let selected = properties::select(
+            object,
+            list(&commands["coreCommands"]),
+            self.dock.config.properties,
+        );
+        report.keep_only(&selected);
+        let mut has_written = false;
+        for property in &selected {
+            if let Err((reason, error)) = self
+                .sync_property(device, property, &mut report, &mut has_written)
+                .await
+            {
+                report.fail(property, reason, &describe(&error));
+                // The other properties would each wait as long.
+                if matches!(
+                    error,
+                    edgex::Error::Transport {
+                        source: kubeio::Error::Timeout { .. },
+                        ..
+                    }
+                ) {
+                    break;
+                }
+            }
+        }
+        let mut unsaved = lock(&self.unsaved);
+        if has_written || unsaved.contains_key(uid) {
+            unsaved.insert(uid.to_owned(), report.values.clone());
+        }
+        report
+    }
+
+    async fn sync_property(
+        &self,
+        device: &str,
+        property: &Property<'_>,
+        report: &mut Report,
+        has_written: &mut bool,
+    ) -> Result<(), (&'static str, edgex::Error)> {
+        let edgex = &self.dock.edgex;
+        let read = || async {
+            if !property.is_readable() {
+                return Ok(None);
+            }
+            let event = edgex
+                .read(device, property.name)
+                .await
+                .map_err(|error| (READ_FAILED, error))?;
+            let empty = || edgex::Error::Unexpected {
+                status: 200,
+                body: "an event without its reading".to_owned(),
+            };
+            property
+                .value(&event)
+                .map(Some)
+                .ok_or_else(|| (READ_FAILED, empty()))
+        };
+        let actual = read().await?;
+        if let Some(write) = report.observe(property, actual.as_deref()) {
+            edgex
+                .set(device, write.command, &write.body)
+                .await
+                .map_err(|error| (WRITE_FAILED, error))?;
+            report.wrote(property);
+            *has_written = true;
+            report.observe(property, read().await?.as_deref());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,147 @@
+//! The simulator's core-command, and the devices behind it.
+
+use bytes::Bytes;
+use http::{Method, Request};
+use machinery::json::list;
+use serde_json::{Value, json};
+use twin::Kind;
+use twin::value::{as_text, boolean};
+
+use super::{Answer, Refusal, State, success, text};
+
+/// A resource or a command of a profile.
+struct Command<'a> {
+    name: &'a str,
+    access: &'a str,
+    resources: Vec<&'a Value>,
+}
+
+pub(super) fn route(state: &mut State, segments: &[&str], request: &Request<Bytes>) -> Option<Answer> {
+    match (request.method().as_str(), segments) {
+        ("GET", ["device", "name", device]) => Some(state.describe(device)),
+        ("GET" | "PUT", ["device", "name", device, command]) => Some(state.issue(device, command, request)),
+        _ => None,
+    }
+}
+
+fn commands(profile: &Value) -> Vec<Command<'_>> {
+    let resources = list(&profile["deviceResources"]);
+    let is_visible = |it: &&Value| it["isHidden"] != true;
+    let own = resources.iter().filter(is_visible).map(|it| Command {
+        name: text(&it["name"]),
+        access: text(&it["properties"]["readWrite"]),
+        resources: vec![it],
+    });
+    let resource = |operation: &Value| {
+        resources
+            .iter()
+            .find(|it| it["name"] == operation["deviceResource"])
+    };
+    let combined = list(&profile["deviceCommands"])
+        .iter()
+        .filter(is_visible)
+        .map(|it| Command {
+            name: text(&it["name"]),
+            access: text(&it["readWrite"]),
+            resources: list(&it["resourceOperations"])
+                .iter()
+                .filter_map(resource)
+                .collect(),
+        });
+    combined.chain(own).collect()
+}
+
+fn value_type(resource: &Value) -> &str {
+    text(&resource["properties"]["valueType"])
+}
+
+/// A value as a reading shows it; `None` if it is not of the type.
+fn reading(value_type: &str, value: &str) -> Option<String> {
+    // Go's `%e`, with a sign and two digits in the exponent.
+    let scientific = |number: f64| {
+        let text = format!("{number:.6e}");
+        let (mantissa, exponent) = text.split_once('e')?;
+        Some(format!("{mantissa}e{:+03}", exponent.parse::<i32>().ok()?))
+    };
+    let bits = |prefix| {
+        value_type
+            .strip_prefix(prefix)?
+            .parse::<u32>()
+            .ok()
+            .filter(|it| (8..=64).contains(it))
+    };
+    let within = |range: std::ops::Range<i128>| {
+        value
+            .parse()
+            .ok()
+            .filter(|it| range.contains(it))
+            .map(|it| it.to_string())
+    };
+    match (value_type, bits("Int"), bits("Uint")) {
+        ("Bool", ..) => boolean(value).map(|it| it.to_string()),
+        ("Float32", ..) => scientific(value.parse::<f32>().ok()?.into()),
+        ("Float64", ..) => scientific(value.parse().ok()?),
+        (_, Some(bits), _) => within(-(1 << (bits - 1))..1 << (bits - 1)),
+        (_, _, Some(bits)) => within(0..1 << bits),
+        _ => Some(value.to_owned()),
+    }
+}
+
+impl State {
+    fn with_profile(&self, device: &str) -> Result<(Value, Value), Refusal> {
+        let device = self.get(Kind::Device, device)?;
+        let profile = self.get(Kind::Profile, text(&device["profileName"]))?;
+        Ok((device, profile))
+    }
+
+    fn describe(&self, device: &str) -> Answer {
+        let (_, profile) = self.with_profile(device)?;
+        let all = commands(&profile).into_iter().map(|command| {
+            let parameters = command.resources.iter().map(|it| json!({"resourceName": it["name"], "valueType": value_type(it)}));
+            json!({
+                "name": command.name, "get": command.access.contains('R'), "set": command.access.contains('W'),
+                "url": "http://edgex-core-command:59882", "path": format!("/api/v3/device/name/{device}/{}", command.name),
+                "parameters": parameters.collect::<Value>(),
+            })
+        });
+        let described = json!({"deviceName": device, "profileName": profile["name"], "coreCommands": all.collect::<Value>()});
+        Ok(success(json!({"deviceCoreCommand": described})))
+    }
+
+    fn issue(&mut self, name: &str, command: &str, request: &Request<Bytes>) -> Answer {
+        let (device, profile) = self.with_profile(name)?;
+        let found = commands(&profile).into_iter().find(|it| it.name == command);
+        let Command {
+            access, resources, ..
+        } = found.ok_or_else(|| (404, format!("command {command:?} does not exist")))?;
+        if device["adminState"] == "LOCKED" || device["operatingState"] == "DOWN" {
+            return Err((423, format!("device {name:?} is locked or down")));
+        }
+        let is_read = request.method() == Method::GET;
+        if !access.contains(if is_read { 'R' } else { 'W' }) {
+            return Err((405, format!("command {command:?} has the access {access}")));
+        }
+        if is_read {
+            let readings = resources.iter().map(|resource| {
+                let written = self.values.get(name).and_then(|it| it.get(text(&resource["name"])));
+                let mut initial = [text(&resource["properties"]["defaultValue"]), "0"].into_iter();
+                let value = written.cloned().or_else(|| initial.find_map(|it| reading(value_type(resource), it)));
+                json!({"deviceName": name, "resourceName": resource["name"], "valueType": value_type(resource), "value": value})
+            });
+            let event =
+                json!({"deviceName": name, "sourceName": command, "readings": readings.collect::<Value>()});
+            return Ok(success(json!({"event": event})));
+        }
+        let given: Value =
+            serde_json::from_slice(request.body()).map_err(|error| (400, error.to_string()))?;
+        let values = resources.iter().map(|resource| {
+            let (name, kind) = (text(&resource["name"]), value_type(resource));
+            let value = as_text(given.get(name).unwrap_or(&resource["properties"]["defaultValue"]));
+            let parsed = reading(kind, &value).ok_or_else(|| (500, format!("{value:?} is no {kind}")))?;
+            Ok((name.to_owned(), parsed))
+        });
+        let values: Vec<_> = values.collect::<Result<_, Refusal>>()?;
+        self.values.entry(name.to_owned()).or_default().extend(values);
+        Ok(success(json!({})))
+    }
+}

@@ -1,0 +1,185 @@
+//! The simulator's core-metadata.
+
+use bytes::Bytes;
+use http::Request;
+use machinery::json::list;
+use serde_json::value::to_raw_value;
+use serde_json::{Value, json};
+use twin::Kind;
+
+use super::{Answer, Refusal, State, envelope, failure, success, text};
+
+/// EdgeX's `MaxResultCount`.
+const MAX_PAGE: usize = 1024;
+const DEFAULT_PAGE: i64 = 20;
+
+pub(super) fn route(state: &mut State, segments: &[&str], request: &Request<Bytes>) -> Option<Answer> {
+    let (kind, rest) = segments.split_first()?;
+    let kind = Kind::from_path(kind)?;
+    let update = if kind == Kind::Profile { "PUT" } else { "PATCH" };
+    Some(match (request.method().as_str(), rest) {
+        ("GET", ["all"]) => state.page(kind, request.uri().query().unwrap_or_default()),
+        ("GET", ["name", name]) => state.get(kind, name).map(|it| success(json!({kind.field(): it}))),
+        ("DELETE", ["name", name]) => state.delete(kind, name),
+        (method, []) if method == "POST" || method == update => state.batch(kind, method, request.body()),
+        _ => return None,
+    })
+}
+
+/// The first field that EdgeX's validation refuses. A patch is checked in the fields that it has.
+fn invalid_field(kind: Kind, object: &Value, is_patch: bool) -> Option<&'static str> {
+    let is_named = |it: &Value| !text(it).trim().is_empty();
+    let has_access = |it: &Value| ["R", "W", "RW", "WR"].contains(&text(&it["readWrite"]));
+    let is_valid = |field: &str, value: &Value| match field {
+        "adminState" => ["LOCKED", "UNLOCKED"].contains(&text(value)),
+        "operatingState" => ["UP", "DOWN", "UNKNOWN"].contains(&text(value)),
+        "protocols" => value.as_object().is_some_and(|it| !it.is_empty()),
+        "baseAddress" => text(value).contains(':'),
+        "deviceResources" => list(value).iter().all(|it| {
+            is_named(&it["name"]) && is_named(&it["properties"]["valueType"]) && has_access(&it["properties"])
+        }),
+        "deviceCommands" => list(value).iter().all(|it| {
+            let operations = list(&it["resourceOperations"]);
+            let exists = |it: &Value| {
+                list(&object["deviceResources"])
+                    .iter()
+                    .any(|resource| resource["name"] == it["deviceResource"])
+            };
+            is_named(&it["name"]) && has_access(it) && !operations.is_empty() && operations.iter().all(exists)
+        }),
+        _ => is_named(value),
+    };
+    let fields: &[&'static str] = match kind {
+        Kind::Profile => &["name", "deviceResources", "deviceCommands"],
+        Kind::Service => &["name", "baseAddress", "adminState"],
+        Kind::Device => &[
+            "name",
+            "serviceName",
+            "profileName",
+            "adminState",
+            "operatingState",
+            "protocols",
+        ],
+    };
+    let mut checked = fields
+        .iter()
+        .copied()
+        .filter(|field| !is_patch || *field == "name" || !object[field].is_null());
+    checked.find(|field| !is_valid(field, &object[field]))
+}
+
+impl State {
+    fn page(&self, kind: Kind, query: &str) -> Answer {
+        let number = |name: &str, default: i64| {
+            let given = query
+                .split('&')
+                .find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
+            given.map_or(Some(default), |it| it.parse().ok())
+        };
+        let limit = number("limit", DEFAULT_PAGE).and_then(|it| {
+            if it == -1 {
+                Some(MAX_PAGE)
+            } else {
+                it.try_into().ok()
+            }
+        });
+        let offset = number("offset", 0).and_then(|it| usize::try_from(it).ok());
+        let (Some(limit @ ..=MAX_PAGE), Some(offset)) = (limit, offset) else {
+            return Err((
+                400,
+                format!("offset must be 0 or more, and limit from -1 to {MAX_PAGE}"),
+            ));
+        };
+        let all = &self.objects[kind as usize];
+        if offset > all.len() {
+            return Err((416, format!("offset {offset} is past the end")));
+        }
+        let items = Vec::from_iter(all.values().skip(offset).take(limit).map(|it| it.get())).join(",");
+        let (total, field) = (all.len(), kind.field());
+        Ok((
+            200,
+            format!(r#"{{"apiVersion":"v3","statusCode":200,"totalCount":{total},"{field}s":[{items}]}}"#),
+        ))
+    }
+
+    fn batch(&mut self, kind: Kind, method: &str, body: &[u8]) -> Answer {
+        let items: Vec<Value> = serde_json::from_slice(body).map_err(|error| (400, error.to_string()))?;
+        // One invalid item fails them all.
+        if let Some(field) = items
+            .iter()
+            .find_map(|it| invalid_field(kind, &it[kind.field()], method == "PATCH"))
+        {
+            return Err((400, format!("the field {field} is not valid")));
+        }
+        let results = items.iter().map(|item| {
+            let object = item[kind.field()].clone();
+            let result = if method == "POST" {
+                self.create(kind, object)
+            } else {
+                self.update(kind, object)
+            };
+            result.unwrap_or_else(failure)
+        });
+        Ok((207, results.collect::<Value>().to_string()))
+    }
+
+    pub(super) fn create(&mut self, kind: Kind, mut object: Value) -> Result<Value, Refusal> {
+        if self.objects[kind as usize].contains_key(text(&object["name"])) {
+            return Err((409, format!("{} {} already exists", kind.path(), object["name"])));
+        }
+        let id = format!("00000000-0000-4000-8000-{:012x}", self.clock);
+        object["id"] = json!(id);
+        self.store(kind, object)?;
+        Ok(envelope(201, json!({"id": id})))
+    }
+
+    fn update(&mut self, kind: Kind, given: Value) -> Result<Value, Refusal> {
+        let mut object = self.get(kind, text(&given["name"]))?;
+        if given.get("id").is_some_and(|id| *id != object["id"]) {
+            return Err((400, "the id is that of another name".to_owned()));
+        }
+        if kind == Kind::Profile {
+            object = json!({"id": object["id"]});
+        }
+        for (field, value) in given
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(_, value)| !value.is_null())
+        {
+            object[field] = value.clone();
+        }
+        self.store(kind, object)?;
+        Ok(envelope(200, json!({})))
+    }
+
+    fn store(&mut self, kind: Kind, mut object: Value) -> Result<(), Refusal> {
+        if kind == Kind::Device {
+            self.get(Kind::Service, text(&object["serviceName"]))
+                .map_err(|(_, message)| (400, message))?;
+            self.get(Kind::Profile, text(&object["profileName"]))?;
+        }
+        self.clock += 1;
+        object["modified"] = json!(self.clock);
+        let raw = to_raw_value(&object).map_err(|error| (500, error.to_string()))?;
+        self.objects[kind as usize].insert(text(&object["name"]).to_owned(), raw);
+        Ok(())
+    }
+
+    fn delete(&mut self, kind: Kind, name: &str) -> Answer {
+        self.get(kind, name)?;
+        if kind == Kind::Device {
+            self.values.remove(name);
+        } else {
+            let (field, mut devices) = (
+                format!("{}Name", kind.field()),
+                self.objects[Kind::Device as usize].keys(),
+            );
+            if devices.any(|device| self.get(Kind::Device, device).is_ok_and(|it| it[&field] == name)) {
+                return Err((409, format!("{} {name:?} is in use by a device", kind.path())));
+            }
+        }
+        self.objects[kind as usize].remove(name);
+        Ok(success(json!({})))
+    }
+}

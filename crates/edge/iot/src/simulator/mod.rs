@@ -1,0 +1,131 @@
+//! An EdgeX in memory, for trials, tests and benchmarks: the part of core-metadata's and core-command's API that the
+//! dock uses, with EdgeX 3.1's status codes. Every device is a set of values that keep what is written to them.
+
+mod command;
+mod metadata;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use http::{Request, Response, StatusCode};
+use percent_encoding::percent_decode_str;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+use twin::Kind;
+
+use crate::dock::lock;
+use crate::http::respond;
+
+/// The largest request body that it takes, in bytes.
+pub const BODY_LIMIT: usize = 4 << 20;
+
+/// A simulated EdgeX. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct Simulator(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// By kind and name.
+    objects: [BTreeMap<String, Box<RawValue>>; 3],
+    /// By device and resource.
+    values: BTreeMap<String, BTreeMap<String, String>>,
+    /// Counts writes, for ids and `modified`.
+    clock: u64,
+}
+
+/// A status code and a message.
+type Refusal = (u16, String);
+
+impl Simulator {
+    /// One with the service `device-virtual`, a profile `Thermostat`, and devices from `Thermostat-1` on.
+    pub fn with_thermostats(count: usize) -> Self {
+        let resource = |name: &str, kind: &str, access: &str, default: &str| json!({"name": name, "properties": {"valueType": kind, "readWrite": access, "defaultValue": default}});
+        let profile = json!({"name": "Thermostat", "manufacturer": "Example", "model": "T1", "deviceResources": [
+            resource("Temperature", "Float32", "R", "19.5"),
+            resource("Setpoint", "Float32", "RW", "20"),
+            resource("FanSpeed", "Uint8", "RW", "1"),
+        ]});
+        let service = json!({"name": "device-virtual", "baseAddress": "http://edgex-device-virtual:59900", "adminState": "UNLOCKED"});
+        let devices = (1..=count).map(|number| {
+            json!({
+                "name": format!("Thermostat-{number}"), "description": "A simulated thermostat", "labels": ["simulated"],
+                "serviceName": "device-virtual", "profileName": "Thermostat", "adminState": "UNLOCKED",
+                "operatingState": "UP", "protocols": {"other": {"Address": format!("thermostat-{number}"), "Port": 300}},
+            })
+        });
+        let mut state = State::default();
+        let all = [(Kind::Profile, profile), (Kind::Service, service)].into_iter();
+        for (kind, object) in all.chain(devices.map(|device| (Kind::Device, device))) {
+            state
+                .create(kind, object)
+                .expect("their names differ, and what they refer to exists");
+        }
+        Self(Arc::new(Mutex::new(state)))
+    }
+
+    /// Answers a request to core-metadata.
+    pub fn metadata(&self, request: &Request<Bytes>) -> Response<Bytes> {
+        self.answer(request, metadata::route)
+    }
+
+    /// Answers a request to core-command.
+    pub fn command(&self, request: &Request<Bytes>) -> Response<Bytes> {
+        self.answer(request, command::route)
+    }
+
+    fn answer(&self, request: &Request<Bytes>, route: Route) -> Response<Bytes> {
+        let path = request.uri().path().strip_prefix("/api/v3/").unwrap_or_default();
+        let decoded = Vec::from_iter(
+            path.split('/')
+                .map(|it| percent_decode_str(it).decode_utf8_lossy()),
+        );
+        let segments = Vec::from_iter(decoded.iter().map(|it| &**it));
+        let answer = match segments.as_slice() {
+            ["ping"] => Some(Ok(success(json!({"serviceName": "simulator"})))),
+            segments => route(&mut lock(&self.0), segments, request),
+        };
+        let (code, body) = match answer {
+            Some(Ok(answer)) => answer,
+            Some(Err(refusal)) => (refusal.0, failure(refusal).to_string()),
+            None => (404, json!({"message": "Not Found"}).to_string()),
+        };
+        respond(
+            StatusCode::from_u16(code).unwrap_or_default(),
+            "application/json",
+            body,
+        )
+    }
+}
+
+/// A status code and a body.
+type Answer = Result<(u16, String), Refusal>;
+/// `None` for an unknown path.
+type Route = fn(&mut State, &[&str], &Request<Bytes>) -> Option<Answer>;
+
+fn envelope(code: u16, mut fields: Value) -> Value {
+    fields["apiVersion"] = json!("v3");
+    fields["statusCode"] = json!(code);
+    fields
+}
+
+fn success(fields: Value) -> (u16, String) {
+    (200, envelope(200, fields).to_string())
+}
+
+fn failure((code, message): Refusal) -> Value {
+    envelope(code, json!({"message": message}))
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+impl State {
+    fn get(&self, kind: Kind, name: &str) -> Result<Value, Refusal> {
+        let found = self.objects[kind as usize]
+            .get(name)
+            .and_then(|it| serde_json::from_str(it.get()).ok());
+        found.ok_or_else(|| (404, format!("{} {name:?} does not exist", kind.path())))
+    }
+}

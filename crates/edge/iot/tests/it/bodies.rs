@@ -1,0 +1,126 @@
+//! The bodies that the dock sends, decoded and validated by EdgeX's own Go types (`tests/validator`).
+
+use std::collections::BTreeSet;
+use std::io::{Seek as _, Write as _};
+use std::process::Command;
+
+use serde_json::{Value, json};
+use twin::Kind::{self, Device, Profile, Service};
+
+use crate::world::{Site, World, device_spec, profile_spec};
+
+/// The verdicts of EdgeX 3.1 and 4.0 on each request; `None` without Go.
+fn validate(requests: &[Value]) -> Option<Vec<Value>> {
+    let mut input = tempfile::tempfile().unwrap();
+    requests
+        .iter()
+        .for_each(|request| writeln!(input, "{request}").unwrap());
+    input.rewind().unwrap();
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/validator");
+    let output = Command::new("go")
+        .args(["run", "."])
+        .current_dir(folder)
+        .stdin(input)
+        .output()
+        .ok()?;
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Some(
+        serde_json::Deserializer::from_slice(&output.stdout)
+            .into_iter()
+            .map(Result::unwrap)
+            .collect(),
+    )
+}
+
+#[tokio::test(start_paused = true)]
+#[expect(clippy::print_stderr, reason = "a test that is skipped says so")]
+async fn edgex_takes_every_body_and_loses_no_field() {
+    let world = World::start(Site::simulated(0)).await;
+    let _dock = world.dock();
+    let mut profile = profile_spec();
+    profile["deviceResources"][0] = json!({
+        "name": "Float32", "description": "d", "isHidden": true, "tag": "t", "attributes": {"register": "4"},
+        "properties": {
+            "valueType": "float32", "readWrite": "RW", "units": "C", "minimum": "-1.50", "maximum": "1e30", "defaultValue": "1",
+            "mask": "18446744073709551615", "shift": "-2", "scale": "0.1", "offset": "3", "base": "0", "assertion": "a", "mediaType": "m",
+        },
+    });
+    profile["deviceCommands"][0]["resourceOperations"][0]["mappings"] = json!({"1": "on"});
+    let events = json!([{"sourceName": "Int16", "interval": "30s"}]);
+    for (kind, name, spec, edit) in [
+        (
+            Profile,
+            "T-Profile",
+            profile,
+            json!({"manufacturer": "m", "model": "m"}),
+        ),
+        (
+            Service,
+            "T-Rest",
+            json!({"baseAddress": "http://a:1"}),
+            json!({"baseAddress": "http://b:1", "adminState": "LOCKED"}),
+        ),
+        (
+            Device,
+            "T-Device",
+            device_spec(),
+            json!({"location": "roof", "autoEvents": events, "operatingState": "DOWN", "serviceName": "T-Rest", "protocols": {"b": {"c": "d"}}}),
+        ),
+    ] {
+        world.create(kind, name, spec, json!({"managed": true})).await;
+        for edit in [
+            json!({}),
+            edit,
+            json!({"description": "d", "labels": ["a"]}),
+            json!({"description": null, "labels": null, "location": null}),
+        ] {
+            world.edit(kind, &name.to_lowercase(), edit).await;
+            world.synced(kind, &name.to_lowercase()).await;
+        }
+    }
+    let writes = world
+        .site
+        .take_calls()
+        .into_iter()
+        .filter(|it| !it.body.is_null());
+    let mut requests =
+        Vec::from_iter(writes.map(|it| json!({"route": it.line.replace("metadata ", ""), "body": it.body})));
+    assert_eq!(
+        BTreeSet::from_iter(requests.iter().map(|it| it["route"].as_str())).len(),
+        6
+    );
+    requests.push(json!({"route": "PATCH device", "body": [{"apiVersion": "v3", "device": {"name": "a", "adminState": ""}}]}));
+    let Some(mut verdicts) = validate(&requests) else {
+        assert!(std::env::var_os("CI").is_none(), "go is missing");
+        return eprintln!("SKIPPED: edgex_takes_every_body_and_loses_no_field: go is missing");
+    };
+    assert_eq!(verdicts.len(), requests.len());
+    assert!(
+        verdicts
+            .pop()
+            .unwrap()
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|it| it["error"].is_string()),
+        "the validator refuses"
+    );
+    for (request, verdicts) in requests.iter().zip(&verdicts) {
+        let kind = Kind::from_path(request["route"].as_str().unwrap().split_once(' ').unwrap().1).unwrap();
+        for verdict in verdicts.as_array().unwrap() {
+            assert!(verdict["error"].is_null(), "{request}: {verdict}");
+            let (sent, decoded) = (
+                &request["body"][0][kind.field()],
+                &verdict["decoded"][0][kind.field()],
+            );
+            assert_eq!(
+                twin::convert::to_spec(kind, decoded),
+                twin::convert::to_spec(kind, sent)
+            );
+        }
+    }
+}

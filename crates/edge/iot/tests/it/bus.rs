@@ -1,0 +1,143 @@
+//! System events through a real Mosquitto.
+
+use std::net::{TcpListener, TcpStream};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use base64::Engine as _;
+use iot::{Bus, Config};
+use rumqttc::{AsyncClient, Broker, Event, MqttOptions, Packet, PublishOptions, QoS};
+use serde_json::{Value, json};
+use twin::Kind::Device;
+
+use crate::world::{Site, World, config};
+
+struct Mosquitto(Child);
+
+impl Drop for Mosquitto {
+    fn drop(&mut self) {
+        self.0.kill().and_then(|()| self.0.wait()).ok();
+    }
+}
+
+/// With only a port, it listens on loopback and asks for no login. Debian puts it outside a user's `PATH`.
+fn mosquitto(port: u16) -> Option<Mosquitto> {
+    ["mosquitto", "/usr/sbin/mosquitto"]
+        .into_iter()
+        .find_map(|program| {
+            Command::new(program)
+                .args(["-p", &port.to_string()])
+                .stderr(Stdio::null())
+                .spawn()
+                .ok()
+                .map(Mosquitto)
+        })
+}
+
+async fn publish(port: u16, action: &str, payload: Value) {
+    let (client, mut connection) =
+        AsyncClient::builder(MqttOptions::new("test", Broker::tcp("127.0.0.1", port)))
+            .capacity(1)
+            .build();
+    let topic = format!("edgex/system-events/core-metadata/device/{action}/device-virtual/T-Profile");
+    let envelope =
+        json!({"apiVersion": "v3", "contentType": "application/json", "payload": payload}).to_string();
+    client
+        .publish(
+            topic,
+            envelope.into_bytes(),
+            PublishOptions::new(QoS::AtLeastOnce),
+        )
+        .await
+        .unwrap();
+    while !matches!(
+        connection.poll().await.unwrap(),
+        Event::Incoming(Packet::PubAck(_))
+    ) {}
+}
+
+fn event(action: &str, name: &str) -> Value {
+    json!({"apiVersion": "v3", "type": "device", "action": action, "source": "core-metadata", "details": {"name": name}})
+}
+
+#[tokio::test]
+#[expect(clippy::print_stderr, reason = "a test that is skipped says so")]
+async fn events_arrive_between_rounds_and_polling_takes_over_without_them() {
+    let port = TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port();
+    let Some(broker) = mosquitto(port) else {
+        assert!(std::env::var_os("CI").is_none(), "mosquitto is missing");
+        return eprintln!("SKIPPED: events_arrive_between_rounds: mosquitto is missing");
+    };
+    let world = World::start(Site::simulated(0)).await;
+    world
+        .until(async || TcpStream::connect(("127.0.0.1", port)).is_ok(), |it| *it)
+        .await;
+    world.site.add_device("T-Old").await;
+    let bus = Some(Bus {
+        host: "127.0.0.1".to_owned(),
+        port,
+        ca: None,
+        login: None,
+        base_topic: "edgex".to_owned(),
+    });
+
+    // No second round comes within the test.
+    let dock = world.dock_with(
+        Config {
+            period: Duration::from_hours(1),
+            bus: bus.clone(),
+            ..config("hz")
+        },
+        &world.site,
+    );
+    world.imported().await;
+    world.site.add_device("T-New").await;
+    let as_in_edgex_3 =
+        json!(base64::engine::general_purpose::STANDARD.encode(event("add", "T-New").to_string()));
+    let added = async || {
+        // The dock may not have subscribed yet.
+        publish(port, "add", as_in_edgex_3.clone()).await;
+        world.get(Device, "hz-t-new").await
+    };
+    world.until(added, |it| it["status"]["synced"] == true).await;
+    world.site.edgex.delete(Device, "T-Old").await.unwrap();
+    for payload in [
+        json!("not an event"),
+        event("delete", "T-New"),
+        event("delete", "T-Old"),
+    ] {
+        publish(port, "delete", payload).await;
+    }
+    world.object(Device, "hz-t-old", Value::is_null).await;
+    world.synced(Device, "hz-t-new").await;
+    drop(dock);
+
+    let period = Duration::from_millis(100);
+    let _dock = world.dock_with(
+        Config {
+            period,
+            bus,
+            ..config("hz")
+        },
+        &world.site,
+    );
+    let calls = async || Vec::from_iter(world.site.take_calls().into_iter().map(|it| it.line));
+    world
+        .until(calls, |lines| lines.iter().any(|it| it == "metadata GET ping"))
+        .await;
+    drop(broker);
+    let lists_every_round = async || {
+        world.site.take_calls();
+        tokio::time::sleep(period * 4).await;
+        let lines = calls().await;
+        lines.iter().filter(|it| it.contains("device/all")).count() >= 2
+            && lines.iter().all(|it| it != "metadata GET ping")
+    };
+    world.until(lists_every_round, |it| *it).await;
+    world.site.add_device("T-Later").await;
+    world.synced(Device, "hz-t-later").await;
+}

@@ -1,0 +1,302 @@
+//! What EdgeX, its gateway and users get wrong.
+
+use std::sync::Arc;
+
+use edge_api::builtin::{NODES, PODS};
+use edge_api::device::NAME_LABEL;
+use edge_api::keys::NODE_POOL_LABEL;
+use iot::edgex::EdgeX;
+use iot::{DiscoveryError, discover_pool};
+use machinery::meta;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use twin::Kind::{Device, Service};
+
+use crate::world::{Fault, NAMESPACE, PERIOD, Site, TIMEOUT, World, condition, config, device_spec};
+
+const NOT_FOUND: &str = r#"{"apiVersion":"v3","statusCode":404,"message":"no such thing"}"#;
+
+fn answer(code: u16, body: &str) -> Option<Fault> {
+    Some(Fault::Answer(code, body.to_owned()))
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_bad_list_deletes_an_object_even_if_its_name_is_not_found() {
+    let world = World::start(Site::simulated(3)).await;
+    let _dock = world.dock();
+    world.imported().await;
+    let uids = async || Vec::from_iter(world.list(Device).await.iter().map(|it| meta::uid(it).to_owned()));
+    let before = uids().await;
+    let oversized = format!(r#"{{"totalCount":0,"devices":[]{}}}"#, " ".repeat(64 << 20));
+    for (code, body) in [
+        (
+            503,
+            r#"{"apiVersion":"v3","statusCode":503,"totalCount":0,"devices":[]}"#,
+        ),
+        (404, NOT_FOUND),
+        (200, "<html>sign in</html>"),
+        (200, "{}"),
+        (200, ""),
+        (200, r#"{"totalCount":3,"devices":[]}"#),
+        (200, r#"{"totalCount":3,"devices":[{"name":"Thermostat-1"}]}"#),
+        (200, r#"{"totalCount":1,"devices":[{"name":7}]}"#),
+        (200, r#"{"totalCount":0,"devices":["#),
+        (200, &oversized),
+        (0, "it never answers"),
+    ] {
+        let body: Arc<str> = body.into();
+        world.site.fail(move |line| match line {
+            _ if line.contains("GET device/name/") => answer(404, NOT_FOUND),
+            _ if line.contains("GET device/all") && code == 0 => Some(Fault::Hang),
+            _ if line.contains("GET device/all") => answer(code, &body),
+            _ => None,
+        });
+        world
+            .edit(
+                Device,
+                "hz-thermostat-2",
+                json!({"description": format!("{code}")}),
+            )
+            .await;
+        sleep(if code == 0 { TIMEOUT * 2 } else { PERIOD * 2 }).await;
+        assert_eq!(uids().await, before, "{code}");
+        world.site.heal();
+        sleep(TIMEOUT * 2).await;
+        world.imported().await;
+    }
+    assert_eq!(world.site.take_writes(), Vec::<String>::new());
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_404_of_edgex_itself_confirms_an_empty_list() {
+    let world = World::start(Site::simulated(1)).await;
+    let _dock = world.dock();
+    world.imported().await;
+    let oversized = format!("{NOT_FOUND}{}", " ".repeat(4 << 20));
+    for (code, body) in [
+        (404, "<html>nginx</html>"),
+        (404, r#"{"message":"Not Found"}"#),
+        (200, "{}"),
+        (404, &oversized),
+    ] {
+        let body: Arc<str> = body.into();
+        world.site.fail(move |line| match line {
+            _ if line.contains("GET device/all") => answer(200, r#"{"totalCount":0,"devices":[]}"#),
+            _ if line.contains("GET device/name/") => answer(code, &body),
+            _ => None,
+        });
+        world
+            .reason(Device, "hz-thermostat-1", "Synced", "EdgeXUnavailable")
+            .await;
+        world.site.heal();
+        assert_eq!(
+            meta::generation(&world.synced(Device, "hz-thermostat-1").await),
+            1
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn imports_more_devices_than_a_page_holds() {
+    let world = World::start(Site::simulated(1030)).await;
+    let _dock = world.dock();
+    sleep(PERIOD * 3).await;
+    let all = world.list(Device).await;
+    assert_eq!(
+        all.iter().filter(|it| it["status"]["synced"] == true).count(),
+        1030
+    );
+    world.site.take_calls();
+    world.site.edgex.delete(Device, "Thermostat-999").await.unwrap();
+    world.object(Device, "hz-thermostat-999", Value::is_null).await;
+    let calls = world.site.take_calls();
+    assert!(calls.len() < 20, "a round costs its pages only: {calls:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_invalid_object_says_why_and_fails_no_other() {
+    let world = World::start(Site::simulated(0)).await;
+    world.site.add_device("T-First").await;
+    let _dock = world.dock();
+    for (name, edit, reason, message) in [
+        (
+            "T-State",
+            json!({"adminState": "x"}),
+            "InvalidSpec",
+            r#"spec.adminState: "x" is none of UNLOCKED, LOCKED"#,
+        ),
+        (
+            "T-Bare",
+            json!({"protocols": null}),
+            "CreateFailed",
+            "EdgeX answered 400",
+        ),
+        (
+            "T-Orphan",
+            json!({"serviceName": "nobody"}),
+            "CreateFailed",
+            "nobody",
+        ),
+    ] {
+        world.create(Device, name, device_spec(), edit).await;
+        let object = world.reason(Device, &name.to_lowercase(), "Synced", reason).await;
+        assert!(
+            condition(&object, "Synced")["message"]
+                .as_str()
+                .unwrap()
+                .contains(message),
+            "{object}"
+        );
+    }
+    world.create(Device, "T-Good", device_spec(), json!({})).await;
+    world.synced(Device, "t-good").await;
+    world.plane.delete(&Device.resource(), NAMESPACE, "t-bare").await;
+    world.object(Device, "t-bare", Value::is_null).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_counts_only_if_its_item_has_succeeded() {
+    let world = World::start(Site::simulated(0)).await;
+    let _dock = world.dock();
+    let item = |code| format!(r#"[{{"apiVersion":"v3","statusCode":{code},"message":"because"}}]"#);
+    for (step, code, body, reason) in [
+        (1, 207, item(409), "CreateFailed"),
+        (2, 503, "<html>timeout</html>".to_owned(), "CreateFailed"),
+        (3, 207, "[]".to_owned(), "CreateFailed"),
+        (4, 207, item(404), "UpdateFailed"),
+        (5, 207, item(200), "NotApplied"),
+    ] {
+        world
+            .site
+            .fail(move |line| answer(code, &body).filter(|_| !line.contains(" GET ")));
+        let name = format!("T-{step}");
+        if reason != "CreateFailed" {
+            let service = json!({"name": name, "baseAddress": "http://old", "adminState": "UNLOCKED"});
+            world.site.edgex.create(Service, &service).await.unwrap();
+        }
+        world
+            .create(
+                Service,
+                &name,
+                json!({"baseAddress": "http://new"}),
+                json!({"managed": true}),
+            )
+            .await;
+        world
+            .reason(Service, &name.to_lowercase(), "Synced", reason)
+            .await;
+        world.site.heal();
+        world.synced(Service, &name.to_lowercase()).await;
+        assert_eq!(world.site.get(Service, &name).await["baseAddress"], "http://new");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_object_for_a_name_waits_and_then_takes_over() {
+    let world = World::start(Site::simulated(0)).await;
+    world.site.add_device("T-Device").await;
+    let _dock = world.dock();
+    let id = world.synced(Device, "hz-t-device").await["status"]["edgeId"].clone();
+    world
+        .create(
+            Device,
+            "T-Device",
+            device_spec(),
+            json!({"managed": true, "description": "mine"}),
+        )
+        .await;
+    world.reason(Device, "t-device", "Synced", "DuplicateName").await;
+    assert_eq!(world.site.take_writes(), Vec::<String>::new());
+    world
+        .plane
+        .delete(&Device.resource(), NAMESPACE, "hz-t-device")
+        .await;
+    assert_eq!(world.synced(Device, "t-device").await["status"]["edgeId"], id);
+    assert_eq!(world.site.get(Device, "T-Device").await["description"], "mine");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_edgex_name_loses_neither_the_object_nor_the_old_device() {
+    let world = World::start(Site::simulated(1)).await;
+    let _dock = world.dock();
+    let uid = meta::uid(&world.synced(Device, "hz-thermostat-1").await).to_owned();
+    let rename = json!({"metadata": {"labels": {NAME_LABEL: "Renamed"}, "finalizers": ["example.io/other", Device.finalizer()]}});
+    world
+        .plane
+        .change(&Device.resource(), NAMESPACE, "hz-thermostat-1", &rename)
+        .await;
+    let object = world
+        .object(Device, "hz-thermostat-1", |it| {
+            it["status"]["syncedAs"] == "hz/Renamed"
+        })
+        .await;
+    assert_eq!(meta::uid(&object), uid);
+    world.imported().await;
+    assert_eq!(world.list(Device).await.len(), 2);
+
+    world
+        .plane
+        .delete(&Device.resource(), NAMESPACE, "hz-thermostat-1")
+        .await;
+    world
+        .object(Device, "hz-thermostat-1", |it| {
+            it["metadata"]["finalizers"] == json!(["example.io/other"])
+        })
+        .await;
+    assert!(world.site.get(Device, "Renamed").await.is_null());
+    world.assert_idle().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_token_follows_its_file() {
+    let (world, folder) = (
+        World::start(Site::simulated(1)).await,
+        tempfile::tempdir().unwrap(),
+    );
+    let file = folder.path().join("token");
+    std::fs::write(&file, "\u{feff}first\r\n").unwrap();
+    let [metadata, command] = world.site.tapped();
+    let edgex = EdgeX::new(metadata, command, TIMEOUT, Some(file.clone())).unwrap();
+    let _dock = world.dock_of(config("hz"), edgex, world.plane.client.clone());
+    for token in ["first", "second"] {
+        sleep(PERIOD * 2).await;
+        let calls = world.site.take_calls();
+        assert!(calls.iter().all(|it| it.authorization.is_some()));
+        assert_eq!(
+            calls.last().unwrap().authorization,
+            Some(format!("Bearer {token}"))
+        );
+        std::fs::write(&file, "second").unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn discovers_the_pool_of_its_node() {
+    let (world, folder) = (
+        World::start(Site::simulated(0)).await,
+        tempfile::tempdir().unwrap(),
+    );
+    let (name, namespace) = (folder.path().join("hostname"), folder.path().join("namespace"));
+    let discover = async || discover_pool(&world.plane.client, &name, &namespace).await;
+    assert!(matches!(discover().await, Err(DiscoveryError::File { .. })));
+    std::fs::write(&name, "dock\n").unwrap();
+    std::fs::write(&namespace, "default").unwrap();
+    assert!(matches!(discover().await, Err(DiscoveryError::Api(_))));
+    let pod = json!({"metadata": {"name": "dock"}, "spec": {"nodeName": "n1", "containers": [{"name": "c", "image": "i"}]}});
+    world.plane.create(&PODS, NAMESPACE, &pod).await;
+    world
+        .plane
+        .create(&NODES, None, &json!({"metadata": {"name": "n1"}}))
+        .await;
+    assert!(matches!(discover().await, Err(DiscoveryError::NoPool(_))));
+    world
+        .plane
+        .change(
+            &NODES,
+            None,
+            "n1",
+            &json!({"metadata": {"labels": {NODE_POOL_LABEL: "hz"}}}),
+        )
+        .await;
+    assert_eq!(discover().await.unwrap(), "hz");
+}

@@ -1,0 +1,422 @@
+//! What a user does. With `TOMBOLO_EDGEX_METADATA` and `TOMBOLO_EDGEX_COMMAND` (each `HOST:PORT`) these run against a
+//! real EdgeX with device-virtual, in which they create and delete objects whose names start with `T-`.
+
+use edge_api::device::NAME_LABEL;
+use machinery::meta;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+use twin::Kind::{self, Device, Profile, Service};
+
+use crate::world::{
+    Fault, NAMESPACE, PERIOD, Site, condition, config, desire, device_spec, profile_spec, resource,
+    with_any_edgex,
+};
+
+fn specs(objects: &[Value]) -> Vec<(&str, &Value)> {
+    objects.iter().map(|it| (meta::uid(it), &it["spec"])).collect()
+}
+
+#[test]
+fn imports_everything_into_an_empty_cluster() {
+    with_any_edgex(async |world| {
+        let (start, dock) = (Instant::now(), world.dock());
+        world.imported().await;
+        assert!(start.elapsed() < PERIOD * 3 || std::env::var_os("TOMBOLO_EDGEX_METADATA").is_some());
+        assert!(world.list(Device).await.len() >= 5);
+        for kind in Kind::ALL {
+            for theirs in world.site.list(kind).await {
+                let name = theirs["name"].as_str().unwrap();
+                let object = world.get(kind, &format!("hz-{}", name.to_lowercase())).await;
+                assert_eq!(meta::label(&object, NAME_LABEL), Some(name));
+                assert_eq!(
+                    object["status"][if kind == Profile { "id" } else { "edgeId" }],
+                    theirs["id"]
+                );
+                assert_eq!(
+                    (&object["status"]["synced"], &object["spec"]["managed"]),
+                    (&json!(true), &json!(false))
+                );
+                assert_eq!(object["metadata"]["finalizers"], json!([kind.finalizer()]));
+                // Taking it over changes nothing, whatever the spec cannot express.
+                world
+                    .edit(kind, meta::name(&object), json!({"managed": true}))
+                    .await;
+                world.synced(kind, meta::name(&object)).await;
+            }
+        }
+        assert_eq!(world.site.take_writes(), Vec::<String>::new());
+        world.until(async || dock.is_ready(), |it| *it).await;
+        world.assert_idle().await;
+    });
+}
+
+#[test]
+fn creates_a_profile_a_service_and_a_device() {
+    with_any_edgex(async |world| {
+        let _dock = world.dock();
+        let service = json!({"baseAddress": "http://127.0.0.1:59986"});
+        for (kind, name, spec) in [
+            (Profile, "T-Profile", profile_spec()),
+            (Service, "T-Rest", service),
+            (Device, "T-Device", device_spec()),
+        ] {
+            world.create(kind, name, spec.clone(), json!({})).await;
+            let object = world.synced(kind, &name.to_lowercase()).await;
+            let theirs = world.site.get(kind, name).await;
+            assert!(theirs["id"].is_string());
+            assert_eq!(
+                object["status"][if kind == Profile { "id" } else { "edgeId" }],
+                theirs["id"]
+            );
+            assert_eq!(meta::generation(&object), 1, "{object}");
+        }
+        assert_eq!(
+            world.site.get(Device, "T-Device").await["protocols"],
+            device_spec()["protocols"]
+        );
+        assert_eq!(world.site.take_writes().len(), 3);
+        world.imported().await;
+        world.assert_idle().await;
+    });
+}
+
+#[test]
+fn a_device_waits_for_its_profile() {
+    with_any_edgex(async |world| {
+        let _dock = world.dock();
+        world.create(Device, "T-Device", device_spec(), json!({})).await;
+        let object = world.reason(Device, "t-device", "Synced", "CreateFailed").await;
+        assert_eq!(object["status"]["synced"], false);
+        assert!(
+            condition(&object, "Synced")["message"]
+                .as_str()
+                .unwrap()
+                .contains("T-Profile"),
+            "{object}"
+        );
+        world
+            .create(Profile, "T-Profile", profile_spec(), json!({}))
+            .await;
+        assert_eq!(world.synced(Device, "t-device").await["status"]["synced"], true);
+    });
+}
+
+#[test]
+fn a_locked_device_gets_its_value_when_it_is_unlocked() {
+    with_any_edgex(async |world| {
+        world.site.add_device("T-Device").await;
+        let (_dock, name) = (world.dock(), "hz-t-device");
+        world.synced(Device, name).await;
+        let mut edit = desire("Int16", "42");
+        edit["adminState"] = json!("LOCKED");
+        edit["operatingState"] = Value::Null;
+        world.edit(Device, name, edit).await;
+        let object = world
+            .reason(Device, name, "PropertiesSynced", "DeviceLocked")
+            .await;
+        assert_eq!(object["status"]["adminState"], "LOCKED");
+        let theirs = world.site.get(Device, "T-Device").await;
+        assert_eq!(
+            (&theirs["adminState"], &theirs["operatingState"]),
+            (&json!("LOCKED"), &json!("UP"))
+        );
+        let lock = r#"metadata PATCH device [{"apiVersion":"v3","device":{"adminState":"LOCKED","name":"T-Device"}}]"#;
+        assert_eq!(world.site.take_writes(), [lock]);
+
+        world.edit(Device, name, json!({"adminState": "UNLOCKED"})).await;
+        world
+            .object(Device, name, |it| {
+                it["status"]["deviceProperties"]["Int16"]["actualValue"] == "42"
+            })
+            .await;
+    });
+}
+
+#[test]
+fn a_desired_value_is_written_once() {
+    with_any_edgex(async |world| {
+        world.site.add_device("T-Device").await;
+        let (_dock, name) = (world.dock(), "hz-t-device");
+        world.synced(Device, name).await;
+        for (property, value, body, reported) in [
+            ("Float32", "66.66", json!({"Float32": "66.66"}), "6.666"),
+            (
+                "Float64",
+                "1.23456789012",
+                json!({"Float64": "1.23456789012"}),
+                "1.23456",
+            ),
+            ("Int16", "+042", json!({"Int16": "+042"}), "42"),
+            (
+                "Pair",
+                r#"{"Int16": 7, "Float32": "0.5"}"#,
+                json!({"Float32": "0.5", "Int16": "7"}),
+                r#"{"Float32":"5"#,
+            ),
+        ] {
+            world.edit(Device, name, json!({"deviceProperties": null})).await;
+            world.edit(Device, name, desire(property, value)).await;
+            let object = world.reason(Device, name, "PropertiesSynced", "Synced").await;
+            let entry = &object["status"]["deviceProperties"][property];
+            assert!(
+                entry["actualValue"].as_str().unwrap().starts_with(reported),
+                "{entry}"
+            );
+            assert!(
+                entry["getURL"]
+                    .as_str()
+                    .unwrap()
+                    .ends_with(&format!("/{property}")),
+                "{entry}"
+            );
+            assert_eq!(
+                world.site.take_writes(),
+                [format!("command PUT device/name/T-Device/{property} {body}")]
+            );
+        }
+        world.imported().await;
+        world.assert_idle().await;
+    });
+}
+
+#[test]
+fn a_deletion_on_either_side_reaches_the_other() {
+    with_any_edgex(async |world| {
+        for name in ["T-One", "T-Two", "T-Managed"] {
+            world.site.add_device(name).await;
+        }
+        let _dock = world.dock();
+        world.imported().await;
+        world
+            .plane
+            .delete(&Device.resource(), NAMESPACE, "hz-t-one")
+            .await;
+        world.object(Device, "hz-t-one", Value::is_null).await;
+        assert!(world.site.get(Device, "T-One").await.is_null());
+
+        world.edit(Device, "hz-t-managed", json!({"managed": true})).await;
+        let before = world.synced(Device, "hz-t-managed").await;
+        world.site.take_calls();
+        for name in ["T-Two", "T-Managed"] {
+            world.site.edgex.delete(Device, name).await.unwrap();
+        }
+        world.object(Device, "hz-t-two", Value::is_null).await;
+        let after = world
+            .object(Device, "hz-t-managed", |it| {
+                it["status"]["edgeId"] != before["status"]["edgeId"]
+            })
+            .await;
+        assert_eq!(
+            after["status"]["edgeId"],
+            world.site.get(Device, "T-Managed").await["id"]
+        );
+        assert_eq!(world.site.take_writes().len(), 1);
+
+        // EdgeX keeps a profile that is in use, and so does the finalizer.
+        world
+            .plane
+            .delete(&Profile.resource(), NAMESPACE, "hz-t-profile")
+            .await;
+        world
+            .reason(Profile, "hz-t-profile", "Synced", "DeleteFailed")
+            .await;
+        world
+            .plane
+            .delete(&Device.resource(), NAMESPACE, "hz-t-managed")
+            .await;
+        world.object(Profile, "hz-t-profile", Value::is_null).await;
+        assert!(world.site.get(Profile, "T-Profile").await.is_null());
+    });
+}
+
+#[test]
+fn an_outage_changes_only_conditions() {
+    with_any_edgex(async |world| {
+        let dock = world.dock();
+        world.imported().await;
+        let before = world.list(Device).await;
+        world
+            .site
+            .fail(|line| line.starts_with("metadata").then_some(Fault::Refuse));
+        let is_unknown =
+            |it: &Value| condition(it, "Synced")["status"] == "Unknown" && it["status"]["synced"] == true;
+        for kind in Kind::ALL {
+            world
+                .until(async || world.list(kind).await, |all| all.iter().all(is_unknown))
+                .await;
+        }
+        world.assert_idle().await;
+        sleep(PERIOD).await;
+        assert!(!dock.is_ready());
+        let during = world.list(Device).await;
+        assert_eq!(specs(&during), specs(&before));
+        assert!(
+            condition(&during[0], "Synced")["message"]
+                .as_str()
+                .unwrap()
+                .ends_with("connection refused")
+        );
+
+        world.site.heal();
+        world.imported().await;
+        assert_eq!(specs(&world.list(Device).await), specs(&before));
+        world.until(async || dock.is_ready(), |it| *it).await;
+        assert_eq!(world.site.take_writes(), Vec::<String>::new());
+    });
+}
+
+#[test]
+fn pools_with_equal_names_stay_apart() {
+    with_any_edgex(async |world| {
+        let other = Site::simulated(0);
+        for site in [&world.site, &other] {
+            site.add_device("T-Device").await;
+        }
+        world
+            .create(
+                Device,
+                "T-Foreign",
+                device_spec(),
+                json!({"nodePool": "elsewhere", "managed": true}),
+            )
+            .await;
+        let foreign = world.get(Device, "t-foreign").await;
+        let _docks = [world.dock(), world.dock_with(config("bj"), &other)];
+        for pool in ["hz", "bj"] {
+            assert_eq!(
+                world.synced(Device, &format!("{pool}-t-device")).await["spec"]["nodePool"],
+                pool
+            );
+        }
+        world.edit(Device, "bj-t-device", desire("Int16", "7")).await;
+        world
+            .reason(Device, "bj-t-device", "PropertiesSynced", "Synced")
+            .await;
+        world
+            .plane
+            .delete(&Device.resource(), NAMESPACE, "bj-t-device")
+            .await;
+        world.object(Device, "bj-t-device", Value::is_null).await;
+        assert_eq!(
+            (other.take_writes().len(), world.site.take_writes().len()),
+            (2, 0)
+        );
+        world.synced(Device, "hz-t-device").await;
+        assert_eq!(world.get(Device, "t-foreign").await, foreign);
+    });
+}
+
+#[test]
+fn a_restart_writes_nothing() {
+    with_any_edgex(async |world| {
+        let dock = world.dock();
+        world
+            .create(Profile, "T-Profile", profile_spec(), json!({"managed": true}))
+            .await;
+        world
+            .create(Device, "T-Device", device_spec(), desire("Float32", "66.66"))
+            .await;
+        world
+            .reason(Device, "t-device", "PropertiesSynced", "Synced")
+            .await;
+        world.imported().await;
+        drop(dock);
+        let dock = world.dock();
+        world.assert_idle().await;
+        assert!(dock.is_ready());
+    });
+}
+
+#[test]
+fn every_field_follows_the_side_that_wins() {
+    with_any_edgex(async |world| {
+        world.site.add_device("T-Device").await;
+        let service =
+            json!({"name": "T-Rest", "baseAddress": "http://127.0.0.1:1", "adminState": "UNLOCKED"});
+        world.site.edgex.create(Service, &service).await.unwrap();
+        let _dock = world.dock();
+        world.imported().await;
+        let mut resources = profile_spec()["deviceResources"].as_array().unwrap().clone();
+        resources.push(resource("Level", "Uint8", "R"));
+        resources[0]["properties"]["maximum"] = json!("99.5");
+        resources[0]["attributes"] = json!({"register": "4"});
+        let device = json!({
+            "description": "d", "labels": ["a"], "location": "roof", "protocols": {"other": {"Address": "new"}},
+            "autoEvents": [{"sourceName": "Int16", "interval": "1h", "onChange": true}],
+        });
+        for (kind, name, edit) in [
+            (Device, "T-Device", device),
+            (
+                Service,
+                "T-Rest",
+                json!({"description": "d", "baseAddress": "http://127.0.0.1:2", "adminState": "LOCKED"}),
+            ),
+            (
+                Profile,
+                "T-Profile",
+                json!({"description": "d", "model": "m", "deviceResources": resources}),
+            ),
+        ] {
+            let object = format!("hz-{}", name.to_lowercase());
+            let original = world.get(kind, &object).await["spec"].clone();
+            world.edit(kind, &object, edit.clone()).await;
+            assert_eq!(world.synced(kind, &object).await["spec"], original, "EdgeX wins");
+
+            world.edit(kind, &object, json!({"managed": true})).await;
+            world.edit(kind, &object, edit.clone()).await;
+            world.synced(kind, &object).await;
+            let mut theirs = world.site.get(kind, name).await;
+            for (field, value) in edit.as_object().unwrap() {
+                assert_eq!(twin::convert::to_spec(kind, &theirs)[field], *value, "{field}");
+            }
+            assert_eq!(world.site.take_writes().len(), 1);
+
+            theirs["description"] = json!("from EdgeX");
+            world.site.edgex.update(kind, &theirs).await.unwrap();
+            world
+                .until(
+                    async || world.site.get(kind, name).await,
+                    |it| it["description"] == "d",
+                )
+                .await;
+            world.edit(kind, &object, json!({"managed": false})).await;
+            world.synced(kind, &object).await;
+            world.site.edgex.update(kind, &theirs).await.unwrap();
+            world
+                .object(kind, &object, |it| it["spec"]["description"] == "from EdgeX")
+                .await;
+            world.site.take_calls();
+        }
+        let events = world.plane.events().await;
+        assert_eq!(
+            events.iter().filter(|it| it.contains("SpecOverwritten")).count(),
+            3,
+            "{events:#?}"
+        );
+    });
+}
+
+#[test]
+fn any_name_round_trips_without_collisions() {
+    with_any_edgex(async |world| {
+        let long = format!("T-{}", "x".repeat(300));
+        let names = [
+            "T-a b/c", "T-a b c", "T-A_b", "T-a-b", "T-a_B", "T-温度", "T-湿度", "T-100%?x", &long,
+        ];
+        for name in names {
+            world.site.add_device(name).await;
+        }
+        let _dock = world.dock();
+        world.imported().await;
+        for name in names {
+            let all = world.list(Device).await;
+            let object = meta::name(all.iter().find(|it| twin::names::edgex_name(it) == name).unwrap());
+            world.edit(Device, object, desire("Int16", "5")).await;
+            world.reason(Device, object, "PropertiesSynced", "Synced").await;
+            world.plane.delete(&Device.resource(), NAMESPACE, object).await;
+            world.object(Device, object, Value::is_null).await;
+            assert!(world.site.get(Device, name).await.is_null(), "{name}");
+            assert_eq!(world.site.list(Device).await.len(), all.len() - 1);
+        }
+    });
+}

@@ -1,0 +1,242 @@
+//! Reading and writing properties.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Request;
+use http_body_util::Full;
+use iot::edgex::EdgeX;
+use iot::{Config, Scope};
+use kubeio::{BoxError, Client};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use tower::ServiceExt as _;
+use twin::Kind::Device;
+
+use crate::world::{Fault, PERIOD, Running, Site, TIMEOUT, World, condition, config, desire};
+
+const NAME: &str = "hz-t-device";
+
+async fn start(thermostats: usize, properties: Scope) -> (World, Running) {
+    let world = World::start(Site::simulated(thermostats)).await;
+    world.site.add_device("T-Device").await;
+    let dock = world.dock_with(
+        Config {
+            properties,
+            ..config("hz")
+        },
+        &world.site,
+    );
+    world.imported().await;
+    (world, dock)
+}
+
+fn actual<'a>(object: &'a Value, property: &str) -> &'a Value {
+    &object["status"]["deviceProperties"][property]["actualValue"]
+}
+
+#[tokio::test(start_paused = true)]
+async fn reports_every_readable_property_and_keeps_them_through_an_outage() {
+    let (world, dock) = start(0, Scope::All).await;
+    world
+        .site
+        .edgex
+        .set("T-Device", "Float32", &json!({"Float32": "-2.038811e+38"}))
+        .await
+        .unwrap();
+    let object = world
+        .object(Device, NAME, |it| actual(it, "Float32") == "-2.038811e+38")
+        .await;
+    let all = &object["status"]["deviceProperties"];
+    assert_eq!(
+        Vec::from_iter(all.as_object().unwrap().keys()),
+        ["Float32", "Float64", "Gauge", "Int16", "Pair"]
+    );
+    assert_eq!(
+        all["Float32"]["getURL"],
+        "http://edgex-core-command:59882/api/v3/device/name/T-Device/Float32"
+    );
+    world.assert_idle().await;
+
+    world
+        .site
+        .fail(|line| line.starts_with("command").then_some(Fault::Refuse));
+    let during = world
+        .reason(Device, NAME, "PropertiesSynced", "EdgeXUnavailable")
+        .await;
+    assert_eq!(during["status"]["deviceProperties"], *all);
+    world.until(async || dock.is_ready(), |it| !it).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn says_why_a_value_is_not_written() {
+    let (world, _dock) = start(0, Scope::Listed).await;
+    for (property, value, more, reason) in [
+        ("Int16", "0", json!({}), "Synced"),
+        ("Int16", "", json!({}), "Synced"),
+        ("Int16", "1", json!({"managed": false}), "NotManaged"),
+        ("Gauge", "1", json!({}), "ReadOnlyProperty"),
+        ("int16", "1", json!({}), "UnknownProperty"),
+        ("Pair", "1", json!({}), "InvalidValue"),
+        ("Pair", r#"{"Int16": 1, "Typo": 2}"#, json!({}), "InvalidValue"),
+        ("Int16", "1", json!({"operatingState": "DOWN"}), "DeviceDown"),
+    ] {
+        world.edit(Device, NAME, json!({"deviceProperties": null})).await;
+        let mut edit = desire(property, value);
+        machinery::patch::merge_patch(&mut edit, &more);
+        world.edit(Device, NAME, edit).await;
+        world.reason(Device, NAME, "PropertiesSynced", reason).await;
+        assert!(
+            world
+                .site
+                .take_writes()
+                .iter()
+                .all(|it| !it.starts_with("command")),
+            "{property} {value}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_write_is_reported_and_repeated() {
+    let (world, _dock) = start(0, Scope::Listed).await;
+    world.edit(Device, NAME, desire("Int16", "70000")).await;
+    let object = world
+        .reason(Device, NAME, "PropertiesSynced", "WriteFailed")
+        .await;
+    assert_eq!(
+        condition(&object, "PropertiesSynced")["message"],
+        r#"property "Int16": EdgeX answered 500: "70000" is no Int16"#
+    );
+    let hidden = r#"{"apiVersion":"v3","statusCode":200,"message":"Handler - execWriteCmd: error"}"#;
+    world.site.fail(|line| {
+        line.contains(" PUT ")
+            .then(|| Fault::Answer(200, hidden.to_owned()))
+    });
+    world.edit(Device, NAME, desire("Int16", "7")).await;
+    world
+        .reason(Device, NAME, "PropertiesSynced", "WriteFailed")
+        .await;
+    world.site.heal();
+    world.object(Device, NAME, |it| actual(it, "Int16") == "7").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn drift_is_corrected_but_a_value_that_the_device_ignores_is_written_once() {
+    let (world, _dock) = start(0, Scope::Listed).await;
+    world.edit(Device, NAME, desire("Int16", "7")).await;
+    world.reason(Device, NAME, "PropertiesSynced", "Synced").await;
+    world
+        .site
+        .edgex
+        .set("T-Device", "Int16", &json!({"Int16": "8"}))
+        .await
+        .unwrap();
+    sleep(PERIOD * 5).await;
+    assert_eq!(world.site.take_writes().len(), 2);
+    assert_eq!(actual(&world.get(Device, NAME).await, "Int16"), "7");
+
+    world.site.fail(|line| {
+        line.contains(" PUT ")
+            .then(|| Fault::Answer(200, r#"{"apiVersion":"v3","statusCode":200}"#.to_owned()))
+    });
+    world.edit(Device, NAME, desire("Int16", "9")).await;
+    world
+        .reason(Device, NAME, "PropertiesSynced", "ValueDiffers")
+        .await;
+    assert_eq!(world.site.take_writes().len(), 1);
+    world.assert_idle().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_property_that_is_no_longer_listed_leaves_the_status() {
+    let (world, _dock) = start(0, Scope::Listed).await;
+    world.edit(Device, NAME, desire("Gauge", "1")).await;
+    world
+        .reason(Device, NAME, "PropertiesSynced", "ReadOnlyProperty")
+        .await;
+    world.edit(Device, NAME, json!({"deviceProperties": null})).await;
+    let object = world.reason(Device, NAME, "PropertiesSynced", "Synced").await;
+    assert_eq!(object["status"]["deviceProperties"], json!({}));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_put_url_only_names_a_command_of_the_device() {
+    let (world, _dock) = start(0, Scope::Listed).await;
+    let mut edit = desire("Gauge", "3");
+    edit["deviceProperties"]["Gauge"]["putURL"] =
+        json!("http://other.invalid/api/v3/device/name/Other/Int16");
+    world.edit(Device, NAME, edit).await;
+    world
+        .reason(Device, NAME, "PropertiesSynced", "ValueDiffers")
+        .await;
+    assert_eq!(
+        world.site.take_writes(),
+        [r#"command PUT device/name/T-Device/Int16 {"Int16":"3"}"#]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn devices_that_hang_do_not_delay_a_desired_value() {
+    let (world, _dock) = start(80, Scope::All).await;
+    world.site.fail(|line| {
+        (line.starts_with("command") && line.contains("/Thermostat-") && line.matches('/').count() == 3)
+            .then_some(Fault::Hang)
+    });
+    sleep(TIMEOUT / 2).await;
+    world.edit(Device, NAME, desire("Int16", "7")).await;
+    sleep(Duration::from_millis(10)).await;
+    assert_eq!(actual(&world.get(Device, NAME).await, "Int16"), "7");
+    let slow = world
+        .reason(Device, "hz-thermostat-1", "PropertiesSynced", "ReadFailed")
+        .await;
+    assert!(
+        condition(&slow, "PropertiesSynced")["message"]
+            .as_str()
+            .unwrap()
+            .ends_with("within 10s"),
+        "{slow}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_is_not_repeated_while_the_status_cannot_be_saved_or_after_a_restart() {
+    let world = World::start(Site::simulated(0)).await;
+    world.site.add_device("T-Device").await;
+    let is_cut = Arc::new(AtomicBool::new(false));
+    let (server, cut) = (
+        world.plane.server.client_service(rest::UserInfo::loopback()),
+        is_cut.clone(),
+    );
+    let client = Client::from_service(tower::service_fn(move |request: Request<Full<Bytes>>| {
+        let (server, is_cut) = (server.clone(), cut.load(Ordering::SeqCst));
+        async move {
+            if is_cut {
+                return Err(BoxError::from("the cloud is unreachable"));
+            }
+            server.oneshot(request).await.map_err(BoxError::from)
+        }
+    }));
+    let [metadata, command] = world.site.tapped();
+    let dock = world.dock_of(
+        config("hz"),
+        EdgeX::new(metadata, command, TIMEOUT, None).unwrap(),
+        client,
+    );
+    world.imported().await;
+    is_cut.store(true, Ordering::SeqCst);
+    world.edit(Device, NAME, desire("Trigger", "true")).await;
+    sleep(PERIOD * 10).await;
+    is_cut.store(false, Ordering::SeqCst);
+    world
+        .object(Device, NAME, |it| {
+            it["status"]["deviceProperties"]["Trigger"]["writtenValue"] == "true"
+        })
+        .await;
+    assert_eq!(world.site.take_writes().len(), 1);
+    drop(dock);
+    let _dock = world.dock();
+    world.assert_idle().await;
+}

@@ -1,0 +1,422 @@
+//! An API server, an EdgeX, and between them a dock whose requests are recorded and can be made to fail.
+
+use std::num::NonZeroU32;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use edge_api::builtin::CRDS;
+use edge_api::device::NAME_LABEL;
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Full};
+use iot::edgex::EdgeX;
+use iot::simulator::Simulator;
+use iot::{Config, Dock, Scope};
+use kubeio::controller::Manager;
+use kubeio::{BoxError, CancellationToken, Client, Connection, ListOptions, Trust};
+use machinery::json::list;
+use serde_json::{Value, json};
+use testplane::Plane;
+use tokio::time::{Instant, sleep};
+use twin::Kind;
+
+pub(crate) const PERIOD: Duration = Duration::from_secs(1);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const NAMESPACE: Option<&str> = Some("default");
+/// What tests create in EdgeX has a name that starts with it.
+const PREFIX: &str = "T-";
+
+/// What a request meets instead of EdgeX.
+pub(crate) enum Fault {
+    Refuse,
+    Hang,
+    Answer(u16, String),
+}
+
+/// A request of the dock.
+#[derive(Debug, Clone)]
+pub(crate) struct Call {
+    /// Such as `metadata GET device/all?offset=0&limit=-1`.
+    pub(crate) line: String,
+    pub(crate) body: Value,
+    pub(crate) authorization: Option<String>,
+}
+
+type Rule = Box<dyn Fn(&str) -> Option<Fault> + Send + Sync>;
+
+#[derive(Default)]
+struct Tap {
+    calls: Vec<Call>,
+    rule: Option<Rule>,
+}
+
+/// One EdgeX.
+pub(crate) struct Site {
+    services: [Client; 2],
+    tap: Arc<Mutex<Tap>>,
+    /// The test's own access, which is not recorded.
+    pub(crate) edgex: EdgeX,
+}
+
+fn service<F>(handle: impl Fn(Request<Bytes>) -> F + Clone + Send + Sync + 'static) -> Client
+where
+    F: Future<Output = Result<Response<Bytes>, BoxError>> + Send + 'static,
+{
+    Client::from_service(tower::service_fn(move |request: Request<Full<Bytes>>| {
+        let handle = handle.clone();
+        async move {
+            let (parts, body) = request.into_parts();
+            let request = Request::from_parts(parts, body.collect().await?.to_bytes());
+            Ok::<_, BoxError>(handle(request).await?.map(Full::new))
+        }
+    }))
+}
+
+impl Site {
+    pub(crate) fn simulated(thermostats: usize) -> Self {
+        let simulator = Simulator::with_thermostats(thermostats);
+        Self::of([Simulator::metadata, Simulator::command].map(|answer| {
+            let simulator = simulator.clone();
+            service(move |request| std::future::ready(Ok(answer(&simulator, &request))))
+        }))
+    }
+
+    fn of(services: [Client; 2]) -> Self {
+        let [metadata, command] = services.clone();
+        Self {
+            services,
+            tap: Arc::default(),
+            edgex: EdgeX::new(metadata, command, TIMEOUT, None).unwrap(),
+        }
+    }
+
+    /// The clients of core-metadata and core-command for a dock.
+    pub(crate) fn tapped(&self) -> [Client; 2] {
+        [(0, "metadata"), (1, "command")].map(|(index, name)| {
+            let (inner, tap) = (self.services[index].clone(), self.tap.clone());
+            service(move |request| {
+                let line = format!(
+                    "{name} {} {}",
+                    request.method(),
+                    request.uri().to_string().replace("/api/v3/", "")
+                );
+                let mut tap = tap.lock().unwrap();
+                let fault = tap.rule.as_ref().and_then(|rule| rule(&line));
+                let authorization = request
+                    .headers()
+                    .get("authorization")
+                    .map(|it| it.to_str().unwrap().to_owned());
+                tap.calls.push(Call {
+                    line,
+                    body: serde_json::from_slice(request.body()).unwrap_or_default(),
+                    authorization,
+                });
+                let inner = inner.clone();
+                async move {
+                    match fault {
+                        None => Ok(inner.request(request.map(Vec::from)).await?),
+                        Some(Fault::Refuse) => Err("connection refused".into()),
+                        Some(Fault::Hang) => std::future::pending().await,
+                        Some(Fault::Answer(code, body)) => Ok(iot::http::respond(
+                            StatusCode::from_u16(code)?,
+                            "application/json",
+                            body,
+                        )),
+                    }
+                }
+            })
+        })
+    }
+
+    pub(crate) fn fail(&self, rule: impl Fn(&str) -> Option<Fault> + Send + Sync + 'static) {
+        self.tap.lock().unwrap().rule = Some(Box::new(rule));
+    }
+
+    pub(crate) fn heal(&self) {
+        self.fail(|_| None);
+    }
+
+    /// The dock's requests since the last call.
+    pub(crate) fn take_calls(&self) -> Vec<Call> {
+        std::mem::take(&mut self.tap.lock().unwrap().calls)
+    }
+
+    /// Those that write, each as its line and its body.
+    pub(crate) fn take_writes(&self) -> Vec<String> {
+        let writes = self
+            .take_calls()
+            .into_iter()
+            .filter(|it| !it.line.contains(" GET "));
+        writes.map(|it| format!("{} {}", it.line, it.body)).collect()
+    }
+
+    pub(crate) async fn get(&self, kind: Kind, name: &str) -> Value {
+        self.edgex.get(kind, name).await.unwrap().unwrap_or_default()
+    }
+
+    pub(crate) async fn list(&self, kind: Kind) -> Vec<Value> {
+        let page = self.services[0]
+            .get_path(&format!("/api/v3/{}/all?limit=-1", kind.path()))
+            .await
+            .unwrap();
+        list(&page[format!("{}s", kind.field())]).to_vec()
+    }
+
+    /// Creates a device of [`profile_spec`], and that profile unless it exists.
+    pub(crate) async fn add_device(&self, name: &str) {
+        for (kind, name, spec) in [
+            (Kind::Profile, "T-Profile", profile_spec()),
+            (Kind::Device, name, device_spec()),
+        ] {
+            if self.get(kind, name).await.is_null() {
+                let object = twin::convert::to_edgex(kind, name, &spec, &Value::Null).unwrap();
+                self.edgex.create(kind, &object).await.unwrap();
+            }
+        }
+    }
+}
+
+pub(crate) fn resource(name: &str, value_type: &str, access: &str) -> Value {
+    json!({"name": name, "description": "", "isHidden": false, "properties": {"valueType": value_type, "readWrite": access, "defaultValue": "0"}})
+}
+
+pub(crate) fn profile_spec() -> Value {
+    let operation = |name| json!({"deviceResource": name, "defaultValue": "0"});
+    json!({
+        "deviceResources": [
+            resource("Float32", "Float32", "RW"), resource("Float64", "Float64", "RW"), resource("Int16", "Int16", "RW"),
+            resource("Gauge", "Int16", "R"), resource("Trigger", "Bool", "W"),
+        ],
+        "deviceCommands": [{"name": "Pair", "isHidden": false, "readWrite": "RW", "resourceOperations": [operation("Int16"), operation("Float32")]}],
+    })
+}
+
+pub(crate) fn device_spec() -> Value {
+    json!({
+        "serviceName": "device-virtual", "profileName": "T-Profile", "notify": false, "operatingState": "UP",
+        "protocols": {"other": {"Address": "test"}},
+    })
+}
+
+/// A spec patch with one desired value.
+pub(crate) fn desire(property: &str, value: &str) -> Value {
+    json!({"managed": true, "deviceProperties": {property: {"name": property, "desiredValue": value}}})
+}
+
+pub(crate) fn condition<'a>(object: &'a Value, suffix: &str) -> &'a Value {
+    let name = format!("{}{suffix}", object["kind"].as_str().unwrap_or_default());
+    list(&object["status"]["conditions"])
+        .iter()
+        .find(|it| it["type"] == name)
+        .unwrap_or(&Value::Null)
+}
+
+pub(crate) struct World {
+    pub(crate) plane: Plane,
+    pub(crate) site: Site,
+    /// How long a wait may take.
+    patience: Duration,
+}
+
+/// A running dock, which stops when this is dropped.
+pub(crate) struct Running {
+    dock: Dock,
+    task: tokio::task::JoinHandle<()>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Running {
+    pub(crate) fn is_ready(&self) -> bool {
+        self.dock
+            .probe(&Request::get("/readyz").body(Bytes::new()).unwrap())
+            .status()
+            == StatusCode::OK
+    }
+}
+
+pub(crate) fn config(pool: &str) -> Config {
+    Config {
+        pool: pool.to_owned(),
+        namespace: "default".to_owned(),
+        period: PERIOD,
+        properties: Scope::Listed,
+        devices_per_second: NonZeroU32::new(50).unwrap(),
+        bus: None,
+    }
+}
+
+/// Runs a test against the EdgeX that the environment names; without one, against the simulator in virtual time.
+pub(crate) fn with_any_edgex(test: impl AsyncFnOnce(World)) {
+    static REAL: Mutex<()> = Mutex::new(());
+    let addresses = ["TOMBOLO_EDGEX_METADATA", "TOMBOLO_EDGEX_COMMAND"].map(|name| std::env::var(name).ok());
+    let is_real = addresses.iter().any(Option::is_some);
+    let _alone = is_real.then(|| REAL.lock().unwrap_or_else(std::sync::PoisonError::into_inner));
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .start_paused(!is_real)
+        .build();
+    runtime.unwrap().block_on(async {
+        if !is_real {
+            return test(World::start(Site::simulated(5)).await).await;
+        }
+        let site = Site::of(addresses.map(|address| {
+            let server = format!("http://{}", address.expect("both addresses of EdgeX are needed"));
+            Client::from_token(&Connection {
+                server,
+                trust: Trust::System,
+                token: String::new(),
+            })
+            .unwrap()
+        }));
+        for kind in Kind::ALL.into_iter().rev() {
+            for left in site.list(kind).await {
+                if let Some(name) = left["name"].as_str().filter(|name| name.starts_with(PREFIX)) {
+                    site.edgex.delete(kind, name).await.unwrap();
+                }
+            }
+        }
+        test(World::start(site).await).await;
+    });
+}
+
+impl World {
+    pub(crate) async fn start(site: Site) -> Self {
+        let plane = Plane::start(&testplane::paused_env()).await;
+        plane.create_namespaces(&["default"]).await;
+        for crd in edge_api::crds()
+            .iter()
+            .filter(|it| it["spec"]["group"] == edge_api::device::GROUP)
+        {
+            plane.create(&CRDS, None, crd).await;
+        }
+        Self {
+            plane,
+            site,
+            patience: Duration::from_secs(60),
+        }
+    }
+
+    /// Starts the dock of the pool `hz`.
+    pub(crate) fn dock(&self) -> Running {
+        self.dock_with(config("hz"), &self.site)
+    }
+
+    pub(crate) fn dock_with(&self, config: Config, site: &Site) -> Running {
+        let [metadata, command] = site.tapped();
+        self.dock_of(
+            config,
+            EdgeX::new(metadata, command, TIMEOUT, None).unwrap(),
+            self.plane.client.clone(),
+        )
+    }
+
+    pub(crate) fn dock_of(&self, config: Config, edgex: EdgeX, client: Client) -> Running {
+        let dock = Dock::new(
+            config,
+            edgex,
+            Manager::new(client, testplane::paused_env(), "tombolo-iot"),
+        );
+        Running {
+            task: tokio::spawn(dock.clone().run(CancellationToken::new())),
+            dock,
+        }
+    }
+
+    /// Creates an object of the pool `hz`, named as in EdgeX but in lower case.
+    pub(crate) async fn create(&self, kind: Kind, edgex_name: &str, mut spec: Value, more: Value) {
+        spec["nodePool"] = json!("hz");
+        machinery::patch::merge_patch(&mut spec, &more);
+        let object = json!({"metadata": {"name": edgex_name.to_lowercase(), "labels": {NAME_LABEL: edgex_name}}, "spec": spec});
+        self.plane.create(&kind.resource(), NAMESPACE, &object).await;
+    }
+
+    pub(crate) async fn edit(&self, kind: Kind, name: &str, spec: Value) {
+        self.plane
+            .change(&kind.resource(), NAMESPACE, name, &json!({"spec": spec}))
+            .await;
+    }
+
+    /// Null if it does not exist.
+    pub(crate) async fn get(&self, kind: Kind, name: &str) -> Value {
+        self.plane
+            .client
+            .get_opt(&kind.resource(), NAMESPACE, name)
+            .await
+            .unwrap()
+            .unwrap_or_default()
+    }
+
+    pub(crate) async fn list(&self, kind: Kind) -> Vec<Value> {
+        self.plane.list(&kind.resource(), NAMESPACE).await
+    }
+
+    /// Waits until what `read` returns is as `holds` wants it.
+    pub(crate) async fn until<T: std::fmt::Debug>(
+        &self,
+        read: impl AsyncFn() -> T,
+        holds: impl Fn(&T) -> bool,
+    ) -> T {
+        let deadline = Instant::now() + self.patience;
+        loop {
+            let seen = read().await;
+            if holds(&seen) {
+                return seen;
+            }
+            assert!(Instant::now() < deadline, "still {seen:#?}");
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    pub(crate) async fn object(&self, kind: Kind, name: &str, holds: impl Fn(&Value) -> bool) -> Value {
+        self.until(async || self.get(kind, name).await, holds).await
+    }
+
+    /// Waits until a condition has a reason for the present spec. `suffix` follows the kind in its type.
+    pub(crate) async fn reason(&self, kind: Kind, name: &str, suffix: &str, reason: &str) -> Value {
+        self.object(kind, name, |it| {
+            let condition = condition(it, suffix);
+            condition["reason"] == reason && condition["observedGeneration"] == it["metadata"]["generation"]
+        })
+        .await
+    }
+
+    pub(crate) async fn synced(&self, kind: Kind, name: &str) -> Value {
+        self.reason(kind, name, "Synced", "Synced").await
+    }
+
+    /// Waits until every object of EdgeX, and no other, is imported.
+    pub(crate) async fn imported(&self) {
+        for kind in Kind::ALL {
+            let count = self.site.list(kind).await.len();
+            let is_synced = |it: &Value| condition(it, "Synced")["status"] == "True";
+            self.until(
+                async || self.list(kind).await,
+                |all| all.len() == count && all.iter().all(is_synced),
+            )
+            .await;
+        }
+    }
+
+    /// Asserts that nothing is written on either side during some rounds.
+    pub(crate) async fn assert_idle(&self) {
+        let revision = async || {
+            let (resource, options) = (Kind::Service.resource(), ListOptions::default());
+            self.plane
+                .client
+                .list(&resource, NAMESPACE, &options)
+                .await
+                .unwrap()
+                .resource_version
+        };
+        self.site.take_calls();
+        let before = revision().await;
+        sleep(PERIOD * 4).await;
+        assert_eq!(self.site.take_writes(), Vec::<String>::new());
+        assert_eq!(revision().await, before);
+    }
+}

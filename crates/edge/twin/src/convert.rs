@@ -1,0 +1,283 @@
+//! A spec as an EdgeX object, and back. A spec has strings where EdgeX has any JSON, and lacks some of EdgeX's fields;
+//! [`to_edgex`] therefore edits the object that EdgeX has, and keeps its types and those fields.
+
+use machinery::json::list;
+use serde_json::{Map, Value, json};
+
+use crate::value::as_text;
+use crate::{Kind, entries, text};
+
+const VALUE_TYPES: [&str; 14] = [
+    "Bool", "String", "Uint8", "Uint16", "Uint32", "Uint64", "Int8", "Int16", "Int32", "Int64", "Float32",
+    "Float64", "Binary", "Object",
+];
+const TEXT_PROPERTIES: [&str; 6] = [
+    "valueType",
+    "readWrite",
+    "units",
+    "defaultValue",
+    "assertion",
+    "mediaType",
+];
+const FLOAT_PROPERTIES: [&str; 5] = ["minimum", "maximum", "scale", "offset", "base"];
+
+/// The spec fields that are synchronized.
+pub(crate) fn fields(kind: Kind) -> &'static [&'static str] {
+    match kind {
+        Kind::Profile => &[
+            "description",
+            "labels",
+            "manufacturer",
+            "model",
+            "deviceResources",
+            "deviceCommands",
+        ],
+        Kind::Service => &["description", "labels", "baseAddress", "adminState"],
+        Kind::Device => &[
+            "description",
+            "labels",
+            "serviceName",
+            "profileName",
+            "adminState",
+            "operatingState",
+            "location",
+            "protocols",
+            "autoEvents",
+        ],
+    }
+}
+
+/// The synchronized fields of the spec that describes an EdgeX object. Empty ones are left out unless required.
+pub fn to_spec(kind: Kind, remote: &Value) -> Value {
+    let mut spec = json!({});
+    for &field in fields(kind) {
+        let value = &remote[field];
+        let items = list(value).iter();
+        let converted = match field {
+            "labels" => items.map(as_text).collect(),
+            "protocols" => entries(value).map(|(name, settings)| (name.clone(), texts(settings))).collect(),
+            "autoEvents" => items
+                .map(|it| json!({"sourceName": text(&it["sourceName"]), "interval": text(&it["interval"]), "onChange": it["onChange"] == true}))
+                .collect(),
+            "deviceResources" => items.map(resource_spec).collect(),
+            "deviceCommands" => items.map(command_spec).collect(),
+            _ => json!(as_text(value)),
+        };
+        if !is_empty(&converted) || ["serviceName", "profileName", "baseAddress"].contains(&field) {
+            spec[field] = converted;
+        }
+    }
+    spec
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(map) => map.is_empty(),
+        Value::Bool(_) | Value::Number(_) => false,
+    }
+}
+
+fn set_unless_empty(object: &mut Value, field: &str, value: Value) {
+    if !is_empty(&value) {
+        object[field] = value;
+    }
+}
+
+fn texts(map: &Value) -> Value {
+    entries(map)
+        .map(|(key, value)| (key.clone(), as_text(value)))
+        .collect()
+}
+
+fn resource_spec(resource: &Value) -> Value {
+    let (theirs, mut properties) = (&resource["properties"], json!({}));
+    for field in TEXT_PROPERTIES.into_iter().chain(["mask", "shift"]) {
+        set_unless_empty(&mut properties, field, json!(as_text(&theirs[field])));
+    }
+    for field in FLOAT_PROPERTIES {
+        if let Some(number) = theirs[field].as_f64() {
+            properties[field] = json!(format!("{number:?}").trim_end_matches(".0"));
+        }
+    }
+    let mut spec = json!({
+        "name": text(&resource["name"]), "description": text(&resource["description"]),
+        "isHidden": resource["isHidden"] == true, "properties": properties,
+    });
+    set_unless_empty(&mut spec, "attributes", texts(&resource["attributes"]));
+    spec
+}
+
+/// The fields of a command, which are alike on both sides.
+fn command_spec(command: &Value) -> Value {
+    let operations = list(&command["resourceOperations"]).iter().map(|operation| {
+        let mut spec =
+            json!({"deviceResource": text(&operation["deviceResource"]), "defaultValue": text(&operation["defaultValue"])});
+        set_unless_empty(&mut spec, "mappings", texts(&operation["mappings"]));
+        spec
+    });
+    json!({
+        "name": text(&command["name"]), "isHidden": command["isHidden"] == true,
+        "readWrite": text(&command["readWrite"]), "resourceOperations": operations.collect::<Value>(),
+    })
+}
+
+/// The EdgeX object that a spec describes, as an edit of `remote`, which is null for a new one.
+///
+/// # Errors
+/// The path and value of a field that EdgeX cannot take.
+pub fn to_edgex(kind: Kind, name: &str, spec: &Value, remote: &Value) -> Result<Value, String> {
+    let mut wanted = object_or_empty(remote);
+    wanted["name"] = json!(name);
+    let is_managed = spec["managed"] == true;
+    for &field in fields(kind) {
+        let (ours, theirs) = (&spec[field], &remote[field]);
+        let is_left_to_edgex = is_managed && ours.is_null() && !theirs.is_null();
+        wanted[field] = match field {
+            "protocols" | "autoEvents" if is_left_to_edgex => continue,
+            "adminState" => state(field, ours, theirs, &["UNLOCKED", "LOCKED"])?,
+            "operatingState" => state(field, ours, theirs, &["UNKNOWN", "UP", "DOWN"])?,
+            "labels" => json!(list(ours)),
+            "location" => typed_like(text(ours), theirs),
+            "protocols" => entries(ours)
+                .map(|(name, it)| (name.clone(), settings(it, &theirs[name], is_managed)))
+                .collect(),
+            "autoEvents" => edit_items(ours, theirs, "sourceName", |_, it, _| {
+                Ok(
+                    json!({"sourceName": it["sourceName"], "interval": it["interval"], "onChange": it["onChange"] == true}),
+                )
+            })?,
+            "deviceCommands" => edit_items(ours, theirs, "name", |_, it, _| Ok(command_spec(it)))?,
+            "deviceResources" => edit_items(ours, theirs, "name", |index, it, old| {
+                let properties = resource_properties(&it["properties"], &old["properties"])
+                    .map_err(|problem| format!("spec.deviceResources[{index}].properties.{problem}"))?;
+                Ok(json!({
+                    "name": it["name"], "description": text(&it["description"]), "isHidden": it["isHidden"] == true,
+                    "properties": properties, "attributes": settings(&it["attributes"], &old["attributes"], is_managed),
+                }))
+            })?,
+            _ => json!(text(ours)),
+        };
+    }
+    Ok(wanted)
+}
+
+fn object_or_empty(value: &Value) -> Value {
+    Value::Object(value.as_object().cloned().unwrap_or_default())
+}
+
+/// A state that the spec leaves open stays as it is; that of a new object is the first of `known`.
+fn state(field: &str, ours: &Value, theirs: &Value, known: &[&str]) -> Result<Value, String> {
+    match text(ours) {
+        "" => Ok(json!(theirs.as_str().unwrap_or(known[0]))),
+        given if known.contains(&given) => Ok(json!(given)),
+        given => Err(format!("spec.{field}: {given:?} is none of {}", known.join(", "))),
+    }
+}
+
+/// The items of a spec's list, each laid over EdgeX's item with the same `key`.
+fn edit_items(
+    ours: &Value,
+    theirs: &Value,
+    key: &str,
+    convert: impl Fn(usize, &Value, &Value) -> Result<Value, String>,
+) -> Result<Value, String> {
+    let edit = |(index, item): (usize, &Value)| {
+        let old = list(theirs).iter().find(|it| it[key] == item[key]);
+        let old = old.unwrap_or(&Value::Null);
+        let mut edited = object_or_empty(old);
+        for (field, value) in entries(&convert(index, item, old)?) {
+            edited[field] = value.clone();
+        }
+        Ok(edited)
+    };
+    list(ours).iter().enumerate().map(edit).collect()
+}
+
+/// Protocol settings or resource attributes. YurtIoTDock imports only strings and numbers, so a managed spec that
+/// lacks a value of another type does not remove it.
+fn settings(ours: &Value, theirs: &Value, is_managed: bool) -> Value {
+    let kept = entries(theirs).filter(|(_, value)| is_managed && !value.is_string() && !value.is_number());
+    let mut all: Map<String, Value> = kept.map(|(key, value)| (key.clone(), value.clone())).collect();
+    all.extend(entries(ours).map(|(key, value)| (key.clone(), typed_like(text(value), &theirs[key]))));
+    Value::Object(all)
+}
+
+/// A string of the spec in the JSON type that the value has in EdgeX, if it parses as that.
+fn typed_like(ours: &str, theirs: &Value) -> Value {
+    if !theirs.is_null() && ours == as_text(theirs) {
+        return theirs.clone();
+    }
+    match serde_json::from_str::<Value>(ours) {
+        // YurtIoTDock imports 300 as `300.000000`.
+        Ok(parsed) if parsed.is_f64() && parsed.as_f64() == theirs.as_f64() => theirs.clone(),
+        Ok(parsed) if theirs.is_f64() && parsed.is_number() && parsed.as_f64() == theirs.as_f64() => {
+            theirs.clone()
+        }
+        // EdgeX would return 301.0 as 301.
+        Ok(parsed) if parsed.is_f64() && theirs.is_number() => {
+            let whole = parsed.as_f64().and_then(|it| it.to_string().parse::<i64>().ok());
+            whole.map_or(parsed, Value::from)
+        }
+        Ok(parsed)
+            if !theirs.is_string()
+                && !theirs.is_null()
+                && std::mem::discriminant(&parsed) == std::mem::discriminant(theirs) =>
+        {
+            parsed
+        }
+        Ok(_) | Err(_) => json!(ours),
+    }
+}
+
+fn resource_properties(ours: &Value, theirs: &Value) -> Result<Value, String> {
+    let mut properties = theirs.as_object().cloned().unwrap_or_default();
+    for field in TEXT_PROPERTIES
+        .into_iter()
+        .chain(FLOAT_PROPERTIES)
+        .chain(["mask", "shift"])
+    {
+        let given = text(&ours[field]);
+        properties.remove(field);
+        let (parsed, expected) = match field {
+            _ if given.is_empty() => continue,
+            "valueType" => (Some(json!(value_type(given))), ""),
+            "mask" => (
+                given.parse::<u64>().ok().map(Value::from),
+                "a decimal integer of 0 or more",
+            ),
+            "shift" => (given.parse::<i64>().ok().map(Value::from), "a decimal integer"),
+            _ if FLOAT_PROPERTIES.contains(&field) => (
+                given
+                    .parse::<f64>()
+                    .ok()
+                    .filter(|it| it.is_finite())
+                    .map(Value::from),
+                "a number",
+            ),
+            _ => (Some(json!(given)), ""),
+        };
+        let parsed = parsed.ok_or_else(|| format!("{field}: {given:?} is not {expected}"))?;
+        properties.insert(field.to_owned(), parsed);
+    }
+    Ok(Value::Object(properties))
+}
+
+/// EdgeX takes a value type in any case, and stores it in this one.
+fn value_type(given: &str) -> String {
+    let mut known = VALUE_TYPES
+        .into_iter()
+        .flat_map(|it| [it.to_owned(), format!("{it}Array")]);
+    known
+        .find(|it| it.eq_ignore_ascii_case(given))
+        .unwrap_or_else(|| given.to_owned())
+}
+
+/// The synchronized fields in which two EdgeX objects differ.
+pub fn differences(kind: Kind, one: &Value, other: &Value) -> Vec<&'static str> {
+    let (one, other) = (to_spec(kind, one), to_spec(kind, other));
+    let all = fields(kind).iter().copied();
+    all.filter(|field| one[field] != other[field]).collect()
+}

@@ -1,0 +1,61 @@
+//! The three kinds, and what they are called on each side.
+
+use edge_api::device::{DEVICE_PROFILES, DEVICE_SERVICES, DEVICES};
+use machinery::ApiResource;
+
+/// A kind of object that is synchronized.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// A DeviceProfile.
+    Profile,
+    /// A DeviceService.
+    Service,
+    /// A Device.
+    Device,
+}
+
+impl Kind {
+    /// All kinds, each after those that it refers to.
+    pub const ALL: [Self; 3] = [Self::Profile, Self::Service, Self::Device];
+
+    /// Its Kubernetes resource.
+    pub fn resource(self) -> ApiResource {
+        match self {
+            Self::Profile => DEVICE_PROFILES,
+            Self::Service => DEVICE_SERVICES,
+            Self::Device => DEVICES,
+        }
+    }
+
+    /// Its path segment in EdgeX's API, which is also the `type` of its system events.
+    pub fn path(self) -> &'static str {
+        match self {
+            Self::Profile => "deviceprofile",
+            Self::Service => "deviceservice",
+            Self::Device => "device",
+        }
+    }
+
+    /// The kind of a [path segment](Self::path).
+    pub fn from_path(path: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.path() == path)
+    }
+
+    /// The field that holds one object in EdgeX's requests and responses. With an `s`, it holds a list.
+    pub fn field(self) -> &'static str {
+        match self {
+            Self::Profile => "profile",
+            Self::Service => "service",
+            Self::Device => "device",
+        }
+    }
+
+    /// The finalizer that holds an object until EdgeX has deleted it.
+    pub fn finalizer(self) -> &'static str {
+        match self {
+            Self::Profile => "iot.openyurt.io/deviceprofile",
+            Self::Service => "iot.openyurt.io/deviceservice",
+            Self::Device => "iot.openyurt.io/device",
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! An object's name in EdgeX, and the name of an imported object in Kubernetes.
+
+use edge_api::device::{NAME_ANNOTATION, NAME_LABEL};
+use machinery::{meta, names};
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+
+/// What is left of a name's 253 bytes beside a hash.
+const STEM_LIMIT: usize = 240;
+
+/// The name of an object in EdgeX: its annotation, else its label, else its own name.
+pub fn edgex_name(object: &Value) -> &str {
+    [
+        meta::annotation(object, NAME_ANNOTATION),
+        meta::label(object, NAME_LABEL),
+    ]
+    .into_iter()
+    .flatten()
+    .find(|name| !name.is_empty())
+    .unwrap_or_else(|| meta::name(object))
+}
+
+/// Makes [`edgex_name`] return `name`.
+pub(crate) fn set_edgex_name(object: &mut Value, name: &str) {
+    if names::validate_label_value(name).is_ok() {
+        meta::set_label(object, NAME_LABEL, name);
+    } else {
+        meta::set_annotation(object, NAME_ANNOTATION, name);
+    }
+}
+
+/// The Kubernetes name for an import. It is YurtIoTDock's, unless that is invalid or taken: then it ends in a hash.
+pub fn object_name(pool: &str, name: &str, is_taken: impl Fn(&str) -> bool) -> String {
+    let plain = format!("{pool}-{name}").to_ascii_lowercase().replace('_', "-");
+    if names::is_dns1123_subdomain(&plain).is_ok() && !is_taken(&plain) {
+        return plain;
+    }
+    let words = plain.split(|letter: char| !letter.is_ascii_alphanumeric());
+    let stem = Vec::from_iter(words.filter(|word| !word.is_empty())).join("-");
+    let hash = Sha256::digest(format!("{pool}/{name}"));
+    let hash: String = hash[..5].iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("{}-{hash}", crate::clip(&stem, STEM_LIMIT))
+}

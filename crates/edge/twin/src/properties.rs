@@ -1,0 +1,279 @@
+//! A device's properties: which are read, which desired values are written, and what is reported.
+//!
+//! A desired value is written when the reading differs from it, and then remembered as `writtenValue` until a reading
+//! shows it. So a device that is slow, rounds the value or cannot be read gets one write, and drift is corrected.
+
+use machinery::json::list;
+use serde_json::{Map, Value, json};
+
+use crate::status::Problem;
+use crate::value::{as_text, is_same};
+use crate::{clip, entries, text};
+
+/// How many bytes of a reading the status holds.
+pub const VALUE_LIMIT: usize = 4096;
+
+/// Which properties are read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// All but binary ones.
+    All,
+    /// Those in `spec.deviceProperties`.
+    Listed,
+}
+
+/// One property of a device, with what core-command says about it.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Property<'a> {
+    /// Its name, which is that of the command that reads it.
+    pub name: &'a str,
+    get: Option<&'a Value>,
+    set: Option<&'a Value>,
+    /// Empty for none.
+    desired: &'a str,
+}
+
+/// A request that sets a property.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Write<'a> {
+    /// The command.
+    pub command: &'a str,
+    /// Values by resource.
+    pub body: Value,
+}
+
+/// Whether a Device's spec names any property.
+pub fn has_listed(object: &Value) -> bool {
+    listed(object).next().is_some()
+}
+
+/// Whether a reconcile must look at the properties: the spec names some, or did so before its last edit.
+pub fn is_affected(object: &Value) -> bool {
+    has_listed(object)
+        || (crate::status::is_edited(object) && object["status"]["deviceProperties"].is_object())
+}
+
+/// The name and entry of each property in the spec.
+fn listed(object: &Value) -> impl Iterator<Item = (&str, &Value)> {
+    entries(&object["spec"]["deviceProperties"]).map(|(key, entry)| {
+        (
+            entry["name"]
+                .as_str()
+                .filter(|name| !name.is_empty())
+                .unwrap_or(key),
+            entry,
+        )
+    })
+}
+
+/// Why EdgeX would refuse every command for a device, if it would.
+pub fn blocked(remote: &Value) -> Option<Problem> {
+    let (reason, state) = match (text(&remote["adminState"]), text(&remote["operatingState"])) {
+        ("LOCKED", _) => ("DeviceLocked", "LOCKED"),
+        (_, "DOWN") => ("DeviceDown", "DOWN"),
+        _ => return None,
+    };
+    let message = format!("no property is read or written while the device is {state}");
+    Some(Problem { reason, message })
+}
+
+/// The properties of a Device, those of its spec first. `commands` are its `coreCommands`.
+pub fn select<'a>(object: &'a Value, commands: &'a [Value], scope: Scope) -> Vec<Property<'a>> {
+    let find = |name: &str, verb: &str| commands.iter().find(|it| it["name"] == name && it[verb] == true);
+    // A binary reading, such as a camera's image, has no place in a status.
+    let get = |name: &str| find(name, "get").filter(|it| parameters(it).all(|(_, kind)| kind != "Binary"));
+    let mut all: Vec<Property<'a>> = Vec::new();
+    let others = commands.iter().map(|it| (text(&it["name"]), &Value::Null));
+    for (name, entry) in
+        listed(object).chain(others.filter(|(name, _)| scope == Scope::All && get(name).is_some()))
+    {
+        let named_by_url = text(&entry["putURL"])
+            .rsplit('/')
+            .next()
+            .filter(|it| !it.is_empty());
+        if all.iter().all(|it| it.name != name) {
+            all.push(Property {
+                name,
+                get: get(name),
+                set: find(named_by_url.unwrap_or(name), "set"),
+                desired: text(&entry["desiredValue"]),
+            });
+        }
+    }
+    all
+}
+
+/// The resource names and value types of a command.
+fn parameters(command: &Value) -> impl Iterator<Item = (&str, &str)> {
+    let all = list(&command["parameters"]).iter();
+    all.map(|it| (text(&it["resourceName"]), text(&it["valueType"])))
+}
+
+fn only_parameter(command: &Value) -> Option<(&str, &str)> {
+    parameters(command)
+        .next()
+        .filter(|_| parameters(command).count() == 1)
+}
+
+impl<'a> Property<'a> {
+    /// Whether it can be read.
+    pub fn is_readable(&self) -> bool {
+        self.get.is_some()
+    }
+
+    /// The value in the event that its command returned; a JSON object for a command with several resources.
+    pub fn value(&self, event: &Value) -> Option<String> {
+        let of = |reading: &Value| as_text(reading.get("objectValue").unwrap_or(&reading["value"]));
+        let readings = list(&event["readings"]);
+        if let Some((resource, _)) = only_parameter(self.get?) {
+            return readings.iter().find(|it| it["resourceName"] == resource).map(of);
+        }
+        let all: Value = readings
+            .iter()
+            .map(|it| (text(&it["resourceName"]), of(it)))
+            .collect();
+        (!readings.is_empty()).then(|| all.to_string())
+    }
+
+    fn is_reached(&self, actual: &str) -> bool {
+        let Some(command) = self.get else { return false };
+        if let Some((_, kind)) = only_parameter(command) {
+            return is_same(kind, self.desired, actual);
+        }
+        let [desired, actual] =
+            [self.desired, actual].map(|it| serde_json::from_str::<Value>(it).unwrap_or_default());
+        let is_shown = |(resource, value): (&String, &Value)| {
+            let kind = parameters(command).find(|(name, _)| name == resource);
+            kind.is_some_and(|(_, kind)| is_same(kind, &as_text(value), text(&actual[resource])))
+        };
+        desired.is_object() && entries(&desired).all(is_shown)
+    }
+
+    fn request(&self) -> Result<Write<'a>, (&'static str, String)> {
+        let command = self
+            .set
+            .ok_or(("ReadOnlyProperty", "it cannot be written".to_owned()))?;
+        let typed = |kind: &str, value: &str| match serde_json::from_str::<Value>(value) {
+            Ok(parsed) if kind.starts_with("Object") => parsed,
+            Ok(_) | Err(_) => json!(value),
+        };
+        let body = match only_parameter(command) {
+            Some((resource, kind)) => json!({resource: typed(kind, self.desired)}),
+            None => {
+                let given: Value = serde_json::from_str(self.desired).unwrap_or_default();
+                let known = parameters(command)
+                    .filter_map(|(name, kind)| Some((name, typed(kind, &as_text(given.get(name)?)))));
+                let body: Value = known.collect();
+                if entries(&body).count() != entries(&given).count().max(1) {
+                    let names = Vec::from_iter(parameters(command).map(|(name, _)| name)).join(", ");
+                    return Err((
+                        "InvalidValue",
+                        format!("desiredValue must be a JSON object with keys from: {names}"),
+                    ));
+                }
+                body
+            }
+        };
+        Ok(Write {
+            command: text(&command["name"]),
+            body,
+        })
+    }
+}
+
+/// The properties of a status, as one pass over a device updates them.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Report {
+    /// `status.deviceProperties`. A value stays until a reading replaces it.
+    pub values: Map<String, Value>,
+    /// The reason of the first problem, and the messages of all.
+    pub problem: Option<Problem>,
+    is_managed: bool,
+}
+
+impl Report {
+    /// Starts from a Device's status.
+    pub fn new(object: &Value) -> Self {
+        Self {
+            values: object["status"]["deviceProperties"]
+                .as_object()
+                .cloned()
+                .unwrap_or_default(),
+            problem: None,
+            is_managed: object["spec"]["managed"] == true,
+        }
+    }
+
+    /// Drops the values of all other properties.
+    pub fn keep_only(&mut self, properties: &[Property<'_>]) {
+        self.values
+            .retain(|name, _| properties.iter().any(|it| it.name == name));
+    }
+
+    /// Adds a problem with one property.
+    pub fn fail(&mut self, property: &Property<'_>, reason: &'static str, why: &str) {
+        let problem = self.problem.get_or_insert_with(|| Problem {
+            reason,
+            message: String::new(),
+        });
+        let separator = if problem.message.is_empty() { "" } else { "; " };
+        problem.message += &format!("{separator}property {:?}: {why}", property.name);
+    }
+
+    /// Records a reading, or `None` for a property that cannot be read. Returns the write that is due.
+    pub fn observe<'a>(&mut self, property: &Property<'a>, actual: Option<&str>) -> Option<Write<'a>> {
+        let Property {
+            name,
+            get,
+            set,
+            desired,
+        } = *property;
+        if get.is_none() && set.is_none() {
+            self.fail(
+                property,
+                "UnknownProperty",
+                "the profile has no such resource or command that is visible and not binary",
+            );
+            return None;
+        }
+        let is_due = !desired.is_empty() && !actual.is_some_and(|actual| property.is_reached(actual));
+        let was_written = is_due
+            && self
+                .values
+                .get(name)
+                .is_some_and(|it| it["writtenValue"] == desired);
+        let mut entry = json!({"name": name, "actualValue": clip(actual.unwrap_or_default(), VALUE_LIMIT)});
+        if let Some(command) = get {
+            entry["getURL"] = json!(format!("{}{}", text(&command["url"]), text(&command["path"])));
+        }
+        if was_written {
+            entry["writtenValue"] = json!(desired);
+        }
+        self.values.insert(name.to_owned(), entry);
+        let (reason, why) = match actual {
+            _ if !is_due => return None,
+            _ if !self.is_managed => (
+                "NotManaged",
+                "a desired value is written only with spec.managed: true".to_owned(),
+            ),
+            None if was_written => return None,
+            Some(_) if was_written => (
+                "ValueDiffers",
+                format!("{desired:?} was written, but the device reports another value"),
+            ),
+            None | Some(_) => match property.request() {
+                Ok(write) => return Some(write),
+                Err(problem) => problem,
+            },
+        };
+        self.fail(property, reason, &why);
+        None
+    }
+
+    /// Records that the write which [`Report::observe`] returned has succeeded.
+    pub fn wrote(&mut self, property: &Property<'_>) {
+        if let Some(entry) = self.values.get_mut(property.name) {
+            entry["writtenValue"] = json!(property.desired);
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! The status of an object: EdgeX's id and states, the values of properties, and the conditions.
+
+use jiff::Timestamp;
+use machinery::json::list;
+use machinery::patch::merge_diff;
+use machinery::{conditions, meta};
+use serde_json::{Value, json};
+
+use crate::plan::Remote;
+use crate::properties::Report;
+use crate::{Kind, names, text};
+
+/// The reason while EdgeX gives no usable answer. The condition is `Unknown` then.
+pub const UNAVAILABLE: &str = "EdgeXUnavailable";
+/// The reason of an object whose EdgeX name another object has.
+pub const DUPLICATE: &str = "DuplicateName";
+/// The condition of a Device's properties.
+pub const PROPERTIES_SYNCED: &str = "DevicePropertiesSynced";
+
+const MESSAGE_LIMIT: usize = 1024;
+
+/// Why a condition is not true.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    /// In CamelCase.
+    pub reason: &'static str,
+    /// For people.
+    pub message: String,
+}
+
+fn identity(object: &Value) -> String {
+    format!(
+        "{}/{}",
+        text(&object["spec"]["nodePool"]),
+        names::edgex_name(object)
+    )
+}
+
+/// Whether EdgeX has had the object. One that was given another pool or EdgeX name since is new again.
+pub fn is_synced(object: &Value) -> bool {
+    let status = &object["status"];
+    status["synced"] == true
+        && status["syncedAs"]
+            .as_str()
+            .is_none_or(|it| it == identity(object))
+}
+
+/// Whether the spec has been edited since the status was written.
+pub fn is_edited(object: &Value) -> bool {
+    let observed = object["status"]["conditions"][0]["observedGeneration"].as_i64();
+    observed.is_some_and(|observed| observed != meta::generation(object))
+}
+
+/// What one reconcile found.
+#[derive(Debug, Clone, Copy)]
+pub struct Findings<'a> {
+    /// EdgeX's side.
+    pub remote: &'a Remote,
+    /// What is wrong with the metadata.
+    pub problem: Option<&'a Problem>,
+    /// The properties, if they were looked at.
+    pub properties: Option<&'a Report>,
+}
+
+/// The merge patch for an object's status; none if it is current.
+pub fn patch(kind: Kind, object: &Value, findings: &Findings<'_>, now: Timestamp) -> Option<Value> {
+    let Findings {
+        remote,
+        problem,
+        properties,
+    } = *findings;
+    let old = Value::Object(object["status"].as_object().cloned().unwrap_or_default());
+    let mut new = old.clone();
+    match remote {
+        Remote::Found(theirs) if problem.is_none_or(|it| it.reason != DUPLICATE) => {
+            new["synced"] = json!(true);
+            new["syncedAs"] = json!(identity(object));
+            new[if kind == Kind::Profile { "id" } else { "edgeId" }] = json!(text(&theirs["id"]));
+            for field in ["adminState", "operatingState"] {
+                if let Some(state) = theirs[field].as_str() {
+                    new[field] = json!(state);
+                }
+            }
+        }
+        Remote::Unavailable(_) => {}
+        Remote::Found(_) | Remote::Absent | Remote::Unconfirmed => new["synced"] = json!(false),
+    }
+    let mut merged = list(&old["conditions"]).to_vec();
+    let mut set = |name: &str, good: &str, problem: Option<&Problem>| {
+        let (status, reason) = match problem {
+            None => ("True", good),
+            Some(problem) if problem.reason == UNAVAILABLE => ("Unknown", problem.reason),
+            Some(problem) => ("False", problem.reason),
+        };
+        let mut condition = json!({
+            "type": name, "status": status, "reason": reason,
+            "observedGeneration": meta::generation(object), "lastTransitionTime": conditions::time(now),
+        });
+        if let Some(problem) = problem.filter(|it| !it.message.is_empty()) {
+            condition["message"] = json!(crate::clip(&problem.message, MESSAGE_LIMIT));
+        }
+        merged = conditions::merge(&merged, condition);
+    };
+    let prefix = kind.resource().kind;
+    set(&format!("{prefix}Synced"), "Synced", problem);
+    let unmanaged = Problem {
+        reason: "NotManaged",
+        message: String::new(),
+    };
+    set(
+        &format!("{prefix}Managing"),
+        "Managed",
+        (object["spec"]["managed"] != true).then_some(&unmanaged),
+    );
+    if let Some(report) = properties {
+        set(PROPERTIES_SYNCED, "Synced", report.problem.as_ref());
+        if !report.values.is_empty() || old.get("deviceProperties").is_some() {
+            new["deviceProperties"] = Value::Object(report.values.clone());
+        }
+    }
+    new["conditions"] = merged.into();
+    (new != old).then(|| merge_diff(&old, &new))
+}

@@ -1,0 +1,71 @@
+//! Property values, which are text on both sides, compared by their EdgeX type.
+
+use serde_json::Value;
+
+/// The decimals with which EdgeX 3 reports every float (Go's `%e`). EdgeX 4 reports as many as are needed.
+const ROUNDED_DECIMALS: usize = 6;
+
+/// A JSON value as text: a string without quotes, `null` as nothing.
+pub fn as_text(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
+    }
+}
+
+/// Whether a reading of an EdgeX value type shows the desired value. What does not parse is compared as text.
+pub fn is_same(value_type: &str, desired: &str, actual: &str) -> bool {
+    desired == actual || compare(value_type, desired.trim(), actual.trim()).unwrap_or(false)
+}
+
+fn compare(value_type: &str, desired: &str, actual: &str) -> Option<bool> {
+    let json = |text| serde_json::from_str::<Value>(text).ok();
+    if value_type.starts_with("Object") {
+        return Some(json(desired)? == json(actual)?);
+    }
+    if let Some(element) = value_type.strip_suffix("Array") {
+        let (desired, actual) = (elements(desired)?, elements(actual)?);
+        let mut pairs = desired.iter().zip(&actual);
+        return Some(desired.len() == actual.len() && pairs.all(|(one, other)| is_same(element, one, other)));
+    }
+    Some(match value_type {
+        "Bool" => boolean(desired)? == boolean(actual)?,
+        "Float32" => {
+            let desired: f32 = desired.parse().ok()?;
+            desired == actual.parse::<f32>().ok()? || rounds_to(desired.into(), actual)?
+        }
+        "Float64" => {
+            let desired: f64 = desired.parse().ok()?;
+            desired == actual.parse::<f64>().ok()? || rounds_to(desired, actual)?
+        }
+        _ if value_type.starts_with("Int") || value_type.starts_with("Uint") => {
+            desired.parse::<i128>().ok()? == actual.parse::<i128>().ok()?
+        }
+        _ => false,
+    })
+}
+
+fn rounds_to(desired: f64, actual: &str) -> Option<bool> {
+    let (_, decimals) = actual.split_once('e')?.0.split_once('.')?;
+    let rounded: f64 = format!("{desired:.ROUNDED_DECIMALS$e}").parse().ok()?;
+    Some(decimals.len() == ROUNDED_DECIMALS && rounded == actual.parse::<f64>().ok()?)
+}
+
+/// Go's `strconv.ParseBool`, which device services use.
+pub fn boolean(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
+        _ => None,
+    }
+}
+
+/// An array is written as JSON, and read as `[a, b]` without quotes.
+fn elements(text: &str) -> Option<Vec<String>> {
+    if let Ok(strings) = serde_json::from_str::<Vec<String>>(text) {
+        return Some(strings);
+    }
+    let inside = text.strip_prefix('[')?.strip_suffix(']')?;
+    Some(inside.split(',').map(|item| item.trim().to_owned()).collect())
+}
