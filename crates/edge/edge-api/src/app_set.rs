@@ -179,6 +179,10 @@ pub struct CommonStatus {
     pub observed_generation: Option<i64>,
     /// The name of the ControllerRevision of `spec.workload`.
     pub current_revision: String,
+    /// The last revision that was rolled out completely. Missing workloads are created from it while a rollout is
+    /// paused or stopped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stable_revision: Option<String>,
     /// Set by Yurt-Manager when the names of revisions collide.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub collision_count: Option<i32>,

@@ -100,6 +100,11 @@ pub enum Handler {
     Mutate(fn(&Request, &Lookups, &mut Value) -> Result<(), ApiError>),
     /// Admits or rejects.
     Validate(fn(&Request, &Lookups) -> Result<(), ApiError>),
+    /// Admits or rejects. The second function gives the warnings for an admitted object whose spec is new.
+    ValidateAndWarn(
+        fn(&Request, &Lookups) -> Result<(), ApiError>,
+        fn(&Value, &Lookups) -> Vec<String>,
+    ),
 }
 
 /// A write to admit.
@@ -186,9 +191,21 @@ impl Webhook {
         let mut object = request.object.clone();
         match self.handler {
             Handler::Mutate(mutate) => mutate(request, lookups, &mut object)?,
-            Handler::Validate(validate) => validate(request, lookups)?,
+            Handler::Validate(validate) | Handler::ValidateAndWarn(validate, _) => {
+                validate(request, lookups)?
+            }
         }
         Ok(object)
+    }
+
+    /// What the client is told about a write that was admitted. The result counts only if `lookups` has no misses.
+    pub fn warnings(&self, request: &Request, lookups: &Lookups) -> Vec<String> {
+        match self.handler {
+            Handler::ValidateAndWarn(_, warn) if request.object["spec"] != request.old_object["spec"] => {
+                warn(&request.object, lookups)
+            }
+            Handler::Mutate(_) | Handler::Validate(_) | Handler::ValidateAndWarn(..) => Vec::new(),
+        }
     }
 }
 

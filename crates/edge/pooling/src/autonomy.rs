@@ -23,6 +23,8 @@ pub enum Autonomy {
     Off,
     /// As with `Off`, because the duration annotation cannot be parsed.
     Invalid,
+    /// As with `Off`, because the node asks for autonomy but is not an edge node.
+    NotEdge,
     /// This many seconds.
     Seconds(i64),
     /// Without a limit.
@@ -32,9 +34,14 @@ pub enum Autonomy {
 impl Autonomy {
     /// That of a Node. Only edge nodes can be autonomous.
     pub fn of(node: &Value) -> Self {
-        if meta::label(node, EDGE_WORKER_LABEL) != Some("true") {
-            return Self::Off;
+        let annotated = Self::annotated(node);
+        if annotated.is_on() && meta::label(node, EDGE_WORKER_LABEL) != Some("true") {
+            return Self::NotEdge;
         }
+        annotated
+    }
+
+    fn annotated(node: &Value) -> Self {
         if [AUTONOMY_ANNOTATION, BINDING_ANNOTATION]
             .iter()
             .any(|key| meta::annotation(node, key) == Some("true"))

@@ -2,7 +2,7 @@
 
 use codec::protobuf::{self, Quantities, Stage};
 use machinery::quantity::Quantity;
-use machinery::{ApiResource, Cause};
+use machinery::{ApiResource, Cause, Gvk};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use strategy::Problems;
@@ -51,6 +51,19 @@ pub(crate) fn problems(resource: &ApiResource, object: &Value) -> Vec<Cause> {
         }
     });
     problems.into_causes()
+}
+
+/// The paths of the fields that the API server would drop from an object.
+pub(crate) fn unknown_fields(resource: &ApiResource, object: &Value) -> Vec<String> {
+    let schema = machinery::builtin::schema(&Gvk::new(&resource.api_version(), &resource.kind));
+    schema
+        .map(|schema| schema.unknown_fields(object))
+        .unwrap_or_default()
+}
+
+/// The same for a pod template, in paths that begin with `template`.
+pub(crate) fn unknown_pod_fields(template: &Value) -> Vec<String> {
+    unknown_fields(&POD_TEMPLATES, &wrap(template))
 }
 
 fn wrap(template: &Value) -> Value {

@@ -1,7 +1,7 @@
-//! Defaults and validation of YurtAppSets. No NodePool is looked up: what depends on their labels fails when rendered.
+//! Defaults and validation of YurtAppSets. What depends on the labels of NodePools fails when it is rendered.
 
-use edge_api::YURT_APP_SETS;
 use edge_api::app_set::PoolTarget;
+use edge_api::{APPS_GROUP, Rule, YURT_APP_SETS};
 use machinery::{Cause, meta};
 use serde_json::{Value, json};
 use strategy::{Problems, default_field};
@@ -10,9 +10,9 @@ use super::desired::Parsed;
 use super::revision::DEFAULT_HISTORY_LIMIT;
 use crate::admission::{Failure, Handler, Operation, Switch, Webhook, invalid};
 
-const TWEAKS: &str = "spec.workload.workloadTweaks";
+pub(super) const TWEAKS: &str = "spec.workload.workloadTweaks";
 /// Stands for a pool that is selected by its labels.
-const ANY_POOL: &str = "pool";
+pub(super) const ANY_POOL: &str = "pool";
 
 pub(crate) const MUTATE: Webhook = Webhook {
     name: "myurtappset.kb.io",
@@ -37,14 +37,17 @@ pub(crate) const VALIDATE: Webhook = Webhook {
     failure: Failure::Fail,
     switch: Switch::Controller("yurtappset"),
     match_condition: None,
-    rules: &[],
-    handler: Handler::Validate(|request, _| {
-        invalid(
-            &YURT_APP_SETS,
-            &request.object,
-            problems(&request.object, &request.old_object),
-        )
-    }),
+    rules: &[Rule::new(APPS_GROUP, &["nodepools"], &["get"])],
+    handler: Handler::ValidateAndWarn(
+        |request, _| {
+            invalid(
+                &YURT_APP_SETS,
+                &request.object,
+                problems(&request.object, &request.old_object),
+            )
+        },
+        super::warnings::warnings,
+    ),
 };
 
 fn problems(set: &Value, old: &Value) -> Vec<Cause> {

@@ -15,7 +15,7 @@ use crate::template;
 pub(super) struct Parsed {
     pub(super) spec: AppSetSpec,
     pub(super) template: Template,
-    matcher: Matcher,
+    pub(super) matcher: Matcher,
     tweak_matchers: Vec<Matcher>,
 }
 

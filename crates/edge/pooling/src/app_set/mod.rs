@@ -9,6 +9,7 @@ mod desired;
 mod render;
 mod revision;
 mod rollout;
+mod warnings;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -99,6 +100,8 @@ pub struct Decision<'a> {
     pub adopts: bool,
     snapshot: Snapshot<'a>,
     revision: String,
+    /// The last revision that was rolled out completely.
+    stable: Option<String>,
     /// The workloads that stay, by pool.
     workloads: BTreeMap<String, Observed>,
     rollout: Option<Value>,
@@ -115,7 +118,9 @@ pub fn plan(snapshot: Snapshot<'_>) -> Decision<'_> {
         .collect();
     all.retain(|it| !it.pool.is_empty() && it.owner.as_ref().is_none_or(|uid| uid == meta::uid(set)));
     all.sort_by_cached_key(|it| (it.metadata.creation_timestamp.clone(), it.metadata.name.clone()));
-    let in_use: Vec<&str> = all.iter().map(|it| it.revision.as_str()).collect();
+    let stable = set["status"]["stableRevision"].as_str();
+    let mut in_use: Vec<&str> = all.iter().map(|it| it.revision.as_str()).collect();
+    in_use.extend(stable.filter(|_| desired.rollout.is_some()));
     let (revision, history) = revision::plan(set, &desired.digest, snapshot.revisions, &in_use);
     let mut decision = Decision {
         adopts: false,
@@ -123,6 +128,7 @@ pub fn plan(snapshot: Snapshot<'_>) -> Decision<'_> {
         steps: Vec::new(),
         snapshot,
         revision,
+        stable: stable.map(str::to_owned),
         workloads: BTreeMap::new(),
         rollout: None,
         again: None,
@@ -188,6 +194,34 @@ fn step(verb: Verb, workload: &Observed) -> Step {
 }
 
 impl Decision<'_> {
+    /// Whether the saved status says that the rollout of the current revision has stopped.
+    fn has_failed(&self) -> bool {
+        let set = self.snapshot.set;
+        condition(set, ROLLOUT_COMPLETE)["reason"] == "PoolFailed"
+            && set["status"]["currentRevision"] == self.revision
+    }
+
+    /// The ControllerRevision that missing workloads are created from, unless that is the current one: a rollout that is
+    /// paused or stopped releases its template to no further pool.
+    pub fn held_revision(&self) -> Option<&str> {
+        let Snapshot {
+            desired, revisions, ..
+        } = self.snapshot;
+        let is_halted = desired.rollout.as_ref()?.paused || self.has_failed();
+        self.stable.as_deref().filter(|name| {
+            is_halted && *name != self.revision && revisions.iter().any(|it| meta::name(it) == *name)
+        })
+    }
+
+    /// A pool's workload as a ControllerRevision has it, if that can be rendered for the pool.
+    fn render_revision(&self, revision: &Value, pool: &str) -> Option<Value> {
+        let mut set = self.snapshot.set.clone();
+        set["spec"]["workload"] = revision["data"]["spec"]["workload"].clone();
+        let pool = self.snapshot.pools.iter().find(|it| meta::name(it) == pool)?;
+        let desired = Desired::new(&set, std::slice::from_ref(pool)).ok()?;
+        Parsed::of(&set).ok()?.render(&set, desired.pools.first()?).ok()
+    }
+
     fn plan_updates(&mut self) {
         let Snapshot {
             set,
@@ -220,6 +254,10 @@ impl Decision<'_> {
         }
         let update = if let Some(policy) = &desired.rollout {
             let saved = condition(set, ROLLOUT_COMPLETE);
+            // The missing workload may be the one that failed, and its deletion is no success.
+            if self.has_failed() && stages.len() < desired.pools.len() {
+                return;
+            }
             let since = saved["lastTransitionTime"]
                 .as_str()
                 .filter(|_| saved["status"] == "False");
@@ -232,8 +270,12 @@ impl Decision<'_> {
                 now,
             ));
             self.again = verdict.again;
+            if verdict.is_complete && stages.iter().any(|stage| stage.is_current) {
+                self.stable = Some(self.revision.clone());
+            }
             verdict.update
         } else {
+            self.stable = Some(self.revision.clone());
             stages
                 .iter()
                 .filter(|stage| !stage.is_current)
@@ -250,7 +292,7 @@ impl Decision<'_> {
     }
 
     /// The write of a step. [`Verb::Update`] and [`Verb::Relabel`] need the whole workload as `live`, and give nothing if
-    /// that needs another step by now.
+    /// that needs another step by now. [`Verb::Create`] needs the whole [`Decision::held_revision`], if there is one.
     pub fn action(&self, step: &Step, live: &Value) -> Option<Action> {
         let Snapshot {
             set, desired, now, ..
@@ -262,7 +304,10 @@ impl Decision<'_> {
         let pool = desired.pools.iter().find(|pool| pool.name == step.pool)?;
         let rendered = Parsed::of(set).ok()?.render(set, pool).ok()?;
         if step.verb == Verb::Create {
-            let object = workload::create(set, &step.pool, rendered, &self.revision);
+            let held = self.held_revision();
+            let held = held.and_then(|name| Some((self.render_revision(live, &step.pool)?, name)));
+            let (rendered, revision) = held.unwrap_or((rendered, &self.revision));
+            let object = workload::create(set, &step.pool, rendered, revision);
             return Some(Action::Create { resource, object });
         }
         let is_current = Observed::of(live).is_current(pool.digest.as_ref().ok()?, &self.revision);
@@ -295,7 +340,7 @@ impl Decision<'_> {
             .iter()
             .map(|(pool, it)| (pool.clone(), json!(it.replicas.0)))
             .collect();
-        let status = json!({
+        let mut status = json!({
             "currentRevision": self.revision,
             "totalWorkloads": self.workloads.len(),
             "readyWorkloads": count(&Observed::is_ready),
@@ -304,6 +349,9 @@ impl Decision<'_> {
             "readyReplicas": self.workloads.values().map(|it| it.replicas.2).sum::<i64>(),
             "poolReplicas": pool_replicas,
         });
+        if let Some(stable) = &self.stable {
+            status["stableRevision"] = json!(stable);
+        }
         let mut conditions = vec![self.pool_found()];
         for (kind, verb) in [
             ("AppDispatched", Verb::Create),
@@ -408,6 +456,8 @@ fn save(set: &Value, fields: Value, new_conditions: Vec<Value>) -> Plan {
         new["observedGeneration"] = json!(meta::generation(set));
         merged = conditions::merge(&merged, new);
     }
+    // The column MESSAGE shows the first false condition, and the others are causes of this one.
+    merged.sort_by_key(|it| it["type"] == "AppReady");
     let mut status = old.clone();
     for (field, value) in fields.as_object().into_iter().flatten() {
         status[field] = value.clone();

@@ -2,7 +2,7 @@
 
 use edge_api::builtin::PODS;
 use edge_api::keys::{
-    AUTONOMY_DURATION_ANNOTATION, ORIGINAL_NOT_READY_TOLERATION_ANNOTATION,
+    AUTONOMY_DURATION_ANNOTATION, EDGE_WORKER_LABEL, ORIGINAL_NOT_READY_TOLERATION_ANNOTATION,
     ORIGINAL_UNREACHABLE_TOLERATION_ANNOTATION,
 };
 use machinery::json::list;
@@ -54,6 +54,12 @@ pub fn plan<'a>(node: &Value, pods: impl IntoIterator<Item = &'a Value>) -> Plan
         );
         plan.push(Action::warning(node, "InvalidAutonomyDuration", note));
     }
+    if autonomy == Autonomy::NotEdge {
+        let note = format!(
+            "the node is not autonomous until it is converted to an edge node, with the label {EDGE_WORKER_LABEL}=true"
+        );
+        plan.push(Action::warning(node, "NotAnEdgeNode", note));
+    }
     plan
 }
 
@@ -65,8 +71,8 @@ fn bind(pod: &Value, autonomy: Autonomy) -> Option<Action> {
         let index = own.iter().position(|toleration| tolerates(toleration, taint));
         let saved = meta::annotation(pod, key).and_then(|text| text.parse::<i64>().ok());
         let seconds = match (autonomy, saved) {
-            (Autonomy::Off | Autonomy::Invalid, None) => continue,
-            (Autonomy::Off | Autonomy::Invalid, Some(saved)) => {
+            (Autonomy::Off | Autonomy::Invalid | Autonomy::NotEdge, None) => continue,
+            (Autonomy::Off | Autonomy::Invalid | Autonomy::NotEdge, Some(saved)) => {
                 annotations.insert(key.to_owned(), Value::Null);
                 Some(saved)
             }

@@ -16,8 +16,9 @@ use serde_json::{Map, Value, json};
 
 use crate::node;
 
-/// Keys that decide membership, or record it: a pool cannot set them.
-pub(super) const RESERVED_KEYS: [&str; 5] = [
+/// Keys that identify a node, decide its membership or record it: a pool cannot set them.
+pub(super) const RESERVED_KEYS: [&str; 6] = [
+    "kubernetes.io/hostname",
     NODE_POOL_LABEL,
     DESIRED_NODE_POOL_LABEL,
     EDGE_WORKER_LABEL,

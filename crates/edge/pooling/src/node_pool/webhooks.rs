@@ -44,7 +44,7 @@ fn default(request: &Request, _: &Lookups, pool: &mut Value) -> Result<(), ApiEr
             spec[field] = json!(default);
         }
     }
-    if spec["leaderReplicas"].as_i64().unwrap_or(0) <= 0 {
+    if spec["leaderReplicas"].as_i64().unwrap_or(0) == 0 {
         spec["leaderReplicas"] = json!(1);
     }
     if (request.operation == Operation::Create || spec["poolScopeMetadata"].is_null())
@@ -114,6 +114,7 @@ fn spec(spec: Field) {
         }
     }
     spec.at("leaderElectionStrategy").one_of(&["random", "mark"]);
+    spec.at("leaderReplicas").not_negative();
     spec.at("leaderNodeLabelSelector").labels();
     for resource in spec.at("poolScopeMetadata").items() {
         resource

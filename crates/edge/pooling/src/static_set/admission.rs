@@ -31,16 +31,25 @@ pub(crate) const VALIDATE: Webhook = Webhook {
     switch: Switch::Controller("yurtstaticset"),
     match_condition: None,
     rules: &[],
-    handler: Handler::Validate(|request, _| {
-        let (set, old) = (&request.object, &request.old_object);
-        // A stored set that is invalid can still lose a finalizer.
-        let is_unchanged = !old.is_null() && set["spec"] == old["spec"];
-        invalid(
-            &YURT_STATIC_SETS,
-            set,
-            if is_unchanged { Vec::new() } else { problems(set) },
-        )
-    }),
+    handler: Handler::ValidateAndWarn(
+        |request, _| {
+            let (set, old) = (&request.object, &request.old_object);
+            // A stored set that is invalid can still lose a finalizer.
+            let is_unchanged = !old.is_null() && set["spec"] == old["spec"];
+            invalid(
+                &YURT_STATIC_SETS,
+                set,
+                if is_unchanged { Vec::new() } else { problems(set) },
+            )
+        },
+        |set, _| {
+            let unknown = template::unknown_pod_fields(&set["spec"]["template"]);
+            unknown
+                .iter()
+                .map(|path| format!("unknown field \"spec.{path}\""))
+                .collect()
+        },
+    ),
 };
 
 /// The template stays as it was written: the kubelet fills in a static pod's defaults.
@@ -65,6 +74,12 @@ pub(super) fn problems(set: &Value) -> Vec<Cause> {
         manifest.must(
             !manifest.text().starts_with('.'),
             "the kubelet ignores files that begin with a dot",
+        );
+        manifest.must(
+            [".yaml", ".yml", ".json"]
+                .iter()
+                .all(|suffix| !manifest.text().ends_with(suffix)),
+            "must be the file's name without its extension; .yaml is appended",
         );
         let strategy = set.at("spec.upgradeStrategy");
         let amount = strategy.at("maxUnavailable");

@@ -119,10 +119,11 @@ impl Cluster {
             });
             let mut plan = Plan::from_iter(decision.history.clone());
             for step in &decision.steps {
-                let live = self
-                    .objects
-                    .get(&DEPLOYMENTS, "shop", &step.target.name)
-                    .unwrap_or(&Value::Null);
+                let live = match decision.held_revision().filter(|_| step.verb == Verb::Create) {
+                    Some(name) => self.objects.get(&CONTROLLER_REVISIONS, "shop", name),
+                    None => self.objects.get(&DEPLOYMENTS, "shop", &step.target.name),
+                };
+                let live = live.unwrap_or(&Value::Null);
                 plan.push(decision.action(step, live).unwrap());
                 done.extend((step.verb != Verb::Relabel).then(|| format!("{:?} {}", step.verb, step.pool)));
             }
@@ -169,6 +170,12 @@ impl Cluster {
         let mut workload = self.workload(pool);
         merge_patch(&mut workload, &patch);
         self.objects.insert(&DEPLOYMENTS, workload);
+    }
+
+    fn delete(&mut self, pool: &str) -> Vec<String> {
+        let deletion = reconcile::Action::delete(&DEPLOYMENTS, &self.workload(pool));
+        self.objects.apply(Plan::from_iter([deletion]));
+        self.converge()
     }
 
     /// The Deployment controller has updated a pool's pod, which is available or not.
@@ -465,6 +472,39 @@ fn a_rollout_stops_at_a_failure_and_a_rollback_repairs_that_pool_first() {
 }
 
 #[test]
+fn a_stopped_or_paused_rollout_releases_its_template_to_no_missing_workload() {
+    let mut spec = with_tweaks(json!([{"pools": ["c"], "tweaks": {"replicas": 1}}]));
+    (spec["rollout"], spec["revisionHistoryLimit"]) = (json!({"progressDeadlineSeconds": 60}), json!(1));
+    let mut cluster = Cluster::running(spec);
+    cluster.edit(with_image("broken"));
+    cluster.now += 60;
+    cluster.run("a", 0);
+    let set = cluster.set();
+    let shown = items(&set["status"]["conditions"]).find(|it| it["status"] == "False");
+    assert_eq!(shown.unwrap()["reason"], "PoolFailed", "the column MESSAGE");
+    assert_eq!(cluster.delete("c"), ["Create c"]);
+    assert_eq!(cluster.each(IMAGE), ["broken", "nginx:1", "nginx:1"]);
+    assert_eq!(cluster.each("/spec/replicas")[2], 1);
+    // The pool that failed is tried again before any other.
+    assert_eq!(cluster.delete("a"), ["Create a", "Update a"]);
+
+    let mut spec = with_image("nginx:3");
+    (spec["rollout"], spec["pools"]) = (json!({"paused": true}), json!(["a"]));
+    cluster.edit(spec);
+    // No workload has the stable revision by now.
+    assert_eq!(cluster.edit(json!({"pools": ["a", "b"]})), ["Create b"]);
+    assert_eq!(cluster.each(IMAGE), ["broken", "nginx:1"]);
+    assert_eq!(cluster.edit(json!({"rollout": {"paused": false}})), ["Update a"]);
+    cluster.run("a", 1);
+    cluster.run("b", 1);
+    let mut spec = with_image("nginx:4");
+    spec["rollout"] = json!({"paused": true});
+    cluster.edit(spec);
+    cluster.delete("b");
+    assert_eq!(cluster.each(IMAGE), ["nginx:3"; 2]);
+}
+
+#[test]
 fn a_pool_without_a_ready_node_is_updated_when_it_returns() {
     let mut cluster =
         Cluster::running(json!({"pools": ["a", "b", "c"], "rollout": {"maxConcurrentPools": 2}}));
@@ -501,6 +541,98 @@ pub(crate) fn admit(mut object: Value, old: Value) -> Result<Value, ApiError> {
         object = webhook.admit(&request, &Lookups::default())?;
     }
     Ok(object)
+}
+
+/// The warnings for an object that is admitted. Only the pools `gold` and `iron` exist.
+pub(crate) fn warnings(object: Value, old: Value) -> Vec<String> {
+    let request = Request {
+        operation: Operation::Update,
+        user: "alice".to_owned(),
+        object: admit(object, old.clone()).unwrap(),
+        old_object: old,
+        working_namespace: String::new(),
+    };
+    let lookups = ["gold", "iron"]
+        .into_iter()
+        .fold(Lookups::default(), |all, name| {
+            all.with(
+                &NODE_POOLS,
+                json!({"metadata": {"name": name, "labels": {"tier": name}}}),
+            )
+        });
+    let webhooks = WEBHOOKS
+        .iter()
+        .filter(|it| it.resource.kind == meta::kind(&request.object));
+    webhooks.flat_map(|it| it.warnings(&request, &lookups)).collect()
+}
+
+#[test]
+fn what_has_no_effect_is_admitted_with_a_warning() {
+    let in_template =
+        |template: Value| json!({"workload": {"workloadTemplate": {"deploymentTemplate": template}}});
+    let tweak = |tweaks: Value| with_tweaks(json!([{"pools": ["a"], "tweaks": tweaks}]));
+    let patch = |path: &str| tweak(json!({"patches": [{"operation": "add", "path": path, "value": "x"}]}));
+    let image = |name: &str| tweak(json!({"containerImages": [{"name": name, "targetImage": "x"}]}));
+    let selecting = |pool: &str| {
+        let mut spec = with_tweaks(json!([{"pools": [pool], "tweaks": {}}]));
+        spec["nodepoolSelector"] = json!({"matchLabels": {"tier": "gold"}});
+        spec
+    };
+    let misspelt = json!([{"name": "nginx", "image": "x", "resouces": {}}]);
+    for (spec, expected) in [
+        (json!({}), ""),
+        (
+            in_template(json!({"spec": {"replica": 3}})),
+            "deploymentTemplate.spec.replica\"",
+        ),
+        (
+            in_template(json!({"metadata": {"lables": {}}})),
+            "deploymentTemplate.metadata.lables\"",
+        ),
+        (
+            in_template(json!({"spec": {"template": {"spec": {"containers": misspelt}}}})),
+            "containers[0].resouces\"",
+        ),
+        (patch(IMAGE), ""),
+        (patch("/metadata/labels/site"), ""),
+        (
+            patch("/spec/template/spec/hostnam"),
+            "[0].tweaks.patches: unknown field \"spec.template.spec.hostnam\"",
+        ),
+        (
+            patch("spec/replicas"),
+            "[0].tweaks.patches: the path \"spec/replicas\"",
+        ),
+        (
+            patch("/metadata/name"),
+            "[0].tweaks.patches: the path \"/metadata/name\"",
+        ),
+        (image("init"), ""),
+        (
+            image("ngnix"),
+            "[0].tweaks.containerImages: the template has no container \"ngnix\"",
+        ),
+        (
+            with_tweaks(json!([{"tweaks": {"replicas": 2}}])),
+            "[0]: has neither",
+        ),
+        (with_tweaks(json!([{"nodepoolSelector": {}, "tweaks": {}}])), ""),
+        (
+            with_tweaks(json!([{"pools": ["a", "gold"], "tweaks": {}}])),
+            "[0].pools: the set selects no NodePool \"gold\"",
+        ),
+        (selecting("gold"), ""),
+        (selecting("iron"), "no NodePool \"iron\""),
+        (selecting("glod"), "no NodePool \"glod\""),
+    ] {
+        let found = warnings(set(spec.clone()), Value::Null);
+        assert!(
+            found.len() == usize::from(!expected.is_empty()) && found.concat().contains(expected),
+            "{spec}: {found:?}"
+        );
+        let stored = admit(set(spec), Value::Null).unwrap();
+        assert_eq!(warnings(stored.clone(), stored), NOTHING);
+    }
 }
 
 #[test]

@@ -89,7 +89,7 @@ fn one_rule_says_which_nodes_are_autonomous() {
         (lasting("2d"), Autonomy::Invalid),
         (
             with(lasting("0s"), json!({"metadata": {"labels": null}})),
-            Autonomy::Off,
+            Autonomy::NotEdge,
         ),
     ] {
         assert_eq!(Autonomy::of(&node), expected, "{node}");
@@ -144,11 +144,26 @@ fn daemon_set_pods_and_static_pods_are_left_alone() {
 }
 
 #[test]
-fn an_invalid_duration_is_reported_and_changes_no_pod() {
-    let plan = binding::plan(&lasting("2d"), [&binding::project(usual_pod())]);
+fn an_annotation_without_effect_is_reported_and_changes_no_pod() {
+    let unlabelled = |node| with(node, json!({"metadata": {"labels": null}}));
+    for (node, why) in [
+        (lasting("2d"), "\"2d\""),
+        (unlabelled(lasting("48h")), EDGE_WORKER_LABEL),
+        (
+            unlabelled(edge_node(json!({AUTONOMY_ANNOTATION: "true"}))),
+            EDGE_WORKER_LABEL,
+        ),
+    ] {
+        let plan = binding::plan(&node, [&binding::project(usual_pod())]);
+        assert!(
+            matches!(&plan.actions[..], [Action::Event { note, .. }] if note.contains(why)),
+            "{plan:?}"
+        );
+    }
     assert!(
-        matches!(&plan.actions[..], [Action::Event { note, .. }] if note.contains("\"2d\"")),
-        "{plan:?}"
+        binding::plan(&unlabelled(edge_node(json!({}))), None)
+            .actions
+            .is_empty()
     );
 }
 

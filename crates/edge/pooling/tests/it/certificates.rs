@@ -268,6 +268,10 @@ fn decided_malformed_and_foreign_requests_are_ignored() {
         ),
         (json!({"spec": {"signerName": "example.com/signer"}}), "ignored"),
         (
+            json!({"status": {"conditions": [{"type": "Approved", "status": "True"}]}}),
+            "ignored",
+        ),
+        (
             json!({"spec": {"request": STANDARD.encode("not PEM")}}),
             "ignored",
         ),

@@ -84,7 +84,7 @@ fn a_new_pool_gets_its_defaults() {
     let pods = json!({"group": "", "version": "v1", "resource": "pods"});
     let admitted = write_pool(
         &Value::Null,
-        &pool(json!({"leaderReplicas": -1, "poolScopeMetadata": [pods]})),
+        &pool(json!({"leaderReplicas": 0, "poolScopeMetadata": [pods]})),
     )
     .unwrap();
     let spec = json!({
@@ -118,6 +118,11 @@ fn an_invalid_pool_is_refused_with_its_field_paths() {
             "422 spec.hostNetwork",
         ),
         (json!({"labels": {"a": "b c"}}), "422 spec.labels"),
+        (json!({"leaderReplicas": -1}), "422 spec.leaderReplicas"),
+        (
+            json!({"labels": {"kubernetes.io/hostname": "x"}}),
+            "422 spec.labels[kubernetes.io/hostname]",
+        ),
         (
             json!({"labels": {EDGE_WORKER_LABEL: "true"}}),
             "422 spec.labels[openyurt.io/is-edge-worker]",

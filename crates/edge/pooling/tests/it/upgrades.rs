@@ -20,7 +20,7 @@ use proptest::prelude::*;
 use reconcile::{Action, Next, Plan};
 use serde_json::{Value, json};
 
-use crate::app_sets::admit;
+use crate::app_sets::{admit, warnings};
 use crate::node_pools::seeded;
 use crate::objects::Objects;
 
@@ -160,6 +160,7 @@ fn static_sets_are_defaulted_and_validated() {
             "spec.staticPodManifest",
         ),
         (json!({"staticPodManifest": ".hidden"}), "spec.staticPodManifest"),
+        (json!({"staticPodManifest": "hub.yaml"}), "spec.staticPodManifest"),
         (
             strategy(json!({"type": "InvalidStrategyType"})),
             "spec.upgradeStrategy.type",
@@ -200,6 +201,14 @@ fn static_sets_are_defaulted_and_validated() {
         defaulted(strategy(json!({"type": "ota"}))),
         json!({"type": "ota"})
     );
+    assert_eq!(warnings(static_set(json!({})), Value::Null), NOTHING);
+    assert_eq!(
+        warnings(
+            static_set(json!({"template": {"spec": {"hostNetwrk": true}}})),
+            Value::Null
+        ),
+        [r#"unknown field "spec.template.spec.hostNetwrk""#]
+    );
 }
 
 #[test]
@@ -236,6 +245,21 @@ fn static_pods_are_upgraded_on_ready_nodes_and_confirmed_when_ready() {
         condition(statics.set(), "Upgraded")["message"],
         r#"nodes left: "off""#
     );
+}
+
+#[test]
+fn only_finished_workers_are_deleted_and_only_ready_nodes_get_one() {
+    let mut statics = Statics::new(json!({"upgradeStrategy": {"maxUnavailable": "100%"}}));
+    let hash = statics.hash();
+    for node in ["n1", "n2", "n3", "off"] {
+        statics.mirror(node, "old", false);
+    }
+    assert_eq!(statics.converge(), ["n1", "n2", "n3"]);
+    statics.mirror("n1", &hash, true);
+    statics.mirror("n4", &hash, false);
+    statics.end_worker(json!({"phase": "Succeeded"}));
+    assert_eq!(statics.converge(), ["n2", "n3"]);
+    assert_eq!(statics.counts(), [5, 1, 2]);
 }
 
 #[test]

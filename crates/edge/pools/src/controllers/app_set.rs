@@ -36,7 +36,7 @@ pub(super) const REGISTRATION: Registration = Registration {
         Rule::new(
             "apps",
             &["controllerrevisions"],
-            &["list", "watch", "create", "patch", "delete"],
+            &["get", "list", "watch", "create", "patch", "delete"],
         ),
     ],
     run: |host| Box::pin(run(host)),
@@ -238,14 +238,11 @@ impl Shell {
         step: &Step,
     ) -> Result<(), Error> {
         let target = &step.target;
-        let live = match step.verb {
-            Verb::Update | Verb::Relabel => {
-                self.context
-                    .client()
-                    .get(resource, Some(&target.namespace), &target.name)
-                    .await?
-            }
-            Verb::Create | Verb::Delete => Value::Null,
+        let (client, namespace) = (self.context.client(), Some(target.namespace.as_str()));
+        let live = match (step.verb, decision.held_revision()) {
+            (Verb::Update | Verb::Relabel, _) => client.get(resource, namespace, &target.name).await?,
+            (Verb::Create, Some(name)) => client.get(&CONTROLLER_REVISIONS, namespace, name).await?,
+            (Verb::Create | Verb::Delete, _) => Value::Null,
         };
         let Some(action) = decision.action(step, &live) else {
             return Ok(());

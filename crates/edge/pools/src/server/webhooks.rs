@@ -99,10 +99,15 @@ impl Webhooks {
         let mut lookups = Lookups::default();
         for _ in 0..ROUNDS {
             let outcome = webhook.admit(&request, &lookups);
+            let warnings = outcome.is_ok().then(|| webhook.warnings(&request, &lookups));
             let misses = lookups.take_misses();
             if misses.is_empty() {
                 let outcome = outcome.as_ref().map(|admitted| (&request.object, admitted));
-                return Ok(admission::respond(&review["uid"], outcome));
+                let mut response = admission::respond(&review["uid"], outcome);
+                if let Some(warnings) = warnings.filter(|it| !it.is_empty()) {
+                    response["warnings"] = warnings.into();
+                }
+                return Ok(response);
             }
             let reads = futures::stream::iter(misses).map(|lookup| self.read(lookup));
             match reads

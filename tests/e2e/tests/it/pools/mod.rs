@@ -113,6 +113,13 @@ impl Site {
     fn await_object(&self, what: &str, expected: impl Fn(&Value) -> bool) -> Value {
         await_object(&self.kubectl, what, expected)
     }
+
+    /// Waits for a warning about an object, and returns its message.
+    fn await_warning(&self, name: &str, reason: &str) -> String {
+        let what =
+            format!("events -A --field-selector=type=Warning,involvedObject.name={name},reason={reason}");
+        self.await_object(&what, |it| it["items"][0].is_object())["items"][0]["message"].to_string()
+    }
 }
 
 fn await_object(kubectl: &Kubectl, what: &str, expected: impl Fn(&Value) -> bool) -> Value {
@@ -168,6 +175,10 @@ fn every_controller_and_webhook_works_on_a_real_control_plane() {
     traffic::steps(&site);
     workloads::steps(&site);
     devices::steps(&site);
+    site.await_object("configmaps -n kube-system", |it| {
+        let names = it.to_string();
+        names.contains("leader-hub-north") && !names.contains("leader-hub-old")
+    });
 
     contains(
         &http_get(first.port + 2, "/metrics").unwrap(),

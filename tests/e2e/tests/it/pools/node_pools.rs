@@ -112,6 +112,12 @@ pub(super) fn versions(kubectl: &Kubectl) {
         kubectl.json("nodepools.v1alpha1.apps.openyurt.io old").unwrap()["spec"]["selector"],
         old["spec"]["selector"]
     );
+    // The garbage collector is to remove it with its pool.
+    await_object(
+        kubectl,
+        "configmap leader-hub-old -n kube-system",
+        Value::is_object,
+    );
     kubectl.run("delete np old");
 }
 

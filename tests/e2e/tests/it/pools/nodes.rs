@@ -13,6 +13,39 @@ pub(super) fn steps(site: &Site) {
     conversion(site);
     certificates(site);
     autonomy(site);
+    mistakes(site);
+}
+
+/// Events are the only sign of these.
+fn mistakes(site: &Site) {
+    let mut stray = node("stray", json!({}), "10.2.0.9");
+    stray["metadata"] = json!({"name": "stray", "annotations": {"kwok.x-k8s.io/node": "fake"}});
+    site.apply(&stray);
+    for (verb, change, reason, why) in [
+        (
+            "label",
+            "apps.openyurt.io/nodepool=fra",
+            "NodePoolNotFound",
+            "fra",
+        ),
+        (
+            "annotate",
+            "node.openyurt.io/autonomy-duration=2d",
+            "InvalidAutonomyDuration",
+            "2d",
+        ),
+        (
+            "annotate",
+            "node.openyurt.io/autonomy-duration=48h",
+            "NotAnEdgeNode",
+            "is-edge-worker",
+        ),
+    ] {
+        site.kubectl
+            .run(&format!("{verb} node stray --overwrite {change}"));
+        contains(&site.await_warning("stray", reason), &[why]);
+    }
+    site.kubectl.run("delete node stray");
 }
 
 pub(super) fn condition<'a>(object: &'a Value, r#type: &str) -> &'a Value {
@@ -102,8 +135,8 @@ fn certificates(site: &Site) {
             it["status"]["certificate"].is_string()
         });
     }
-    // These were made first, so they have been looked at.
-    for name in ["other-node", "other-address"] {
+    for (name, why) in [("other-node", "far-2"), ("other-address", "10.2.0.77")] {
+        contains(&site.await_warning(name, "NotAutoApproved"), &[why]);
         let csr = site.kubectl.json(&format!("csr {name}")).unwrap();
         assert_eq!(csr["status"], json!({}));
     }

@@ -30,7 +30,10 @@ fn apply_example(kubectl: &Kubectl) {
         let path = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("../../examples/edge")
             .join(file);
-        kubectl.with_input("apply -f -", &std::fs::read_to_string(path).unwrap());
+        kubectl.with_input(
+            "apply --warnings-as-errors -f -",
+            &std::fs::read_to_string(path).unwrap(),
+        );
     }
     await_object(kubectl, "yas web", |set| {
         set["status"]["poolReplicas"] == json!({"airport": 1, "harbor": 3})
@@ -69,6 +72,14 @@ pub(super) fn example(kubectl: &Kubectl) {
     contains(
         &refusal,
         &["spec.workload.workloadTweaks[0].tweaks.replicas", "-1"],
+    );
+    let typo = json!([{"op": "add", "path": "/spec/workload/workloadTweaks/0/pools", "value": ["habor"]}]);
+    let warned = kubectl.try_run(&format!(
+        "patch yas web --dry-run=server --warnings-as-errors --type=json -p {typo}"
+    ));
+    contains(
+        &warned.unwrap_err(),
+        &["Warning: ", "the set selects no NodePool \"habor\""],
     );
 }
 
@@ -123,6 +134,12 @@ fn rollout(site: &Site) {
     change(json!({"nodeSelector": {"disk": "none"}}), 2);
     await_set("RolloutComplete", "PoolFailed");
     assert_eq!(pods("harbor"), harbor);
+    contains(&site.kubectl.run("get yas -o wide"), &["the rollout has stopped"]);
+    contains(&site.await_warning("web", "PoolFailed"), &["airport"]);
+    let of_harbor = "deployments -l apps.openyurt.io/pool-name=harbor";
+    site.kubectl.run(&format!("delete {of_harbor} --wait=false"));
+    let again = site.await_object(of_harbor, |all| all["items"][0]["status"]["readyReplicas"] == 3);
+    assert!(again["items"][0]["spec"]["template"]["spec"]["nodeSelector"]["disk"].is_null());
     change(
         json!({"nodeSelector": null, "terminationGracePeriodSeconds": 1}),
         600,
@@ -131,7 +148,10 @@ fn rollout(site: &Site) {
     site.await_object("yas web", |set| {
         set["status"]["updatedWorkloads"] == 2 && condition(set, "AppReady")["status"] == "True"
     });
-    assert_ne!(pods("harbor"), harbor);
+    site.await_object("pods -l apps.openyurt.io/pool-name=harbor", |all| {
+        let periods = items(&all["items"]).map(|pod| &pod["spec"]["terminationGracePeriodSeconds"]);
+        periods.collect::<Vec<_>>() == [1; 3]
+    });
 }
 
 fn daemon_set(site: &Site) {

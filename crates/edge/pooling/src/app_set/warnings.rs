@@ -1,0 +1,99 @@
+//! Admission warnings for the parts of a valid YurtAppSet that have no effect. They are no errors, because Yurt-Manager
+//! accepts them, and a newer cluster may know a field that this release does not.
+
+use edge_api::NODE_POOLS;
+use edge_api::app_set::{PoolTarget, Tweaks};
+use machinery::json::items;
+use machinery::meta;
+use serde_json::Value;
+
+use super::admission::{ANY_POOL, TWEAKS};
+use super::desired::Parsed;
+use crate::admission::Lookups;
+use crate::template::unknown_fields;
+
+/// What a patch can change in a workload.
+const PATCHABLE: [&str; 3] = ["/spec", "/metadata/labels", "/metadata/annotations"];
+
+pub(super) fn warnings(set: &Value, lookups: &Lookups) -> Vec<String> {
+    let Ok(parsed) = Parsed::of(set) else {
+        return Vec::new();
+    };
+    let (resource, field) = (&parsed.template.resource, parsed.template.field);
+    let of_template = unknown_fields(resource, &set["spec"]["workload"]["workloadTemplate"][field]);
+    let mut warnings: Vec<String> = of_template
+        .iter()
+        .map(|path| format!("unknown field \"spec.workload.workloadTemplate.{field}.{path}\""))
+        .collect();
+    for (index, tweak) in parsed.spec.workload.workload_tweaks.iter().enumerate() {
+        let mut found = unreached(&parsed, &tweak.target, lookups);
+        found.extend(ineffective(parsed.template.object(), &tweak.tweaks));
+        if !tweak.tweaks.patches.is_empty()
+            && let Ok(patched) = parsed
+                .template
+                .render(meta::name(set), ANY_POOL, &parsed.tweaks(&[index]))
+        {
+            let added = unknown_fields(resource, &patched).into_iter();
+            found.extend(
+                added
+                    .filter(|path| !of_template.contains(path))
+                    .map(|path| format!(".tweaks.patches: unknown field {path:?}")),
+            );
+        }
+        warnings.extend(found.iter().map(|warning| format!("{TWEAKS}[{index}]{warning}")));
+    }
+    warnings
+}
+
+/// A tweak without a target, and its pools that get no workload.
+fn unreached(parsed: &Parsed, target: &PoolTarget, lookups: &Lookups) -> Vec<String> {
+    if target.pools.is_empty() && target.nodepool_selector.is_null() {
+        return vec![": has neither pools nor nodepoolSelector, so it applies to no pool".to_owned()];
+    }
+    let of_set = &parsed.spec.target;
+    let is_selected = |name: &String| {
+        of_set.pools.contains(name)
+            || (!of_set.nodepool_selector.is_null()
+                && lookups
+                    .get(&NODE_POOLS, "", name)
+                    .is_some_and(|pool| parsed.matcher.matches(pool)))
+    };
+    let names = target.pools.iter().filter(|name| !is_selected(name));
+    names
+        .map(|name| format!(".pools: the set selects no NodePool {name:?}"))
+        .collect()
+}
+
+/// Images for containers that the template lacks, and patches outside of what is kept.
+fn ineffective(template: &Value, tweaks: &Tweaks) -> Vec<String> {
+    let pod = &template["spec"]["template"]["spec"];
+    let has_container = |name: &str| {
+        items(&pod["containers"])
+            .chain(items(&pod["initContainers"]))
+            .any(|it| it["name"] == name)
+    };
+    let is_patchable = |path: &str| {
+        let mut rests = PATCHABLE.iter().filter_map(|prefix| path.strip_prefix(prefix));
+        ["", "/metadata"].contains(&path) || rests.any(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    let images = tweaks
+        .container_images
+        .iter()
+        .filter(|image| !has_container(&image.name));
+    let patches = tweaks.patches.iter().filter(|patch| !is_patchable(&patch.path));
+    images
+        .map(|image| {
+            format!(
+                ".tweaks.containerImages: the template has no container {:?}",
+                image.name
+            )
+        })
+        .chain(patches.map(|patch| {
+            format!(
+                ".tweaks.patches: the path {:?} must begin with one of {}",
+                patch.path,
+                PATCHABLE.join(", ")
+            )
+        }))
+        .collect()
+}
