@@ -1,4 +1,4 @@
-//! Requests in flight, bytes served and server health, under YurtHub's names.
+//! Requests in flight, bytes served, the health of servers and disk, and the version, under YurtHub's names.
 //!
 //! The text is written here, because `prometheus_client` would add `_total` to the name of the counter.
 
@@ -50,7 +50,13 @@ impl Metrics {
         InFlight(series)
     }
 
-    pub(crate) fn to_text(&self, servers: &[ServerStatus]) -> String {
+    /// `pool_scope` has the plural names of the resources whose lists and watches YurtHub calls aggregated.
+    pub(crate) fn to_text(
+        &self,
+        servers: &[ServerStatus],
+        pool_scope: &[String],
+        storage_error: Option<&str>,
+    ) -> String {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let each = |value: fn(&Series) -> &AtomicU64| -> Vec<(String, u64)> {
             let sample = |(labels, series): (&String, &Arc<Series>)| {
@@ -59,14 +65,29 @@ impl Metrics {
             all.iter().map(sample).collect()
         };
         let in_flight = each(|series| &series.in_flight);
-        let total = vec![(String::new(), in_flight.iter().map(|(_, count)| count).sum())];
+        let is_shared = |labels: &str| {
+            let ends = |name: &String, verb| {
+                labels.ends_with(&format!("\"{name}\",subresources=\"\",verb=\"{verb}\"}}"))
+            };
+            pool_scope
+                .iter()
+                .any(|name| ends(name, "list") || ends(name, "watch"))
+        };
+        let shared = Vec::from_iter(in_flight.iter().filter(|(labels, _)| is_shared(labels)).cloned());
+        let single = |value: u64| vec![(String::new(), value)];
+        let [total, shared_total] =
+            [&in_flight, &shared].map(|all| single(all.iter().map(|(_, count)| count).sum()));
         let health = |it: &ServerStatus| {
             (
                 format!("{{server={:?}}}", it.url),
                 u64::from(it.problem.is_none()),
             )
         };
-        let mut text = String::new();
+        let mut text = format!(
+            "# TYPE openyurt_version_info gauge\nopenyurt_version_info{{component_name=\"{}\",git_version=\"v{}\"}} 1\n",
+            crate::USER_AGENT,
+            env!("CARGO_PKG_VERSION"),
+        );
         for (name, kind, samples) in [
             (
                 "server_healthy_status",
@@ -75,6 +96,18 @@ impl Metrics {
             ),
             ("in_flight_requests_collector", "gauge", in_flight),
             ("in_flight_requests_total", "gauge", total),
+            ("aggregated_in_flight_requests_collector", "gauge", shared),
+            ("aggregated_in_flight_requests_total", "gauge", shared_total),
+            (
+                "error_keys_count",
+                "gauge",
+                single(storage_error.is_some().into()),
+            ),
+            (
+                "error_keys_persistency_status",
+                "gauge",
+                single(storage_error.is_none().into()),
+            ),
             ("proxy_traffic_collector", "counter", each(|series| &series.bytes)),
         ] {
             let _infallible = writeln!(text, "# TYPE node_yurthub_{name} {kind}");
@@ -171,14 +204,23 @@ mod tests {
             .begin(&request("Kube\"let/v1.34.0 (linux)"))
             .around("12345".into());
         let labels = r#"{client="kubelet",resource="pods",subresources="",verb="watch"}"#;
-        assert!(
-            metrics
-                .to_text(&[])
-                .contains(&format!("in_flight_requests_collector{labels} 1\n"))
-        );
+        for (shared, storage_error, count) in [("pods", Some("full"), 1), ("services", None, 0)] {
+            let text = metrics.to_text(&[], &[shared.to_owned()], storage_error);
+            for line in [
+                format!("in_flight_requests_collector{labels} 1"),
+                format!("aggregated_in_flight_requests_total {count}"),
+                format!("error_keys_count {count}"),
+                format!("error_keys_persistency_status {}", 1 - count),
+            ] {
+                assert!(
+                    text.contains(&format!("\nnode_yurthub_{line}\n")),
+                    "{line}: {text}"
+                );
+            }
+        }
         body.read(10).await.unwrap();
-        let text = metrics.to_text(&[]);
-        assert!(text.contains("in_flight_requests_total 0\n"), "{text}");
+        let text = metrics.to_text(&[], &[], None);
+        assert!(text.contains("yurthub_in_flight_requests_total 0\n"), "{text}");
         assert!(
             text.contains(&format!("proxy_traffic_collector{labels} 5\n")),
             "{text}"

@@ -71,8 +71,10 @@ impl Admin {
                 "OK".to_owned()
             }
             ("GET", ["metrics"]) => {
-                let text =
-                    self.node.metrics.to_text(&cloud.servers()) + &rest::metrics::to_text(&self.registry);
+                let Node { metrics, proxy, .. } = &*self.node;
+                let storage_error = proxy.status().storage_error;
+                let text = metrics.to_text(&cloud.servers(), &proxy.pool_scope(), storage_error.as_deref())
+                    + &rest::metrics::to_text(&self.registry);
                 let content_type = "text/plain; version=0.0.4; charset=utf-8";
                 return Ok(respond::bytes(StatusCode::OK, content_type, text.into()));
             }

@@ -8,11 +8,28 @@ use kubeio::{Bounds, BoxError, Client, Connection, Trust};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::Value;
+use tracing::subscriber::NoSubscriber;
+
+/// The CA in a server's cluster-info.
+pub(super) async fn discover(server: &str, token: &str) -> Result<String, BoxError> {
+    // The TLS library warns that it skips verification, though the signature and the CA hash take its place. It does so
+    // in a task of the client's, so only a thread without a log keeps that warning out, and no other.
+    let (server, (sender, info)) = (server.to_owned(), tokio::sync::oneshot::channel());
+    std::thread::Builder::new().spawn(move || {
+        let _silent = tracing::subscriber::set_default(NoSubscriber::default());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let read = runtime
+            .map_err(BoxError::from)
+            .and_then(|it| it.block_on(cluster_info(server)));
+        drop(sender.send(read));
+    })?;
+    signed_ca(&info.await??, token)
+}
 
 /// Reads `kube-public/cluster-info` from a server that is not yet trusted, which therefore is not sent the token.
-pub(super) async fn discover(server: &str, token: &str) -> Result<String, BoxError> {
+async fn cluster_info(server: String) -> Result<Value, BoxError> {
     let client = Client::from_token(&Connection {
-        server: server.to_owned(),
+        server,
         trust: Trust::Anything,
         token: String::new(),
     })?;
@@ -21,7 +38,7 @@ pub(super) async fn discover(server: &str, token: &str) -> Result<String, BoxErr
         ..Bounds::default()
     });
     let info = client.get_path("/api/v1/namespaces/kube-public/configmaps/cluster-info");
-    signed_ca(&info.await?, token)
+    Ok(info.await?)
 }
 
 /// The CA of a cluster-info that is signed with the token.

@@ -31,7 +31,7 @@ use futures::future::BoxFuture;
 use http::header::{HeaderName, USER_AGENT};
 use http::{HeaderMap, Method, Request, Response, Uri};
 use machinery::{ApiError, Reason};
-use mirror::{Mirror, StreamKey};
+use mirror::{Imported, Mirror, StreamKey};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use rest::negotiate::Encoding;
@@ -240,6 +240,16 @@ impl Proxy {
         }
     }
 
+    /// The plural names of the pool-scope resources.
+    pub(crate) fn pool_scope(&self) -> Vec<String> {
+        let leadership = self.inputs.leadership.borrow();
+        leadership
+            .resources
+            .iter()
+            .map(|(.., name)| name.clone())
+            .collect()
+    }
+
     /// The streams, the write queue and the pool leader.
     pub fn status(&self) -> ProxyStatus {
         let stats = self.mirror.stats();
@@ -319,8 +329,15 @@ fn open_mirror(config: &Config, env: &Env) -> Result<Mirror, BoxError> {
     let mirror = Mirror::open_directory(&directory, &key, env)?;
     // A node that is online needs nothing from there, so a failure must not keep it down.
     match mirror.import_yurthub(&config.cache_dir) {
-        Ok(None) => {}
-        Ok(Some(imported)) => tracing::info!(?imported, "imported YurtHub's cache"),
+        Ok(Some(found)) if found != Imported::default() => {
+            tracing::info!(
+                found.streams,
+                found.objects,
+                found.skipped,
+                "imported YurtHub's cache"
+            );
+        }
+        Ok(_) => {}
         Err(error) => tracing::warn!(error = %runtime::Chain(&error), "cannot import YurtHub's cache"),
     }
     Ok(mirror)

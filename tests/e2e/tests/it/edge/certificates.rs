@@ -140,7 +140,9 @@ fn a_token_brings_certificates_that_rotate_and_last_through_an_offline_start() {
             .then_some(())
             .ok_or(format!("{now:?}"))
     });
-    assert!(!edge.output().contains("0123456789abcdef"));
+    for unwanted in ["0123456789abcdef", "bypassed", "YurtHub's cache"] {
+        assert!(!edge.output().contains(unwanted), "{}", edge.output());
+    }
 
     node_kubeconfig(&bench, &plane, &folder);
 

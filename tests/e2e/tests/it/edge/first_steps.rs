@@ -98,7 +98,12 @@ fn admin_routes(own_port: &str) {
     assert_eq!(own("/v1/healthz", &[]), ("200".to_owned(), "OK".to_owned()));
     contains(
         &own("/metrics", &[]).1,
-        &["node_yurthub_server_healthy_status{", "client=\"kubectl\""],
+        &[
+            "node_yurthub_server_healthy_status{",
+            "client=\"kubectl\"",
+            "node_yurthub_error_keys_count 0",
+            "openyurt_version_info{",
+        ],
     );
     for (path, body, code) in [
         ("/v1/token", "{}", "400"),
