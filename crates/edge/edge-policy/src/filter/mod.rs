@@ -3,6 +3,7 @@
 //! [`Selection`] says which filters a request gets, and [`FilterSet::apply`] runs them on one object's JSON. Objects
 //! are edited as untyped JSON, so fields newer than this release survive. Nothing here changes what is stored.
 
+mod addresses;
 mod rules;
 mod selection;
 mod topology;
@@ -18,6 +19,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
+pub use addresses::PodAddresses;
 use rules::Effect;
 pub use selection::Selection;
 pub use topology::{Topology, service_of};
@@ -25,7 +27,7 @@ pub use topology::{Topology, service_of};
 /// One filter. They run in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Filter {
-    /// Keeps a Service's endpoints on this node or in its pool.
+    /// Keeps a Service's endpoints on this node or in its pool, and follows the addresses that pods get offline.
     ServiceTopology,
     /// Points the `kubernetes` Service at the proxy.
     MasterService,

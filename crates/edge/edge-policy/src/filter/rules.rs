@@ -30,7 +30,10 @@ pub(super) fn may_match(
     // Only up to the slash, which an encoder may escape.
     let mentions = |key: &str| memmem::find(json, key.split('/').next().unwrap_or(key).as_bytes()).is_some();
     match filter {
-        Filter::ServiceTopology => topology.has_services_in(namespace) && topology.affects(json),
+        Filter::ServiceTopology => {
+            (topology.has_services_in(namespace) && topology.affects(json))
+                || topology.pod_addresses.may_affect(namespace, json)
+        }
         Filter::MasterService | Filter::ForwardKubeSvcTraffic => (namespace, name) == KUBERNETES,
         Filter::DiscardCloudService => (namespace, name) == TUNNEL_SERVICE || mentions(DISCARD_ANNOTATION),
         Filter::InClusterConfig => (namespace, name) == KUBE_PROXY,
@@ -42,7 +45,10 @@ pub(super) fn may_match(
 /// Runs a filter on an object for which [`may_match`] holds.
 pub(super) fn apply(filter: Filter, node: &Node, topology: &Topology, object: &mut Value) -> Effect {
     let (changed, hidden) = match filter {
-        Filter::ServiceTopology => (topology.restrict(node, object), false),
+        Filter::ServiceTopology => (
+            topology.restrict(node, object) | topology.pod_addresses.replace(object),
+            false,
+        ),
         Filter::MasterService => (redirect_service(node, object), false),
         Filter::DiscardCloudService => (false, is_cloud_service(object)),
         Filter::InClusterConfig => (comment_out_kubeconfig(object), false),

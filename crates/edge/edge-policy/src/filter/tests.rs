@@ -389,6 +389,39 @@ fn topology_reports_the_changes_that_alter_endpoints() {
 }
 
 #[test]
+fn endpoints_follow_the_queued_addresses_of_their_pods() {
+    let objects = |uid: &str, ip: &str| {
+        let (metadata, target) = (
+            json!({"namespace": "default", "name": "web"}),
+            json!({"uid": uid}),
+        );
+        let addresses = json!([{"ip": ip, "targetRef": target}, {"ip": "10.0.0.9"}]);
+        [
+            json!({"metadata": metadata, "endpoints": [{"addresses": [ip], "targetRef": target}, {"addresses": []}]}),
+            json!({"metadata": metadata, "subsets": [{"addresses": addresses, "notReadyAddresses": addresses}]}),
+        ]
+    };
+    let both =
+        json!({"podIPs": [{"ip": "10.0.0.1", "$patch": "delete"}, {"ip": "10.0.0.2"}, {"ip": "fd00::2"}]});
+    let mut topology = Topology::default();
+    for (status, changes, uid, stored, expected) in [
+        (json!({"phase": "Running"}), false, "u", "10.0.0.1", "10.0.0.1"),
+        (json!({"podIP": "10.0.0.3"}), true, "u", "10.0.0.1", "10.0.0.3"),
+        (json!({"podIP": "10.0.0.3"}), false, "u", "fd00::1", "fd00::1"),
+        (both.clone(), true, "u", "10.0.0.1", "10.0.0.2"),
+        (both.clone(), false, "u", "fd00::1", "fd00::2"),
+        (both, false, "successor", "10.0.0.1", "10.0.0.1"),
+        (json!({"podIP": "nonsense"}), true, "u", "10.0.0.1", "10.0.0.1"),
+    ] {
+        let patch = json!({"metadata": {"uid": "u"}, "status": status});
+        assert_eq!(topology.pod_addresses.set("default", &patch), changes, "{patch}");
+        let seen = objects(uid, stored).map(|it| seen(&[ServiceTopology], &node("a"), &topology, &it));
+        assert_eq!(seen, objects(uid, expected), "{patch}");
+    }
+    assert_eq!(topology, Topology::default());
+}
+
+#[test]
 fn lists_lose_hidden_items_and_single_objects_do_not() {
     let set = FilterSet::from_iter([MasterService, DiscardCloudService]);
     let body = |value: &Value| {

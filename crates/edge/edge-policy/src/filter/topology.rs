@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::rules::elements;
-use super::{Head, Node};
+use super::{Head, Node, PodAddresses};
 
 const TOPOLOGY_ANNOTATION: &str = "openyurt.io/topologyKeys";
 const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -23,6 +23,8 @@ pub struct Topology {
     services: BTreeMap<String, BTreeMap<String, Scope>>,
     /// `None` while the pool is unknown, which leaves endpoints as they are.
     pool_nodes: Option<BTreeSet<String>>,
+    /// What the cloud does not know yet.
+    pub pod_addresses: PodAddresses,
 }
 
 impl Topology {

@@ -260,7 +260,7 @@ impl Proxy {
     }
 
     /// Publishes a changed copy of the topology if `change` says that it differs.
-    fn change_topology(&self, change: impl FnOnce(&mut Topology) -> bool) {
+    pub(super) fn change_topology(&self, change: impl FnOnce(&mut Topology) -> bool) {
         let mut topology = Topology::clone(&self.inputs.topology.borrow());
         if change(&mut topology) {
             self.inputs.topology.send_replace(Arc::new(topology));

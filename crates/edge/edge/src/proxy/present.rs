@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use edge_policy::filter::{FilterSet, Outcome, Topology};
+use edge_policy::filter::{FilterSet, Outcome, PodAddresses, Topology};
 use edge_policy::scope::Scope;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
@@ -87,11 +87,20 @@ impl Proxy {
         let table = is_table.then(|| self.descriptor(&call.collection)).flatten();
         let table =
             table.map(|it| Presenter::new(it, Subject::Objects, accepted, &call.query, self.env.clone()));
+        let mut topology = self.inputs.topology.borrow().clone();
+        // A watch that resumes may have missed queued addresses, which have no resourceVersion. It gets them as changes.
+        if !topology.pod_addresses.is_empty()
+            && call.info.verb == "watch"
+            && !matches!(call.query.get("resourceVersion"), None | Some("" | "0"))
+            && !call.query.is_on("sendInitialEvents")
+        {
+            Arc::make_mut(&mut topology).pod_addresses = PodAddresses::default();
+        }
         Ok(View {
             proxy: self.clone(),
             accepted,
             filters: call.filters,
-            topology: self.inputs.topology.borrow().clone(),
+            topology,
             collection: call.collection.clone(),
             include: if is_table {
                 IncludeObject::from_query(&call.query)?

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use edge_policy::filter::PodAddresses;
 use edge_policy::route::OfflineWrite;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Response, StatusCode};
@@ -17,6 +18,7 @@ use rest::decode::{self, BodyFormat};
 use rest::negotiate::Form;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::forward::{BUFFER_LIMIT, CALL_TIMEOUT, JSON, encode, json_request, path_of};
 use super::wire::{self, Failure, unavailable};
@@ -28,6 +30,9 @@ const MERGE: &str = "application/merge-patch+json";
 const JSON_PATCH: &str = "application/json-patch+json";
 /// Between two passes over the queue while writes remain.
 const REPLAY_PERIOD: Duration = Duration::from_secs(2);
+/// How long endpoints keep a pod's queued address after the replay: the cloud has to rewrite the EndpointSlices, and
+/// their streams have to resume.
+const ADDRESS_GRACE: Duration = Duration::from_secs(30);
 /// A forbidden write is tried so often: the node authorizer of a restarted API server needs a moment.
 const FORBIDDEN_ATTEMPTS: u32 = 10;
 /// The fields of an Event that change when it recurs.
@@ -125,6 +130,12 @@ fn parse(write: &QueuedWrite) -> Option<Entry> {
 
 fn is_event(write: &QueuedWrite) -> bool {
     write.key.starts_with("events/")
+}
+
+/// The namespace of a Pod whose status the node has queued.
+fn pod_namespace(key: &str) -> Option<&str> {
+    let (namespace, rest) = key.strip_prefix("pods//")?.split_once('/')?;
+    (rest.split_once('/')?.1 == NODE_CLASS).then_some(namespace)
 }
 
 impl Proxy {
@@ -263,8 +274,16 @@ impl Proxy {
         let mut patch = patch::strategic_diff(&current, &desired, &current, schema(&current)?)?;
         // The UID keeps the patch from another object of the same name.
         patch["metadata"]["uid"] = uid.clone();
-        self.enqueue(call, name, Change::Status(patch)).await?;
+        self.enqueue(call, name, Change::Status(patch.clone())).await?;
+        self.show_addresses(&call.queue_key(name), &patch);
         Ok(desired)
+    }
+
+    /// Tells the topology filter the addresses in a queued status.
+    fn show_addresses(&self, key: &str, patch: &Value) {
+        if let Some(namespace) = pod_namespace(key) {
+            self.change_topology(|topology| topology.pod_addresses.set(namespace, patch));
+        }
     }
 
     /// Queues a write and waits until it is on disk. A full queue gives up its oldest Events.
@@ -310,13 +329,25 @@ impl Proxy {
 
     /// Empties the queue whenever the cloud is reachable: statuses first, then Events, each in the order of writing.
     pub(super) async fn replay(&self) {
-        let mut forbidden = BTreeMap::<String, u32>::new();
+        for write in self.mirror.queued().iter().filter(|write| !is_event(write)) {
+            if let Some(Change::Status(patch)) = parse(write).map(|entry| entry.change) {
+                self.show_addresses(&write.key, &patch);
+            }
+        }
+        let (mut forbidden, mut pods_queued) = (BTreeMap::<String, u32>::new(), Instant::now());
         loop {
             self.cloud.online().await;
             let mut writes = self.mirror.queued();
             writes.sort_by_key(is_event);
             if writes.is_empty() {
                 forbidden.clear();
+            }
+            if writes.iter().any(|write| pod_namespace(&write.key).is_some()) {
+                pods_queued = Instant::now();
+            } else if pods_queued.elapsed() >= ADDRESS_GRACE
+                && !self.inputs.topology.borrow().pod_addresses.is_empty()
+            {
+                self.change_topology(|it| std::mem::take(&mut it.pod_addresses) != PodAddresses::default());
             }
             for write in writes {
                 let attempts = forbidden.get(&*write.key).copied().unwrap_or(0);

@@ -81,6 +81,103 @@ async fn the_topology_follows_services_and_pool_members_on_an_open_watch() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_pool_is_the_union_of_its_own_node_buckets() {
+    const BUCKETS: &str = "/apis/apps.openyurt.io/v1alpha1/nodebuckets";
+    let world = World::start().await;
+    world
+        .define(
+            "apps.openyurt.io",
+            "v1alpha1",
+            "NodeBucket",
+            "nodebuckets",
+            "Cluster",
+        )
+        .await;
+    let mut endpoints = Vec::new();
+    for (number, pool) in [(1, "site"), (2, "site"), (3, "other")] {
+        let node = format!("edge-{number}");
+        let metadata = json!({"name": node, "labels": {"openyurt.io/pool-name": pool}});
+        let bucket = json!({"apiVersion": "apps.openyurt.io/v1alpha1", "kind": "NodeBucket", "metadata": metadata, "nodes": [{"name": node}]});
+        world.create(BUCKETS, bucket).await;
+        endpoints.push(json!({"addresses": [format!("10.1.0.{number}")], "nodeName": node}));
+    }
+    world
+        .service("web", json!({"openyurt.io/topologyKeys": "openyurt.io/nodepool"}))
+        .await;
+    let metadata = json!({"name": "web-1", "labels": {"kubernetes.io/service-name": "web"}});
+    world
+        .create(
+            SLICES,
+            json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints}),
+        )
+        .await;
+    let mut config = Config::for_node("edge-1", "site");
+    config.node_bucket_topology = true;
+    let node = world.node_with(config).await;
+    let mut watch = node.watch(by("kube-proxy", format!("{SLICES}?watch=true"))).await;
+    assert_eq!(
+        addresses(&watch.expect("ADDED web-1").await),
+        ["10.1.0.1", "10.1.0.2"]
+    );
+    world.delete(&format!("{BUCKETS}/edge-2")).await;
+    assert_eq!(addresses(&watch.expect("MODIFIED web-1").await), ["10.1.0.1"]);
+    let node = node.restart_offline().await;
+    assert_eq!(
+        addresses(&node.send(by("coredns", SLICES)).await.ok()["items"][0]),
+        ["10.1.0.1"]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn endpoints_have_a_pods_new_address_from_its_queued_status_until_the_cloud_takes_over() {
+    let world = World::start().await;
+    let target =
+        json!({"kind": "Pod", "name": "p", "uid": world.pod("p", "edge-1").await["metadata"]["uid"]});
+    let status = |ip: &str| {
+        ask(format!("PATCH {PODS}/p/status")).json(&json!({"status": {"podIP": ip, "podIPs": [{"ip": ip}]}}))
+    };
+    let slice = |ip: &str| json!({"metadata": {"name": "web-1"}, "addressType": "IPv4", "endpoints": [{"addresses": [ip], "targetRef": target}]});
+    world.send(status("10.1.0.1")).await.ok();
+    let from = version(&world.create(SLICES, slice("10.1.0.1")).await);
+    let node = world.node(1).await;
+    node.send(PODS).await.ok();
+    let mut watch = node.watch(by("kube-proxy", format!("{SLICES}?watch=true"))).await;
+    watch.expect("ADDED web-1").await;
+    node.set_online(false).await;
+    for ip in ["10.1.0.2", "10.1.0.1", "10.1.0.3"] {
+        node.send(status(ip)).await.ok();
+        assert_eq!(addresses(&watch.expect("MODIFIED web-1").await), [ip]);
+    }
+
+    let node = node.restart_offline().await;
+    sleep(Duration::from_hours(1)).await;
+    for (agent, ip) in [("coredns", "10.1.0.3"), ("kubectl", "10.1.0.1")] {
+        assert_eq!(
+            addresses(&node.send(by(agent, SLICES)).await.ok()["items"][0]),
+            [ip]
+        );
+    }
+    let mut watch = node
+        .watch(by(
+            "kube-proxy",
+            format!("{SLICES}?watch=true&resourceVersion={from}"),
+        ))
+        .await;
+    assert_eq!(
+        addresses(&watch.expect("MODIFIED web-1").await),
+        ["10.1.0.3"],
+        "it may have missed this"
+    );
+    node.set_online(true).await;
+    watch.expect_silence().await;
+    for ip in ["10.1.0.3", "10.1.0.4"] {
+        world.patch(&format!("{SLICES}/web-1"), slice(ip)).await;
+        assert_eq!(addresses(&watch.expect("MODIFIED web-1").await), [ip]);
+        watch.expect_silence().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_config_map_adds_clients_and_a_hidden_object_is_deleted() {
     let world = World::start().await;
     world
@@ -142,7 +239,20 @@ async fn cloud_mode_filters_and_shares_but_keeps_nothing_else() {
         .await
         .ok();
     assert_eq!(services["items"][0]["spec"]["clusterIP"], "169.254.2.1");
+    world.pod("p", "edge-1").await;
+    let pod = node.send(by("kubelet", format!("{PODS}/p"))).await.ok();
+    assert_eq!(
+        pod["spec"]["containers"][0]["env"][0]["value"], "x",
+        "this filter is for the edge"
+    );
     node.send(CONFIG_MAPS).await.ok();
     node.link.state().is_down = true;
-    assert_eq!(node.send(CONFIG_MAPS).await.code, 503);
+    for request in [
+        ask(CONFIG_MAPS),
+        by("kubelet", format!("{PODS}/p")),
+        by("kubelet", format!("PATCH {PODS}/p/status")).json(&json!({})),
+        ask("POST /api/v1/namespaces/default/events").json(&json!({"metadata": {"name": "e"}})),
+    ] {
+        assert_eq!(node.send(request).await.code, 503);
+    }
 }
