@@ -1,4 +1,4 @@
-# A workload for a real edge node, and what the node's proxy and kube-proxy may read.
+# A workload for a real edge node, and what the node's proxy, kube-proxy and CoreDNS may read.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: yurt-hub}
@@ -22,6 +22,22 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "system:
 subjects: [{kind: ServiceAccount, name: kube-proxy, namespace: kube-system}]
 ---
 apiVersion: v1
+kind: ServiceAccount
+metadata: {name: coredns, namespace: kube-system}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: coredns}
+rules:
+- {apiGroups: ["", discovery.k8s.io], resources: [namespaces, services, endpointslices], verbs: [list, watch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: coredns}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: coredns}
+subjects: [{kind: ServiceAccount, name: coredns, namespace: kube-system}]
+---
+apiVersion: v1
 kind: ConfigMap
 metadata: {name: page}
 data: {text: from-configmap}
@@ -35,6 +51,11 @@ apiVersion: v1
 kind: Service
 metadata: {name: web}
 spec: {selector: {app: web}, clusterIP: 10.96.0.80, ports: [{port: 80}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web-pods}
+spec: {selector: {app: web}, clusterIP: None, ports: [{port: 80}]}
 ---
 apiVersion: apps/v1
 kind: Deployment

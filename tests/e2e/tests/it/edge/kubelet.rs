@@ -1,4 +1,4 @@
-//! A real kubelet and kube-proxy behind `tombolo-node edge`: the link is cut, the node reboots, the link returns.
+//! A real kubelet, kube-proxy and CoreDNS behind `tombolo-node edge`: the link is cut, the node reboots, the link returns.
 
 use e2e::{ControlPlane, Kubectl, Process, RealNode, Site, contains};
 
@@ -28,12 +28,42 @@ fn start_proxy(site: &Site, plane: &ControlPlane, node: &RealNode) -> Process {
     Process::start("edge", &mut command, &node.folder())
 }
 
-/// kube-proxy reaches the proxy as a pod does: over TLS, with its ServiceAccount's token.
-fn kube_proxy_kubeconfig(site: &Site, plane: &ControlPlane) -> String {
-    let path = plane.service_account_kubeconfig("kube-system", "kube-proxy", &site.folder);
+/// kube-proxy and CoreDNS reach the proxy as a pod does: over TLS, with their ServiceAccount's token.
+fn kubeconfig(site: &Site, plane: &ControlPlane, account: &str) -> String {
+    let path = plane.service_account_kubeconfig("kube-system", account, &site.folder);
     let text = std::fs::read_to_string(&path).unwrap();
     std::fs::write(&path, text.replace(&plane.url(), "https://169.254.2.1:10268")).unwrap();
     path.display().to_string()
+}
+
+fn start_coredns(site: &Site, node: &RealNode, kubeconfig: &str) -> Process {
+    let corefile = format!("cluster.local {{\n kubernetes {{\n kubeconfig {kubeconfig} c\n }}\n}}\n");
+    std::fs::write(node.folder().join("Corefile"), corefile).unwrap();
+    let mut command = node.command(site.bench.realkube.join("bin/coredns"));
+    Process::start("coredns", command.current_dir(node.folder()), &node.folder())
+}
+
+/// The ClusterIP reaches the pod, and the names of the Service and of its endpoints resolve.
+fn wait_for_service(node: &RealNode, what: &str) {
+    let resolve = |name: &str| {
+        node.shell(&format!(
+            "busybox nslookup -type=a {name}.default.svc.cluster.local. 127.0.0.1"
+        ))
+    };
+    wait_until(what, PAGE, || get(node, "http://10.96.0.80"));
+    wait_until(what, "10.96.0.80", || resolve("web"));
+    wait_until(what, PAGE, || {
+        let address = resolve("web-pods")?.split_whitespace().last().map(str::to_owned);
+        get(
+            node,
+            &format!(
+                "http://{}",
+                address
+                    .filter(|it| it.starts_with("10.77.101."))
+                    .ok_or("no address")?
+            ),
+        )
+    });
 }
 
 fn get(node: &RealNode, url: &str) -> Result<String, String> {
@@ -55,7 +85,8 @@ fn pods_come_back_after_an_offline_reboot_and_none_is_recreated_afterwards() {
     let plane = ControlPlane::start(&site.bench, "cloud", "api kcm scheduler");
     let admin = plane.kubectl();
     admin.with_input("apply -f -", include_str!("../../../data/edge-node.yaml"));
-    let kube_proxy = kube_proxy_kubeconfig(&site, &plane);
+    let kube_proxy = kubeconfig(&site, &plane, "kube-proxy");
+    let dns = kubeconfig(&site, &plane, "coredns");
     let variables = [
         ("KUBELET_SERVER", "http://127.0.0.1:10261"),
         ("PROXY_KUBECONFIG", &kube_proxy),
@@ -76,7 +107,8 @@ fn pods_come_back_after_an_offline_reboot_and_none_is_recreated_afterwards() {
         approve(&admin).and_then(|()| get(&node, "http://127.0.0.1:10267/v1/readyz"))
     });
     wait_for_pods(&node, "the pods start");
-    wait_until("the Service works", PAGE, || get(&node, "http://10.96.0.80"));
+    let coredns = start_coredns(&site, &node, &dns);
+    wait_for_service(&node, "the Service works");
     admin.run("label node n1 openyurt.io/is-edge-worker=true");
     admin.run("annotate node n1 node.beta.openyurt.io/autonomy=true");
     wait_until("the node is autonomous", "autonomy enabled", || {
@@ -88,6 +120,7 @@ fn pods_come_back_after_an_offline_reboot_and_none_is_recreated_afterwards() {
     // The API server reaches the kubelet, which asks it back through the proxy.
     contains(&admin.run("exec deploy/web -- cat /www/index.html"), &[PAGE]);
     let uids = field("pods", "{.items[*].metadata.uid}").unwrap();
+    let address = field("pods -l app=web", "{..podIP}").unwrap();
     // A kubelet that registers writes its first Lease ten seconds later.
     let lease = "-n kube-node-lease lease n1";
     wait_until("the Lease exists", "n1", || {
@@ -97,14 +130,14 @@ fn pods_come_back_after_an_offline_reboot_and_none_is_recreated_afterwards() {
     node.cut();
     wait_until("the proxy notices", r#""online":false"#, || status(&node));
     proxy.kill();
+    drop(coredns);
     node.power_off();
     node.power_on();
     drop(proxy);
     let _proxy = start_proxy(&site, &plane, &node);
     wait_for_pods(&node, "the pods come back offline");
-    wait_until("kube-proxy restores its rules", "default/web", || {
-        node.shell("iptables-save -t nat")
-    });
+    let _coredns = start_coredns(&site, &node, &dns);
+    wait_for_service(&node, "the Service follows its pod offline");
     contains(
         &get(&node, "http://127.0.0.1:10267/pods").unwrap(),
         &["PodList", "daemon-", "web-"],
@@ -125,9 +158,8 @@ fn pods_come_back_after_an_offline_reboot_and_none_is_recreated_afterwards() {
     wait_until("the cloud learns of the restarts", "1 1 1", || {
         field("pods", "{..restartCount}")
     });
-    wait_until("the Service works again", PAGE, || {
-        get(&node, "http://10.96.0.80")
-    });
+    assert_ne!(field("pods -l app=web", "{..podIP}").unwrap(), address);
+    wait_for_service(&node, "the Service still works");
     assert_eq!(field("pods", "{.items[*].metadata.uid}").unwrap(), uids);
     assert_eq!(containers(), running);
 

@@ -4,6 +4,7 @@ mod certificates;
 mod clients;
 mod first_steps;
 mod kubelet;
+mod process;
 
 use std::process::Command;
 use std::time::Duration;

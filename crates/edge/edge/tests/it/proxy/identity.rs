@@ -94,6 +94,38 @@ async fn offline_each_user_sees_only_what_the_cloud_let_it_read() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn without_self_subject_reviews_the_node_asks_whose_a_token_is() {
+    let world = World::start().await;
+    // kube-apiserver's default role, which allows them to everybody.
+    world
+        .send("DELETE /apis/rbac.authorization.k8s.io/v1/clusterrolebindings/system:basic-user")
+        .await;
+    world.grant("Group", "system:authenticated", json!([])).await;
+    world.config_map("a", "web").await;
+    for (token, user) in [("ann", "ann"), ("ann-2", "ann"), ("bob", "bob")] {
+        world.user(token, user, &["configmaps", "pods"]).await;
+    }
+    let node = world.node(1).await;
+    for (token, path, code) in [
+        ("ann", CONFIG_MAPS, 200),
+        ("ann-2", PODS, 200),
+        ("bob", PODS, 200),
+        ("forged", PODS, 401),
+    ] {
+        assert_eq!(node.send(ask(path).token(token)).await.code, code, "{token}");
+    }
+    assert_eq!(node.link.count(&["/tokenreviews"]), 3);
+    let node = node.restart_offline().await;
+    for (token, code) in [("ann", 200), ("ann-2", 200), ("bob", 404), ("forged", 503)] {
+        assert_eq!(
+            node.send(ask(CONFIG_MAPS).token(token)).await.code,
+            code,
+            "{token}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn what_is_revoked_online_stays_revoked_offline() {
     let world = World::start().await;
     world.user("ann", "ann", &["configmaps", "services"]).await;

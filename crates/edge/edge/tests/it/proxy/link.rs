@@ -195,5 +195,13 @@ async fn serve(world: Arc<World>, user: Option<UserInfo>, request: Request<Body>
         let answer = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "status": {"token": token}});
         return respond::json(StatusCode::CREATED, &answer);
     }
+    if request.uri().path().ends_with("/tokenreviews") && user.is_in("system:nodes") {
+        let body = request.into_body().read(usize::MAX).await.unwrap();
+        let mut review: serde_json::Value = serde_json::from_slice(&body).unwrap();
+        let owner = world.tokens.lock().unwrap()[review["spec"]["token"].as_str().unwrap()].clone();
+        review["status"] =
+            json!({"authenticated": true, "user": {"username": owner.name, "groups": owner.groups}});
+        return respond::json(StatusCode::CREATED, &review);
+    }
     world.server.handle(request, Caller::User(user)).await
 }

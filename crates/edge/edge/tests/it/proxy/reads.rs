@@ -258,6 +258,65 @@ async fn custom_resources_and_discovery_are_answered_offline() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_custom_resource_is_stored_as_watched_and_forgotten_with_its_crd() {
+    const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let (world, node) = with_config_maps().await;
+    let (mice, cats) = ("/apis/example.com/v1/mice", "/apis/example.com/v1/cats");
+    for (kind, plural) in [("Mouse", "mice"), ("Cat", "cats")] {
+        world.define("example.com", "v1", kind, plural, "Cluster").await;
+    }
+    let mut watch = node.watch(format!("{mice}?watch=true")).await;
+    for name in ["m1", "m2"] {
+        world
+            .create(
+                mice,
+                json!({"apiVersion": "example.com/v1", "kind": "Mouse", "metadata": {"name": name}}),
+            )
+            .await;
+        watch.expect(&format!("ADDED {name}")).await;
+    }
+    world.delete(&format!("{mice}/m1")).await;
+    let latest = world
+        .patch(&format!("{mice}/m2"), json!({"schedule": "daily"}))
+        .await;
+    watch.expect("DELETED m1").await;
+    watch.expect("MODIFIED m2").await;
+    node.send(cats).await.ok();
+    world.delete(&format!("{CRDS}/cats.example.com")).await;
+    eventually(async || node.send(cats).await.code == 404).await;
+    let metadata = ask(CRDS).header(
+        "accept",
+        &format!("{PROTOBUF};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"),
+    );
+    let online = node.send(metadata.clone()).await.ok();
+
+    let node = node.restart_offline().await;
+    assert_eq!(node.send(mice).await.ok()["items"], json!([latest]));
+    assert_eq!(node.send(cats).await.code, 404);
+    assert_eq!(online["kind"], "PartialObjectMetadataList");
+    assert_eq!(node.send(metadata).await.ok(), online);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pool_scope_resource_that_the_cloud_lacks_is_not_found() {
+    let world = World::start().await;
+    let mut config = Config::for_node("edge-1", "site");
+    config
+        .pool_scope
+        .push(("example.com".into(), "v1".into(), "mice".into()));
+    let node = world.node_with(config).await;
+    for query in ["", "?resourceVersion=0", "?watch=true"] {
+        assert_eq!(
+            node.respond(format!("/apis/example.com/v1/mice{query}"))
+                .await
+                .status(),
+            404,
+            "{query}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_read_with_a_timeout_is_answered_from_the_mirror_before_it_expires() {
     let (_world, node) = with_config_maps().await;
     node.send(CONFIG_MAPS).await.ok();
@@ -267,6 +326,8 @@ async fn a_read_with_a_timeout_is_answered_from_the_mirror_before_it_expires() {
         node.send(format!("{CONFIG_MAPS}{target}")).await.ok();
         assert_eq!(began.elapsed().as_secs(), 3);
     }
+    let unlimited = timeout(Duration::from_secs(10), node.send(CONFIG_MAPS)).await;
+    assert!(unlimited.is_err(), "a read without a timeout waits for the cloud");
 }
 
 #[tokio::test(start_paused = true)]

@@ -114,7 +114,13 @@ async fn events_are_replayed_with_their_latest_count() {
 
 #[tokio::test(start_paused = true)]
 async fn other_offline_writes_get_the_answers_that_a_kubelet_needs() {
-    let (_world, node) = offline_with_pod().await;
+    let (world, node) = offline_with_pod().await;
+    world
+        .create("/api/v1/nodes", json!({"metadata": {"name": "edge-1"}}))
+        .await;
+    node.set_online(true).await;
+    node.send("/api/v1/nodes/edge-1").await.ok();
+    node.set_online(false).await;
     let mirror_pod = json!({"metadata": {"name": "m", "annotations": {"kubernetes.io/config.mirror": "x"}}});
     let status = |patch: &'static str| ask(format!("PATCH {PODS}/p/status")).body(MERGE, patch);
     for (request, code) in [
@@ -133,6 +139,9 @@ async fn other_offline_writes_get_the_answers_that_a_kubelet_needs() {
             503,
         ),
         (ask(format!("DELETE {PODS}/p")), 403),
+        (ask(format!("DELETE {PODS}")), 403),
+        (ask("DELETE /api/v1/nodes/edge-1"), 403),
+        (ask("/api/v1/nodes/edge-1?resourceVersion=0&timeout=10s"), 200),
         (ask(format!("PATCH {PODS}/unknown/status")).json(&json!({})), 404),
         (status(r#"{"metadata":{"uid":"another"}}"#), 409),
         (status(r#"{"metadata":7}"#), 400),
@@ -154,4 +163,11 @@ async fn other_offline_writes_get_the_answers_that_a_kubelet_needs() {
         assert_eq!(reply.code, code, "{line}: {reply:?}");
     }
     assert_eq!(node.proxy.status().queued_writes, 0);
+    let phase = ask("PATCH /api/v1/nodes/edge-1/status").json(&json!({"status": {"phase": "Running"}}));
+    assert_eq!(node.send(phase).await.ok()["status"]["phase"], "Running");
+    drain(&node).await;
+    assert_eq!(
+        world.send("/api/v1/nodes/edge-1").await.ok()["status"]["phase"],
+        "Running"
+    );
 }
