@@ -16,9 +16,9 @@ pub(super) async fn discover(server: &str, token: &str) -> Result<String, BoxErr
     // in a task of the client's, so only a thread without a log keeps that warning out, and no other.
     let (server, (sender, info)) = (server.to_owned(), tokio::sync::oneshot::channel());
     std::thread::Builder::new().spawn(move || {
-        let _silent = tracing::subscriber::set_default(NoSubscriber::default());
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let read = runtime
+        let _silent = runtime::trace_thread(NoSubscriber::default());
+        let tasks = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let read = tasks
             .map_err(BoxError::from)
             .and_then(|it| it.block_on(cluster_info(server)));
         drop(sender.send(read));
