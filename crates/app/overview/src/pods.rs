@@ -197,7 +197,9 @@ fn diagnose_container(container: &Value) -> Option<Diagnosis> {
         (Some(reason), _) => (reason, text(&state["waiting"]["message"]).to_owned()),
         (None, Value::Null) if last.is_object() => ("Restarting", exit(last)),
         (None, Value::Null) => ("NotReady", String::new()),
-        (None, terminated) if terminated["exitCode"] == 0 && !last.is_object() => return None,
+        // During a back-off the kubelet may report the container as terminated instead of waiting.
+        (None, terminated) if last.is_object() => ("CrashLoopBackOff", exit(terminated)),
+        (None, terminated) if terminated["exitCode"] == 0 => return None,
         (None, terminated) => ("Terminated", exit(terminated)),
     };
     Some(Diagnosis {

@@ -231,6 +231,11 @@ fn says_why_a_pod_does_not_run() {
             vec![event("FailedScheduling")],
             "app ContainerCreating m",
         ),
+        (
+            container(json!({"name": "app", "state": killed, "lastState": killed})),
+            vec![],
+            "app CrashLoopBackOff exit code 137 (OOMKilled)",
+        ),
         (init, vec![], "migrate Terminated exit code 2 (Error)"),
         (
             json!({"conditions": [unschedulable]}),
