@@ -198,16 +198,6 @@ pub const IDLE: &[Idle] = &[
         why: "the workers bound its requests, and the API server's Priority and Fairness their rate",
     },
     Idle {
-        flags: &[
-            ("concurrent-gateway-dns-workers", Value),
-            ("concurrent-gateway-internal-svc-workers", Value),
-            ("concurrent-gateway-pickup-workers", Value),
-            ("concurrent-gateway-public-svc-workers", Value),
-        ],
-        roles: &["pools"],
-        why: "it has no controllers for Gateways",
-    },
-    Idle {
         flags: &[("feature-gates", Value)],
         roles: &["pools", "raven"],
         why: "it has no feature gates",

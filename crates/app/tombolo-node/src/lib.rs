@@ -13,4 +13,5 @@ mod join_file;
 pub mod process;
 pub mod raven;
 mod raven_diagnose;
+mod raven_proxy;
 pub mod status;

@@ -15,6 +15,7 @@ use runtime::CancellationToken;
 use crate::flags::{ClusterArgs, LogArgs, client};
 use crate::process::Failure;
 use crate::raven_diagnose::{self, DiagnoseArgs};
+use crate::raven_proxy::ProxyFlags;
 
 /// Runs the agent of the pod network across regions.
 #[derive(Debug, Args)]
@@ -29,6 +30,8 @@ pub struct RavenArgs {
     pub log: LogArgs,
     #[command(flatten)]
     agent: AgentFlags,
+    #[command(flatten)]
+    proxy: ProxyFlags,
 }
 
 #[derive(Debug, Subcommand)]
@@ -112,9 +115,19 @@ pub async fn run(args: RavenArgs, shutdown: CancellationToken) -> Result<(), Fai
         None => {}
     }
     let config = args.agent.config().map_err(Failure::Usage)?;
-    let client = client(&args.cluster).await?;
-    ::raven::run(config, client, Env::system(), shutdown).await;
-    Ok(())
+    let proxy = args.proxy.config(&config.settings.node, config.node_ip.into());
+    let (proxy, client) = (proxy.map_err(Failure::Usage)?, client(&args.cluster).await?);
+    // Two tasks, so that a panic of one layer spares the other.
+    let (layer3, layer7) = tokio::join!(
+        tokio::spawn(::raven::run(
+            config,
+            client.clone(),
+            Env::system(),
+            shutdown.clone()
+        )),
+        tokio::spawn(::raven_proxy::run(proxy, client, Env::system(), shutdown)),
+    );
+    Ok(layer3.and(layer7).context("a layer of the agent failed")?)
 }
 
 impl AgentFlags {
@@ -195,7 +208,7 @@ pub(crate) fn given(value: &Option<String>) -> Option<&str> {
     value.as_deref().map(str::trim).filter(|value| !value.is_empty())
 }
 
-fn boolean(flag: &str, text: Option<&str>) -> anyhow::Result<bool> {
+pub(crate) fn boolean(flag: &str, text: Option<&str>) -> anyhow::Result<bool> {
     match text.unwrap_or("false").to_ascii_lowercase().as_str() {
         "true" | "t" | "1" => Ok(true),
         "false" | "f" | "0" => Ok(false),
@@ -212,7 +225,7 @@ pub(crate) fn metrics_address(text: Option<&str>) -> anyhow::Result<SocketAddr> 
 }
 
 /// `PORT`, `:PORT` or `IP:PORT`.
-fn address(flag: &str, text: Option<&str>, default: SocketAddr) -> anyhow::Result<SocketAddr> {
+pub(crate) fn address(flag: &str, text: Option<&str>, default: SocketAddr) -> anyhow::Result<SocketAddr> {
     let Some(text) = text else {
         return Ok(default);
     };

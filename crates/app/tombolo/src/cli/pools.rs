@@ -140,7 +140,7 @@ impl PoolsArgs {
 }
 
 /// The flags for the number of workers, and their controllers.
-const WORKER_FLAGS: [(&str, &str); 15] = [
+const WORKER_FLAGS: [(&str, &str); 19] = [
     ("concurrent-csr-approver-workers", "csrapprover"),
     ("concurrent-daemonpod-updater-workers", "daemonpodupdater"),
     ("concurrent-endpoints-workers", "servicetopologyendpoints"),
@@ -148,6 +148,10 @@ const WORKER_FLAGS: [(&str, &str); 15] = [
         "concurrent-endpointslice-workers",
         "servicetopologyendpointslices",
     ),
+    ("concurrent-gateway-dns-workers", "gatewaydns"),
+    ("concurrent-gateway-internal-svc-workers", "gatewayinternalservice"),
+    ("concurrent-gateway-pickup-workers", "gatewaypickup"),
+    ("concurrent-gateway-public-svc-workers", "gatewaypublicservice"),
     ("concurrent-hubleader-workers", "hubleader"),
     ("concurrent-hubleaderconfig-workers", "hubleaderconfig"),
     ("concurrent-hubleaderrbac-workers", "hubleaderrbac"),

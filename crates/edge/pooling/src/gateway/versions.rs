@@ -58,7 +58,7 @@ fn downgrade(original: Value) -> Value {
 
 fn upgrade(mut gateway: Value) -> Value {
     // The API server does not check the result against the schema, and one field of a wrong type breaks every list.
-    let stashed = take_stash(&mut gateway).filter(|data| is_typed(data));
+    let stashed = take_stash(&mut gateway).filter(is_typed);
     let mut fields = stashed.unwrap_or_else(|| {
         let spec = json!({"proxyConfig": {"Replicas": 1}, "tunnelConfig": {"Replicas": 1}});
         json!({"spec": spec})

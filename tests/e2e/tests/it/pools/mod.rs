@@ -3,6 +3,7 @@
 mod devices;
 mod node_pools;
 mod nodes;
+mod raven_proxy;
 mod real_nodes;
 mod regions;
 mod traffic;

@@ -1,0 +1,207 @@
+//! Gets certificates through CertificateSigningRequests, keeps them on disk and rotates them.
+
+use std::collections::BTreeSet;
+use std::fs::{DirBuilder, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::Path;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clock::Backoff;
+use edge_api::builtin::CSRS;
+use edge_api::raven::{SERVER_USER, USER_GROUP};
+use jiff::Timestamp;
+use kubeio::BoxError;
+use machinery::json::items;
+use machinery::meta;
+use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
+use rest::pki::{Identity, Secret, ServingCertificate};
+use runtime::Chain;
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::Agent;
+
+/// How often a certificate is compared with the clock and with what is wanted.
+const CHECK_PERIOD: Duration = Duration::from_secs(10);
+/// How long a request may wait for its approval before another is made.
+const APPROVAL_TIMEOUT: Duration = Duration::from_mins(15);
+
+/// The current certificate with its key, once there is one.
+pub(crate) type Current = watch::Sender<Option<Identity>>;
+
+/// A certificate to have.
+#[derive(Debug)]
+pub(crate) struct Wanted {
+    pub(crate) common_name: &'static str,
+    /// DNS names and IP addresses.
+    pub(crate) names: BTreeSet<String>,
+}
+
+struct Certificate {
+    /// A line that says what was asked for, then the certificate and its key.
+    text: String,
+    rotate_at: Timestamp,
+}
+
+impl Certificate {
+    fn parse(text: String) -> Result<Self, BoxError> {
+        let (_, block) = x509_parser::pem::parse_x509_pem(text.as_bytes())?;
+        let validity = block.parse_x509()?.validity().clone();
+        let (from, until) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+        let rotate_at = Timestamp::from_second(from + (until - from) / 5 * 4)?;
+        let certificate = Self { text, rotate_at };
+        // Checks that the key fits.
+        ServingCertificate::new(&certificate.identity())?;
+        Ok(certificate)
+    }
+
+    fn identity(&self) -> Identity {
+        let start = self.text.find("-----BEGIN CERTIFICATE").unwrap_or(0);
+        let end = self.text.find("-----BEGIN PRIVATE KEY").unwrap_or(0);
+        Identity {
+            certificate_pem: self.text.get(start..end).unwrap_or_default().to_owned(),
+            key_pem: Secret::new(&self.text[end..]),
+        }
+    }
+}
+
+/// Waits for the first certificate.
+pub(crate) async fn first(current: &Current) -> Identity {
+    let mut receiver = current.subscribe();
+    loop {
+        if let Some(identity) = receiver.borrow_and_update().clone() {
+            return identity;
+        }
+        // The sender is borrowed, so it lives.
+        drop(receiver.changed().await);
+    }
+}
+
+/// Keeps a certificate in `current` and in a file, for ever. A new one is requested after four fifths of its life, and
+/// when other names are wanted or the cluster has another CA.
+pub(crate) async fn maintain(agent: &Agent, path: &Path, wanted: impl Fn() -> Wanted, current: &Current) {
+    agent.root_ca.ready().await;
+    let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(2));
+    let stored = std::fs::read_to_string(path).ok().map(Certificate::parse);
+    let mut certificate = stored.and_then(|parsed| {
+        parsed
+            .inspect_err(|error| tracing::warn!(?path, %error, "the stored certificate is damaged"))
+            .ok()
+    });
+    loop {
+        let wanted = wanted();
+        let names = Vec::from_iter(wanted.names.iter().map(String::as_str)).join(" ");
+        let ca = STANDARD.encode(Sha256::digest(agent.root_ca()));
+        let header = format!("# v1 {} {names} {ca}\n", wanted.common_name);
+        if let Some(fitting) = certificate.as_ref().filter(|it| it.text.starts_with(&header)) {
+            let identity = fitting.identity();
+            let is_new = current
+                .borrow()
+                .as_ref()
+                .is_none_or(|it| it.certificate_pem != identity.certificate_pem);
+            if is_new {
+                current.send_replace(Some(identity));
+            }
+            if is_new || agent.env.now() < fitting.rotate_at {
+                sleep(CHECK_PERIOD).await;
+                continue;
+            }
+        }
+        let issued = request(agent, &wanted).await;
+        match issued.and_then(|pem| Certificate::parse(header + &pem)) {
+            Ok(issued) => {
+                tracing::info!(subject = wanted.common_name, rotate_at = %issued.rotate_at, "got a certificate");
+                if let Err(error) = save(path, &issued.text) {
+                    tracing::warn!(?path, %error, "cannot save the certificate");
+                }
+                certificate = Some(issued);
+                backoff.reset();
+            }
+            Err(error) => {
+                tracing::warn!(subject = wanted.common_name, error = %Chain(&*error), "cannot get a certificate");
+                sleep(backoff.next_delay(agent.env.random_u64())).await;
+            }
+        }
+    }
+}
+
+/// A new certificate and its key, as PEM.
+async fn request(agent: &Agent, wanted: &Wanted) -> Result<String, BoxError> {
+    let (signer, organization, usage) = if wanted.common_name == SERVER_USER {
+        ("kubernetes.io/kubelet-serving", "system:nodes", "server auth")
+    } else {
+        ("kubernetes.io/kube-apiserver-client", USER_GROUP, "client auth")
+    };
+    let mut params = CertificateParams::new(Vec::from_iter(wanted.names.iter().cloned()))?;
+    params.distinguished_name = DistinguishedName::new();
+    params
+        .distinguished_name
+        .push(DnType::OrganizationName, organization);
+    params
+        .distinguished_name
+        .push(DnType::CommonName, wanted.common_name);
+    let key = KeyPair::generate()?;
+    let request = json!({
+        "apiVersion": CSRS.api_version(), "kind": CSRS.kind, "metadata": {"generateName": "raven-"},
+        "spec": {
+            "signerName": signer, "usages": ["key encipherment", "digital signature", usage],
+            "request": STANDARD.encode(params.serialize_request(&key)?.pem()?),
+        },
+    });
+    let created = agent.client.create(&CSRS, None, &request).await?;
+    let (name, started) = (meta::name(&created), Instant::now());
+    tracing::info!(
+        name,
+        subject = wanted.common_name,
+        "waiting for the CertificateSigningRequest to be approved"
+    );
+    let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(15));
+    while started.elapsed() < APPROVAL_TIMEOUT {
+        sleep(backoff.next_delay(agent.env.random_u64())).await;
+        let status = match agent.client.get(&CSRS, None, name).await {
+            Ok(mut request) => request["status"].take(),
+            Err(error) if error.is_not_found() => return Err(error.into()),
+            Err(_) => continue,
+        };
+        if let Some(refusal) =
+            items(&status["conditions"]).find(|it| it["type"] == "Denied" || it["type"] == "Failed")
+        {
+            return Err(format!(
+                "CertificateSigningRequest {name} is {}: {}",
+                refusal["type"], refusal["message"]
+            )
+            .into());
+        }
+        if let Some(data) = status["certificate"].as_str().filter(|data| !data.is_empty()) {
+            let certificate = String::from_utf8(STANDARD.decode(data)?)?;
+            return Ok(format!("{}\n{}", certificate.trim(), key.serialize_pem()));
+        }
+    }
+    Err(
+        format!("CertificateSigningRequest {name} was not approved and signed in 15 minutes; see its events")
+            .into(),
+    )
+}
+
+/// A file that a power cut damages is detected when it is read, and replaced.
+fn save(path: &Path, text: &str) -> io::Result<()> {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path.parent().unwrap_or(path))?;
+    let temporary = path.with_extension("new");
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&temporary)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    std::fs::rename(temporary, path)
+}

@@ -1,0 +1,99 @@
+//! The reverse tunnels of a node to the servers.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use edge_api::raven::AGENT_USER;
+use futures::future::BoxFuture;
+use kubeio::CancellationToken;
+use rest::pki::client_config;
+use rustls::pki_types::ServerName;
+use tunnel::client::ClientConfig;
+use tunnel::{BoxIo, Connector, DialRefusal, Dialer, TcpDialer};
+
+use crate::certificates::{self, Current, Wanted};
+use crate::{Agent, server_name};
+
+/// Both ends of this node's tunnels: towards the servers, and towards the nodes of its region.
+struct Ends {
+    agent: Arc<Agent>,
+    certificate: Current,
+}
+
+/// Keeps one tunnel to each server, for ever. A change of one server leaves the other tunnels alone.
+pub(crate) async fn run(agent: &Arc<Agent>) {
+    agent.until(|roles| !roles.servers.is_empty()).await;
+    let ends = Arc::new(Ends {
+        agent: agent.clone(),
+        certificate: Current::default(),
+    });
+    let path = agent.config.client_cert_dir.join("tombolo-agent.pem");
+    let wanted = || Wanted {
+        common_name: AGENT_USER,
+        names: [agent.config.node_name.clone()].into(),
+    };
+    let connect = async {
+        certificates::first(&ends.certificate).await;
+        let mut tunnels = BTreeMap::new();
+        loop {
+            let servers = agent.roles.borrow().servers.clone();
+            tunnels.retain(|server, _| servers.contains(server));
+            for server in &servers {
+                tunnels
+                    .entry(*server)
+                    .or_insert_with(|| start(&ends, *server).drop_guard());
+            }
+            agent.until(|roles| roles.servers != servers).await;
+        }
+    };
+    tokio::join!(
+        certificates::maintain(agent, &path, wanted, &ends.certificate),
+        connect
+    );
+}
+
+fn start(ends: &Arc<Ends>, server: SocketAddr) -> CancellationToken {
+    let (stop, agent) = (CancellationToken::new(), &ends.agent);
+    let config = ClientConfig {
+        backoff_max: Duration::from_secs(10),
+        ..ClientConfig::new(format!("wss://{server}/tunnel"), &agent.config.node_name)
+    };
+    tokio::spawn(tunnel::client::run(
+        config,
+        ends.clone(),
+        ends.clone(),
+        agent.env.clone(),
+        stop.clone(),
+    ));
+    stop
+}
+
+impl Connector for Ends {
+    fn connect(&self, host: &str, port: u16, _: bool) -> BoxFuture<'static, io::Result<BoxIo>> {
+        let tls = client_config(&self.agent.root_ca(), self.certificate.borrow().as_ref());
+        let address = format!("{host}:{port}");
+        Box::pin(async move {
+            let tls = tokio_rustls::TlsConnector::from(Arc::new(tls.map_err(io::Error::other)?));
+            let name = ServerName::try_from(server_name()).map_err(io::Error::other)?;
+            let socket = tokio::net::TcpStream::connect(address).await?;
+            socket.set_nodelay(true)?;
+            Ok(Box::new(tls.connect(name, socket).await?) as BoxIo)
+        })
+    }
+}
+
+impl Dialer for Ends {
+    fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
+        if address
+            .parse()
+            .is_ok_and(|address| self.agent.roles.borrow().may_dial(address))
+        {
+            return TcpDialer.dial(proto, address);
+        }
+        let address = address.to_owned();
+        Box::pin(async { Err(DialRefusal::NotAllowed { address }) })
+    }
+}

@@ -1,0 +1,137 @@
+//! Raven's layer 7: kube-apiserver and Prometheus reach kubelets and other node ports behind NAT.
+//!
+//! The proxy endpoints of exposed Gateways are servers; those of other Gateways, and nodes without a Gateway, keep a
+//! reverse tunnel to each server. It knows nothing of layer 3. The entry point is [`run`].
+
+mod certificates;
+mod client;
+mod roles;
+mod server;
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clock::Env;
+use edge_api::NAMESPACE;
+use edge_api::builtin::CONFIG_MAPS;
+use edge_api::gateway::Gateway;
+use edge_api::raven::{GATEWAYS, INTERNAL_SERVICE};
+use futures::future::BoxFuture;
+use kubeio::{Cache, CacheOptions, CancellationToken, Client};
+use machinery::ApiResource;
+use tokio::sync::watch;
+
+use roles::Roles;
+
+/// The settings of one agent.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The name of its Node.
+    pub node_name: String,
+    /// The Node's InternalIP.
+    pub node_ip: IpAddr,
+    /// Where a server takes the tunnels of other agents.
+    pub external_address: SocketAddr,
+    /// Where a server takes HTTPS requests.
+    pub secure_address: SocketAddr,
+    /// Where a server takes HTTP requests.
+    pub insecure_address: SocketAddr,
+    /// Where a server has `/metrics`.
+    pub metrics_address: SocketAddr,
+    /// Whether HTTP requests pass without a bearer token.
+    pub allow_anonymous_http: bool,
+    /// Where the tunnel's client certificate is kept.
+    pub client_cert_dir: PathBuf,
+    /// Where a server's certificates are kept.
+    pub server_cert_dir: PathBuf,
+    /// More DNS names for the serving certificate.
+    pub server_cert_dns_names: Vec<String>,
+    /// More addresses for the serving certificate.
+    pub server_cert_ips: Vec<IpAddr>,
+}
+
+/// What the client and the server share.
+struct Agent {
+    config: Config,
+    client: Client,
+    env: Env,
+    gateways: watch::Sender<Arc<[Gateway]>>,
+    roles: watch::Sender<Roles>,
+    root_ca: Cache,
+}
+
+impl Agent {
+    /// The cluster's CA bundle, as PEM; empty while it is unknown.
+    fn root_ca(&self) -> String {
+        data(&self.root_ca, "ca.crt").unwrap_or_default()
+    }
+
+    /// Waits until the roles are as asked.
+    async fn until(&self, holds: impl FnMut(&Roles) -> bool) {
+        // The sender lives as long as `self`.
+        drop(self.roles.subscribe().wait_for(holds).await);
+    }
+
+    /// While the API server is unreachable, the roles stay as they are.
+    async fn follow_gateways(&self) {
+        let cache = Cache::start_reading(
+            self.client.clone(),
+            GATEWAYS,
+            CacheOptions::default(),
+            roles::read,
+        );
+        cache.ready().await;
+        let mut changes = cache.subscribe();
+        loop {
+            while changes.try_next().is_some() {}
+            let gateways: Arc<[Gateway]> = cache.list().iter().map(|it| Gateway::clone(it)).collect();
+            let roles = Roles::of(&self.config.node_name, self.config.node_ip, &gateways);
+            self.gateways.send_replace(gateways);
+            if *self.roles.borrow() != roles {
+                tracing::info!(server = roles.is_server, tunnels = ?roles.servers, "the layer 7 roles changed");
+                self.roles.send_replace(roles);
+            }
+            changes.next().await;
+        }
+    }
+}
+
+/// Runs the roles that the Gateways give this node, until `shutdown`. Failures are logged and retried.
+pub fn run(config: Config, client: Client, env: Env, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let agent = Arc::new(Agent {
+            root_ca: watch_one(&client, CONFIG_MAPS, "kube-root-ca.crt"),
+            config,
+            client,
+            env,
+            gateways: watch::Sender::new(Arc::new([])),
+            roles: watch::Sender::default(),
+        });
+        tokio::select! {
+            biased;
+            () = shutdown.cancelled() => {}
+            () = agent.follow_gateways() => {}
+            () = client::run(&agent) => {}
+            () = server::run(&agent) => {}
+        }
+    })
+}
+
+/// The name that tunnels verify in the serving certificate. Unlike a public address, it never changes.
+fn server_name() -> String {
+    format!("{INTERNAL_SERVICE}.{NAMESPACE}.svc")
+}
+
+fn watch_one(client: &Client, resource: ApiResource, name: &str) -> Cache {
+    let options = CacheOptions {
+        field_selector: format!("metadata.name={name}"),
+        ..CacheOptions::namespace(NAMESPACE)
+    };
+    Cache::start(client.clone(), resource, options)
+}
+
+/// An entry of the one ConfigMap in a cache.
+fn data(config_map: &Cache, key: &str) -> Option<String> {
+    config_map.list().pop()?["data"][key].as_str().map(str::to_owned)
+}

@@ -1,0 +1,182 @@
+//! Who an agent or a caller is, and whether a caller may use a node. The rules are the kubelet's.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use clock::Env;
+use edge_api::raven::{AGENT_USER, USER_GROUP};
+use extension::Reviews;
+use extension::delegated::{AccessReviewer, TokenReviewer};
+use http::{Method, Request};
+use kubeio::Client;
+use machinery::{ApiError, Reason};
+use rest::authn::{CertificateVerifier, MAX_BEARER_BYTES};
+use rest::authz::Attributes;
+use rest::pki::PkiError;
+use rest::{Peer, UserInfo};
+use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
+use x509_parser::prelude::GeneralName;
+
+/// How long a review that succeeded is believed.
+const REVIEW_LIFE: Duration = Duration::from_mins(1);
+/// How many of each kind are remembered.
+const REVIEWS: usize = 50_000;
+
+pub(super) struct Access {
+    certificates: CertificateVerifier,
+    reviews: Reviews,
+    env: Env,
+    users: Remembered<UserInfo>,
+    allowed: Remembered<()>,
+}
+
+impl Access {
+    pub(super) fn new(client_ca: &str, client: Client, env: Env) -> Result<Self, PkiError> {
+        Ok(Self {
+            certificates: CertificateVerifier::new(client_ca)?,
+            reviews: Reviews::of(client),
+            env,
+            users: Remembered(Mutex::default()),
+            allowed: Remembered(Mutex::default()),
+        })
+    }
+
+    /// The node that an agent's certificate names.
+    pub(super) fn agent_node(&self, peer: &Peer) -> Result<String, ApiError> {
+        let user = self
+            .certificates
+            .user(&peer.certificates, self.env.now())
+            .map_err(unauthorized)?;
+        let name = || {
+            let (_, parsed) = x509_parser::parse_x509_certificate(peer.certificates.first()?).ok()?;
+            let names = parsed.subject_alternative_name().ok()??;
+            let dns = |it: &GeneralName| {
+                if let GeneralName::DNSName(name) = it {
+                    Some((*name).to_owned())
+                } else {
+                    None
+                }
+            };
+            names.value.general_names.iter().find_map(dns)
+        };
+        let node = name().filter(|_| user.name == AGENT_USER && user.is_in(USER_GROUP));
+        node.ok_or_else(|| {
+            ApiError::new(
+                Reason::Forbidden,
+                format!("user {:?} is not a Raven agent", user.name),
+            )
+        })
+    }
+
+    /// The user of a client certificate, or else of a bearer token.
+    pub(super) async fn authenticate(
+        &self,
+        peer: &Peer,
+        token: Option<String>,
+    ) -> Result<UserInfo, ApiError> {
+        let token = match (self.certificates.user(&peer.certificates, self.env.now()), token) {
+            (Ok(user), _) => return Ok(user),
+            (Err(_), Some(token)) if token.len() <= MAX_BEARER_BYTES => token,
+            (Err(refusal), _) => {
+                return Err(unauthorized(format!("{refusal}, and there is no bearer token")));
+            }
+        };
+        if let Some(user) = self.users.get(&token) {
+            return Ok(user);
+        }
+        let user = TokenReviewer::review(&self.reviews, &token).await?;
+        let user = user.ok_or_else(|| unauthorized("the bearer token is not valid"))?;
+        self.users.put(&token, user.clone());
+        Ok(user)
+    }
+
+    pub(super) async fn authorize(&self, user: &UserInfo, attributes: &Attributes) -> Result<(), ApiError> {
+        let key = format!("{user:?} {attributes:?}");
+        if self.allowed.get(&key).is_none() {
+            let decision = AccessReviewer::review(&self.reviews, user, attributes).await?;
+            if !decision.is_allowed() {
+                return Err(attributes.forbidden(user, &decision.reason));
+            }
+            self.allowed.put(&key, ());
+        }
+        Ok(())
+    }
+}
+
+/// The permission that a request needs (<https://kubernetes.io/docs/reference/access-authn-authz/kubelet-authn-authz/>).
+/// Whatever is not plainly a read of metrics, stats or logs needs `nodes/proxy`, and an upgrade is never a read.
+pub(super) fn attributes<B>(request: &Request<B>, node: &str) -> Attributes {
+    let verb = match *request.method() {
+        _ if rest::relay::upgrade(request.headers()).is_some() => "create",
+        Method::GET | Method::HEAD => "get",
+        Method::PUT => "update",
+        Method::PATCH => "patch",
+        Method::DELETE => "delete",
+        _ => "create",
+    };
+    let path = request.uri().path();
+    let resource = match path.split('/').nth(1) {
+        _ if path.contains("..") || path.contains('%') => "nodes/proxy",
+        Some("metrics") => "nodes/metrics",
+        Some("stats") => "nodes/stats",
+        Some("logs") => "nodes/log",
+        Some(_) | None => "nodes/proxy",
+    };
+    Attributes::resource(verb, "", resource, "", node)
+}
+
+fn unauthorized(why: impl std::fmt::Display) -> ApiError {
+    ApiError::new(
+        Reason::Unauthorized,
+        format!("the Raven proxy needs credentials: {why}"),
+    )
+}
+
+/// Values by the digest of a key, each for [`REVIEW_LIFE`].
+struct Remembered<T>(Mutex<BTreeMap<[u8; 32], (Instant, T)>>);
+
+impl<T: Clone> Remembered<T> {
+    fn get(&self, key: &str) -> Option<T> {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (since, value) = all.get(&<[u8; 32]>::from(Sha256::digest(key)))?;
+        (since.elapsed() < REVIEW_LIFE).then(|| value.clone())
+    }
+
+    fn put(&self, key: &str, value: T) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if all.len() >= REVIEWS {
+            all.clear();
+        }
+        all.insert(Sha256::digest(key).into(), (Instant::now(), value));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_plain_reads_get_by_with_less_than_nodes_proxy() {
+        for (method, path, upgrade, verb, resource) in [
+            ("GET", "/metrics/cadvisor?x=%20", false, "get", "nodes/metrics"),
+            ("HEAD", "/stats/summary", false, "get", "nodes/stats"),
+            ("GET", "/logs/", false, "get", "nodes/log"),
+            ("GET", "/metricsx", false, "get", "nodes/proxy"),
+            ("GET", "/metrics/../pods", false, "get", "nodes/proxy"),
+            ("GET", "/metrics/%2e%2e/pods", false, "get", "nodes/proxy"),
+            ("GET", "/exec/a/b/c", true, "create", "nodes/proxy"),
+            ("POST", "/run/a/b/c", false, "create", "nodes/proxy"),
+        ] {
+            let mut request = Request::builder().method(method).uri(path);
+            if upgrade {
+                request = request
+                    .header("connection", "Upgrade")
+                    .header("upgrade", "websocket");
+            }
+            let expected = Attributes::resource(verb, "", resource, "", "n1");
+            assert_eq!(attributes(&request.body(()).unwrap(), "n1"), expected, "{path}");
+        }
+    }
+}

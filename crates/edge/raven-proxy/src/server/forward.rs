@@ -1,0 +1,235 @@
+//! Carries a caller's request to a node and the response back, including streams and upgrades.
+
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use edge_api::builtin::PODS;
+use futures::future::BoxFuture;
+use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
+use hyper_util::rt::TokioIo;
+use machinery::ApiError;
+use rest::pki::{Identity, PkiError, ServingCertificate, provider};
+use rest::{Body, BoxError, relay, respond};
+use runtime::Chain;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use tokio_rustls::TlsConnector;
+use tunnel::{BoxIo, Dialer as _, TcpDialer};
+
+use super::Server;
+use super::access::attributes;
+use super::listen::Caller;
+use super::route::{self, NODE_PARAMETER, Node, Route, Router, Target, unavailable};
+
+/// For the connection to a node, with its TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+
+impl Server {
+    /// Answers a caller.
+    pub(super) fn proxy(
+        self: Arc<Self>,
+        request: Request<Body>,
+        caller: Caller,
+    ) -> BoxFuture<'static, Response<Body>> {
+        Box::pin(async move {
+            let response = self.try_proxy(request, &caller).await.unwrap_or_else(|error| {
+                tracing::debug!(%error, caller = ?caller.peer.address, "a request was not proxied");
+                refusal(&error)
+            });
+            let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+            *requests.entry(response.status().as_u16()).or_default() += 1;
+            response
+        })
+    }
+
+    async fn try_proxy(
+        &self,
+        mut request: Request<Body>,
+        caller: &Caller,
+    ) -> Result<Response<Body>, ApiError> {
+        let (agent, token) = (&self.agent, rest::authn::take_token(request.headers_mut()));
+        let user = if caller.is_tls || !agent.config.allow_anonymous_http {
+            Some(self.access.authenticate(&caller.peer, token).await?)
+        } else {
+            None
+        };
+        let (target, port) = route::target(&request, caller, |name| self.nodes.get(None, name).is_some())?;
+        // An anonymous caller must not learn which Pods exist.
+        if user.is_none() && matches!(target, Target::Pod(..)) {
+            return Err(ApiError::bad_request(
+                "the streams of Pods are proxied only over HTTPS",
+            ));
+        }
+        let node = self.find(target).await;
+        if let Some(user) = &user {
+            // Only who may use every node learns why none was found.
+            let attributes = attributes(&request, node.as_ref().map_or("", |node| &node.name));
+            self.access.authorize(user, &attributes).await?;
+        }
+        let node = node?;
+        let route = Router {
+            own_node: &agent.config.node_name,
+            gateways: &agent.gateways.borrow(),
+            ports: &agent.roles.borrow().ports,
+        }
+        .route(&node, port, caller)?;
+        self.exchange(request, &route, caller).await.map_err(|error| {
+            let why = Chain(&*error);
+            unavailable(format!(
+                "the Raven proxy cannot reach Node {:?} at {}: {why}",
+                node.name, route.address
+            ))
+        })
+    }
+
+    async fn find(&self, target: Target) -> Result<Arc<Node>, ApiError> {
+        let name = match target {
+            Target::Node(name) => name,
+            Target::Address(address) => return route::by_address(address, self.nodes.list()),
+            Target::Pod(namespace, name) => {
+                let pod = self
+                    .client
+                    .get(&PODS, Some(&namespace), &name)
+                    .await
+                    .map_err(extension::from_parent)?;
+                pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned()
+            }
+        };
+        self.nodes
+            .get(None, &name)
+            .ok_or_else(|| route::unnamed(&format!("there is no Node {name:?}")))
+    }
+
+    async fn connect(&self, route: &Route, caller: &Caller) -> Result<BoxIo, BoxError> {
+        let address = route.address.to_string();
+        let connected: Vec<&String> = route
+            .via
+            .iter()
+            .filter(|it| self.tunnels.is_connected(it))
+            .collect();
+        let pick = (self.agent.env.random_u64() as usize).checked_rem(connected.len());
+        let socket: BoxIo = match pick {
+            Some(pick) => Box::new(self.tunnels.dial(connected[pick], "tcp", &address)?),
+            None if route.via.is_empty() => TcpDialer.dial("tcp", &address).await?,
+            None => {
+                return Err(format!(
+                    "the agent on {} has no tunnel to this server",
+                    route.via.join(" or ")
+                )
+                .into());
+            }
+        };
+        if !caller.is_tls {
+            return Ok(socket);
+        }
+        Ok(Box::new(
+            self.backend_tls
+                .connect(route.address.ip().into(), socket)
+                .await?,
+        ))
+    }
+
+    async fn exchange(
+        &self,
+        mut request: Request<Body>,
+        route: &Route,
+        caller: &Caller,
+    ) -> Result<Response<Body>, BoxError> {
+        let socket = tokio::time::timeout(CONNECT_TIMEOUT, self.connect(route, caller)).await??;
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
+        tokio::spawn(
+            self.stop
+                .clone()
+                .run_until_cancelled_owned(connection.with_upgrades()),
+        );
+
+        let upgrade = hyper::upgrade::on(&mut request);
+        *request.uri_mut() = without_node_parameter(request.uri())?;
+        relay::for_backend(request.headers_mut(), &["x-tunnel-proxy-"]);
+        request
+            .headers_mut()
+            .insert(header::HOST, HeaderValue::try_from(route.address.to_string())?);
+        let mut response = sender.send_request(request).await?;
+        relay::for_caller(&mut response);
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let carry = relay::carry(upgrade, hyper::upgrade::on(&mut response));
+            tokio::spawn(self.stop.clone().run_until_cancelled_owned(carry));
+        }
+        Ok(response.map(Body::new))
+    }
+}
+
+/// The proxy's own errors are text, like the kubelet's. kube-apiserver shows the text of a 502, but not that of a 503.
+fn refusal(error: &ApiError) -> Response<Body> {
+    let status = StatusCode::from_u16(error.code).ok();
+    let status = status
+        .filter(|it| !it.is_server_error())
+        .unwrap_or(StatusCode::BAD_GATEWAY);
+    respond::bytes(
+        status,
+        "text/plain; charset=utf-8",
+        format!("{}\n", error.message).into(),
+    )
+}
+
+fn without_node_parameter(uri: &Uri) -> Result<Uri, http::uri::InvalidUri> {
+    let pairs = uri.query().unwrap_or_default().split('&');
+    let kept: Vec<&str> = pairs
+        .filter(|pair| !["", NODE_PARAMETER].contains(&pair.split('=').next().unwrap_or(pair)))
+        .collect();
+    let separator = if kept.is_empty() { "" } else { "?" };
+    format!("{}{separator}{}", uri.path(), kept.join("&")).parse()
+}
+
+/// TLS towards nodes. Like kube-apiserver by default, it does not verify their certificates, which most kubelets sign
+/// themselves.
+pub(super) fn tls(user: &Identity) -> Result<TlsConnector, PkiError> {
+    let config = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(AnyCertificate(
+            provider().signature_verification_algorithms,
+        )))
+        .with_client_cert_resolver(ServingCertificate::new(user)?);
+    Ok(Arc::new(config).into())
+}
+
+#[derive(Debug)]
+struct AnyCertificate(WebPkiSupportedAlgorithms);
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
+    }
+}

@@ -1,0 +1,97 @@
+//! The listeners for callers: HTTP/1.1 with upgrades, with or without TLS. Unlike `rest`'s, they pass on the server name
+//! that the caller asked for.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use rest::{Body, BoxError, Peer};
+use rustls::ServerConfig;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio_rustls::TlsAcceptor;
+use tunnel::BoxIo;
+
+use super::Server;
+
+/// Open connections of one listener. More wait in the kernel's queue.
+const CONNECTIONS: usize = 20_000;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// For a request's headers, and between requests.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The other end of a connection.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Caller {
+    pub(super) peer: Peer,
+    pub(super) is_tls: bool,
+    /// From the TLS handshake.
+    pub(super) server_name: Option<String>,
+}
+
+type Handler = fn(Arc<Server>, Request<Body>, Caller) -> BoxFuture<'static, Response<Body>>;
+
+/// Accepts connections for ever. They end when the server is stopped.
+pub(super) async fn serve(
+    listener: TcpListener,
+    tls: Option<Arc<ServerConfig>>,
+    server: &Arc<Server>,
+    handler: Handler,
+) {
+    let room = Arc::new(Semaphore::new(CONNECTIONS));
+    while let Ok(permit) = room.clone().acquire_owned().await {
+        let Ok((socket, _)) = listener.accept().await else {
+            // Most often the file descriptors have run out.
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            continue;
+        };
+        let connection = serve_connection(socket, tls.clone(), server.clone(), handler);
+        tokio::spawn(server.stop.clone().run_until_cancelled_owned(async move {
+            if let Err(error) = connection.await {
+                tracing::debug!(%error, "a caller's connection ended early");
+            }
+            drop(permit);
+        }));
+    }
+}
+
+async fn serve_connection(
+    socket: TcpStream,
+    tls: Option<Arc<ServerConfig>>,
+    server: Arc<Server>,
+    handler: Handler,
+) -> Result<(), BoxError> {
+    socket.set_nodelay(true)?;
+    let mut caller = Caller::default();
+    caller.peer.address = socket.peer_addr().ok();
+    let socket: BoxIo = match tls {
+        None => Box::new(socket),
+        Some(tls) => {
+            let socket =
+                tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(socket)).await??;
+            let (_, session) = socket.get_ref();
+            caller.is_tls = true;
+            caller.server_name = session.server_name().map(str::to_owned);
+            caller.peer.certificates = session.peer_certificates().unwrap_or_default().into();
+            Box::new(socket)
+        }
+    };
+    let service = service_fn(move |request: Request<Incoming>| {
+        handler(server.clone(), request.map(Body::new), caller.clone()).map(Ok::<_, Infallible>)
+    });
+    let mut builder = hyper::server::conn::http1::Builder::new();
+    builder
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_buf_size(64 << 10);
+    Ok(builder
+        .serve_connection(TokioIo::new(socket), service)
+        .with_upgrades()
+        .await?)
+}

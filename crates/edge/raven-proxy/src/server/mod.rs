@@ -1,0 +1,254 @@
+//! The proxy server: its certificates, its four listeners, and the tunnels that end here.
+//!
+//! It calls kubelets and the API server as the user `tunnel-proxy-client`. So the ServiceAccount, which every edge node
+//! has, needs no access to Pods, Nodes or reviews.
+
+mod access;
+mod forward;
+mod listen;
+mod route;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clock::Backoff;
+use edge_api::NAMESPACE;
+use edge_api::builtin::{CONFIG_MAPS, NODES, SERVICES};
+use edge_api::raven::{INTERNAL_SERVICE, PROXY_USER, SERVER_USER};
+use futures::future::BoxFuture;
+use http::{Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use kubeio::{BoxError, Cache, CacheOptions, CancellationToken, Choice, Client, Kubeconfig};
+use machinery::ApiError;
+use rest::listen::{Handle, Limits};
+use rest::negotiate::Encoding;
+use rest::pki::{Identity, ServingCertificate, server_config};
+use rest::{Body, Peer, respond};
+use runtime::Chain;
+use serde_json::json;
+use tokio::net::TcpListener;
+use tunnel::Registry;
+
+use crate::certificates::{self, Current, Wanted};
+use crate::{Agent, data, server_name, watch_one};
+use access::Access;
+
+/// What the listeners share.
+struct Server {
+    agent: Arc<Agent>,
+    client: Client,
+    nodes: Cache<route::Node>,
+    access: Access,
+    tunnels: Registry,
+    backend_tls: tokio_rustls::TlsConnector,
+    /// By status code.
+    requests: Mutex<BTreeMap<u16, u64>>,
+    /// Ends the connections.
+    stop: CancellationToken,
+}
+
+/// Serves whenever the node is a server, for ever.
+pub(crate) async fn run(agent: &Arc<Agent>) {
+    loop {
+        agent.until(|roles| roles.is_server).await;
+        tokio::select! {
+            biased;
+            () = agent.until(|roles| !roles.is_server) => {}
+            () = term(agent) => {}
+        }
+        // Kubelets obey these certificates, so a node that no longer serves does not keep them.
+        for name in [USER_FILE, SERVING_FILE] {
+            let _never_saved = std::fs::remove_file(agent.config.server_cert_dir.join(name));
+        }
+    }
+}
+
+const USER_FILE: &str = "tombolo-proxy-user.pem";
+const SERVING_FILE: &str = "tombolo-proxy-server.pem";
+
+async fn term(agent: &Arc<Agent>) {
+    let (user, serving) = (Current::default(), Current::default());
+    let path = agent.config.server_cert_dir.join(USER_FILE);
+    let wanted = || Wanted {
+        common_name: PROXY_USER,
+        names: BTreeSet::new(),
+    };
+    let restart = async {
+        let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+        loop {
+            let identity = certificates::first(&user).await;
+            let mut rotated = user.subscribe();
+            tokio::select! {
+                biased;
+                _ = rotated.changed() => {}
+                ended = serve(agent, &identity, &serving) => if let Err(error) = ended {
+                    tracing::error!(error = %Chain(&*error), "the layer 7 proxy cannot serve, retrying");
+                    tokio::time::sleep(backoff.next_delay(agent.env.random_u64())).await;
+                },
+            }
+        }
+    };
+    tokio::join!(certificates::maintain(agent, &path, wanted, &user), restart);
+}
+
+/// Serves until the cluster's client CA changes.
+async fn serve(agent: &Arc<Agent>, user: &Identity, serving: &Current) -> Result<(), BoxError> {
+    let config = &agent.config;
+    let client = client_of(agent, user).await?;
+    let service = watch_one(&client, SERVICES, INTERNAL_SERVICE);
+    let authentication = watch_one(&client, CONFIG_MAPS, "extension-apiserver-authentication");
+    let nodes = Cache::start_reading(client.clone(), NODES, CacheOptions::default(), route::Node::read);
+    tokio::join!(service.ready(), authentication.ready(), nodes.ready());
+    let client_ca = || data(&authentication, "client-ca-file").unwrap_or_else(|| agent.root_ca());
+
+    let listen = async {
+        let mut renewed = serving.subscribe();
+        let (certificate, ca) = (
+            ServingCertificate::new(&certificates::first(serving).await)?,
+            client_ca(),
+        );
+        let mut tls = server_config(certificate.clone(), &[&ca])?;
+        // Upgrades need HTTP/1.1.
+        Arc::make_mut(&mut tls).alpn_protocols = vec![b"http/1.1".to_vec()];
+        let server = Arc::new(Server {
+            agent: agent.clone(),
+            access: Access::new(&ca, client.clone(), agent.env.clone())?,
+            client,
+            nodes,
+            tunnels: Registry::new(agent.env.clone(), tunnel::Limits::default()),
+            backend_tls: forward::tls(user)?,
+            requests: Mutex::default(),
+            stop: CancellationToken::new(),
+        });
+        let _stop = server.stop.clone().drop_guard();
+        let external = bind("--proxy-external-addr", config.external_address).await?;
+        let secure = bind("--proxy-internal-secure-addr", config.secure_address).await?;
+        let insecure = bind("--proxy-internal-insecure-addr", config.insecure_address).await?;
+        let metrics = bind("--proxy-metric-bind-addr", config.metrics_address).await?;
+        tracing::info!(address = %config.secure_address, "the layer 7 proxy is serving");
+        let follow = async {
+            let mut changes = authentication.subscribe();
+            while client_ca() == ca {
+                tokio::select! {
+                    biased;
+                    _ = changes.next() => {}
+                    _ = renewed.changed() => certificate.replace(&certificates::first(serving).await)?,
+                }
+            }
+            Ok::<(), BoxError>(())
+        };
+        tokio::select! {
+            biased;
+            ended = follow => ended,
+            () = rest::listen::serve(external, tls.clone(), server.clone(), Limits::default(), server.stop.clone()) => Ok(()),
+            () = listen::serve(secure, Some(tls), &server, Server::proxy) => Ok(()),
+            () = listen::serve(insecure, None, &server, Server::proxy) => Ok(()),
+            () = listen::serve(metrics, None, &server, Server::metrics) => Ok(()),
+        }
+    };
+    let path = config.server_cert_dir.join(SERVING_FILE);
+    tokio::select! {
+        biased;
+        ended = listen => ended,
+        () = certificates::maintain(agent, &path, || serving_names(agent, &service), serving) => Ok(()),
+    }
+}
+
+async fn bind(flag: &str, address: SocketAddr) -> Result<TcpListener, BoxError> {
+    let bound = rest::listen::bind(address).await;
+    Ok(bound.map_err(|error| format!("{flag}: cannot listen on {address}: {error}"))?)
+}
+
+/// A client of the same API server with another identity.
+async fn client_of(agent: &Agent, user: &Identity) -> Result<Client, BoxError> {
+    let kubeconfig = Kubeconfig::from_value(json!({
+        "current-context": "proxy",
+        "contexts": [{"name": "proxy", "context": {"cluster": "proxy", "user": "proxy"}}],
+        "clusters": [{"name": "proxy", "cluster": {
+            "server": agent.client.server(), "certificate-authority-data": STANDARD.encode(agent.root_ca()),
+        }}],
+        "users": [{"name": "proxy", "user": {
+            "client-certificate-data": STANDARD.encode(&user.certificate_pem),
+            "client-key-data": STANDARD.encode(user.key_pem.expose()),
+        }}],
+    }))?;
+    Ok(kubeconfig.choose(&Choice::default()).await?.client)
+}
+
+fn serving_names(agent: &Agent, service: &Cache) -> Wanted {
+    let config = &agent.config;
+    let mut names = BTreeSet::from([
+        INTERNAL_SERVICE.to_owned(),
+        format!("{INTERNAL_SERVICE}.{NAMESPACE}"),
+        server_name(),
+        format!("{}.cluster.local", server_name()),
+        config.node_name.clone(),
+        config.node_ip.to_string(),
+        "127.0.0.1".to_owned(),
+    ]);
+    names.extend(config.server_cert_dns_names.iter().cloned());
+    names.extend(config.server_cert_ips.iter().map(ToString::to_string));
+    names.extend(
+        service
+            .list()
+            .iter()
+            .filter_map(|it| it["spec"]["clusterIP"].as_str().map(str::to_owned)),
+    );
+    Wanted {
+        common_name: SERVER_USER,
+        names,
+    }
+}
+
+impl Server {
+    fn accept_tunnel(
+        self: Arc<Self>,
+        mut request: Request<Body>,
+        peer: &Peer,
+    ) -> Result<Response<Body>, ApiError> {
+        let node = self.access.agent_node(peer)?;
+        let response = tunnel::switch_protocols(request.headers())
+            .map_err(|error| ApiError::bad_request(error.to_string()))?;
+        let upgrade = hyper::upgrade::on(&mut request);
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(async move {
+            if let Ok(socket) = upgrade.await {
+                self.tunnels.serve(&node, TokioIo::new(socket)).await;
+            }
+        }));
+        Ok(response.map(|()| Body::empty()))
+    }
+
+    fn metrics(self: Arc<Self>, _: Request<Body>, _: listen::Caller) -> BoxFuture<'static, Response<Body>> {
+        let mut text = format!(
+            "# HELP raven_proxy_tunnels Agents that have a tunnel to this server.\n# TYPE raven_proxy_tunnels gauge\n\
+             raven_proxy_tunnels {}\n\
+             # HELP raven_proxy_requests_total Proxied requests.\n# TYPE raven_proxy_requests_total counter\n",
+            self.tunnels.metrics().sessions
+        );
+        let requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        text.extend(
+            requests
+                .iter()
+                .map(|(code, count)| format!("raven_proxy_requests_total{{code=\"{code}\"}} {count}\n")),
+        );
+        Box::pin(std::future::ready(respond::bytes(
+            StatusCode::OK,
+            "text/plain; version=0.0.4",
+            text.into(),
+        )))
+    }
+}
+
+/// The listener for tunnels.
+impl Handle for Server {
+    fn handle(self: Arc<Self>, request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>> {
+        let response = self.accept_tunnel(request, &peer);
+        Box::pin(std::future::ready(
+            response.unwrap_or_else(|error| respond::error(&error, Encoding::Json)),
+        ))
+    }
+}
