@@ -12,6 +12,7 @@ mod definitions;
 mod delivery;
 mod edge;
 mod embedded;
+mod first_hour;
 mod hostile;
 mod identities;
 mod killed;

@@ -1,4 +1,4 @@
-//! The steps of the README, without root.
+//! The steps of the getting-started guide, without root.
 
 use std::process::Command;
 
