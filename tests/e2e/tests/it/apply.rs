@@ -414,7 +414,8 @@ fn a_cluster_joins_with_full_permissions_shows_its_lost_tunnel_and_leaves() {
         .run("config view -o jsonpath={.clusters[0].cluster.server}");
     let kubectl = child.kubectl();
     for (flag, allowed) in [("", false), (" --allow-all", true)] {
-        let manifests = run(&hub, 0, &format!("join --name edge --parent-url {url}{flag}"), "");
+        let line = format!("join --name edge --parent-url {url}{flag}");
+        let manifests = hub.ours(&line.split(' ').collect::<Vec<_>>());
         kubectl.with_input("apply --server-side --force-conflicts -f -", &manifests);
         for request in ["escalate clusterroles", "bind clusterroles", "get /metrics"] {
             let line =
