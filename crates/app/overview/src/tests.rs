@@ -1,3 +1,5 @@
+//! Reports of small fleets, built object by object.
+
 use api::entry::Entry;
 use api::feed::Feed;
 use serde_json::json;
