@@ -285,44 +285,47 @@ impl Client {
         namespace: Option<&str>,
         options: &ListOptions,
     ) -> Result<Listed, Error> {
-        Ok(self.page(resource, namespace, options).await?.0)
+        let mut items = Vec::new();
+        let keep = |item| items.push(item);
+        let (listed, _) = self.page(resource, namespace, options, keep).await?;
+        Ok(Listed { items, ..listed })
     }
 
-    /// A page of a list, and its bytes.
+    /// The metadata of a page of a list, and its bytes. `take` gets the items one at a time: as trees, all of them
+    /// would take many times the page's size.
     async fn page(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
         options: &ListOptions,
+        mut take: impl FnMut(Value),
     ) -> Result<(Listed, usize), Error> {
         let path = path(resource, namespace, None, None) + options.query().as_str();
+        let what = format!("GET {path}");
         let request = request(Method::GET, &path, None, "application/json")?;
-        let (mut list, bytes) = self.read_value(format!("GET {path}"), request).await?;
-        let text = |field: &str| list["metadata"][field].as_str().unwrap_or_default().to_owned();
-        let (resource_version, continue_token) = (text("resourceVersion"), text("continue"));
-        let mut items = match list.get_mut("items").map(Value::take) {
-            Some(Value::Array(items)) => items,
-            None | Some(Value::Null) => Vec::new(),
-            Some(_) => {
-                return Err(Error::Answer {
-                    request: format!("GET {path}"),
-                    problem: "items is no list".to_owned(),
-                });
-            }
-        };
+        let response = self.answer(&what, request).await?;
+        let bytes = self.read(&what, response.into_body(), self.bounds.answer).await?;
+        let (metadata, items) = crate::nested::page(&bytes).map_err(|error| Error::Answer {
+            request: what,
+            problem: error.to_string(),
+        })?;
         let api_version = resource.api_version();
-        for item in items.iter_mut().filter_map(Value::as_object_mut) {
-            item.entry("apiVersion")
-                .or_insert_with(|| api_version.clone().into());
-            item.entry("kind")
-                .or_insert_with(|| resource.kind.as_ref().into());
+        for mut item in items {
+            if let Some(item) = item.as_object_mut() {
+                item.entry("apiVersion")
+                    .or_insert_with(|| api_version.clone().into());
+                item.entry("kind")
+                    .or_insert_with(|| resource.kind.as_ref().into());
+            }
+            take(item);
         }
+        let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
         let listed = Listed {
-            items,
-            resource_version,
-            continue_token,
+            items: Vec::new(),
+            resource_version: text("resourceVersion"),
+            continue_token: text("continue"),
         };
-        Ok((listed, bytes))
+        Ok((listed, bytes.len()))
     }
 
     /// Reads a whole list in pages. When the pages expire midway it is read again in one piece.
@@ -358,13 +361,15 @@ impl Client {
             continue_token: String::new(),
             ..options.clone()
         };
-        let (mut all, mut bytes) = self.page(resource, namespace, &page).await?;
-        let mut items: Vec<T> = all.items.drain(..).map(&map).collect();
+        let mut items = Vec::new();
+        let keep = |item| items.push(map(item));
+        let (mut all, mut bytes) = self.page(resource, namespace, &page, keep).await?;
         while !all.continue_token.is_empty() {
             page.continue_token.clone_from(&all.continue_token);
             // The token fixes the revision; servers refuse to be told both.
             page.resource_version.clear();
-            match self.page(resource, namespace, &page).await {
+            let keep = |item| items.push(map(item));
+            match self.page(resource, namespace, &page, keep).await {
                 Ok((next, more)) => {
                     bytes = bytes.saturating_add(more);
                     if bytes > self.bounds.whole {
@@ -373,7 +378,6 @@ impl Client {
                             limit: self.bounds.whole,
                         });
                     }
-                    items.extend(next.items.into_iter().map(&map));
                     all.continue_token = next.continue_token;
                 }
                 Err(error) if error.is_expired() => {
@@ -382,8 +386,10 @@ impl Client {
                         continue_token: String::new(),
                         ..options.clone()
                     };
-                    let all = self.list(resource, namespace, &whole).await?;
-                    return Ok((all.items.into_iter().map(&map).collect(), all.resource_version));
+                    items.clear();
+                    let keep = |item| items.push(map(item));
+                    let (all, _) = self.page(resource, namespace, &whole, keep).await?;
+                    return Ok((items, all.resource_version));
                 }
                 Err(error) => return Err(error),
             }

@@ -19,6 +19,16 @@ pub(crate) fn response(bytes: &[u8]) -> serde_json::Result<Value> {
     serde_json::from_slice(bytes).or_else(|error| list(bytes).ok_or(error))
 }
 
+/// The metadata of a list, and its items, which are parsed as they are taken.
+pub(crate) fn page(bytes: &[u8]) -> serde_json::Result<(Value, impl Iterator<Item = Value>)> {
+    let fields: Fields<'_> = serde_json::from_slice(bytes)?;
+    let text = |name: &str| fields.get(name).copied().map_or("null", RawValue::get);
+    let metadata = serde_json::from_str(text("metadata"))?;
+    let items: Option<Vec<&RawValue>> = serde_json::from_str(text("items"))?;
+    let items = items.into_iter().flatten();
+    Ok((metadata, items.filter_map(|item| object(item).ok())))
+}
+
 fn list(bytes: &[u8]) -> Option<Value> {
     let mut fields: Fields<'_> = serde_json::from_slice(bytes).ok()?;
     let items: Vec<&RawValue> = serde_json::from_str(fields.remove("items")?.get()).ok()?;
