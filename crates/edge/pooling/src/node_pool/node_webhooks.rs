@@ -13,17 +13,27 @@ use super::attributes::wanted_pool;
 use crate::admission::{Failure, Handler, Lookups, Operation, Request, Switch, Webhook, invalid};
 use crate::node;
 
+/// CEL: whether a write adds, changes or removes one of the labels in a CEL list.
+macro_rules! changes_label {
+    ($keys:literal) => {
+        concat!(
+            $keys,
+            ".exists(key, (has(object.metadata.labels) && key in object.metadata.labels ? [object.metadata.labels[key]] : []) \
+             != (oldObject != null && has(oldObject.metadata.labels) && key in oldObject.metadata.labels \
+             ? [oldObject.metadata.labels[key]] : []))"
+        )
+    };
+}
+
 pub(crate) const MUTATE_NODE: Webhook = Webhook {
     name: "mutate.core.v1.node.openyurt.io",
     resource: NODES,
     operations: &[Operation::Create, Operation::Update],
     failure: Failure::Ignore,
     switch: Switch::Independent("node"),
-    match_condition: Some(
-        "has(object.metadata.labels) && (oldObject == null || !has(oldObject.metadata.labels) \
-         || object.metadata.labels != oldObject.metadata.labels) \
-         && ['apps.openyurt.io/nodepool', 'apps.openyurt.io/desired-nodepool'].exists(key, key in object.metadata.labels)",
-    ),
+    match_condition: Some(changes_label!(
+        "['apps.openyurt.io/nodepool', 'apps.openyurt.io/desired-nodepool']"
+    )),
     rules: &[Rule::new(APPS_GROUP, &["nodepools"], &["get"])],
     handler: Handler::Mutate(join_pool),
 };
@@ -34,10 +44,9 @@ pub(crate) const VALIDATE_NODE: Webhook = Webhook {
     operations: &[Operation::Update],
     failure: Failure::Ignore,
     switch: Switch::Independent("node"),
-    match_condition: Some(
-        "!has(object.metadata.labels) || !has(oldObject.metadata.labels) \
-         || object.metadata.labels != oldObject.metadata.labels",
-    ),
+    match_condition: Some(changes_label!(
+        "['apps.openyurt.io/nodepool', 'nodepool.openyurt.io/hostnetwork', 'openyurt.io/is-edge-worker']"
+    )),
     rules: &[],
     handler: Handler::Validate(validate_labels),
 };
