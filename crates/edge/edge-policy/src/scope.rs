@@ -1,7 +1,10 @@
 //! Which objects of a resource a list or watch selects, and whether one selection contains another.
 
+use std::collections::BTreeMap;
+
 use machinery::selector::{FieldSelector, LabelSelector};
-use serde_json::Value;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
 /// A namespace and selectors. The default selects everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -39,22 +42,7 @@ impl Scope {
     /// Whether [`Self::matches`] reads every field of the selector as kube-apiserver does for this resource.
     #[must_use]
     pub fn is_evaluable(&self, group: &str, resource: &str) -> bool {
-        let known: &[&str] = match (group, resource) {
-            ("", "services") => &["spec.clusterIP", "spec.type"],
-            ("", "secrets") => &["type"],
-            ("", "namespaces") => &["status.phase"],
-            ("", "pods") => &[
-                "spec.nodeName",
-                "spec.restartPolicy",
-                "spec.schedulerName",
-                "spec.serviceAccountName",
-                "status.nominatedNodeName",
-                "status.phase",
-                "status.podIP",
-            ],
-            ("resource.k8s.io", "resourceslices") => &["spec.driver", "spec.nodeName"],
-            _ => &[],
-        };
+        let known = selectable_fields(group, resource);
         let mut paths = self.fields.requirements().iter().map(|term| term.path.as_str());
         paths.all(|path| is_identity(path) || known.contains(&path))
     }
@@ -91,6 +79,50 @@ impl Scope {
             "metadata.namespace" => Some(namespace),
             path => path.split('.').fold(&object, |value, key| &value[key]).as_str(),
         })
+    }
+}
+
+/// The part of an object's JSON that [`Scope::matches`] reads for a selector that is [evaluable](Scope::is_evaluable).
+#[must_use]
+pub fn selectable(group: &str, resource: &str, json: &[u8]) -> Box<[u8]> {
+    fn fields(json: &[u8]) -> BTreeMap<String, &RawValue> {
+        serde_json::from_slice(json).unwrap_or_default()
+    }
+    let (object, mut kept) = (fields(json), json!({}));
+    for path in ["metadata.labels"]
+        .iter()
+        .chain(selectable_fields(group, resource))
+    {
+        let parse = |raw: &&RawValue| serde_json::from_str(raw.get()).ok();
+        match path.split_once('.') {
+            None => kept[path] = object.get(*path).and_then(parse).unwrap_or_default(),
+            Some((outer, inner)) => {
+                let outer_fields = object.get(outer).map(|raw| fields(raw.get().as_bytes()));
+                let value = outer_fields.and_then(|fields| parse(fields.get(inner)?));
+                kept[outer][inner] = value.unwrap_or_default();
+            }
+        }
+    }
+    kept.to_string().into_bytes().into()
+}
+
+/// What kube-apiserver selects a resource by, beyond name and namespace.
+fn selectable_fields(group: &str, resource: &str) -> &'static [&'static str] {
+    match (group, resource) {
+        ("", "services") => &["spec.clusterIP", "spec.type"],
+        ("", "secrets") => &["type"],
+        ("", "namespaces") => &["status.phase"],
+        ("", "pods") => &[
+            "spec.nodeName",
+            "spec.restartPolicy",
+            "spec.schedulerName",
+            "spec.serviceAccountName",
+            "status.nominatedNodeName",
+            "status.phase",
+            "status.podIP",
+        ],
+        ("resource.k8s.io", "resourceslices") => &["spec.driver", "spec.nodeName"],
+        _ => &[],
     }
 }
 
@@ -143,5 +175,41 @@ mod tests {
         }
         assert!(scope("||spec.type=x").is_evaluable("", "services"));
         assert!(!scope("||spec.type=x").is_evaluable("", "pods"));
+    }
+
+    #[test]
+    fn the_selectable_part_matches_as_the_object_does() {
+        let pod = br#"{"metadata":{"labels":{"a":"b"},"annotations":{"x":"bulk"}},"spec":{"nodeName":"n","containers":["bulk"]}}"#;
+        let cases: [(&str, &[u8], &[&str]); 3] = [
+            (
+                "pods",
+                pod,
+                &[
+                    "|a=b|",
+                    "|!a|",
+                    "||spec.nodeName=n",
+                    "||spec.nodeName=m",
+                    "||status.phase=",
+                ],
+            ),
+            (
+                "secrets",
+                br#"{"metadata":{},"type":"t","data":{"k":"bulk"}}"#,
+                &["||type=t", "||type!=t", "|!a|", "|a|"],
+            ),
+            (
+                "configmaps",
+                br#"{"metadata":{"name":"x"}}"#,
+                &["||metadata.name=x", "|a!=b|"],
+            ),
+        ];
+        for (resource, json, scopes) in cases {
+            let part = selectable("", resource, json);
+            assert!(!String::from_utf8_lossy(&part).contains("bulk"));
+            for text in scopes {
+                let matches = |json| scope(text).matches("", "x", json);
+                assert_eq!(matches(&part), matches(json), "{resource} {text}");
+            }
+        }
     }
 }

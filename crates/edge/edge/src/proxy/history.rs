@@ -32,7 +32,10 @@ pub(super) struct Change {
 #[derive(Debug)]
 pub(super) enum Kind {
     Added,
-    Modified { previous: Arc<Object> },
+    /// With what selectors read of the previous state.
+    Modified {
+        previous: Box<[u8]>,
+    },
     Deleted,
 }
 

@@ -334,9 +334,9 @@ impl View {
 
     /// The watch event for a change, if the client's scope includes the object before or after it.
     pub(super) fn change(&self, scope: &Scope, change: &Change) -> Option<Bytes> {
-        let selects = |object: &Object| scope.matches(&object.namespace, &object.name, &object.bytes);
         let object = &change.object;
-        let event = match (&change.kind, selects(object)) {
+        let selects = |json: &[u8]| scope.matches(&object.namespace, &object.name, json);
+        let event = match (&change.kind, selects(&object.bytes)) {
             (Kind::Added, true) => "ADDED",
             (Kind::Modified { previous }, true) if !selects(previous) => "ADDED",
             (Kind::Modified { .. }, true) => "MODIFIED",
@@ -351,7 +351,12 @@ impl View {
             && json.as_ptr() == object.bytes.as_ptr()
             && let Some(encoded) = change
                 .protobuf
-                .get_or_init(|| codec::protobuf::encode(&parse(&json)).ok())
+                // A copy has no spare capacity.
+                .get_or_init(|| {
+                    Some(Bytes::copy_from_slice(
+                        &codec::protobuf::encode(&parse(&json)).ok()?,
+                    ))
+                })
         {
             return Some(codec::protobuf::watch_frame(event, encoded));
         }

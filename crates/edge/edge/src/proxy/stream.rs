@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use edge_policy::scope::Scope;
+use edge_policy::scope::{Scope, selectable};
 use machinery::ApiError;
 use mirror::{Event, Integrity, Mirror, Object, StreamKey};
 use tokio::sync::{Notify, watch};
@@ -272,7 +272,10 @@ impl Stream {
                 // A list and a watch may spell the same state differently.
                 Event::Modified { old, new }
                     if old.resource_version == new.resource_version && cursor != INEXACT => {}
-                Event::Modified { old, new } => puts.push((Kind::Modified { previous: old }, new)),
+                Event::Modified { old, new } => {
+                    let previous = selectable(&self.key.group, &self.key.resource, &old.bytes);
+                    puts.push((Kind::Modified { previous }, new));
+                }
                 Event::Deleted(old) => delete(&old),
             }
         }
