@@ -10,6 +10,7 @@ pub mod flags;
 pub mod helm;
 pub mod iot;
 mod join_file;
+pub mod memory;
 pub mod process;
 pub mod raven;
 mod raven_diagnose;

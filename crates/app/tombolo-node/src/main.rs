@@ -9,7 +9,7 @@ use tombolo_node::flags::GlobalArgs;
 use tombolo_node::iot::{self, IotArgs};
 use tombolo_node::process::{Failure, complain, on_signal, prepare};
 use tombolo_node::raven::{self, RavenArgs};
-use tombolo_node::{compat, conversion};
+use tombolo_node::{compat, conversion, memory};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -49,6 +49,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    memory::shorten_purge_delay();
     let (words, passed_over) = compat::read(std::env::args_os().collect());
     let cli = Cli::parse_from(words);
     let role = match &cli.command {
@@ -70,6 +71,7 @@ fn run(command: Command) -> Result<(), Failure> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = builder.worker_threads(WORKERS).enable_all().build();
     runtime.map_err(anyhow::Error::from)?.block_on(async {
+        tokio::spawn(memory::purge_while_idle());
         match command {
             Command::Edge(args) => edge::run(*args, on_signal()?).await,
             Command::Raven(args) => raven::run(*args, on_signal()?).await,
