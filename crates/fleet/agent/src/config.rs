@@ -242,7 +242,7 @@ impl Config {
         demand(
             self.parent_url.starts_with("https://") || self.parent_url.starts_with("http://"),
             format!(
-                "--cluster-reg-parent-url: {:?} is no http or https URL",
+                "--cluster-reg-parent-url: {:?} is not an http or https URL",
                 self.parent_url
             ),
         );
@@ -253,13 +253,14 @@ impl Config {
         let limit = Duration::from_mins(10);
         demand(
             self.token_lifetime.is_none_or(|lifetime| lifetime >= limit),
-            "--cluster-token-lifetime: less than 10m, the least that Kubernetes gives; 0s keeps the token that never ends"
+            "--cluster-token-lifetime: must be at least 10m, the minimum in Kubernetes, or 0s to keep the \
+             long-lived token"
                 .to_owned(),
         );
         if let Some(name) = &self.cluster_name {
             demand(
                 name.len() <= NAME_LIMIT && names::is_dns1123_label(name).is_ok(),
-                format!("--cluster-reg-name: {name:?} is no DNS label of at most {NAME_LIMIT} characters"),
+                format!("--cluster-reg-name: {name:?} is not a DNS label of at most {NAME_LIMIT} characters"),
             );
         }
         let prefix_limit = NAME_LIMIT - api::names::SUFFIX_LENGTH - 1;
@@ -267,14 +268,14 @@ impl Config {
             self.cluster_name_prefix.len() <= prefix_limit
                 && names::is_dns1123_label(&self.cluster_name_prefix).is_ok(),
             format!(
-                "--cluster-reg-name-prefix: {:?} is no DNS label of at most {prefix_limit} characters",
+                "--cluster-reg-name-prefix: {:?} is not a DNS label of at most {prefix_limit} characters",
                 self.cluster_name_prefix
             ),
         );
         if let Some(namespace) = &self.cluster_namespace {
             demand(
                 names::is_dns1123_label(namespace).is_ok(),
-                format!("--cluster-reg-namespace: {namespace:?} is no DNS label of at most 63 characters"),
+                format!("--cluster-reg-namespace: {namespace:?} is not a DNS label of at most 63 characters"),
             );
         }
         demand(
@@ -293,11 +294,12 @@ impl Config {
         let predictor = &self.predictor.address;
         demand(
             predictor.is_empty() || predictor.starts_with("http://") || predictor.starts_with("https://"),
-            format!("--predictor-addr: {predictor:?} is no http or https URL"),
+            format!("--predictor-addr: {predictor:?} is not an http or https URL"),
         );
         demand(
             !self.predictor.direct_access || self.built_in_predictor().is_none(),
-            "--predictor-direct-access: needs --predictor-addr, for the built-in predictor answers through the tunnel only"
+            "--predictor-direct-access: needs --predictor-addr, because the built-in predictor is only \
+             reachable through the tunnel"
                 .to_owned(),
         );
         for target in &self.tunnel_targets {
@@ -313,11 +315,14 @@ impl Config {
         demand(
             (0.0..=1.0).contains(&self.promotion.threshold),
             format!(
-                "--labels-aggregate-threshold: {} is not within 0 and 1",
+                "--labels-aggregate-threshold: {} is not between 0 and 1",
                 self.promotion.threshold
             ),
         );
-        demand(!self.identity.is_empty(), "the identity is empty".to_owned());
+        demand(
+            !self.identity.is_empty(),
+            "the leader election identity is empty".to_owned(),
+        );
         demand(
             self.renew_deadline < self.lease_duration && self.retry_period < self.renew_deadline,
             "--leader-elect-*: retry period < renew deadline < lease duration must hold".to_owned(),
@@ -489,7 +494,7 @@ mod tests {
             ),
             (
                 "Push=true",
-                "--feature-gates: there is no gate \"Push\": this role has AppPusher, MultiClusterService, Predictor, Recovery, SocketConnection",
+                "--feature-gates: unknown feature gate \"Push\"; this role has AppPusher, MultiClusterService, Predictor, Recovery, SocketConnection",
             ),
         ] {
             assert_eq!(on(text), expected, "{text:?}");

@@ -75,7 +75,7 @@ impl Publisher {
                     LOOK_PERIOD
                 }
                 Err(error) => {
-                    tracing::warn!(error = %chain(&error), "the child's credential is not published");
+                    tracing::warn!(error = %chain(&error), "cannot publish the member cluster's credential to the hub");
                     backoff.next_delay(self.env.random_u64())
                 }
             };
@@ -177,7 +177,7 @@ impl Publisher {
         // A young namespace gets its copy a moment later. A credential without it could not be used.
         let missing = || kubeio::Error::Answer {
             request: format!("GET ConfigMap {}/kube-root-ca.crt", self.config.namespace),
-            problem: "the child's certificate authority is not published there (yet)".to_owned(),
+            problem: "the member cluster's CA is not published in it yet".to_owned(),
         };
         Ok(pem
             .filter(|pem| !pem.is_empty())

@@ -18,13 +18,14 @@ pub enum Error {
     },
     /// The parent does not know the token that the agent registers with; only a person can give it another.
     #[error(
-        "the parent refuses --cluster-reg-token: make a new one with `tombolo join`, apply what that prints in this \
+        "the hub rejected --cluster-reg-token: run `tombolo join` for a new token, apply its output in this \
          cluster, and restart the agent"
     )]
     TokenRefused(#[source] kubeio::Error),
     /// The cluster's id is registered under another name.
     #[error(
-        "the cluster id is taken by cluster {name:?}; {remedy}; if it is that cluster, set --cluster-reg-name={name}"
+        "the cluster id is already used by cluster {name:?}; {remedy}; if it is that cluster, set \
+         --cluster-reg-name={name}"
     )]
     IdTaken {
         /// The name of the cluster that has the id.
@@ -33,7 +34,7 @@ pub enum Error {
         remedy: String,
     },
     /// The tunnel cannot be set up.
-    #[error("the tunnel cannot be set up")]
+    #[error("cannot set up the tunnel")]
     Tunnel(#[source] kubeio::BoxError),
 }
 

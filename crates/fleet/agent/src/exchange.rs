@@ -101,12 +101,13 @@ pub(crate) async fn exchange(
         Ok(_) => {
             tracing::warn!(
                 asked_s = lifetime.as_secs(),
-                "the parent gives no tokens that last so long, so the old one is kept: ask for less with --cluster-token-lifetime"
+                "the hub does not issue tokens with this lifetime, keeping the current token; lower \
+                 --cluster-token-lifetime"
             );
             None
         }
         Err(error) => {
-            tracing::info!(error = %chain(&error), "the parent gives no token that ends, so the old one is kept");
+            tracing::info!(error = %chain(&error), "the hub did not issue an expiring token, keeping the current token");
             None
         }
     }

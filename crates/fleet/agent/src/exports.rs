@@ -75,7 +75,7 @@ impl Exports {
         if !services::is_served_by(&version) {
             tracing::warn!(
                 version,
-                "this cluster is too old to export services: it must be 1.21 or later"
+                "cannot export Services: this cluster must run Kubernetes 1.21 or later"
             );
             return;
         }
@@ -92,8 +92,8 @@ impl Exports {
         let ready = async || tokio::join!(watched.exports.ready(), watched.copies.ready());
         if tokio::time::timeout(FIRST_LOOK, ready()).await.is_err() {
             tracing::warn!(
-                "no exports yet: the definition of serviceexports.multicluster.x-k8s.io may be missing in this cluster, \
-                 or the right to watch them"
+                "cannot watch ServiceExports yet: the CRD serviceexports.multicluster.x-k8s.io or the RBAC \
+                 permission may be missing in this cluster"
             );
             ready().await;
         }
@@ -171,7 +171,7 @@ impl Exports {
                 tracing::warn!(
                     namespace = id.namespace,
                     name = id.name,
-                    "services or endpointslices of the cluster cannot be watched; the export waits"
+                    "cannot watch Services or EndpointSlices; the export is waiting"
                 );
                 return Outcome::After(NEXT_LOOK);
             }
@@ -205,7 +205,7 @@ impl Exports {
                 if error.is_conflict() || error.is_already_exists() || error.is_not_found() {
                     tracing::debug!(namespace, name, error = %chain(&error), "planned from an old state, trying again");
                 } else {
-                    tracing::warn!(namespace, name, error = %chain(&error), "the export is not carried out, trying again");
+                    tracing::warn!(namespace, name, error = %chain(&error), "export failed, retrying");
                 }
                 Outcome::Retry
             }

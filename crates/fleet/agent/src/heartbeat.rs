@@ -63,7 +63,7 @@ impl Heartbeat {
             }
         };
         if tokio::time::timeout(FIRST_LOOK, wait).await.is_err() {
-            tracing::warn!("nodes or pods of the cluster cannot be watched; the report will lack them");
+            tracing::warn!("cannot watch nodes or pods; the cluster status will omit them");
         }
         let mut cidrs = Cidrs::default();
         let mut features = Vec::new();
@@ -97,7 +97,7 @@ impl Heartbeat {
                     }
                     Ok(false) => return Lost::Gone,
                     Err(error) => {
-                        tracing::warn!(error = %chain(&error), "report not delivered");
+                        tracing::warn!(error = %chain(&error), "cannot report the cluster status to the hub");
                         refusals = if error.is_unauthorized() { refusals + 1 } else { 0 };
                         if refusals >= REFUSALS {
                             return Lost::Unauthorized;
@@ -273,8 +273,9 @@ impl Heartbeat {
                 Err(error) if error.is_forbidden() => self.refused_labels.call_once(|| {
                     tracing::warn!(
                         prefixes = ?promotion.prefixes, error = %chain(&error),
-                        "the parent does not take the nodes' labels over: name the prefixes of --labels-aggregate-prefix \
-                         there too, with --child-label-prefix of `tombolo install` or `tombolo up`"
+                        "the hub rejected the aggregated node labels: pass the prefixes of \
+                         --labels-aggregate-prefix to --child-label-prefix of `tombolo install` or `tombolo \
+                         up`"
                     );
                 }),
                 done => done?,

@@ -72,11 +72,11 @@ pub async fn leave(child: &Client, parent: Option<&Client>, leaving: &Leaving) -
     let lease = child
         .get_opt(&kubernetes::LEASES, namespace, names::AGENT)
         .await
-        .map_err(Error::doing("read the agent's lease"))?;
+        .map_err(Error::doing("read the agent's Lease"))?;
     let secret = child
         .get_opt(&kubernetes::SECRETS, namespace, names::PARENT_CLUSTER_SECRET)
         .await
-        .map_err(Error::doing("read the kept credential"))?;
+        .map_err(Error::doing("read the stored credential"))?;
     let from_secret = secret
         .as_ref()
         .and_then(|secret| meta::label(secret, labels::CLUSTER_ID));
@@ -202,7 +202,7 @@ async fn leave_parent(parent: &Client, cluster_id: &str, leaving: &Leaving, left
 /// Keeps a parent that applies by itself from taking back what the child is to keep, before it learns of the departure.
 async fn keep_off(parent: &Client, dedicated: &str) -> Result<(), kubeio::Error> {
     let (managed, everything) = (&clusters::MANAGED_CLUSTERS, ListOptions::default());
-    let why = "it leaves, and keeps what it has";
+    let why = "the cluster is leaving and keeps its objects";
     let patch = json!({
         "metadata": {"annotations": {annotations::HOLD_ORPHANS: why}},
         "spec": {"syncMode": clusters::SyncMode::Pull.as_str()},
@@ -344,7 +344,7 @@ async fn remove_objects(child: &Client, left: &mut Left) {
                 Fate::Pending(live) if gives_up => left.remaining.push(Problem::not_gone(&live).to_string()),
                 Fate::Queued if gives_up => left
                     .remaining
-                    .push(format!("{id}: other objects have to go first")),
+                    .push(format!("{id}: other objects must be deleted first")),
                 Fate::Pending(_) | Fate::Queued => {
                     requested.insert(id.clone());
                     ids.push(id);

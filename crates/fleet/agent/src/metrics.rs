@@ -58,17 +58,17 @@ impl Default for Metrics {
         let mut registry = Registry::with_prefix("clusternet_predictor");
         registry.register(
             "predictor_attempts",
-            "Questions, by what came of them",
+            "Prediction requests, by result",
             attempts.clone(),
         );
         registry.register(
             "e2e_predictor_duration_seconds",
-            "From the question to the answer",
+            "Latency of prediction requests",
             whole.clone(),
         );
         registry.register(
             "predictor_algorithm_duration_seconds",
-            "Adding up the room of all nodes",
+            "Latency of summing the free capacity of all nodes",
             algorithm.clone(),
         );
         Self {

@@ -56,7 +56,7 @@ impl Source for Hub {
                 return Ok(response.into_body().into());
             }
             let error = ApiError::from_body(response.status().as_u16(), response.body());
-            Err(format!("the hub answers {}: {}", error.code, error.message))
+            Err(format!("the hub returned {}: {}", error.code, error.message))
         })
     }
 }

@@ -96,14 +96,17 @@ async fn serve(sight: Arc<Sight>, metrics: Metrics, io: TokioIo<tokio::io::Duple
 async fn answer(sight: &Sight, metrics: &Metrics, request: Request<Incoming>) -> Response<Full<Bytes>> {
     match (request.method(), request.uri().path()) {
         (&Method::POST, predict::PATH) => {}
-        (_, predict::PATH) => return text(StatusCode::METHOD_NOT_ALLOWED, "ask with POST"),
+        (_, predict::PATH) => return text(StatusCode::METHOD_NOT_ALLOWED, "only POST is allowed"),
         (&Method::GET, "/replicas/unscheduled") => {
-            return text(StatusCode::NOT_IMPLEMENTED, "unscheduled replicas are not told");
+            return text(
+                StatusCode::NOT_IMPLEMENTED,
+                "unscheduled replicas are not implemented",
+            );
         }
-        _ => return text(StatusCode::NOT_FOUND, "there is nothing here"),
+        _ => return text(StatusCode::NOT_FOUND, "not found"),
     }
     let Ok(body) = Limited::new(request.into_body(), QUESTION_LIMIT).collect().await else {
-        let problem = format!("the question is longer than {QUESTION_LIMIT} bytes");
+        let problem = format!("the request is larger than {QUESTION_LIMIT} bytes");
         return text(StatusCode::PAYLOAD_TOO_LARGE, problem);
     };
     let requirements = match read(&body.to_bytes()) {
@@ -115,7 +118,7 @@ async fn answer(sight: &Sight, metrics: &Metrics, request: Request<Incoming>) ->
     if tokio::time::timeout(FIRST_LOOK, first_look).await.is_err() {
         return text(
             StatusCode::SERVICE_UNAVAILABLE,
-            "nodes or pods of the cluster cannot be watched",
+            "cannot watch the cluster's nodes or pods",
         );
     }
     let (nodes, pods) = (nodes.list(), pods.list());
@@ -132,7 +135,7 @@ async fn answer(sight: &Sight, metrics: &Metrics, request: Request<Incoming>) ->
 
 fn read(body: &[u8]) -> Result<Requirements, String> {
     let value: Value =
-        serde_json::from_slice(body).map_err(|error| format!("the question is no JSON: {error}"))?;
+        serde_json::from_slice(body).map_err(|error| format!("the request is not valid JSON: {error}"))?;
     Requirements::from_value(&value).map_err(|error| error.to_string())
 }
 

@@ -78,7 +78,7 @@ pub fn answer(request: &Value) -> Answer {
                 return Answer::Waiting;
             };
             let Ok(token) = String::from_utf8(token) else {
-                return Answer::Refused("the token in the answer is not text".to_owned());
+                return Answer::Refused("the token in the registration status is not valid UTF-8".to_owned());
             };
             if text("dedicatedNamespace").is_empty() || token.is_empty() {
                 return Answer::Waiting;

@@ -28,7 +28,7 @@ const POLLS: [Duration; 4] = [
 ];
 const POLL_PERIOD: Duration = names::RETRY_PERIOD;
 /// Why a cluster keeps what its parent does not know.
-const WAS_MEMBER: &str = "it was a member before, and registered again";
+const WAS_MEMBER: &str = "the cluster was a member before, and registered again";
 
 /// The child, as the agent reaches it.
 #[derive(Clone)]
@@ -91,7 +91,7 @@ async fn ensure_namespace(child: &Client, namespace: &str) {
             if let Err(error) = child.create(&kubernetes::NAMESPACES, None, &object).await
                 && !error.is_already_exists()
             {
-                tracing::warn!(namespace, error = %chain(&error), "the agent's namespace cannot be made");
+                tracing::warn!(namespace, error = %chain(&error), "cannot create the agent's namespace");
             }
         }
     }
@@ -112,7 +112,7 @@ impl Agent {
 
     async fn work(&self, leadership: Leadership) {
         let cluster_id = identity::cluster_id(&leadership.lease).to_owned();
-        tracing::info!(cluster = %cluster_id, "agent leads");
+        tracing::info!(cluster = %cluster_id, "agent became leader");
         let mut trust_kept = true;
         let mut renewed = None;
         while !leadership.lost.is_cancelled() {
@@ -137,20 +137,20 @@ impl Agent {
             match session.run(&leadership.lost).await {
                 Ok(End::Stopped) => return,
                 Ok(End::Renewed(membership)) => {
-                    tracing::info!(cluster = %cluster_id, "the parent has handed out a new credential");
+                    tracing::info!(cluster = %cluster_id, "the hub issued a new credential");
                     if let Err(error) = self.keep(&cluster_id, &membership.cluster, &membership).await {
                         // It works without; the next start begins with the old one and learns this one again.
-                        tracing::warn!(cluster = %cluster_id, error = %chain(&error), "the new credential is not kept");
+                        tracing::warn!(cluster = %cluster_id, error = %chain(&error), "cannot store the new credential");
                     }
                     renewed = Some(membership);
                     continue;
                 }
                 Ok(End::Lost(why)) => {
-                    tracing::warn!(cluster = %cluster_id, ?why, "the parent does not know this cluster any more; registering again");
+                    tracing::warn!(cluster = %cluster_id, ?why, "the hub no longer knows this cluster; registering again");
                     trust_kept = false;
                 }
                 Err(error) => {
-                    tracing::error!(cluster = %cluster_id, error = %chain(&error), "session not started");
+                    tracing::error!(cluster = %cluster_id, error = %chain(&error), "cannot start the session");
                     trust_kept = false;
                 }
             }
@@ -170,7 +170,7 @@ impl Agent {
             Some(shortened) => match self.keep(cluster_id, &shortened.cluster, &shortened).await {
                 Ok(()) => shortened,
                 Err(error) => {
-                    tracing::warn!(cluster = %cluster_id, error = %chain(&error), "a new token is not kept, so the old one is used on");
+                    tracing::warn!(cluster = %cluster_id, error = %chain(&error), "cannot store the new token, still using the old one");
                     membership
                 }
             },
@@ -208,7 +208,9 @@ impl Agent {
             };
             match result {
                 Ok(membership) => return membership,
-                Err(error) => tracing::warn!(cluster = %cluster_id, error = %chain(&error), "not registered"),
+                Err(error) => {
+                    tracing::warn!(cluster = %cluster_id, error = %chain(&error), "registration failed")
+                }
             }
             // A parent that was away may be back and know us.
             trust_kept = true;
@@ -245,10 +247,10 @@ impl Agent {
             }
             Ok(None) => Ok(None),
             Err(error) if error.is_unauthorized() || error.is_forbidden() => {
-                tracing::info!(cluster = %cluster_id, "the kept credential is not good any more");
+                tracing::info!(cluster = %cluster_id, "the stored credential is no longer valid");
                 Ok(None)
             }
-            Err(source) => Err(Error::doing("reach the parent")(source)),
+            Err(source) => Err(Error::doing("reach the hub")(source)),
         }
     }
 
@@ -299,7 +301,7 @@ impl Agent {
             .client
             .get_opt(secrets, namespace, names::PARENT_CLUSTER_SECRET)
             .await;
-        kept.map_err(Error::doing("read the kept credential"))
+        kept.map_err(Error::doing("read the stored credential"))
     }
 
     /// Comes to the parent with the bootstrap token; a client for that, and the request if there is one.
@@ -308,7 +310,7 @@ impl Agent {
         let client = self
             .parent
             .connect(&Credential { token, ca })
-            .map_err(Error::doing("connect to the parent"))?
+            .map_err(Error::doing("connect to the hub"))?
             .with_user_agent(names::AGENT);
         let requests = &clusters::REGISTRATION_REQUESTS;
         let earlier = match client.get_opt(requests, None, request).await {
@@ -354,7 +356,7 @@ impl Agent {
                         existed = true;
                         request
                     }
-                    other => other.map_err(Error::doing("ask to be registered"))?,
+                    other => other.map_err(Error::doing("create the registration request"))?,
                 }
             }
         };
@@ -382,8 +384,8 @@ impl Agent {
                 Answer::InUse => tracing::warn!(
                     cluster = %cluster_id, name = %request["spec"]["clusterName"].as_str().unwrap_or_default(),
                     remedy = %identity::clone_remedy(config),
-                    "the cluster id is taken by a cluster that is reporting to the parent; if that is this cluster, it gets \
-                     a new credential once it counts as not ready; waiting"
+                    "the cluster id is already used by a cluster that is reporting to the hub; if that is this \
+                     cluster, it gets a new credential once it is marked not ready; waiting"
                 ),
                 Answer::Waiting => tracing::debug!(cluster = %cluster_id, "registration not answered yet"),
             }
@@ -393,14 +395,15 @@ impl Agent {
                 Ok(answered) => request = answered,
                 Err(error) if error.is_forbidden() && existed => tracing::warn!(
                     cluster = %cluster_id, name = %cluster_name, remedy = %identity::clone_remedy(config),
-                    "the cluster id is taken by a registration request that this token may not read: another cluster's, \
-                     unless this cluster made it earlier and it is not approved yet; waiting"
+                    "the cluster id is already used by a registration request that this token may not read: another \
+                     cluster's, or an earlier one of this cluster that is not approved yet; waiting"
                 ),
                 Err(error) if error.is_forbidden() => {
                     if polls.len() == 0 {
                         tracing::warn!(
                             cluster = %cluster_id, name = %cluster_name,
-                            "the registration is not approved yet, or the token was made for a cluster of another name; waiting"
+                            "the registration is not approved yet, or the token was issued for another \
+                             cluster name; waiting"
                         );
                     }
                 }
@@ -422,6 +425,6 @@ impl Agent {
                 .map(drop),
             other => other.map(drop),
         }
-        .map_err(Error::doing("keep the credential"))
+        .map_err(Error::doing("store the credential"))
     }
 }

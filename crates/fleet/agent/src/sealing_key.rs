@@ -25,7 +25,7 @@ pub(crate) async fn refresh(child: &Client, namespace: &str, ring: &KeyRing, env
             namespace,
             name = names::AGENT_KEY_SECRET,
             error = why,
-            "there is no key of the cluster, so Secrets come as the key before says, or in clear"
+            "cannot get the cluster's encryption key; Secrets arrive encrypted to the previous key, or unencrypted"
         ),
     }
 }
@@ -47,7 +47,7 @@ async fn obtain(child: &Client, namespace: &str, env: &Env) -> Result<KeyPair, S
 
 fn pair(object: &Value) -> Result<KeyPair, String> {
     KeyPair::from_secret(object).map_err(|error| {
-        format!("what the Secret holds cannot be used, delete it to have it made anew: {error}")
+        format!("the Secret's content is invalid; delete the Secret to have it regenerated: {error}")
     })
 }
 
@@ -74,6 +74,6 @@ mod tests {
         let mut kept = new_secret("ns", &Env::system()).unwrap();
         assert!(pair(&kept).is_ok());
         kept["data"]["privateKey"] = json!("AAAA");
-        assert!(pair(&kept).unwrap_err().contains("delete it"));
+        assert!(pair(&kept).unwrap_err().contains("delete the Secret"));
     }
 }

@@ -65,7 +65,7 @@ impl Session {
         } = self;
         let parent = connector
             .connect(&membership.credential)
-            .map_err(Error::doing("connect to the parent"))?
+            .map_err(Error::doing("connect to the hub"))?
             .with_user_agent(names::AGENT);
         let managed = itself(&parent, &membership.namespace, &cluster_id);
         let built_in = config.built_in_predictor();
@@ -145,7 +145,7 @@ impl Session {
             () = shutdown.cancelled() => {
                 // What is under way is finished, unless that takes longer than another may wait for the lead.
                 if tokio::time::timeout(FINISH, deploying).await.is_err() {
-                    tracing::warn!("a description was left in the middle; the next leader takes it up");
+                    tracing::warn!("stopped while applying a Description; the next leader resumes it");
                 }
                 Ok(End::Stopped)
             }

@@ -138,7 +138,7 @@ fn bearer(token: &str) -> ::tunnel::client::HeaderProvider {
     Arc::new(move || {
         let value = value.clone();
         Box::pin(async move {
-            let value = value.ok_or("the token is no header value")?;
+            let value = value.ok_or("the token is not a valid HTTP header value")?;
             Ok(HeaderMap::from_iter([(header::AUTHORIZATION, value)]))
         })
     })

@@ -37,7 +37,7 @@ impl fmt::Display for InvalidDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{:?} is no digest: sha256: and 64 hexadecimal digits in lower case are wanted",
+            "{:?} is not a digest: expected sha256: and 64 lower-case hexadecimal digits",
             self.0
         )
     }
@@ -122,7 +122,7 @@ impl Entry {
     /// # Errors
     /// Why it is none, for people.
     pub fn read(raw: &Value) -> Result<Self, String> {
-        let text = raw.as_str().ok_or("it is no text")?;
+        let text = raw.as_str().ok_or("it is not a string")?;
         let bytes = STANDARD.decode(text).map_err(|error| error.to_string())?;
         let object: Value = serde_json::from_slice(&bytes).map_err(|error| error.to_string())?;
         let entry = Self::of(object)?;
@@ -155,7 +155,7 @@ impl Entry {
         let bytes = |field: &str| {
             STANDARD
                 .decode(text(field)?)
-                .map_err(|error| format!("its {field} is no base64: {error}"))
+                .map_err(|error| format!("its {field} is not valid base64: {error}"))
         };
         let feed = Feed::from_value(&object["object"]);
         if meta::kind(&object) == REFERENCE {
@@ -300,7 +300,7 @@ mod tests {
         };
         let named = |object: Value| json!(STANDARD.encode(object.to_string()));
         for (raw, expected) in [
-            (json!(1), "it is no text"),
+            (json!(1), "it is not a string"),
             (json!("%"), "Invalid symbol"),
             (json!("e30"), "Invalid padding"),
             (json!("e30="), "it has no apiVersion"),
@@ -312,7 +312,7 @@ mod tests {
             (document("PayloadReference", json!({})), "it has no digest"),
             (
                 document("PayloadReference", json!({"digest": "md5:1", "size": 1})),
-                "is no digest",
+                "is not a digest",
             ),
             (
                 document("PayloadReference", json!({"digest": Digest::of(b"").to_string()})),
@@ -324,7 +324,7 @@ mod tests {
                     "Sealed",
                     json!({"key": "k", "fingerprint": "f", "enc": "?", "ciphertext": "AA=="}),
                 ),
-                "its enc is no base64",
+                "its enc is not valid base64",
             ),
         ] {
             let why = Entry::read(&raw).unwrap_err();

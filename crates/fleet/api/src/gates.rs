@@ -43,7 +43,7 @@ impl fmt::Display for GateError {
             Self::Unknown { name, own } => {
                 write!(
                     f,
-                    "--feature-gates: there is no gate {name:?}: this role has {own}"
+                    "--feature-gates: unknown feature gate {name:?}; this role has {own}"
                 )
             }
         }
@@ -107,7 +107,7 @@ mod tests {
             (
                 "Init=true",
                 Err(
-                    "--feature-gates: there is no gate \"Init\": this role has ClusterInit, FeedInventory"
+                    "--feature-gates: unknown feature gate \"Init\"; this role has ClusterInit, FeedInventory"
                         .to_owned(),
                 ),
             ),

@@ -24,9 +24,10 @@ pub const NAMESPACE: &str = RESERVED_NAMESPACE;
 pub const PIECE: usize = 900 << 10;
 
 crd::kind! {
-    /// A piece of an object's JSON that Descriptions refer to by its digest. Made by the controllers; not to be edited.
+    /// A Payload is a chunk of a large object's JSON, which Descriptions reference by digest. Created by the
+    /// controllers; do not edit.
     Payload {
-        /// The piece.
+        /// The chunk.
         spec: PayloadSpec,
     }
 }
@@ -35,12 +36,12 @@ crd::kind! {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PayloadSpec {
-    /// `sha256:` and the digest of the whole, in hexadecimal digits.
+    /// Digest of the whole object: `sha256:` and hexadecimal digits.
     pub digest: String,
-    /// Which piece it is; the first is 0.
+    /// Index of the chunk, starting at 0.
     #[schemars(extend("minimum" = 0))]
     pub index: i32,
-    /// The bytes.
+    /// The chunk's bytes.
     #[schemars(schema_with = "crd::schema::bytes")]
     pub data: ByteString,
 }

@@ -37,11 +37,12 @@ pub(crate) const DEFINITIONS: &[Definition] = &[Definition {
 }];
 
 crd::kind! {
-    /// Brings new content of a Subscription to its clusters wave by wave, and back to what was good before if it fails.
+    /// A Rollout delivers a Subscription's new content to its clusters in waves, and rolls back to the stable version
+    /// if it fails.
     Rollout {
-        /// How.
+        /// The rollout strategy.
         spec: RolloutSpec,
-        /// How far it is.
+        /// The rollout's progress.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         status: Option<RolloutStatus>,
     }
@@ -51,54 +52,55 @@ crd::kind! {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RolloutSpec {
-    /// The Subscription's name, in the same namespace.
+    /// Name of the Subscription, in the same namespace.
     #[schemars(extend("minLength" = 1))]
     pub subscription: String,
-    /// The waves, in their order. Clusters that none names are in a last one of their own.
+    /// The waves, in order. Clusters that are in no wave form a final one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("maxItems" = 100))]
     pub waves: Vec<Wave>,
-    /// How many clusters of a wave may be on their way at a time: a number, or a share of the wave (`25%`), rounded up.
-    /// None: all.
+    /// Maximum number of a wave's clusters that update at a time: a number, or a percentage of the wave (`25%`),
+    /// rounded up. Defaults to all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "number_or_share")]
     pub max_concurrent: Option<IntOrString>,
-    /// For how long all of a wave is to be available before the next begins: `2m`, `1h30m`.
+    /// How long a whole wave must be available before the next starts, such as `2m` or `1h30m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("default" = "0s", "pattern" = DURATION))]
     pub success_time: Option<String>,
-    /// A cluster that is not available for so long with the new content has failed.
+    /// How long an updated cluster may be unavailable before it counts as failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("default" = "10m", "pattern" = DURATION))]
     pub progress_deadline: Option<String>,
-    /// How many clusters may fail: a number, or a share (`5%`) of those that have got the new content.
+    /// How many clusters may fail: a number, or a percentage (`5%`) of the updated clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "number_or_share")]
     pub failure_threshold: Option<IntOrString>,
-    /// What happens when more fail.
+    /// What to do when more clusters fail: `RollBack` or `Pause`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("default" = "RollBack"))]
     pub on_failure: Option<OnFailure>,
-    /// Nothing new goes out, and nothing is judged, while it is true.
+    /// While true, no further clusters are updated and failures are not evaluated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<bool>,
 }
 
-/// What is waited for as one.
+/// A group of clusters that is updated before the next one starts.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("x-kubernetes-validations" = [
-    {"rule": "has(self.clusterSelector) != has(self.count)", "message": "a wave has either clusterSelector or count"}
+    {"rule": "has(self.clusterSelector) != has(self.count)", "message": "a wave must have either clusterSelector or count"}
 ]))]
 pub struct Wave {
-    /// What it is called; `wave-1` and so on if it is not said.
+    /// Name of the wave. Defaults to `wave-1`, `wave-2` and so on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("maxLength" = 63))]
     pub name: Option<String>,
-    /// Labels of its ManagedClusters.
+    /// Label selector for the wave's ManagedClusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_selector: Option<LabelSelector>,
-    /// How many of the clusters that are left: a number, or a share of all that are bound (`10%`), rounded up.
+    /// How many of the remaining clusters are in the wave: a number, or a percentage of all bound clusters (`10%`),
+    /// rounded up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "number_or_share")]
     pub count: Option<IntOrString>,
@@ -117,43 +119,43 @@ pub enum OnFailure {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RolloutStatus {
-    /// The generation that this is about.
+    /// The `metadata.generation` that the status is based on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// Where it stands.
+    /// The current phase.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<RolloutPhase>,
-    /// The version that is brought out, or was last.
+    /// The version that is being rolled out, or was rolled out last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_version: Option<String>,
-    /// The last version that went through all waves: what is gone back to.
+    /// The last version that completed all waves, and the target of a rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stable_version: Option<String>,
-    /// What was stable before it.
+    /// The stable version before `stableVersion`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_version: Option<String>,
-    /// The version that failed. It is not tried again until the content changes, or somebody asks.
+    /// The version that failed. It is not retried until the content changes or `tombolo rollout retry` is run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_version: Option<String>,
-    /// When bringing out the target version began.
+    /// When the rollout of the target version started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Time>,
-    /// The number of the wave that is on, from 1.
+    /// Number of the current wave, starting at 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current_wave: Option<i32>,
-    /// The same, of all waves: `2/3`.
+    /// The current wave and the number of waves, such as `2/3`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wave: Option<String>,
-    /// How many clusters have the target version, of all: `40/300`.
+    /// Updated clusters and all clusters, such as `40/300`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub updated: Option<String>,
-    /// Each wave.
+    /// The progress of each wave.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waves: Vec<WaveStatus>,
     /// The first ten clusters that failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<ClusterFailure>,
-    /// `Progressing`, `Healthy`.
+    /// The conditions `Progressing` and `Healthy`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -205,30 +207,30 @@ impl RolloutPhase {
     }
 }
 
-/// How far one wave is. Numbers are of clusters.
+/// The progress of one wave.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WaveStatus {
-    /// Its name.
+    /// Name of the wave.
     pub name: String,
-    /// All in it.
+    /// Number of clusters in the wave.
     pub clusters: i32,
-    /// Those that have taken the target version in.
+    /// Number of clusters that have applied the target version.
     pub updated: i32,
-    /// Those of them where everything is available.
+    /// Number of updated clusters in which all feeds are available.
     pub available: i32,
-    /// Those that failed.
+    /// Number of clusters that failed.
     pub failed: i32,
-    /// Those that are not ready: they are waited for no longer than the progress deadline, and get the version when they
-    /// come back.
+    /// Number of clusters that are not ready. The wave waits for them until the progress deadline; they are updated
+    /// when they return.
     pub unreachable: i32,
-    /// When it began.
+    /// When the wave started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Time>,
-    /// Since when all of it is available.
+    /// Since when the whole wave has been available.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub available_since: Option<Time>,
-    /// When it was through.
+    /// When the wave completed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed_at: Option<Time>,
 }
@@ -237,9 +239,9 @@ pub struct WaveStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterFailure {
-    /// Its name.
+    /// Name of the cluster.
     pub cluster: String,
-    /// What is wrong there.
+    /// Why the cluster failed.
     pub reason: String,
 }
 

@@ -21,7 +21,7 @@ impl fmt::Display for InvalidSettle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{:?} is not a time such as 250ms or 2s, from 0 to {}s",
+            "{:?} is not a duration such as 250ms or 2s, from 0 to {}s",
             self.0,
             LIMIT.as_secs()
         )
@@ -63,7 +63,7 @@ pub fn asked(subscription: &Value) -> Option<Duration> {
 /// What is wrong with what a Subscription asks for.
 pub fn fault(subscription: &Value) -> Option<String> {
     let error = parse(meta::annotation(subscription, SETTLE)?).err()?;
-    Some(format!("annotation {SETTLE}: {error}; the default counts"))
+    Some(format!("annotation {SETTLE}: {error}; using the default"))
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ const UNPACKED_LIMIT: u64 = 32 << 20;
 
 /// A Secret that Helm did not write.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("Secret {0} does not hold a Helm release")]
+#[error("Secret {0} does not contain a Helm release")]
 pub struct Unreadable(String);
 
 /// The newest revision of a release.
@@ -180,7 +180,7 @@ mod tests {
         let error = Stored::newest(vec![broken]).err().unwrap();
         assert_eq!(
             error.to_string(),
-            "Secret shop/web.v1 does not hold a Helm release"
+            "Secret shop/web.v1 does not contain a Helm release"
         );
     }
 

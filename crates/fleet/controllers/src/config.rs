@@ -51,7 +51,8 @@ impl Controller {
 pub enum ConfigError {
     /// There is no controller of this name.
     #[error(
-        "there is no controller \"{0}\": known are *, crrapprover, clusterlifecycle, deployer, serviceimport, clusterdiscovery"
+        "unknown controller \"{0}\"; choose from *, crrapprover, clusterlifecycle, deployer, serviceimport, \
+         clusterdiscovery"
     )]
     UnknownController(String),
     /// The feature gates.

@@ -37,7 +37,7 @@ impl Sealer {
                     namespace = names::SYSTEM_NAMESPACE,
                     name = names::CONTROLLERS_KEY_SECRET,
                     error = why,
-                    "there is no key to encrypt with, so nothing is delivered"
+                    "cannot get the encryption key; nothing is delivered without it"
                 );
             });
             Ok(sealer.ok())
@@ -62,7 +62,7 @@ impl Sealer {
 
     fn of(object: &Value) -> Result<Self, String> {
         let wrong = |error: sealing::Error| {
-            format!("what the Secret holds cannot be used, delete it to have it made anew: {error}")
+            format!("the Secret's content is invalid; delete the Secret to have it regenerated: {error}")
         };
         let fingerprint = secret::bytes(object, FINGERPRINT).unwrap_or_default();
         let pair = KeyPair::from_secret(object).map_err(wrong)?;

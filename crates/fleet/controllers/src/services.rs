@@ -44,7 +44,7 @@ pub(crate) async fn run(shared: &Shared, workers: usize) {
     if !services::is_served_by(&version) {
         tracing::warn!(
             version,
-            "the parent is too old to import services: it must be 1.21 or later"
+            "cannot import Services: the hub cluster must run Kubernetes 1.21 or later"
         );
         return shared.context.stop().cancelled().await;
     }
@@ -125,7 +125,7 @@ impl Imports<'_> {
             && !meta::is_deleting(import)
         {
             let note = format!(
-                "it imports nothing without the labels {} and {}",
+                "the labels {} and {} are required to import a Service",
                 labels::MULTI_CLUSTER_SERVICE_NAME,
                 labels::MULTI_CLUSTER_SERVICE_NAMESPACE
             );

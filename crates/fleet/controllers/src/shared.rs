@@ -107,7 +107,8 @@ impl Shared {
         let payloads = self.cache(&payloads::PAYLOADS).ready();
         if tokio::time::timeout(PAYLOADS_DEADLINE, payloads).await.is_err() {
             tracing::warn!(
-                "payloads cannot be read: large objects go out whole; apply \"tombolo install\" again"
+                "cannot read Payloads, so large objects are delivered inline; apply the output of `tombolo \
+                 install` again"
             );
         }
     }
@@ -122,7 +123,8 @@ impl Shared {
             Err(error) if error.is_not_found() || error.is_forbidden() => {
                 tracing::warn!(
                     error = %Chain(&error),
-                    "Rollouts cannot be read, and are taken for none; prepare the parent with `tombolo install`"
+                    "cannot read Rollouts, assuming that there are none; apply the output of `tombolo \
+                     install` to the hub cluster"
                 );
                 false
             }
@@ -154,7 +156,7 @@ impl Shared {
         } else {
             tracing::warn!(
                 kind = %about["kind"], namespace = %metadata["namespace"], name = %metadata["name"],
-                error = %Chain(error), "a write failed, trying again"
+                error = %Chain(error), "write failed, retrying"
             );
         }
         self.context.record_error(about, reason, error);

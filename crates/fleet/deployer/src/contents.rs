@@ -46,9 +46,9 @@ impl Obstacle {
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Payload(why) => write!(f, "its content cannot be got: {why}"),
+            Self::Payload(why) => write!(f, "its content cannot be fetched: {why}"),
             Self::Sealed(why) => write!(f, "its content cannot be read: {why}"),
-            Self::Wrong(why) => write!(f, "its content is not what the Description says: {why}"),
+            Self::Wrong(why) => write!(f, "its content does not match the Description: {why}"),
         }
     }
 }
@@ -111,7 +111,7 @@ impl Contents {
             return read(&bytes, &reference.object);
         }
         if reference.size > LARGEST {
-            let why = format!("{} bytes are too many (limit {LARGEST})", reference.size);
+            let why = format!("too large: {} bytes (limit {LARGEST})", reference.size);
             return Err(Obstacle::Wrong(why));
         }
         let fetched = self.source.fetch(description, reference).await;
@@ -119,7 +119,7 @@ impl Contents {
         let found = Digest::of(&bytes);
         if found != reference.digest {
             return Err(Obstacle::Wrong(format!(
-                "{} is asked for, and {found} came",
+                "expected {}, got {found}",
                 reference.digest
             )));
         }
@@ -136,7 +136,7 @@ impl Contents {
 fn read(bytes: &[u8], asked: &Feed) -> Result<Value, Obstacle> {
     // Of a Secret nothing is repeated, not even what is wrong with it.
     let object: Value =
-        serde_json::from_slice(bytes).map_err(|_| Obstacle::Wrong("it is no JSON".to_owned()))?;
+        serde_json::from_slice(bytes).map_err(|_| Obstacle::Wrong("it is not valid JSON".to_owned()))?;
     let found = Feed::of_object(&object);
     if found == *asked {
         Ok(object)
@@ -196,7 +196,7 @@ impl Source for Store {
                 let piece = self.0.get(&PAYLOADS, Some(payloads::NAMESPACE), &name).await;
                 let piece = piece.map_err(|error| Chain(&error).to_string())?;
                 let data = payloads::data(&piece)
-                    .ok_or_else(|| format!("Payload {name}: spec.data is no base64 text"))?;
+                    .ok_or_else(|| format!("Payload {name}: spec.data is not valid base64"))?;
                 bytes.extend(data);
             }
             Ok(bytes)
@@ -249,9 +249,14 @@ mod tests {
                 "nothing",
                 reference(&good, 9),
                 Err("the hub is away".to_owned()),
-                Some("cannot be got: the hub is away"),
+                Some("cannot be fetched: the hub is away"),
             ),
-            ("another", reference(&good, 9), Ok(other.clone()), Some("came")),
+            (
+                "another",
+                reference(&good, 9),
+                Ok(other.clone()),
+                Some(", got sha256:"),
+            ),
             (
                 "another object",
                 reference(&other, 9),
@@ -262,13 +267,13 @@ mod tests {
                 "no object",
                 reference(b"x", 1),
                 Ok(b"x".to_vec()),
-                Some("it is no JSON"),
+                Some("it is not valid JSON"),
             ),
             (
                 "too large",
                 reference(&good, LARGEST + 1),
                 Ok(good.clone()),
-                Some("too many"),
+                Some("too large"),
             ),
         ] {
             let contents = Contents::new(Arc::new(Fixed(Mutex::new(vec![answer]))), Arc::default());

@@ -176,7 +176,7 @@ impl Deployer {
             while duties.changed().await.is_ok() {
                 let now = self.duty();
                 if now != duty {
-                    tracing::info!(namespace = %self.parts.namespace, duty = ?now, "duty changed");
+                    tracing::info!(namespace = %self.parts.namespace, duty = ?now, "deployer mode changed");
                     duty = now;
                     for description in self.descriptions.list() {
                         self.queue.add(ObjectKey::of(&description));
@@ -221,7 +221,7 @@ impl Deployer {
             },
         };
         result.unwrap_or_else(|error| {
-            tracing::warn!(namespace = key.namespace, name = key.name, error = %Chain(&error), "description not settled");
+            tracing::warn!(namespace = key.namespace, name = key.name, error = %Chain(&error), "cannot reconcile the Description");
             Outcome::Retry
         })
     }

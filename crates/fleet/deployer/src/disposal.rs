@@ -76,7 +76,7 @@ impl fmt::Display for Kept {
                 "the agent that first applied it did not record whether it existed before; delete it by hand if it is \
                  not needed",
             ),
-            Self::Pinned => f.write_str("it holds an object that was kept"),
+            Self::Pinned => f.write_str("it contains an object that was kept"),
             Self::Instance(id) => write!(f, "deleting it would delete {id}"),
             Self::Unlisted(why) => write!(f, "its objects cannot be listed: {why}"),
         }

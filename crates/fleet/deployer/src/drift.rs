@@ -140,7 +140,7 @@ pub(crate) fn culprit(desired: &Desired, before: Option<&Value>, after: &Value) 
 fn first_few(mut paths: Vec<String>) -> String {
     paths.truncate(5);
     if paths.is_empty() {
-        "our fields".to_owned()
+        "fields of the template".to_owned()
     } else {
         paths.join(", ")
     }

@@ -63,17 +63,17 @@ impl Default for Metrics {
         let mut registry = Registry::with_prefix("tombolo_deployer");
         registry.register(
             "objects",
-            "Objects in children, by what was done to them",
+            "Objects in member clusters, by action",
             objects.clone(),
         );
         registry.register(
             "problems",
-            "Objects that are not as they are to be after a pass, by why not",
+            "Objects that failed to reconcile, by reason",
             problems.clone(),
         );
         registry.register(
             "pass_duration_seconds",
-            "One pass over a Description that is applied",
+            "Duration of one reconcile of a Description",
             passes.clone(),
         );
         Self {

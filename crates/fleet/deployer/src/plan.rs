@@ -158,7 +158,7 @@ pub fn leftovers(
 /// is none, and the parent may not know the child yet.
 pub fn hold(clusters: &[Value]) -> Option<&str> {
     if clusters.is_empty() {
-        return Some("the parent has no ManagedCluster for it");
+        return Some("the hub has no ManagedCluster for it");
     }
     clusters
         .iter()

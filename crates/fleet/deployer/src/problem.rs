@@ -179,11 +179,11 @@ fn is_missing_right(message: &str) -> bool {
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Undecodable { index, why } => write!(f, "spec.raw[{index}] is no object: {why}"),
+            Self::Undecodable { index, why } => write!(f, "spec.raw[{index}] is not an object: {why}"),
             Self::Unavailable { id, why } => write!(f, "{id}: {why}"),
             Self::NoSuchKind(id) => write!(
                 f,
-                "{id}: the cluster serves no kind {} in {}",
+                "{id}: the cluster does not serve the kind {} in {}",
                 id.kind.kind,
                 id.kind.api_version()
             ),
@@ -195,7 +195,7 @@ impl fmt::Display for Problem {
                 };
                 write!(
                     f,
-                    "{id}: missing right: the deployer may not {verb} {} of group {group}",
+                    "{id}: missing RBAC permission: the deployer may not {verb} {} of group {group}",
                     resource.plural
                 )?;
                 if let Some(namespace) = id.key.namespace() {
@@ -211,19 +211,19 @@ impl fmt::Display for Problem {
             Self::OwnedByAnother { id, other } => {
                 write!(
                     f,
-                    "{id}: belongs to Description {other}, which wants it otherwise"
+                    "{id}: belongs to Description {other}, which has different content for it"
                 )
             }
             Self::Terminating { id, waits_for } => {
                 write!(
                     f,
-                    "{id}: is terminating and waits for {waits_for}; it is created again when it is gone"
+                    "{id}: is terminating and waiting for {waits_for}; it will be recreated once it is deleted"
                 )
             }
             Self::Contested { id, culprit } => write!(
                 f,
-                "{id}: {culprit}; backing off (to leave a field to the member, remove it from the template or list it in \
-                 the annotation {})",
+                "{id}: {culprit}; backing off (to leave a field to the member cluster, remove it from the \
+                 template or list it in the annotation {})",
                 annotations::IGNORE_FIELDS
             ),
             Self::Changing(id) => write!(f, "{id}: changed during every attempt to apply it"),
@@ -241,7 +241,7 @@ impl fmt::Display for Problem {
                 kept: None,
             } => write!(
                 f,
-                "{id}: {message} (to have it deleted and created again, annotate the template with {}=true)",
+                "{id}: {message} (to have it deleted and recreated, annotate the template with {}=true)",
                 annotations::RECREATE
             ),
             Self::Refused { id, message } if message.contains("permissions not currently held") => {
@@ -251,10 +251,10 @@ impl fmt::Display for Problem {
                     "{id}: {first} (`tombolo join --allow-all` lets the deployer grant them)"
                 )
             }
-            Self::NoNamespace(id) => write!(f, "{id}: its namespace could not be made"),
+            Self::NoNamespace(id) => write!(f, "{id}: its namespace could not be created"),
             Self::Refused { id, message } => write!(f, "{id}: {message}"),
-            Self::Unreachable { id, message } => write!(f, "{id}: the cluster does not answer: {message}"),
-            Self::NotGone { id, waits_for } => write!(f, "{id}: its deletion waits for {waits_for}"),
+            Self::Unreachable { id, message } => write!(f, "{id}: the cluster is not responding: {message}"),
+            Self::NotGone { id, waits_for } => write!(f, "{id}: its deletion is waiting for {waits_for}"),
             Self::NoWay(why) => f.write_str(why),
         }
     }
@@ -287,7 +287,7 @@ mod tests {
         );
         assert_eq!(
             problem.to_string(),
-            r#"Deployment shop/web: missing right: the deployer may not create deployments of group apps in namespace "shop" (grant it with `tombolo join --allow apps/deployments` or `--allow-all`)"#
+            r#"Deployment shop/web: missing RBAC permission: the deployer may not create deployments of group apps in namespace "shop" (grant it with `tombolo join --allow apps/deployments` or `--allow-all`)"#
         );
     }
 

@@ -112,7 +112,7 @@ impl Removal<'_> {
                     .await
                     .unwrap_or_else(Fate::Failed),
                 None if discovery.failed.iter().any(is_away) && (self.was_applied)(id) => Fate::Failed(
-                    unreachable(id, format!("the server of {} is unavailable", id.kind.group)),
+                    unreachable(id, format!("the API server for {} is unavailable", id.kind.group)),
                 ),
                 // With its kind the object went, too.
                 None => Fate::Absent,

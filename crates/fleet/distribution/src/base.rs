@@ -301,7 +301,7 @@ fn sync_description(view: &View<'_>, object: &Value, plan: &mut Plan) {
             resource: apps::DESCRIPTIONS,
             object: object.clone(),
         });
-        let note = format!("Description {name} is created successfully");
+        let note = format!("Description {name} created");
         plan.push(Action::normal(view.base, reasons::DESCRIPTION_CREATED, note));
         return;
     };
@@ -319,7 +319,7 @@ fn sync_description(view: &View<'_>, object: &Value, plan: &mut Plan) {
     }
     if let Some(patch) = patch {
         plan.push(Action::patch(&apps::DESCRIPTIONS, have, patch));
-        let note = format!("Description {name} is updated successfully");
+        let note = format!("Description {name} updated");
         plan.push(Action::normal(view.base, reasons::DESCRIPTION_UPDATED, note));
     }
 }
@@ -331,7 +331,7 @@ enum BuildError {
     Override(#[from] OverrideError),
     #[error(transparent)]
     Pack(#[from] PackError),
-    #[error("{0} cannot be distributed: it would be taken for what stands for another object")]
+    #[error("{0} cannot be delivered: it would be mistaken for a payload reference or an encrypted object")]
     Document(Feed),
 }
 

@@ -198,7 +198,7 @@ fn waits_for_charts_to_be_found() {
     world.apply(&blocked);
     assert_eq!(
         blocked.next,
-        Next::Blocked("HelmChart foo/mysql is not found: no such repository".to_owned())
+        Next::Blocked("HelmChart foo/mysql was not found: no such repository".to_owned())
     );
     chart["status"] = json!({"phase": "Found"});
     world.put(&apps::HELM_CHARTS, chart);
@@ -338,7 +338,7 @@ fn what_stands_for_others_is_not_distributed_itself() {
         let plan = pass(&world);
         world.apply(&plan);
         let Next::Blocked(why) = plan.next else { panic!() };
-        assert!(why.contains("cannot be distributed"), "{why}");
+        assert!(why.contains("cannot be delivered"), "{why}");
         assert_eq!(world.list(&apps::DESCRIPTIONS), []);
     }
 }

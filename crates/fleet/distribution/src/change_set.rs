@@ -35,7 +35,7 @@ pub struct Incomplete {
 impl fmt::Display for Incomplete {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { set, there, missing } = self;
-        write!(f, "change set {set} lacks {missing} object(s); there are ")?;
+        write!(f, "change set {set} is missing {missing} object(s); it has ")?;
         f.write_str(&there.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", "))?;
         if there.len() > NAMED {
             write!(f, " and {} more", there.len() - NAMED)?;
@@ -227,7 +227,7 @@ mod tests {
         );
         assert_eq!(
             standing.incomplete[0].to_string(),
-            "change set r/4 lacks 2 object(s); there are Deployment shop/web, Subscription shop/app"
+            "change set r/4 is missing 2 object(s); it has Deployment shop/web, Subscription shop/app"
         );
         let mut subscription =
             json!({"metadata": {"name": "app", "annotations": {CHANGE_SETS_TAKEN: "q/2,old/1"}}});

@@ -75,8 +75,8 @@ pub(crate) fn override_version<'a>(frozen: &'a Value, range: &str) -> Option<&'a
 
 pub(crate) fn resolving(feed: &Feed, range: &str) -> String {
     match range {
-        "" => format!("the newest version of {feed} is being looked up"),
-        range => format!("the version range {range:?} of {feed} is being resolved"),
+        "" => format!("resolving the latest version of {feed}"),
+        range => format!("resolving the version range {range:?} of {feed}"),
     }
 }
 

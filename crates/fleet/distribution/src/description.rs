@@ -52,8 +52,8 @@ pub fn plan(view: &View<'_>) -> Plan {
         && !meta::is_deleting(cluster)
     {
         plan.next = Next::Blocked(format!(
-            "{feed} may not run twice, and ManagedCluster \"{}\", which is not ready, may still run it; where it does not, \
-             delete the ManagedCluster or label it {FENCED}=true",
+            "{feed} is stateful and may still be running in ManagedCluster \"{}\", which is not ready; if \
+             it is stopped, delete the ManagedCluster or label it {FENCED}=true",
             meta::name(cluster)
         ));
         return plan;
@@ -80,7 +80,7 @@ pub fn plan(view: &View<'_>) -> Plan {
         return plan;
     }
     let Some(lost) = lost else {
-        let waiting = || Next::Blocked("waiting for the agent to take the objects away".to_owned());
+        let waiting = || Next::Blocked("waiting for the agent to delete the objects".to_owned());
         plan.next = patience.map_or_else(waiting, Next::Again);
         return plan;
     };
@@ -95,7 +95,7 @@ pub fn plan(view: &View<'_>) -> Plan {
         plan.push(Action::warning(
             description,
             reasons::FAILED_DELETING_DESCRIPTION,
-            format!("the objects in the child are left alone: {lost}"),
+            format!("the objects stay in the member cluster: {lost}"),
         ));
         plan.actions
             .extend(view.subscription.map(|it| left_behind(it, description, &lost)));
@@ -120,7 +120,7 @@ pub fn left_behind(subscription: &Value, description: &Value, why: &str) -> Acti
     let left: Vec<String> = left.iter().map(ToString::to_string).collect();
     let cluster = meta::label(description, labels::CLUSTER_NAME).unwrap_or(meta::namespace(description));
     let note = format!(
-        "cluster \"{cluster}\" did not confirm the removal ({why}); {} object(s) may be left there: {}",
+        "cluster \"{cluster}\" did not confirm the removal ({why}); {} object(s) may remain in it: {}",
         left.len(),
         left.join(", ")
     );
@@ -253,7 +253,7 @@ mod tests {
         for ready in [None, Some("True")] {
             assert_eq!(
                 check(true, &[cluster(ready)], &[]),
-                "waiting for the agent to take the objects away"
+                "waiting for the agent to delete the objects"
             );
         }
     }
@@ -264,7 +264,7 @@ mod tests {
         assert_eq!(
             check(true, &[], &[]),
             format!(
-                "the objects in the child are left alone: there is no ManagedCluster in the namespace; {patch}"
+                "the objects stay in the member cluster: there is no ManagedCluster in the namespace; {patch}"
             )
         );
         let text = check(true, &[cluster(Some("Unknown"))], &[]);
@@ -320,7 +320,7 @@ mod tests {
         leaving["metadata"]["deletionTimestamp"] = json!("x");
         assert_eq!(
             check(true, &[cluster(Some("True"))], &[Arc::clone(&release)]),
-            "delete r; waiting for the agent to take the objects away"
+            "delete r; waiting for the agent to delete the objects"
         );
         assert_eq!(
             check(true, &[], &[Arc::new(leaving)]),

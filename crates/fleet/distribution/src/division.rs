@@ -65,7 +65,7 @@ impl Division {
 /// What the cluster of a dedicated namespace gets, as its Subscription's status and FeedInventory say.
 pub fn of(subscription: Option<&Value>, inventory: Option<&Value>, namespace: &str) -> Division {
     let Some(subscription) = subscription else {
-        return Division::unknown(None, "its Subscription is gone");
+        return Division::unknown(None, "its Subscription was deleted");
     };
     if subscription["spec"]["schedulingStrategy"] != "Dividing" {
         return Division::Whole;
@@ -78,7 +78,7 @@ pub fn of(subscription: Option<&Value>, inventory: Option<&Value>, namespace: &s
             .is_some_and(|(it, _)| it == namespace)
     };
     let Some(index) = bound.position(home) else {
-        return Division::unknown(None, "the cluster is not bound any more");
+        return Division::unknown(None, "the cluster is no longer bound");
     };
     let Some(replicas) = status["replicas"]
         .as_object()
@@ -87,7 +87,7 @@ pub fn of(subscription: Option<&Value>, inventory: Option<&Value>, namespace: &s
         return Division::Whole;
     };
     let Some(inventory) = inventory else {
-        return Division::unknown(None, "there is no FeedInventory");
+        return Division::unknown(None, "the FeedInventory does not exist");
     };
     let mut shares = Vec::new();
     for entry in inventory["spec"]["feeds"].as_array().into_iter().flatten() {

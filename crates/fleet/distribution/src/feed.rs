@@ -57,7 +57,7 @@ pub(crate) fn trouble(feed: &Feed, template: Option<&Value>) -> Option<Trouble> 
         "NotFound" if status["observedGeneration"].is_null() => Some(Trouble {
             reason: reasons::HELM_CHART_NOT_FOUND.to_owned(),
             note: format!(
-                "{feed} is not found: {}",
+                "{feed} was not found: {}",
                 status["reason"].as_str().unwrap_or_default()
             ),
         }),

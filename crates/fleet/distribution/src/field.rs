@@ -14,7 +14,7 @@ pub enum FieldError {
     #[error("fieldPath \"{0}\" must begin with a slash")]
     Path(String),
     /// There is nothing there, or no text.
-    #[error("fieldPath \"{0}\" does not lead to a string")]
+    #[error("fieldPath \"{0}\" does not point to a string")]
     NotText(String),
     /// Neither of the two.
     #[error("unsupported fieldFormat \"{0}\": must be JSON or YAML")]

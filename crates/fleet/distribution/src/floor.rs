@@ -31,7 +31,7 @@ pub enum Floor {
 /// Text that is no floor.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "annotation {MIN_AVAILABLE}: {0:?} is neither a number of replicas, such as 3, nor a share, such as 80%"
+    "annotation {MIN_AVAILABLE}: {0:?} is neither a number of replicas, such as 3, nor a percentage, such as 80%"
 )]
 pub struct InvalidFloor(String);
 
@@ -94,8 +94,8 @@ impl fmt::Display for Held {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the cluster of {} keeps {} replica(s) of {} instead of {}: {} are ready elsewhere, and {} must be at any \
-             time",
+            "the cluster of namespace {} keeps {} replica(s) of {} instead of {}: {} are ready elsewhere, \
+             and min-available requires {}",
             self.namespace, self.keeps, self.feed, self.wanted, self.ready, self.floor
         )
     }
@@ -470,8 +470,8 @@ mod tests {
         };
         assert_eq!(
             held(&moved, Some(&inventory), 3)[0].to_string(),
-            "the cluster of ns-a keeps 10 replica(s) of Deployment shop/web instead of 0: 3 are ready elsewhere, and 8 \
-             must be at any time"
+            "the cluster of namespace ns-a keeps 10 replica(s) of Deployment shop/web instead of 0: 3 are \
+             ready elsewhere, and min-available requires 8"
         );
         assert_eq!(held(&moved, Some(&inventory), 8), []);
         assert_eq!(held(&moved, None, 3), []);

@@ -110,7 +110,7 @@ fn feeds(view: &View<'_>) -> Result<(Value, Option<String>), (&'static str, Stri
         if feed.is_chart() {
             return Err((
                 reasons::UNPARSEABLE_FEEDS,
-                format!("{feed} cannot be divided: charts are not"),
+                format!("{feed} cannot be divided: dividing does not support Helm charts"),
             ));
         }
         let Some(template) = (view.template)(&feed) else {
@@ -183,7 +183,7 @@ fn resources(pod: &Value) -> Result<Value, String> {
                 let total = match sum.get(&name) {
                     Some(have) => have
                         .checked_add(&amount)
-                        .ok_or_else(|| format!("too much of {name}"))?,
+                        .ok_or_else(|| format!("the total of {name} overflows"))?,
                     None => amount,
                 };
                 sum.insert(name, total);

@@ -62,7 +62,7 @@ pub enum Problem {
     #[error("{0}")]
     Patch(String),
     /// Too many operations.
-    #[error("{0} operations are too many (limit {OPERATIONS_LIMIT})")]
+    #[error("too many operations: {0} (limit {OPERATIONS_LIMIT})")]
     TooMany(usize),
     /// The field inside the object.
     #[error(transparent)]
@@ -235,7 +235,7 @@ fn ignored_fields(changes: &Value, chart: &Value) -> Vec<String> {
     for field in changes.as_object().into_iter().flat_map(|it| it.keys()) {
         if !["apiVersion", "kind", "metadata", "spec"].contains(&field.as_str()) {
             ignored.push(format!(
-                "a HelmChart has no field {field:?}; is it meant to be under spec?"
+                "a HelmChart has no field {field:?}; did you mean to put it under spec?"
             ));
         }
     }

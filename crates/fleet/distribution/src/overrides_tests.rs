@@ -261,12 +261,12 @@ fn patches_inside_texts() {
         (
             "/data/n",
             "JSON",
-            "fieldPath \"/data/n\" does not lead to a string",
+            "fieldPath \"/data/n\" does not point to a string",
         ),
         (
             "/data/none",
             "JSON",
-            "fieldPath \"/data/none\" does not lead to a string",
+            "fieldPath \"/data/none\" does not point to a string",
         ),
         (
             "/data/a.json",

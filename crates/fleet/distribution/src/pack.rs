@@ -100,8 +100,8 @@ pub(crate) struct Packed {
 /// An object that does not go out as it is now.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{object} is too large: it takes {size} bytes of a Description, and the parent stores fewer than {refused} of all \
-     objects together; make it smaller, or give it a Subscription of its own"
+    "{object} is too large: it takes {size} bytes of a Description, and the hub can only store Descriptions \
+     below {refused} bytes; make it smaller, or give it its own Subscription"
 )]
 pub(crate) struct TooLarge {
     object: Feed,

@@ -38,8 +38,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     }
     let word = policy["spec"]["overridePolicy"].as_str().unwrap_or_default();
     if !matches!(word, "" | "ApplyNow" | "ApplyLater") {
-        let note =
-            format!("overridePolicy \"{word}\" is neither ApplyNow nor ApplyLater; it is applied later");
+        let note = format!("overridePolicy \"{word}\" is neither ApplyNow nor ApplyLater; using ApplyLater");
         plan.push(Action::warning(policy, reasons::INVALID_OVERRIDE_POLICY, note));
     }
     let feed = Feed::from_value(&policy["spec"]["feed"]);

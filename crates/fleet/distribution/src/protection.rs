@@ -101,8 +101,8 @@ fn protect(view: &View<'_>, resource: &ApiResource) -> Plan {
         return plan;
     }
     let why = format!(
-        "block deleting current resource until all Subscriptions (including {}) referring it as a feed get deleted or \
-         drop the feed",
+        "deletion is blocked until all Subscriptions that use this object as a feed (including {}) are \
+         deleted or drop the feed",
         users.iter().map(|it| name(it)).collect::<Vec<_>>().join(", ")
     );
     if meta::annotation(template, annotations::FEED_PROTECTION) != Some(&why) {

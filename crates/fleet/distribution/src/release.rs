@@ -54,7 +54,7 @@ pub fn plan(view: &View<'_>) -> Plan {
         }
     }
     if !made.is_empty() {
-        let note = format!("HelmReleases are created: {}", made.join(", "));
+        let note = format!("created HelmReleases: {}", made.join(", "));
         plan.push(Action::normal(description, reasons::HELM_RELEASES_CREATED, note));
     }
     let is_wanted = |it: &Value| wanted.iter().any(|release| meta::name(release) == meta::name(it));
@@ -114,7 +114,7 @@ fn correct(description: &Value, have: &Value, wanted: &Value, plan: &mut Plan) {
     }
     if let Some(patch) = correction(have, wanted, &spec) {
         plan.push(Action::patch(&apps::HELM_RELEASES, have, patch));
-        let note = format!("HelmRelease {} is updated", meta::name(have));
+        let note = format!("HelmRelease {} updated", meta::name(have));
         plan.push(Action::normal(description, reasons::HELM_RELEASE_UPDATED, note));
     }
 }
@@ -125,7 +125,7 @@ fn build(description: &Value) -> Result<Vec<Value>, (&'static str, String)> {
     let (charts, raw, chart_raw) = (list("charts"), list("raw"), list("chartRaw"));
     if charts.len() != raw.len() || charts.len() != chart_raw.len() {
         let why = format!(
-            "charts, raw and chartRaw must be of equal lengths, not {}, {} and {}",
+            "charts, raw and chartRaw must have the same length, not {}, {} and {}",
             charts.len(),
             raw.len(),
             chart_raw.len()
@@ -151,7 +151,8 @@ fn build(description: &Value) -> Result<Vec<Value>, (&'static str, String)> {
         let is_same = |other: &Value| meta::name(other) == meta::name(&release);
         if let Some(other) = releases.iter().position(is_same) {
             let why = format!(
-                "its HelmRelease would have the name of that of charts[{other}], {:?}: rename one of the HelmCharts",
+                "its HelmRelease would have the same name as that of charts[{other}], {:?}: rename one of \
+                 the HelmCharts",
                 meta::name(&release)
             );
             return Err(broken("charts", index, why));

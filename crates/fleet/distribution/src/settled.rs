@@ -69,7 +69,7 @@ fn missing(view: &View<'_>) -> Option<Unsettled> {
             let path = entry["replicaJsonPath"].as_str().unwrap_or_default();
             let asked = crate::replicas::count(&template["template"], path);
             if asked.is_some_and(|asked| asked != desired) {
-                let why = format!("the FeedInventory still says {desired} replica(s) of {feed}");
+                let why = format!("the FeedInventory still has {desired} replica(s) of {feed}");
                 return Some(Unsettled::Unanswered(why));
             }
         }
@@ -78,7 +78,7 @@ fn missing(view: &View<'_>) -> Option<Unsettled> {
             return Some(Unsettled::Undivided(format!("{feed} is not divided yet")));
         };
         let placed: u64 = list.iter().filter_map(Value::as_u64).fold(0, u64::saturating_add);
-        let why = || format!("{placed} of {desired} replica(s) of {feed} have a place");
+        let why = || format!("{placed} of {desired} replica(s) of {feed} are scheduled");
         if by_room && placed < desired {
             return Some(Unsettled::Short(why()));
         }
@@ -179,7 +179,7 @@ impl Waiting {
         let unsettled = if has_seen {
             missing(view)?
         } else {
-            Unsettled::Unanswered("the scheduler has not decided on the present spec yet".to_owned())
+            Unsettled::Unanswered("the scheduler has not observed the current spec yet".to_owned())
         };
         let is_answered = match unsettled {
             Unsettled::Undivided(_) => false,

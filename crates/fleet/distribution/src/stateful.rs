@@ -39,8 +39,8 @@ impl fmt::Display for Delayed {
         } = self;
         write!(
             f,
-            "the cluster of {namespace} gets {gets} replica(s) of {feed} instead of {wanted}, while {elsewhere} may still \
-             run elsewhere"
+            "the cluster of namespace {namespace} gets {gets} replica(s) of {feed} instead of {wanted}, \
+             while {elsewhere} may still be running elsewhere"
         )
     }
 }
@@ -381,7 +381,7 @@ mod tests {
         };
         assert_eq!(
             delayed.to_string(),
-            "the cluster of ns-b gets 5 replica(s) of StatefulSet shop/db instead of 8, while 5 may still run elsewhere"
+            "the cluster of namespace ns-b gets 5 replica(s) of StatefulSet shop/db instead of 8, while 5 may still be running elsewhere"
         );
     }
 

@@ -160,8 +160,8 @@ fn storable(subscription: &Value, fields: &Map<String, Value>) -> Result<(), Str
         return Ok(());
     }
     Err(format!(
-        "its status stays as it was: with the new one the Subscription would have {bytes} bytes, and {STORABLE} can be \
-         stored; divide its feeds or its clusters among several Subscriptions"
+        "status not updated: the Subscription would have {bytes} bytes (limit {STORABLE}); split its feeds \
+         or clusters among several Subscriptions"
     ))
 }
 
@@ -186,7 +186,7 @@ impl<'a> Member<'a> {
         let stale = if let Some(ready) = ready.filter(|ready| *ready != "True") {
             Some(format!("the cluster is not ready (Ready is {ready})"))
         } else if change_set::is_frozen(view.subscription) {
-            Some("edits wait for an incomplete change set".to_owned())
+            Some("edits are waiting for an incomplete change set".to_owned())
         } else {
             let is_outdated = report.is_outdated || bases.iter().any(|base| (view.is_outdated)(base));
             is_outdated.then(|| report::OUTDATED.to_owned())

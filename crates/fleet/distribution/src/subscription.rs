@@ -45,7 +45,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     if let Some(mut patch) = add_finalizer(subscription, finalizers::APP) {
         patch["metadata"]["labels"] = json!({meta::uid(subscription): meta::kind(subscription)});
         plan.push(Action::patch(&apps::SUBSCRIPTIONS, subscription, patch));
-        let note = format!("finalizer {} has been injected successfully", finalizers::APP);
+        let note = format!("finalizer {} added", finalizers::APP);
         plan.push(Action::normal(subscription, reasons::FINALIZER_INJECTED, note));
     } else if meta::label(subscription, meta::uid(subscription)).is_none() {
         let patch = json!({"metadata": {"labels": {meta::uid(subscription): meta::kind(subscription)}}});
@@ -148,21 +148,21 @@ fn plan_base(view: &View<'_>, namespace: &str, bases: Vec<&Arc<Value>>, plan: &m
                 resource: apps::BASES,
                 object,
             });
-            let note = format!("Base {namespace}/{name} is created successfully");
+            let note = format!("Base {namespace}/{name} created");
             plan.push(Action::normal(subscription, reasons::BASE_CREATED, note));
         }
         return;
     };
     if !living.is_empty() {
         let note = format!(
-            "multiple Bases in namespace {namespace}, the newest {} is used",
+            "multiple Bases in namespace {namespace}; using the newest, {}",
             meta::name(base)
         );
         plan.push(Action::warning(subscription, reasons::MULTIPLE_BASES, note));
     }
     if let Some(patch) = base_patch(subscription, base, &home) {
         plan.push(Action::patch(&apps::BASES, base, patch));
-        let note = format!("Base {namespace}/{} is updated successfully", meta::name(base));
+        let note = format!("Base {namespace}/{} updated", meta::name(base));
         plan.push(Action::normal(subscription, reasons::BASE_UPDATED, note));
     }
 }

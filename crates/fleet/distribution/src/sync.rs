@@ -30,10 +30,12 @@ pub enum Impasse {
 impl fmt::Display for Impasse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Unsaid => "the cluster's sync mode is Push, and its agent has not said yet that the parent may push",
+            Self::Unsaid => {
+                "the cluster's sync mode is Push, but its agent has not yet reported that the hub may push"
+            }
             Self::Forbidden => {
-                "the cluster's sync mode is Push, and its agent does not let the parent push: switch its feature gate \
-                 AppPusher on, or set spec.syncMode to Pull"
+                "the cluster's sync mode is Push, but its agent does not allow the hub to push: enable the \
+                 agent's feature gate AppPusher, or set spec.syncMode to Pull"
             }
         })
     }

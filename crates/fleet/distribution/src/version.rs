@@ -70,10 +70,10 @@ pub struct TooLarge {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
     /// A Secret is not there.
-    #[error("Secret {0} is not there")]
+    #[error("Secret {0} does not exist")]
     Missing(String),
     /// A Secret is not what it was made as.
-    #[error("Secret {0} does not hold what its name says")]
+    #[error("the content of Secret {0} does not match the digest in its name")]
     Forged(String),
 }
 
@@ -216,7 +216,7 @@ impl Version {
                     name,
                 )
             }))
-            .chain([("index", "the list of the feeds".to_owned(), &index, &self.name)]);
+            .chain([("index", "the list of feeds".to_owned(), &index, &self.name)]);
         let (mut made, mut secrets) = (BTreeSet::new(), Vec::new());
         for (piece, what, content, name) in pieces {
             if is_there(&secret_name(name)) || !made.insert(name) {

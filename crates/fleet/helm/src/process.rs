@@ -38,8 +38,8 @@ const INHERITED: [&str; 9] = [
 pub enum Error {
     /// There is no usable program.
     #[error(
-        "{0}; install Helm 4, or 3.16 or later (https://helm.sh/docs/intro/install/), on the PATH of the agent and of the \
-         controllers, or name it with --helm-binary"
+        "{0}; install Helm 4, or 3.16 or later (https://helm.sh/docs/intro/install/), on the PATH of the \
+         agent and of the controllers, or set --helm-binary"
     )]
     NoProgram(String),
     /// It failed, in its own words, or was stopped at a limit. The text may quote values, so it is for no log.
@@ -158,7 +158,7 @@ impl Workspace {
         }
         let error = charts::output::error(&stdout, &stderr);
         Err(Error::Failed(if error.is_empty() {
-            format!("Helm ended with {status}")
+            format!("Helm failed with {status}")
         } else {
             error
         }))
@@ -285,7 +285,7 @@ mod tests {
         };
         let mut table = vec![
             ("echo 'Error: no' >&2; exit 1", AMPLE, "no"),
-            ("kill -KILL $$", AMPLE, "Helm ended with signal: 9"),
+            ("kill -KILL $$", AMPLE, "Helm failed with signal: 9"),
             ("exec sleep 600", brief, "Helm did not finish within 0 s"),
         ];
         if cfg!(target_os = "linux") {

@@ -107,7 +107,7 @@ impl Helm {
     pub(crate) async fn major(&self, stop: &CancellationToken) -> Result<Major, Error> {
         let binary = &self.0.options.binary;
         if binary.as_os_str().is_empty() {
-            return Err(Error::NoProgram("no Helm program is configured".to_owned()));
+            return Err(Error::NoProgram("no Helm binary is configured".to_owned()));
         }
         let ask = async || {
             let printed = self

@@ -322,10 +322,7 @@ fn percentage(file: &Value, name: &str, default: u8, errors: &mut Vec<ConfigErro
     match value.as_u64().and_then(|n| u8::try_from(n).ok()) {
         Some(n) if n <= 100 => n,
         Some(_) | None => {
-            errors.push(fault(
-                name,
-                format!("{value} is not a whole number from 0 to 100"),
-            ));
+            errors.push(fault(name, format!("{value} is not an integer from 0 to 100")));
             default
         }
     }
@@ -335,7 +332,7 @@ fn profile(name: &str, sets: &Value, path: &str, errors: &mut Vec<ConfigError>) 
     let mut profile = Profile::new(name);
     for (key, _) in sets.as_object().into_iter().flatten() {
         if !Point::ALL.iter().any(|point| point.key() == key) {
-            errors.push(fault(format!("{path}.plugins.{key}"), "no such extension point"));
+            errors.push(fault(format!("{path}.plugins.{key}"), "unknown extension point"));
         }
     }
     for point in Point::ALL {
@@ -343,7 +340,7 @@ fn profile(name: &str, sets: &Value, path: &str, errors: &mut Vec<ConfigError>) 
         let plugins = profile.plugins.entry(point).or_default();
         merge(point, plugins, &sets[point.key()], &path, errors);
         if point == Point::Bind && plugins.is_empty() {
-            errors.push(fault(path.clone(), "at least one plugin is needed"));
+            errors.push(fault(path.clone(), "at least one plugin is required"));
         }
         for enabled in plugins
             .iter()
@@ -375,13 +372,13 @@ fn plugin_config(items: &Value, path: &str, errors: &mut Vec<ConfigError>) -> Pr
                 for (key, _) in item["args"].as_object().into_iter().flatten() {
                     errors.push(fault(
                         format!("{path}.args.{key}"),
-                        format!("{plugin} takes no such argument"),
+                        format!("unknown argument for plugin {plugin}"),
                     ));
                 }
             }
             None => errors.push(fault(
                 format!("{path}.name"),
-                format!("there is no plugin \"{name}\""),
+                format!("unknown plugin \"{name}\""),
             )),
         }
     }
@@ -396,10 +393,7 @@ fn predictor_args(args: &Value, path: &str, errors: &mut Vec<ConfigError>) -> Pr
             "timeoutSeconds" => match value.as_u64() {
                 Some(seconds @ 1..=300) => predictor.timeout = Duration::from_secs(seconds),
                 Some(_) | None => {
-                    errors.push(fault(
-                        path,
-                        format!("{value} is not a whole number from 1 to 300"),
-                    ));
+                    errors.push(fault(path, format!("{value} is not an integer from 1 to 300")));
                 }
             },
             "addresses" => {
@@ -411,13 +405,13 @@ fn predictor_args(args: &Value, path: &str, errors: &mut Vec<ConfigError>) -> Pr
                         Some(_) | None => {
                             errors.push(fault(
                                 format!("{path}[{index}]"),
-                                format!("{address} is no http or https URL"),
+                                format!("{address} is not an http or https URL"),
                             ));
                         }
                     }
                 }
             }
-            _ => errors.push(fault(path, "Predictor takes no such argument")),
+            _ => errors.push(fault(path, "unknown argument for plugin Predictor")),
         }
     }
     predictor
@@ -438,14 +432,14 @@ fn merge(point: Point, plugins: &mut Vec<Enabled>, set: &Value, path: &str, erro
         let Some(plugin) = Plugin::ALL.into_iter().find(|plugin| plugin.name() == name) else {
             errors.push(fault(
                 format!("{path}.name"),
-                format!("there is no plugin \"{name}\""),
+                format!("unknown plugin \"{name}\""),
             ));
             continue;
         };
         if !plugin.serves(point) {
             errors.push(fault(
                 format!("{path}.name"),
-                format!("{plugin} does not serve {}", point.key()),
+                format!("{plugin} does not implement {}", point.key()),
             ));
             continue;
         }
@@ -493,7 +487,7 @@ mod tests {
         assert_eq!(Config::parse(&upper).unwrap().percentage_to_score, 40);
         assert_eq!(
             errors(&json!({"percentageOfClustersToScore": 101})),
-            ["percentageOfClustersToScore: 101 is not a whole number from 0 to 100"]
+            ["percentageOfClustersToScore: 101 is not an integer from 0 to 100"]
         );
     }
 
@@ -517,11 +511,11 @@ mod tests {
         assert_eq!(
             errors(&many),
             [
-                "profiles[0].plugins.postAssign: no such extension point",
-                "profiles[0].plugins.filter.enabled[0].name: Predictor does not serve filter",
-                "profiles[0].plugins.filter.enabled[1].name: there is no plugin \"Nobody\"",
+                "profiles[0].plugins.postAssign: unknown extension point",
+                "profiles[0].plugins.filter.enabled[0].name: Predictor does not implement filter",
+                "profiles[0].plugins.filter.enabled[1].name: unknown plugin \"Nobody\"",
                 "profiles[0].plugins.score: TaintToleration needs a weight of at least 1",
-                "profiles[0].plugins.bind: at least one plugin is needed",
+                "profiles[0].plugins.bind: at least one plugin is required",
                 "profiles[1].schedulerName: \"a\" is used twice",
             ]
         );
@@ -545,9 +539,9 @@ mod tests {
         assert_eq!(
             errors(&file(json!({"timeoutSeconds": 0, "addresses": ["x"], "more": 1}))),
             [
-                "profiles[0].pluginConfig[0].args.addresses[0]: \"x\" is no http or https URL",
-                "profiles[0].pluginConfig[0].args.more: Predictor takes no such argument",
-                "profiles[0].pluginConfig[0].args.timeoutSeconds: 0 is not a whole number from 1 to 300",
+                "profiles[0].pluginConfig[0].args.addresses[0]: \"x\" is not an http or https URL",
+                "profiles[0].pluginConfig[0].args.more: unknown argument for plugin Predictor",
+                "profiles[0].pluginConfig[0].args.timeoutSeconds: 0 is not an integer from 1 to 300",
             ]
         );
         let others = json!({"profiles": [{"schedulerName": "a", "pluginConfig": [
@@ -556,8 +550,8 @@ mod tests {
         assert_eq!(
             errors(&others),
             [
-                "profiles[0].pluginConfig[0].args.x: DefaultBinder takes no such argument",
-                "profiles[0].pluginConfig[1].name: there is no plugin \"Nobody\"",
+                "profiles[0].pluginConfig[0].args.x: unknown argument for plugin DefaultBinder",
+                "profiles[0].pluginConfig[1].name: unknown plugin \"Nobody\"",
             ]
         );
     }

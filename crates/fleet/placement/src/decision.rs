@@ -91,8 +91,8 @@ pub struct Placement<'a> {
 }
 
 /// What people should hear when there is no weight to divide replicas by.
-pub const UNDIVIDED: &str = "no subscriber that selects a cluster of these has a weight above 0, so replicas are not \
-                             divided: each cluster gets all of them";
+pub const UNDIVIDED: &str = "no subscriber of the selected clusters has a weight above 0, so replicas are not divided: each cluster \
+     gets all of them";
 
 /// What the scheduler is to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,10 +142,10 @@ pub enum Failure {
     #[error("no subgroup selects any of the {0} feasible cluster(s): raise subGroupStrategy.minClusters")]
     EmptySubGroups(usize),
     /// The profile has no plugin that divides so.
-    #[error("the scheduler's profile enables no plugin for this division: {0} is needed")]
+    #[error("this dividing strategy requires the plugin {0}, which the scheduler profile does not enable")]
     NoPlugin(Plugin),
     /// Too many clusters do not say what room they have.
-    #[error("{failed} of {asked} cluster(s) do not say what room they have (limit {limit}): {examples}")]
+    #[error("cannot get the free capacity of {failed} of {asked} cluster(s) (limit {limit}): {examples}")]
     Prediction {
         /// How many do not.
         failed: usize,

@@ -62,7 +62,7 @@ pub fn explain(snapshot: &Snapshot<'_>, placement: &Placement<'_>) -> Vec<Row> {
                 }
                 (Some(Err(why)), _) => {
                     row.why = format!("{}: {why}", Plugin::Predictor.name());
-                    row.remedy = "see that the cluster's predictor answers, or divide by weight".to_owned();
+                    row.remedy = "check the cluster's predictor, or divide by weight".to_owned();
                 }
                 (Some(Ok(_)) | None, _) => {}
             }
@@ -75,7 +75,7 @@ fn describe(subscription: &Subscription, cluster: &Cluster, verdict: &Verdict, r
     match verdict {
         Verdict::Deleting => {
             row.verdict = "leaving";
-            row.why = "the cluster is being taken out of the fleet".to_owned();
+            row.why = "the cluster is being removed from the fleet".to_owned();
         }
         Verdict::Unmatched => {
             row.verdict = "unmatched";
@@ -83,13 +83,13 @@ fn describe(subscription: &Subscription, cluster: &Cluster, verdict: &Verdict, r
         }
         Verdict::Unsampled => {
             row.verdict = "skipped";
-            row.why = "enough other clusters fit".to_owned();
-            row.remedy = "raise percentageOfClustersToScore of the scheduler".to_owned();
+            row.why = "enough other feasible clusters were found".to_owned();
+            row.remedy = "raise the scheduler's percentageOfClustersToScore".to_owned();
         }
         Verdict::Unsteady => {
             row.verdict = "skipped";
             row.why = "the cluster is ready again, but not for long enough to get replicas back".to_owned();
-            row.remedy = "wait until it is steady".to_owned();
+            row.remedy = "wait until it is stable".to_owned();
         }
         Verdict::Rejected { plugin, reason } => {
             row.verdict = "rejected";
@@ -109,9 +109,9 @@ fn describe(subscription: &Subscription, cluster: &Cluster, verdict: &Verdict, r
             row.scores.clone_from(scores);
             row.total = Some(*total);
             if let Some(taint) = kept_despite {
-                row.why = format!("it stays, although the cluster got the taint {taint} since");
+                row.why = format!("it stays bound, although the cluster now has the taint {taint}");
             } else if !chosen && subscription.by_sub_group {
-                row.why = "the subgroups that match it are full of clusters with higher scores".to_owned();
+                row.why = "the matching subgroups are filled by clusters with higher scores".to_owned();
                 row.remedy = "raise subGroupStrategy.minClusters".to_owned();
             }
         }
@@ -137,7 +137,7 @@ fn nearest(subscription: &Subscription, cluster: &Cluster) -> (String, String) {
     let Some((index, missing)) = nearest else {
         return (
             "no subscriber has a clusterAffinity".to_owned(),
-            "give one of spec.subscribers a clusterAffinity".to_owned(),
+            "set clusterAffinity in one of spec.subscribers".to_owned(),
         );
     };
     let terms = missing.join(",");
@@ -151,14 +151,14 @@ fn nearest(subscription: &Subscription, cluster: &Cluster) -> (String, String) {
         })
         .collect();
     let why = format!(
-        "subscribers[{index}] wants {terms}, and the cluster has {}",
+        "subscribers[{index}] requires {terms}, but the cluster has {}",
         said.join(", ")
     );
     let identity = [labels::CLUSTER_ID, labels::CLUSTER_NAME];
     let remedy = if failing.iter().any(|term| identity.contains(&term.key())) {
-        format!("change subscribers[{index}]: who the cluster is cannot be changed")
+        format!("change subscribers[{index}]: a cluster's name and id are immutable")
     } else {
-        format!("label the cluster so that {terms} holds, or change the subscriber")
+        format!("label the cluster to match {terms}, or change the subscriber")
     };
     (why, remedy)
 }
@@ -180,7 +180,7 @@ fn tolerate(subscription: &Subscription, cluster: &Cluster) -> String {
             .map(|taint| format!("{}={}:{}", taint.key, taint.value, taint.effect))
             .collect();
         steps.push(format!(
-            "tolerate {} in spec.clusterTolerations, or take it off the cluster",
+            "tolerate {} in spec.clusterTolerations, or remove the taint from the cluster",
             names.join(" and ")
         ));
     }
@@ -240,26 +240,26 @@ mod tests {
             (
                 "b",
                 false,
-                "unmatched|subscribers[1] wants demo=nginx, and the cluster has demo=web".to_owned(),
-                "label the cluster so that demo=nginx holds, or change the subscriber",
+                "unmatched|subscribers[1] requires demo=nginx, but the cluster has demo=web".to_owned(),
+                "label the cluster to match demo=nginx, or change the subscriber",
             ),
             (
                 "c",
                 false,
-                "unmatched|subscribers[1] wants demo=nginx, and the cluster has no demo".to_owned(),
-                "label the cluster so that demo=nginx holds, or change the subscriber",
+                "unmatched|subscribers[1] requires demo=nginx, but the cluster has no demo".to_owned(),
+                "label the cluster to match demo=nginx, or change the subscriber",
             ),
             (
                 "d",
                 false,
                 "rejected|TaintToleration: had taint {dedicated: x}, that the subscription didn't tolerate"
                     .to_owned(),
-                "tolerate dedicated=x:NoSchedule in spec.clusterTolerations, or take it off the cluster",
+                "tolerate dedicated=x:NoSchedule in spec.clusterTolerations, or remove the taint from the cluster",
             ),
             (
                 "e",
                 false,
-                "leaving|the cluster is being taken out of the fleet".to_owned(),
+                "leaving|the cluster is being removed from the fleet".to_owned(),
                 "",
             ),
             (
@@ -273,7 +273,7 @@ mod tests {
             (
                 "g",
                 true,
-                format!("chosen|it stays, although the cluster got the taint {{{unschedulable}: x}} since"),
+                format!("chosen|it stays bound, although the cluster now has the taint {{{unschedulable}: x}}"),
                 "",
             ),
         ]
@@ -321,7 +321,7 @@ mod tests {
         );
         assert_eq!(
             found[0].3,
-            "change subscribers[0]: who the cluster is cannot be changed"
+            "change subscribers[0]: a cluster's name and id are immutable"
         );
     }
 
@@ -346,7 +346,7 @@ mod tests {
             &[cluster("a", &city, &json!([])), cluster("b", &city, &json!([]))],
         );
         assert_eq!(found[0].2, "chosen|");
-        assert!(found[1].2.starts_with("fits|the subgroups"), "{found:?}");
+        assert!(found[1].2.starts_with("fits|the matching subgroups"), "{found:?}");
         assert_eq!(found[1].3, "raise subGroupStrategy.minClusters");
     }
 }

@@ -282,7 +282,7 @@ pub enum InvalidSubscription {
         problem: String,
     },
     /// A field that the API has and nobody acts on.
-    #[error("{field}: is not supported: leave it out")]
+    #[error("{field}: is not supported: remove it")]
     Unsupported {
         /// The field.
         field: String,
@@ -582,7 +582,7 @@ mod tests {
                 dividing(json!({"type": "Dynamic", "dynamicDividing": {"strategy": "Spread", field: value}}));
             assert_eq!(
                 Subscription::from_value(&given).unwrap_err().to_string(),
-                format!("spec.dividingScheduling.dynamicDividing.{field}: is not supported: leave it out")
+                format!("spec.dividingScheduling.dynamicDividing.{field}: is not supported: remove it")
             );
         }
         let empty =

@@ -403,7 +403,7 @@ impl<'a> Outages<'a> {
             active,
             reason: groups.keys().next().map_or(IDLE, |group| group.reason()),
             message: if parts.is_empty() {
-                "every cluster that is meant is ready".to_owned()
+                "all selected clusters are ready".to_owned()
             } else {
                 parts.join("; ")
             },
@@ -473,24 +473,28 @@ impl Group {
             list.push_str(&format!(" and {} more", names.len() - NAMED));
         }
         match self {
-            Self::Off if names.is_empty() => "the gate FailOver is closed".to_owned(),
+            Self::Off if names.is_empty() => "the feature gate FailOver is disabled".to_owned(),
             Self::Off => {
-                format!("the gate FailOver is closed, so what is not ready keeps its replicas: {list}")
+                format!(
+                    "the feature gate FailOver is disabled, so clusters that are not ready keep their replicas: {list}"
+                )
             }
             Self::Frozen => {
-                format!("a change set is incomplete, so what is not ready keeps its replicas: {list}")
+                format!(
+                    "a change set is incomplete, so clusters that are not ready keep their replicas: {list}"
+                )
             }
             Self::NoTarget => {
-                format!("no other cluster fits, so what is not ready keeps its replicas: {list}")
+                format!("no other cluster fits, so clusters that are not ready keep their replicas: {list}")
             }
             Self::Stateful => format!(
-                "replicas that may not run twice stay where they may still run: {list}; where they do not, delete the \
-                 ManagedCluster or label it {FENCED}=true"
+                "stateful replicas stay in clusters that may still be running them: {list}; if they are \
+                 stopped, delete the ManagedCluster or label it {FENCED}=true"
             ),
-            Self::Flapping => format!("ready too seldom or too shortly, so nothing moves: {list}"),
+            Self::Flapping => format!("readiness is flapping, so no replicas move: {list}"),
             Self::Waiting => format!("not ready, but not for long enough to move replicas: {list}"),
-            Self::Tainted => format!("tainted, which is tolerated for a while: {list}"),
-            Self::Moved => format!("replicas are elsewhere, because these are not ready: {list}"),
+            Self::Tainted => format!("tainted, but tolerationSeconds has not elapsed: {list}"),
+            Self::Moved => format!("replicas moved away from clusters that are not ready: {list}"),
             Self::Returning => format!("ready again, but not for long enough to get replicas back: {list}"),
         }
     }

@@ -636,7 +636,7 @@ fn puts_up_with_as_many_failures_as_it_is_told_to() {
     let names: Vec<String> = (0..10).map(|n| format!("m{n}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let mut fleet = Divided::new(&names, &[]);
-    let failed = "1 of 10 cluster(s) do not say what room they have (limit 0): ns-m0/m0: it is asleep";
+    let failed = "cannot get the free capacity of 1 of 10 cluster(s) (limit 0): ns-m0/m0: it is asleep";
     for (tolerance, failing, expected) in [
         (Tolerance::None, 1, failed),
         (Tolerance::Percent(9), 1, failed),
@@ -648,8 +648,8 @@ fn puts_up_with_as_many_failures_as_it_is_told_to() {
         (
             Tolerance::Percent(10),
             5,
-            "5 of 10 cluster(s) do not say what room they have (limit 1): \
-             ns-m0/m0: it is asleep; ns-m1/m1: it is asleep; ns-m2/m2: it is asleep",
+            "cannot get the free capacity of 5 of 10 cluster(s) (limit 1): ns-m0/m0: it is asleep; \
+             ns-m1/m1: it is asleep; ns-m2/m2: it is asleep",
         ),
         (
             Tolerance::Percent(100),

@@ -101,11 +101,11 @@ pub fn answer(status: u16, body: &[u8]) -> Result<u32, String> {
             .collect::<String>()
     };
     if status != 200 {
-        return Err(format!("its predictor answers {status}: {}", quote()));
+        return Err(format!("its predictor returned {status}: {}", quote()));
     }
     let value: Value = serde_json::from_slice(body).unwrap_or_default();
     let room = value["replicas"][DEFAULT_KEY].as_i64();
-    let room = room.ok_or_else(|| format!("its predictor's answer says no number: {}", quote()))?;
+    let room = room.ok_or_else(|| format!("its predictor's response has no replica count: {}", quote()))?;
     Ok(u32::try_from(room.max(0)).unwrap_or(u32::MAX))
 }
 
@@ -218,22 +218,26 @@ mod tests {
                 r#"{"replicas": {"default": 7, "topology.kubernetes.io/zone=z": 3}}"#,
                 Ok(7),
             ),
-            (200, "{}", Err("its predictor's answer says no number: {}")),
+            (
+                200,
+                "{}",
+                Err("its predictor's response has no replica count: {}"),
+            ),
             (
                 500,
                 "no feasible nodes\n",
-                Err("its predictor answers 500: no feasible nodes"),
+                Err("its predictor returned 500: no feasible nodes"),
             ),
             (
                 500,
                 "\u{1b}[31mall\r\nis well",
-                Err("its predictor answers 500:  [31mall  is well"),
+                Err("its predictor returned 500:  [31mall  is well"),
             ),
             // Where the peers' scheduler would take the body for an answer.
             (
                 500,
                 r#"{"replicas": {"default": 7}}"#,
-                Err("its predictor answers 500: {\"replicas\": {\"default\": 7}}"),
+                Err("its predictor returned 500: {\"replicas\": {\"default\": 7}}"),
             ),
         ] {
             let expected = expected.map_err(str::to_owned);

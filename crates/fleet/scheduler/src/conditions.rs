@@ -63,7 +63,12 @@ pub(crate) fn wanted(
     }
     let is_bound = matches!(decision, Decision::Bind { .. });
     if fail_over.is_none() && is_bound && find(own, reasons::FAIL_OVER).is_some() {
-        say(reasons::FAIL_OVER, false, IDLE, "nothing is divided".to_owned());
+        say(
+            reasons::FAIL_OVER,
+            false,
+            IDLE,
+            "no replicas are divided".to_owned(),
+        );
     }
     all.extend(of_fail_over(own, fail_over, now));
     all
@@ -86,7 +91,7 @@ pub(crate) fn while_frozen(own: &[Value], mut report: Report) -> Report {
     report.active |= find(own, reasons::FAIL_OVER).is_some_and(|it| it["status"] == "True");
     if report.active && report.reason == IDLE {
         report.reason = FROZEN;
-        "a change set is incomplete, so no replicas come back".clone_into(&mut report.message);
+        "a change set is incomplete, so no replicas move back".clone_into(&mut report.message);
     }
     report
 }
@@ -101,7 +106,7 @@ pub(crate) fn about(generation: i64, mut conditions: Vec<Value>) -> Vec<Value> {
 
 /// What is said of a Subscription that makes no sense.
 pub(crate) fn unread(error: &InvalidSubscription, now: Timestamp) -> Vec<Value> {
-    let message = format!("{error}; what is bound stays bound");
+    let message = format!("{error}; the current binding is kept");
     vec![condition(
         reasons::SCHEDULED_CONDITION,
         false,
@@ -299,7 +304,7 @@ mod tests {
             (&json!("False"), &json!("InvalidSpec"))
         );
         let message = condition["message"].as_str().unwrap();
-        assert!(message.contains("Foo") && message.ends_with("; what is bound stays bound"));
+        assert!(message.contains("Foo") && message.ends_with("; the current binding is kept"));
         assert!(!lack(&own(&object), &said), "once is enough");
         assert_eq!(after(&mut object, &bind(), None, 3), ["Scheduled True Scheduled"]);
     }

@@ -22,7 +22,7 @@ pub struct Network {
 
 /// Text that is no network.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no network, such as 10.0.0.0/8 or fd00::/8")]
+#[error("{0:?} is not a CIDR, such as 10.0.0.0/8 or fd00::/8")]
 pub struct InvalidNetwork(String);
 
 impl FromStr for Network {

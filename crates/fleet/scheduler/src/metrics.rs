@@ -84,27 +84,27 @@ impl Default for Metrics {
         let mut registry = Registry::with_prefix("clusternet_scheduler");
         registry.register(
             "schedule_attempts",
-            "Decisions, by how they ended",
+            "Scheduling attempts, by result",
             attempts.clone(),
         );
         registry.register(
             "e2e_scheduling_duration_seconds",
-            "From the queue to the binding",
+            "Latency from dequeuing a Subscription to its binding",
             whole.clone(),
         );
         registry.register(
             "scheduling_algorithm_duration_seconds",
-            "From the queue to the decision",
+            "Latency from dequeuing a Subscription to the scheduling decision",
             algorithm.clone(),
         );
         registry.register(
             "framework_extension_point_duration_seconds",
-            "What asks or writes",
+            "Latency of the extension points that make requests",
             points.clone(),
         );
         registry.register(
             "scheduler_goroutines",
-            "What is under way, by the kind of work",
+            "Running tasks, by kind of work",
             work.clone(),
         );
         Self {

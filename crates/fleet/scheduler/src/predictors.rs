@@ -104,11 +104,14 @@ impl Predictors {
             Predictor::Off => None,
             Predictor::Nowhere => {
                 return Err(
-                    "status.predictorAddress is no http or https URL of a host and a plain path".to_owned(),
+                    "status.predictorAddress must be an http or https URL with a host and a plain path"
+                        .to_owned(),
                 );
             }
             Predictor::Unreachable => {
-                return Err("its predictor is behind a tunnel that it does not have".to_owned());
+                return Err(
+                    "its predictor is only reachable through a tunnel, and the cluster has none".to_owned(),
+                );
             }
         };
         let mut targets: Vec<(Client, String)> = own.into_iter().collect();
@@ -145,13 +148,13 @@ impl Predictors {
             .header(header::CONTENT_TYPE, "application/json")
             .header(CLUSTER_HEADER, &cluster.id)
             .body(body.to_vec())
-            .map_err(|error| format!("its predictor's address is none: {error}"))?;
+            .map_err(|error| format!("its predictor's address is invalid: {error}"))?;
         let asked = client.request_at_most(request, ANSWER_LIMIT);
         match tokio::time::timeout(args.timeout, asked).await {
             Ok(Ok(response)) => predict::answer(response.status().as_u16(), response.body()),
-            Ok(Err(error)) => Err(format!("its predictor cannot be asked: {}", Chain(&error))),
+            Ok(Err(error)) => Err(format!("the request to its predictor failed: {}", Chain(&error))),
             Err(_) => Err(format!(
-                "its predictor has not answered within {} s",
+                "its predictor did not respond within {} s",
                 args.timeout.as_secs()
             )),
         }
@@ -178,22 +181,24 @@ impl Predictors {
     /// The client of an address that a cluster names, if the scheduler asks there.
     async fn own(&self, args: &PredictorArgs, address: &str) -> Result<Client, String> {
         let bad = |why: &str| format!("its predictor's address {address} cannot be used: {why}");
-        let uri: Uri = address.parse().map_err(|_| bad("it is no URL"))?;
+        let uri: Uri = address.parse().map_err(|_| bad("it is not a URL"))?;
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let found: Vec<IpAddr> = match host.parse() {
             Ok(literal) => vec![literal],
             Err(_) => tokio::time::timeout(args.timeout, tokio::net::lookup_host((host, 0)))
                 .await
-                .map_err(|_| bad("its name is not resolved in time"))?
+                .map_err(|_| bad("the DNS lookup timed out"))?
                 .map_err(|error| bad(&error.to_string()))?
                 .map(|found| found.ip())
                 .collect(),
         };
         if let Some(refused) = found.iter().find(|it| !self.access.allows(**it)) {
-            let why = format!("{refused} is not among what it may be (--predictor-direct-access-cidrs)");
+            let why = format!("{refused} is not in the allowed networks (--predictor-direct-access-cidrs)");
             return Err(bad(&why));
         }
-        let first = found.first().ok_or_else(|| bad("its name has no address"))?;
+        let first = found
+            .first()
+            .ok_or_else(|| bad("its host name resolves to no address"))?;
         self.direct(address, Some(*first))
     }
 

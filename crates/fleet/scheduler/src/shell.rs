@@ -675,7 +675,7 @@ impl Act {
                 let lacks = |(feed, n): (&String, &u32)| format!("{n} replica(s) of {feed}");
                 let lacks: Vec<String> = short.iter().map(lacks).collect();
                 let is_short = !lacks.is_empty();
-                let no_room = is_short.then(|| format!("no cluster has room for {}", lacks.join(", ")));
+                let no_room = is_short.then(|| format!("no cluster has capacity for {}", lacks.join(", ")));
                 Self::Bind {
                     binding: bind(&binding),
                     warning: no_room.or_else(|| is_undivided.then(|| UNDIVIDED.to_owned())),
@@ -690,7 +690,7 @@ impl Act {
                 };
                 let mut note = error.to_string();
                 if left > 0 {
-                    note.push_str(&format!(" The present binding to {left} cluster(s) is kept."));
+                    note.push_str(&format!(" The current binding to {left} cluster(s) is kept."));
                 }
                 Self::Bind {
                     binding: kept.as_ref().and_then(&bind),

@@ -34,10 +34,10 @@ const ID: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A text or bytes that are no key.
-    #[error("it is no key: {KEY} bytes of X25519, in base64, are wanted")]
+    #[error("invalid key: expected {KEY} bytes of X25519 in base64")]
     Key,
     /// No key pair is made.
-    #[error("no key pair can be made: {0}")]
+    #[error("cannot generate a key pair: {0}")]
     Generate(String),
     /// It is not encrypted.
     #[error("it cannot be encrypted to key {key}: {why}")]
@@ -48,7 +48,9 @@ pub enum Error {
         why: String,
     },
     /// Another's.
-    #[error("it is encrypted to key {sealed}, and the key here is {own}: it comes anew for this one")]
+    #[error(
+        "it is encrypted to key {sealed}, but the current key is {own}; waiting for it to be re-encrypted"
+    )]
     OtherKey {
         /// The id of the key that it is encrypted to.
         sealed: String,
@@ -56,10 +58,10 @@ pub enum Error {
         own: String,
     },
     /// There is no key to open anything with.
-    #[error("it is encrypted, and there is no key here")]
+    #[error("it is encrypted, and no decryption key is available")]
     NoKey,
     /// It was changed on its way, or was sealed as another object.
-    #[error("it does not decrypt: it was changed on its way")]
+    #[error("decryption failed: it was modified in transit")]
     Broken,
 }
 

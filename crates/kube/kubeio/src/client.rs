@@ -301,7 +301,7 @@ impl Client {
         mut take: impl FnMut(Value),
     ) -> Result<(Listed, usize), Error> {
         let path = path(resource, namespace, None, None) + options.query().as_str();
-        let what = format!("GET {path}");
+        let what = self.describe(&Method::GET, &path);
         let request = request(Method::GET, &path, None, "application/json")?;
         let response = self.answer(&what, request).await?;
         let bytes = self.read(&what, response.into_body(), self.bounds.answer).await?;
@@ -413,7 +413,10 @@ impl Client {
         let mut request = request(Method::GET, &path, None, "")?;
         let accept = HeaderValue::from_static(Form::Tables.accept());
         request.headers_mut().insert(header::ACCEPT, accept);
-        Ok(self.read_value(format!("GET {path}"), request).await?.0)
+        Ok(self
+            .read_value(self.describe(&Method::GET, &path), request)
+            .await?
+            .0)
     }
 
     /// Makes an object; answers it as stored.
@@ -580,7 +583,7 @@ impl Client {
         form: crate::Form,
         timeout: Duration,
     ) -> Result<WatchStream, Error> {
-        let what = format!("GET {path}");
+        let what = self.describe(&Method::GET, path);
         let mut request = request(Method::GET, path, None, "")?;
         let accept = HeaderValue::from_static(form.accept());
         request.headers_mut().insert(header::ACCEPT, accept);
@@ -603,7 +606,7 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn download(&self, path: &str) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
-        let what = format!("GET {path}");
+        let what = self.describe(&Method::GET, path);
         let request = request(Method::GET, path, None, "")?;
         let body = self.answer(&what, request).await?.into_body();
         let broken = move |source| Error::Transport {
@@ -630,7 +633,7 @@ impl Client {
         request: Request<Vec<u8>>,
         limit: usize,
     ) -> Result<Response<Bytes>, Error> {
-        let what = format!("{} {}", request.method(), request.uri().path());
+        let what = self.describe(request.method(), request.uri().path());
         let request = request.map(|body| Full::new(Bytes::from(body)));
         let response = self.send(&what, request).await?;
         let (parts, body) = response.into_parts();
@@ -644,7 +647,7 @@ impl Client {
     /// # Errors
     /// [`Error::Transport`] or [`Error::Timeout`].
     pub async fn forward(&self, request: Request<Bytes>) -> Result<Response<Body>, Error> {
-        let what = format!("{} {}", request.method(), request.uri().path());
+        let what = self.describe(request.method(), request.uri().path());
         let mut request = request.map(Full::new);
         request.extensions_mut().insert(crate::https::Dedicated);
         let sent = tokio::time::timeout(REQUEST_TIMEOUT, self.transport.send(request)).await;
@@ -653,6 +656,16 @@ impl Client {
                 request: what,
                 source,
             })
+    }
+
+    /// A request as errors name it: the method and the URL, without a user name or password.
+    fn describe(&self, method: &Method, path: &str) -> String {
+        let Some((scheme, rest)) = self.server.split_once("://") else {
+            return format!("{method} {}{path}", self.server);
+        };
+        let (authority, prefix) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        let host = authority.rsplit('@').next().unwrap_or_default();
+        format!("{method} {scheme}://{host}{prefix}{path}")
     }
 
     async fn value(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, Error> {
@@ -666,7 +679,7 @@ impl Client {
         body: Option<&Value>,
         content_type: &'static str,
     ) -> Result<Value, Error> {
-        let what = format!("{method} {path}");
+        let what = self.describe(&method, path);
         let request = request(method, path, body, content_type)?;
         Ok(self.read_value(what, request).await?.0)
     }

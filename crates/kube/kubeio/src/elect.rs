@@ -166,7 +166,7 @@ impl Elector {
                     is_told = true;
                     tracing::warn!(
                         namespace = %self.config.namespace, lease = %self.config.name, error = %runtime::Chain(&error),
-                        "nothing is done until the lease can be taken: is the cluster prepared?"
+                        "cannot acquire the leader election Lease: are its namespace and RBAC objects installed?"
                     );
                 }
                 Err(error) => tracing::debug!(lease = %self.config.name, %error, "cannot try for the lease"),

@@ -14,39 +14,39 @@ pub enum Error {
     #[error(transparent)]
     Api(#[from] ApiError),
     /// There was no answer: no connection, or it broke.
-    #[error("no answer to {request}")]
+    #[error("request {request} failed")]
     Transport {
-        /// Method and path.
+        /// Method and URL; only the path for a service in this process.
         request: String,
         /// What the transport said.
         source: BoxError,
     },
     /// The answer did not come in time.
-    #[error("no answer to {request} within {limit:?}")]
+    #[error("request {request} timed out after {limit:?}")]
     Timeout {
-        /// Method and path.
+        /// Method and URL; only the path for a service in this process.
         request: String,
         /// The limit.
         limit: Duration,
     },
     /// The answer is not what the API promises.
-    #[error("the answer to {request} is not usable: {problem}")]
+    #[error("invalid response to {request}: {problem}")]
     Answer {
-        /// Method and path.
+        /// Method and URL; only the path for a service in this process.
         request: String,
         /// What is wrong with it.
         problem: String,
     },
     /// The answer is larger than what is read of this server.
-    #[error("the answer to {request} is too large: more than {limit} bytes")]
+    #[error("the response to {request} is too large: more than {limit} bytes")]
     TooLarge {
-        /// Method and path.
+        /// Method and URL; only the path for a service in this process.
         request: String,
         /// The limit.
         limit: usize,
     },
     /// A kubeconfig, address, certificate or token cannot be used.
-    #[error("cannot connect with this configuration")]
+    #[error("invalid client configuration")]
     Config(#[source] BoxError),
 }
 

@@ -71,8 +71,8 @@ impl Kubeconfig {
             });
         }
         merged.map(Self).ok_or_else(|| match missing {
-            Some(file) if files.len() == 1 => unusable(format!("{} is not there", file.display())),
-            _ => unusable("none of its files is there"),
+            Some(file) if files.len() == 1 => unusable(format!("{} does not exist", file.display())),
+            _ => unusable("none of its files exists"),
         })
     }
 
@@ -145,7 +145,7 @@ impl Kubeconfig {
         let name = chosen.ok_or_else(|| {
             let known = listed(known());
             unusable(format!(
-                "it has no current-context: name one of its contexts ({known})"
+                "it has no current-context: choose one of its contexts ({known})"
             ))
         })?;
         let found = self.0.contexts.iter().find(|entry| entry.name == *name);
@@ -236,7 +236,7 @@ fn text(bytes: &[u8]) -> Result<String, BoxError> {
         _ => return Ok(str::from_utf8(bytes)?.to_owned()),
     };
     let (units, []) = bytes[2..].as_chunks() else {
-        return Err("it ends within a character of UTF-16".into());
+        return Err("it is truncated UTF-16".into());
     };
     let units: Vec<u16> = units.iter().copied().map(unit).collect();
     Ok(String::from_utf16(&units)?)
@@ -247,7 +247,7 @@ fn authority(cluster: &Cluster) -> Result<Option<Vec<u8>>, Error> {
         let decoded = STANDARD.decode(data);
         return decoded.map(Some).map_err(|error| {
             unusable(format!(
-                "it has a certificate-authority-data that is no base64: {error}"
+                "its certificate-authority-data is not valid base64: {error}"
             ))
         });
     }
@@ -274,7 +274,7 @@ fn listed<'a>(names: impl Iterator<Item = &'a str>) -> String {
 
 fn unknown<'a>(what: &str, name: &str, known: impl Iterator<Item = &'a str>) -> Error {
     let known = listed(known);
-    unusable(format!("there is no {what} {name:?}; there are: {known}"))
+    unusable(format!("there is no {what} {name:?}; available: {known}"))
 }
 
 #[cfg(test)]
@@ -345,19 +345,23 @@ mod tests {
             (
                 &alone,
                 None,
-                "it has no current-context: name one of its contexts (\"here\")",
+                "it has no current-context: choose one of its contexts (\"here\")",
             ),
             (
                 &alone,
                 Some("there"),
-                "there is no context \"there\"; there are: \"here\"",
+                "there is no context \"there\"; available: \"here\"",
             ),
-            (&list(&[&gone, &gone]), None, "none of its files is there"),
-            (&list(&[&gone]), None, &format!("{} is not there", gone.display())),
+            (&list(&[&gone, &gone]), None, "none of its files exists"),
+            (
+                &list(&[&gone]),
+                None,
+                &format!("{} does not exist", gone.display()),
+            ),
             (
                 &list(&[&empty]),
                 Some("x"),
-                "there is no context \"x\"; there are: none",
+                "there is no context \"x\"; available: none",
             ),
         ] {
             assert_eq!(choose(files, context).await.unwrap_err(), complaint);
@@ -387,8 +391,8 @@ mod tests {
             assert_eq!(text(bytes).unwrap(), "kind: Config");
         }
         for (bytes, complaint) in [
-            (&big[..big.len() - 1], "it ends within a character of UTF-16"),
-            (b"\xff\xfe\x00", "it ends within a character of UTF-16"),
+            (&big[..big.len() - 1], "it is truncated UTF-16"),
+            (b"\xff\xfe\x00", "it is truncated UTF-16"),
             (b"\xfe\xff\xd8\x00", "invalid utf-16: lone surrogate found"),
             (b"\xff", "invalid utf-8 sequence of 1 bytes from index 0"),
         ] {
@@ -408,6 +412,6 @@ mod tests {
         kubeconfig.choose(&choice("v")).await.unwrap();
         let complaint = kubeconfig.choose(&choice("w")).await.unwrap_err();
         let complaint = std::error::Error::source(&complaint).unwrap().to_string();
-        assert_eq!(complaint, "there is no user \"w\"; there are: \"u\", \"v\"");
+        assert_eq!(complaint, "there is no user \"w\"; available: \"u\", \"v\"");
     }
 }

@@ -319,7 +319,7 @@ impl Mapper {
         if found.is_none() && known.failed.contains(&kind.api_version()) {
             return Err(Error::Answer {
                 request: "discovery".to_owned(),
-                problem: format!("the server of {} is away", kind.api_version()),
+                problem: format!("the API server for {} is unavailable", kind.api_version()),
             });
         }
         Ok(found)

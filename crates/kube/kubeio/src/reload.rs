@@ -89,12 +89,12 @@ async fn follow<F, R>(
         }
         match load(paths.clone()).await {
             Ok(carrier) => {
-                tracing::info!(?paths, "kubeconfig changed, its credential is used from now on");
+                tracing::info!(?paths, "kubeconfig changed, using its new credential");
                 carriers.send_replace(carrier);
                 seen = now;
             }
             Err(error) => {
-                tracing::warn!(?paths, error = %runtime::Chain(&*error), "kubeconfig changed to something that cannot be used");
+                tracing::warn!(?paths, error = %runtime::Chain(&*error), "kubeconfig changed, but the new one is invalid");
             }
         }
     }

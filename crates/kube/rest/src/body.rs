@@ -99,7 +99,7 @@ impl Body {
                 Some(pace) => tokio::time::timeout_at(pace.due(so_far), stream.frame()).await,
                 None => Ok(stream.frame().await),
             };
-            let Some(frame) = frame.map_err(|_| ReadError::Broken("it comes too slowly".into()))? else {
+            let Some(frame) = frame.map_err(|_| ReadError::Broken("it arrives too slowly".into()))? else {
                 break;
             };
             let Ok(data) = frame.map_err(ReadError::Broken)?.into_data() else {

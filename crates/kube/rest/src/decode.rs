@@ -135,7 +135,7 @@ pub fn json_within(body: &[u8], room: &Room) -> Result<(Value, Vec<String>), Api
         let mut deserializer = serde_json::Deserializer::from_slice(body);
         seed.deserialize(&mut deserializer)
             .and_then(|value| deserializer.end().map(|()| value))
-            .map_err(|error| unread(&room, format!("the body is no valid JSON: {error}")))
+            .map_err(|error| unread(&room, format!("the body is not valid JSON: {error}")))
     };
     let value = read(None)?;
     if !repeated.get() {
@@ -240,7 +240,7 @@ impl<'de> Visitor<'de> for Tree<'_> {
             let path_length = self.path_length + key.len() + 1;
             if path_length > PATH_LIMIT {
                 return Err(de::Error::custom(format!(
-                    "the names on the way to a field have more than {PATH_LIMIT} bytes"
+                    "the path of a field is longer than {PATH_LIMIT} bytes"
                 )));
             }
             if self.names.is_some() {

@@ -62,7 +62,7 @@ pub fn check_applied(config: &Value, is_expected: impl FnOnce(&Gvk) -> bool) -> 
 /// 400 for another version or kind, and for what is no object.
 pub fn check_type(object: &mut Value, expected_version: &str, expected_kind: &str) -> Result<(), ApiError> {
     let Some(map) = object.as_object_mut() else {
-        return Err(ApiError::bad_request("the body is no object"));
+        return Err(ApiError::bad_request("the body is not an object"));
     };
     for (field, expected, what) in [
         ("apiVersion", expected_version, "API version"),

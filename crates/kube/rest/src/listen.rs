@@ -145,7 +145,7 @@ async fn accept(
                 SocketAddr::new(address.ip().to_canonical(), address.port()),
             ),
             Err(error) => {
-                door.complaint.about("connections cannot be accepted", &error);
+                door.complaint.about("cannot accept connections", &error);
                 // Most often file descriptors ran out: others must close theirs first.
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
@@ -154,13 +154,13 @@ async fn accept(
         let descriptor = stream.as_raw_fd().unsigned_abs() as usize;
         if !door.open().admit(address.ip(), descriptor, &limits) {
             door.complaint
-                .about("too many connections are open: a new one is closed", &address);
+                .about("too many open connections: closing a new one", &address);
             continue;
         }
         let (ticket, evicted) = door.handshakes.begin(limits.handshakes);
         if evicted {
             door.complaint.about(
-                "too many handshakes are unfinished: the oldest is ended",
+                "too many TLS handshakes in progress: closing the oldest",
                 &address,
             );
         }
@@ -248,7 +248,7 @@ impl Door {
             tracing::debug!(%error, peer = %address, "a connection ended early");
             if is_nonsense(&error) {
                 self.nonsense.about(
-                    "a connection that broke the protocol was ended",
+                    "closed a connection after a protocol error",
                     &format_args!("{address}: {error}"),
                 );
             }
@@ -354,7 +354,7 @@ impl Answers {
         if response.status() == StatusCode::PAYLOAD_TOO_LARGE {
             let from = address.map_or_else(String::new, |address| address.to_string());
             self.too_large
-                .about("a request that was too large was refused", &from);
+                .about("rejected a request that was too large", &from);
         }
         response
     }

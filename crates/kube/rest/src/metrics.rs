@@ -116,17 +116,17 @@ impl Metrics {
             let mut registry = inner.registry.lock().unwrap_or_else(PoisonError::into_inner);
             registry.register(
                 "apiserver_request",
-                "Requests by verb, resource and answer",
+                "Requests by verb, resource and response code",
                 inner.requests.clone(),
             );
             registry.register(
                 "apiserver_request_duration_seconds",
-                "How long requests took until their answer began, watches and other long-running ones left out",
+                "Latency until the response began, excluding watches and other long-running requests",
                 inner.durations.clone(),
             );
             registry.register(
                 "apiserver_current_inflight_requests",
-                "Requests being answered",
+                "Requests in flight",
                 inner.in_flight.clone(),
             );
             registry.register(

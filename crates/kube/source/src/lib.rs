@@ -153,7 +153,7 @@ pub enum Error {
     },
     /// There is no room for this write. Removals and small updates may still go through.
     #[error(
-        "no space left on the store's disk: until there is some it takes only removals and small updates"
+        "no space left on the store's disk: only deletions and small updates are accepted until space is freed"
     )]
     Full,
     /// The object is larger than the source takes.

@@ -36,22 +36,24 @@ const END_LENGTH: u32 = 8 + 8 + 32;
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// It is something else.
-    #[error("it is no backup")]
+    #[error("it is not a backup")]
     NotOne,
     /// A newer program wrote it.
-    #[error("it has format {0}, this program reads format {VERSION}: use the newer program that wrote it")]
+    #[error(
+        "it has format {0}, but this version reads format {VERSION}: use the newer version that wrote it"
+    )]
     Version(u8),
     /// It ends too early.
-    #[error("it was cut off after {0} bytes: it is not a whole backup")]
+    #[error("it is truncated after {0} bytes")]
     Cut(u64),
     /// Its bytes have changed.
-    #[error("it is damaged: {0}")]
+    #[error("it is corrupt: {0}")]
     Damaged(String),
     /// It cannot be read or written.
     #[error("it cannot be read or written")]
     Io(#[from] io::Error),
     /// What is in it cannot be written elsewhere.
-    #[error("what is in it cannot be written")]
+    #[error("its contents cannot be written")]
     Unpacked(#[source] io::Error),
 }
 
@@ -138,7 +140,7 @@ impl fmt::Debug for Folder {
 }
 
 fn unsupported() -> io::Error {
-    io::Error::new(io::ErrorKind::Unsupported, "an archive is only written to")
+    io::Error::new(io::ErrorKind::Unsupported, "an archive is write-only")
 }
 
 impl Folder {
@@ -252,7 +254,7 @@ pub fn unpack(from: &mut dyn Read, open: Folders<'_>) -> Result<Contents, Archiv
         let [kind, length @ ..] = head;
         let length = usize::try_from(u32::from_le_bytes(length)).unwrap_or(usize::MAX);
         if length > LONGEST {
-            return Err(damaged(&input, "a part of it has an impossible length"));
+            return Err(damaged(&input, "a record has an invalid length"));
         }
         if kind == END {
             return input.end(length, target);
@@ -263,7 +265,7 @@ pub fn unpack(from: &mut dyn Read, open: Folders<'_>) -> Result<Contents, Archiv
             DATA => target.data(&payload).map_err(ArchiveError::Unpacked)?,
             FOLDER | CREATE | RENAME => {
                 let Ok(text) = std::str::from_utf8(&payload) else {
-                    return Err(damaged(&input, "a name in it is no text"));
+                    return Err(damaged(&input, "a file name is not valid UTF-8"));
                 };
                 match kind {
                     FOLDER => target.folder(text, open)?,
@@ -271,12 +273,12 @@ pub fn unpack(from: &mut dyn Read, open: Folders<'_>) -> Result<Contents, Archiv
                     _ => {
                         let names = text.split_once('/');
                         let (from, to) =
-                            names.ok_or_else(|| damaged(&input, "a rename in it has no name"))?;
+                            names.ok_or_else(|| damaged(&input, "a rename record has no name"))?;
                         target.rename(from, to).map_err(ArchiveError::Unpacked)?;
                     }
                 }
             }
-            _ => return Err(damaged(&input, "a part of it is of an unknown kind")),
+            _ => return Err(damaged(&input, "a record has an unknown type")),
         }
     }
 }
@@ -307,7 +309,7 @@ impl Input<'_> {
 
     fn end(mut self, length: usize, target: Target) -> Result<Contents, ArchiveError> {
         if length != END_LENGTH as usize {
-            return Err(damaged(&self, "its end has an impossible length"));
+            return Err(damaged(&self, "its trailer has an invalid length"));
         }
         let (mut revision, mut objects) = ([0; 8], [0; 8]);
         self.fill(&mut revision)?;
@@ -320,7 +322,7 @@ impl Input<'_> {
         }
         let mut more = [0; 1];
         if self.from.read(&mut more)? > 0 {
-            return Err(ArchiveError::Damaged("something follows its end".to_owned()));
+            return Err(ArchiveError::Damaged("data follows its trailer".to_owned()));
         }
         target.close().map_err(ArchiveError::Unpacked)?;
         Ok(Contents {

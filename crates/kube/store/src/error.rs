@@ -20,12 +20,13 @@ pub enum OpenError {
     },
     /// A new incarnation was asked for, of nothing.
     #[error(
-        "there is no object store in the directory to begin a new incarnation of: if it should hold a backup, that was not finished, make it again"
+        "the directory has no object store to restore: if it should contain a backup, that backup is \
+         incomplete; create it again"
     )]
     Missing,
     /// A newer program wrote the file.
     #[error(
-        "\"{file}\" has format {found}, this program reads format {known}: use the newer program that wrote it"
+        "\"{file}\" has format {found}, but this version reads format {known}: use the newer version that wrote it"
     )]
     Format {
         /// Which file.
@@ -40,7 +41,8 @@ pub enum OpenError {
     Key(#[from] KeyError),
     /// Bytes that were durable have changed or vanished. Opening would lose acknowledged writes.
     #[error(
-        "\"{file}\" is damaged at byte {offset}: {reason}; restore a backup, or move the file away to go without it"
+        "\"{file}\" is corrupt at byte {offset}: {reason}; restore a backup, or move the file away to start \
+         without its data"
     )]
     Damaged {
         /// Which file.
@@ -56,7 +58,7 @@ pub enum OpenError {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// No key has the name.
-    #[error("{0} is encrypted with the key {1:?}: give an encryption configuration that has this key for it")]
+    #[error("{0} is encrypted with the key {1:?}: add this key for it to the encryption configuration")]
     Missing(Key, String),
     /// The key of this name does not decrypt it.
     #[error(
@@ -65,7 +67,8 @@ pub enum KeyError {
     Wrong(Key, String),
     /// Plain text is not accepted.
     #[error(
-        "{0} is not encrypted yet: start once with the provider `identity` behind the keys in the encryption configuration"
+        "{0} is not encrypted yet: start once with the provider `identity` after the keys in the encryption \
+         configuration"
     )]
     Plain(Key),
 }

@@ -104,7 +104,7 @@ pub(crate) fn damaged(file: &str, offset: usize, reason: String) -> OpenError {
 
 fn bad_header(file: &str, bad: BadHeader) -> OpenError {
     match bad {
-        BadHeader::Damaged => damaged(file, 0, "its header is not one".to_owned()),
+        BadHeader::Damaged => damaged(file, 0, "its header is invalid".to_owned()),
         BadHeader::Version(found) => OpenError::Format {
             file: file.to_owned(),
             found,
@@ -156,7 +156,7 @@ pub(crate) fn recover(
         }
         tracing::warn!(
             error = %damage,
-            "a snapshot of the object store is damaged, but everything is in an older one and the log"
+            "a snapshot of the object store is corrupt; recovered everything from an older snapshot and the log"
         );
     }
     untrimmed.retain(|(number, _)| tail.as_ref().is_some_and(|tail| tail.number != *number));
@@ -315,7 +315,7 @@ impl Log {
         let (zeros, rest) = file.rest()?;
         if is_last && let Some(found) = frame::find(rest, 0, salt) {
             let found = offset + zeros + found;
-            let reason = format!("a checksum is wrong, but the log goes on at byte {found}");
+            let reason = format!("a checksum is wrong, but the log continues at byte {found}");
             return Err(damaged(&name, offset, reason));
         }
         if zeros + rest.len() > 0 {
@@ -340,10 +340,10 @@ impl Log {
         let reason = if header.segment != number || header.incarnation != expected {
             return Err(damaged(name, 0, "it is a segment of another log".to_owned()));
         } else if number != self.next {
-            format!("the log goes on in \"{name}\", what is between is missing")
+            format!("the log continues in \"{name}\", but the segments in between are missing")
         } else if header.revision != here {
             format!(
-                "the log ends at revision {here}, but goes on in \"{name}\" behind revision {}",
+                "the log ends at revision {here}, but continues in \"{name}\" after revision {}",
                 header.revision
             )
         } else {
@@ -363,7 +363,7 @@ impl Log {
     ) -> Result<(), OpenError> {
         let mut reader = Reader::new(payload);
         if reader.byte() != Ok(BATCH) {
-            return Err(damage("a batch is of an unknown kind"));
+            return Err(damage("a batch has an unknown type"));
         }
         let mut dropped = Dropped::default();
         while !reader.is_done() {
@@ -372,11 +372,13 @@ impl Log {
                 Ok(Record::Delete(key, revision)) => self.delete(&key, revision).map_err(&damage)?,
                 Err(Unreadable::Key(error)) => return Err(error.into()),
                 Err(Unreadable::Malformed) => {
-                    return Err(damage("a batch cannot be read though its checksum is right"));
+                    return Err(damage(
+                        "a batch cannot be decoded although its checksum is correct",
+                    ));
                 }
             };
             if Some(event.revision().0) != self.state.revision().0.checked_add(1) {
-                return Err(damage("revisions do not follow one another"));
+                return Err(damage("revisions are not consecutive"));
             }
             self.state.apply(Arc::new(event), &mut dropped);
         }
@@ -400,7 +402,7 @@ impl Log {
         let previous = self
             .state
             .get(key)
-            .ok_or("an object is removed that is not there")?;
+            .ok_or("a record deletes an object that does not exist")?;
         Ok(Event {
             kind: EventKind::Deleted,
             object: Arc::new(previous.at(revision)),

@@ -80,7 +80,8 @@ impl Writer {
         }
         if self.shortage.wanted.is_none() {
             tracing::warn!(
-                "no space left on the object store's disk: it takes only removals and small updates until there is"
+                "no space left on the object store's disk: accepting only deletions and small updates until \
+                 space is freed"
             );
         }
         self.shortage.wanted.get_or_insert(length);
@@ -96,7 +97,7 @@ impl Writer {
         if length >= wanted || self.segment.has_room(wanted + room.all())? {
             self.shortage = Shortage::default();
             self.shared.counters.read_only.set(false);
-            tracing::info!("the object store's disk has space again: it takes all writes");
+            tracing::info!("the object store's disk has space again: accepting all writes");
         }
         Ok(())
     }

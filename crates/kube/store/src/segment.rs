@@ -221,7 +221,7 @@ impl Segment {
                 Ok(true)
             }
             Err(error) if is_full(&error) => Ok(false),
-            Err(error) => Err(fatal("reserve room in", &self.name, &error)),
+            Err(error) => Err(fatal("allocate space in", &self.name, &error)),
         }
     }
 

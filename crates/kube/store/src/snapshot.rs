@@ -129,7 +129,7 @@ pub(crate) fn read(
                 let reason = format!("the snapshot has {count} objects of {}", header.count);
                 return Err(damage(&reason));
             }
-            Ok(_) | Err(Malformed) => return Err(damage("a part of the snapshot is of an unknown kind")),
+            Ok(_) | Err(Malformed) => return Err(damage("a record of the snapshot has an unknown type")),
         }
     }
 }

@@ -94,7 +94,7 @@ impl Stats {
             ("revision", "The newest revision", revision.0),
             (
                 "oldest_revision",
-                "The oldest revision that can be watched from",
+                "The oldest revision that a watch can start from",
                 oldest.0,
             ),
         ] {

@@ -131,7 +131,7 @@ impl Store {
                     count: 0,
                 };
                 Segment::create(disk.as_ref(), &header, options.segment_bytes, 0)
-                    .map_err(open_failure("begin the log"))?
+                    .map_err(open_failure("create the log"))?
             }
         };
         let shared = Arc::new(Shared::new(state));
@@ -405,7 +405,7 @@ fn begin_incarnation(
     let now = options.env.now().as_microsecond().unsigned_abs();
     let revision = Revision(now.max(recovered.state.revision().0 + JUMP + now % JUMP));
     recovered.state.jump(revision);
-    rewrite(disk, incarnation, options, recovered).map_err(open_failure("begin a new incarnation"))?;
+    rewrite(disk, incarnation, options, recovered).map_err(open_failure("start a new incarnation"))?;
     Ok(incarnation)
 }
 

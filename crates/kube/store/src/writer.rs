@@ -286,7 +286,9 @@ impl Writer {
                 // Without room for another segment this one goes on.
                 Ok(()) | Err(Failure::Full) => {}
                 Err(Failure::NoDescriptor) => {
-                    tracing::warn!("too many open files: the object store's log goes on in its old segment");
+                    tracing::warn!(
+                        "too many open files: the object store's log continues in its current segment"
+                    );
                     // Not with every write: each try gives up the room that is kept back, and reserves it anew.
                     self.segment.prolong(self.segment_bytes / 8);
                 }
@@ -404,13 +406,15 @@ impl Writer {
                 Ok(())
             }
             Err(Failure::Full) => {
-                tracing::warn!("no room for a snapshot of the object store, its log grows on");
+                tracing::warn!("no disk space for a snapshot of the object store; its log keeps growing");
                 self.shared.counters.snapshots_full.add(1);
                 self.log_bytes += log_bytes;
                 Ok(())
             }
             Err(Failure::NoDescriptor) => {
-                tracing::warn!("too many open files for a snapshot of the object store, its log grows on");
+                tracing::warn!(
+                    "too many open files for a snapshot of the object store; its log keeps growing"
+                );
                 self.log_bytes += log_bytes;
                 Ok(())
             }
@@ -459,9 +463,11 @@ pub(crate) fn make_snapshot(
     encryption: &Encryption,
 ) -> Result<u64, Failure> {
     // First: listing takes a descriptor, and a snapshot that replaces nothing only takes room.
-    let files = recover::files(disk).map_err(|error| failure("list", "what a snapshot replaces", &error))?;
+    let files = recover::files(disk)
+        .map_err(|error| failure("list", "the files that a snapshot replaces", &error))?;
     let bytes = snapshot::write(disk, header, objects, encryption)?;
-    remove_old(disk, files, header).map_err(|error| fatal("remove", "what a snapshot replaces", &error))?;
+    remove_old(disk, files, header)
+        .map_err(|error| fatal("remove", "the files that a snapshot replaces", &error))?;
     Ok(bytes)
 }
 

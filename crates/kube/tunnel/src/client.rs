@@ -88,7 +88,7 @@ impl std::fmt::Debug for ClientConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The URL cannot be used.
-    #[error("tunnel URL {url:?} is not usable: {reason}")]
+    #[error("tunnel URL {url:?} is invalid: {reason}")]
     Url {
         /// The URL.
         url: String,
@@ -99,7 +99,7 @@ pub enum ConnectError {
     #[error("no credential for the hub")]
     Headers(#[source] BoxError),
     /// The hub cannot be reached.
-    #[error("the hub at {address} cannot be reached")]
+    #[error("cannot connect to the hub at {address}")]
     Connect {
         /// Its `host:port`.
         address: String,
@@ -119,7 +119,7 @@ pub enum ConnectError {
     #[error("the WebSocket handshake failed")]
     Handshake(#[source] Box<SocketError>),
     /// It took too long.
-    #[error("the hub did not answer within {} s", CONNECT_DEADLINE.as_secs())]
+    #[error("the hub did not respond within {} s", CONNECT_DEADLINE.as_secs())]
     TimedOut,
 }
 
@@ -170,7 +170,7 @@ pub async fn run(
                 error = reason,
                 attempt = backoff.attempts(),
                 retry_in_ms = wait.as_millis() as u64,
-                "tunnel stays down"
+                "tunnel is still down"
             );
         }
         config.state.send_replace(ClientState::Disconnected(Some(reason)));
@@ -199,9 +199,9 @@ impl Target {
         let tls = match uri.scheme_str() {
             Some("wss" | "https") => true,
             Some("ws" | "http") => false,
-            _ => return Err(error("its scheme is none of wss, https, ws, http")),
+            _ => return Err(error("its scheme must be wss, https, ws or http")),
         };
-        let host = uri.host().ok_or_else(|| error("it names no host"))?.to_owned();
+        let host = uri.host().ok_or_else(|| error("it has no host"))?.to_owned();
         let port = uri.port_u16().unwrap_or(if tls { 443 } else { 80 });
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
         let scheme = if tls { "wss" } else { "ws" };

@@ -22,7 +22,7 @@ pub enum DialRefusal {
         address: String,
     },
     /// Only TCP is dialed.
-    #[error("protocol {proto:?} is not dialed")]
+    #[error("protocol {proto:?} is not supported")]
     Protocol {
         /// The protocol asked for.
         proto: String,

@@ -301,7 +301,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         if stalled {
             state
                 .session
-                .close(SessionEnd::Socket("the peer takes no bytes".to_owned()));
+                .close(SessionEnd::Socket("the peer is not reading".to_owned()));
         } else {
             state.session.handle_timeout(now);
         }

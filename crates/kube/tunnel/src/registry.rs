@@ -62,7 +62,7 @@ pub enum DialFailure {
         cluster_id: String,
     },
     /// The tunnel cannot take the stream.
-    #[error("no stream to cluster \"{cluster_id}\"")]
+    #[error("cannot open a stream to cluster \"{cluster_id}\"")]
     Session {
         /// The cluster's id.
         cluster_id: String,

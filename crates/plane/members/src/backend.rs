@@ -223,7 +223,7 @@ mod tests {
                 "n/p d: simulated by tombolo, nothing runs here; started T\nhi\n",
                 "T hi\n",
                 "",
-                "400: parsing time \"abc\" as \"2006-01-02T15:04:05Z07:00\": it is no such time",
+                "400: parsing time \"abc\" as \"2006-01-02T15:04:05Z07:00\": invalid time",
                 "400: strconv.ParseInt: parsing \"x\": invalid syntax",
                 "422: PodLogOptions \"p\" is invalid: tailLines: Invalid value: -1: must be greater than or equal to 0",
                 "422: PodLogOptions \"p\" is invalid: limitBytes: Invalid value: 0: must be greater than 0",

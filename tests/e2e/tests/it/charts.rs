@@ -305,7 +305,7 @@ fn options(member: &Member, charts: &Charts) {
         &hub,
         "options",
         "Applied",
-        &["exists already, of the chart \"web\"", hint],
+        &["already exists with the chart \"web\"", hint],
     );
 
     // The CRD is there in an older form, which Helm alone would leave.

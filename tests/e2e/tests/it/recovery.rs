@@ -94,7 +94,7 @@ fn refuses_what_is_no_backup_or_no_place_for_one(bench: &Bench, folder: &Path, b
     std::fs::write(&cut, &bytes[..bytes.len() - 1]).expect("a file can be written");
     let nowhere = folder.join("nowhere");
     let line = ["restore", text(&cut), "--data-dir", text(&nowhere)];
-    contains(&complaint(bench, &line), &["was cut off", "not a whole backup"]);
+    contains(&complaint(bench, &line), &["is truncated after"]);
     assert!(!nowhere.exists() && !folder.join(".nowhere.restoring").exists());
     let data = folder.join("data");
     let line = ["restore", text(backup), "--data-dir", text(&data)];

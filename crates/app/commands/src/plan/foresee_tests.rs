@@ -440,7 +440,7 @@ fn a_change_set_that_would_be_waited_for_is_told() {
     fleet.template(&web);
     fleet.world.feeds.insert(Feed::of_object(&web));
     let waits =
-        "These changes would be held: change set x/2 lacks 1 object(s); there are Deployment shop/web.";
+        "These changes would be held: change set x/2 is missing 1 object(s); it has Deployment shop/web.";
     assert_eq!(fleet.look().notes, [waits]);
     for key in [annotations::CHANGE_SET, annotations::CHANGE_SETS_TAKEN] {
         fleet.world.subscriptions = vec![Arc::new(json!({"metadata": {"annotations": {key: "x/2"}}}))];

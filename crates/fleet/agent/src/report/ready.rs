@@ -20,9 +20,9 @@ pub fn ready(health: Health, now: Timestamp) -> Value {
         "status": if good { "True" } else { "False" },
         "reason": if good { reasons::MANAGED_CLUSTER_READY } else { reasons::MANAGED_CLUSTER_NOT_READY },
         "message": if good {
-            "the cluster's API server is well".to_owned()
+            "the cluster's API server is healthy".to_owned()
         } else {
-            format!("the cluster's API server is not well: healthz {healthz}, livez {livez}, readyz {readyz}")
+            format!("the cluster's API server is not healthy: healthz {healthz}, livez {livez}, readyz {readyz}")
         },
         "lastTransitionTime": conditions::time(now),
     })

@@ -91,7 +91,10 @@ async fn a_clone_logs_that_its_id_is_taken_and_what_to_do() {
         let clone = world.agent();
         let warning = tokio::time::timeout(std::time::Duration::from_mins(1), warnings.recv());
         let warning = warning.await.unwrap().unwrap();
-        assert!(warning.contains("the cluster id is taken"), "{case:?}: {warning}");
+        assert!(
+            warning.contains("the cluster id is already used by"),
+            "{case:?}: {warning}"
+        );
         assert!(
             warning.contains("kubectl -n clusternet-system delete lease clusternet-agent"),
             "{case:?}: {warning}"

@@ -364,7 +364,7 @@ async fn what_was_applied_and_may_not_be_removed_any_more_is_waited_for() {
     let waiting = world.phase("app", "Uninstalling").await;
     let reason = waiting["status"]["reason"].as_str().unwrap();
     assert!(
-        reason.contains("ConfigMap shop/c: missing right: the deployer may not get configmaps"),
+        reason.contains("ConfigMap shop/c: missing RBAC permission: the deployer may not get configmaps"),
         "{reason}"
     );
     world.forbidden.lock().unwrap().clear();
@@ -643,7 +643,7 @@ async fn what_a_description_refers_to_is_got_from_the_hub() {
     let description = world.phase("app", "Failure").await;
     assert_eq!(
         description["status"]["reason"],
-        "ConfigMap shop/c: its content cannot be got: the hub answers 404: there is no such payload"
+        "ConfigMap shop/c: its content cannot be fetched: the hub returned 404: there is no such payload"
     );
     world
         .payloads

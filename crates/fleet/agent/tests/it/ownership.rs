@@ -84,7 +84,7 @@ async fn an_annotation_keeps_an_object_with_its_namespace_and_crd() {
     assert_eq!(world.live(&queue("other")).await, None);
     is_kept(&world, &kept, annotations::KEEP).await;
     is_kept(&world, &claim(), annotations::KEEP).await;
-    is_kept(&world, &namespace("shop"), "holds an object that was kept").await;
+    is_kept(&world, &namespace("shop"), "contains an object that was kept").await;
     is_kept(&world, &definition, "would delete Queue shop/kept").await;
     agent.stop().await;
 }

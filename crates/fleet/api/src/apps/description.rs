@@ -8,9 +8,9 @@ use serde_json::Value;
 use crate::object::{Condition, Feed};
 
 crd::kind! {
-    /// What one cluster gets of one Subscription. Made by the controllers; not to be edited.
+    /// A Base binds one Subscription to one member cluster. Created by the controllers; do not edit.
     Base {
-        /// What is wanted.
+        /// The desired state.
         spec: BaseSpec,
     }
 }
@@ -19,16 +19,17 @@ crd::kind! {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BaseSpec {
-    /// The objects.
+    /// The objects to deliver.
     pub feeds: Vec<Feed>,
 }
 
 crd::kind! {
-    /// The final objects for one cluster, after overrides. Made by the controllers; not to be edited.
+    /// A Description holds the objects rendered for one member cluster, with overrides applied. Created by the
+    /// controllers; do not edit.
     Description {
-        /// What is wanted.
+        /// The desired state.
         spec: DescriptionSpec,
-        /// What has become of it.
+        /// The observed state.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         status: Option<DescriptionStatus>,
     }
@@ -38,16 +39,17 @@ crd::kind! {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DescriptionSpec {
-    /// How they are brought in.
+    /// How the objects are deployed: `Generic` applies manifests, `Helm` installs charts.
     pub deployer: Deployer,
-    /// The HelmCharts, with deployer Helm.
+    /// The HelmCharts, for the deployer `Helm`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub charts: Vec<ChartReference>,
-    /// Each object's JSON, or what stands for it (deployer Generic), or each chart's values (deployer Helm).
+    /// For the deployer `Generic`, each object as JSON, encrypted or as a payload reference. For `Helm`, each chart's
+    /// values.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "crd::schema::bytes_list")]
     pub raw: Vec<ByteString>,
-    /// Each HelmChart's JSON, with deployer Helm.
+    /// Each HelmChart as JSON, for the deployer `Helm`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "crd::schema::bytes_list")]
     pub chart_raw: Vec<ByteString>,
@@ -62,13 +64,13 @@ pub enum Deployer {
     Generic,
 }
 
-/// Names a HelmChart.
+/// A reference to a HelmChart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ChartReference {
-    /// Its namespace.
+    /// Namespace of the HelmChart.
     pub namespace: String,
-    /// Its name.
+    /// Name of the HelmChart.
     pub name: String,
 }
 
@@ -76,19 +78,19 @@ pub struct ChartReference {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DescriptionStatus {
-    /// Where it stands.
+    /// The current phase.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<DescriptionPhase>,
-    /// Why, for people.
+    /// Human-readable reason for the phase.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// The state of each object in the cluster.
+    /// The status of each object in the member cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub manifest_statuses: Vec<ManifestStatus>,
-    /// The generation that this is about.
+    /// The `metadata.generation` that the status is based on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// `Applied`.
+    /// Conditions such as `Applied`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -115,26 +117,26 @@ pub enum DescriptionPhase {
     Unknown,
 }
 
-/// The state of one object in the cluster.
+/// The status of one object in the member cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ManifestStatus {
     /// The object.
     #[serde(flatten)]
     pub feed: Feed,
-    /// Its status as it is.
+    /// The object's status, as read from the member cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crd::schema::any_object")]
     pub observed_status: Option<Value>,
-    /// The generation of the object, beside the one that its status observed.
+    /// The object's `metadata.generation` in the member cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<i64>,
 }
 
 crd::kind! {
-    /// A template in the hub: an object that can be distributed.
+    /// A Manifest stores a template: an object on the hub that can be delivered to member clusters.
     Manifest {
-        /// The object.
+        /// The templated object.
         #[schemars(schema_with = "crd::schema::any_object")]
         template: Value,
     }

@@ -11,22 +11,22 @@ const REPOSITORY: &str =
     "^(http|https|oci)?://(?:[a-zA-Z]|[0-9]|[$-_@.&+]|[!*\\(\\),]|(?:%[0-9a-fA-F][0-9a-fA-F]))+$";
 
 crd::kind! {
-    /// A chart that can be distributed.
+    /// A HelmChart names a chart that Subscriptions can install in member clusters.
     HelmChart {
-        /// Where it is and how it is installed.
+        /// The chart's location and install options.
         spec: HelmChartSpec,
-        /// Whether it was found.
+        /// Whether the chart was found, and in which version.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         status: Option<HelmChartStatus>,
     }
 }
 
 crd::kind! {
-    /// A chart in one cluster. Made by the controllers; not to be edited.
+    /// A HelmRelease is a chart's release in one member cluster. Created by the controllers; do not edit.
     HelmRelease {
-        /// Where it is and how it is installed.
+        /// The chart's location, install options and values.
         spec: HelmReleaseSpec,
-        /// What has become of it.
+        /// The observed state.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         status: Option<HelmReleaseStatus>,
     }
@@ -36,53 +36,53 @@ crd::kind! {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HelmOptions {
-    /// Address of the repository: http, https or oci.
+    /// URL of the repository: `http://`, `https://` or `oci://`.
     #[schemars(extend("pattern" = REPOSITORY))]
     pub repo: String,
     /// Secret with `username` and `password` for the repository, its CA as `ca.crt`, or both.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chart_pull_secret: Option<PullSecret>,
-    /// Plain HTTP for an OCI registry.
+    /// Use plain HTTP for an OCI registry.
     #[serde(default, rename = "plainHTTP", skip_serializing_if = "Option::is_none")]
     pub plain_http: Option<bool>,
     /// Name of the chart.
     pub chart: String,
-    /// Version or version range of the chart; the newest if not given.
+    /// Version or version range of the chart. Defaults to the latest version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// Make the target namespace.
+    /// Create the target namespace if it does not exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("default" = true))]
     pub create_namespace: Option<bool>,
-    /// How long one operation may take, in seconds.
+    /// Timeout of a Helm operation, in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("default" = 300))]
     pub timeout_seconds: Option<i32>,
-    /// Wait until what is installed is ready.
+    /// Wait until the release's workloads are ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait: Option<bool>,
-    /// Wait until Jobs are complete too.
+    /// With `wait`, also wait until Jobs are complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_for_job: Option<bool>,
-    /// Take the name of a deleted release that is still in the history.
+    /// Reuse the name of an uninstalled release that is still in the history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replace: Option<bool>,
-    /// Undo an installation that fails.
+    /// Uninstall the release if its installation fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub atomic: Option<bool>,
-    /// Undo an upgrade that fails.
+    /// Roll back the release if an upgrade fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade_atomic: Option<bool>,
-    /// Leave the chart's CRDs out.
+    /// Do not install the chart's CRDs.
     #[serde(default, rename = "skipCRDs", skip_serializing_if = "Option::is_none")]
     pub skip_crds: Option<bool>,
     /// Replace CRDs before each installation and upgrade.
     #[serde(default, rename = "replaceCRDs", skip_serializing_if = "Option::is_none")]
     pub replace_crds: Option<bool>,
-    /// Run no hooks.
+    /// Do not run the chart's hooks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disable_hooks: Option<bool>,
-    /// Replace objects that cannot be changed.
+    /// Replace objects on upgrade instead of patching them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub force: Option<bool>,
 }
@@ -91,10 +91,10 @@ pub struct HelmOptions {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PullSecret {
-    /// Its name.
+    /// Name of the Secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Its namespace; that of the HelmChart if not given.
+    /// Namespace of the Secret. Defaults to the HelmChart's namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
 }
@@ -106,7 +106,7 @@ pub struct HelmChartSpec {
     /// How it is found and installed.
     #[serde(flatten)]
     pub options: HelmOptions,
-    /// Namespace of the release in the cluster.
+    /// Namespace of the release in the member cluster.
     pub target_namespace: String,
 }
 
@@ -114,10 +114,10 @@ pub struct HelmChartSpec {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HelmChartStatus {
-    /// Whether it was found.
+    /// Whether the chart was found in its repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<HelmChartPhase>,
-    /// Why it was not found, or could not be looked for.
+    /// Why the chart was not found, or could not be verified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// The version that `spec.version` resolved to.
@@ -126,7 +126,7 @@ pub struct HelmChartStatus {
     /// What the version ranges in overrides of this chart resolved to; empty for one that could not be resolved.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub override_versions: BTreeMap<String, String>,
-    /// The generation that this is about.
+    /// The `metadata.generation` that the status is based on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 }
@@ -147,12 +147,12 @@ pub struct HelmReleaseSpec {
     /// How it is found and installed.
     #[serde(flatten)]
     pub options: HelmOptions,
-    /// Name of the release; made from the names of the Description and the chart if not given.
+    /// Name of the release. Defaults to a name derived from those of the Description and the chart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release_name: Option<String>,
     /// Namespace of the release.
     pub target_namespace: String,
-    /// The values, JSON or YAML.
+    /// The chart's values, as JSON or YAML.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crd::schema::bytes")]
     pub overrides: Option<ByteString>,
@@ -162,22 +162,22 @@ pub struct HelmReleaseSpec {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HelmReleaseStatus {
-    /// When it was first installed.
+    /// When the release was first installed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_deployed: Option<String>,
-    /// When it was last changed.
+    /// When the release was last deployed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_deployed: Option<String>,
-    /// What was done last.
+    /// Helm's description of the last operation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
-    /// Helm's word for where it stands.
+    /// The release's status, as Helm reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<String>,
     /// The chart's notes, or the error of a failed operation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notes: Option<String>,
-    /// Number of the revision.
+    /// The release's revision number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::apps::plain_integer")]
     pub version: Option<i64>,
@@ -187,7 +187,7 @@ pub struct HelmReleaseStatus {
     /// The namespace that the release was installed in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// The generation that this is about.
+    /// The `metadata.generation` that the status is based on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 }

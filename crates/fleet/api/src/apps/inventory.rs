@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 use crate::object::Feed;
 
 crd::kind! {
-    /// What the feeds of the Subscription of the same name need. Other controllers may write it.
+    /// A FeedInventory lists the replicas and resource requirements of the feeds of the Subscription of the same name.
+    /// Other controllers may write it.
     FeedInventory {
-        /// The needs.
+        /// The feeds' requirements.
         spec: FeedInventorySpec,
     }
 }
@@ -20,21 +21,21 @@ crd::kind! {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FeedInventorySpec {
-    /// Each feed, in the Subscription's order.
+    /// The requirements of each feed, in the Subscription's order.
     pub feeds: Vec<FeedOrder>,
 }
 
-/// The needs of one feed.
+/// The requirements of one feed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FeedOrder {
     /// The feed.
     #[serde(flatten)]
     pub feed: Feed,
-    /// How many replicas are wanted; none if it has no replicas.
+    /// Desired number of replicas; unset if the feed has no replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub desired_replicas: Option<i32>,
-    /// What each replica needs.
+    /// Scheduling requirements of each replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica_requirements: Option<ReplicaRequirements>,
     /// JSON pointer to the number of replicas, such as `/spec/replicas`.
@@ -46,17 +47,17 @@ pub struct FeedOrder {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicaRequirements {
-    /// Labels that its node must have.
+    /// The replica's node selector.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("x-kubernetes-map-type" = "atomic"))]
     pub node_selector: BTreeMap<String, String>,
-    /// Taints that it puts up with.
+    /// The replica's tolerations.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tolerations: Vec<Toleration>,
-    /// Where it wants to be.
+    /// The replica's affinity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
-    /// What it takes.
+    /// The replica's resource requests and limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "resources")]
     pub resources: Option<ResourceRequirements>,

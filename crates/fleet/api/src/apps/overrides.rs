@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 use crate::object::Feed;
 
 crd::kind! {
-    /// Changes a feed for the cluster of its namespace.
+    /// A Localization overrides a feed for one member cluster: the one whose namespace it is in.
     Localization {
-        /// The changes.
+        /// The feed and its overrides.
         spec: LocalizationSpec,
     }
 }
 
 crd::kind! {
-    /// Changes a feed for all clusters that it selects.
+    /// A Globalization overrides a feed for all member clusters that it selects.
     Globalization {
-        /// The changes.
+        /// The feed, the clusters and the overrides.
         spec: GlobalizationSpec,
     }
 }
@@ -26,18 +26,18 @@ crd::kind! {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalizationSpec {
-    /// Whether what is already distributed changes at once.
+    /// `ApplyNow` updates delivered objects immediately; `ApplyLater` waits for their next change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("default" = "ApplyLater"))]
     pub override_policy: Option<OverridePolicy>,
-    /// Larger is applied later, so it wins.
+    /// Overrides of higher priority are applied later, and so take precedence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("default" = 500, "minimum" = 0, "maximum" = 1000))]
     pub priority: Option<i32>,
-    /// What is changed.
+    /// The object to override.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feed: Option<Feed>,
-    /// The changes, in order.
+    /// The overrides, applied in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overrides: Vec<Override>,
 }
@@ -46,26 +46,26 @@ pub struct LocalizationSpec {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GlobalizationSpec {
-    /// Labels of the clusters; none means all.
+    /// Label selector for ManagedClusters. Unset matches all clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_affinity: Option<LabelSelector>,
-    /// Whether what is already distributed changes at once.
+    /// `ApplyNow` updates delivered objects immediately; `ApplyLater` waits for their next change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("default" = "ApplyLater"))]
     pub override_policy: Option<OverridePolicy>,
-    /// Larger is applied later, so it wins.
+    /// Overrides of higher priority are applied later, and so take precedence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("default" = 500, "minimum" = 0, "maximum" = 1000))]
     pub priority: Option<i32>,
-    /// What is changed.
+    /// The object to override.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feed: Option<Feed>,
-    /// The changes, in order.
+    /// The overrides, applied in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overrides: Vec<Override>,
 }
 
-/// Whether what is already distributed changes at once.
+/// When an override takes effect on objects that are already delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum OverridePolicy {
     /// At once.
@@ -74,24 +74,25 @@ pub enum OverridePolicy {
     ApplyLater,
 }
 
-/// One change.
+/// One patch, or one set of Helm values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Override {
-    /// What it is for.
+    /// Name of the override, shown in messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The patch or the values, JSON or YAML.
+    /// The patch or the Helm values, as JSON or YAML.
     pub value: String,
     /// How the value is applied.
     pub r#type: OverrideType,
     /// Patch the HelmChart object instead of the chart's values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub override_chart: Option<bool>,
-    /// The field that holds the text to patch (`/data/app.yaml`), with the two Field types.
+    /// Path of the string field whose content is patched, such as `/data/app.yaml`. For the types `FieldJSONPatch` and
+    /// `FieldMergePatch`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub field_path: Option<String>,
-    /// What the field's text is, with the two Field types; YAML if not given.
+    /// Format of the content at `fieldPath`. Defaults to YAML.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub field_format: Option<FieldFormat>,
 }

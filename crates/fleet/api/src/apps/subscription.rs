@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 use crate::object::{CLUSTER_NAME, Condition, Feed, UUID};
 
 crd::kind! {
-    /// Distributes objects to clusters.
+    /// A Subscription delivers a set of objects (feeds) to the member clusters that it selects.
     Subscription {
-        /// What is wanted.
+        /// The desired state.
         spec: SubscriptionSpec,
-        /// What has become of it.
+        /// The observed state.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         status: Option<SubscriptionStatus>,
     }
@@ -24,33 +24,33 @@ crd::kind! {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SubscriptionSpec {
-    /// Which scheduler decides.
+    /// Name of the scheduler that schedules this Subscription.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("default" = "default"))]
     pub scheduler_name: Option<String>,
-    /// Whether clusters get whole objects or shares of the replicas.
+    /// `Replication` gives each cluster a full copy; `Dividing` splits the replicas among the clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("default" = "Replication"))]
     pub scheduling_strategy: Option<SchedulingStrategy>,
-    /// How replicas are divided, with strategy Dividing.
+    /// How replicas are divided when `schedulingStrategy` is `Dividing`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dividing_scheduling: Option<DividingScheduling>,
-    /// Whether each subscriber chooses its own number of clusters.
+    /// Whether each subscriber selects its own number of clusters, set by its `subGroupStrategy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduling_by_sub_group: Option<bool>,
-    /// Larger goes first; none is 0.
+    /// Scheduling priority: higher values are scheduled first. Defaults to 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<i32>,
-    /// Whether lower priorities make room. Not acted on.
+    /// Whether Subscriptions of lower priority may be preempted. Accepted, but has no effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("default" = "PreemptLowerPriority"))]
     pub preemption_policy: Option<PreemptionPolicy>,
-    /// Which clusters.
+    /// The member clusters to deliver to. A cluster must match at least one subscriber.
     pub subscribers: Vec<Subscriber>,
-    /// Which taints of clusters are put up with.
+    /// Tolerations for the taints of ManagedClusters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cluster_tolerations: Vec<Toleration>,
-    /// Which objects, in order.
+    /// The objects to deliver: templates and HelmCharts.
     pub feeds: Vec<Feed>,
 }
 
@@ -76,10 +76,10 @@ pub enum PreemptionPolicy {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DividingScheduling {
-    /// By weights, or by free capacity.
+    /// `Static` divides by the subscribers' weights; `Dynamic` by the clusters' free capacity.
     #[schemars(extend("default" = "Static"))]
     pub r#type: DividingType,
-    /// Details of type Dynamic.
+    /// Settings for type `Dynamic`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dynamic_dividing: Option<DynamicDividing>,
 }
@@ -97,19 +97,19 @@ pub enum DividingType {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DynamicDividing {
-    /// Spread over the clusters, or filling them one by one.
+    /// `Spread` distributes replicas over the clusters. `Binpack` is not supported.
     #[schemars(extend("default" = "Spread"))]
     pub strategy: DynamicStrategy,
-    /// How replicas spread over topology domains.
+    /// Topology spread constraints for the replicas. Not supported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
-    /// Which clusters come first.
+    /// Preferred clusters. Not supported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub preferred_clusters: Vec<PreferredSchedulingTerm>,
-    /// At least so many clusters.
+    /// Minimum number of clusters. Not supported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_clusters: Option<i32>,
-    /// At most so many clusters.
+    /// Maximum number of clusters. Not supported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_clusters: Option<i32>,
 }
@@ -123,17 +123,17 @@ pub enum DynamicStrategy {
     Binpack,
 }
 
-/// One choice of clusters.
+/// A group of member clusters, selected by labels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Subscriber {
-    /// Labels of the clusters; empty matches all.
+    /// Label selector for ManagedClusters. An empty selector matches all clusters.
     pub cluster_affinity: LabelSelector,
-    /// Weight of each cluster, with type Static.
+    /// Weight of each matching cluster in `Static` dividing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("minimum" = 0))]
     pub weight: Option<i32>,
-    /// How many of the clusters, with schedulingBySubGroup.
+    /// How many of the matching clusters to select when `schedulingBySubGroup` is true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sub_group_strategy: Option<SubGroupStrategy>,
 }
@@ -142,7 +142,7 @@ pub struct Subscriber {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SubGroupStrategy {
-    /// At least so many.
+    /// Number of clusters to select, if that many are feasible.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("minimum" = 0))]
     pub min_clusters: Option<i32>,
@@ -152,43 +152,43 @@ pub struct SubGroupStrategy {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SubscriptionStatus {
-    /// The chosen clusters, `NAMESPACE/NAME`, sorted.
+    /// The clusters that the Subscription is bound to, as sorted `NAMESPACE/NAME`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub binding_clusters: Vec<String>,
-    /// Replicas of each feed (`APIVERSION/KIND/NAMESPACE/NAME`), in the order of the chosen clusters.
+    /// Replicas of each feed (`APIVERSION/KIND/NAMESPACE/NAME`), in the order of `bindingClusters`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub replicas: BTreeMap<String, Vec<i32>>,
-    /// Hash of the spec that the choice was made for.
+    /// Hash of the spec that was scheduled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spec_hash: Option<i64>,
-    /// How many clusters are to have the objects.
+    /// Number of clusters that should have the objects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::apps::plain_integer")]
     pub desired_releases: Option<i64>,
-    /// How many clusters have them.
+    /// Number of clusters that have the objects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::apps::plain_integer")]
     pub completed_releases: Option<i64>,
-    /// The state of each feed over all clusters; of many, counts and examples.
+    /// The status of each feed across all clusters. Large statuses are truncated to totals and examples.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aggregated_statuses: Vec<AggregatedStatus>,
-    /// `Scheduled`, `Applied`, `Available`; `Shortened` while not every detail is said.
+    /// Conditions such as `Scheduled`, `Applied` and `Available`; `Shortened` while details are truncated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
 }
 
-/// The state of one feed over all clusters.
+/// The status of one feed across all clusters.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AggregatedStatus {
     /// The feed.
     #[serde(flatten)]
     pub feed: Feed,
-    /// All clusters together.
+    /// Summary of all clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feed_status_summary: Option<FeedStatusSummary>,
-    /// Each cluster, or the first examples of each cause.
+    /// The status in each cluster, or the first examples of each cause if truncated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub feed_status_details: Vec<FeedStatusDetail>,
 }
@@ -197,15 +197,15 @@ pub struct AggregatedStatus {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FeedStatusSummary {
-    /// Whether it is available everywhere.
+    /// Whether the feed is available in all clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub available: Option<bool>,
-    /// Sums over the clusters.
+    /// Replica counts, summed over all clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica_status: Option<ReplicaStatus>,
 }
 
-/// The state of a feed in one cluster.
+/// The status of a feed in one cluster.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FeedStatusDetail {
@@ -217,10 +217,10 @@ pub struct FeedStatusDetail {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("pattern" = CLUSTER_NAME, "maxLength" = 60))]
     pub cluster_name: Option<String>,
-    /// Whether it is available there.
+    /// Whether the feed is available in this cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub available: Option<bool>,
-    /// Its replicas there.
+    /// Replica counts in this cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica_status: Option<ReplicaStatus>,
 }
@@ -229,34 +229,34 @@ pub struct FeedStatusDetail {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicaStatus {
-    /// The generation that the workload's controller has seen.
+    /// The generation that the workload's controller has observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// All replicas.
+    /// Total number of replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<i32>,
-    /// Replicas of the new template.
+    /// Number of replicas that have the latest pod template.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub updated_replicas: Option<i32>,
-    /// Replicas of the current revision.
+    /// Number of replicas of the current revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current_replicas: Option<i32>,
-    /// Ready replicas.
+    /// Number of ready replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready_replicas: Option<i32>,
-    /// Replicas that are ready for long enough.
+    /// Number of replicas that have been ready for `minReadySeconds`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub available_replicas: Option<i32>,
-    /// Replicas that are missing.
+    /// Number of unavailable replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unavailable_replicas: Option<i32>,
-    /// Pods of a Job that run.
+    /// Number of a Job's active pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active: Option<i32>,
-    /// Pods of a Job that succeeded.
+    /// Number of a Job's pods that succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub succeeded: Option<i32>,
-    /// Pods of a Job that failed.
+    /// Number of a Job's pods that failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<i32>,
 }

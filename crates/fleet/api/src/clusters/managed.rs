@@ -12,12 +12,12 @@ use super::SyncMode;
 use crate::object::{Condition, UUID};
 
 crd::kind! {
-    /// A child that was taken in.
+    /// A ManagedCluster is a member cluster that is registered with the hub.
     ManagedCluster {
-        /// What is wanted.
+        /// The desired state.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         spec: Option<ManagedClusterSpec>,
-        /// What its agent reports.
+        /// The state that the cluster's agent reports.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         status: Option<ManagedClusterStatus>,
     }
@@ -28,24 +28,25 @@ crd::kind! {
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("x-kubernetes-validations" = [{
     "rule": "!has(oldSelf.clusterInitBaseName) || has(self.clusterInitBaseName)",
-    "message": "clusterInitBaseName cannot be taken away",
+    "message": "clusterInitBaseName cannot be removed",
 }]))]
 pub struct ManagedClusterSpec {
-    /// The UID of its agent's Lease; never changed, so that no child passes for another.
+    /// The cluster's unique id: the UID of its agent's Lease. Immutable, so that no cluster can impersonate another.
     #[schemars(extend("pattern" = UUID, "x-kubernetes-validations" = [{
         "rule": "self == oldSelf",
         "message": "clusterId cannot be changed",
     }]))]
     pub cluster_id: String,
-    /// What kind of cluster it is: `EdgeCluster`, `StandardCluster`…
+    /// Type of the cluster, such as `EdgeCluster` or `StandardCluster`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_type: Option<String>,
-    /// Who brings objects in. The agent follows it.
+    /// Who applies objects: the agent (`Pull`), the hub (`Push`), or the hub if the agent allows it and otherwise the
+    /// agent (`Dual`).
     pub sync_mode: SyncMode,
-    /// What keeps Subscriptions away that do not tolerate it.
+    /// Taints, which repel Subscriptions that do not tolerate them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub taints: Vec<Taint>,
-    /// The Base that is its init workload; never changed once set.
+    /// Name of the Base that holds the cluster's init workload. Immutable once set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("maxLength" = 512, "x-kubernetes-validations" = [{
         "rule": "self == oldSelf",
@@ -58,117 +59,117 @@ pub struct ManagedClusterSpec {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ManagedClusterStatus {
-    /// When the agent looked.
+    /// When the agent last collected this status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_observed_time: Option<Time>,
-    /// Version of Kubernetes.
+    /// Kubernetes version of the cluster.
     #[serde(default, rename = "k8sVersion", skip_serializing_if = "Option::is_none")]
     pub k8s_version: Option<String>,
     /// Version of the agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent_version: Option<String>,
-    /// Operating system and processor of the API server.
+    /// Operating system and architecture of the API server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub platform: Option<String>,
-    /// Address of the API server, as the agent sees it.
+    /// URL of the API server, as the agent sees it.
     #[serde(default, rename = "apiserverURL", skip_serializing_if = "Option::is_none")]
     pub apiserver_url: Option<String>,
-    /// Whether `/healthz` answers well.
+    /// Whether the API server's `/healthz` check passes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub healthz: Option<bool>,
-    /// Whether `/livez` answers well.
+    /// Whether the API server's `/livez` check passes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub livez: Option<bool>,
-    /// Whether `/readyz` answers well.
+    /// Whether the API server's `/readyz` check passes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub readyz: Option<bool>,
-    /// Whether the parent may push.
+    /// Whether the agent allows the hub to push.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app_pusher: Option<bool>,
-    /// Whether the agent keeps a tunnel open.
+    /// Whether the agent keeps a tunnel to the hub open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub use_socket: Option<bool>,
-    /// Requests a second that the parent may send.
+    /// Requests per second that the hub may send to the cluster.
     #[serde(default, rename = "kubeQPS", skip_serializing_if = "Option::is_none")]
     pub kube_qps: Option<f64>,
-    /// Requests at once that the parent may send.
+    /// Burst of requests that the hub may send to the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kube_burst: Option<i32>,
-    /// What pods can have, over all nodes.
+    /// Allocatable resources, summed over all nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub allocatable: BTreeMap<String, Quantity>,
-    /// What there is, over all nodes.
+    /// Capacity, summed over all nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub capacity: BTreeMap<String, Quantity>,
-    /// Addresses of pods.
+    /// CIDR range of the cluster's pods.
     #[serde(default, rename = "clusterCIDR", skip_serializing_if = "Option::is_none")]
     pub cluster_cidr: Option<String>,
-    /// Addresses of services.
+    /// CIDR range of the cluster's Services.
     #[serde(default, rename = "serviceCIDR", skip_serializing_if = "Option::is_none")]
     pub service_cidr: Option<String>,
-    /// Nodes by state.
+    /// Node counts by readiness.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_statistics: Option<NodeStatistics>,
-    /// Pods by state.
+    /// Pod counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_statistics: Option<PodStatistics>,
-    /// What is used now.
+    /// Current resource usage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resource_usage: Option<ResourceUsage>,
-    /// `Ready`, `ClusterInit`.
+    /// The conditions `Ready` and `ClusterInit`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
-    /// Seconds between two reports.
+    /// Seconds between the agent's status reports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heartbeat_frequency_seconds: Option<i64>,
-    /// Whether a predictor answers.
+    /// Whether the cluster has a predictor, which estimates how many replicas fit in it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub predictor_enabled: Option<bool>,
-    /// Address of the predictor.
+    /// URL of the predictor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub predictor_address: Option<String>,
     /// Whether the predictor can be reached without the tunnel.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub predictor_direct_access: Option<bool>,
-    /// The key that Secrets are encrypted to on their way: X25519, in base64.
+    /// The X25519 public key, in base64, that Secrets in Descriptions are encrypted to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption_key: Option<String>,
-    /// What the agent understands beyond the common: `payload-references`.
+    /// Optional features that the agent supports, such as `payload-references`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub features: Vec<String>,
 }
 
-/// Nodes by state.
+/// Node counts by readiness.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeStatistics {
-    /// Ready.
+    /// Number of nodes whose `Ready` condition is `True`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready_nodes: Option<i32>,
-    /// Not ready.
+    /// Number of nodes whose `Ready` condition is `False`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_ready_nodes: Option<i32>,
-    /// Not heard of lately.
+    /// Number of nodes whose `Ready` condition is `Unknown`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unknown_nodes: Option<i32>,
-    /// Never heard of.
+    /// Number of nodes without a `Ready` condition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_nodes: Option<i32>,
 }
 
-/// Pods by state.
+/// Pod counts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PodStatistics {
-    /// Running.
+    /// Number of running pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub running_pods: Option<i32>,
-    /// All.
+    /// Total number of pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub total_pods: Option<i32>,
 }
 
-/// What is used now.
+/// Current resource usage.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ResourceUsage {

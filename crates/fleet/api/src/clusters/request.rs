@@ -10,12 +10,12 @@ use super::SyncMode;
 use crate::object::{CLUSTER_NAME, UUID};
 
 crd::kind! {
-    /// A child's request to be taken in.
+    /// A ClusterRegistrationRequest is a cluster's request to join the hub as a member.
     ClusterRegistrationRequest {
-        /// What the child says about itself.
+        /// The cluster's identity and requested settings.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         spec: Option<ClusterRegistrationRequestSpec>,
-        /// The answer.
+        /// The result of the registration.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         status: Option<ClusterRegistrationRequestStatus>,
     }
@@ -25,24 +25,24 @@ crd::kind! {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterRegistrationRequestSpec {
-    /// The UID of its agent's Lease.
+    /// The cluster's unique id: the UID of its agent's Lease.
     #[schemars(extend("pattern" = UUID))]
     pub cluster_id: String,
-    /// What kind of cluster it is.
+    /// Type of the cluster, such as `EdgeCluster` or `StandardCluster`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_type: Option<String>,
-    /// The name that it wants.
+    /// The requested cluster name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("pattern" = CLUSTER_NAME, "maxLength" = 60))]
     pub cluster_name: Option<String>,
-    /// The dedicated namespace that it wants.
+    /// The requested dedicated namespace on the hub.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("pattern" = "[a-z0-9]([-a-z0-9]*[a-z0-9])?", "maxLength" = 63))]
     pub cluster_namespace: Option<String>,
     /// Labels for its ManagedCluster.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cluster_labels: BTreeMap<String, String>,
-    /// Who brings objects in.
+    /// Who applies objects: `Pull`, `Push` or `Dual`, as in the ManagedCluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("default" = "Pull"))]
     pub sync_mode: Option<SyncMode>,
@@ -52,24 +52,24 @@ pub struct ClusterRegistrationRequestSpec {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterRegistrationRequestStatus {
-    /// Its namespace on the parent.
+    /// The cluster's dedicated namespace on the hub.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dedicated_namespace: Option<String>,
-    /// Its ManagedCluster.
+    /// Name of the cluster's ManagedCluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub managed_cluster_name: Option<String>,
-    /// Its credential on the parent.
+    /// The token with which the agent authenticates to the hub.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crd::schema::bytes")]
     pub token: Option<ByteString>,
-    /// The CA of the parent.
+    /// The CA certificate of the hub's API server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crd::schema::bytes")]
     pub ca_certificate: Option<ByteString>,
-    /// `Approved`, `Denied` or `Failed`; none while nobody has answered.
+    /// `Approved`, `Denied` or `Failed`; unset while the request is pending.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<String>,
-    /// Why it was not approved.
+    /// Why the request was not approved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error_message: Option<String>,
 }

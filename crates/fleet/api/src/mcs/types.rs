@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::object::Condition;
 
 crd::kind! {
-    /// Exports the Service of the same name to the other clusters.
+    /// A ServiceExport exports the Service of the same name to other clusters.
     ServiceExport {
-        /// What has become of it.
+        /// The observed state.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         status: Option<ServiceExportStatus>,
     }
@@ -19,19 +19,19 @@ crd::kind! {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceExportStatus {
-    /// `Valid`, `Conflict`.
+    /// The conditions `Valid` and `Conflict`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
 }
 
 crd::kind! {
-    /// A Service of other clusters.
+    /// A ServiceImport imports a Service that other clusters export.
     ServiceImport {
-        /// How it is reached.
+        /// The imported Service's type and ports.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         spec: Option<ServiceImportSpec>,
-        /// Where it comes from.
+        /// The clusters that export the Service.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         status: Option<ServiceImportStatus>,
     }
@@ -41,24 +41,24 @@ crd::kind! {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceImportSpec {
-    /// Its ports.
+    /// The Service's ports.
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub ports: Vec<ServiceImportPort>,
-    /// Its virtual address.
+    /// The Service's virtual IP addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("maxItems" = 1))]
     pub ips: Vec<String>,
-    /// With one virtual address, or with those of the pods.
+    /// `ClusterSetIP` for one virtual IP address. `Headless` is not supported.
     pub r#type: ServiceImportType,
     /// `ClientIP` or `None`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_affinity: Option<String>,
-    /// Details of the session affinity.
+    /// Session affinity settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_affinity_config: Option<SessionAffinityConfig>,
 }
 
-/// With one virtual address, or with those of the pods.
+/// Whether a Service has one virtual IP address or is headless.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum ServiceImportType {
     /// One virtual address.
@@ -71,16 +71,16 @@ pub enum ServiceImportType {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceImportPort {
-    /// Its name.
+    /// Name of the port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// `TCP`, `UDP` or `SCTP`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protocol: Option<String>,
-    /// The protocol above that.
+    /// The port's application protocol.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app_protocol: Option<String>,
-    /// Its number.
+    /// The port number.
     pub port: i32,
 }
 
@@ -98,6 +98,6 @@ pub struct ServiceImportStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SourceCluster {
-    /// Its name.
+    /// Name of the cluster.
     pub cluster: String,
 }

@@ -111,7 +111,7 @@ impl Deployer {
         }
         let left = self.settle.edits().left(&uid.to_owned(), now)?;
         if is_placed() {
-            return hold("edits go on", Outcome::After(left));
+            return hold("waiting for edits to settle", Outcome::After(left));
         }
         None
     }

@@ -133,7 +133,7 @@ impl Discovery<'_> {
         let settings = match Settings::of(&secret) {
             Ok(settings) => settings,
             Err(fault) => {
-                tracing::warn!(fault, "clusters of Cluster API cannot join");
+                tracing::warn!(fault, "cannot join Cluster API clusters");
                 plan.push(Action::warning(&secret, reasons::FAILED_CLUSTER_DISCOVERY, fault));
                 return Ok(plan);
             }

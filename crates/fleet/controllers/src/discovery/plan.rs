@@ -54,19 +54,19 @@ impl Settings {
                 .map(|text| text.trim().to_owned())
                 .filter(|text| !text.is_empty())
                 .ok_or_else(|| {
-                    format!("Secret {SETTINGS_NAMESPACE}/{SETTINGS} has no \"{key}\": it has to hold {what}")
+                    format!("Secret {SETTINGS_NAMESPACE}/{SETTINGS} has no \"{key}\": it must contain {what}")
                 })
         };
-        let parent_url = needed("parentURL", "the https URL of the parent's API server")?;
+        let parent_url = needed("parentURL", "the https URL of the hub's API server")?;
         if !parent_url.starts_with("https://") {
             return Err(format!(
-                "\"parentURL\" of Secret {SETTINGS_NAMESPACE}/{SETTINGS} is {parent_url:?}: it has to begin with https://"
+                "\"parentURL\" of Secret {SETTINGS_NAMESPACE}/{SETTINGS} is {parent_url:?}: it must begin with https://"
             ));
         }
         Ok(Self {
             image: needed("image", "the agent's image")?,
             parent_url,
-            token: needed("regToken", "a bootstrap token of the parent")?,
+            token: needed("regToken", "a bootstrap token for the hub")?,
             authority: secret::text(object, "parentCA"),
         })
     }

@@ -78,7 +78,7 @@ pub fn plan(view: &View) -> Plan {
         plan.actions.extend(living.map(|it| Action::delete(resource, it)));
         let count = view.bases.len() + view.descriptions.len();
         plan.next = Next::Blocked(format!(
-            "waiting for {count} Base(s) and Description(s) in its namespace to go"
+            "waiting for {count} Base(s) and Description(s) in its namespace to be deleted"
         ));
         return plan;
     }
@@ -212,7 +212,7 @@ mod tests {
             steps(&expelled),
             [
                 "delete description",
-                "waiting for 1 Base(s) and Description(s) in its namespace to go"
+                "waiting for 1 Base(s) and Description(s) in its namespace to be deleted"
             ]
         );
         meta::set_annotation(&mut expelled.cluster, annotations::EXPEL, "true");
@@ -286,7 +286,7 @@ mod tests {
             steps(&waiting),
             [
                 "delete base",
-                "waiting for 1 Base(s) and Description(s) in its namespace to go"
+                "waiting for 1 Base(s) and Description(s) in its namespace to be deleted"
             ]
         );
     }

@@ -131,13 +131,13 @@ fn conditions(cluster: &Value, verdict: &Verdict, beginning: &Beginning, now: Ti
         say(reasons::READY, "Unknown", reason, message);
     }
     let (status, reason, message) = match beginning {
-        Beginning::Disabled => (
-            "True",
-            reasons::CLUSTER_INIT_DISABLED,
-            "cluster init is not wanted",
-        ),
+        Beginning::Disabled => ("True", reasons::CLUSTER_INIT_DISABLED, "cluster init is disabled"),
         Beginning::Waiting { message, .. } => ("False", reasons::CLUSTER_INIT_WAITING, message.as_str()),
-        Beginning::Done { .. } => ("True", reasons::CLUSTER_INIT_DONE, "the init workload is there"),
+        Beginning::Done { .. } => (
+            "True",
+            reasons::CLUSTER_INIT_DONE,
+            "the init workload is deployed",
+        ),
         Beginning::Begun => return conditions,
     };
     say(reasons::CLUSTER_INIT, status, reason, message);

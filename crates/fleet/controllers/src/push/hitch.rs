@@ -110,10 +110,14 @@ fn hitch(applies: sync::Deployer, lack: Option<String>, deleting: bool) -> Optio
         sync::Deployer::Nobody(Impasse::Forbidden) if deleting => None,
         sync::Deployer::Nobody(impasse) => Some(impasse.to_string()),
         sync::Deployer::Parent => lack.map(|lack| {
-            let rest = if deleting { "; what was applied there is still there" } else { "" };
+            let rest = if deleting {
+                "; the applied objects remain in the cluster"
+            } else {
+                ""
+            };
             format!(
-                "the parent is to push into the cluster and cannot: {lack}{rest}; until that is mended, spec.syncMode \
-                 Pull lets its agent do it"
+                "the hub cannot push to the cluster: {lack}{rest}; until that is fixed, set spec.syncMode \
+                 to Pull to let the agent apply"
             )
         }),
     }
@@ -163,11 +167,16 @@ mod tests {
         for (applies, lack, deleting, expected) in [
             (Agent, Some("no token"), false, None),
             (Parent, None, false, None),
-            (Parent, Some("no token"), false, Some("cannot: no token; until")),
-            (Parent, Some("no token"), true, Some("still there")),
+            (
+                Parent,
+                Some("no token"),
+                false,
+                Some("cannot push to the cluster: no token; until"),
+            ),
+            (Parent, Some("no token"), true, Some("remain in the cluster")),
             (Nobody(Impasse::Forbidden), None, false, Some("AppPusher")),
             (Nobody(Impasse::Forbidden), None, true, None),
-            (Nobody(Impasse::Unsaid), None, true, Some("has not said yet")),
+            (Nobody(Impasse::Unsaid), None, true, Some("has not yet reported")),
         ] {
             let why = hitch(applies, lack.map(str::to_owned), deleting);
             assert_eq!(

@@ -133,7 +133,7 @@ impl Pusher {
         if let Some(earlier) = &earlier {
             earlier.stop.cancel();
         }
-        tracing::info!(%namespace, %name, way = ?wanted, "the parent applies, or applies no more");
+        tracing::info!(%namespace, %name, way = ?wanted, "push responsibility changed");
         if let Some((link, duty)) = wanted {
             let pushed = self.start(namespace.clone(), link, duty, earlier);
             self.pushed.insert(key.clone(), pushed);
@@ -273,7 +273,7 @@ async fn until(over: &CancellationToken, namespace: &str, running: impl Future<O
     if tokio::time::timeout(FINISH, running).await.is_err() {
         tracing::warn!(
             namespace,
-            "a description was left in the middle; whoever applies next takes it up"
+            "stopped while applying a Description; the next deployer resumes it"
         );
     }
 }
@@ -304,11 +304,14 @@ async fn reach(child: &Child<'_>, published: &Cache, changes: &mut Changes) -> (
                     };
                     return (way, client);
                 }
-                Err(error) => format!("what its agent has published is not usable: {}", Chain(&error)),
+                Err(error) => format!(
+                    "the credential that its agent published is invalid: {}",
+                    Chain(&error)
+                ),
             },
             Err(lack) => lack.to_string(),
         };
-        tracing::warn!(namespace, error = %lack, "the child cannot be reached from the parent");
+        tracing::warn!(namespace, error = %lack, "cannot reach the member cluster from the hub");
         hitches.set(namespace, Some(lack));
         changes.next().await;
     }

@@ -85,23 +85,21 @@ impl fmt::Debug for Way {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Lack {
     /// An identity that can be trusted.
-    #[error(
-        "its spec.clusterId is not what its namespace was made for (the label \"clusters.clusternet.io/cluster-id\")"
-    )]
+    #[error("its spec.clusterId does not match its namespace's label \"clusters.clusternet.io/cluster-id\"")]
     Identity,
     /// The Secret.
-    #[error("its agent has not published a credential (secret \"child-cluster-deployer\")")]
+    #[error("its agent has not published a credential (Secret \"child-cluster-deployer\")")]
     Secret,
     /// A token in it.
-    #[error("the secret \"child-cluster-deployer\" has no token")]
+    #[error("the Secret \"child-cluster-deployer\" has no token")]
     Token,
     /// The address in it.
     #[error(
-        "the secret \"child-cluster-deployer\" has no apiserver-advertise-url, and the agent keeps no tunnel"
+        "the Secret \"child-cluster-deployer\" has no apiserver-advertise-url, and the agent has no tunnel"
     )]
     Address,
     /// The authority in it: nobody is believed without.
-    #[error("the secret \"child-cluster-deployer\" has no ca.crt, so its API server cannot be verified")]
+    #[error("the Secret \"child-cluster-deployer\" has no ca.crt, so its API server cannot be verified")]
     Authority,
 }
 

@@ -23,7 +23,7 @@ const FAILED_APPROVING: &str = "FailedApproving";
 const NO_CREDENTIAL: &str = "NoCredential";
 /// What is told of a token that does not come.
 const NO_TOKEN: &str =
-    "its ServiceAccount's token Secret is not filled: does the parent's token controller run?";
+    "its ServiceAccount's token Secret is not populated: is the hub cluster's token controller running?";
 /// After so many looks for a token, each after twice the time, people hear of it.
 const LOOKS: u32 = 6;
 /// One registration takes a handful of passes; more would be a loop.
@@ -108,7 +108,7 @@ async fn answer(shared: &Shared, request: &Value, name: &str, looks: u32) -> boo
         Err(error) if error.is_conflict() => false,
         Err(error) => {
             let why = Chain(&error).to_string();
-            tracing::warn!(name = %meta::name(request), error = %why, "registration does not come forward, trying again");
+            tracing::warn!(name = %meta::name(request), error = %why, "registration is not progressing, retrying");
             surface(shared, request, &why).await;
             false
         }
@@ -144,7 +144,7 @@ async fn settle(
         }
     }
     Ok(Next::Blocked(
-        "somebody else undoes what is done about it".to_owned(),
+        "another writer keeps reverting the registration's objects".to_owned(),
     ))
 }
 

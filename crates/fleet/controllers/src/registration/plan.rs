@@ -267,8 +267,8 @@ pub fn fault(request: &Value) -> Option<String> {
 fn taken(request: &Value) -> String {
     let name = cluster_name(request);
     format!(
-        "spec.clusterName: \"{name}\" is the name of another cluster: change it to a name of its own, or delete the \
-         ManagedCluster of that name if this cluster takes its place"
+        "spec.clusterName: \"{name}\" is the name of another cluster: choose a unique name, or delete the \
+         ManagedCluster of that name if this cluster replaces it"
     )
 }
 

@@ -210,12 +210,12 @@ async fn work(shared: &Shared, granted: &Granted, queue: &Queue<ObjectKey>, key:
         }
         Ok(Next::Done) => Outcome::Done,
         Ok(Next::Blocked(why)) => {
-            tracing::warn!(name = %key.name, why, "an approved cluster lacks rights or a credential");
+            tracing::warn!(name = %key.name, why, "an approved cluster is missing RBAC objects or a credential");
             Outcome::Retry
         }
         Err(error) if error.is_conflict() => Outcome::Retry,
         Err(error) => {
-            tracing::warn!(name = %key.name, error = %Chain(&error), "an approved cluster lacks rights or a credential");
+            tracing::warn!(name = %key.name, error = %Chain(&error), "an approved cluster is missing RBAC objects or a credential");
             Outcome::Retry
         }
     }

@@ -299,13 +299,13 @@ async fn what_is_lacking_is_told_on_the_description_and_ends_with_it() {
     let waiting = world.phase("Uninstalling").await;
     let reason = waiting["status"]["reason"].as_str().unwrap();
     assert!(
-        reason.contains("what was applied there is still there"),
+        reason.contains("the applied objects remain in the cluster"),
         "{reason}"
     );
     let events = world.parent.events().await;
     for reason in [
-        "UnSuccessfullyDeployed: the parent",
-        "FailedDeletingDescription: the parent",
+        "UnSuccessfullyDeployed: the hub",
+        "FailedDeletingDescription: the hub",
     ] {
         assert!(
             events.iter().any(|event| event.contains(reason)),
@@ -331,7 +331,7 @@ async fn a_namespace_of_another_cluster_is_not_pushed_from() {
     let refused = world.phase("Failure").await;
     let reason = refused["status"]["reason"].as_str().unwrap();
     assert!(
-        reason.contains("spec.clusterId is not what its namespace was made for"),
+        reason.contains("spec.clusterId does not match its namespace's label"),
         "{reason}"
     );
     let own = json!({"metadata": {"labels": {api::labels::CLUSTER_ID: ID}}});
@@ -450,7 +450,8 @@ async fn the_parent_applies_what_a_description_only_refers_to() {
     let description = world.phase("Failure").await;
     let reason = description["status"]["reason"].as_str().unwrap();
     assert!(
-        reason.starts_with("ConfigMap shop/big: its content cannot be got:") && reason.contains("not found"),
+        reason.starts_with("ConfigMap shop/big: its content cannot be fetched:")
+            && reason.contains("not found"),
         "{reason}"
     );
     for piece in api::payloads::pieces(&digest, text.as_bytes()) {

@@ -205,7 +205,7 @@ impl Deployer {
         }
         let removed = self.remove_all(key, &Value::Null, &ids, &[]).await;
         for problem in &removed.problems {
-            tracing::warn!(description = %key, error = %problem, "an object without a description is not removed");
+            tracing::warn!(description = %key, error = %problem, "cannot remove an orphaned object");
         }
         if !removed.left.is_empty() {
             return Ok(removed.outcome());
@@ -215,7 +215,7 @@ impl Deployer {
             self.orphans.remember(key, &removed.deferred);
             return Ok(Outcome::After(RESYNC_PERIOD));
         }
-        tracing::info!(description = %key, objects = ids.len(), "what a description left behind is gone");
+        tracing::info!(description = %key, objects = ids.len(), "removed the orphaned objects of a Description");
         Ok(self.pruned(key, &ids))
     }
 
@@ -253,11 +253,11 @@ impl Deployer {
         if self.orphans.hold(key, ids) {
             let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
             let note = format!(
-                "not removed, though Description \"{key}\" is not known to have brought it: {} ({why}); to have it removed, \
-                 take the annotation {HOLD_ORPHANS} off the ManagedCluster",
+                "not removed, although the hub does not list them in Description \"{key}\": {} ({why}); to \
+                 have them removed, remove the annotation {HOLD_ORPHANS} from the ManagedCluster",
                 ids.join(", ")
             );
-            tracing::warn!(description = %key, objects = ids.len(), why, "objects stay that the parent does not know");
+            tracing::warn!(description = %key, objects = ids.len(), why, "keeping orphaned objects that the hub does not know");
             for member in &members {
                 self.recorder
                     .record(member, EventType::Warning, reasons::ORPHANS_HELD, &note);

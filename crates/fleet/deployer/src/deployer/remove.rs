@@ -182,7 +182,7 @@ impl Deployer {
             self.warn(description, reasons::UNSUCCESSFULLY_PRUNING_FEED, problem);
         }
         for id in &removed.gone {
-            let note = format!("{id} is no longer wanted and was deleted");
+            let note = format!("{id} is no longer desired and was deleted");
             self.recorder.record(
                 description,
                 EventType::Normal,

@@ -104,11 +104,11 @@ impl Member {
             .into_iter()
             .filter(|chart| index.feeds.iter().any(|feed| feed.is_chart() == *chart));
         if self.descriptions.len() < wanted.count() {
-            return Stage::Coming("there is no Description yet".to_owned());
+            return Stage::Coming("its Description does not exist yet".to_owned());
         }
         for description in &self.descriptions {
             if meta::annotation(description, annotations::VERSION) != Some(version) {
-                return Stage::Coming("its Description is of another version".to_owned());
+                return Stage::Coming("its Description has another version".to_owned());
             }
             let status = &description["status"];
             // A Clusternet agent does not say which generation it speaks of.
@@ -118,7 +118,7 @@ impl Member {
                 let reason = status["reason"]
                     .as_str()
                     .filter(|it| is_current && !it.is_empty());
-                return Stage::Coming(reason.unwrap_or("the cluster has not taken it in").to_owned());
+                return Stage::Coming(reason.unwrap_or("the cluster has not applied it").to_owned());
             }
         }
         status::first_unavailable(&self.descriptions, &index.feeds)

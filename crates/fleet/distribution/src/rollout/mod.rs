@@ -110,7 +110,10 @@ pub fn plan(view: &View<'_>) -> Plan {
     let chosen = in_charge(view.rollouts);
     for other in view.rollouts.iter().filter(|it| !meta::is_deleting(it)) {
         if let Some(chosen) = chosen.filter(|it| meta::uid(it) != meta::uid(other)) {
-            let why = format!("Rollout {} is older, and it alone counts", meta::name(chosen));
+            let why = format!(
+                "ignored: the older Rollout {} controls this Subscription",
+                meta::name(chosen)
+            );
             let state = State::of(other).forgotten();
             report(view, other, state, reasons::ANOTHER_ROLLOUT, why, &mut plan);
         }
@@ -119,7 +122,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     match (chosen, view.subscription) {
         (Some(rollout), None) => {
             let subscription = rollout["spec"]["subscription"].as_str().unwrap_or_default();
-            let why = format!("there is no Subscription {subscription}");
+            let why = format!("Subscription {subscription} does not exist");
             // A later one of that name is another.
             let state = State::of(rollout).forgotten();
             report(
@@ -217,7 +220,7 @@ pub fn told(base: &Value, rollouts: Option<&[Arc<Value>]>) -> Told {
         (Some(Some(rollout)), None) => {
             Told::Wait(format!("waiting for its wave of Rollout {}", meta::name(rollout)))
         }
-        (None, Some(_)) => Told::Wait("nobody can tell whether there is a Rollout".to_owned()),
+        (None, Some(_)) => Told::Wait("cannot determine whether a Rollout exists".to_owned()),
         (Some(None), _) | (None, None) => Told::Current,
     }
 }

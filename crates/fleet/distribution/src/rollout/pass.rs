@@ -115,7 +115,7 @@ impl Pass<'_> {
             };
             if self.index_of(&version).is_none() {
                 let note = format!(
-                    "there is no going back to version {}: its Secrets are gone",
+                    "cannot roll back to version {}: its Secrets were deleted",
                     short(&version)
                 );
                 self.warn(reasons::ROLLOUT_BLOCKED, note);
@@ -176,15 +176,15 @@ impl Pass<'_> {
         let note = if adopted {
             state.phase = Some(Complete);
             state.stable = Some(name.clone());
-            format!("{all} cluster(s) have version {} already", short(&name))
+            format!("{all} cluster(s) already have version {}", short(&name))
         } else {
             state.phase = Some(Progressing);
             let lost = if is_lost {
-                "; there is no going back: what they have is no one version"
+                "; rollback is not possible because the clusters do not share one version"
             } else {
                 ""
             };
-            format!("version {} goes out to {all} cluster(s){lost}", short(&name))
+            format!("rolling out version {} to {all} cluster(s){lost}", short(&name))
         };
         self.note(reasons::ROLLOUT_STARTED, note);
         made
@@ -210,14 +210,14 @@ impl Pass<'_> {
             match back.filter(|it| self.index_of(it).is_some()) {
                 None => self.warn(
                     reasons::ROLLOUT_BLOCKED,
-                    format!("there is no version before {} to go back to", short(&version)),
+                    format!("there is no version before {} to roll back to", short(&version)),
                 ),
                 Some(back) => {
                     if is_through {
                         self.state.previous = None;
                     }
                     self.state.stable = Some(back);
-                    self.go_back("somebody asked for it");
+                    self.go_back("requested by a user");
                 }
             }
             return;
@@ -229,7 +229,7 @@ impl Pass<'_> {
             self.state.failed = None;
             self.state.phase = Some(Progressing);
             self.state.begin(self.view.now);
-            let note = format!("version {} goes out again", short(&version));
+            let note = format!("retrying version {}", short(&version));
             self.note(reasons::ROLLOUT_STARTED, note);
         }
     }
@@ -240,7 +240,7 @@ impl Pass<'_> {
         state.phase = Some(RollingBack);
         let version = |it: &Option<String>| short(it.as_deref().unwrap_or_default()).to_owned();
         let note = format!(
-            "all clusters go back from version {} to {}: {why}",
+            "rolling back all clusters from version {} to {}: {why}",
             version(&state.target),
             version(&state.stable)
         );
@@ -269,7 +269,7 @@ impl Pass<'_> {
                 Progressing
             };
             if wanted != phase {
-                let note = if wanted == Paused { "paused" } else { "goes on" };
+                let note = if wanted == Paused { "paused" } else { "resumed" };
                 self.note(reasons::ROLLOUT_PAUSED, note.to_owned());
             }
             phase = wanted;
@@ -332,7 +332,7 @@ impl Pass<'_> {
         if !(0..self.members.len()).all(is_there) {
             return;
         }
-        let note = format!("all clusters are back at version {}", short(&stable));
+        let note = format!("all clusters are rolled back to version {}", short(&stable));
         if phase == RollingBack {
             self.state.phase = Some(RolledBack);
             self.note(reasons::ROLLED_BACK, note);
@@ -375,7 +375,7 @@ impl Pass<'_> {
             .filter_map(|it| Some(format!("{}: {}", it["cluster"].as_str()?, it["reason"].as_str()?)))
             .collect();
         let why = format!(
-            "{failed} cluster(s) failed, {allowed} may: {}",
+            "{failed} cluster(s) failed (threshold {allowed}): {}",
             examples.join("; ")
         );
         let (state, view, rollout) = (&mut self.state, self.view, self.rollout);
@@ -395,7 +395,7 @@ impl Pass<'_> {
         self.state.failed.clone_from(&self.state.target);
         self.state.phase = Some(Failed);
         let stays = if self.spec.rolls_back {
-            "; there is no version to go back to"
+            "; there is no version to roll back to"
         } else {
             ""
         };

@@ -59,7 +59,7 @@ impl Amount {
         };
         let fault = || Fault {
             field: field.to_owned(),
-            problem: format!("{value} is neither a number, such as 3, nor a share, such as 25%"),
+            problem: format!("{value} is neither a number, such as 3, nor a percentage, such as 25%"),
         };
         read().map(Some).ok_or_else(fault)
     }
@@ -118,7 +118,7 @@ impl Spec {
                 problem,
             };
             if waves.iter().any(|earlier: &Wave| earlier.name == name) {
-                return Err(fault(format!("{name:?} is the name of another wave")));
+                return Err(fault(format!("duplicate wave name {name:?}")));
             }
             let count = Amount::parse(&wave["count"], &format!("waves[{index}].count"))?;
             let choice = match (&wave["clusterSelector"], count) {
@@ -127,7 +127,7 @@ impl Spec {
                     LabelSelector::from_value(selector)
                         .map_err(|error| fault(format!("clusterSelector: {error}")))?,
                 ),
-                (_, _) => return Err(fault("give either clusterSelector or count".to_owned())),
+                (_, _) => return Err(fault("set either clusterSelector or count".to_owned())),
             };
             waves.push(Wave { name, choice });
         }
@@ -147,7 +147,7 @@ impl Spec {
         if matches!(max_concurrent, Some(Amount::Count(0) | Amount::Percent(0))) {
             return Err(Fault {
                 field: "maxConcurrent".to_owned(),
-                problem: "with 0 nothing ever moves; to hold a rollout set paused".to_owned(),
+                problem: "must be greater than 0; to pause a rollout, set paused".to_owned(),
             });
         }
         let threshold = Amount::parse(&spec["failureThreshold"], "failureThreshold")?;
@@ -179,7 +179,7 @@ fn duration(spec: &Value, field: &str) -> Result<Option<Duration>, Fault> {
     let read = spec[field].as_str().and_then(cel::duration);
     let fault = || Fault {
         field: field.to_owned(),
-        problem: format!("{} is no duration such as 90s, 2m or 1h30m", spec[field]),
+        problem: format!("{} is not a duration such as 90s, 2m or 1h30m", spec[field]),
     };
     read.and_then(|it| Duration::try_from(it).ok())
         .map(Some)
@@ -241,31 +241,31 @@ mod tests {
         for (spec, expected) in [
             (
                 json!({"waves": [{}]}),
-                "spec.waves[0]: give either clusterSelector or count",
+                "spec.waves[0]: set either clusterSelector or count",
             ),
             (
                 json!({"waves": [{"count": 1, "clusterSelector": {}}]}),
-                "spec.waves[0]: give either clusterSelector or count",
+                "spec.waves[0]: set either clusterSelector or count",
             ),
             (
                 json!({"waves": [{"count": 1}, {"count": 1, "name": "wave-1"}]}),
-                "spec.waves[1]: \"wave-1\" is the name of another wave",
+                "spec.waves[1]: duplicate wave name \"wave-1\"",
             ),
             (
                 json!({"waves": [{"count": "x"}]}),
-                "spec.waves[0].count: \"x\" is neither a number, such as 3, nor a share, such as 25%",
+                "spec.waves[0].count: \"x\" is neither a number, such as 3, nor a percentage, such as 25%",
             ),
             (
                 json!({"maxConcurrent": 0}),
-                "spec.maxConcurrent: with 0 nothing ever moves",
+                "spec.maxConcurrent: must be greater than 0",
             ),
             (
                 json!({"successTime": "soon"}),
-                "spec.successTime: \"soon\" is no duration",
+                "spec.successTime: \"soon\" is not a duration",
             ),
             (
                 json!({"progressDeadline": "-1m"}),
-                "spec.progressDeadline: \"-1m\" is no duration",
+                "spec.progressDeadline: \"-1m\" is not a duration",
             ),
             (
                 json!({"onFailure": "Cry"}),

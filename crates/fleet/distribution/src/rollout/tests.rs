@@ -411,7 +411,7 @@ fn a_wave_that_nobody_is_in_is_told() {
     fleet.check("Complete 3/3 2/2 a=1 b=1");
     let told = fleet.condition("Progressing");
     assert!(
-        told.ends_with("is through all waves (no cluster is in canary)"),
+        told.ends_with("completed all waves (no clusters in canary)"),
         "{told}"
     );
 }
@@ -458,12 +458,12 @@ fn a_failing_canary_takes_all_back_and_nobody_else_saw_it() {
     assert_eq!(status["failedVersion"], status["targetVersion"]);
     assert_eq!(
         status["failures"],
-        json!([{"cluster": "c", "reason": "Deployment shop/web has 0 of 1 replicas"}])
+        json!([{"cluster": "c", "reason": "Deployment shop/web has 0 of 1 replicas ready"}])
     );
     assert_eq!(status["waves"][0]["failed"], 1);
     assert_eq!(
         fleet.condition("Healthy"),
-        "False ClustersFailed: 1 cluster(s) failed, 0 may: c: Deployment shop/web has 0 of 1 replicas"
+        "False ClustersFailed: 1 cluster(s) failed (threshold 0): c: Deployment shop/web has 0 of 1 replicas ready"
     );
     // It is not tried again by itself.
     fleet.pass_time(100_000);
@@ -801,7 +801,10 @@ fn of_two_the_older_counts() {
         .unwrap();
     let condition = &another["status"]["conditions"][0];
     assert_eq!(condition["reason"], reasons::ANOTHER_ROLLOUT);
-    assert_eq!(condition["message"], "Rollout ro is older, and it alone counts");
+    assert_eq!(
+        condition["message"],
+        "ignored: the older Rollout ro controls this Subscription"
+    );
     fleet.world.delete(&rollouts::ROLLOUTS, "default", "ro");
     fleet.check("gone a=2 b=2 c=2 d=2");
 }
@@ -814,7 +817,7 @@ fn what_makes_no_sense_or_is_missing_moves_nothing() {
     fleet.check("Complete 3/3 4/4 a=1 b=1 c=1 d=1");
     assert_eq!(
         fleet.condition("Progressing"),
-        "False InvalidRollout: spec.waves[0]: give either clusterSelector or count"
+        "False InvalidRollout: spec.waves[0]: set either clusterSelector or count"
     );
     fleet.set_rollout("ro", &careful());
     fleet.check("Progressing 1/3 1/4 a=1 b=1 c=2 d=1");
@@ -838,7 +841,7 @@ fn a_subscription_that_comes_again_begins_from_nothing() {
     fleet.settle();
     assert_eq!(
         fleet.condition("Progressing"),
-        "False SubscriptionNotFound: there is no Subscription app"
+        "False SubscriptionNotFound: Subscription app does not exist"
     );
     assert_eq!(fleet.world.list(&kubernetes::SECRETS), []);
     fleet.set_image("1");
@@ -882,7 +885,7 @@ fn a_base_does_what_it_is_told() {
         (
             &told_before,
             None,
-            Told::Wait("nobody can tell whether there is a Rollout".into()),
+            Told::Wait("cannot determine whether a Rollout exists".into()),
         ),
         (
             &bare,

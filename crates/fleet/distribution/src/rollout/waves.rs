@@ -143,7 +143,7 @@ impl Pass<'_> {
                 self.state.waves[place].started = Some(self.now());
                 self.state.waves[place].completed = None;
                 if members.is_empty() {
-                    let note = format!("wave {name}: no cluster is in it, and so it is through at once");
+                    let note = format!("wave {name}: skipped, because it has no clusters");
                     self.warn(reasons::WAVE_STARTED, note);
                 } else {
                     let note = format!("wave {name}: {} cluster(s)", members.len());
@@ -159,7 +159,7 @@ impl Pass<'_> {
                 break;
             }
             self.state.waves[place].completed = Some(self.now());
-            self.note(reasons::WAVE_COMPLETED, format!("wave {name} is through"));
+            self.note(reasons::WAVE_COMPLETED, format!("wave {name} is complete"));
         }
         if is_through {
             let state = &mut self.state;
@@ -169,7 +169,7 @@ impl Pass<'_> {
             }
             state.failed = None;
             state.phase = Some(Complete);
-            let note = format!("version {} is through all waves", short(target));
+            let note = format!("version {} completed all waves", short(target));
             self.note(reasons::ROLLOUT_COMPLETE, note);
         }
         self.waves = waves;

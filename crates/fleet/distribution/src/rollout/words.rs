@@ -35,7 +35,7 @@ impl Pass<'_> {
             let (holds, reason, message) = if failed == 0 {
                 (true, reasons::AS_EXPECTED, "no cluster failed".to_owned())
             } else {
-                let message = format!("{failed} cluster(s) failed, which is not more than may");
+                let message = format!("{failed} cluster(s) failed, within the failure threshold");
                 (true, reasons::CLUSTERS_FAILED, message)
             };
             self.state
@@ -53,7 +53,7 @@ impl Pass<'_> {
         if empty.is_empty() || self.members.is_empty() {
             return String::new();
         }
-        format!(" (no cluster is in {})", empty.join(", "))
+        format!(" (no clusters in {})", empty.join(", "))
     }
 
     fn progress(&self) -> (bool, &'static str, String) {
@@ -64,7 +64,7 @@ impl Pass<'_> {
             None => (
                 false,
                 reasons::ROLLOUT_BLOCKED,
-                "the Subscription is bound to no cluster".to_owned(),
+                "the Subscription is not bound to any cluster".to_owned(),
             ),
             Some(Progressing) => match state.current_wave.and_then(|it| state.waves.get(it - 1)) {
                 Some(wave) => (
@@ -75,7 +75,7 @@ impl Pass<'_> {
                 None => (
                     true,
                     reasons::ROLLOUT_STARTED,
-                    format!("version {target} goes out"),
+                    format!("rolling out version {target}"),
                 ),
             },
             Some(Paused) => (
@@ -86,22 +86,22 @@ impl Pass<'_> {
             Some(Complete) => (
                 false,
                 reasons::ROLLOUT_COMPLETE,
-                format!("version {target} is through all waves{}", self.without_clusters()),
+                format!("version {target} completed all waves{}", self.without_clusters()),
             ),
             Some(Failed) => (
                 false,
                 reasons::ROLLOUT_FAILED,
-                format!("version {target} failed, and all stay where they are"),
+                format!("version {target} failed; clusters keep their current version"),
             ),
             Some(RollingBack) => (
                 true,
                 reasons::ROLLING_BACK,
-                format!("all go back from version {target} to {}", version(&state.stable)),
+                format!("rolling back from version {target} to {}", version(&state.stable)),
             ),
             Some(RolledBack) => (
                 false,
                 reasons::ROLLED_BACK,
-                format!("all are back from version {target} at {}", version(&state.stable)),
+                format!("rolled back from version {target} to {}", version(&state.stable)),
             ),
         }
     }

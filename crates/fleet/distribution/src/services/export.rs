@@ -104,16 +104,19 @@ impl Verdict {
         let (reason, message) = match (view.exported, slice::tell(left_out)) {
             (None, _) => (
                 reasons::SERVICE_NOT_FOUND,
-                format!("there is no Service \"{}\" in this namespace", view.id.name),
+                format!("Service \"{}\" does not exist in this namespace", view.id.name),
             ),
             (Some(service), _) if service["spec"]["type"] == "ExternalName" => (
                 reasons::INVALID_SERVICE_TYPE,
-                "a Service of type ExternalName has no endpoints that could be exported".to_owned(),
+                "a Service of type ExternalName has no endpoints to export".to_owned(),
             ),
-            (Some(_), None) => (reasons::EXPORTED, "its endpoints are on the parent".to_owned()),
+            (Some(_), None) => (
+                reasons::EXPORTED,
+                "its endpoints are exported to the hub".to_owned(),
+            ),
             (Some(_), Some(addresses)) => (
                 reasons::ADDRESSES_LEFT_OUT,
-                format!("its endpoints are on the parent without {addresses}"),
+                format!("its endpoints are exported to the hub without {addresses}"),
             ),
         };
         let holds = [reasons::EXPORTED, reasons::ADDRESSES_LEFT_OUT].contains(&reason);
@@ -202,7 +205,7 @@ fn say(view: &View<'_>, export: &Value, valid: Verdict) -> Option<Action> {
             &Verdict {
                 holds: false,
                 reason: reasons::NO_CONFLICT,
-                message: "the clusters that export it agree".to_owned(),
+                message: "the exporting clusters do not conflict".to_owned(),
             },
         ),
         None => {}

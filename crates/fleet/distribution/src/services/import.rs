@@ -74,7 +74,8 @@ pub fn plan(view: &View<'_>) -> Plan {
         if let (Some(import), Some(_)) = (import, foreign) {
             let name = view.id.derived_name();
             let why = format!(
-                "the Service \"{name}\" in this namespace is not the import's: delete it, so that the import's can be made"
+                "the Service \"{name}\" in this namespace does not belong to the import: delete it, so that \
+                 the derived Service can be created"
             );
             plan.actions.extend(report(import, &BTreeSet::new()));
             plan.push(Action::warning(import, reasons::DERIVED_NAME_TAKEN, why.clone()));
@@ -119,7 +120,7 @@ fn acting<'a>(view: &View<'a>, plan: &mut Plan) -> Option<&'a Value> {
                 import,
                 reasons::UNSUPPORTED_IMPORT_TYPE,
                 format!(
-                    "spec.type {} cannot be served: only ClusterSetIP can",
+                    "spec.type {} is not supported: only ClusterSetIP is",
                     import["spec"]["type"]
                 ),
             ));
@@ -128,7 +129,7 @@ fn acting<'a>(view: &View<'a>, plan: &mut Plan) -> Option<&'a Value> {
                 import,
                 reasons::IMPORTED_TWICE,
                 format!(
-                    "the ServiceImport \"{}\", which is older, imports the same Service into this namespace: only that counts",
+                    "ignored: the older ServiceImport \"{}\" imports the same Service into this namespace",
                     meta::name(first)
                 ),
             ));
@@ -216,7 +217,7 @@ impl Gathered {
     fn tell(&mut self, import: &Value, plan: &mut Plan) {
         for (cluster, left_out) in &self.left_out {
             if let Some(addresses) = slice::tell(left_out) {
-                let note = format!("cluster \"{cluster}\" counts without {addresses}");
+                let note = format!("cluster \"{cluster}\" is imported without {addresses}");
                 plan.push(Action::warning(import, reasons::ADDRESSES_LEFT_OUT, note));
             }
         }
@@ -387,7 +388,7 @@ fn conflict(offers: &BTreeMap<String, (&str, Offer)>) -> Option<String> {
     let (other, (_, offer)) = offers.iter().find(|(_, (_, offer))| offer != norm)?;
     let list = |offer: &Offer| offer.iter().map(port_name).collect::<Vec<_>>().join(", ");
     Some(format!(
-        "cluster \"{first}\", which exports it longest, has {}, cluster \"{other}\" {}",
+        "cluster \"{first}\", which has the oldest export, has {}, but cluster \"{other}\" has {}",
         list(norm),
         list(offer)
     ))

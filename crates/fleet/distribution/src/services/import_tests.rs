@@ -441,8 +441,7 @@ fn clusters_that_differ_are_told() {
     assert_eq!(told(&mut parent), None);
     parent.slice("home-south", "test-my-service-x7k", &["10.2.0.1"], "web");
     let why = told(&mut parent).unwrap();
-    let expected =
-        r#"cluster "north", which exports it longest, has "http" (TCP), cluster "south" "web" (TCP)"#;
+    let expected = r#"cluster "north", which has the oldest export, has "http" (TCP), but cluster "south" has "web" (TCP)"#;
     assert_eq!(why, expected);
     parent
         .0

@@ -111,7 +111,7 @@ pub(super) fn tell(left_out: &BTreeSet<String>) -> Option<String> {
     };
     (!named.is_empty()).then(|| {
         format!(
-            "{}{more}: only addresses count that are not loopback, link-local, multicast or unspecified",
+            "{}{more}: only IP addresses that are not loopback, link-local, multicast or unspecified are used",
             named.join(", ")
         )
     })

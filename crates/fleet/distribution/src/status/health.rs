@@ -64,7 +64,7 @@ fn job(status: &Value) -> Option<String> {
         if has("failed") {
             "has only failed pods"
         } else {
-            "has not begun"
+            "has not started"
         }
         .to_owned(),
     )

@@ -13,9 +13,9 @@ use crate::feed::{Feed, HELM_CHART};
 use crate::moves::{self, Tally};
 
 /// Why a cluster does not have the latest edit.
-pub(super) const OUTDATED: &str = "the newest is not applied yet";
+pub(super) const OUTDATED: &str = "the latest generation is not applied yet";
 const NOT_APPLIED: &str = "is not applied";
-const NOT_REPORTED: &str = "is not reported";
+const NOT_REPORTED: &str = "has no reported status";
 
 /// Numbers of replicas, as a map of the fields of `replicaStatus`.
 pub(super) type Numbers = BTreeMap<&'static str, i64>;
@@ -50,7 +50,7 @@ impl Row {
         let ready = self.numbers.get("readyReplicas").copied().unwrap_or(0);
         let wanted = tallies.iter().find_map(|it| it.required_replicas(feed));
         if let Some(wanted) = wanted.filter(|wanted| ready < *wanted) {
-            self.why = Some(format!("has {ready} of {wanted} replicas"));
+            self.why = Some(format!("has {ready} of {wanted} replicas ready"));
         }
     }
 
@@ -144,7 +144,7 @@ impl Report {
         let undelivered = match self.unlisted {
             _ if self.unapplied.is_some() => None,
             Some(delivered) if !feed.is_chart() => (delivered < objects)
-                .then(|| format!("may not be delivered: {delivered} of {objects} object(s) are")),
+                .then(|| format!("might not be delivered: only {delivered} of {objects} object(s) are")),
             Some(_) | None => Some("is not delivered".to_owned()),
         };
         if undelivered.is_some() {
@@ -171,8 +171,8 @@ fn unapplied(description: &Value) -> Option<String> {
     }
     if !is_success(description) {
         let text = |field: &str| status[field].as_str().filter(|text| !text.is_empty());
-        let phase = || text("phase").map(|phase| format!("what is delivered is at phase {phase}"));
-        let silent = || "what is delivered is not applied yet".to_owned();
+        let phase = || text("phase").map(|phase| format!("the Description is in phase {phase}"));
+        let silent = || "the Description is not applied yet".to_owned();
         return Some(
             text("reason")
                 .map(|reason| without_namespace(description, reason))
@@ -226,7 +226,7 @@ pub(super) fn row(entry: &Value, description: &Value) -> Row {
     // What an object's controller has not seen yet, its status is not about.
     let seen = number("observedGeneration") >= entry["generation"].as_i64().unwrap_or(1);
     let is_late = number("observedGeneration") > 0 && !seen;
-    let late = || is_late.then(|| "has not begun with its newest state".to_owned());
+    let late = || is_late.then(|| "has not observed its latest generation".to_owned());
     let mut numbers = Numbers::new();
     let mut copy = |fields: &[(&'static str, &str)]| {
         for (to, from) in fields {
@@ -320,7 +320,7 @@ fn chart_row(status: &Value, description: &Value) -> Row {
         let why = if entry["observedStatus"].is_null() {
             Some("is missing".to_owned())
         } else {
-            why.or_else(|| Some(format!("has {ready} of {} replicas", lacking?)))
+            why.or_else(|| Some(format!("has {ready} of {} replicas ready", lacking?)))
         };
         sum.why = sum
             .why
@@ -365,13 +365,13 @@ fn why(feed: &Feed, status: &Value, numbers: &Numbers) -> String {
     if !status.is_object() {
         NOT_APPLIED.to_owned()
     } else if number("observedGeneration") == 0 {
-        "has not begun".to_owned()
+        "has not started".to_owned()
     } else if feed.kind == "Deployment" && (1..replicas).contains(&updated) {
         // In a surge there are more than are wanted.
         let (old, ready) = (replicas - updated, number("readyReplicas"));
         format!("has {updated} new and {old} old replica(s), {ready} ready")
     } else if number("readyReplicas") < replicas {
-        format!("has {} of {replicas} replicas", number("readyReplicas"))
+        format!("has {} of {replicas} replicas ready", number("readyReplicas"))
     } else if number("availableReplicas") < replicas {
         format!(
             "has {} of {replicas} replicas available",
@@ -406,12 +406,12 @@ mod tests {
             (fine.clone(), "", 4),
             (
                 workload("Deployment", json!({"replicas": 2}), 1, 2),
-                "Deployment a/b has 1 of 2 replicas",
+                "Deployment a/b has 1 of 2 replicas ready",
                 3,
             ),
             (
                 workload("Deployment", json!({"replicas": 5}), 2, 2),
-                "Deployment a/b has 2 of 5 replicas",
+                "Deployment a/b has 2 of 5 replicas ready",
                 4,
             ),
             (

@@ -87,8 +87,8 @@ pub(super) fn fit(entries: Vec<Entry<'_>>) -> (Value, Option<String>) {
         }
     }
     let what = format!(
-        "the details show the first examples of each cause, {named} of {total} in all, and {} of {feeds} \
-         feed(s); sums are of all clusters",
+        "details are truncated to the first examples of each cause: {named} of {total} in all, and {} of \
+         {feeds} feed(s); totals cover all clusters",
         said.len()
     );
     (Value::Array(short), Some(what))

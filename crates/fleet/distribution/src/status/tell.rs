@@ -50,7 +50,7 @@ impl Causes {
         now: Timestamp,
     ) -> Value {
         let (status, reason, message) = if total == 0 {
-            ("False", "NoClusters", "it is bound to no cluster".to_owned())
+            ("False", "NoClusters", "not bound to any cluster".to_owned())
         } else if self.0.is_empty() {
             (
                 "True",

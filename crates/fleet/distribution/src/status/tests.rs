@@ -105,7 +105,7 @@ fn a_status_about_an_earlier_generation_does_not_count() {
         for (generation, expected) in [
             (Value::Null, None),
             (json!(3), None),
-            (json!(4), Some("has not begun with its newest state")),
+            (json!(4), Some("has not observed its latest generation")),
         ] {
             stateful["generation"] = generation;
             assert_eq!(
@@ -273,8 +273,8 @@ fn conditions_count_clusters_by_cause_and_keep_what_others_say() {
     );
     assert_eq!(
         condition(status, "Available")["message"],
-        "2 of 3 cluster(s): Deployment foo/web has 1 of 2 replicas (a, b); 1 of 3 cluster(s): Service foo/web: \
-         Description other wants it, too (b); 1 of 3 cluster(s): the cluster is not known (c)"
+        "2 of 3 cluster(s): Deployment foo/web has 1 of 2 replicas ready (a, b); 1 of 3 cluster(s): Service \
+         foo/web: Description other wants it, too (b); 1 of 3 cluster(s): the cluster is not known (c)"
     );
 
     subscription["status"]["bindingClusters"] = json!(["ns-a/a", "ns-b/b"]);
@@ -338,14 +338,14 @@ fn what_was_not_delivered_is_neither_applied_nor_available() {
             false,
             2,
             &there,
-            Some("ConfigMap sec/extra may not be delivered: 2 of 3 object(s) are"),
+            Some("ConfigMap sec/extra might not be delivered: only 2 of 3 object(s) are"),
         ),
         (
             MAP,
             false,
             2,
             &[],
-            Some("ConfigMap sec/extra may not be delivered: 2 of 3 object(s) are"),
+            Some("ConfigMap sec/extra might not be delivered: only 2 of 3 object(s) are"),
         ),
         (MAP, true, 3, &whole, None),
         (MAP, false, 3, &there, None),
@@ -480,13 +480,14 @@ fn the_status_of_5000_clusters_is_small_and_still_says_all_that_matters() {
     );
     assert_eq!(
         condition(&status, "Available")["message"],
-        "50 of 5000 cluster(s): Deployment shop/web-0 has 0 of 3 replicas (edge-00050, edge-00150, edge-00250, …); 2 of \
-         5000 cluster(s): Deployment shop/web-0 has 1 of 3 replicas (edge-00007, edge-00009)"
+        "50 of 5000 cluster(s): Deployment shop/web-0 has 0 of 3 replicas ready (edge-00050, edge-00150, \
+         edge-00250, …); 2 of 5000 cluster(s): Deployment shop/web-0 has 1 of 3 replicas ready (edge-00007, \
+         edge-00009)"
     );
     assert_eq!(
         condition(&status, "Shortened")["message"],
-        "the details show the first examples of each cause, 32 of 10000 in all, and 2 of 2 feed(s); sums are of all \
-         clusters"
+        "details are truncated to the first examples of each cause: 32 of 10000 in all, and 2 of 2 feed(s); \
+         totals cover all clusters"
     );
     // Once it is written there is nothing more to say, and once all is said again nothing is shortened.
     for (field, value) in status.as_object().unwrap() {
@@ -512,7 +513,7 @@ fn a_status_that_cannot_be_stored_leaves_the_old_one() {
     assert!(!plan.writes());
     let Next::Blocked(why) = &plan.next else { panic!() };
     assert!(
-        why.contains("its status stays as it was") && why.contains("1400000"),
+        why.contains("status not updated") && why.contains("1400000"),
         "{why}"
     );
     let [Action::Event { reason, note, .. }] = plan.actions.as_slice() else {
@@ -604,7 +605,7 @@ fn old_pods_that_are_ready_do_not_make_a_workload_available() {
     for (kind, spec, [pods, ready, updated], expected) in [
         ("StatefulSet", of(2), [2, 2, 0], "has 0 of 2 replicas updated"),
         ("StatefulSet", of(1), [0, 0, 0], "has 0 of 1 replicas updated"),
-        ("StatefulSet", of(2), [2, 1, 1], "has 1 of 2 replicas"),
+        ("StatefulSet", of(2), [2, 1, 1], "has 1 of 2 replicas ready"),
         ("StatefulSet", of(2), [2, 2, 2], ""),
         ("StatefulSet", of(0), [0, 0, 0], ""),
         ("StatefulSet", parted(2), [2, 2, 0], "has 0 of 1 replicas updated"),
@@ -655,13 +656,19 @@ fn healthy_objects_are_not_available_while_something_is_missing_or_unreported() 
     let blocked = json!({"annotations": {annotations::BLOCKED: "a feed does not exist"}});
     let frozen = json!({"metadata": {"annotations": {annotations::FROZEN_BY: "r1/2"}}});
     for (cluster, description, base, subscription, why) in [
-        ("a", &behind, &none, &none, "the newest is not applied yet"),
+        (
+            "a",
+            &behind,
+            &none,
+            &none,
+            "the latest generation is not applied yet",
+        ),
         (
             "a",
             &none,
             &json!({"name": "outdated"}),
             &none,
-            "the newest is not applied yet",
+            "the latest generation is not applied yet",
         ),
         ("a", &failed, &none, &none, "unknown field spec.x"),
         ("a", &none, &blocked, &none, "a feed does not exist"),
@@ -670,7 +677,7 @@ fn healthy_objects_are_not_available_while_something_is_missing_or_unreported() 
             &none,
             &none,
             &frozen,
-            "edits wait for an incomplete change set",
+            "edits are waiting for an incomplete change set",
         ),
         (
             "lost",
@@ -731,7 +738,7 @@ fn the_failing_object_and_its_cause_are_in_the_message() {
         (
             set,
             json!({"observedGeneration": 2}),
-            "Queue q has not begun with its newest state",
+            "Queue q has not observed its latest generation",
         ),
     ] {
         let feeds = json!({"spec": {"feeds": [entry]}});

@@ -178,8 +178,9 @@ impl Pass<'_> {
         let (parts, wanted) = (self.controller.parts, Wanted::of(&self.release)?);
         let target = &wanted.target;
         if let Some(owner) = plan::other_owner(&self.controller.releases.list(), &self.release, &wanted) {
-            let message =
-                format!("release {target} belongs to HelmRelease {owner}, which wants it otherwise");
+            let message = format!(
+                "release {target} belongs to HelmRelease {owner}, which has a different chart or values"
+            );
             return Err(failed("OwnedByAnother", message));
         }
         let mut stored = self.read(target).await?;
@@ -222,7 +223,7 @@ impl Pass<'_> {
                 }
                 (Step::Wait(left), Some(stored), _) => {
                     let why = format!(
-                        "revision {} is {} by another Helm process; it counts as abandoned {} s after it began",
+                        "revision {} is {} by another Helm process; it is considered abandoned {} s after it started",
                         stored.revision,
                         stored.info.status,
                         wanted.timeout.as_secs() * 2
@@ -233,13 +234,14 @@ impl Pass<'_> {
                 }
                 (Step::Refuse(other), ..) => {
                     let message = format!(
-                        "release {target} exists already, of the chart {other:?}; uninstall it, or rename the HelmChart"
+                        "release {target} already exists with the chart {other:?}; uninstall it, or rename \
+                         the HelmChart"
                     );
                     return Err(failed("OwnedByAnother", message));
                 }
                 _ => {
                     return Err(Halt::Waiting(format!(
-                        "release {target} is being changed by somebody else"
+                        "release {target} is being changed by another process"
                     )));
                 }
             }
@@ -297,7 +299,7 @@ impl Pass<'_> {
             .await
         {
             Err(error) if error.is_conflict() => {
-                Err(Halt::Waiting("the release was changed meanwhile".to_owned()))
+                Err(Halt::Waiting("the release was changed concurrently".to_owned()))
             }
             other => other.map(drop).map_err(Halt::Child),
         }
@@ -326,7 +328,7 @@ impl Pass<'_> {
             .is_some_and(|approves| !approves(&self.release))
         {
             return Err(Halt::Waiting(
-                "its HelmRelease is not as the controllers rendered it".to_owned(),
+                "its HelmRelease differs from what the controllers rendered".to_owned(),
             ));
         }
         let mut source = Source {
@@ -408,7 +410,9 @@ impl Pass<'_> {
                 self.event(EventType::Normal, reasons::HELM_RELEASE_UPDATED, &note);
                 Ok(stored)
             }
-            (Ok(()), _) => Err(Halt::Waiting(format!("release {target} was changed meanwhile"))),
+            (Ok(()), _) => Err(Halt::Waiting(format!(
+                "release {target} was changed concurrently"
+            ))),
             (Err(Halt::Failed(failure)), mut after) => {
                 self.controller.parts.helm.0.pulls.forget(chart);
                 // A Helm that was killed leaves its revision pending.

@@ -170,8 +170,8 @@ async fn divides_by_what_predictors_say() {
         began.elapsed().as_secs() < 20,
         "it waited for somebody else's predictor"
     );
-    let note = "1 of 2 cluster(s) do not say what room they have (limit 0): \
-                ns-1/1: its predictor has not answered within 20 s";
+    let note = "cannot get the free capacity of 1 of 2 cluster(s) (limit 0): ns-1/1: its predictor did not \
+                respond within 20 s";
     await_event(&plane, note).await;
 
     // It answers again; what finds no room is told, and finds some later.
@@ -181,7 +181,7 @@ async fn divides_by_what_predictors_say() {
     await_replicas(&plane, &[3, 5]).await;
     await_event(
         &plane,
-        "no cluster has room for 1 replica(s) of apps/v1/Deployment/foo/web",
+        "no cluster has capacity for 1 replica(s) of apps/v1/Deployment/foo/web",
     )
     .await;
     await_replicas(&plane, &[4, 5]).await;

@@ -315,7 +315,7 @@ async fn keeps_the_last_binding_when_nothing_fits_and_says_so() {
     assert_eq!(
         parent.await_event("FailedScheduling").await,
         "0/1 clusters are available: 1 cluster(s) had taint {k: v}, that the subscription didn't tolerate. \
-         The present binding to 1 cluster(s) is kept."
+         The current binding to 1 cluster(s) is kept."
     );
     parent.await_bound(&["ns-a/a"]).await;
     let options = DeleteOptions::background();
@@ -344,7 +344,7 @@ async fn what_was_edited_into_nonsense_stays_bound_and_says_so_until_it_makes_se
         parent.edit("app", &subscribers("Foo")).await;
         let said = parent.await_scheduled("False", "InvalidSpec").await;
         assert!(
-            said.contains("Foo") && said.ends_with("; what is bound stays bound"),
+            said.contains("Foo") && said.ends_with("; the current binding is kept"),
             "{said}"
         );
         parent.await_bound(&["ns-a/a"]).await;

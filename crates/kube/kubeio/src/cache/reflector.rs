@@ -128,7 +128,7 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
                 Err(error) if self.reader.weighs && error.is_too_large() => {
                     tracing::warn!(
                         resource = %self.resource.plural, error = %Chain(&error),
-                        "there is more than a watch cache may hold, it stays empty"
+                        "the list exceeds the watch cache's size limit; the cache stays empty"
                     );
                     self.set(Freshness::Empty);
                     self.store.replace_all(Objects::new());
@@ -228,7 +228,7 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             Err(error) => (after(&error, from), Err(error)),
             Ok(()) => {
                 let request = format!("watch {}", self.resource.plural);
-                let problem = "the watch ended at once".to_owned();
+                let problem = "the watch closed immediately".to_owned();
                 (Step::List, Err(Error::Answer { request, problem }))
             }
         }

@@ -1,11 +1,11 @@
-//! How requests are spread over connections.
+//! How requests are spread over connections, and what is reported when there is none.
 
 use futures::future::try_join_all;
-use kubeio::{Client, WatchOptions, WatchStream};
+use kubeio::{Client, ListOptions, WatchOptions, WatchStream};
 use machinery::ApiResource;
 use serde_json::json;
 
-use crate::server::{Options, Server, echo};
+use crate::server::{Options, Server, chain, client, echo};
 
 async fn watches(client: &Client, count: usize) -> Vec<WatchStream> {
     let (pods, options) = (
@@ -73,4 +73,43 @@ async fn a_refused_connection_is_a_cause_that_callers_can_match() {
     let mut causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
     let cause = causes.find_map(|cause| cause.downcast_ref::<std::io::Error>());
     assert_eq!(cause.unwrap().kind(), std::io::ErrorKind::ConnectionRefused);
+}
+
+#[tokio::test]
+async fn a_connection_error_names_the_address_but_no_password() {
+    // A port that is bound but not listened on refuses connections, and no other test can take it.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = closed.local_addr().unwrap();
+    let pods = ApiResource::namespaced("", "v1", "pods", "Pod");
+    for (scheme, user, prefix) in [
+        ("https", "", ""),
+        ("http", "", "/a@b"),
+        ("https", "me:hunter2@", ""),
+    ] {
+        let server = format!("{scheme}://{user}{address}{prefix}");
+        let cluster = json!({"server": server, "insecure-skip-tls-verify": true});
+        let client = client(cluster, json!({})).await.unwrap();
+        let get = || http::Request::get("/api");
+        for error in [
+            client.get(&pods, Some("shop"), "web").await.err(),
+            client.list(&pods, None, &ListOptions::default()).await.err(),
+            client.create(&pods, Some("shop"), &json!({})).await.err(),
+            client.watch(&pods, None, &WatchOptions::default()).await.err(),
+            client.discover().await.err(),
+            client.download("/api").await.err(),
+            client.request(get().body(Vec::new()).unwrap()).await.err(),
+            client
+                .forward(get().body(bytes::Bytes::new()).unwrap())
+                .await
+                .err(),
+        ] {
+            let text = chain(error.unwrap());
+            assert!(
+                text.contains(&format!(" {scheme}://{address}{prefix}/api")),
+                "{text}"
+            );
+            assert!(!text.contains("hunter2"), "{text}");
+        }
+    }
 }

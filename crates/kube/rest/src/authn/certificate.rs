@@ -46,7 +46,7 @@ impl CertificateVerifier {
             WebPkiClientVerifier::builder_with_provider(Arc::new(roots(authorities_pem)?), provider())
                 .build()
                 .map_err(|error| PkiError::Pem {
-                    what: "client authorities",
+                    what: "client CAs",
                     why: error.to_string(),
                 })?;
         Ok(Self {
@@ -108,7 +108,7 @@ impl CertificateVerifier {
 }
 
 fn read(end_entity: &CertificateDer<'_>, chain: &[CertificateDer<'static>]) -> Result<Known, Refusal> {
-    let damaged = |error: &dyn std::fmt::Display| Refusal::Certificate(format!("is damaged: {error}"));
+    let damaged = |error: &dyn std::fmt::Display| Refusal::Certificate(format!("is malformed: {error}"));
     let (_, certificate) = X509Certificate::from_der(end_entity).map_err(|error| damaged(&error))?;
     let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| {
         value.as_str().map(str::to_owned).unwrap_or_default()

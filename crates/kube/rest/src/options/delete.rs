@@ -70,7 +70,7 @@ impl DeleteOptions {
     /// 400 for what is no `DeleteOptions` or has a field of another type, 422 as [`Self::of_query`].
     pub fn of_body(body: &Value) -> Result<Self, ApiError> {
         if !body.is_null() && !body.is_object() {
-            return Err(ApiError::bad_request("the body is no DeleteOptions"));
+            return Err(ApiError::bad_request("the body is not a DeleteOptions object"));
         }
         if let Some(kind) = text(body, "kind")?.filter(|kind| !matches!(*kind, "" | "DeleteOptions")) {
             return Err(ApiError::bad_request(format!(

@@ -83,7 +83,7 @@ fn time(text: &str) -> Result<Option<Timestamp>, ApiError> {
     }
     text.parse().map(Some).map_err(|_| {
         ApiError::bad_request(format!(
-            "parsing time {} as \"2006-01-02T15:04:05Z07:00\": it is no such time",
+            "parsing time {} as \"2006-01-02T15:04:05Z07:00\": invalid time",
             Value::from(text)
         ))
     })

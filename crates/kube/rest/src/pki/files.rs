@@ -64,7 +64,10 @@ fn write(disk: &dyn Disk, file: &str, text: &str) -> Result<(), PkiError> {
 fn write_certificate(disk: &dyn Disk, file: &str, pem: &str) -> Result<(), PkiError> {
     match write(disk, file, pem) {
         Err(PkiError::File { source, .. }) if is_full(&source) && disk.read(file).is_ok() => {
-            tracing::warn!(file, "no room for a renewed certificate: it is kept in memory");
+            tracing::warn!(
+                file,
+                "no disk space for a renewed certificate: keeping it in memory"
+            );
             Ok(())
         }
         written => written,
@@ -192,7 +195,7 @@ pub(super) fn authority(
         None if certificate.is_some() => {
             return Err(PkiError::Damaged {
                 file: key_file,
-                why: format!("it is missing beside \"{certificate_file}\""),
+                why: format!("it is missing, although \"{certificate_file}\" exists"),
             });
         }
         None => {
@@ -208,7 +211,7 @@ pub(super) fn authority(
         };
         let end = with_certificate(&pem, not_after).map_err(|error| damaged(error.to_string()))?;
         if !belongs(&pem, &key) {
-            return Err(damaged(format!("it does not certify the key of \"{key_file}\"")));
+            return Err(damaged(format!("it does not match the key in \"{key_file}\"")));
         }
         if end.duration_since(now) > renewal {
             return Authority::from_pem(&pem, &key.serialize_pem());

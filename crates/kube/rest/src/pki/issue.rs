@@ -201,7 +201,7 @@ impl Authority {
         if !belongs(certificate_pem, &key) {
             return Err(PkiError::Pem {
                 what: "a certificate authority",
-                why: "the key is not the certificate's".to_owned(),
+                why: "the key does not match the certificate".to_owned(),
             });
         }
         Ok(Self {

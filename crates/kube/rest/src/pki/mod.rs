@@ -62,7 +62,7 @@ pub enum PkiError {
         source: std::io::Error,
     },
     /// A file does not hold what its name says.
-    #[error("file \"{file}\" of the key directory is damaged: {why}")]
+    #[error("file \"{file}\" of the key directory is corrupt: {why}")]
     Damaged {
         /// Its name.
         file: String,

@@ -40,7 +40,7 @@ pub(crate) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, Pk
         .collect::<Result<_, _>>()
         .map_err(|error| problem(error.to_string()))?;
     if all.is_empty() {
-        return Err(problem("there is none".to_owned()));
+        return Err(problem("none was found".to_owned()));
     }
     Ok(all)
 }

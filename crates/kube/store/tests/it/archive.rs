@@ -130,7 +130,7 @@ fn no_part_and_no_change_of_one_passes_for_one() {
     let mut longer = bytes.clone();
     longer.push(0);
     let error = read(&longer, "keys").unwrap_err();
-    assert_eq!(error.to_string(), "it is damaged: something follows its end");
+    assert_eq!(error.to_string(), "it is corrupt: data follows its trailer");
     let error = read(b"apiVersion: v1, of something else", "keys").unwrap_err();
     assert!(matches!(error, ArchiveError::NotOne), "{error}");
     let mut newer = bytes;

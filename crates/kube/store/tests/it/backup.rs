@@ -215,8 +215,8 @@ async fn a_backup_that_was_not_finished_is_refused_and_left_as_it_is() {
     let copy = SimDisk::new(1);
     copy.plant("snapshot.tmp", b"the half of it");
     let error = open(&copy, restore(), Mode::Inline).unwrap_err();
-    let expected = "there is no object store in the directory to begin a new incarnation of: \
-                    if it should hold a backup, that was not finished, make it again";
+    let expected = "the directory has no object store to restore: if it should contain a backup, that \
+                    backup is incomplete; create it again";
     assert_eq!(error.to_string(), expected);
     assert_eq!(copy.list().unwrap(), ["snapshot.tmp"]);
     let empty = open(&SimDisk::new(1), restore(), Mode::Inline);

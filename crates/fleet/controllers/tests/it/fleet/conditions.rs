@@ -52,7 +52,7 @@ async fn an_edit_counts_from_the_moment_it_is_stored_until_a_cluster_reports_on_
         .change(&apps::SUBSCRIPTIONS, "default", "app", None, &slow)
         .await;
     edit(&fleet, json!({"spec": {"replicas": 5}})).await;
-    await_neither(&fleet, "the newest is not applied yet").await;
+    await_neither(&fleet, "the latest generation is not applied yet").await;
     let description = fleet.await_one(&apps::DESCRIPTIONS, &home).await;
     assert_eq!(harness::replicas(&description), 2, "the edit has not settled");
     let conditions = async || {
@@ -72,7 +72,11 @@ async fn an_edit_counts_from_the_moment_it_is_stored_until_a_cluster_reports_on_
     report(&fleet, &home, 2).await;
     fleet.await_condition("Applied", "True", "").await;
     fleet
-        .await_condition("Available", "False", "Deployment shop/web has 2 of 5 replicas")
+        .await_condition(
+            "Available",
+            "False",
+            "Deployment shop/web has 2 of 5 replicas ready",
+        )
         .await;
     report(&fleet, &home, 5).await;
     fleet.await_condition("Available", "True", "").await;

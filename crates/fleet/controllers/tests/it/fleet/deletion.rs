@@ -207,7 +207,7 @@ async fn what_stays_in_an_expelled_cluster_is_told() {
             .await_events("Subscription", "app", "ObjectsLeftBehind")
             .await,
         [
-            "cluster \"edge-7\" did not confirm the removal (it is expelled); 2 object(s) may be left there: \
+            "cluster \"edge-7\" did not confirm the removal (it is expelled); 2 object(s) may remain in it: \
           Namespace shop, ConfigMap shop/prices"
         ]
     );
@@ -243,7 +243,7 @@ async fn a_deleted_subscription_says_what_it_waits_for_and_what_a_lost_cluster_k
         .await_events("Subscription", "app", "ObjectsLeftBehind")
         .await;
     assert!(
-        told[0].ends_with("(Ready is Unknown)); 1 object(s) may be left there: ConfigMap shop/prices"),
+        told[0].ends_with("(Ready is Unknown)); 1 object(s) may remain in it: ConfigMap shop/prices"),
         "{told:?}"
     );
     fleet

@@ -159,7 +159,7 @@ async fn a_change_set_goes_out_when_all_of_it_is_there() {
     let told = fleet
         .await_events("Subscription", "app", "ChangeSetIncomplete")
         .await;
-    let expected = "change set release-1/2 lacks 1 object(s); there are Deployment foo/web";
+    let expected = "change set release-1/2 is missing 1 object(s); it has Deployment foo/web";
     assert_eq!(told, [expected]);
     let frozen = |it: &Value| api::change_set::is_frozen(it);
     let app = ("default", "app");
@@ -260,7 +260,10 @@ async fn nothing_is_taken_away_while_a_change_set_is_incomplete() {
     subscription(&fleet, set.clone()).await;
     fleet.bind(&[&homes[1]]).await;
     let told = fleet.await_events("Subscription", "app", "MoveHeld").await;
-    assert!(told[0].contains("change set r/2 lacks 1 object(s)"), "{told:?}");
+    assert!(
+        told[0].contains("change set r/2 is missing 1 object(s)"),
+        "{told:?}"
+    );
     tokio::time::sleep(Duration::from_mins(2)).await;
     let base = fleet.await_one(&apps::BASES, &homes[0]).await;
     assert!(!machinery::meta::is_deleting(&base));
@@ -349,7 +352,7 @@ async fn what_may_not_run_twice_ends_in_one_cluster_before_it_begins_in_another(
     runs(&homes[0], 2).await;
     description(&fleet, &homes[1], 8).await;
     let told = fleet.await_events("Subscription", "app", "MoveHeld").await;
-    assert!(told[0].contains("may still run elsewhere"), "{told:?}");
+    assert!(told[0].contains("may still be running elsewhere"), "{told:?}");
     fleet.stop().await;
 }
 

@@ -80,7 +80,7 @@ async fn bad_creates_are_refused_with_a_status() {
     check(
         it.send("POST", MAPS, &[], b"{".to_vec()).await.expect(400),
         "BadRequest",
-        "no valid JSON",
+        "not valid JSON",
     );
     check(
         it.send("POST", MAPS, &[("content-type", "text/plain")], b"{}".to_vec())

@@ -453,7 +453,7 @@ async fn a_deletes_body_is_typed_and_all_that_counts() {
             "",
         ),
         (json!({"orphanDependents": true}), 200, ""),
-        (json!([]), 400, "no DeleteOptions"),
+        (json!([]), 400, "not a DeleteOptions"),
         (json!({"kind": "Pod"}), 400, "a Pod, not DeleteOptions"),
         (json!({"gracePeriodSeconds": "abc"}), 400, "gracePeriodSeconds"),
         (json!({"gracePeriodSeconds": 1.5}), 400, "gracePeriodSeconds"),
