@@ -246,7 +246,7 @@ async fn whole_way(scratch: &Path, figures: &mut Figures) -> anyhow::Result<()> 
     }
     let (direct, indirect) = (lists(&child).await?, lists(&through).await?);
     figures.add(
-        "lists of 2.6 MB straight from the child, MB/s",
+        "lists of 2.6 MB directly from the member, MB/s",
         direct,
         Goal::None,
     );
@@ -257,7 +257,7 @@ async fn whole_way(scratch: &Path, figures: &mut Figures) -> anyhow::Result<()> 
         Goal::AtLeast(35.0),
     );
     let (direct, indirect) = (gets(&child).await?, gets(&through).await?);
-    figures.add("a get straight from the child, ms", direct, Goal::None);
+    figures.add("a get directly from the member, ms", direct, Goal::None);
     figures.add(
         "  added by hub and tunnel, ms",
         indirect - direct,
@@ -294,7 +294,7 @@ async fn through_hub(scratch: &Path, hub: &Path) -> anyhow::Result<Client> {
         }
         if start.elapsed() > Duration::from_secs(60) {
             bail!(
-                "the child cannot be reached: {}",
+                "the member cannot be reached: {}",
                 String::from_utf8_lossy(&output.stderr)
             );
         }

@@ -65,11 +65,11 @@ impl Metric {
             Self::RestartedMb => ("… resident then, MB", Goal::AtMost(300.0)),
             Self::WatchesMb => ("resident with 10,000 watches, MB", Goal::AtMost(300.0)),
             Self::WatchesEventMs => ("… a create reaches all of them, ms", Goal::None),
-            Self::HeartbeatSeconds => ("10,000 Lease heartbeats, processor s", Goal::None),
+            Self::HeartbeatSeconds => ("10,000 Lease heartbeats, CPU s", Goal::None),
             Self::QuietMs => ("p99 of a quiet user's gets, ms", Goal::None),
-            Self::FloodedMs => ("… beside a user with 256 lists under way, ms", Goal::None),
+            Self::FloodedMs => ("… beside a user with 256 lists in flight, ms", Goal::None),
             Self::DemoSeconds => ("up --demo: 3 clusters ready, s", Goal::AtMost(5.0)),
-            Self::DemoPeakMb => ("… memory at its peak, MB", Goal::AtMost(120.0)),
+            Self::DemoPeakMb => ("… peak memory, MB", Goal::AtMost(120.0)),
         }
     }
 }

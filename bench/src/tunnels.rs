@@ -215,7 +215,7 @@ pub(crate) async fn run(count: usize, scratch: &Path) -> anyhow::Result<()> {
         ("agents", after.agents - before.agents),
     ] {
         let share = seconds / REST.as_secs_f64() * 100.0;
-        figures.add(format!("  idle {who}, % of one processor"), share, Goal::None);
+        figures.add(format!("  idle {who}, % of one core"), share, Goal::None);
     }
     let per_cluster = (hub.process.memory_kib("VmRSS")? - empty_kib) * 1_024.0 / 1_000.0 / count as f64;
     figures.add(
@@ -273,7 +273,7 @@ async fn changes(hub: &Hub, agents: &Agents, count: usize, figures: &mut Figures
     figures.add("  all of them", quantile(&moments, 1.0), Goal::AtMost(5.0));
     let after = Times::of(hub, agents)?;
     figures.add(
-        "  of the processor time, the agents' share, %",
+        "  the agents' share of the CPU time, %",
         after.share_since(&before),
         Goal::None,
     );

@@ -1,5 +1,5 @@
-# On the parent: a Service with the endpoints of all clusters that export web/nginx. The controllers need the feature
-# gate MultiClusterService, and the network has to lead to the clusters' pods.
+# On the hub: a Service with the endpoints of all clusters that export web/nginx. The controllers need the feature
+# gate MultiClusterService, and the clusters' pod networks must be routable.
 apiVersion: multicluster.x-k8s.io/v1alpha1
 kind: ServiceImport
 metadata:

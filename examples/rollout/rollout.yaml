@@ -1,4 +1,4 @@
-# How new content of the Subscription `shop` goes out. Apply this before the Subscription: then its first version goes in
+# The rollout strategy of the Subscription `shop`. Apply this before the Subscription: then its first version goes in
 # waves too. `tombolo rollout status shop -w` follows it.
 apiVersion: apps.tombolo.io/v1alpha1
 kind: Rollout
@@ -8,20 +8,20 @@ metadata:
 spec:
   subscription: shop
   waves:
-    # First the clusters that are there to be broken,
+    # First the canary clusters,
     - name: canary
       clusterSelector:
         matchLabels:
           clusters.clusternet.io/cluster-name: member-1
-    # then one in ten of all; the others come last.
+    # then 10% of all clusters; the others come last.
     - name: tenth
       count: 10%
-  # In each wave, as many at a time.
+  # How many clusters of a wave are updated at a time.
   maxConcurrent: 25%
-  # The next wave begins when all of this one has been available for so long.
+  # The next wave begins when this one has been available for this long.
   successTime: 2s
-  # A cluster that is not available for so long has failed,
+  # A cluster that is unavailable for this long has failed,
   progressDeadline: 10s
-  # and when more than so many have, all go back to the last good version.
+  # and if more clusters than this fail, all are rolled back to the stable version.
   failureThreshold: 0
   onFailure: RollBack

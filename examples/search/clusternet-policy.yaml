@@ -1,4 +1,4 @@
-# Imports the members of a Clusternet parent, and reaches each directly with the credential that its agent published.
+# Imports the members of a Clusternet hub, and reaches each directly with the credential that its agent published.
 # A Tombolo hub does not need it: its members are imported automatically and read through their tunnels.
 apiVersion: policy.clusterpedia.io/v1alpha1
 kind: ClusterImportPolicy

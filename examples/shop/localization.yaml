@@ -32,7 +32,7 @@ spec:
             name: proxy
             image: envoy:1.31
 ---
-# A lower priority loses where both say something.
+# Where two overrides set the same field, the higher priority wins.
 apiVersion: apps.clusternet.io/v1alpha1
 kind: Localization
 metadata:

@@ -56,9 +56,7 @@ pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyh
     for part in parts {
         match part {
             Part::Placement => placing::run(&mut table)?,
-            Part::Embedded => embedded(scratch, &mut table)
-                .await
-                .context("the embedded parent")?,
+            Part::Embedded => embedded(scratch, &mut table).await.context("the embedded hub")?,
             Part::Real => {
                 let program = servers::tombolo()?;
                 let arguments = ["scheduler", "--leader-elect=false", "--secure-port=0"].map(str::to_owned);

@@ -40,10 +40,10 @@ impl Figure {
     fn title(self) -> &'static str {
         match self {
             Self::Seconds => "etcd+apiserver: all bound, s",
-            Self::ProcessorSeconds => "  processor time of the scheduler, s",
-            Self::PeakMb => "  its memory at its peak, MB",
-            Self::EmbeddedSeconds => "embedded parent: all bound, s",
-            Self::EmbeddedProcessorSeconds => "  processor time of all of it, s",
+            Self::ProcessorSeconds => "  the scheduler's CPU time, s",
+            Self::PeakMb => "  its peak memory, MB",
+            Self::EmbeddedSeconds => "embedded hub: all bound, s",
+            Self::EmbeddedProcessorSeconds => "  CPU time of the whole process, s",
             Self::ReplicationMicros => "decision, replicated to all of 5,000, us",
             Self::ReplicationFewMicros => "  to 500 of them, us",
             Self::DynamicMicros => "  divided by room, the usual sample, us",

@@ -23,7 +23,7 @@ enum Among {
 const COLUMNS: [Column; 8] = [
     Column {
         title: "defaults",
-        meaning: "what is left out is filled in",
+        meaning: "unset fields get default values",
         is_done: |rules| rules.default.is_some(),
         original: Among::Only(
             "apiservices clusterrolebindings cronjobs csidrivers customresourcedefinitions daemonsets \
@@ -52,14 +52,14 @@ const COLUMNS: [Column; 8] = [
     },
     Column {
         title: "validation",
-        meaning: "wrong values are refused",
+        meaning: "invalid values are rejected",
         is_done: |rules| rules.validate.is_some(),
         original: Among::AllBut("componentstatuses selfsubjectreviews serviceaccounts"),
         elsewhere: "bindings selfsubjectrulesreviews tokenreviews",
     },
     Column {
         title: "immutability",
-        meaning: "some changes are refused",
+        meaning: "updates of immutable fields are rejected",
         is_done: |rules| rules.validate_update.is_some(),
         original: Among::Only(
             "clusterrolebindings configmaps controllerrevisions csidrivers csinodes csistoragecapacities \
@@ -73,7 +73,7 @@ const COLUMNS: [Column; 8] = [
     },
     Column {
         title: "status",
-        meaning: "a wrong status is refused",
+        meaning: "an invalid status is rejected",
         is_done: |rules| rules.validate_status.is_some(),
         original: Among::Only(
             "apiservices certificatesigningrequests customresourcedefinitions daemonsets deployments \
@@ -86,7 +86,7 @@ const COLUMNS: [Column; 8] = [
     },
     Column {
         title: "warnings",
-        meaning: "the client hears of what is deprecated or unwise",
+        meaning: "deprecated or risky values return a warning",
         is_done: |rules| rules.warn.is_some() || rules.warn_status.is_some(),
         original: Among::Only(
             "cronjobs csistoragecapacities customresourcedefinitions daemonsets deployments endpoints \
@@ -124,8 +124,8 @@ const HEAD: &str = "\
 Generated from the records in `crates/kube/strategy` by `UPDATE_EXPECT=1 cargo test -p strategy`; do not edit.
 
 `done`: the embedded API server has such rules for the kind. `-`: Kubernetes 1.34, with its default feature gates, has
-none. `not done`: it has, and they are missing here. Whether they give the same answers is for `tests/differential` to
-say; what is known to differ is in [differences.md](differences.md). Every kind has its metadata and the types of its
+none. `not done`: Kubernetes has them, but they are not implemented. `tests/differential` checks that the responses are
+the same; known differences are in [differences.md](differences.md). Every kind has its metadata and the types of its
 fields checked, and a `status` subresource keeps spec and status apart.
 ";
 
