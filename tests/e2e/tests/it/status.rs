@@ -57,21 +57,50 @@ fn hint<'a>(text: &'a str, purpose: &str) -> &'a str {
         .1
 }
 
+const IMAGE: &str = "-n shop get deployment web -o jsonpath={.spec.template.spec.containers[0].image}";
+
+fn await_member(up: &Up, line: &str, wanted: &str) {
+    let member = up.member("member-1");
+    wait_for(line, PATIENCE, || {
+        member
+            .try_run(line)
+            .and_then(|it| if it.trim() == wanted { Ok(()) } else { Err(it) })
+    });
+}
+
+/// An apply without --subscription is a revision too, and so is an edit by other means.
+fn other_edits_are_revisions(up: &Up) {
+    write_app(up, "nginx:3", "", "");
+    expect(up, "apply -f app.yaml", 0, &[]);
+    expect(up, "scale deployment web -n shop --replicas 1", 0, &[]);
+    write_app(up, "nginx:4", "CrashLoopBackOff", "");
+    expect(up, "apply -f app.yaml", 0, &[]);
+    eventually(
+        up,
+        "status",
+        1,
+        &[
+            "CrashLoopBackOff",
+            "Logs: tombolo logs --cluster member-1 -n shop web-",
+        ],
+    );
+    expect(up, "rollout undo web", 0, &["revision 5"]);
+    await_member(up, IMAGE, "nginx:3");
+    await_member(up, "-n shop get deployment web -o jsonpath={.spec.replicas}", "1");
+    expect(up, "rollout undo web --to-revision 99", 1, &["revisions 1 to 7"]);
+    for revision in [1, 4, 1, 4] {
+        expect(up, &format!("rollout undo web --to-revision {revision}"), 0, &[]);
+    }
+    expect(up, "rollout undo web --to-revision 1", 1, &["revisions 2 to 11"]);
+}
+
 #[test]
 fn a_broken_version_is_explained_and_rolled_back() {
     let Some(bench) = Bench::find("a_broken_version_is_explained_and_rolled_back") else {
         return;
     };
     let up = Up::start(&bench, &["--members", "2"]);
-    let (kubectl, member) = (up.kubectl(), up.member("member-1"));
-    let await_member = |line: &str, wanted: &str| {
-        wait_for(line, PATIENCE, || {
-            member
-                .try_run(line)
-                .and_then(|it| if it.trim() == wanted { Ok(()) } else { Err(it) })
-        });
-    };
-    let image = "-n shop get deployment web -o jsonpath={.spec.template.spec.containers[0].image}";
+    let kubectl = up.kubectl();
     write_app(&up, "nginx:1", "", "");
     expect(
         &up,
@@ -137,34 +166,11 @@ fn a_broken_version_is_explained_and_rolled_back() {
         !text.contains("Roll back"),
         "it would restore the broken version: {text}"
     );
-    await_member(image, "nginx:1");
-    await_member("-n shop get configmap extra --ignore-not-found -o name", "");
+    await_member(&up, IMAGE, "nginx:1");
+    await_member(&up, "-n shop get configmap extra --ignore-not-found -o name", "");
     eventually(&up, "status web", 0, &["No problems", "Deployment shop/web"]);
 
-    // An apply without --subscription is a revision too, and so is an edit by other means.
-    write_app(&up, "nginx:3", "", "");
-    expect(&up, "apply -f app.yaml", 0, &[]);
-    expect(&up, "scale deployment web -n shop --replicas 1", 0, &[]);
-    write_app(&up, "nginx:4", "CrashLoopBackOff", "");
-    expect(&up, "apply -f app.yaml", 0, &[]);
-    eventually(
-        &up,
-        "status",
-        1,
-        &[
-            "CrashLoopBackOff",
-            "Logs: tombolo logs --cluster member-1 -n shop web-",
-        ],
-    );
-    expect(&up, "rollout undo web", 0, &["revision 5"]);
-    await_member(image, "nginx:3");
-    await_member("-n shop get deployment web -o jsonpath={.spec.replicas}", "1");
-    expect(&up, "rollout undo web --to-revision 99", 1, &["revisions 1 to 7"]);
-    for revision in [1, 4, 1, 4] {
-        expect(&up, &format!("rollout undo web --to-revision {revision}"), 0, &[]);
-    }
-    expect(&up, "rollout undo web --to-revision 1", 1, &["revisions 2 to 11"]);
-
+    other_edits_are_revisions(&up);
     overrides_without_effect_are_shown(&up);
 
     expect(&up, "delete -f app.yaml --subscription web", 0, &[]);
@@ -176,7 +182,7 @@ fn a_broken_version_is_explained_and_rolled_back() {
             Ok(())
         }
     });
-    await_member("get namespace shop --ignore-not-found -o name", "");
+    await_member(&up, "get namespace shop --ignore-not-found -o name", "");
     let log = up.process.output();
     assert!(!log.contains("WARN members"), "{log}");
 }

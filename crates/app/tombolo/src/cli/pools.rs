@@ -149,7 +149,10 @@ const WORKER_FLAGS: [(&str, &str); 19] = [
         "servicetopologyendpointslices",
     ),
     ("concurrent-gateway-dns-workers", "gatewaydns"),
-    ("concurrent-gateway-internal-svc-workers", "gatewayinternalservice"),
+    (
+        "concurrent-gateway-internal-svc-workers",
+        "gatewayinternalservice",
+    ),
     ("concurrent-gateway-pickup-workers", "gatewaypickup"),
     ("concurrent-gateway-public-svc-workers", "gatewaypublicservice"),
     ("concurrent-hubleader-workers", "hubleader"),

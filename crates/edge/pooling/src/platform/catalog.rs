@@ -197,7 +197,7 @@ pub(super) fn dock() -> Value {
     });
     let pod = json!({
         "serviceAccountName": DOCK_ACCOUNT,
-        "securityContext": {"runAsNonRoot": true, "runAsUser": 65_532, "seccompProfile": {"type": "RuntimeDefault"}},
+        "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
     });
     json!({"name": DOCK, "deployment": deployment(json!({"app": DOCK}), pod, container)})
 }
