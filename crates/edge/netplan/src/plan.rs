@@ -148,7 +148,13 @@ pub fn plan(gateways: &[&Gateway], host: &Host, settings: &Settings) -> Plan {
     let Some(own) = own else {
         return plan;
     };
-    let regions = regions(gateways, own.name(), settings.forward_node_ip, &mut plan.problems);
+    let regions = regions(
+        gateways,
+        own.name(),
+        host,
+        settings.forward_node_ip,
+        &mut plan.problems,
+    );
     let Some(local) = regions.iter().find(|region| region.name == own.name()) else {
         return plan;
     };

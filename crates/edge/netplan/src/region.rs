@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::network::MTU_RANGE;
-use crate::{NatType, PublicKey, SubnetMap};
+use crate::{Host, NatType, PublicKey, SubnetMap};
 
 /// Something in a Gateway that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -80,6 +80,7 @@ pub(crate) struct Endpoint<'a> {
 pub(crate) fn regions<'a>(
     gateways: &[&'a Gateway],
     own: &str,
+    host: &Host,
     forward_node_ip: bool,
     problems: &mut BTreeSet<Problem>,
 ) -> Vec<Region<'a>> {
@@ -123,7 +124,11 @@ pub(crate) fn regions<'a>(
         }
         for node in &mut region.nodes {
             if forward_node_ip {
-                let ip = node.ip.filter(|ip| !public.contains(ip));
+                // A neighbor on our link is reached there. With a route into the tunnel, a strict reverse path
+                // filter would drop its ARP requests.
+                let is_neighbor =
+                    |ip: &Ipv4Addr| name != own && host.addresses.iter().any(|it| it.contains(ip));
+                let ip = node.ip.filter(|ip| !public.contains(ip) && !is_neighbor(ip));
                 node.subnets.extend(ip.map(Ipv4Net::from));
             }
             node.subnets.retain(|subnet| {

@@ -167,7 +167,12 @@ fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<P
         let relay = relay.filter(|_| !direct.alive && remote.key.is_some());
         let hop = relay.map_or(direct, |relay| state(relay.key));
         let is_lan = |peer: &&crate::Peer| {
-            peer.lan == direct.address && peer.lan.is_some_and(|lan| !peer.public.contains(&lan))
+            // The node address of a public region without `publicIP` is its public address.
+            let has_other_address = remote.nat.is_some() || !peer.public.is_empty();
+            let lan = peer
+                .lan
+                .filter(|lan| has_other_address && !peer.public.contains(lan));
+            lan.is_some() && lan == direct.address
         };
         let kind = if relay.is_some() {
             PathKind::Relayed

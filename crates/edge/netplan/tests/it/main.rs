@@ -348,16 +348,22 @@ fn what_is_malformed_or_overlaps_is_named_and_affects_nothing_else() {
 }
 
 #[test]
-fn node_addresses_are_routed_on_request_unless_they_are_public() {
-    let public = edited(
-        gateway(2, None, 2),
+fn node_addresses_are_routed_on_request_unless_they_are_public_or_on_our_link() {
+    let remote = edited(
+        gateway(2, None, 3),
         "/status/nodes/0/privateIP",
         json!("203.0.113.2"),
     );
-    let plan = plan_with(&[gateway(1, CONE, 1), public], (1, 1), |settings, _| {
+    let remote = edited(remote, "/status/nodes/2/privateIP", json!("192.168.1.9"));
+    let plan = plan_with(&[gateway(1, CONE, 1), remote], (1, 1), |settings, _| {
         settings.forward_node_ip = true
     });
     assert_eq!(routes(&plan)[2..], ["9030 192.168.2.2/32 tunnel 1420"]);
+    assert!(
+        plan.tunnel
+            .local_subnets
+            .contains(&"192.168.1.1/32".parse().unwrap())
+    );
     assert_eq!(plan.network.rules, [Rule::RemoteExceptPort(4500)].into());
     assert_eq!(problems(&plan), "");
 }
@@ -383,6 +389,29 @@ fn a_diff_deletes_keeps_replaces_and_adds() {
         (vec!["unwanted"], vec![("changed", 2), ("new", 1)])
     );
     assert_eq!(diff(&desired, &desired), (vec![], vec![]));
+}
+
+#[test]
+fn a_public_region_is_reached_directly_however_its_address_is_given() {
+    for (public_ip, address) in [
+        ("", "192.168.2.1"),
+        ("192.168.2.1", "192.168.2.1"),
+        ("203.0.113.2", "203.0.113.2"),
+    ] {
+        let public = edited(
+            gateway(2, None, 1),
+            "/status/activeEndpoints/0/publicIP",
+            json!(public_ip),
+        );
+        let plan = plan(&[gateway(1, CONE, 1), public], (1, 1));
+        let state = PeerState {
+            alive: true,
+            address: format!("{address}:4500").parse().ok(),
+            ..PeerState::default()
+        };
+        let report = Report::new("n1-1", &plan, &[(PublicKey([2; 32]), state)].into(), 0);
+        assert_eq!(report.paths[0].kind, PathKind::Direct, "{public_ip:?}");
+    }
 }
 
 #[test]

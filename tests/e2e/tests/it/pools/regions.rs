@@ -163,11 +163,11 @@ impl World {
             ("NODE_IP", NODES[index(node)].2),
             ("VPN_CONNECTION_PSK", PSK),
         ]);
-        // The annex shares the plant's NAT, and asks the cloud's agent for its address.
-        command.arg(if node == "a1" {
-            "--vpn-bind-port=4501"
-        } else {
-            "--stun-servers=10.77.0.1"
+        command.args(match node {
+            "c1" => None,
+            // The annex shares the plant's NAT, and asks the cloud's agent for its address.
+            "a1" => Some("--vpn-bind-port=4501"),
+            _ => Some("--stun-servers=10.77.0.1"),
         });
         self.agents
             .insert(node, Process::start(node, &mut command, self.site.folder.path()));
@@ -410,12 +410,17 @@ fn election_and_node_addresses(world: &mut World) {
     world.await_path("c1", "plant", &["p2", "direct"]);
     await_all_pairs(&AGENTS);
 
-    // The annex is reached at an address that is itself routed through the tunnel now.
+    // Without publicIP, the cloud is dialed at its node's address, which is itself routed through the tunnel.
+    world.add_gateway("cloud", &json!({}));
     for node in AGENTS {
         world.start(node, &["--forward-node-ip"]);
     }
     await_ping("c1-pod", "192.168.21.11");
     await_ping("s1", "192.168.21.12");
+    wait_for("a route to the cloud's node", LIMIT, || {
+        shell("s1", "ip route get 10.77.0.10 | grep tombolo-wg")
+    });
+    await_ping("s1-pod", "10.77.0.10");
     await_all_pairs(&AGENTS);
     world.await_path("p2", "annex", &["lan"]);
 }
