@@ -100,7 +100,14 @@ pub(crate) fn regions<'a>(
 
     // Routing these into the tunnel would cut off the tunnel itself, or the API server beside a public gateway.
     let endpoints = regions.iter().filter_map(|region| region.endpoint.as_ref());
-    let public: BTreeSet<Ipv4Addr> = endpoints.flat_map(|it| &it.public).map(|it| *it.ip()).collect();
+    let public = endpoints.flat_map(|it| {
+        let in_place_of_public = it
+            .private
+            .iter()
+            .filter(|_| !it.under_nat && it.public.is_empty());
+        it.public.iter().chain(in_place_of_public)
+    });
+    let public: BTreeSet<Ipv4Addr> = public.map(|it| *it.ip()).collect();
     let local = regions.iter().filter(|region| region.name == own);
     let local: BTreeSet<Ipv4Addr> = local.flat_map(|it| &it.nodes).filter_map(|it| it.ip).collect();
 

@@ -410,17 +410,13 @@ fn election_and_node_addresses(world: &mut World) {
     world.await_path("c1", "plant", &["p2", "direct"]);
     await_all_pairs(&AGENTS);
 
-    // Without publicIP, the cloud is dialed at its node's address, which is itself routed through the tunnel.
+    // Without publicIP, the cloud is dialed at its node's address, which must stay out of the tunnel.
     world.add_gateway("cloud", &json!({}));
     for node in AGENTS {
         world.start(node, &["--forward-node-ip"]);
     }
     await_ping("c1-pod", "192.168.21.11");
     await_ping("s1", "192.168.21.12");
-    wait_for("a route to the cloud's node", LIMIT, || {
-        shell("s1", "ip route get 10.77.0.10 | grep tombolo-wg")
-    });
-    await_ping("s1-pod", "10.77.0.10");
     await_all_pairs(&AGENTS);
     world.await_path("p2", "annex", &["lan"]);
 }
