@@ -196,7 +196,7 @@ async fn devices_that_hang_do_not_delay_a_desired_value() {
         condition(&slow, "PropertiesSynced")["message"]
             .as_str()
             .unwrap()
-            .ends_with("within 10s"),
+            .ends_with("timed out after 10s"),
         "{slow}"
     );
 }
