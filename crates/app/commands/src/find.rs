@@ -158,7 +158,7 @@ fn failed(error: kubeio::Error) -> Error {
     match error.api() {
         Some(refusal) if refusal.code == 400 => Error::Usage(plain(&refusal.message).into_owned()),
         Some(refusal) if refusal.code == 404 => Error::Missing(
-            "this server does not serve search: use the hub's own kubeconfig, not one from `kubeconfig --search`; on real Kubernetes, see `tombolo install --components search`".to_owned(),
+            "this server does not serve search: on real Kubernetes, add it with `tombolo install --components search`; if this kubeconfig is from `kubeconfig --search`, use the hub's own".to_owned(),
         ),
         Some(_) | None => Error::hub("the search failed")(error),
     }

@@ -157,6 +157,12 @@ async fn tables(
             )?,
             None => writeln!(out, "No resources found")?,
         }
+        if queries.iter().all(|query| query.kind.resource.group == SHADOW) {
+            writeln!(
+                out,
+                "`get` lists the hub's templates; `tombolo find` lists the objects in member clusters"
+            )?;
+        }
     }
     failures.end()
 }

@@ -274,7 +274,9 @@ pub(crate) async fn can_undo(hub: &Hub, subscription: &Value) -> Result<bool, Er
 
 fn no_history(subscription: &Value) -> Error {
     Error::Missing(format!(
-        "Subscription {}/{} has no revision history: `tombolo apply --subscription` starts one, and a Rollout keeps its own",
+        "Subscription {}/{} has no revision history, which only `tombolo apply --subscription` starts. To roll back what \
+         kubectl delivered, apply the previous files again; for a Helm release, run `helm rollback RELEASE -n NAMESPACE`. \
+         Use the kubeconfig that you delivered with",
         meta::namespace(subscription),
         meta::name(subscription)
     ))
@@ -285,16 +287,20 @@ fn changes(before: &Value, after: &Value) -> Vec<String> {
     fn find<'a>(content: &'a Value, template: &Value) -> Option<&'a Value> {
         items(&content["templates"]).find(|it| Feed::of_object(it).is_same(&Feed::of_object(template)))
     }
+    fn images(template: &Value) -> Vec<&str> {
+        let containers = items(&template["spec"]["template"]["spec"]["containers"]);
+        containers.filter_map(|it| it["image"].as_str()).collect()
+    }
     let mut changes = Vec::new();
     for template in items(&after["templates"]) {
-        let verb = match find(before, template) {
+        let old = find(before, template);
+        let verb = match old {
             None => "added",
             Some(old) if old != template => "changed",
             Some(_) => continue,
         };
-        let containers = items(&template["spec"]["template"]["spec"]["containers"]);
-        let images: Vec<&str> = containers.filter_map(|it| it["image"].as_str()).collect();
-        let images = if images.is_empty() {
+        let (old_images, images) = (old.map(images).unwrap_or_default(), images(template));
+        let images = if images.is_empty() || images == old_images {
             String::new()
         } else {
             format!(" ({})", images.join(", "))
@@ -501,6 +507,16 @@ mod tests {
                 "added Deployment shop/d (y)",
                 "removed Deployment shop/c"
             ]
+        );
+    }
+
+    #[test]
+    fn an_image_is_named_only_if_it_changed() {
+        let (old, mut new) = (deployment("a", "x:1"), deployment("a", "x:1"));
+        new["spec"]["replicas"] = json!(2);
+        assert_eq!(
+            changes(&json!({"templates": [old]}), &json!({"templates": [new]})),
+            ["changed Deployment shop/a"]
         );
     }
 

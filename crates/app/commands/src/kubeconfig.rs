@@ -22,10 +22,10 @@ use crate::{Error, Hub, Subscribe};
 const SECONDS: u32 = 3_600;
 
 /// Prints a kubeconfig with the user's own credential, in which the standard URLs address templates: all of them, or those
-/// of a Subscription, which is created or retargeted first if `subscribe` says where it goes.
+/// of a Subscription, which is created first if it is missing and `subscribe` says where it goes.
 ///
 /// # Errors
-/// [`Error`] if the hub does not serve the endpoint, or the Subscription is missing or cannot be written.
+/// [`Error`] if the hub does not serve the endpoint, or the Subscription cannot be created or has another selector.
 pub async fn templates_kubeconfig(
     hub: &Hub,
     subscribe: Option<&Subscribe>,

@@ -194,9 +194,40 @@ impl Subscribe {
         }
     }
 
-    /// Makes sure that the Subscription exists and has the selector, without changing its feeds.
+    /// Creates the Subscription, without feeds, if it is missing. An existing one is never changed, since another selector
+    /// would remove its objects from clusters.
     pub(crate) async fn ensure(&self, hub: &Hub) -> Result<(), Error> {
-        self.write_with(hub, None, Trial::No).await.map(drop)
+        let wanted = self.wanted();
+        if let Some(live) = wanted.live(hub).await? {
+            return self.require_same_selector(&live);
+        }
+        self.write_over(hub, None, &[], Trial::No).await?;
+        hub.warn(&format!(
+            "subscription {:?} did not exist and was created",
+            self.name.to_string()
+        ));
+        Ok(())
+    }
+
+    fn require_same_selector(&self, live: &Value) -> Result<(), Error> {
+        let Some(to) = &self.to else { return Ok(()) };
+        let selector = |affinity: &Value| LabelSelector::from_value(affinity).ok();
+        let has = match machinery::json::list(&live["spec"]["subscribers"]) {
+            [only] => match selector(&only["clusterAffinity"]) {
+                own if own == selector(&to.0) => return Ok(()),
+                Some(own) if own.is_everything() => "for all clusters".to_owned(),
+                Some(own) => format!("with the selector {:?}", own.to_string()),
+                None => "with another selector".to_owned(),
+            },
+            all => format!("with {} entries in spec.subscribers", all.len()),
+        };
+        let SubscriptionName { namespace, name } = &self.name;
+        Err(Error::Usage(format!(
+            "subscription {:?} already exists {has}: leave out --to and --to-all to use it as it is, or change its \
+             selector with `tombolo edit subscription {name} -n {namespace}`, which removes its objects from the \
+             clusters that no longer match",
+            self.name.to_string()
+        )))
     }
 
     pub(crate) async fn write(&self, hub: &Hub, feeds: &[Value], trial: Trial) -> Result<Written, Error> {
@@ -206,12 +237,14 @@ impl Subscribe {
                 self.name.to_string()
             )));
         }
-        self.write_with(hub, Some(feeds), trial).await
+        let live = self.wanted().live(hub).await?;
+        self.write_over(hub, live, feeds, trial).await
     }
 
-    async fn write_with(&self, hub: &Hub, feeds: Option<&[Value]>, trial: Trial) -> Result<Written, Error> {
+    /// The Subscription without a `spec`.
+    fn wanted(&self) -> Wanted {
         let SubscriptionName { namespace, name } = &self.name;
-        let mut wanted = Wanted {
+        Wanted {
             resource: SUBSCRIPTIONS,
             namespace: Some(namespace.clone()),
             object: json!({
@@ -219,12 +252,17 @@ impl Subscribe {
                 "metadata": {"namespace": namespace, "name": name},
             }),
             crd_version: None,
-        };
-        let live = wanted.live(hub).await?;
-        let kept = live
-            .as_ref()
-            .map(|live| machinery::json::list(&live["spec"]["feeds"]));
-        let feeds = feeds.or(kept).unwrap_or_default();
+        }
+    }
+
+    async fn write_over(
+        &self,
+        hub: &Hub,
+        live: Option<Value>,
+        feeds: &[Value],
+        trial: Trial,
+    ) -> Result<Written, Error> {
+        let mut wanted = self.wanted();
         wanted.object["spec"] = self.spec(live.as_ref(), feeds)?;
         self.warn_of_surprises(hub, live.as_ref(), &wanted.object).await;
         let failed = Error::hub(format!(
@@ -303,6 +341,42 @@ mod tests {
         ] {
             let error = text.parse::<ClusterSelector>().expect_err(text).to_string();
             assert!(error.contains(problem), "{text:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_kubeconfig_is_refused_for_another_selector() {
+        let subscriber = |labels: Value| json!({"clusterAffinity": {"matchLabels": labels}, "weight": 2});
+        let (prod, all) = (
+            subscriber(json!({"env": "prod", "a": "1"})),
+            subscriber(json!({})),
+        );
+        let to = |text: &str| Some(text.parse::<ClusterSelector>().unwrap());
+        for (to, subscribers, refusal) in [
+            (None, json!([prod, all]), None),
+            (to("env=prod,a==1"), json!([prod]), None),
+            (Some(ClusterSelector::all()), json!([all]), None),
+            (to("env=prod"), json!([prod]), Some("\"a=1,env=prod\"")),
+            (
+                Some(ClusterSelector::all()),
+                json!([prod]),
+                Some("\"a=1,env=prod\""),
+            ),
+            (to("env=prod"), json!([all]), Some("for all clusters")),
+            (to("env=prod,a=1"), json!([prod, all]), Some("2 entries")),
+            (to("env=prod"), Value::Null, Some("0 entries")),
+        ] {
+            let name = "shop/web".parse().unwrap();
+            let live = json!({"spec": {"subscribers": subscribers}});
+            let outcome = Subscribe { name, to }.require_same_selector(&live);
+            let error = outcome.err().map(|it| it.to_string());
+            assert_eq!(error.is_some(), refusal.is_some(), "{live}: {error:?}");
+            if let Some((error, refusal)) = error.zip(refusal) {
+                assert!(
+                    error.contains(refusal) && error.contains("edit subscription web -n shop"),
+                    "{error}"
+                );
+            }
         }
     }
 

@@ -6,6 +6,7 @@
 mod clusters;
 mod model;
 mod overrides;
+mod permissions;
 mod pods;
 mod subscriptions;
 #[cfg(test)]

@@ -11,7 +11,8 @@ use serde_json::Value;
 use crate::clusters::examples;
 use crate::model::{FeedStatus, Problem, RolloutStatus, Severity, SubscriptionStatus};
 use crate::{
-    Members, Scope, Snapshot, arguments, bound, condition, count, is_rollout_of, pods, qualified, since, text,
+    Members, Scope, Snapshot, arguments, bound, condition, count, is_rollout_of, permissions, pods,
+    qualified, since, text,
 };
 
 const KIND: &str = "Subscription";
@@ -133,6 +134,13 @@ fn problem(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>) -> 
             )
         });
     }
+    if list(&subscription["spec"]["feeds"]).is_empty() {
+        let what = "has no feeds, so it delivers nothing";
+        let mut problem = new(Severity::Warning, "NoFeeds", subscription, what, &Value::Null);
+        let command = format!("tombolo delete subscription {}", arguments(subscription));
+        problem.hint("Remove it", command);
+        return Some(problem);
+    }
     if scheduled["status"] == "False" || total == 0 {
         let mut problem = error("NotScheduled", "is not scheduled", scheduled);
         if scheduled.is_null() {
@@ -167,6 +175,7 @@ fn problem(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>) -> 
         count(total, "cluster", "clusters")
     );
     let mut problem = error("NotAvailable", &what, available);
+    permissions::add_hints(&mut problem, &bound);
     add_pods(snapshot, subscription, &mut problem);
     let is_overdue = problem
         .since

@@ -138,6 +138,71 @@ fn a_subscription_is_judged_by_its_conditions() {
 }
 
 #[test]
+fn a_subscription_without_feeds_is_a_warning() {
+    for patch in [
+        json!({"spec": {"feeds": []}}),
+        json!({"spec": {"feeds": null}, "status": null}),
+    ] {
+        let mut snapshot = fleet(&["a", "b"]);
+        edit(&mut snapshot, patch);
+        assert_eq!(reasons(&snapshot), ["NoFeeds"]);
+        assert_eq!(
+            commands(&snapshot),
+            ["tombolo delete subscription web -n default"]
+        );
+        assert!(report(&snapshot).healthy);
+    }
+}
+
+#[test]
+fn a_missing_permission_becomes_a_complete_command() {
+    let missing =
+        |it: &str| format!("X x: may not get (grant it with `tombolo join --allow {it}` or `--allow-all`)");
+    let all = "--allow-all";
+    for (cause, clusters, context, flags) in [
+        (missing("a.io/bs"), "b, a", "b", &[all, "--allow a.io/bs"][..]),
+        (
+            ["nodes", "a.io/bs", "nodes"].map(missing).join("; "),
+            "a",
+            "a",
+            &[all, "--allow a.io/bs --allow nodes"],
+        ),
+        (
+            ["nodes", "rbac.authorization.k8s.io/clusterroles"]
+                .map(missing)
+                .join("; "),
+            "a",
+            "a",
+            &[all],
+        ),
+        (
+            "the deployer needs `tombolo join --allow-all`: no".to_owned(),
+            "a",
+            "a",
+            &[all],
+        ),
+        ("cut at `tombolo join --allow no…".to_owned(), "a", "a", &[all]),
+        (missing("a b"), "unknown", "CONTEXT", &[all]),
+        ("X x: is invalid".to_owned(), "a", "", &[]),
+    ] {
+        let mut snapshot = fleet(&["a", "b"]);
+        let available = cond(
+            "Available",
+            "False",
+            &format!("2 of 2 cluster(s): {cause} ({clusters})"),
+        );
+        edit(&mut snapshot, json!({"status": {"conditions": [available]}}));
+        let command =
+            |it| format!("tombolo join --print-rights {it} | kubectl --context {context} apply -f -");
+        assert_eq!(
+            commands(&snapshot),
+            flags.iter().map(command).collect::<Vec<_>>(),
+            "{cause}"
+        );
+    }
+}
+
+#[test]
 fn a_cluster_that_is_down_is_not_blamed_on_the_application() {
     let mut snapshot = fleet(&["b"]);
     snapshot.clusters = Some(vec![

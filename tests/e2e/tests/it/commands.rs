@@ -188,7 +188,7 @@ fn deletes(up: &Up) {
     up.ours(&all);
     contains(
         &up.ours(&["get", "deploy,svc", "-n", "web"]),
-        &["No resources found in namespace \"web\""],
+        &["No resources found in namespace \"web\"", "`tombolo find`"],
     );
 }
 

@@ -47,6 +47,7 @@ fn data(path: &str) -> String {
 impl Tools<'_> {
     fn run(&self) {
         let all = self.kubeconfig("all", &[]);
+        self.a_new_subscription_keeps_its_selector_and_says_what_to_do();
         self.kubectl_edits_and_watches(&all);
         self.callers_keep_their_own_permissions(&all);
         self.a_chart_brings_its_crd(&all);
@@ -92,6 +93,34 @@ impl Tools<'_> {
             let words: Vec<&str> = shown.split_whitespace().collect();
             (words.join(" ") == expected).then_some(()).ok_or(shown)
         });
+    }
+
+    fn a_new_subscription_keeps_its_selector_and_says_what_to_do(&self) {
+        let ours = |line: &str| (self.1.ours)(&line.split(' ').collect::<Vec<_>>());
+        for name in ["created", "repeated"] {
+            self.kubeconfig(name, &["--subscription", "fresh", "--to", "no=cluster"]);
+        }
+        for to in ["--to no=other", "--to-all"] {
+            let refused = ours(&format!("kubeconfig --templates --subscription fresh {to}"));
+            contains(
+                &refused.unwrap_err(),
+                &["no=cluster", "tombolo edit subscription"],
+            );
+        }
+        let selector = "get subs fresh -o jsonpath={..clusterAffinity.matchLabels.no}";
+        assert_eq!(self.1.admin.run(selector), "cluster");
+        contains(
+            &ours("rollout undo fresh").unwrap_err(),
+            &["previous files", "helm rollback"],
+        );
+        let remove = "delete subscription fresh -n default";
+        contains(&ours("status fresh").unwrap(), &["has no feeds", remove]);
+        ours(remove).unwrap();
+        let file = data("kustomize/base/deployment.yaml");
+        contains(
+            &(self.1.ours)(&["plan", "-n", "draft", "-f", &file]).unwrap(),
+            &["--subscription NAME --to SELECTOR"],
+        );
     }
 
     fn kubectl_edits_and_watches(&self, all: &Path) {

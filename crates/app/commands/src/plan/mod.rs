@@ -316,10 +316,15 @@ impl Edits {
                 touched.push(Value::clone(&subscription));
             }
         }
+        let mut is_new_and_unused = false;
         for (edit, changed) in &changes {
             if !touched.iter().any(|it| uses(&Feed::all_of(it), changed)) {
                 notes.push(format!("No Subscription uses {}.", edit.title));
+                is_new_and_unused |= edit.is_of_template() && edit.before.is_none();
             }
+        }
+        if is_new_and_unused {
+            notes.push("To preview a new application, add --subscription NAME --to SELECTOR.".to_owned());
         }
         let waits = |edit: &&Edit| {
             let mut states = edit.states();

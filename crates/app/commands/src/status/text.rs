@@ -51,7 +51,8 @@ pub(super) fn print(
         None if shown.is_empty() => writeln!(out, "No problems.\n")?,
         None => {}
     }
-    if let Some(clusters) = report.clusters {
+    // The report of one Subscription counts only the clusters that it is bound to.
+    if let Some(clusters) = report.clusters.filter(|it| it.total > 0 || !detail.feeds) {
         writeln!(out, "Clusters:      {}/{} ready", clusters.ready, clusters.total)?;
     }
     let all = &report.subscriptions;
@@ -202,6 +203,7 @@ mod tests {
         let subscription = |index: usize| {
             Arc::new(json!({
                 "kind": "Subscription", "metadata": {"namespace": "default", "name": format!("app-{index}")},
+                "spec": {"feeds": [{"kind": "Namespace", "name": "shop"}]},
                 "status": {"bindingClusters": bound, "completedReleases": if index == 30 { 0 } else { 4_000 },
                     "conditions": [{"type": "Available", "status": "False", "message": "why"}]},
             }))
@@ -233,6 +235,24 @@ mod tests {
             },
         );
         assert_eq!(wide.matches("\ndefault ").count(), 40);
+    }
+
+    #[test]
+    fn only_the_fleet_counts_zero_clusters() {
+        let snapshot = Snapshot {
+            clusters: Some(Vec::new()),
+            ..Snapshot::default()
+        };
+        for feeds in [false, true] {
+            let shown = text(
+                &snapshot,
+                Detail {
+                    unlimited: false,
+                    feeds,
+                },
+            );
+            assert_eq!(shown.contains("0/0 ready"), !feeds, "{shown}");
+        }
     }
 
     #[test]

@@ -375,18 +375,20 @@ pub(crate) struct KubeconfigArgs {
     /// The member cluster to reach through the hub: its name, NAMESPACE/NAME or ID. The credential expires after an hour.
     #[arg(required_unless_present_any = ["search", "node", "templates"])]
     pub(crate) cluster: Option<String>,
-    /// For kubectl, Helm and other tools to manage templates as if they were a cluster's objects. It contains your own
-    /// credential. See docs/templates.md.
+    /// For kubectl, Helm and other tools to manage templates. Templates have no status or pods: use `tombolo status`
+    /// instead of `helm --wait`. It contains your own credential. See docs/templates.md.
     #[arg(long, conflicts_with_all = ["cluster", "search", "node"])]
     pub(crate) templates: bool,
-    /// With --templates: show only this Subscription's templates, and add what is created to its feeds. Its namespace
+    /// With --templates: add what is created to this Subscription's feeds, and show only what was written that way.
+    /// Templates from `tombolo apply` appear once they are applied through the kubeconfig. The Subscription's namespace
     /// defaults to `default`.
     #[arg(long, value_name = "[NAMESPACE/]NAME", requires = "templates", conflicts_with_all = ["cluster", "search", "node"])]
     pub(crate) subscription: Option<SubscriptionName>,
-    /// Create or update the Subscription so that it delivers to the clusters that match this label selector.
+    /// Create the Subscription, for the clusters that match this label selector. If it exists with another selector, the
+    /// command fails.
     #[arg(long, value_name = "SELECTOR", requires = "subscription")]
     pub(crate) to: Option<ClusterSelector>,
-    /// Create or update the Subscription so that it delivers to all clusters.
+    /// Create the Subscription, for all clusters. If it exists with another selector, the command fails.
     #[arg(long, requires = "subscription", conflicts_with = "to")]
     pub(crate) to_all: bool,
     /// For the search API: all clusters, or the named PediaCluster. It contains your own credential.

@@ -110,5 +110,9 @@ fn agents_have_only_the_permissions_of_their_pods(terminal: &mut Terminal) {
         "kubectl get subscription extra -o jsonpath={.status}",
         &["tombolo join --allow"],
     );
+    terminal.until(
+        "tombolo status extra || true",
+        &["tombolo join --print-rights --allow-all | kubectl --context"],
+    );
     terminal.run("tombolo delete -f role.yaml --subscription extra");
 }
