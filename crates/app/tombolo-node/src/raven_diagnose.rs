@@ -1,5 +1,6 @@
 //! `raven diagnose`: collects the agents' reports and prints them.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, bail};
@@ -7,9 +8,10 @@ use clap::Args;
 use clock::Env;
 use edge_api::builtin::LEASES;
 use edge_api::gateway::Gateway;
-use edge_api::raven::{GATEWAY_LABEL, GATEWAYS, PUBLIC_KEY, TUNNEL};
+use edge_api::raven::{GATEWAY_LABEL, GATEWAYS, PUBLIC_KEY, TUNNEL, TUNNEL_ELECTED_CONDITION};
 use kubeio::{Client, Connection, ListOptions, Trust};
-use netplan::report::{ANNOTATION, NAMESPACE, Path, PathKind, Report};
+use netplan::diagnosis::Endpoints;
+use netplan::report::{ANNOTATION, NAMESPACE, Path, Report};
 use serde_json::json;
 
 use crate::edge_status::{Format, age, columns, write_stdout};
@@ -50,12 +52,9 @@ pub(crate) async fn print(args: &DiagnoseArgs) -> anyhow::Result<()> {
         Format::Json => format!("{:#}\n", json!(reports)),
         Format::Yaml => codec::yaml::to_string(&json!(reports)),
     })?;
-    let is_broken = |it: &&Report| {
-        it.idle.is_some() || !it.errors.is_empty() || it.paths.iter().any(|it| it.kind == PathKind::Down)
-    };
     let broken: Vec<&str> = reports
         .iter()
-        .filter(is_broken)
+        .filter(|it| it.is_impaired())
         .map(|it| it.node.as_str())
         .collect();
     if !broken.is_empty() {
@@ -72,9 +71,13 @@ async fn local_report(args: &DiagnoseArgs) -> anyhow::Result<Report> {
         token: String::new(),
     })?;
     let report = client.get_path("/report").await;
-    Ok(serde_json::from_value(report.with_context(|| {
-        format!("cannot ask the agent at {address}")
-    })?)?)
+    let report = report.with_context(|| format!("cannot ask the agent at {address}"))?;
+    let mut report: Report = serde_json::from_value(report)?;
+    if report.paths.iter().any(|path| path.relay.is_some()) {
+        let warning = "with --local, a relayed path is checked only as far as the relay";
+        report.warnings.push(warning.to_owned());
+    }
+    Ok(report)
 }
 
 async fn cluster_reports(args: &DiagnoseArgs, now: i64) -> anyhow::Result<Vec<Report>> {
@@ -86,58 +89,80 @@ async fn cluster_reports(args: &DiagnoseArgs, now: i64) -> anyhow::Result<Vec<Re
     let listed = client.list_all(&GATEWAYS, None, &ListOptions::default()).await;
     let listed = listed.context("cannot list the Gateways")?.items.into_iter();
     let gateways: Vec<Gateway> = listed.filter_map(|it| netplan::read_gateway(it).ok()).collect();
+    let mut endpoints = Endpoints {
+        reports: BTreeMap::new(),
+        now,
+    };
+    for gateway in &gateways {
+        if let Some(node) = elected_agent(gateway) {
+            let report = report(&client, node).await?;
+            endpoints.reports.insert(gateway.name().to_owned(), report);
+        }
+    }
     let mut reports = Vec::new();
     for gateway in &gateways {
-        let elected = gateway.active(TUNNEL).next();
-        let mut nodes = Vec::new();
-        if let Some(node) = &args.node {
-            if !gateway.nodes().iter().any(|it| it.node_name == *node) {
+        let mut found = Vec::new();
+        if let Some(node) = args.node.as_deref() {
+            if !gateway.nodes().iter().any(|it| it.node_name == node) {
                 continue;
             }
-            nodes.push(node);
+            if elected_agent(gateway) != Some(node) {
+                found.push((node, report(&client, node).await?));
+            }
         }
-        // A peer that is configured by hand has a key and no agent.
-        let has_agent = |node: &str| {
-            gateway
-                .status
-                .as_ref()
-                .is_some_and(|it| it.agents.contains_key(node))
-        };
-        let elected = elected.filter(|it| has_agent(&it.node_name) || !it.config.contains_key(PUBLIC_KEY));
-        nodes.extend(elected.map(|it| &it.node_name));
-        nodes.dedup();
-        for node in nodes {
-            reports.push(report(&client, gateway.name(), node, now).await?);
-        }
+        found.extend(elected_agent(gateway).map(|node| (node, endpoints.reports[gateway.name()].clone())));
+        let elected = gateway.active(TUNNEL).next().map(|it| it.node_name.as_str());
+        reports.extend(found.into_iter().map(|(node, report)| match report {
+            Some(report) => endpoints.check(report, elected),
+            None => Report {
+                node: node.to_owned(),
+                time: now,
+                gateway: Some(gateway.name().to_owned()),
+                errors: vec![format!(
+                    "its agent has not reported; check the agent's pod and log, and that the namespace \
+                     {NAMESPACE} exists"
+                )],
+                ..Report::default()
+            },
+        }));
     }
     match &args.node {
         _ if !reports.is_empty() => Ok(reports),
         Some(node) => bail!("no Gateway lists node {node:?}; check its name and its label {GATEWAY_LABEL}"),
-        None => bail!("no Gateway has an active tunnel endpoint; see `kubectl describe gateways`"),
+        None if gateways.is_empty() => bail!("there is no Gateway; create one for each region"),
+        None => {
+            let reasons: Vec<String> = gateways.iter().map(election).collect();
+            bail!(
+                "no Gateway has an active tunnel endpoint:\n{}",
+                reasons.join("\n")
+            )
+        }
     }
 }
 
-async fn report(client: &Client, gateway: &str, node: &str, now: i64) -> anyhow::Result<Report> {
+/// The elected node, unless it is a peer that is configured by hand, which has a key and no agent.
+fn elected_agent(gateway: &Gateway) -> Option<&str> {
+    let elected = gateway.active(TUNNEL).next()?;
+    let has_agent = gateway.status.as_ref()?.agents.contains_key(&elected.node_name);
+    (has_agent || !elected.config.contains_key(PUBLIC_KEY)).then_some(elected.node_name.as_str())
+}
+
+fn election(gateway: &Gateway) -> String {
+    let mut conditions = gateway.status.iter().flat_map(|status| &status.conditions);
+    let condition = conditions.find(|it| it.r#type == TUNNEL_ELECTED_CONDITION);
+    let message = condition.map_or("it has no status; check that `tombolo pools` runs", |it| {
+        &it.message
+    });
+    format!("  {}: {message}", gateway.name())
+}
+
+async fn report(client: &Client, node: &str) -> anyhow::Result<Option<Report>> {
     let lease = client.get_opt(&LEASES, Some(NAMESPACE), node).await;
     let lease = lease.with_context(|| format!("cannot read the Lease {NAMESPACE}/{node}"))?;
     let text = lease
         .as_ref()
         .and_then(|it| it["metadata"]["annotations"][ANNOTATION].as_str());
-    let Some(mut report) = text.and_then(|text| serde_json::from_str::<Report>(text).ok()) else {
-        return Ok(Report {
-            node: node.to_owned(),
-            time: now,
-            gateway: Some(gateway.to_owned()),
-            errors: vec!["its agent has not reported; check the agent's pod and log".to_owned()],
-            ..Report::default()
-        });
-    };
-    if now.saturating_sub(report.time).unsigned_abs() > 3 * ::raven::report_interval(&report).as_secs() {
-        let error =
-            "this report is stale: the agent is down or cannot reach the API server, or a clock is wrong";
-        report.errors.push(error.to_owned());
-    }
-    Ok(report)
+    Ok(text.and_then(|text| serde_json::from_str(text).ok()))
 }
 
 fn describe(report: &Report, now: i64) -> String {
@@ -159,6 +184,12 @@ fn describe(report: &Report, now: i64) -> String {
     }
     facts.extend(report.idle.clone().map(|reason| ("Idle:", reason)));
     facts.extend(report.errors.iter().map(|error| ("Error:", error.clone())));
+    facts.extend(
+        report
+            .warnings
+            .iter()
+            .map(|warning| ("Warning:", warning.clone())),
+    );
     let problems = report.problems.iter();
     facts.extend(problems.map(|it| ("Ignored:", format!("Gateway {}: {}", it.gateway, it.message))));
     let mut text = columns(

@@ -1,6 +1,7 @@
 //! The pod network across regions as a value: from the Gateways, [`plan`] computes one node's WireGuard peers, links,
 //! routes, rules and nftables table. No sockets, no netlink, no clock. IPv4 only.
 
+pub mod diagnosis;
 mod key;
 mod nat;
 pub mod network;

@@ -124,6 +124,8 @@ pub struct Remote {
     pub mtu: u32,
     /// The explanation for the case that there is no direct path.
     pub cause: String,
+    /// Its subnets that are not routed, because they conflict with something.
+    pub left_out: Vec<Ipv4Net>,
 }
 
 /// Plans one node. It takes O(n log n) time in the number of subnets.
@@ -247,6 +249,7 @@ impl Planner<'_> {
                 nat: None,
                 mtu: self.mtu,
                 cause: not_elected(region),
+                left_out: region.left_out.clone(),
             };
             if let Some(endpoint) = &region.endpoint {
                 remote.node = Some(endpoint.node.to_owned());
@@ -285,11 +288,11 @@ impl Planner<'_> {
             None
         } else if !local.under_nat {
             Some(format!(
-                "node {node:?} is behind NAT and has not connected; check its agent, the pre-shared key, and \
+                "node {node:?} is behind NAT and is not connected; check its agent, the pre-shared key, and \
                  that it can reach this node's UDP port"
             ))
         } else if !self.settings.nat_traversal {
-            Some("both regions are behind NAT, and --nat-traversal is off".to_owned())
+            Some("both regions are behind NAT, and nat-traversal is off in raven-agent-config".to_owned())
         } else if local.nat == NatType::Undefined || remote.nat == NatType::Undefined {
             let unknown = if local.nat == NatType::Undefined {
                 local.node
@@ -316,6 +319,13 @@ impl Planner<'_> {
                 return format!("node {node:?} has no address to connect to; set its publicIP");
             }
             let tried = tried.join(" or ");
+            let is_on_link = |ip: &Ipv4Addr| self.host.addresses.iter().any(|it| it.contains(ip));
+            if public.is_empty() && !remote.under_nat && lan.is_some_and(|it| !is_on_link(it.ip())) {
+                return format!(
+                    "no answer from UDP {tried}, the InternalIP of node {node:?}; if it cannot be reached \
+                     there, set publicIP or underNAT on its endpoint, else check its agent and the firewalls"
+                );
+            }
             format!("no answer from UDP {tried}; check its agent, the firewalls and the pre-shared key")
         });
         let subnets = region.subnets.clone();

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use edge_api::gateway::{self, Gateway};
-use edge_api::raven::{PUBLIC_KEY, TUNNEL, TUNNEL_PORT};
+use edge_api::raven::{EXTRA_CIDRS_ANNOTATION, PUBLIC_KEY, TUNNEL, TUNNEL_PORT};
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::network::MTU_RANGE;
 use crate::{Host, NatType, PublicKey, SubnetMap};
@@ -27,8 +27,12 @@ pub struct Problem {
 /// If it does not have the shape of a Gateway.
 pub fn read_gateway(mut object: Value) -> Result<Gateway, Problem> {
     let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+    let extra = object["metadata"]["annotations"][EXTRA_CIDRS_ANNOTATION].clone();
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.retain(|field, _| ["name", "uid", "creationTimestamp"].contains(&field.as_str()));
+        if extra.is_string() {
+            metadata.insert("annotations".to_owned(), json!({EXTRA_CIDRS_ANNOTATION: extra}));
+        }
     }
     remove_nulls(&mut object);
     serde_json::from_value(object).map_err(|error| Problem {
@@ -55,6 +59,10 @@ pub(crate) struct Region<'a> {
     pub(crate) has_tunnel: bool,
     /// The subnets of all nodes, merged. Empty without an endpoint.
     pub(crate) subnets: Vec<Ipv4Net>,
+    /// The subnets that conflict with something, and are not routed.
+    pub(crate) left_out: Vec<Ipv4Net>,
+    /// The CIDRs of its annotation, which the controller appends to the subnets of the elected node.
+    extra: Vec<Ipv4Net>,
 }
 
 pub(crate) struct Node<'a> {
@@ -76,7 +84,60 @@ pub(crate) struct Endpoint<'a> {
     pub(crate) mtu: Option<u32>,
 }
 
-/// Parses all Gateways, oldest first. Where two claim a subnet or a key, `own` keeps it, or else the older one.
+/// A subnet of a node. Of two that overlap, the lesser claim wins: the fields are in order of precedence.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Claim {
+    is_extra: bool,
+    /// Whether it contains several subnets of other regions.
+    is_wide: bool,
+    is_remote: bool,
+    /// Positions in the regions, which are sorted by age, and in that region's nodes.
+    region: usize,
+    node: usize,
+    subnet: Ipv4Net,
+}
+
+/// Takes the subnets out of the regions that have an endpoint, best claim first.
+fn take_claims(regions: &mut [Region<'_>], own: &str) -> Vec<Claim> {
+    let mut claims = Vec::new();
+    for (position, region) in regions.iter_mut().enumerate() {
+        let Some(endpoint) = &region.endpoint else {
+            continue;
+        };
+        for (index, node) in region.nodes.iter_mut().enumerate() {
+            // From the end, because the annotation may repeat a pod CIDR.
+            for subnet in std::mem::take(&mut node.subnets).into_iter().rev() {
+                let extra = region
+                    .extra
+                    .iter()
+                    .position(|it| node.name == endpoint.node && *it == subnet);
+                claims.push(Claim {
+                    is_extra: extra.map(|it| region.extra.swap_remove(it)).is_some(),
+                    is_wide: false,
+                    is_remote: region.name != own,
+                    region: position,
+                    node: index,
+                    subnet,
+                });
+            }
+        }
+    }
+    // In this order, a subnet is followed by those that it contains.
+    let mut all: Vec<(Ipv4Net, usize)> = claims.iter().map(|it| (it.subnet, it.region)).collect();
+    all.sort_unstable();
+    for claim in &mut claims {
+        let after = &all[all.partition_point(|(other, _)| *other <= claim.subnet)..];
+        let inside = after.iter().take_while(|(other, _)| claim.subnet.contains(other));
+        claim.is_wide = inside
+            .filter(|(_, region)| *region != claim.region)
+            .nth(1)
+            .is_some();
+    }
+    claims.sort_unstable();
+    claims
+}
+
+/// Parses all Gateways, oldest first. Where two have one key, `own` keeps it, or else the older one.
 pub(crate) fn regions<'a>(
     gateways: &[&'a Gateway],
     own: &str,
@@ -113,7 +174,7 @@ pub(crate) fn regions<'a>(
 
     let mut order: Vec<&mut Region<'a>> = regions.iter_mut().collect();
     order.sort_by_key(|region| region.name != own);
-    let (mut claimed, mut keys) = (SubnetMap::default(), BTreeMap::new());
+    let mut keys = BTreeMap::new();
     for region in order {
         let name = region.name;
         let Some(endpoint) = &mut region.endpoint else {
@@ -129,8 +190,8 @@ pub(crate) fn regions<'a>(
                 endpoint.key = None;
             }
         }
-        for node in &mut region.nodes {
-            if forward_node_ip {
+        if forward_node_ip {
+            for node in &mut region.nodes {
                 // A neighbor on our link is reached there. With a route into the tunnel, a strict reverse path
                 // filter would drop its ARP requests.
                 let is_neighbor =
@@ -138,33 +199,68 @@ pub(crate) fn regions<'a>(
                 let ip = node.ip.filter(|ip| !public.contains(ip) && !is_neighbor(ip));
                 node.subnets.extend(ip.map(Ipv4Net::from));
             }
-            node.subnets.retain(|subnet| {
-                let range = subnet.network()..=subnet.broadcast();
-                let conflict = if let Some((other, owner)) = claimed.overlapping(*subnet) {
-                    format!("overlaps {other} of Gateway {owner:?}")
-                } else if name == own {
-                    return true;
-                } else if let Some(ip) = local.range(range.clone()).next() {
-                    format!("contains the node address {ip} of Gateway {own:?}")
-                } else if let Some(ip) = public.range(range).next() {
-                    format!("contains the public address {ip} of a tunnel endpoint")
-                } else {
-                    return true;
-                };
-                report(
-                    name,
-                    format!("subnet {subnet} of node {:?} {conflict}", node.name),
-                );
-                false
-            });
-        }
-        let subnets = region.nodes.iter().flat_map(|node| &node.subnets);
-        region.subnets = Ipv4Net::aggregate(&subnets.copied().collect());
-        for subnet in &region.subnets {
-            claimed.insert(*subnet, name);
         }
     }
+
+    let mut claimed = SubnetMap::<&str>::default();
+    for claim in take_claims(&mut regions, own) {
+        let (subnet, region) = (claim.subnet, &mut regions[claim.region]);
+        let (name, node) = (region.name, &mut region.nodes[claim.node]);
+        let range = subnet.network()..=subnet.broadcast();
+        let rival = claimed.all_overlapping(subnet).find(|(_, owner)| *owner != name);
+        let conflict = if let Some((other, owner)) = rival.copied() {
+            format!("overlaps {other} of Gateway {owner:?}")
+        } else if let Some(ip) = local.range(range.clone()).next().filter(|_| claim.is_remote) {
+            format!("contains the node address {ip} of Gateway {own:?}")
+        } else if let Some(ip) = public.range(range).next().filter(|_| claim.is_remote) {
+            format!("contains the public address {ip} of a tunnel endpoint")
+        } else {
+            claimed.merge(subnet, name);
+            node.subnets.push(subnet);
+            continue;
+        };
+        let source = if claim.is_extra {
+            format!("the annotation {EXTRA_CIDRS_ANNOTATION}")
+        } else {
+            format!("node {:?}", node.name)
+        };
+        report(name, format!("subnet {subnet} of {source} {conflict}"));
+        region.left_out.push(subnet);
+    }
+    for region in regions.iter_mut().filter(|region| region.endpoint.is_some()) {
+        let subnets = region.nodes.iter().flat_map(|node| &node.subnets);
+        region.subnets = Ipv4Net::aggregate(&subnets.copied().collect());
+    }
     regions
+}
+
+fn extra_cidrs(gateway: &Gateway, report: &mut dyn FnMut(String)) -> Vec<Ipv4Net> {
+    let metadata = gateway.metadata.as_ref();
+    let list = metadata.and_then(|it| it.annotations.as_ref()?.get(EXTRA_CIDRS_ANNOTATION));
+    let items = list.into_iter().flat_map(|list| list.split(',')).map(str::trim);
+    let items = items.filter(|it| !it.is_empty());
+    subnets(
+        items,
+        format_args!("the annotation {EXTRA_CIDRS_ANNOTATION}"),
+        report,
+    )
+}
+
+/// The IPv4 subnets among `texts`.
+fn subnets<'a>(
+    texts: impl Iterator<Item = &'a str>,
+    source: std::fmt::Arguments<'_>,
+    report: &mut dyn FnMut(String),
+) -> Vec<Ipv4Net> {
+    let mut subnets = Vec::new();
+    for text in texts {
+        match text.trim().parse() {
+            Ok(IpNet::V4(subnet)) => subnets.push(subnet.trunc()),
+            Ok(IpNet::V6(_)) => {}
+            Err(_) => report(format!("subnet {text:?} of {source} is not a CIDR")),
+        }
+    }
+    subnets
 }
 
 fn region<'a>(gateway: &'a Gateway, report: &mut dyn FnMut(String)) -> Region<'a> {
@@ -177,19 +273,15 @@ fn region<'a>(gateway: &'a Gateway, report: &mut dyn FnMut(String)) -> Region<'a
         endpoint: elected.map(|elected| endpoint(gateway, elected, &nodes, report)),
         nodes,
         subnets: Vec::new(),
+        left_out: Vec::new(),
+        extra: extra_cidrs(gateway, report),
     }
 }
 
 fn node<'a>(info: &'a gateway::NodeInfo, report: &mut dyn FnMut(String)) -> Node<'a> {
     let name = info.node_name.as_str();
-    let mut subnets = Vec::new();
-    for text in &info.subnets {
-        match text.trim().parse() {
-            Ok(IpNet::V4(subnet)) => subnets.push(subnet.trunc()),
-            Ok(IpNet::V6(_)) => {}
-            Err(_) => report(format!("subnet {text:?} of node {name:?} is not a CIDR")),
-        }
-    }
+    let texts = info.subnets.iter().map(String::as_str);
+    let subnets = subnets(texts, format_args!("node {name:?}"), report);
     let ip = info.private_ip.trim().parse().ok();
     if ip.is_none() {
         let text = &info.private_ip;

@@ -2,15 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Plan, Problem, PublicKey, Role};
+use crate::{NatType, Plan, Problem, PublicKey, Role};
 
 /// The namespace of the Leases, one for each node, that carry the reports.
 pub const NAMESPACE: &str = "raven-system";
 /// The annotation of such a Lease: a [`Report`] as JSON.
 pub const ANNOTATION: &str = "raven.openyurt.io/report";
+
+/// A peer that cannot finish a handshake begins the next one within this time.
+const HANDSHAKE_RETRY_SECONDS: u64 = 10;
 
 /// The state of the tunnel to one peer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -49,6 +53,8 @@ pub struct Report {
     pub paths: Vec<Path>,
     /// What keeps the node from working.
     pub errors: Vec<String>,
+    /// What works, but may be a mistake.
+    pub warnings: Vec<String>,
     /// What was left out of any Gateway.
     pub problems: Vec<Problem>,
 }
@@ -68,6 +74,8 @@ pub enum PathKind {
     Punched,
     /// Through the central gateway.
     Relayed,
+    /// A report that would tell is missing or stale. Only a [diagnosis](crate::diagnosis) says this.
+    Unknown,
 }
 
 impl PathKind {
@@ -79,7 +87,13 @@ impl PathKind {
             Self::Lan => "lan",
             Self::Punched => "punched",
             Self::Relayed => "relayed",
+            Self::Unknown => "unknown",
         }
+    }
+
+    /// Whether it carries traffic.
+    pub fn is_up(self) -> bool {
+        !matches!(self, Self::Down | Self::Unknown)
     }
 }
 
@@ -99,7 +113,7 @@ pub struct Path {
     pub address: Option<SocketAddrV4>,
     /// The last handshake with the first hop, in seconds since the Unix epoch.
     pub handshake: Option<i64>,
-    /// The region's NAT, if it is behind one.
+    /// The region's NAT, if it is behind one whose type is known.
     pub nat_type: Option<String>,
     /// The path MTU.
     pub mtu: u32,
@@ -107,7 +121,7 @@ pub struct Path {
     pub sent_bytes: u64,
     /// The bytes received directly from it.
     pub received_bytes: u64,
-    /// Why there is no direct path.
+    /// Why there is no direct path, or which subnets are not routed.
     pub cause: Option<String>,
 }
 
@@ -130,7 +144,30 @@ impl Report {
             paths: paths(plan, peers, now),
             errors: Vec::new(),
             // A report must fit into an annotation.
+            warnings: unexpected_addresses(plan, peers).take(50).collect(),
             problems: plan.problems.iter().take(50).cloned().collect(),
+        }
+    }
+
+    /// How often the node writes its report while nothing but its counters change.
+    pub fn interval(&self) -> Duration {
+        let is_endpoint = self.endpoint.as_ref() == Some(&self.node);
+        Duration::from_secs(if is_endpoint { 30 } else { 600 })
+    }
+
+    /// Whether anything fails, is left out or is unknown.
+    pub fn is_impaired(&self) -> bool {
+        self.idle.is_some()
+            || !self.errors.is_empty()
+            || !self.problems.is_empty()
+            || self.paths.iter().any(|path| !path.kind.is_up())
+    }
+
+    /// Blames nothing for the paths that are down, because the first handshakes are still under way.
+    pub fn mark_starting(&mut self) {
+        let dialed = self.paths.iter_mut().filter(|path| path.node.is_some());
+        for path in dialed.filter(|path| path.kind == PathKind::Down) {
+            path.cause = Some("this agent has just started; try again in a few seconds".to_owned());
         }
     }
 
@@ -148,6 +185,24 @@ impl Report {
     }
 }
 
+/// An agent remembers where it last heard a peer, which hides a wrong address until a region joins.
+fn unexpected_addresses(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>) -> impl Iterator<Item = String> {
+    let configured: BTreeMap<_, _> = plan.tunnel.peers.iter().map(|peer| (peer.key, peer)).collect();
+    let public = plan.remotes.iter().filter(|remote| remote.nat.is_none());
+    public.filter_map(move |remote| {
+        let peer = configured.get(&remote.key?)?;
+        let actual = peers.get(&peer.key).filter(|state| state.alive)?.address?;
+        let expected = peer.public.first().copied().or(peer.lan)?;
+        (!peer.public.contains(&actual) && peer.lan != Some(actual)).then(|| {
+            format!(
+                "Gateway {} is heard from {actual}, but new regions will connect to {expected}; check the \
+                 publicIP, port and underNAT of its endpoint",
+                remote.gateway
+            )
+        })
+    })
+}
+
 fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<Path> {
     let state = |key: Option<PublicKey>| key.and_then(|key| peers.get(&key)).copied().unwrap_or_default();
     let lan: BTreeMap<_, _> = plan
@@ -160,7 +215,8 @@ fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<P
         .remotes
         .iter()
         .find(|it| it.key.is_some() && it.key == plan.tunnel.relay);
-    let relay = relay.filter(|relay| state(relay.key).alive);
+    let dead_relay = relay.filter(|relay| !state(relay.key).alive);
+    let relay = relay.filter(|_| dead_relay.is_none());
     let under_nat = plan.candidate.as_ref().is_some_and(|it| it.under_nat);
     let paths = plan.remotes.iter().map(|remote| {
         let direct = state(remote.key);
@@ -174,9 +230,12 @@ fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<P
                 .filter(|lan| has_other_address && !peer.public.contains(lan));
             lan.is_some() && lan == direct.address
         };
+        let has_no_subnet = lan.get(&remote.key).is_some_and(|peer| peer.subnets.is_empty());
+        let is_unrouted = has_no_subnet && !remote.left_out.is_empty();
+        let relay = relay.filter(|_| !is_unrouted);
         let kind = if relay.is_some() {
             PathKind::Relayed
-        } else if !direct.alive {
+        } else if !direct.alive || is_unrouted {
             PathKind::Down
         } else if lan.get(&remote.key).is_some_and(is_lan) {
             PathKind::Lan
@@ -185,6 +244,30 @@ fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<P
         } else {
             PathKind::Direct
         };
+        let is_retrying = direct
+            .handshake_age_seconds
+            .is_some_and(|age| age < HANDSHAKE_RETRY_SECONDS);
+        let mut causes = Vec::new();
+        if !direct.alive {
+            let dead_relay = dead_relay.filter(|it| remote.key.is_some() && it.key != remote.key);
+            causes.extend(dead_relay.map(|it| format!("the relay {} is down", it.gateway)));
+            causes.push(if is_retrying && relay.is_none() {
+                "its handshakes arrive but do not complete: the pre-shared keys differ, or the answers are \
+                 dropped"
+                    .to_owned()
+            } else {
+                remote.cause.clone()
+            });
+        }
+        causes.extend(
+            remote
+                .left_out
+                .split_first()
+                .map(|(first, rest)| match rest.len() {
+                    0 => format!("subnet {first} is not routed"),
+                    more => format!("subnet {first} and {more} more are not routed"),
+                }),
+        );
         Path {
             gateway: remote.gateway.clone(),
             node: remote.node.clone(),
@@ -194,11 +277,14 @@ fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<P
             handshake: hop
                 .handshake_age_seconds
                 .map(|age| now.saturating_sub_unsigned(age)),
-            nat_type: remote.nat.map(|nat| nat.name().to_owned()),
+            nat_type: remote
+                .nat
+                .filter(|nat| *nat != NatType::Undefined)
+                .map(|nat| nat.name().to_owned()),
             mtu: remote.mtu,
             sent_bytes: direct.sent_bytes,
             received_bytes: direct.received_bytes,
-            cause: (!direct.alive).then(|| remote.cause.clone()),
+            cause: (!causes.is_empty()).then(|| causes.join("; ")),
         }
     });
     paths.collect()

@@ -28,7 +28,22 @@ impl<T> SubnetMap<T> {
 
     /// One of the entries that share an address with `subnet`.
     pub fn overlapping(&self, subnet: Ipv4Net) -> Option<&(Ipv4Net, T)> {
-        let (_, last) = self.0.range(..=subnet.broadcast()).next_back()?;
-        (last.0.broadcast() >= subnet.network()).then_some(last)
+        self.all_overlapping(subnet).next()
+    }
+
+    pub(crate) fn all_overlapping(&self, subnet: Ipv4Net) -> impl Iterator<Item = &(Ipv4Net, T)> {
+        let below = self.0.range(..=subnet.broadcast()).rev().map(|(_, entry)| entry);
+        below.take_while(move |(other, _)| other.broadcast() >= subnet.network())
+    }
+
+    /// Adds a subnet in place of those that it contains, unless another one contains it.
+    pub(crate) fn merge(&mut self, subnet: Ipv4Net, value: T) {
+        while let Some(&(other, _)) = self.overlapping(subnet) {
+            if other.contains(&subnet) {
+                return;
+            }
+            self.0.remove(&other.network());
+        }
+        self.insert(subnet, value);
     }
 }

@@ -26,6 +26,8 @@ use crate::{Config, Error, publish, status, stun};
 const RESYNC: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(2);
 const REPORT: Duration = Duration::from_millis(500);
+/// How long the first handshakes of a tunnel may take.
+const STARTUP: Duration = Duration::from_secs(5);
 /// Changes that follow each other this closely are planned together.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 
@@ -93,6 +95,10 @@ fn log_changes(old: &Report, new: &Report, is_synced: bool) {
         .iter()
         .filter(|path| old.get(&path.gateway) != Some(&path.kind))
     {
+        if !path.kind.is_up() && old.contains_key(&path.gateway) {
+            tracing::warn!(gateway = path.gateway, cause = path.cause, "a path has gone down");
+            continue;
+        }
         tracing::info!(
             gateway = path.gateway,
             path = path.kind.name(),
@@ -105,6 +111,7 @@ fn log_changes(old: &Report, new: &Report, is_synced: bool) {
 /// The tunnel of a candidate, and the NAT detection on its socket.
 struct Tunnel {
     device: Device,
+    started: Instant,
     key: PublicKey,
     stun_servers: watch::Sender<Vec<String>>,
     stun: watch::Receiver<stun::Outcome>,
@@ -259,6 +266,7 @@ impl Agent {
         tokio::spawn(client.run(config.node_ip, servers, outcome));
         Ok(Tunnel {
             device,
+            started: Instant::now(),
             key,
             stun_servers,
             stun,
@@ -314,6 +322,9 @@ impl Agent {
             report.nat_type = detected.map(|it| it.nat.name().to_owned());
             report.public_address = detected.map(|it| it.address);
             report.errors.extend(error);
+            if tunnel.started.elapsed() < STARTUP {
+                report.mark_starting();
+            }
         }
         report
     }

@@ -20,7 +20,6 @@ use runtime::CancellationToken;
 use sha2::{Digest as _, Sha256};
 
 pub use kernel::cleanup;
-pub use publish::report_interval;
 
 /// The agent's settings.
 #[derive(Debug, Clone)]

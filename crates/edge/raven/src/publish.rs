@@ -16,12 +16,6 @@ use tokio::time::{sleep, timeout};
 const PAUSE: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(5);
 
-/// How often a node writes its report while nothing but its counters change.
-pub fn report_interval(report: &Report) -> Duration {
-    let is_endpoint = report.endpoint.as_ref() == Some(&report.node);
-    Duration::from_secs(if is_endpoint { 30 } else { 600 })
-}
-
 /// Writes this node's entry in `status.agents` of a Gateway for as long as `pending` holds one.
 pub(crate) async fn agent_status(
     client: Client,
@@ -83,7 +77,7 @@ pub(crate) async fn report(client: Client, mut reports: watch::Receiver<(Report,
         if is_written {
             let essence = report.without_counters();
             let changed = reports.wait_for(|(new, _)| new.without_counters() != essence);
-            let _due = timeout(report_interval(&report), changed).await.is_ok();
+            let _due = timeout(report.interval(), changed).await.is_ok();
         }
     }
 }

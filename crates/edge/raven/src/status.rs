@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use netplan::report::{PathKind, Report};
+use netplan::report::Report;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -74,8 +74,7 @@ fn metrics(report: &Report) -> String {
             handshake.get_or_create(&labels).set(time);
         }
         labels.push(("path", path.kind.name().to_owned()));
-        up.get_or_create(&labels)
-            .set((path.kind != PathKind::Down).into());
+        up.get_or_create(&labels).set(path.kind.is_up().into());
     }
     let errors = Gauge::<i64>::default();
     errors.set(report.errors.len().try_into().unwrap_or(i64::MAX));

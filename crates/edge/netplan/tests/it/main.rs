@@ -1,9 +1,12 @@
 //! Plans for small fleets, as tables.
 
+mod diagnosis;
+
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use edge_api::gateway::Gateway;
+use edge_api::raven::EXTRA_CIDRS_ANNOTATION;
 use ipnet::Ipv4Net;
 use netplan::network::{Network, REMOTE_TABLE, Route, Rule, diff};
 use netplan::report::{PathKind, PeerState, Report};
@@ -41,6 +44,14 @@ fn gateway(n: u8, nat: Option<NatType>, nodes: u8) -> Value {
 
 fn edited(mut gateway: Value, pointer: &str, value: Value) -> Value {
     *gateway.pointer_mut(pointer).expect(pointer) = value;
+    gateway
+}
+
+/// With the annotation, and its CIDR on the elected node as the controller puts it there.
+fn with_extra(mut gateway: Value, cidr: &str) -> Value {
+    gateway["metadata"]["annotations"] = json!({EXTRA_CIDRS_ANNOTATION: format!(" {cidr},")});
+    let subnets = gateway["status"]["nodes"][0]["subnets"].as_array_mut();
+    subnets.expect("subnets").push(json!(cidr));
     gateway
 }
 
@@ -140,7 +151,7 @@ fn without_nat_traversal_nothing_is_punched() {
     let gateways = [gateway(1, CONE, 1), gateway(2, None, 1), gateway(3, CONE, 1)];
     let plan = plan_with(&gateways, (1, 1), |settings, _| settings.nat_traversal = false);
     assert_eq!(peers(&plan), "g2@203.0.113.2 g3 relay=g2");
-    assert!(plan.remotes[1].cause.contains("--nat-traversal is off"));
+    assert!(plan.remotes[1].cause.contains("nat-traversal is off"));
 }
 
 #[test]
@@ -344,6 +355,55 @@ fn what_is_malformed_or_overlaps_is_named_and_affects_nothing_else() {
     assert_eq!(
         (routes(&plan), problems(&plan)),
         (vec!["9030 10.2.1.0/24 tunnel 1420".into()], String::new())
+    );
+}
+
+#[test]
+fn a_subnet_that_is_too_wide_or_taken_costs_no_other_route_whoever_claims_it() {
+    let healthy = [gateway(1, None, 1), gateway(2, CONE, 1), gateway(3, CONE, 1)];
+    for faulty in 0..3 {
+        let (own, other) = (healthy[faulty].clone(), (faulty + 1) % 3 + 1);
+        let extra = [
+            "0.0.0.0/0".to_owned(),
+            "10.0.0.0/8".to_owned(),
+            format!("10.{other}.0.0/16"),
+            format!("10.{other}.1.0/24"),
+            format!("10.{other}.1.128/25"),
+        ];
+        let extra = extra.map(|cidr| {
+            (
+                with_extra(own.clone(), &cidr),
+                format!("{cidr} of the annotation"),
+            )
+        });
+        let subnets = json!([format!("10.{}.1.0/24", faulty + 1), "10.0.0.0/8"]);
+        let wide = edited(own, "/status/nodes/0/subnets", subnets);
+        for (gateway, named) in extra.into_iter().chain([(wide, "10.0.0.0/8 of node".to_owned())]) {
+            let mut gateways = healthy.clone();
+            gateways[faulty] = gateway;
+            for viewer in 1..=3 {
+                let (plan, expected) = (plan(&gateways, (viewer, 1)), plan(&healthy, (viewer, 1)));
+                let problem = format!("g{}: subnet {named}", faulty + 1);
+                assert!(problems(&plan).starts_with(&problem), "{}", problems(&plan));
+                assert_eq!(
+                    (plan.problems.len(), plan.tunnel, plan.network),
+                    (1, expected.tunnel, expected.network),
+                    "{problem} on g{viewer}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn an_extra_cidr_may_contain_its_own_region_and_a_malformed_one_is_named() {
+    let mut remote = with_extra(gateway(2, None, 3), "10.2.0.0/16");
+    remote["metadata"]["annotations"][EXTRA_CIDRS_ANNOTATION] = json!("10.2.0.0/16,10.9.0.0/33");
+    let plan = plan(&[gateway(1, None, 1), remote], (1, 1));
+    assert_eq!(routes(&plan), ["9030 10.2.0.0/16 tunnel 1420"]);
+    assert_eq!(
+        problems(&plan),
+        format!("g2: subnet \"10.9.0.0/33\" of the annotation {EXTRA_CIDRS_ANNOTATION} is not a CIDR\n")
     );
 }
 

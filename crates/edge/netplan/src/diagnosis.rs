@@ -1,0 +1,117 @@
+//! One node's report, checked against those of the other endpoints.
+//!
+//! An agent knows only the first hop of a path, and a dead agent's last report still says that its paths are up.
+
+use std::collections::BTreeMap;
+
+use crate::report::{Path, PathKind, Report};
+
+/// What the elected endpoints have reported.
+#[derive(Debug, Clone)]
+pub struct Endpoints {
+    /// By Gateway; none for an agent that has not reported. A peer without an agent has no entry.
+    pub reports: BTreeMap<String, Option<Report>>,
+    /// The time, in seconds since the Unix epoch.
+    pub now: i64,
+}
+
+/// Why a path is not up, whatever its own node says.
+type Objection = (PathKind, String);
+
+impl Endpoints {
+    /// Corrects the report of a node whose Gateway has this `elected` endpoint.
+    #[must_use]
+    pub fn check(&self, mut report: Report, elected: Option<&str>) -> Report {
+        let is_stale = self.is_stale(&report);
+        if is_stale {
+            let error =
+                "this report is stale: the agent is down or cannot reach the API server, or a clock is wrong";
+            report.errors.push(error.to_owned());
+        }
+        if let Some(former) = report.endpoint.take_if(|it| Some(it.as_str()) != elected) {
+            report.errors.push(format!(
+                "this report is from before the last election, when {former} was the tunnel endpoint; check \
+                 the node and its agent"
+            ));
+            report.paths.clear();
+        }
+        let mut paths = std::mem::take(&mut report.paths);
+        for path in paths.iter_mut().filter(|path| path.kind.is_up()) {
+            let verdict = if is_stale {
+                Err((PathKind::Unknown, "this report is stale".to_owned()))
+            } else {
+                self.confirm(&report, path)
+            };
+            if let Err((kind, cause)) = verdict {
+                (path.kind, path.cause) = (kind, Some(cause));
+                (path.relay, path.address, path.handshake) = (None, None, None);
+            }
+        }
+        report.paths = paths;
+        // Another region may leave out a subnet of ours that we keep.
+        for other in self.reports.values().flatten().filter(|it| !self.is_stale(it)) {
+            for problem in &other.problems {
+                if report.gateway.as_ref() == Some(&problem.gateway) && !report.problems.contains(problem) {
+                    report.problems.push(problem.clone());
+                }
+            }
+        }
+        report
+    }
+
+    fn is_stale(&self, report: &Report) -> bool {
+        self.now.saturating_sub(report.time).unsigned_abs() > 3 * report.interval().as_secs()
+    }
+
+    fn fresh(&self, gateway: &str) -> Result<&Report, Objection> {
+        let cause = match self.reports.get(gateway).and_then(Option::as_ref) {
+            Some(report) if !self.is_stale(report) => return Ok(report),
+            Some(report) => format!("the report of node {:?} is stale; check its agent", report.node),
+            None => format!("the endpoint of {gateway} has not reported"),
+        };
+        Err((PathKind::Unknown, cause))
+    }
+
+    fn confirm(&self, report: &Report, path: &Path) -> Result<(), Objection> {
+        if let Some(relay) = &path.relay {
+            self.relays_to(relay, &path.gateway, path.node.as_deref())?;
+        }
+        if !self.reports.contains_key(&path.gateway) {
+            return Ok(());
+        }
+        let far = self.fresh(&path.gateway)?;
+        let back = far.paths.iter().find(|it| it.node.as_ref() == Some(&report.node));
+        // An older report may not have seen the path come up.
+        let Some(back) = back.filter(|_| far.time >= report.time) else {
+            return Ok(());
+        };
+        match &back.relay {
+            Some(relay) => self.relays_to(relay, &back.gateway, Some(&report.node)),
+            None if back.kind.is_up() => Ok(()),
+            None => Err((
+                PathKind::Down,
+                format!(
+                    "node {:?} has since reported the way back as down; diagnose it",
+                    far.node
+                ),
+            )),
+        }
+    }
+
+    fn relays_to(&self, relay: &str, gateway: &str, node: Option<&str>) -> Result<(), Objection> {
+        let mut paths = self.fresh(relay)?.paths.iter();
+        let leg = paths.find(|it| it.gateway == gateway && it.node.as_deref() == node);
+        // A packet is relayed at most once.
+        if leg.is_some_and(|leg| leg.kind.is_up() && leg.relay.is_none()) {
+            return Ok(());
+        }
+        let cause = leg
+            .and_then(|leg| leg.cause.as_ref())
+            .map(|cause| format!(": {cause}"));
+        let cause = cause.unwrap_or_default();
+        Err((
+            PathKind::Down,
+            format!("the relay {relay} has no path to {gateway}{cause}"),
+        ))
+    }
+}
