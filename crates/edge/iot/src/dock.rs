@@ -67,6 +67,7 @@ pub(crate) struct Term<'a> {
     /// Whether the next round must list, although system events arrive.
     pub(crate) wants_list: AtomicBool,
     pub(crate) is_subscribed: AtomicBool,
+    pub(crate) has_warned_of_second_dock: AtomicBool,
     /// Reconciles under way.
     pub(crate) busy: AtomicUsize,
     /// The devices whose properties the next reconcile reads.
@@ -110,6 +111,7 @@ impl Dock {
             listed: Default::default(),
             wants_list: AtomicBool::new(true),
             is_subscribed: AtomicBool::new(false),
+            has_warned_of_second_dock: AtomicBool::new(false),
             busy: AtomicUsize::new(0),
             due: Mutex::default(),
             unsaved: Mutex::default(),
@@ -123,7 +125,7 @@ impl Dock {
             });
             tokio::select! {
                 biased;
-                _ = futures::future::join4(join_all(routes), term.poll(), term.sweep(), term.listen()) => {}
+                _ = futures::future::join5(join_all(routes), term.warn_of_missing_pool(), term.poll(), term.sweep(), term.listen()) => {}
                 () = term.queue.serve(WORKERS, stop, |key| term.reconcile(key)) => {}
             }
         }

@@ -24,6 +24,8 @@ const RESPONSE_LIMIT: usize = 4 << 20;
 const MAX_OBJECTS: usize = 1_000_000;
 /// Bytes of an error response that are quoted.
 const QUOTE_LIMIT: usize = 400;
+/// Bytes of an unexpected response that are quoted.
+const UNEXPECTED_LIMIT: usize = 120;
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 
 /// Why a call failed.
@@ -46,8 +48,10 @@ pub enum Error {
         message: String,
     },
     /// The response is not one of EdgeX's API, such as a gateway's.
-    #[error("unexpected response with HTTP status {status}: {body:?}")]
+    #[error("unexpected response with HTTP status {status} from --{service}-address: {body:?}")]
     Unexpected {
+        /// `core-metadata` or `core-command`.
+        service: &'static str,
         /// The HTTP status.
         status: u16,
         /// The start of the body.
@@ -210,7 +214,7 @@ impl EdgeX {
             return Ok(body);
         }
         let parsed: Value = serde_json::from_slice(&body).unwrap_or_default();
-        Err(refusal(&parsed).unwrap_or_else(|| unexpected(status, &body)))
+        Err(refusal(&parsed).unwrap_or_else(|| service.unexpected(status, &body)))
     }
 
     /// A successful response; of a 207, its one item.
@@ -229,7 +233,7 @@ impl EdgeX {
         match refusal(&response) {
             Some(error) => Err(error),
             None if response["apiVersion"].is_string() => Ok(response),
-            None => Err(unexpected(200, &bytes)),
+            None => Err(service.unexpected(200, &bytes)),
         }
     }
 
@@ -240,7 +244,7 @@ impl EdgeX {
             .get_mut(field)
             .filter(|it| it.is_object())
             .map(Value::take);
-        found.ok_or_else(|| unexpected(200, response.to_string().as_bytes()))
+        found.ok_or_else(|| service.unexpected(200, response.to_string().as_bytes()))
     }
 
     pub(crate) async fn ping_metadata(&self) -> Result<(), Error> {
@@ -272,7 +276,8 @@ impl EdgeX {
                 Err(Error::Refused { code: 416, .. }) if offset > 0 => return Ok(listing),
                 other => other?,
             };
-            let page: Page<'_> = serde_json::from_slice(&bytes).map_err(|_| unexpected(200, &bytes))?;
+            let page: Page<'_> =
+                serde_json::from_slice(&bytes).map_err(|_| self.metadata.unexpected(200, &bytes))?;
             let (items, before) = (page.items.unwrap_or_default(), listing.digests.len());
             for item in &items {
                 if let Ok(Named { name }) = serde_json::from_str(item.get()) {
@@ -297,7 +302,7 @@ impl EdgeX {
     pub async fn get(&self, kind: Kind, name: &str) -> Result<Option<Value>, Error> {
         match self.fetch(&self.metadata, &named(kind, name), kind.field()).await {
             Ok(object) if object["name"] == name => Ok(Some(object)),
-            Ok(other) => Err(unexpected(200, other.to_string().as_bytes())),
+            Ok(other) => Err(self.metadata.unexpected(200, other.to_string().as_bytes())),
             Err(Error::Refused { code: 404, .. }) => Ok(None),
             Err(error) => Err(error),
         }
@@ -397,10 +402,13 @@ fn refusal(response: &Value) -> Option<Error> {
     })
 }
 
-fn unexpected(status: u16, body: &[u8]) -> Error {
-    let body = String::from_utf8_lossy(&body[..body.len().min(QUOTE_LIMIT)]);
-    Error::Unexpected {
-        status,
-        body: body.trim().to_owned(),
+impl Service {
+    fn unexpected(&self, status: u16, body: &[u8]) -> Error {
+        let body = String::from_utf8_lossy(&body[..body.len().min(UNEXPECTED_LIMIT)]);
+        Error::Unexpected {
+            service: self.name,
+            status,
+            body: body.trim().to_owned(),
+        }
     }
 }

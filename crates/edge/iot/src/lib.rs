@@ -8,6 +8,7 @@ mod bus;
 mod discovery;
 mod dock;
 pub mod edgex;
+mod guard;
 pub mod http;
 mod objects;
 mod poll;

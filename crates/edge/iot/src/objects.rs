@@ -8,7 +8,7 @@ use edge_api::device::{NAME_ANNOTATION, NAME_LABEL};
 use kubeio::{Bounds, Cache, CacheOptions, Changes, Client};
 use machinery::meta;
 use serde_json::Value;
-use twin::{Kind, names, properties};
+use twin::{Kind, extras, names, properties, status};
 
 use crate::Config;
 
@@ -23,10 +23,37 @@ struct Stored {
     /// A digest of what asks for a reconcile. The status is not part of it, or each new reading would ask for another.
     intent: u64,
     has_listed_properties: bool,
+    /// Of a managed Device, the digests of the profile and the service that it needs.
+    needs: Option<[u64; 2]>,
 }
 
-/// `None` for an object of another pool, of which only the name matters.
-type Entry = Option<Stored>;
+#[derive(Debug, PartialEq)]
+enum Entry {
+    Own(Stored),
+    /// An object of another pool, with the digest of its EdgeX name and id if it stands for something there.
+    Foreign(Option<u64>),
+}
+
+impl Entry {
+    fn own(&self) -> Option<&Stored> {
+        match self {
+            Self::Own(stored) => Some(stored),
+            Self::Foreign(_) => None,
+        }
+    }
+
+    fn foreign(kind: Kind, object: &Value) -> Self {
+        let id = object["status"][if kind == Kind::Profile { "id" } else { "edgeId" }].as_str();
+        let id = id.filter(|_| status::is_synced(object) && !meta::is_deleting(object));
+        Self::Foreign(id.map(|id| digest(names::edgex_name(object), id)))
+    }
+}
+
+fn digest(one: &str, other: &str) -> u64 {
+    let mut digest = DefaultHasher::new();
+    (one, other).hash(&mut digest);
+    digest.finish()
+}
 
 pub(crate) struct Objects {
     cache: Cache<Entry>,
@@ -38,12 +65,15 @@ struct Index {
     changes: Changes<Entry>,
     /// EdgeX names, each with the name of an object.
     names: BTreeSet<(Box<str>, Box<str>)>,
+    /// The digests of [`Entry::Foreign`], each with the name of an object.
+    foreign: BTreeSet<(u64, Box<str>)>,
 }
 
 fn store(mut object: Value) -> Stored {
     meta::ensure_metadata(&mut object).remove("managedFields");
     meta::ensure_labels(&mut object).retain(|key, _| key == NAME_LABEL);
-    meta::ensure_annotations(&mut object).retain(|key, _| key == NAME_ANNOTATION);
+    meta::ensure_annotations(&mut object)
+        .retain(|key, _| key == NAME_ANNOTATION || key == extras::ANNOTATION);
     let (name, mut intent) = (names::edgex_name(&object), DefaultHasher::new());
     let finalizers = Vec::from_iter(meta::finalizers(&object));
     (
@@ -54,7 +84,11 @@ fn store(mut object: Value) -> Stored {
         finalizers,
     )
         .hash(&mut intent);
+    let spec = &object["spec"];
+    let needs = [(Kind::Profile, "profileName"), (Kind::Service, "serviceName")]
+        .map(|(kind, field)| digest(kind.path(), spec[field].as_str().unwrap_or_default()));
     Stored {
+        needs: (spec["managed"] == true && !meta::is_deleting(&object)).then_some(needs),
         edgex_name: name.into(),
         // A copy, because a string that has grown keeps its larger allocation.
         json: object.to_string().as_str().into(),
@@ -70,11 +104,18 @@ impl Objects {
             ..Bounds::default()
         });
         let (pool, options) = (config.pool.clone(), CacheOptions::namespace(&config.namespace));
-        let read = move |object: Value| (object["spec"]["nodePool"] == pool).then(|| store(object));
+        let read = move |object: Value| {
+            if object["spec"]["nodePool"] == pool {
+                Entry::Own(store(object))
+            } else {
+                Entry::foreign(kind, &object)
+            }
+        };
         let cache = Cache::start_reading(client, kind.resource(), options, read);
         let index = Mutex::new(Index {
             changes: cache.subscribe(),
             names: BTreeSet::new(),
+            foreign: BTreeSet::new(),
         });
         Self {
             cache,
@@ -92,7 +133,7 @@ impl Objects {
         let mut changes = self.cache.subscribe();
         loop {
             let change = changes.next().await;
-            let [old, new] = [&change.old, &change.new].map(|it| it.as_deref().and_then(Option::as_ref));
+            let [old, new] = [&change.old, &change.new].map(|it| it.as_deref().and_then(Entry::own));
             if old.map(|it| it.intent) != new.map(|it| it.intent) {
                 old.into_iter().chain(new).for_each(|it| wake(&it.edgex_name));
             }
@@ -103,13 +144,21 @@ impl Objects {
         let mut index = self.index.lock().expect("no holder panics");
         while let Some(change) = index.changes.try_next() {
             let [old, new] = [&change.old, &change.new].map(|it| {
-                let stored = it.as_deref()?.as_ref()?;
+                let stored = it.as_deref()?.own()?;
                 Some((stored.edgex_name.clone(), change.key.name.as_str().into()))
             });
             if let Some(old) = old {
                 index.names.remove(&old);
             }
             index.names.extend(new);
+            let [old, new] = [&change.old, &change.new].map(|it| match it.as_deref()? {
+                Entry::Foreign(digest) => Some(((*digest)?, change.key.name.as_str().into())),
+                Entry::Own(_) => None,
+            });
+            if let Some(old) = old {
+                index.foreign.remove(&old);
+            }
+            index.foreign.extend(new);
         }
         index
     }
@@ -121,7 +170,7 @@ impl Objects {
         from.take_while(|(name, _)| **name == *edgex_name)
             .filter_map(|(_, name)| {
                 let entry = self.cache.get(Some(&self.namespace), name)?;
-                read((*entry).as_ref().filter(|it| *it.edgex_name == *edgex_name)?)
+                read(entry.own().filter(|it| *it.edgex_name == *edgex_name)?)
             })
             .collect()
     }
@@ -136,6 +185,33 @@ impl Objects {
             .contains(&true)
     }
 
+    /// Whether a managed Device refers to this profile or service.
+    pub(crate) fn needs(&self, kind: Kind, edgex_name: &str) -> bool {
+        let wanted = digest(kind.path(), edgex_name);
+        self.index().names.iter().any(|(_, name)| {
+            let entry = self.cache.get(Some(&self.namespace), name);
+            entry
+                .and_then(|it| it.own()?.needs)
+                .is_some_and(|it| it.contains(&wanted))
+        })
+    }
+
+    /// The name of an object of another pool that stands for this very object of EdgeX.
+    pub(crate) fn in_other_pool(&self, remote: &Value) -> Option<String> {
+        let (wanted, index) = (
+            digest(remote["name"].as_str()?, remote["id"].as_str()?),
+            self.index(),
+        );
+        let (found, name) = index.foreign.range((wanted, Box::default())..).next()?;
+        (*found == wanted).then(|| name.to_string())
+    }
+
+    /// The EdgeX name of this pool's object with a Kubernetes name.
+    pub(crate) fn edgex_name_of(&self, name: &str) -> Option<Box<str>> {
+        let entry = self.cache.get(Some(&self.namespace), name)?;
+        Some(entry.own()?.edgex_name.clone())
+    }
+
     /// The EdgeX names of all objects.
     pub(crate) fn edgex_names(&self) -> BTreeSet<Box<str>> {
         self.index().names.iter().map(|(name, _)| name.clone()).collect()
@@ -145,7 +221,7 @@ impl Objects {
     /// may arrive at any moment, and must not cause a second one.
     pub(crate) fn is_taken(&self, name: &str, edgex_name: &str) -> bool {
         let entry = self.cache.get(Some(&self.namespace), name);
-        entry.is_some_and(|entry| (*entry).as_ref().is_none_or(|it| *it.edgex_name != *edgex_name))
+        entry.is_some_and(|entry| entry.own().is_none_or(|it| *it.edgex_name != *edgex_name))
     }
 
     /// Takes in the response to a write, so that the next reconcile sees it.

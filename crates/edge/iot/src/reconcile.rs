@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use twin::plan::{self, Remote, Snapshot, Step};
 use twin::properties::{self, Property, Report};
 use twin::status::{self, Findings, Problem, UNAVAILABLE};
-use twin::{Kind, names};
+use twin::{Kind, extras, names};
 
 use crate::dock::{Key, Term, lock};
-use crate::edgex;
+use crate::{Scope, edgex};
 
 const READ_FAILED: &str = "ReadFailed";
 const WRITE_FAILED: &str = "WriteFailed";
@@ -46,6 +46,7 @@ impl Term<'_> {
         let mut remote = self.read_remote(kind, name).await;
         let objects = self.objects(kind).find(name);
         if let (Remote::Found(theirs), []) = (&remote, objects.as_slice()) {
+            self.warn_of_second_dock(kind, theirs);
             let config = &self.dock.config;
             let object = plan::import(kind, &config.pool, theirs, |it| {
                 self.objects(kind).is_taken(it, name)
@@ -102,6 +103,9 @@ impl Term<'_> {
                 object: &object,
                 owner,
                 remote,
+                is_needed: kind != Kind::Device
+                    && matches!(remote, Remote::Absent | Remote::Unconfirmed)
+                    && self.objects(Kind::Device).needs(kind, &name),
             });
             if taken.contains(&std::mem::discriminant(&step)) {
                 let message = "a write has succeeded, but EdgeX and the spec still differ".to_owned();
@@ -123,40 +127,124 @@ impl Term<'_> {
                     object = self.patch_finalizers(kind, &object).await?;
                     continue;
                 }
-                Step::Release | Step::Discard => {
-                    self.release(kind, object).await?;
+                Step::Release => return self.release(kind, object).await.map(|()| Outcome::Done),
+                Step::Discard => {
+                    self.release(kind, object.clone()).await?;
+                    self.warn(
+                        &object,
+                        "MissingInEdgeX",
+                        "deleted, because EdgeX no longer has it and it is not managed",
+                    );
                     return Ok(Outcome::Done);
                 }
                 Step::PatchSpec(patch) => {
                     object = self.patch_spec(kind, &object, patch).await?;
                     continue;
                 }
-                Step::Create(wanted) => ("CreateFailed", edgex.create(kind, &wanted).await),
+                Step::Create(wanted) => ("CreateFailed", self.create(kind, &object, &wanted).await),
                 Step::Update(wanted) => ("UpdateFailed", edgex.update(kind, &wanted).await),
-                Step::Delete => ("DeleteFailed", edgex.delete(kind, &name).await),
+                Step::Delete => {
+                    if let Remote::Found(theirs) = &*remote
+                        && let Some(why) = self.reason_to_keep(kind, theirs).await?
+                    {
+                        self.release(kind, object.clone()).await?;
+                        self.warn(
+                            &object,
+                            "KeptInEdgeX",
+                            &format!("not deleted in EdgeX, because {why}"),
+                        );
+                        return Ok(Outcome::Done);
+                    }
+                    tracing::info!(kind = kind.path(), name, "deleting in EdgeX");
+                    ("DeleteFailed", edgex.delete(kind, &name).await)
+                }
             };
             if let Err(error) = written {
                 break Some(Problem {
                     reason,
-                    message: describe(&error),
+                    message: self.explain(&object, &error),
                 });
             }
             *remote = self.read_remote(kind, &name).await;
         };
+        let is_due = is_due && (problem.is_none() || owner == Some(meta::name(&object)));
+        self.finish(kind, &object, remote, problem.as_ref(), is_due).await
+    }
+
+    /// Synchronizes the properties if that is due, and writes the status and the annotation.
+    async fn finish(
+        &self,
+        kind: Kind,
+        object: &Value,
+        remote: &Remote,
+        problem: Option<&Problem>,
+        is_due: bool,
+    ) -> Result<Outcome, kubeio::Error> {
+        // No pass would clear the condition of a device that lists no property.
+        let is_left_over =
+            self.dock.config.properties == Scope::Listed && status::has_property_problem(object);
         let mut report = None;
-        if let Remote::Found(theirs) = &*remote
-            && (problem.is_none() || (is_due && owner == Some(meta::name(&object))))
-            && (is_due || properties::is_affected(&object))
+        if let Remote::Found(theirs) = remote
+            && (is_due || (problem.is_none() && (is_left_over || properties::is_affected(object))))
         {
-            report = Some(self.sync_properties(&object, theirs, problem.as_ref()).await);
+            report = Some(self.sync_properties(object, theirs, problem).await);
         }
         let findings = Findings {
             remote,
-            problem: problem.as_ref(),
+            problem,
             properties: report.as_ref(),
         };
-        self.write_status(kind, &object, &findings).await?;
-        Ok(self.next(kind, &object, &findings))
+        self.write_status(kind, object, &findings).await?;
+        if let (Remote::Found(theirs), None) = (remote, problem) {
+            self.write_extras(kind, object, theirs).await?;
+        }
+        Ok(self.next(kind, object, &findings))
+    }
+
+    /// Records a warning as an event and in the log.
+    fn warn(&self, object: &Value, reason: &str, note: &str) {
+        tracing::warn!(kind = meta::kind(object), name = meta::name(object), "{note}");
+        self.context.record(object, EventKind::Warning, reason, note);
+    }
+
+    async fn create(&self, kind: Kind, object: &Value, wanted: &Value) -> Result<(), edgex::Error> {
+        self.dock.edgex.create(kind, wanted).await?;
+        if status::has_been_synced(object) {
+            self.warn(
+                object,
+                "Recreated",
+                "created again, because EdgeX no longer had it",
+            );
+        }
+        Ok(())
+    }
+
+    /// The message for a write that EdgeX has not taken.
+    fn explain(&self, object: &Value, error: &edgex::Error) -> String {
+        let message = describe(error);
+        if meta::is_deleting(object) {
+            return format!("the deletion is pending: {message}");
+        }
+        let hint = |(kind, field): (Kind, &str)| {
+            let (given, objects) = (object["spec"][field].as_str()?, self.objects(kind));
+            let name = objects
+                .edgex_name_of(given)
+                .filter(|_| objects.find(given).is_empty())?;
+            Some(format!("; spec.{field} must be the name in EdgeX, {name:?}"))
+        };
+        let references = [(Kind::Service, "serviceName"), (Kind::Profile, "profileName")];
+        std::iter::once(message)
+            .chain(references.into_iter().filter_map(hint))
+            .collect()
+    }
+
+    async fn write_extras(&self, kind: Kind, object: &Value, remote: &Value) -> Result<(), kubeio::Error> {
+        let wanted = extras::annotation(kind, object, remote);
+        if wanted.as_deref() != meta::annotation(object, extras::ANNOTATION) {
+            let patch = json!({"metadata": {"annotations": {extras::ANNOTATION: wanted}}});
+            self.patch(kind, object, None, patch).await?;
+        }
+        Ok(())
     }
 
     /// When to reconcile again, if nothing changes.
@@ -185,8 +273,8 @@ impl Term<'_> {
         mut patch: Value,
     ) -> Result<Value, kubeio::Error> {
         patch["metadata"]["uid"] = json!(meta::uid(object));
-        // Nobody else writes the status, so that patch cannot lose anybody's change.
-        if subresource.is_none() {
+        // Nobody else writes the status or the dock's annotation, so those patches cannot lose anybody's change.
+        if subresource.is_none() && patch["metadata"]["annotations"].is_null() {
             patch["metadata"]["resourceVersion"] = json!(meta::resource_version(object));
         }
         let (client, resource, namespace) = (
@@ -352,6 +440,7 @@ impl Term<'_> {
                 .await
                 .map_err(|error| (READ_FAILED, error))?;
             let empty = || edgex::Error::Unexpected {
+                service: "core-command",
                 status: 200,
                 body: "an event without its reading".to_owned(),
             };

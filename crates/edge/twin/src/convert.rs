@@ -70,7 +70,7 @@ pub fn to_spec(kind: Kind, remote: &Value) -> Value {
     spec
 }
 
-fn is_empty(value: &Value) -> bool {
+pub(crate) fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::String(text) => text.is_empty(),
@@ -124,7 +124,7 @@ fn command_spec(command: &Value) -> Value {
     })
 }
 
-/// The EdgeX object that a spec describes, as an edit of `remote`, which is null for a new one.
+/// The EdgeX object that a spec describes, as an edit of `remote`, which is null or a part for a new one.
 ///
 /// # Errors
 /// The path and value of a field that EdgeX cannot take.

@@ -3,6 +3,7 @@
 
 pub mod convert;
 pub mod event;
+pub mod extras;
 mod kind;
 pub mod names;
 pub mod plan;

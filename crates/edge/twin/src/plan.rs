@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::convert::{self, differences, to_edgex, to_spec};
 use crate::status::{self, Problem};
-use crate::{Kind, names, text};
+use crate::{Kind, extras, names, text};
 
 /// What EdgeX has under a name.
 #[derive(Debug, Clone, PartialEq)]
@@ -33,6 +33,8 @@ pub struct Snapshot<'a> {
     pub owner: Option<&'a str>,
     /// EdgeX's side.
     pub remote: &'a Remote,
+    /// Whether a managed Device refers to it, and so could not be created again without it.
+    pub is_needed: bool,
 }
 
 /// One write, after which the caller plans again; or the end.
@@ -80,6 +82,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Step {
         object,
         owner,
         remote,
+        is_needed,
     } = *snapshot;
     let problem = |reason, message: String| Step::Report(Some(Problem { reason, message }));
     let (name, spec) = (names::edgex_name(object), &object["spec"]);
@@ -101,7 +104,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Step {
         return problem(status::DUPLICATE, message);
     }
     let is_managed = spec["managed"] == true;
-    let follows_deletion = !is_managed && status::is_synced(object);
+    let follows_deletion = !is_managed && !is_needed && status::is_synced(object);
     let theirs = match remote {
         Remote::Unavailable(why) => return problem(status::UNAVAILABLE, why.clone()),
         Remote::Absent if follows_deletion => return Step::Discard,
@@ -112,7 +115,8 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Step {
     if !is_held {
         return Step::Hold;
     }
-    match to_edgex(kind, name, spec, theirs) {
+    let stored = theirs.is_null().then(|| extras::stored(object));
+    match to_edgex(kind, name, spec, stored.as_ref().unwrap_or(theirs)) {
         Err(invalid) if is_managed || theirs.is_null() => problem("InvalidSpec", invalid),
         Err(_) => adopt(kind, spec, theirs, convert::fields(kind)),
         Ok(wanted) if theirs.is_null() => Step::Create(wanted),
@@ -167,6 +171,9 @@ pub fn import(kind: Kind, pool: &str, remote: &Value, is_taken: impl Fn(&str) ->
     object["spec"]["managed"] = json!(false);
     if kind == Kind::Device {
         object["spec"]["notify"] = json!(false);
+    }
+    if let Some(extras) = extras::annotation(kind, &object, remote) {
+        meta::set_annotation(&mut object, extras::ANNOTATION, &extras);
     }
     object
 }

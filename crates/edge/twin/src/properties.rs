@@ -12,6 +12,8 @@ use crate::{clip, entries, text};
 
 /// How many bytes of a reading the status holds.
 pub const VALUE_LIMIT: usize = 4096;
+/// How many bytes of a device's property names a message quotes.
+const NAMES_LIMIT: usize = 400;
 
 /// Which properties are read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +33,8 @@ pub struct Property<'a> {
     set: Option<&'a Value>,
     /// Empty for none.
     desired: &'a str,
+    /// All commands of the device.
+    commands: &'a [Value],
 }
 
 /// A request that sets a property.
@@ -97,6 +101,7 @@ pub fn select<'a>(object: &'a Value, commands: &'a [Value], scope: Scope) -> Vec
                 get: get(name),
                 set: find(named_by_url.unwrap_or(name), "set"),
                 desired: text(&entry["desiredValue"]),
+                commands,
             });
         }
     }
@@ -227,13 +232,15 @@ impl Report {
             get,
             set,
             desired,
+            commands,
         } = *property;
         if get.is_none() && set.is_none() {
-            self.fail(
-                property,
-                "UnknownProperty",
-                "the profile has no such resource or command that is visible and not binary",
+            let names = Vec::from_iter(commands.iter().map(|it| text(&it["name"]))).join(", ");
+            let why = format!(
+                "the profile has no such resource or command that is visible and not binary (it has: {})",
+                clip(&names, NAMES_LIMIT)
             );
+            self.fail(property, "UnknownProperty", &why);
             return None;
         }
         let is_due = !desired.is_empty() && !actual.is_some_and(|actual| property.is_reached(actual));

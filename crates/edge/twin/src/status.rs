@@ -45,10 +45,26 @@ pub fn is_synced(object: &Value) -> bool {
             .is_none_or(|it| it == identity(object))
 }
 
+/// Whether EdgeX has ever had the object under its present pool and name, even if it has lost it since.
+pub fn has_been_synced(object: &Value) -> bool {
+    object["status"]["syncedAs"] == identity(object)
+}
+
 /// Whether the spec has been edited since the status was written.
 pub fn is_edited(object: &Value) -> bool {
     let observed = object["status"]["conditions"][0]["observedGeneration"].as_i64();
     observed.is_some_and(|observed| observed != meta::generation(object))
+}
+
+fn properties_condition(object: &Value) -> Option<&Value> {
+    list(&object["status"]["conditions"])
+        .iter()
+        .find(|it| it["type"] == PROPERTIES_SYNCED)
+}
+
+/// Whether a Device's status reports a problem with its properties.
+pub fn has_property_problem(object: &Value) -> bool {
+    properties_condition(object).is_some_and(|it| it["status"] != "True")
 }
 
 /// What one reconcile found.
@@ -117,6 +133,12 @@ pub fn patch(kind: Kind, object: &Value, findings: &Findings<'_>, now: Timestamp
         if !report.values.is_empty() || old.get("deviceProperties").is_some() {
             new["deviceProperties"] = Value::Object(report.values.clone());
         }
+    } else if problem.is_some()
+        && !matches!(remote, Remote::Found(_))
+        && properties_condition(object).is_some()
+    {
+        // The last values stay, and must not look current.
+        set(PROPERTIES_SYNCED, "Synced", problem);
     }
     new["conditions"] = merged.into();
     (new != old).then(|| merge_diff(&old, &new))

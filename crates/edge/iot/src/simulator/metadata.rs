@@ -1,5 +1,7 @@
 //! The simulator's core-metadata.
 
+use std::hash::BuildHasher as _;
+
 use bytes::Bytes;
 use http::Request;
 use machinery::json::list;
@@ -127,7 +129,8 @@ impl State {
         if self.objects[kind as usize].contains_key(text(&object["name"])) {
             return Err((409, format!("{} {} already exists", kind.path(), object["name"])));
         }
-        let id = format!("00000000-0000-4000-8000-{:012x}", self.clock);
+        let random = self.ids.hash_one(self.clock) >> 32;
+        let id = format!("{random:08x}-0000-4000-8000-{:012x}", self.clock);
         object["id"] = json!(id);
         self.store(kind, object)?;
         Ok(envelope(201, json!({"id": id})))

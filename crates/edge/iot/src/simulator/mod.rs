@@ -5,6 +5,7 @@ mod command;
 mod metadata;
 
 use std::collections::BTreeMap;
+use std::hash::RandomState;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -32,6 +33,8 @@ struct State {
     values: BTreeMap<String, BTreeMap<String, String>>,
     /// Counts writes, for ids and `modified`.
     clock: u64,
+    /// Makes the ids differ from those of any other simulator, as EdgeX's do.
+    ids: RandomState,
 }
 
 /// A status code and a message.

@@ -7,4 +7,5 @@ mod bus;
 mod faults;
 mod flows;
 mod properties;
+mod recovery;
 mod world;

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 use twin::plan::{self, Remote, Snapshot, Step};
-use twin::{Kind, event, value};
+use twin::{Kind, event, extras, value};
 
 fn step(kind: Kind, object: &Value, remote: &Value) -> Step {
     plan::plan(&Snapshot {
@@ -14,7 +14,24 @@ fn step(kind: Kind, object: &Value, remote: &Value) -> Step {
         object,
         owner: None,
         remote: &Remote::Found(remote.clone()),
+        is_needed: false,
     })
+}
+
+/// What is sent to an EdgeX that has lost the object.
+fn recreated(kind: Kind, mut object: Value) -> Value {
+    object["spec"]["managed"] = json!(true);
+    let step = plan::plan(&Snapshot {
+        kind,
+        object: &object,
+        owner: None,
+        remote: &Remote::Absent,
+        is_needed: false,
+    });
+    let Step::Create(sent) = step else {
+        return json!(format!("{step:?}"));
+    };
+    sent
 }
 
 fn camera() -> Value {
@@ -136,6 +153,58 @@ fn a_profile_keeps_on_each_side_what_the_other_lacks() {
 }
 
 #[test]
+fn a_recreated_object_has_the_spec_laid_over_its_annotation() {
+    let mut object = plan::import(Kind::Device, "hz", &camera(), |_| false);
+    let sent = recreated(Kind::Device, object.clone());
+    for field in ["tags", "location", "protocols", "autoEvents"] {
+        assert_eq!(sent[field], camera()[field]);
+    }
+    assert_eq!(sent["id"], Value::Null);
+
+    object["spec"]["protocols"]["Onvif"]["Port"] = json!("81");
+    for (stored, port, tag) in [
+        (
+            r#"{"version":1,"fields":{"protocols":{"Onvif":{"Port":80}},"tags":{"a":"b"}}}"#,
+            json!(81),
+            json!("b"),
+        ),
+        (
+            r#"{"version":1,"fields":{"protocols":7,"autoEvents":[7]}}"#,
+            json!("81"),
+            Value::Null,
+        ),
+        (
+            r#"{"version":2,"fields":{"tags":{"a":"b"}}}"#,
+            json!("81"),
+            Value::Null,
+        ),
+        (extras::TOO_LARGE, json!("81"), Value::Null),
+        ("[", json!("81"), Value::Null),
+    ] {
+        meta::set_annotation(&mut object, extras::ANNOTATION, stored);
+        let sent = recreated(Kind::Device, object.clone());
+        assert_eq!(
+            (&sent["protocols"]["Onvif"]["Port"], &sent["tags"]["a"]),
+            (&port, &tag),
+            "{stored}"
+        );
+    }
+}
+
+#[test]
+fn an_import_is_annotated_only_with_what_is_needed_and_fits() {
+    for (tags, expected) in [
+        (json!({}), None),
+        (json!({"a": "x".repeat(extras::LIMIT)}), Some(extras::TOO_LARGE)),
+    ] {
+        let remote =
+            json!({"id": "1", "name": "s", "baseAddress": "http://s", "adminState": "LOCKED", "tags": tags});
+        let object = plan::import(Kind::Service, "hz", &remote, |_| false);
+        assert_eq!(meta::annotation(&object, extras::ANNOTATION), expected);
+    }
+}
+
+#[test]
 fn values_are_compared_by_type() {
     for (kind, desired, actual, is_same) in [
         ("Float32", "1", "1.000000e+00", true),
@@ -239,6 +308,15 @@ proptest! {
             merge_patch(&mut object["spec"], patch);
         }
         prop_assert_eq!(step(Kind::Device, &object, &remote), Step::Report(None));
+    }
+
+    #[test]
+    fn a_recreated_device_has_every_value_in_its_type(remote in any_device()) {
+        let sent = recreated(Kind::Device, plan::import(Kind::Device, "hz", &remote, |_| false));
+        let settings = ["/location", "/protocols/p/a", "/protocols/p/b", "/protocols/q/a", "/protocols/q/b"];
+        for path in settings.into_iter().filter(|path| remote.pointer(path) != Some(&Value::Null)) {
+            prop_assert_eq!(sent.pointer(path), remote.pointer(path));
+        }
     }
 
     #[test]

@@ -1,0 +1,247 @@
+//! An EdgeX that is down or loses its database, and docks that were started by mistake.
+
+use edge_api::NODE_POOLS;
+use edge_api::builtin::CRDS;
+use iot::edgex::EdgeX;
+use iot::{Config, Scope};
+use machinery::meta;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use twin::Kind::{self, Device, Profile, Service};
+
+use crate::world::{Fault, NAMESPACE, PERIOD, Site, TIMEOUT, World, condition, config, desire, device_spec};
+
+const NAME: &str = "hz-thermostat-1";
+
+async fn await_event(world: &World, part: &str) {
+    let has_it = |all: &Vec<String>| all.iter().any(|it| it.contains(part));
+    world.until(async || world.plane.events().await, has_it).await;
+}
+
+/// Deletes a Device, and waits until that object is gone.
+async fn delete(world: &World, name: &str) {
+    let old = world.synced(Device, name).await;
+    world.plane.delete(&Device.resource(), NAMESPACE, name).await;
+    world
+        .object(Device, name, |it| meta::uid(it) != meta::uid(&old))
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_managed_device_comes_back_whole_with_its_profile_and_service() {
+    let world = World::start(Site::simulated(1)).await;
+    let edgex = &world.site.edgex;
+    let resource = json!({
+        "name": "Switch", "tags": {"a": 1}, "attributes": {"primaryTable": "COILS", "startingAddress": 14},
+        "properties": {"valueType": "Bool", "readWrite": "RW", "optional": {"b": 2}},
+    });
+    let service = json!({"name": "modbus", "baseAddress": "http://modbus:1", "adminState": "UNLOCKED", "properties": {"c": 3}});
+    let device = json!({
+        "name": "Meter", "serviceName": "modbus", "profileName": "Meter", "adminState": "UNLOCKED", "operatingState": "UP",
+        "protocols": {"modbus-tcp": {"Address": "meter", "Port": 502}}, "location": {"room": 1},
+    });
+    edgex
+        .create(Profile, &json!({"name": "Meter", "deviceResources": [resource]}))
+        .await
+        .unwrap();
+    edgex.create(Service, &service).await.unwrap();
+    edgex.create(Device, &device).await.unwrap();
+    let dock = world.dock();
+    world.imported().await;
+    world.edit(Device, "hz-meter", json!({"managed": true})).await;
+    edgex
+        .update(Device, &json!({"name": "Meter", "tags": {"floor": 3}}))
+        .await
+        .unwrap();
+    let has_tag =
+        |it: &Value| meta::annotation(it, twin::extras::ANNOTATION).is_some_and(|it| it.contains("floor"));
+    world.object(Device, "hz-meter", has_tag).await;
+    world.assert_idle().await;
+
+    drop(dock);
+    for kind in Kind::ALL.into_iter().rev() {
+        for theirs in world.site.list(kind).await {
+            edgex
+                .delete(kind, theirs["name"].as_str().unwrap())
+                .await
+                .unwrap();
+        }
+    }
+    let _dock = world.dock();
+    let back = world
+        .until(async || world.site.get(Device, "Meter").await, Value::is_object)
+        .await;
+    assert_eq!(back["tags"], json!({"floor": 3}));
+    assert_eq!(
+        (&back["protocols"], &back["location"]),
+        (&device["protocols"], &device["location"])
+    );
+    let back = world.site.get(Profile, "Meter").await;
+    for field in ["tags", "attributes", "properties"] {
+        assert_eq!(back["deviceResources"][0][field], resource[field]);
+    }
+    assert_eq!(
+        world.site.get(Service, "modbus").await["properties"],
+        service["properties"]
+    );
+    world.imported().await;
+    for kind in Kind::ALL {
+        assert_eq!(
+            world.list(kind).await.len(),
+            1,
+            "what no managed device needs is deleted"
+        );
+    }
+    await_event(&world, "Device hz-thermostat-1: MissingInEdgeX").await;
+    await_event(&world, "DeviceService hz-modbus: Recreated").await;
+    world.assert_idle().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_dock_on_one_edgex_deletes_no_device() {
+    let world = World::start(Site::simulated(1)).await;
+    let _dock = world.dock();
+    world.imported().await;
+    let second = world.dock_with(config("typo"), &world.site);
+    delete(&world, "typo-thermostat-1").await;
+    await_event(
+        &world,
+        r#"KeptInEdgeX: not deleted in EdgeX, because Device "hz-thermostat-1""#,
+    )
+    .await;
+    assert_eq!(world.site.take_writes(), Vec::<String>::new());
+
+    // The way of the manual to forget an object, with its dock running or not.
+    let forget = async || {
+        let find = async || {
+            world
+                .list(Device)
+                .await
+                .into_iter()
+                .find(|it| it["spec"]["nodePool"] == "typo")
+        };
+        let object = world.until(find, Option::is_some).await.unwrap();
+        let (name, resource) = (meta::name(&object), Device.resource());
+        world.synced(Device, name).await;
+        let patch = json!({"metadata": {"finalizers": null}, "spec": {"nodePool": null}});
+        world.plane.change(&resource, NAMESPACE, name, &patch).await;
+        world.plane.delete(&resource, NAMESPACE, name).await;
+    };
+    forget().await;
+    sleep(PERIOD * 3).await;
+    drop(second);
+    forget().await;
+    assert_eq!(world.list(Device).await.len(), 1);
+    assert_eq!(world.site.take_writes(), Vec::<String>::new());
+
+    sleep(PERIOD).await;
+    delete(&world, NAME).await;
+    assert!(world.site.get(Device, "Thermostat-1").await.is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dock_deletes_no_device_while_its_pool_does_not_exist() {
+    let world = World::start(Site::simulated(1)).await;
+    for crd in edge_api::crds()
+        .iter()
+        .filter(|it| it["spec"]["names"]["kind"] == "NodePool")
+    {
+        world.plane.create(&CRDS, None, crd).await;
+    }
+    let pool = |name: &str| json!({"metadata": {"name": name}, "spec": {"type": "Edge"}});
+    world.plane.create(&NODE_POOLS, None, &pool("other")).await;
+    let _dock = world.dock();
+    delete(&world, NAME).await;
+    await_event(&world, r#"because NodePool "hz" does not exist"#).await;
+    assert_eq!(world.site.take_writes(), Vec::<String>::new());
+
+    world.plane.create(&NODE_POOLS, None, &pool("hz")).await;
+    delete(&world, NAME).await;
+    assert!(world.site.get(Device, "Thermostat-1").await.is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn properties_are_unknown_during_an_outage_and_only_then() {
+    for (properties, is_listed) in [(Scope::All, false), (Scope::Listed, true), (Scope::Listed, false)] {
+        let world = World::start(Site::simulated(1)).await;
+        let _dock = world.dock_with(
+            Config {
+                properties,
+                ..config("hz")
+            },
+            &world.site,
+        );
+        world.imported().await;
+        world.edit(Device, NAME, desire("Setpoint", "21")).await;
+        world.reason(Device, NAME, "PropertiesSynced", "Synced").await;
+        if !is_listed {
+            world.edit(Device, NAME, json!({"deviceProperties": null})).await;
+        }
+        let before = world.reason(Device, NAME, "PropertiesSynced", "Synced").await;
+        world
+            .site
+            .fail(|line| line.starts_with("metadata").then_some(Fault::Refuse));
+        let during = world
+            .reason(Device, NAME, "PropertiesSynced", "EdgeXUnavailable")
+            .await;
+        assert_eq!(condition(&during, "PropertiesSynced")["status"], "Unknown");
+        assert_eq!(
+            during["status"]["deviceProperties"],
+            before["status"]["deviceProperties"]
+        );
+        world.site.heal();
+        world.reason(Device, NAME, "PropertiesSynced", "Synced").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_say_what_to_change() {
+    let world = World::start(Site::simulated(1)).await;
+    let says = async |kind, name: &str, suffix: &str, part: &str| {
+        let has_it = |it: &Value| {
+            condition(it, suffix)["message"]
+                .as_str()
+                .is_some_and(|it| it.contains(part))
+        };
+        world.object(kind, name, has_it).await;
+    };
+    let dock = world.dock();
+    world.imported().await;
+    world.edit(Device, NAME, desire("setpoint", "1")).await;
+    says(Device, NAME, "PropertiesSynced", "Setpoint").await;
+    for (name, service, profile, part) in [
+        (
+            "a",
+            "hz-device-virtual",
+            "Thermostat",
+            r#"spec.serviceName must be the name in EdgeX, "device-virtual""#,
+        ),
+        (
+            "b",
+            "device-virtual",
+            "hz-thermostat",
+            r#"spec.profileName must be the name in EdgeX, "Thermostat""#,
+        ),
+    ] {
+        world
+            .create(
+                Device,
+                name,
+                device_spec(),
+                json!({"serviceName": service, "profileName": profile}),
+            )
+            .await;
+        says(Device, name, "Synced", part).await;
+    }
+    world
+        .plane
+        .delete(&Profile.resource(), NAMESPACE, "hz-thermostat")
+        .await;
+    says(Profile, "hz-thermostat", "Synced", "deletion is pending").await;
+
+    drop(dock);
+    let [metadata, command] = world.site.tapped();
+    let swapped = EdgeX::new(command, metadata, TIMEOUT, None).unwrap();
+    let _dock = world.dock_of(config("hz"), swapped, world.plane.client.clone());
+    says(Device, NAME, "Synced", "--core-metadata-address").await;
+}
