@@ -413,7 +413,7 @@ fn deletes_what_is_there(up: &Up, file: &str) {
         &complaint,
         &[
             "error: cannot delete configmap \"nothing\"",
-            "error: configmap \"none\"",
+            "error: cannot delete configmap \"none\"",
         ],
     );
     let complaint = up
