@@ -65,7 +65,7 @@ pub struct IotArgs {
     /// How many devices are read per second at most.
     #[arg(long, value_name = "N", default_value = "50")]
     read_rate: NonZeroU32,
-    /// The MQTT broker with EdgeX's system events: tcp://HOST[:PORT] or ssl://HOST[:PORT].
+    /// The MQTT broker with EdgeX's system events: tcp://HOST:PORT or ssl://HOST:PORT.
     #[arg(long, value_name = "URL")]
     message_bus_address: Option<String>,
     /// EdgeX's base topic.
