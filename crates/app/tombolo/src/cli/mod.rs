@@ -177,7 +177,7 @@ pub(crate) enum PersonCommand {
     ///
     /// It needs no cluster, and explains each result. Exit code 1 if the policy fails. See docs/import.md.
     Import(ImportArgs),
-    /// Prints the manifests that prepare a real parent cluster.
+    /// Prints the manifests that install the hub on a Kubernetes cluster.
     Install(InstallArgs),
     /// Print only the CRDs.
     Crds(ComponentArgs),
