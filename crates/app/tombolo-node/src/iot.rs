@@ -254,7 +254,7 @@ pub async fn run(args: IotArgs, shutdown: CancellationToken) -> Result<(), Failu
                 .await
                 .with_context(|| format!("{flag}: cannot listen on {address}"))?;
             let dock = dock.clone();
-            servers.spawn(iot::http::serve(listener, 0, move |request| {
+            servers.spawn(rest::plain::serve(listener, 0, move |request| {
                 if has_metrics {
                     dock.metrics(request)
                 } else {

@@ -4,8 +4,8 @@ use std::io::Write;
 use std::net::SocketAddr;
 
 use anyhow::Context as _;
-use iot::http::serve;
 use iot::simulator::{BODY_LIMIT, Simulator};
+use rest::plain::serve;
 use runtime::CancellationToken;
 
 #[derive(Debug, clap::Args)]

@@ -11,11 +11,11 @@ use futures::future::{BoxFuture, join_all};
 use http::{Request, Response, StatusCode};
 use kubeio::controller::{Context, Manager};
 use kubeio::{CancellationToken, Queue, QueueOptions};
+use rest::plain::respond;
 use serde_json::{Map, Value};
 use twin::Kind;
 
 use crate::edgex::EdgeX;
-use crate::http::respond;
 use crate::objects::Objects;
 use crate::poll::Listed;
 use crate::{Bus, Scope};

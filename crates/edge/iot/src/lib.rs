@@ -9,7 +9,6 @@ mod discovery;
 mod dock;
 pub mod edgex;
 mod guard;
-pub mod http;
 mod objects;
 mod poll;
 mod reconcile;

@@ -1,25 +1,16 @@
 //! Health checks, metrics and the node's report over plain HTTP.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use http::{Request, StatusCode};
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use http::StatusCode;
 use netplan::report::Report;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use rest::respond;
+use rest::plain;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
-
-/// Open connections. One more closes them all, so idle ones cannot starve the probes.
-const CONNECTIONS: usize = 64;
 
 type Reports = watch::Receiver<(Report, Option<String>)>;
 
@@ -32,7 +23,7 @@ pub(crate) async fn serve(address: SocketAddr, reports: Option<Reports>) {
         }
         tokio::time::sleep(Duration::from_secs(10)).await;
     };
-    let answer = move |request: Request<Incoming>| {
+    plain::serve(listener, 0, move |request| {
         let text = "text/plain; charset=utf-8";
         let (code, kind, body) = match (request.uri().path(), &reports) {
             ("/healthz" | "/readyz", _) => (StatusCode::OK, text, "ok".to_owned()),
@@ -44,22 +35,9 @@ pub(crate) async fn serve(address: SocketAddr, reports: Option<Reports>) {
             ),
             _ => (StatusCode::NOT_FOUND, text, "not found".to_owned()),
         };
-        async move { Ok::<_, Infallible>(respond::bytes(code, kind, body.into())) }
-    };
-    let mut connections = JoinSet::new();
-    loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            continue;
-        };
-        while connections.try_join_next().is_some() {}
-        if connections.len() >= CONNECTIONS {
-            connections.shutdown().await;
-        }
-        let mut builder = http1::Builder::new();
-        builder.timer(TokioTimer::new());
-        connections.spawn(builder.serve_connection(TokioIo::new(stream), service_fn(answer.clone())));
-    }
+        plain::respond(code, kind, body)
+    })
+    .await;
 }
 
 fn metrics(report: &Report) -> String {

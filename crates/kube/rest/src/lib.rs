@@ -25,6 +25,7 @@ pub mod negotiate;
 pub mod openapi;
 pub mod options;
 pub mod pki;
+pub mod plain;
 pub mod present;
 pub mod pretty;
 pub mod query;

@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use percent_encoding::percent_decode_str;
+use rest::plain::respond;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use twin::Kind;
 
 use crate::dock::lock;
-use crate::http::respond;
 
 /// The largest request body that it takes, in bytes.
 pub const BODY_LIMIT: usize = 4 << 20;

@@ -117,7 +117,7 @@ impl Site {
                         None => Ok(inner.request(request.map(Vec::from)).await?),
                         Some(Fault::Refuse) => Err("connection refused".into()),
                         Some(Fault::Hang) => std::future::pending().await,
-                        Some(Fault::Answer(code, body)) => Ok(iot::http::respond(
+                        Some(Fault::Answer(code, body)) => Ok(rest::plain::respond(
                             StatusCode::from_u16(code)?,
                             "application/json",
                             body,

@@ -1,11 +1,13 @@
-//! A plain HTTP/1.1 server, for probes, metrics and the simulator.
+//! A plain HTTP/1.1 server, for probes, metrics and what listens on loopback.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode, header};
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -13,28 +15,38 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
+use crate::Body;
+
 /// Open connections. One more closes them all, so idle ones cannot starve the probes.
 const CONNECTIONS: usize = 512;
 
+/// Answers a request whose body has been read.
+pub type Handler = Arc<dyn Fn(Request<Bytes>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+
 /// Serves requests whose bodies have at most `body_limit` bytes. Never returns.
-pub async fn serve(
+pub async fn serve<B: Into<Body>>(
     listener: TcpListener,
     body_limit: usize,
-    handle: impl Fn(&Request<Bytes>) -> Response<Bytes> + Clone + Send + Sync + 'static,
+    handle: impl Fn(&Request<Bytes>) -> Response<B> + Send + Sync + 'static,
 ) {
+    let handler: Handler =
+        Arc::new(move |request| Box::pin(std::future::ready(handle(&request).map(Into::into))));
+    serve_async(listener, body_limit, handler).await;
+}
+
+/// [`serve`], for a handler that waits.
+pub async fn serve_async(listener: TcpListener, body_limit: usize, handle: Handler) {
     let answer = move |request: Request<Incoming>| {
         let handle = handle.clone();
         async move {
             let (parts, body) = request.into_parts();
-            let response = match Limited::new(body, body_limit).collect().await {
-                Ok(body) => handle(&Request::from_parts(parts, body.to_bytes())),
-                Err(_) => respond(
-                    StatusCode::PAYLOAD_TOO_LARGE,
-                    "text/plain",
-                    "the body is too large",
-                ),
-            };
-            Ok::<_, Infallible>(response.map(Full::new))
+            Ok::<_, Infallible>(match Limited::new(body, body_limit).collect().await {
+                Ok(body) => handle(Request::from_parts(parts, body.to_bytes())).await,
+                Err(_) => {
+                    let status = StatusCode::PAYLOAD_TOO_LARGE;
+                    respond(status, "text/plain", "the body is too large").map(Into::into)
+                }
+            })
         }
     };
     let mut connections = JoinSet::new();
