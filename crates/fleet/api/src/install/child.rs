@@ -188,6 +188,10 @@ fn visitor(allow: &[Kinds]) -> Value {
             &["pods/exec", "pods/attach", "pods/portforward"],
             &["get", "create"],
         ),
+        // What the console shows of an edge cluster.
+        rule(&["apps.openyurt.io"], &["nodepools", "yurtappsets"], READ),
+        rule(&["raven.openyurt.io"], &["gateways"], READ),
+        rule(&["iot.openyurt.io"], &["devices"], READ),
     ];
     let scales: Vec<String> = allow
         .iter()
