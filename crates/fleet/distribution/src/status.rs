@@ -116,6 +116,47 @@ pub fn plan(view: &View<'_>) -> Plan {
     plan
 }
 
+/// One feed in one cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FeedState {
+    /// Why it is not available; `None` if it is.
+    pub cause: Option<String>,
+    /// Its ready replicas and all of them, if it is a workload.
+    pub replicas: Option<(i64, i64)>,
+}
+
+/// The state of each of a Subscription's `feeds` in one cluster, by the rules of [`plan`], whose output is shortened in a
+/// large fleet. `descriptions` are the Subscription's in that cluster's namespace.
+pub fn in_cluster(
+    subscription: &Value,
+    feeds: &[Feed],
+    cluster: &Arc<Value>,
+    descriptions: &[Arc<Value>],
+) -> Vec<FeedState> {
+    let view = View {
+        subscription,
+        descriptions: &[],
+        bases: &[],
+        is_outdated: &|_| false,
+        cluster: &|_, _| None,
+        template: &|_| None,
+        generation: None,
+        now: Timestamp::UNIX_EPOCH,
+    };
+    let tallies: Vec<Tally> = descriptions.iter().map(Tally::of).collect();
+    let member = Member::of(&view, cluster.clone(), &[], tallies.iter().collect());
+    let objects = objects(feeds);
+    let state = |feed| {
+        let row = member.row(feed, objects);
+        let ready = row.numbers.get("readyReplicas").copied().unwrap_or(0);
+        FeedState {
+            replicas: row.numbers.get("replicas").map(|all| (ready, *all)),
+            cause: member.unapplied.clone().filter(|_| row.is_unseen()).or(row.why),
+        }
+    };
+    feeds.iter().map(state).collect()
+}
+
 /// Says in `Applied` and `Available` what the deletion waits for.
 fn plan_deletion(view: &View<'_>) -> Plan {
     let (subscription, mut plan) = (view.subscription, Plan::default());
