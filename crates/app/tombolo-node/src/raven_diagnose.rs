@@ -8,10 +8,10 @@ use clap::Args;
 use clock::Env;
 use edge_api::builtin::LEASES;
 use edge_api::gateway::Gateway;
-use edge_api::raven::{GATEWAY_LABEL, GATEWAYS, PUBLIC_KEY, TUNNEL, TUNNEL_ELECTED_CONDITION};
+use edge_api::raven::{GATEWAY_LABEL, GATEWAYS, TUNNEL, TUNNEL_ELECTED_CONDITION};
 use kubeio::{Client, Connection, ListOptions, Trust};
-use netplan::diagnosis::Endpoints;
-use netplan::report::{ANNOTATION, NAMESPACE, Path, Report};
+use netplan::diagnosis::{Endpoints, elected_agent};
+use netplan::report::{NAMESPACE, Path, Report};
 use serde_json::json;
 
 use crate::edge_status::{Format, age, columns, write_stdout};
@@ -140,13 +140,6 @@ async fn cluster_reports(args: &DiagnoseArgs, now: i64) -> anyhow::Result<Vec<Re
     }
 }
 
-/// The elected node, unless it is a peer that is configured by hand, which has a key and no agent.
-fn elected_agent(gateway: &Gateway) -> Option<&str> {
-    let elected = gateway.active(TUNNEL).next()?;
-    let has_agent = gateway.status.as_ref()?.agents.contains_key(&elected.node_name);
-    (has_agent || !elected.config.contains_key(PUBLIC_KEY)).then_some(elected.node_name.as_str())
-}
-
 fn election(gateway: &Gateway) -> String {
     let mut conditions = gateway.status.iter().flat_map(|status| &status.conditions);
     let condition = conditions.find(|it| it.r#type == TUNNEL_ELECTED_CONDITION);
@@ -159,10 +152,7 @@ fn election(gateway: &Gateway) -> String {
 async fn report(client: &Client, node: &str) -> anyhow::Result<Option<Report>> {
     let lease = client.get_opt(&LEASES, Some(NAMESPACE), node).await;
     let lease = lease.with_context(|| format!("cannot read the Lease {NAMESPACE}/{node}"))?;
-    let text = lease
-        .as_ref()
-        .and_then(|it| it["metadata"]["annotations"][ANNOTATION].as_str());
-    Ok(text.and_then(|text| serde_json::from_str(text).ok()))
+    Ok(lease.as_ref().and_then(Report::from_lease))
 }
 
 fn describe(report: &Report, now: i64) -> String {

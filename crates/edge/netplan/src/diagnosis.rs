@@ -4,7 +4,17 @@
 
 use std::collections::BTreeMap;
 
+use edge_api::gateway::Gateway;
+use edge_api::raven::{PUBLIC_KEY, TUNNEL};
+
 use crate::report::{Path, PathKind, Report};
+
+/// The elected node, unless it is a peer that is configured by hand, which has a key and no agent.
+pub fn elected_agent(gateway: &Gateway) -> Option<&str> {
+    let elected = gateway.active(TUNNEL).next()?;
+    let has_agent = gateway.status.as_ref()?.agents.contains_key(&elected.node_name);
+    (has_agent || !elected.config.contains_key(PUBLIC_KEY)).then_some(elected.node_name.as_str())
+}
 
 /// What the elected endpoints have reported.
 #[derive(Debug, Clone)]

@@ -149,6 +149,11 @@ impl Report {
         }
     }
 
+    /// The report that a Lease carries.
+    pub fn from_lease(lease: &serde_json::Value) -> Option<Self> {
+        serde_json::from_str(lease["metadata"]["annotations"][ANNOTATION].as_str()?).ok()
+    }
+
     /// How often the node writes its report while nothing but its counters change.
     pub fn interval(&self) -> Duration {
         let is_endpoint = self.endpoint.as_ref() == Some(&self.node);
