@@ -110,15 +110,20 @@ fn kubectl_and_prometheus_reach_a_kubelet_behind_nat() {
 
     pods_reach_each_other(&site);
 
-    // A restart needs no new certificate.
+    // A restart needs no new certificate. From now on layer 3 is broken: no node has this address.
     let requests = site.kubectl.run("get csr -o name");
     site.kubectl.run(
-        r#"-n kube-system patch cm raven-agent-config -p '{"data":{"proxy-allow-anonymous-http":"true"}}'"#,
+        r#"-n kube-system patch cm raven-agent-config -p '{"data":{"proxy-allow-anonymous-http":"true","tunnel-bind-addr":"192.0.2.1:4500"}}'"#,
     );
     site.kubectl
         .run("-n kube-system delete pod -l app=raven-agent-ds --timeout=2m");
     await_curl("http://edge:9100/metrics", &["page\n 200"]);
     contains(&curl("-k https://edge:10250/metrics"), &[" 401"]);
+    for node in &nodes {
+        wait_for("layer 3 fails", LIMIT, || {
+            node.shell("grep 'listen on UDP 192.0.2.1' /var/log/pods/*raven-agent*/*/*.log")
+        });
+    }
     await_logs(&site);
     assert_eq!(site.kubectl.run("get csr -o name"), requests);
 

@@ -274,6 +274,7 @@ fn pods_reach_each_other_across_regions() {
     repair(&world);
     stock_peer_and_malformed_key(&world);
     election_and_node_addresses(&mut world);
+    layer_7_fails_alone(&mut world);
     restart_without_the_api_server(&mut world);
 
     for (node, agent) in &world.agents {
@@ -332,6 +333,28 @@ fn nat_types(world: &mut World) {
     world.start("p1", &[]);
     world.await_path("s1", "plant", &["punched", "Full cone NAT"]);
     await_all_pairs(&AGENTS);
+}
+
+/// This control plane signs no certificates, so the proxy cannot start.
+fn layer_7_fails_alone(world: &mut World) {
+    let kubectl = world.site.kubectl.clone();
+    let proxy = json!([
+        {"op": "add", "path": "/spec/exposeType", "value": "PublicIP"},
+        {"op": "add", "path": "/spec/proxyConfig/Replicas", "value": 1},
+        {"op": "add", "path": "/spec/endpoints/-", "value": {"nodeName": "c1", "type": "proxy", "publicIP": "10.77.0.10"}},
+    ]);
+    kubectl.run(&format!("patch gateway cloud --type=json -p {proxy}"));
+    kubectl.run(r#"-n kube-system patch configmap raven-cfg -p {"data":{"enable-l7-proxy":"true"}}"#);
+    world.start("c1", &["--forward-node-ip"]);
+    wait_for("the proxy waits for its certificate", LIMIT, || {
+        let log = world.agents["c1"].output();
+        log.contains("waiting for the CertificateSigningRequest")
+            .then_some(())
+            .ok_or(log)
+    });
+    await_ping("s1-pod", &pod("c1"));
+    shell("c1", "curl -sk --noproxy '*' https://10.77.0.10:10262/").unwrap_err();
+    kubectl.run(r#"-n kube-system patch configmap raven-cfg -p {"data":{"enable-l7-proxy":"false"}}"#);
 }
 
 fn repair(world: &World) {
