@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::error::Failures;
 use crate::output::{print_objects, print_table};
 use crate::resolve::Named;
-use crate::{Error, Existing, Format, Hub, Words, words};
+use crate::{Error, Existing, Format, Hub, Lister, Words, words};
 
 /// Which clusters are printed, and how.
 #[derive(Debug, Clone, Default)]
@@ -78,7 +78,7 @@ pub async fn clusters(
     if clusters.iter().any(uses_tunnel) {
         let warn =
             |error: &kubeio::Error| hub.warn(&format!("cannot list the tunnels: {}", runtime::Chain(error)));
-        connected = tunnels(hub).await.inspect_err(warn).ok();
+        connected = tunnels(&hub.client).await.inspect_err(warn).ok();
     }
     let mut rows: Vec<Vec<String>> = clusters
         .iter()
@@ -141,9 +141,12 @@ pub(crate) fn uses_tunnel(cluster: &Value) -> bool {
 }
 
 /// The ids of the clusters that have a tunnel to any replica of the hub now.
-pub(crate) async fn tunnels(hub: &Hub) -> Result<BTreeSet<String>, kubeio::Error> {
-    let sockets = hub.client.list(&SOCKETS, None, &ListOptions::default()).await?;
-    Ok(sockets.items.iter().map(|it| meta::name(it).to_owned()).collect())
+///
+/// # Errors
+/// If the hub does not list them.
+pub async fn tunnels(hub: &dyn Lister) -> Result<BTreeSet<String>, kubeio::Error> {
+    let sockets = hub.objects(&SOCKETS, None, "").await?;
+    Ok(sockets.iter().map(|it| meta::name(it).to_owned()).collect())
 }
 
 fn row(cluster: &Value, connected: Option<&BTreeSet<String>>, now: Timestamp) -> Vec<String> {

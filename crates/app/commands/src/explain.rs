@@ -13,7 +13,6 @@ use api::rollouts::ROLLOUTS;
 use api::{annotations, labels, reasons};
 use distribution::rollout;
 use jiff::Timestamp;
-use kubeio::ListOptions;
 use machinery::meta;
 use placement::explain::{Row, explain as rows};
 use placement::{
@@ -23,7 +22,7 @@ use placement::{
 use serde_json::{Value, json};
 
 use crate::output::{plain, print_objects, print_table};
-use crate::{Error, Format, Hub};
+use crate::{Error, Format, Hub, Lister};
 
 /// Prints for each cluster whether a Subscription goes there, why, and what would change that, as a scheduler of this
 /// configuration decides it.
@@ -39,57 +38,117 @@ pub async fn explain(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let object = subscription(hub, name).await?;
-    let (namespace, name) = (Some(meta::namespace(&object)), meta::name(&object));
-    let inventory = hub
-        .client
-        .get_opt(&FEED_INVENTORIES, namespace, name)
-        .await
-        .map_err(Error::hub("cannot get its FeedInventory"))?;
-    let members = hub
-        .client
-        .list_all(&MANAGED_CLUSTERS, None, &ListOptions::default())
-        .await
-        .map_err(Error::hub("cannot list the clusters"))?;
-    let parts = parts(hub, &object, &members.items).await?;
-    let unfit = |why: String| Error::Usage(format!("Subscription {name:?}: {why}"));
-    let subscription = Subscription::from_value(&object).map_err(|error| unfit(error.to_string()))?;
-    let profile = config.profile(&subscription.scheduler_name).ok_or_else(|| {
+    let Explanation {
+        subscription,
+        rows,
+        parts,
+        conclusion,
+        clusters,
+    } = Explanation::read(hub, &hub.client, &object, config, now).await?;
+    if !matches!(format, Format::Table | Format::Wide) {
+        let document = document(&subscription, &rows, &parts, &conclusion);
+        return print_objects(out, format, vec![document], true);
+    }
+    table(out, &subscription, &rows, &parts, clusters)?;
+    writeln!(out, "{conclusion}")?;
+    Ok(())
+}
+
+/// Why a Subscription is or is not scheduled to each cluster.
+#[derive(Debug)]
+pub struct Explanation {
+    /// A row for each cluster that the scheduler looked at.
+    pub rows: Vec<Row>,
+    /// What comes of it, and what else is wrong: a sentence on each line.
+    pub conclusion: String,
+    subscription: Subscription,
+    parts: BTreeMap<String, Part>,
+    clusters: usize,
+}
+
+impl Explanation {
+    /// Decides as a scheduler of this configuration would.
+    ///
+    /// # Errors
+    /// [`Error`] if the hub cannot be read, or the Subscription is invalid.
+    pub async fn read(
+        hub: &Hub,
+        lister: &dyn Lister,
+        object: &Value,
+        config: &Config,
+        now: Timestamp,
+    ) -> Result<Self, Error> {
+        let (namespace, name) = (Some(meta::namespace(object)), meta::name(object));
+        let inventory = hub
+            .client
+            .get_opt(&FEED_INVENTORIES, namespace, name)
+            .await
+            .map_err(Error::hub("cannot get its FeedInventory"))?;
+        let members = lister
+            .objects(&MANAGED_CLUSTERS, None, "")
+            .await
+            .map_err(Error::hub("cannot list the clusters"))?;
+        let parts = parts(lister, object, &members).await?;
+        let unfit = |why: String| Error::Usage(format!("Subscription {name:?}: {why}"));
+        let subscription = Subscription::from_value(object).map_err(|error| unfit(error.to_string()))?;
+        let profile = config.profile(&subscription.scheduler_name).ok_or_else(|| {
         unfit(format!(
             "spec.schedulerName {:?} is not a profile of the default scheduler configuration: pass --scheduler-config",
             subscription.scheduler_name
         ))
     })?;
-    let clusters: Fleet = members.items.iter().filter_map(Cluster::from_value).collect();
-    let inventory = inventory.as_ref().map(Inventory::from_value);
-    let mut snapshot = Snapshot {
-        inventory: inventory.as_ref(),
-        percentage_to_score: config.percentage_to_score,
-        now: Some(now),
-        fail_over: fail_over(&object),
-        ..Snapshot::of(&subscription, &clusters, profile)
-    };
-    let predictions = match (decide(&snapshot).decision, &inventory) {
-        (Decision::Predict(asked), Some(inventory)) => {
-            let asked: Vec<Arc<Cluster>> = asked.iter().filter_map(|key| clusters.shared(key)).collect();
-            scheduler::predict(&hub.client, &profile.predictor, inventory, &asked).await
-        }
-        _ => BTreeMap::new(),
-    };
-    snapshot.predictions = &predictions;
-    let placement = place(&snapshot);
-    let rows = rows(&snapshot, &placement);
-    let conclusion = [conclusion(&object, &placement.decision)]
-        .into_iter()
-        .chain(troubles(&object))
-        .collect::<Vec<_>>()
-        .join("\n");
-    if !matches!(format, Format::Table | Format::Wide) {
-        let document = document(&subscription, &rows, &parts, &conclusion);
-        return print_objects(out, format, vec![document], true);
+        let clusters: Fleet = members.iter().filter_map(|it| Cluster::from_value(it)).collect();
+        let inventory = inventory.as_ref().map(Inventory::from_value);
+        let mut snapshot = Snapshot {
+            inventory: inventory.as_ref(),
+            percentage_to_score: config.percentage_to_score,
+            now: Some(now),
+            fail_over: fail_over(object),
+            ..Snapshot::of(&subscription, &clusters, profile)
+        };
+        let predictions = match (decide(&snapshot).decision, &inventory) {
+            (Decision::Predict(asked), Some(inventory)) => {
+                let asked: Vec<Arc<Cluster>> = asked.iter().filter_map(|key| clusters.shared(key)).collect();
+                scheduler::predict(&hub.client, &profile.predictor, inventory, &asked).await
+            }
+            _ => BTreeMap::new(),
+        };
+        snapshot.predictions = &predictions;
+        let placement = place(&snapshot);
+        let rows = rows(&snapshot, &placement);
+        let conclusion = [conclusion(object, &placement.decision)]
+            .into_iter()
+            .chain(troubles(object))
+            .collect::<Vec<_>>()
+            .join("\n");
+        Ok(Self {
+            rows,
+            conclusion,
+            parts,
+            clusters: clusters.len(),
+            subscription,
+        })
     }
-    table(out, &subscription, &rows, &parts, clusters.len())?;
-    writeln!(out, "{conclusion}")?;
-    Ok(())
+
+    /// Its strategy, in words.
+    pub fn strategy(&self) -> &'static str {
+        strategy(self.subscription.strategy)
+    }
+
+    /// A cluster's share of the divided feeds, such as `3 of web`; `-` for none.
+    pub fn share(&self, cluster: &ClusterKey) -> String {
+        counts(&replicas(&self.subscription, cluster))
+    }
+
+    /// The wave of the cluster with this namespace, under a Rollout.
+    pub fn wave(&self, namespace: &str) -> Option<&str> {
+        self.parts.get(namespace)?.wave.as_deref()
+    }
+
+    /// The version of the cluster with this namespace, under a Rollout.
+    pub fn version(&self, namespace: &str) -> Option<&str> {
+        self.parts.get(namespace)?.version.as_deref()
+    }
 }
 
 /// Whether the scheduler moves replicas away from clusters that are not ready, as it says itself.
@@ -114,24 +173,29 @@ struct Part {
 }
 
 /// The parts of the clusters, by their dedicated namespaces.
-async fn parts(hub: &Hub, subscription: &Value, members: &[Value]) -> Result<BTreeMap<String, Part>, Error> {
-    let all = |items: Vec<Value>| -> Vec<Arc<Value>> { items.into_iter().map(Arc::new).collect() };
+async fn parts(
+    lister: &dyn Lister,
+    subscription: &Value,
+    members: &[Arc<Value>],
+) -> Result<BTreeMap<String, Part>, Error> {
     let own = format!("{}={}", labels::SUBSCRIPTION_UID, meta::uid(subscription));
-    let bases = hub.client.list_all(&BASES, None, &ListOptions::labels(own)).await;
-    let bases = all(bases.map_err(Error::hub("cannot list its Bases"))?.items);
-    let (home, everything) = (Some(meta::namespace(subscription)), ListOptions::default());
-    let rollouts = match hub.client.list_all(&ROLLOUTS, home, &everything).await {
+    let bases = lister.objects(&BASES, None, &own).await;
+    let bases = bases.map_err(Error::hub("cannot list its Bases"))?;
+    let rollouts = match lister
+        .objects(&ROLLOUTS, Some(meta::namespace(subscription)), "")
+        .await
+    {
         // The hub was prepared by a version without them.
         Err(error) if error.is_not_found() => Vec::new(),
-        rollouts => all(rollouts.map_err(Error::hub("cannot list its Rollouts"))?.items),
+        rollouts => rollouts.map_err(Error::hub("cannot list its Rollouts"))?,
     };
     let names = |it: &Arc<Value>| it["spec"]["subscription"] == meta::name(subscription);
     let rollouts: Vec<Arc<Value>> = rollouts.into_iter().filter(names).collect();
-    let member = |namespace: &str, name: &str| {
-        let mut members = members.iter();
-        let found = members.find(|it| (meta::namespace(it), meta::name(it)) == (namespace, name));
-        found.cloned().map(Arc::new)
-    };
+    let members: BTreeMap<(&str, &str), &Arc<Value>> = members
+        .iter()
+        .map(|it| ((meta::namespace(it), meta::name(it)), it))
+        .collect();
+    let member = |namespace: &str, name: &str| members.get(&(namespace, name)).map(|it| Arc::clone(it));
     let mut parts: BTreeMap<String, Part> = BTreeMap::new();
     for base in &bases {
         if let Some(version) = meta::annotation(base, annotations::VERSION) {

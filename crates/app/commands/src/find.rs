@@ -56,20 +56,17 @@ async fn list_and_watch(
     out: &mut (dyn Write + Send),
 ) -> Result<End, Error> {
     let query = query::find_query(&asked.words);
-    let path = |more: &[(&str, &str)]| {
-        let parameters = [&[("groups", "*"), ("q", &query)], more].concat();
-        format!("{API}/collectionresources/any{}", query_string(&parameters))
-    };
+    let path = |more: &[(&str, &str)]| search_path(&[&[("q", &*query)], more].concat());
     let (mut objects, mut token, mut seen) = (Vec::new(), String::new(), BTreeSet::new());
     let mut version = loop {
         let mut page = hub
             .client
             .get_path(&path(&[("limit", PAGE), ("continue", &token)]))
             .await
-            .map_err(failed)?;
+            .map_err(search_error)?;
         // A custom resource may be stored in several versions.
         let is_new = |object: &Value| {
-            seen.insert([cluster(object), meta::uid(object), meta::name(object)].map(str::to_owned))
+            seen.insert([cluster_of(object), meta::uid(object), meta::name(object)].map(str::to_owned))
         };
         objects.extend(
             page["items"]
@@ -100,7 +97,13 @@ async fn list_and_watch(
         return Ok(End::Done);
     }
     objects.sort_by_cached_key(|it| {
-        [cluster(it), meta::namespace(it), meta::kind(it), meta::name(it)].map(str::to_owned)
+        [
+            cluster_of(it),
+            meta::namespace(it),
+            meta::kind(it),
+            meta::name(it),
+        ]
+        .map(str::to_owned)
     });
     printer.print(out, "ADDED", objects)?;
     if !asked.watch {
@@ -118,7 +121,9 @@ async fn list_and_watch(
         let earliest = tokio::time::Instant::now() + RETRY;
         match follow(hub, &path, &mut version, &mut printer, out).await? {
             Some(error) if error.is_expired() => return Ok(End::Expired),
-            Some(error) if error.api().is_some_and(|error| error.code < 500) => return Err(failed(error)),
+            Some(error) if error.api().is_some_and(|error| error.code < 500) => {
+                return Err(search_error(error));
+            }
             Some(_) => hub.warn("the connection to the hub was lost; the watch resumes when it is back"),
             None => {}
         }
@@ -154,7 +159,14 @@ async fn follow(
     }
 }
 
-fn failed(error: kubeio::Error) -> Error {
+/// The URL path of a search across all resources.
+pub fn search_path(parameters: &[(&str, &str)]) -> String {
+    let parameters = [&[("groups", "*")], parameters].concat();
+    format!("{API}/collectionresources/any{}", query_string(&parameters))
+}
+
+/// Explains a failed search. An invalid query is [`Error::Usage`].
+pub fn search_error(error: kubeio::Error) -> Error {
     match error.api() {
         Some(refusal) if refusal.code == 400 => Error::Usage(plain(&refusal.message).into_owned()),
         Some(refusal) if refusal.code == 404 => Error::Missing(
@@ -164,12 +176,13 @@ fn failed(error: kubeio::Error) -> Error {
     }
 }
 
-fn cluster(object: &Value) -> &str {
+/// The cluster that a search result comes from.
+pub fn cluster_of(object: &Value) -> &str {
     meta::annotation(object, CLUSTER_ANNOTATION).unwrap_or_default()
 }
 
 /// A phase, a waiting container's reason, ready replicas or the `Ready` condition, whichever an object has.
-fn status(object: &Value) -> String {
+pub fn short_status(object: &Value) -> String {
     use machinery::json::list;
     let status = &object["status"];
     let waiting = list(&status["containerStatuses"])
@@ -215,7 +228,7 @@ impl Printer<'_> {
             Format::Name => {
                 for object in &objects {
                     let (kind, namespace) = (meta::kind(object).to_lowercase(), meta::namespace(object));
-                    let name = format!("{}/{namespace}/{kind}/{}", cluster(object), meta::name(object));
+                    let name = format!("{}/{namespace}/{kind}/{}", cluster_of(object), meta::name(object));
                     writeln!(out, "{}", plain(&name))?;
                 }
                 return Ok(());
@@ -259,13 +272,13 @@ impl Printer<'_> {
                 .filter(|name| !name.is_empty())
                 .unwrap_or("-");
             let (status, age) = (
-                status(object),
+                short_status(object),
                 age(meta::creation_timestamp(object), self.env.now()),
             );
             let images = query::images(object).join(",");
             let cells = [
                 event,
-                cluster(object),
+                cluster_of(object),
                 namespace,
                 meta::kind(object),
                 meta::name(object),
@@ -297,7 +310,7 @@ pub async fn search_kubeconfig(
     hub.client
         .get_path(&format!("{path}/api"))
         .await
-        .map_err(failed)?;
+        .map_err(search_error)?;
     let (kubeconfig, choice) = &hub.source;
     let document = kubeconfig
         .below(choice, &path, cluster.unwrap_or("search"))

@@ -264,7 +264,10 @@ impl Recorder {
 
 /// Whether a rollback is worth suggesting: there is a revision before the present state, and that state is not itself the
 /// result of a rollback, which another would revert.
-pub(crate) async fn can_undo(hub: &Hub, subscription: &Value) -> Result<bool, Error> {
+///
+/// # Errors
+/// [`Error`] if the history or the templates cannot be read.
+pub async fn can_undo(hub: &Hub, subscription: &Value) -> Result<bool, Error> {
     Ok(match &revisions(hub, subscription).await?[..] {
         [] => false,
         [_, .., newest] if newest.restored().is_none() => true,
@@ -351,7 +354,10 @@ pub(crate) async fn print(
 }
 
 /// Restores the templates and feeds of a revision, by default the one before the present state, as a new revision.
-pub(crate) async fn undo(
+///
+/// # Errors
+/// [`Error`] if there is no such revision, or the hub refuses a write.
+pub async fn undo(
     hub: &Hub,
     subscription: &Value,
     to: Option<u64>,

@@ -89,20 +89,34 @@ pub async fn rollout_order(
         }
         (found, _) => found.rollout()?,
     };
-    let name = meta::name(&rollout);
-    let (patch, done) = order_patch(&rollout, order)?;
-    hub.client
-        .patch(
-            &ROLLOUTS,
-            Some(meta::namespace(&rollout)),
-            name,
-            None,
-            Patch::Merge,
-            &patch,
-        )
-        .await
-        .map_err(Error::hub(format!("cannot update Rollout {name}")))?;
-    Ok(writeln!(out, "rollout.apps.tombolo.io/{name} {done}")?)
+    let done = order.send(hub, &rollout).await?;
+    Ok(writeln!(
+        out,
+        "rollout.apps.tombolo.io/{} {done}",
+        meta::name(&rollout)
+    )?)
+}
+
+impl Order {
+    /// Whether it makes sense for a Rollout in this state.
+    pub fn applies_to(self, rollout: &Value) -> bool {
+        order_patch(rollout, self).is_ok()
+    }
+
+    /// Patches a Rollout, and returns the word for what was done.
+    ///
+    /// # Errors
+    /// [`Error`] if it does not apply, or the hub refuses it.
+    pub async fn send(self, hub: &Hub, rollout: &Value) -> Result<&'static str, Error> {
+        let (namespace, name) = (Some(meta::namespace(rollout)), meta::name(rollout));
+        let (patch, done) = order_patch(rollout, self)?;
+        let patched = hub
+            .client
+            .patch(&ROLLOUTS, namespace, name, None, Patch::Merge, &patch)
+            .await;
+        patched.map_err(Error::hub(format!("cannot update Rollout {name}")))?;
+        Ok(done)
+    }
 }
 
 /// Prints the revisions of a Subscription that has no Rollout.

@@ -61,7 +61,7 @@ impl Group {
 }
 
 /// The first few names in order, and how many others there are.
-pub(crate) fn examples(names: &[String]) -> String {
+pub fn examples(names: &[String]) -> String {
     let mut names: Vec<&str> = names.iter().map(String::as_str).collect();
     names.sort_unstable();
     match names.split_at_checked(EXAMPLES) {
@@ -71,7 +71,7 @@ pub(crate) fn examples(names: &[String]) -> String {
 }
 
 /// Whether a cluster uses a tunnel that is known not to be connected.
-pub(crate) fn lost_tunnel(cluster: &Value, tunnels: Option<&BTreeSet<String>>) -> bool {
+pub fn lost_tunnel(cluster: &Value, tunnels: Option<&BTreeSet<String>>) -> bool {
     cluster["status"]["useSocket"] == true
         && tunnels.is_some_and(|ids| !ids.contains(text(&cluster["spec"]["clusterId"])))
 }
@@ -145,31 +145,37 @@ pub(crate) fn requests(requests: &[Arc<Value>], problems: &mut Vec<Problem>) {
     ));
 }
 
+/// Why a PediaCluster is not in sync, and since when; `None` if it is.
+pub fn search_lag(cluster: &Value) -> Option<(String, Option<Timestamp>)> {
+    let synced = condition(cluster, "ResourcesSynced");
+    // Clusterpedia writes no ResourcesSynced.
+    let verdict = if synced.is_null() {
+        condition(cluster, "Ready")
+    } else {
+        synced
+    };
+    if verdict["status"] == "True" {
+        return None;
+    }
+    let conditions = ["Validated", "ClusterHealthy", "SynchroRunning"].map(|kind| condition(cluster, kind));
+    let cause = conditions
+        .into_iter()
+        .find(|it| it["status"] == "False")
+        .unwrap_or(verdict);
+    let message = match (text(&cause["reason"]), text(&cause["message"])) {
+        ("", _) => "synchronization has not started".to_owned(),
+        (reason, "") => reason.to_owned(),
+        (reason, message) => format!("{reason}: {message}"),
+    };
+    Some((message, since(verdict)))
+}
+
 pub(crate) fn search(clusters: &[Arc<Value>], problems: &mut Vec<Problem>) -> Option<SearchStatus> {
     let mut group = Group::default();
     for cluster in clusters {
-        let synced = condition(cluster, "ResourcesSynced");
-        // Clusterpedia writes no ResourcesSynced.
-        let verdict = if synced.is_null() {
-            condition(cluster, "Ready")
-        } else {
-            synced
-        };
-        if verdict["status"] == "True" {
-            continue;
+        if let Some((message, since)) = search_lag(cluster) {
+            group.add(cluster, meta::name(cluster), &message, since);
         }
-        let conditions =
-            ["Validated", "ClusterHealthy", "SynchroRunning"].map(|kind| condition(cluster, kind));
-        let cause = conditions
-            .into_iter()
-            .find(|it| it["status"] == "False")
-            .unwrap_or(verdict);
-        let message = match (text(&cause["reason"]), text(&cause["message"])) {
-            ("", _) => "synchronization has not started".to_owned(),
-            (reason, "") => reason.to_owned(),
-            (reason, message) => format!("{reason}: {message}"),
-        };
-        group.add(cluster, meta::name(cluster), &message, since(verdict));
     }
     let status = SearchStatus {
         total: clusters.len(),

@@ -21,11 +21,12 @@ use machinery::json::items;
 use machinery::meta;
 use serde_json::Value;
 
+pub use clusters::{examples, lost_tunnel, search_lag};
 pub use model::{
     ClusterCounts, FeedStatus, Hint, PodCause, Problem, Report, RolloutStatus, SearchStatus, Severity,
     SubscriptionStatus,
 };
-pub use overrides::needs_descriptions;
+pub use overrides::{is_listed, needs_descriptions};
 pub use pods::{FailingPod, Probe, failing_pod, probes, workloads};
 
 /// What a report covers.
@@ -83,7 +84,7 @@ impl Snapshot {
     }
 
     /// The Rollout in charge of a Subscription.
-    fn rollout_of(&self, subscription: &Value) -> Option<Arc<Value>> {
+    pub fn rollout_of(&self, subscription: &Value) -> Option<Arc<Value>> {
         let own = self.rollouts.iter().filter(|it| is_rollout_of(it, subscription));
         distribution::rollout::in_charge(&own.cloned().collect::<Vec<_>>()).cloned()
     }
@@ -130,7 +131,7 @@ fn is_rollout_of(rollout: &Value, subscription: &Value) -> bool {
 }
 
 /// `NAMESPACE/NAME`, or the name of a cluster-scoped object.
-fn qualified(object: &Value) -> String {
+pub fn qualified(object: &Value) -> String {
     match meta::namespace(object) {
         "" => meta::name(object).to_owned(),
         namespace => format!("{namespace}/{}", meta::name(object)),
@@ -146,12 +147,13 @@ fn arguments(object: &Value) -> String {
 }
 
 /// The condition of a type; null if there is none.
-fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
+pub fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
     let found = items(&object["status"]["conditions"]).find(|it| it["type"] == kind);
     found.unwrap_or(&Value::Null)
 }
 
-fn text(value: &Value) -> &str {
+/// A string; empty for any other value.
+pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
@@ -160,6 +162,6 @@ fn since(condition: &Value) -> Option<Timestamp> {
 }
 
 /// `1 cluster is`, `2 clusters are`.
-fn count(n: usize, one: &str, many: &str) -> String {
+pub fn count(n: usize, one: &str, many: &str) -> String {
     format!("{n} {}", if n == 1 { one } else { many })
 }

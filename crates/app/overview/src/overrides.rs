@@ -239,7 +239,7 @@ fn waiting<'a>(
 }
 
 /// Whether a Description was rendered with some state of a policy. A list that was cut off may hold any.
-fn is_listed(description: &Value, policy: &Value) -> bool {
+pub fn is_listed(description: &Value, policy: &Value) -> bool {
     let listed = meta::annotation(description, annotations::OVERRIDES).unwrap_or_default();
     let title = format!("{} {}", meta::kind(policy), qualified(policy));
     listed.ends_with('…') || listed.split("; ").any(|it| it.split(" (").next() == Some(&title))

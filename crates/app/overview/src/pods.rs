@@ -238,7 +238,7 @@ pub(crate) fn cause(probe: &Probe, failing: &FailingPod) -> Option<PodCause> {
 
 impl PodCause {
     /// Whether the pod is merely starting, as far as can be told.
-    pub(crate) fn is_starting(&self) -> bool {
+    pub fn is_starting(&self) -> bool {
         STARTING.contains(&&*self.reason)
     }
 

@@ -58,6 +58,11 @@ pub(super) fn diff(old: &Value, new: &Value) -> Vec<Field> {
     walk.fields
 }
 
+/// A line for each field that differs between two objects.
+pub fn changed_fields(old: &Value, new: &Value) -> Vec<String> {
+    diff(old, new).iter().map(Field::to_line).collect()
+}
+
 struct Walk {
     is_secret: bool,
     fields: Vec<Field>,

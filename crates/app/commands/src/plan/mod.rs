@@ -8,6 +8,8 @@ mod fields;
 mod foresee;
 mod report;
 
+pub use self::fields::changed_fields;
+
 use std::io::Write;
 use std::sync::Arc;
 

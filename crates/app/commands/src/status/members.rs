@@ -32,10 +32,14 @@ pub(super) async fn inspect(hub: &Hub, probe: &Probe) -> Result<Option<FailingPo
     }
 }
 
-async fn connect(hub: &Hub, probe: &Probe) -> Result<Client, Error> {
+/// A client of the member that has this namespace on the hub and this cluster id.
+///
+/// # Errors
+/// [`Error`] if the user cannot read the member's credential.
+pub async fn member_client(hub: &Hub, namespace: &str, id: &str) -> Result<Client, Error> {
     let secret = hub
         .client
-        .get(&SECRETS, Some(&probe.cluster_namespace), CHILD_DEPLOYER_SECRET)
+        .get(&SECRETS, Some(namespace), CHILD_DEPLOYER_SECRET)
         .await;
     let secret = secret.map_err(Error::hub("cannot read its credential"))?;
     let token = api::secret::text(&secret, "token").and_then(|it| HeaderValue::from_str(it.trim()).ok());
@@ -45,10 +49,7 @@ async fn connect(hub: &Hub, probe: &Probe) -> Result<Client, Error> {
     let mut headers = HeaderMap::new();
     headers.insert("impersonate-user", HeaderValue::from_static("clusternet"));
     headers.insert("impersonate-extra-clusternet-token", token);
-    let proxy = format!(
-        "{}/proxy/direct",
-        api::proxies::SOCKETS.path(None, Some(&probe.cluster_id))
-    );
+    let proxy = format!("{}/proxy/direct", api::proxies::SOCKETS.path(None, Some(id)));
     let bounds = Bounds {
         answer: MAX_RESPONSE,
         ..Bounds::default()
@@ -66,7 +67,7 @@ async fn failing_pod(hub: &Hub, probe: &Probe) -> Result<Option<FailingPod>, Err
             .await;
         descriptions = listed.map_err(Error::hub("cannot list its Descriptions"))?.items;
     }
-    let member = connect(hub, probe).await?;
+    let member = member_client(hub, &probe.cluster_namespace, &probe.cluster_id).await?;
     let mut pods = Vec::new();
     for (resource, workload) in overview::workloads(&probe.feed, &descriptions) {
         let namespace = Some(&*workload.namespace);

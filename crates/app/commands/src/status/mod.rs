@@ -1,5 +1,6 @@
 //! `status`: reads a snapshot from the hub and a sample of its members, and prints the report of [`overview`].
 
+mod causes;
 mod members;
 mod text;
 
@@ -13,25 +14,23 @@ use api::labels;
 use api::rollouts::ROLLOUTS;
 use clock::Env;
 use distribution::{FeedIndex, division};
-use futures::StreamExt as _;
 use jiff::Timestamp;
-use kubeio::ListOptions;
 use machinery::{ApiResource, meta};
 use overview::{Report, Scope, Snapshot};
 use runtime::Chain;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
+pub use self::causes::{Causes, Suspects};
+pub use self::members::member_client;
 use self::text::Detail;
 use crate::output::print_objects;
-use crate::{Error, Format, Hub, clusters, explain, history};
+use crate::{Error, Format, Hub, Lister, clusters, explain};
 
 /// The shortest time between two snapshots of a watch.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// A watch pauses this many times as long as a snapshot took, so that it does not load a large hub.
 const PAUSE_FACTOR: u32 = 4;
-/// For how many unavailable Subscriptions the history is read.
-const MAX_HISTORIES: usize = 20;
 
 /// What `status` shows.
 #[derive(Debug, Clone, Default)]
@@ -112,7 +111,7 @@ fn print(
 
 /// Lists resources, and notes those that the user may not list.
 struct Reader<'a> {
-    hub: &'a Hub,
+    lister: &'a dyn Lister,
     skipped: Vec<String>,
 }
 
@@ -124,9 +123,8 @@ impl Reader<'_> {
         namespace: Option<&str>,
         selector: &str,
     ) -> Result<Option<Vec<Arc<Value>>>, Error> {
-        let options = ListOptions::labels(selector);
-        match self.hub.client.list_all(resource, namespace, &options).await {
-            Ok(listed) => Ok(Some(listed.items.into_iter().map(Arc::new).collect())),
+        match self.lister.objects(resource, namespace, selector).await {
+            Ok(objects) => Ok(Some(objects)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) if error.is_forbidden() => {
                 let place = match namespace {
@@ -150,8 +148,27 @@ impl Reader<'_> {
 }
 
 async fn snapshot(hub: &Hub, subscription: Option<&str>, now: Timestamp) -> Result<Snapshot, Error> {
+    let subscription = match subscription {
+        Some(name) => Some(Arc::new(explain::subscription(hub, name).await?)),
+        None => None,
+    };
+    let mut snapshot = read_snapshot(hub, &hub.client, subscription, now).await?;
+    Suspects::of(&snapshot).inspect(hub).await.add_to(&mut snapshot);
+    Ok(snapshot)
+}
+
+/// Lists what the report on the fleet, or on one Subscription, is made of; all but its [`Causes`].
+///
+/// # Errors
+/// [`Error`] if the hub cannot be read.
+pub async fn read_snapshot(
+    hub: &Hub,
+    lister: &dyn Lister,
+    subscription: Option<Arc<Value>>,
+    now: Timestamp,
+) -> Result<Snapshot, Error> {
     let mut reader = Reader {
-        hub,
+        lister,
         skipped: Vec::new(),
     };
     let mut snapshot = Snapshot {
@@ -160,10 +177,9 @@ async fn snapshot(hub: &Hub, subscription: Option<&str>, now: Timestamp) -> Resu
         ..Snapshot::default()
     };
     let mut namespace = hub.scope.listed(&SUBSCRIPTIONS).map(str::to_owned);
-    if let Some(name) = subscription {
-        let object = explain::subscription(hub, name).await?;
+    if let Some(object) = subscription {
         namespace = Some(meta::namespace(&object).to_owned());
-        (snapshot.scope, snapshot.subscriptions) = (Scope::Subscriptions, vec![Arc::new(object)]);
+        (snapshot.scope, snapshot.subscriptions) = (Scope::Subscriptions, vec![object]);
     } else {
         let mut listed = reader.list(&SUBSCRIPTIONS, namespace.as_deref(), "").await?;
         if listed.is_none() && namespace.is_none() {
@@ -192,13 +208,12 @@ async fn snapshot(hub: &Hub, subscription: Option<&str>, now: Timestamp) -> Resu
         .flatten()
         .any(|it| clusters::uses_tunnel(it))
     {
-        match clusters::tunnels(hub).await {
+        match clusters::tunnels(lister).await {
             Ok(tunnels) => snapshot.tunnels = Some(tunnels),
             Err(error) => reader.skipped.push(format!("tunnels ({})", Chain(&error))),
         }
     }
     read_overrides(&mut reader, &mut snapshot).await?;
-    read_causes(hub, &mut snapshot).await;
     snapshot.skipped = reader.skipped;
     Ok(snapshot)
 }
@@ -240,32 +255,4 @@ async fn read_overrides(reader: &mut Reader<'_>, snapshot: &mut Snapshot) -> Res
         snapshot.descriptions.extend(descriptions.map(|it| (uid, it)));
     }
     Ok(())
-}
-
-/// Asks members about pods, and the history whether there is something to roll back to.
-async fn read_causes(hub: &Hub, snapshot: &mut Snapshot) {
-    let probes = overview::probes(snapshot).into_iter().map(|probe| async move {
-        let outcome = members::inspect(hub, &probe).await;
-        (probe, outcome)
-    });
-    snapshot.pods = futures::stream::FuturesUnordered::from_iter(probes)
-        .collect()
-        .await;
-    let is_unavailable = |it: &&Arc<Value>| {
-        let mut conditions = machinery::json::items(&it["status"]["conditions"]);
-        conditions.any(|it| it["type"] == api::reasons::AVAILABLE && it["status"] == "False")
-    };
-    let mut unavailable: Vec<&Arc<Value>> = snapshot.subscriptions.iter().filter(is_unavailable).collect();
-    unavailable.sort_by_key(|it| {
-        !snapshot
-            .pods
-            .keys()
-            .any(|probe| probe.subscription == meta::uid(it))
-    });
-    for subscription in unavailable.into_iter().take(MAX_HISTORIES) {
-        // Whoever may not read the history cannot roll back either.
-        if history::can_undo(hub, subscription).await.unwrap_or(false) {
-            snapshot.revertible.insert(meta::uid(subscription).to_owned());
-        }
-    }
 }

@@ -1,0 +1,38 @@
+//! Where lists come from: a command asks the server once, and the console reads watch caches.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use kubeio::{Client, ListOptions};
+use machinery::ApiResource;
+use serde_json::Value;
+
+/// The items of a list.
+pub type Objects = Vec<Arc<Value>>;
+
+/// Lists the objects of one API server.
+pub trait Lister: Sync {
+    /// The objects in a namespace, or in all, that match a label selector.
+    fn objects<'a>(
+        &'a self,
+        resource: &'a ApiResource,
+        namespace: Option<&'a str>,
+        selector: &'a str,
+    ) -> BoxFuture<'a, Result<Objects, kubeio::Error>>;
+}
+
+impl Lister for Client {
+    fn objects<'a>(
+        &'a self,
+        resource: &'a ApiResource,
+        namespace: Option<&'a str>,
+        selector: &'a str,
+    ) -> BoxFuture<'a, Result<Objects, kubeio::Error>> {
+        Box::pin(async move {
+            let listed = self
+                .list_all(resource, namespace, &ListOptions::labels(selector))
+                .await?;
+            Ok(listed.items.into_iter().map(Arc::new).collect())
+        })
+    }
+}
