@@ -109,7 +109,7 @@ impl Up {
     fn wait_until_it_runs(&self) {
         let has = |wanted: &str| self.flags.iter().any(|flag| flag.starts_with(wanted));
         self.wait_until_it_says(if has("--demo") {
-            "nginx runs in all of them"
+            "Ctrl-C stops everything"
         } else if has("--members") {
             "clusters, all ready"
         } else {

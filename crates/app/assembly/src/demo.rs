@@ -26,12 +26,12 @@ pub(crate) const LABEL: (&str, &str) = ("demo", "nginx");
 const TEMPLATES: &str = include_str!("../../../../examples/nginx/nginx.yaml");
 const SUBSCRIPTION: &str = include_str!("../../../../examples/nginx/subscription.yaml");
 
-fn documents(text: &str) -> Vec<Value> {
+pub(crate) fn documents(text: &str) -> Vec<Value> {
     codec::yaml::parse(text).expect("the sample application is valid YAML")
 }
 
-/// Says on the parent that the sample was stored once: what a person deletes of it stays deleted.
-const STORED: &str = "tombolo-demo";
+/// Says in a cluster that the sample was stored once: what a person deletes of it stays deleted.
+pub(crate) const STORED: &str = "tombolo-demo";
 
 /// What the sample application is on the hub.
 pub(crate) struct Sample {

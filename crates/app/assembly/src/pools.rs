@@ -17,7 +17,8 @@ use tokio::sync::watch;
 
 use crate::{Error, Plane};
 
-fn config() -> Config {
+/// The controllers that `install` enables.
+pub(crate) fn config() -> Config {
     Config {
         controllers: install::DEFAULT_CONTROLLERS.map(str::to_owned).into(),
         ..Config::default()
@@ -42,6 +43,7 @@ pub(crate) fn manifests() -> Vec<Value> {
 /// Starts the controllers, and the webhooks on a loopback port. Returns after the first attempt to register these.
 pub(crate) async fn start(
     plane: &Plane,
+    config: Config,
     env: &Env,
     queues: &Metrics,
     tasks: &mut Supervisor,
@@ -57,7 +59,7 @@ pub(crate) async fn start(
         .client_service(UserInfo::service_account(NAMESPACE, SERVICE_ACCOUNT));
     let (registered, mut attempts) = watch::channel(false);
     let server = Server {
-        config: Arc::new(config()),
+        config: Arc::new(config),
         manager: Manager {
             metrics: queues.clone(),
             ..Manager::new(Client::from_service(account), env.clone(), SERVICE_ACCOUNT)

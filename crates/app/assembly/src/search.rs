@@ -1,5 +1,6 @@
 //! Search in one process: its API, the synchronization and the import controllers, inside `up` or beside a real cluster.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -210,6 +211,26 @@ pub(crate) async fn members_searchable(administrator: &Client, members: usize) {
     };
     while clusters.list().iter().filter(is_synced).count() < members {
         changes.next().await;
+    }
+}
+
+/// Runs the demo's search, and says what it found.
+pub(crate) async fn sample_query(administrator: &Client) -> String {
+    const QUERY: &str = "kind:pod image:nginx*";
+    let parameters = kubeio::query_string(&[("groups", "*"), ("onlyMetadata", "true"), ("q", QUERY)]);
+    let path = format!("/apis/clusterpedia.io/v1beta1/collectionresources/any{parameters}");
+    match administrator.get_path(&path).await {
+        Ok(found) => {
+            let pods = list(&found["items"]);
+            let cluster = |pod| machinery::meta::annotation(pod, "shadow.clusterpedia.io/cluster-name");
+            let clusters: BTreeSet<_> = pods.iter().map(cluster).collect();
+            format!(
+                "search for {QUERY:?} finds {} pods in {} clusters",
+                pods.len(),
+                clusters.len()
+            )
+        }
+        Err(error) => format!("search for {QUERY:?} failed: {}", Chain(&error)),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::kubernetes::SECRETS;
@@ -16,6 +17,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::demo::{self, Watcher, shown};
+use crate::demo_edge::{self, Edge};
 use crate::member::{MemberConfig, start_member};
 use crate::parent::Role;
 use crate::search::{self, SearchConfig};
@@ -59,6 +61,26 @@ pub struct UpConfig {
     pub helm: helm::Helm,
     /// What is chosen about search.
     pub search: SearchConfig,
+    /// The console, which the caller serves.
+    pub console: Option<ConsoleAccess>,
+}
+
+/// The file in the data directory with which `tombolo console` gets a login.
+pub const CONSOLE_FILE: &str = "console.json";
+
+/// How users get into the console of an `up`.
+#[derive(Clone)]
+pub struct ConsoleAccess {
+    /// The content of [`CONSOLE_FILE`].
+    pub file: String,
+    /// Makes a URL with a one-time login.
+    pub login: Arc<dyn Fn() -> String + Send + Sync>,
+}
+
+impl std::fmt::Debug for ConsoleAccess {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ConsoleAccess").finish_non_exhaustive()
+    }
 }
 
 /// Runs until the token is cancelled (or everything is ready, if that was asked for).
@@ -145,6 +167,7 @@ async fn start(
     let administrator = parent.administrator();
     let members_ready = CancellationToken::new();
     let (prepared, hub) = start_roles(config, &parent, folder, env, &members_ready, &mut tasks.roles).await?;
+    write_console_file(config, folder);
     // Not before: whoever finds it finds everything behind it.
     hand_out_kubeconfigs(folder, &parent, &mut tasks.roles)?;
     let (made, changed) = (prepared.created, prepared.changed);
@@ -155,11 +178,10 @@ async fn start(
     ))?;
     if config.members == 0 {
         members_ready.cancel();
-        say(format!("kubeconfig: {}", folder.kubeconfig().display()))?;
-        return Ok(());
+        console_line(config).map(&mut say).transpose()?;
+        return say(format!("kubeconfig: {}", folder.kubeconfig().display()));
     }
-
-    let names = start_members(config, &parent, folder, env, tasks).await?;
+    let (names, edge) = start_members(config, &parent, folder, env, tasks).await?;
     say(format!(
         "{:>8}  {} simulated members started",
         shown(begin.elapsed()),
@@ -185,34 +207,61 @@ async fn start(
         shown(begin.elapsed()),
         names.len()
     ))?;
+    if !config.demo {
+        return console_line(config).map_or(Ok(()), say);
+    }
+    let mut step = |line: &str| say(format!("{:>8}  {line}", shown(begin.elapsed())));
+    if let Some(edge) = edge {
+        step(&edge.summary().await)?;
+    }
     if distributes {
         watcher.distributed(deadline).await.map_err(not_ready)?;
-        say(format!(
-            "{:>8}  nginx runs in all of them",
-            shown(begin.elapsed())
-        ))?;
+        step("nginx runs in all of them")?;
+    }
+    let is_searchable = is_searchable(config, &administrator).await;
+    if is_searchable {
+        step(&search::sample_query(&administrator).await)?;
+    }
+    if distributes {
         say(String::new())?;
         demo::print_rows(out, &watcher.rows()).map_err(Error::Output)?;
     }
-    if config.demo {
-        let is_searchable = is_searchable(config, &administrator).await;
-        print_next_steps(out, folder, is_searchable).map_err(Error::Output)?;
-    }
-    Ok(())
+    print_next_steps(out, config, is_searchable).map_err(Error::Output)
 }
 
-/// Starts the simulated members, and returns their names.
+fn console_line(config: &UpConfig) -> Option<String> {
+    config
+        .console
+        .as_ref()
+        .map(|it| format!("console: {}", (it.login)()))
+}
+
+/// The hub also starts on a full disk; `tombolo console` then serves a console of its own.
+fn write_console_file(config: &UpConfig, folder: &DataDir) {
+    let path = folder.root().join(CONSOLE_FILE);
+    std::fs::remove_file(&path).ok();
+    if let Some(Err(error)) = config
+        .console
+        .as_ref()
+        .map(|it| data_dir::write_private(&path, &it.file))
+    {
+        tracing::warn!(path = %path.display(), %error, "cannot write the console's key");
+    }
+}
+
+/// Starts the simulated members, and returns their names and the edge cluster among them.
 async fn start_members(
     config: &UpConfig,
     parent: &Plane,
     folder: &DataDir,
     env: &Env,
     tasks: &mut Tasks,
-) -> Result<Vec<String>, Error> {
+) -> Result<(Vec<String>, Option<Edge>), Error> {
     let names: Vec<String> = (1..=config.members)
         .map(|index| format!("member-{index}"))
         .collect();
     let token = bootstrap_token(&parent.administrator(), env).await?;
+    let mut edge = None;
     for name in &names {
         let member = MemberConfig {
             helm: config.helm.clone(),
@@ -226,7 +275,7 @@ async fn start_members(
             url: parent.url.clone(),
             authority_pem: Some(parent.authority_pem.clone()),
         };
-        start_member(
+        let plane = start_member(
             member,
             &folder.member(name),
             to_parent,
@@ -235,8 +284,11 @@ async fn start_members(
             &mut tasks.roles,
         )
         .await?;
+        if name == demo_edge::MEMBER && !config.without.contains(&Role::Pools) {
+            edge = demo_edge::start(&plane, config.demo, env, &mut tasks.roles).await?;
+        }
     }
-    Ok(names)
+    Ok((names, edge))
 }
 
 /// Waits for search to have the members, though not for ever: one may have opted out since the last start.
@@ -274,7 +326,7 @@ async fn start_roles(
         .hook(move |text| text.push_str(&served.render()));
     let hub = parent::start_roles(parent, env, &config.without, &queues, &config.helm, roles);
     if has_pools {
-        pools::start(parent, env, &queues, roles).await?;
+        pools::start(parent, pools::config(), env, &queues, roles).await?;
     }
     if has_search {
         search::start(
@@ -357,11 +409,17 @@ fn hand_out_kubeconfigs(folder: &DataDir, parent: &Plane, roles: &mut Supervisor
 
 fn print_next_steps(
     out: &mut (dyn Write + Send),
-    folder: &DataDir,
+    config: &UpConfig,
     is_searchable: bool,
 ) -> std::io::Result<()> {
-    let kubeconfig = folder.kubeconfig();
-    let (kubeconfig, data_dir) = (kubeconfig.display(), folder.root().display());
+    let kubeconfig = config.data_dir.join(data_dir::KUBECONFIG);
+    let (kubeconfig, data_dir) = (kubeconfig.display(), config.data_dir.display());
+    if let Some(line) = console_line(config) {
+        writeln!(
+            out,
+            "\n{line}\nThis link logs in once; `tombolo console` prints another."
+        )?;
+    }
     writeln!(out, "\nTry next, in another terminal:")?;
     writeln!(out, "  tombolo status --data-dir {data_dir}")?;
     writeln!(out, "  kubectl --kubeconfig {kubeconfig} get mcls,subs,desc -A")?;

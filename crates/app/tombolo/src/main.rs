@@ -1,6 +1,7 @@
 //! The command line: parses, starts what it names, maps the outcome to an exit code. No logic.
 
 mod cli;
+mod console;
 mod edgex;
 mod out;
 mod pools;

@@ -17,8 +17,8 @@ use tombolo_node::process::{self, on_signal};
 
 use crate::cli::{
     Command, CreateArgs, DeleteArgs, ExplainArgs, FileArgs, HubArgs, ImportAction, ImportArgs, JoinArgs,
-    LeaveArgs, MemberArgs, PersonCommand, PlanArgs, RoleCommand, RolloutAction, RolloutArgs, SimArgs, UpArgs,
-    WordsArgs,
+    LeaveArgs, MemberArgs, PersonCommand, PlanArgs, RoleCommand, RoleName, RolloutAction, RolloutArgs,
+    SimArgs, UpArgs, WordsArgs,
 };
 use crate::out::{OnLoss, Out};
 use crate::{products, recovery, roles, status};
@@ -106,14 +106,18 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
         Command::Up(args) => {
             // Its work is not its output.
             let mut out = Out::new(std::io::stdout(), OnLoss::GoOn);
-            let ended = assembly::up(
-                up_config(*args).map_err(Failure::usage)?,
-                Env::system(),
-                on_signal()?,
-                &mut out,
-            )
-            .await;
+            let console = crate::console::beside_up(&args).await?;
+            let config = UpConfig {
+                console,
+                ..up_config(*args).map_err(Failure::usage)?
+            };
+            let ended = assembly::up(config, Env::system(), on_signal()?, &mut out).await;
             out.end(ended.map_err(Failure::from))
+        }
+        Command::Console(args) => {
+            let mut out = Out::new(std::io::stdout(), OnLoss::Fail);
+            let outcome = crate::console::run(args, &mut out).await;
+            out.end(outcome)
         }
         Command::Sim(_) => unreachable!("it was run before there was a runtime"),
         Command::UpgradeStaticPod(args) => {
@@ -515,7 +519,8 @@ fn up_config(args: UpArgs) -> anyhow::Result<UpConfig> {
         exit_when_ready: args.exit_when_ready,
         replace_authority: args.rotate_ca,
         replace_token_key: args.rotate_service_account_key,
-        without: args.without.into_iter().map(Into::into).collect(),
+        without: args.without.into_iter().filter_map(RoleName::role).collect(),
+        console: None,
         settings: args.plane.into(),
     })
 }

@@ -60,6 +60,7 @@ impl Hub {
             listen: listen.parse().unwrap(),
             members: 0,
             demo: false,
+            console: None,
             exit_when_ready: false,
             without: Vec::new(),
             replace_authority,

@@ -7,6 +7,10 @@ const EXAMPLES: &[(&str, &str)] = &[
 tombolo up --demo
 # Run a hub that real clusters can join
 tombolo up --listen 0.0.0.0:8443 --data-dir /var/lib/tombolo"),
+    ("console", "# Get a new login for the console of `tombolo up`
+tombolo console
+# Serve the console for a hub on Kubernetes, with your own permissions
+tombolo console --context hub"),
     ("sim", "# Run one seed, or new seeds for a minute
 tombolo sim --seed 7
 tombolo sim --fresh-seeds-for 60s

@@ -12,7 +12,7 @@ use super::plane::PlaneArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
-    /// Start simulated member clusters and deliver a sample application to them.
+    /// Start simulated member clusters and deliver a sample application to them; the third is an edge cluster.
     #[arg(long)]
     pub(crate) demo: bool,
     /// The number of simulated member clusters, at most 1,000 [default: 3 with --demo, else 0].
@@ -34,6 +34,9 @@ pub(crate) struct UpArgs {
         env = "TOMBOLO_LISTEN"
     )]
     pub(crate) listen: SocketAddr,
+    /// The loopback address of the web console [default: 127.0.0.1:8480, or a free port if that is taken].
+    #[arg(long, value_name = "ADDR:PORT", value_parser = super::console::loopback)]
+    pub(crate) console_listen: Option<SocketAddr>,
     /// Exit with 0 once everything is ready, or with 1 after 60 s.
     #[arg(long)]
     pub(crate) exit_when_ready: bool,
@@ -120,15 +123,19 @@ pub(crate) enum RoleName {
     Search,
     /// Manages node pools and their workloads.
     Pools,
+    /// Serves the web console.
+    Console,
 }
 
-impl From<RoleName> for assembly::Role {
-    fn from(name: RoleName) -> Self {
-        match name {
-            RoleName::Scheduler => Self::Scheduler,
-            RoleName::Controllers => Self::Controllers,
-            RoleName::Search => Self::Search,
-            RoleName::Pools => Self::Pools,
+impl RoleName {
+    /// The role in the assembly; the console runs beside that.
+    pub(crate) fn role(self) -> Option<assembly::Role> {
+        match self {
+            Self::Scheduler => Some(assembly::Role::Scheduler),
+            Self::Controllers => Some(assembly::Role::Controllers),
+            Self::Search => Some(assembly::Role::Search),
+            Self::Pools => Some(assembly::Role::Pools),
+            Self::Console => None,
         }
     }
 }

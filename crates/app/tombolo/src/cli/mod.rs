@@ -1,5 +1,6 @@
 //! The command line: what can be typed. No logic; `main` maps it to what the crates below take.
 
+mod console;
 mod daemon;
 mod examples;
 mod fleet;
@@ -25,13 +26,14 @@ use tombolo_node::flags::GlobalArgs;
 use tombolo_node::iot::IotArgs;
 use tombolo_node::raven::RavenArgs;
 
+pub(crate) use self::console::ConsoleArgs;
 pub(crate) use daemon::read;
 pub(crate) use fleet::{
     BackupArgs, EditArgs, ExplainArgs, FileArgs, GetArgs, HubArgs, JoinArgs, KubeconfigArgs, LeaveArgs,
     MemberArgs, PlanArgs, RolloutAction, RolloutArgs, ScaleArgs, WordsArgs,
 };
 pub(crate) use import::{ImportAction, ImportArgs};
-pub(crate) use local::{InstallArgs, RestoreArgs, SimArgs, SummaryArgs, SummaryFormat, UpArgs};
+pub(crate) use local::{InstallArgs, RestoreArgs, RoleName, SimArgs, SummaryArgs, SummaryFormat, UpArgs};
 pub(crate) use pools::PoolsArgs;
 pub(crate) use roles::{ControllersArgs, HubRoleArgs, RoleArgs, SchedulerArgs};
 pub(crate) use search::{Component, ComponentArgs, FindArgs, SearchRoleArgs};
@@ -71,6 +73,7 @@ impl Cli {
             Command::Role(RoleCommand::Search(args)) => Some(&args.role.log),
             Command::Role(RoleCommand::Pools(args)) => Some(&args.role.log),
             Command::Up(_)
+            | Command::Console(_)
             | Command::Sim(_)
             | Command::SimulateEdgex(_)
             | Command::UpgradeStaticPod(_)
@@ -84,6 +87,11 @@ impl Cli {
 pub(crate) enum Command {
     /// Run a hub with an embedded control plane in this process.
     Up(Box<UpArgs>),
+    /// Print a one-time login for the web console, and serve it unless `tombolo up` does.
+    ///
+    /// With the admin kubeconfig of a running `tombolo up`, this prints a URL and exits. With any other kubeconfig it
+    /// serves the console on loopback until Ctrl-C, and every request has that kubeconfig's permissions.
+    Console(ConsoleArgs),
     /// Run a deterministic simulation of a fleet with injected faults.
     ///
     /// The real code of the agents, tunnels, hub, scheduler and controllers runs in one process, on simulated disks,

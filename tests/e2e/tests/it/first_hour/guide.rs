@@ -11,7 +11,14 @@ const SECTIONS: [(&str, &[Expectation<'_>]); 8] = [
     (
         "## 1. Run the demo",
         &[
-            ("tombolo up", &["nginx runs in all of them"]),
+            (
+                "tombolo up",
+                &[
+                    "nginx runs in all of them",
+                    "/login?token=",
+                    "Ctrl-C stops everything",
+                ],
+            ),
             ("tombolo status", &["nginx"]),
             ("tombolo explain", &["member-3"]),
         ],

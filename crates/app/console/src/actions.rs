@@ -1,0 +1,115 @@
+//! What the buttons of an application do: the same as `tombolo rollout pause`, `resume`, `undo` and `retry`.
+
+use api::apps::SUBSCRIPTIONS;
+use api::rollouts::ROLLOUTS;
+use commands::Order;
+use http::Uri;
+use kubeio::query_string;
+use machinery::{ApiError, Reason, meta};
+use overview::text;
+use serde_json::Value;
+
+use crate::pages::{Location, href, is_name};
+use crate::source::{Source, api_error};
+use crate::view::Action;
+
+const ORDERS: [(&str, Order); 4] = [
+    ("Pause", Order::Pause),
+    ("Resume", Order::Resume),
+    ("Undo", Order::Undo(None)),
+    ("Retry", Order::Retry),
+];
+
+fn version(rollout: &Value) -> &str {
+    text(&rollout["status"]["targetVersion"])
+}
+
+/// The buttons that apply to a Rollout. Each names the version that the user has seen.
+pub(crate) fn of_rollout(subscription: &Value, rollout: &Value) -> Vec<Action> {
+    let pointless = if rollout["spec"]["paused"] == true {
+        Order::Pause
+    } else {
+        Order::Resume
+    };
+    let orders = ORDERS
+        .into_iter()
+        .filter(|(_, order)| *order != pointless && order.applies_to(rollout));
+    let action = |(label, order): (&'static str, Order)| {
+        let query = query_string(&[("rollout", meta::name(rollout)), ("version", version(rollout))]);
+        let short = distribution::rollout::short(version(rollout));
+        Action {
+            label,
+            href: format!(
+                "{}/{}{query}",
+                href::application(subscription),
+                label.to_lowercase()
+            ),
+            question: (order == Order::Undo(None))
+                .then(|| format!("Roll all clusters back from version {short}?")),
+        }
+    };
+    orders.map(action).collect()
+}
+
+/// The button of a Subscription that has a history and no Rollout.
+pub(crate) fn undo(subscription: &Value) -> Action {
+    Action {
+        label: "Undo",
+        href: format!("{}/undo", href::application(subscription)),
+        question: Some("Restore the previous revision in all clusters?".to_owned()),
+    }
+}
+
+/// The page that an action belongs to.
+pub(crate) fn page_of(uri: &Uri) -> &str {
+    let page = uri.path().rsplit_once('/').map(|(page, _)| page);
+    page.filter(|it| it.starts_with("/applications/")).unwrap_or("/")
+}
+
+pub(crate) async fn perform(source: &Source, uri: &Uri) -> Result<(), ApiError> {
+    let location = Location::of(uri);
+    let unknown = || ApiError::new(Reason::NotFound, format!("there is no action {}", uri.path()));
+    let ["applications", namespace, name, verb] = location.segments()[..] else {
+        return Err(unknown());
+    };
+    let rollout = Some(location.get("rollout")).filter(|it| !it.is_empty());
+    let order = ORDERS.into_iter().find(|(label, _)| label.to_lowercase() == verb);
+    let (_, order) = order
+        .filter(|_| [namespace, name].into_iter().chain(rollout).all(is_name))
+        .ok_or_else(unknown)?;
+    let (hub, conflict) = (&source.hub, |why: &str| ApiError::new(Reason::Conflict, why));
+    let failed = |error: commands::Error| {
+        if let commands::Error::Missing(why) = &error {
+            conflict(why)
+        } else {
+            api_error(&error)
+        }
+    };
+    if let Some(rollout) = rollout {
+        let rollout = hub
+            .client
+            .get(&ROLLOUTS, Some(namespace), rollout)
+            .await
+            .map_err(|error| api_error(&error))?;
+        if matches!(order, Order::Undo(_) | Order::Retry) && version(&rollout) != location.get("version") {
+            return Err(conflict(
+                "the Rollout has a newer version than the page showed; nothing was changed",
+            ));
+        }
+        return order.send(hub, &rollout).await.map(drop).map_err(failed);
+    }
+    let subscription = hub
+        .client
+        .get(&SUBSCRIPTIONS, Some(namespace), name)
+        .await
+        .map_err(|error| api_error(&error))?;
+    // A second click must not return to the bad revision.
+    if order != Order::Undo(None) || !commands::can_undo(hub, &subscription).await.map_err(failed)? {
+        return Err(conflict(
+            "there is no change to undo; `tombolo rollout history` lists the revisions",
+        ));
+    }
+    commands::undo(hub, &subscription, None, &mut std::io::sink())
+        .await
+        .map_err(failed)
+}

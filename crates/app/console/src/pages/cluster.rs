@@ -1,0 +1,274 @@
+//! A cluster: its connection, capacity, labels and applications, and its edge. Also the hub's own edge.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api::apps::{DESCRIPTIONS, SUBSCRIPTIONS};
+use api::clusters::MANAGED_CLUSTERS;
+use api::feed::Feed;
+use api::labels::SUBSCRIPTION_UID;
+use api::reasons::READY;
+use commands::Lister as _;
+use kubeio::query_string;
+use machinery::json::items;
+use machinery::quantity::Quantity;
+use machinery::{ApiError, meta};
+use overview::{condition, lost_tunnel, qualified, search_lag, text};
+use search_api::PEDIA_CLUSTERS;
+use serde_json::Value;
+
+use super::fleet::{self, Cluster};
+use super::{Location, ROWS, edge, href, labels, not_found, number, time};
+use crate::source::{Source, api_error};
+use crate::view::{Block, Cell, Health, Page, Section, link};
+
+pub(super) async fn load(
+    source: &Source,
+    namespace: Option<&str>,
+    name: &str,
+    location: &Location,
+) -> Result<Page, ApiError> {
+    let (members, searched) = (
+        source.objects(&MANAGED_CLUSTERS, None, "").await,
+        source.visible(&PEDIA_CLUSTERS).await,
+    );
+    let all = fleet::all(members.as_deref().unwrap_or_default(), &searched);
+    let Some(cluster) = fleet::find(&all, namespace, name) else {
+        let missing = not_found(format!(
+            "cluster {name:?} not found: `tombolo clusters` lists them"
+        ));
+        return Err(members
+            .as_ref()
+            .err()
+            .filter(|it| !it.is_not_found())
+            .map_or(missing, |error| api_error(error)));
+    };
+    let tunnels = commands::tunnels(source).await.ok();
+    let mut sections = vec![Section::new("Connection", [connection(cluster, tunnels.as_ref())]).half()];
+    let (status, mut edge) = (cluster.status(tunnels.as_ref()).noting(""), Vec::new());
+    if let Some(member) = cluster.member() {
+        let descriptions = source
+            .objects(&DESCRIPTIONS, Some(meta::namespace(member)), "")
+            .await;
+        let applications = match (source.objects(&SUBSCRIPTIONS, None, "").await, descriptions) {
+            (Ok(subscriptions), Ok(descriptions)) => {
+                applications(member, &subscriptions, &descriptions, location)
+            }
+            (Err(error), _) | (_, Err(error)) => vec![Block::failure("its applications", &api_error(&error))],
+        };
+        sections.extend([
+            Section::new("Capacity", [capacity(cluster)]).half(),
+            Section::new("Applications", applications),
+        ]);
+        edge = match source.member(member).await {
+            _ if lost_tunnel(member, tunnels.as_ref()) => vec![Section::new(
+                "Node pools",
+                [Block::text(
+                    "Node pools, gateways and devices cannot be read while the tunnel is down.",
+                )],
+            )],
+            Some(Ok(server)) => edge::sections(source, &server, Some(cluster.search_name()), location).await,
+            loaded => vec![Section::new(
+                "Node pools",
+                super::blocks("this cluster through the hub", loaded, |_| Vec::new()),
+            )],
+        };
+    }
+    sections.extend(edge);
+    let chips = labels(cluster.object)
+        .map(|it| link(&it, format!("/{}#clusters", query_string(&[("q", &it)]))).into());
+    let chips: Vec<Cell> = chips.collect();
+    sections.push(Section::new(
+        "Labels",
+        (!chips.is_empty()).then_some(Block::Chips(chips)),
+    ));
+    Ok(Page {
+        context: vec![link("Clusters", "/#clusters".to_owned()).into()],
+        title: cluster.name().to_owned(),
+        status: Some(status),
+        sections,
+    })
+}
+
+/// The cluster that the kubeconfig leads to may have node pools of its own, with or without a fleet.
+pub(super) async fn hub(source: &Source, location: &Location) -> Page {
+    let server = source.hub_server();
+    Page {
+        context: vec![server.client.server().into()],
+        title: "Hub".to_owned(),
+        status: None,
+        sections: edge::sections(source, &server, None, location).await,
+    }
+}
+
+fn search(cluster: Cluster<'_>) -> Vec<(&'static str, Cell)> {
+    let Some(searched) = cluster.searched else {
+        return vec![("Search", Health::Neutral.says("Not searched").into())];
+    };
+    let objects = (
+        "Objects",
+        link(
+            "Search this cluster",
+            href::search(&format!("cluster:{}", cluster.search_name())),
+        )
+        .into(),
+    );
+    match search_lag(searched) {
+        None => vec![("Search", Health::Ok.says("In sync").into()), objects],
+        Some((why, since)) => vec![
+            ("Search", Health::Warning.says("Stale").noting(why).into()),
+            (
+                "Stale since",
+                Cell::Time(since.map(|it| it.to_string()).unwrap_or_default()),
+            ),
+            objects,
+        ],
+    }
+}
+
+fn connection(cluster: Cluster<'_>, tunnels: Option<&BTreeSet<String>>) -> Block {
+    let status = &cluster.object["status"];
+    let mut facts = match cluster.member() {
+        None => vec![
+            ("API server", text(&status["apiserver"]).into()),
+            ("Kubernetes", text(&status["version"]).into()),
+        ],
+        Some(member) => {
+            let tunnel = match tunnels {
+                _ if status["useSocket"] != true => Health::Neutral.says("Not used"),
+                None => Health::Neutral
+                    .says("Unknown")
+                    .noting("the hub's sockets cannot be listed"),
+                Some(_) if lost_tunnel(member, tunnels) => Health::Error
+                    .says("Lost")
+                    .noting("the agent is down or cannot reach the hub"),
+                Some(_) => Health::Ok.says("Connected"),
+            };
+            let ready = condition(member, READY);
+            let not_ready = (ready["status"] != "True").then(|| {
+                (
+                    "Ready",
+                    Health::Error.says("No").noting(text(&ready["message"])).into(),
+                )
+            });
+            let facts = [
+                ("Tunnel", tunnel.into()),
+                ("Heartbeat", time(&status["lastObservedTime"])),
+                ("Kubernetes", text(&status["k8sVersion"]).into()),
+                (
+                    "Agent",
+                    format!(
+                        "{} ({} mode)",
+                        text(&status["agentVersion"]),
+                        text(&member["spec"]["syncMode"])
+                    )
+                    .into(),
+                ),
+            ];
+            not_ready.into_iter().chain(facts).collect()
+        }
+    };
+    facts.extend(search(cluster));
+    Block::Facts(facts)
+}
+
+fn capacity(cluster: Cluster<'_>) -> Block {
+    let status = &cluster.object["status"];
+    let milli = |value: &Value| Some(Quantity::parse(value.as_str()?).ok()?.milli());
+    let resource = |name: &str, usage: &str, per_unit: f64, unit: &str| {
+        let shown = |milli: i128| {
+            format!("{:.1}", milli as f64 / 1e3 / per_unit)
+                .trim_end_matches(".0")
+                .to_owned()
+        };
+        match (
+            milli(&status["resourceUsage"][usage]),
+            milli(&status["allocatable"][name]),
+        ) {
+            (Some(used), Some(all)) => Cell::Meter(
+                used,
+                all,
+                format!("{} of {} {unit} used", shown(used), shown(all)),
+            ),
+            (None, Some(all)) => format!("{} {unit} allocatable", shown(all)).into(),
+            (_, None) => "".into(),
+        }
+    };
+    let ((ready, nodes), pods) = (cluster.nodes(), &status["podStatistics"]);
+    let (running, all) = (number(&pods["runningPods"]), number(&pods["totalPods"]));
+    Block::Facts(vec![
+        (
+            "Nodes",
+            Cell::Meter(ready, nodes, format!("{ready} of {nodes} ready")),
+        ),
+        (
+            "Pods",
+            if pods.is_null() {
+                "".into()
+            } else {
+                Cell::Meter(running, all, format!("{running} of {all} running"))
+            },
+        ),
+        ("CPU", resource("cpu", "cpuUsage", 1.0, "cores")),
+        (
+            "Memory",
+            resource("memory", "memoryUsage", f64::from(1 << 30), "GiB"),
+        ),
+    ])
+}
+
+fn applications(
+    member: &Arc<Value>,
+    subscriptions: &[Arc<Value>],
+    descriptions: &[Arc<Value>],
+    location: &Location,
+) -> Vec<Block> {
+    let key = qualified(member);
+    let bound = subscriptions
+        .iter()
+        .filter(|it| items(&it["status"]["bindingClusters"]).any(|it| *it == key));
+    let state = |subscription: &Arc<Value>| {
+        let own = descriptions
+            .iter()
+            .filter(|it| meta::label(it, SUBSCRIPTION_UID) == Some(meta::uid(subscription)));
+        let feeds = Feed::all_of(subscription);
+        let states =
+            distribution::status::in_cluster(subscription, &feeds, member, &own.cloned().collect::<Vec<_>>());
+        let causes: Vec<String> = feeds
+            .iter()
+            .zip(states)
+            .filter_map(|(feed, it)| Some(format!("{feed}: {}", it.cause?)))
+            .collect();
+        let status = causes.first().map_or_else(
+            || Health::Ok.says("Available"),
+            |it| Health::Error.says("Not available").noting(it),
+        );
+        (status, feeds.len() - causes.len(), feeds.len())
+    };
+    let mut all: Vec<_> = bound.map(|it| (it, state(it))).collect();
+    if all.is_empty() {
+        let command = format!(
+            "tombolo apply -f app.yaml --subscription NAME --to {}={}",
+            api::labels::CLUSTER_NAME,
+            meta::name(member)
+        );
+        return vec![Block::hint(
+            "Nothing is delivered to this cluster. To deliver an application:",
+            command,
+        )];
+    }
+    all.sort_by_key(|(_, (status, ..))| status.health);
+    let (shown, pager) = location.part("applications", &all, ROWS);
+    let rows = shown.iter().map(|(subscription, (status, ready, all))| {
+        let name = link(qualified(subscription), href::application(subscription));
+        [
+            name.into(),
+            status.clone().into(),
+            Cell::Meter(*ready as i128, *all as i128, format!("{ready} of {all} ready")),
+        ]
+    });
+    [Block::table(["Subscription", "Status here", "Objects"], rows)]
+        .into_iter()
+        .chain(pager)
+        .collect()
+}

@@ -1,0 +1,308 @@
+//! The node pools, per-pool workloads and devices of a cluster.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use commands::Objects;
+use edge_api::builtin::{LEASES, NODES};
+use edge_api::device::DEVICES;
+use edge_api::keys::NODE_POOL_LABEL;
+use edge_api::raven::GATEWAYS;
+use edge_api::{NODE_POOLS, YURT_APP_SETS};
+use kubeio::CacheOptions;
+use machinery::json::items;
+use machinery::{ApiError, ApiResource, meta};
+use overview::{condition, examples, qualified, text};
+use serde_json::Value;
+
+use super::{Location, ROWS, href, network, number};
+use crate::source::{Loaded, Server, Source, api_error};
+use crate::view::{Block, Cell, Health, Section, link};
+
+/// The properties of a device that its row shows.
+const MAX_PROPERTIES: usize = 6;
+
+/// A resource whose CRD may be absent; then there are no objects.
+async fn list(source: &Source, server: &Server, resource: &ApiResource) -> Loaded<Objects> {
+    let error = match source.list(server, resource, CacheOptions::default()).await? {
+        Ok(objects) => return Some(Ok(objects)),
+        Err(error) => error,
+    };
+    // RBAC refuses a request before the server finds that it has no such resource.
+    let path = format!("/apis/{}", resource.api_version());
+    let is_absent = error.code == 404
+        || error.code == 403 && {
+            let key = path.clone();
+            let discover = |client: kubeio::Client| async move {
+                client.get_path(&path).await.map_err(|error| api_error(&error))
+            };
+            source
+                .poll(server, &key, Duration::from_secs(30), discover)
+                .await?
+                .is_err_and(|it| it.code == 404)
+        };
+    Some(if is_absent { Ok(Vec::new()) } else { Err(error) })
+}
+
+/// `cluster` is the member's name in search; `None` for the hub.
+pub(super) async fn sections(
+    source: &Source,
+    server: &Server,
+    cluster: Option<&str>,
+    location: &Location,
+) -> Vec<Section> {
+    let [pools, sets, gateways, devices] = [NODE_POOLS, YURT_APP_SETS, GATEWAYS, DEVICES];
+    let (pools, sets, gateways, devices) = tokio::join!(
+        list(source, server, &pools),
+        list(source, server, &sets),
+        list(source, server, &gateways),
+        list(source, server, &devices),
+    );
+    let is_empty = |it: &Loaded<Objects>| matches!(it, Some(Ok(objects)) if objects.is_empty());
+    if [&pools, &sets, &gateways, &devices].into_iter().all(is_empty) {
+        let hint = "No node pools, gateways or devices. With the component edge installed, try:";
+        return vec![Section::new(
+            "Node pools",
+            [Block::hint(hint, "kubectl apply -f examples/edge")],
+        )];
+    }
+    if let Some(Err(error)) = &pools {
+        return vec![Section::new("Node pools", refusal(error, cluster))];
+    }
+    let nodes = source
+        .list(server, &NODES, CacheOptions::labels(NODE_POOL_LABEL))
+        .await;
+    let reports = match &gateways {
+        Some(Ok(all)) if !all.is_empty() => {
+            source
+                .list(
+                    server,
+                    &LEASES,
+                    CacheOptions::namespace(netplan::report::NAMESPACE),
+                )
+                .await
+        }
+        _ => Some(Ok(Vec::new())),
+    };
+    let nodes = nodes.and_then(Result::ok).unwrap_or_default();
+    let shown = |title,
+                 loaded: Loaded<Objects>,
+                 (empty, command): (&str, &str),
+                 show: &dyn Fn(&[Arc<Value>]) -> Vec<Block>| {
+        let show = |all: Objects| {
+            if all.is_empty() {
+                vec![Block::hint(empty, command)]
+            } else {
+                show(&all)
+            }
+        };
+        Section::new(title, super::blocks("them", loaded, show))
+    };
+    let now = source.env.now().as_second();
+    vec![
+        shown(
+            "Node pools",
+            pools,
+            (
+                "There are none. For an example:",
+                "kubectl apply -f examples/edge",
+            ),
+            &|all| pool_table(all, &nodes, cluster, location),
+        ),
+        shown(
+            "Workloads per pool",
+            sets,
+            (
+                "There is no YurtAppSet. For an example:",
+                "kubectl apply -f examples/edge",
+            ),
+            &|all| set_table(all, cluster, location),
+        ),
+        shown(
+            "Gateways",
+            gateways,
+            (
+                "No Gateway connects the regions. Create one for each (docs/network.md), and check with",
+                "tombolo raven diagnose",
+            ),
+            &|all| network::blocks(all, &reports, now, location),
+        ),
+        shown(
+            "Devices",
+            devices,
+            (
+                "There are none. To import those of a pool's EdgeX:",
+                "tombolo iot --nodepool NAME",
+            ),
+            &|all| device_table(all, cluster, location),
+        ),
+    ]
+}
+
+fn refusal(error: &ApiError, cluster: Option<&str>) -> Vec<Block> {
+    let is_outdated =
+        error.code == 403 && cluster.is_some() && error.message.contains(api::names::APP_DEPLOYER);
+    let hint = "To let the hub read them, apply the member's RBAC objects again, with the --allow flags that it joined with:";
+    let hint = is_outdated.then(|| {
+        Block::hint(
+            hint,
+            "tombolo join --print-rights | kubectl --context NAME apply -f -",
+        )
+    });
+    [Block::failure("node pools, gateways and devices", error)]
+        .into_iter()
+        .chain(hint)
+        .collect()
+}
+
+/// The name of an object, as a link if it is in a member.
+fn named(object: &Value, cluster: Option<&str>) -> Cell {
+    match cluster {
+        Some(cluster) => link(qualified(object), href::Object::of(cluster, object).href()).into(),
+        None => qualified(object).into(),
+    }
+}
+
+fn pool_table(
+    pools: &[Arc<Value>],
+    nodes: &[Arc<Value>],
+    cluster: Option<&str>,
+    location: &Location,
+) -> Vec<Block> {
+    let mut offline: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for node in nodes
+        .iter()
+        .filter(|it| condition(it, "Ready")["status"] != "True")
+    {
+        let pool = meta::label(node, NODE_POOL_LABEL).unwrap_or_default();
+        offline.entry(pool).or_default().push(meta::name(node).to_owned());
+    }
+    let mut pools = pools.to_vec();
+    pools.sort_by_key(|it| number(&it["status"]["unreadyNodeNum"]) == 0);
+    let (shown, pager) = location.part("pools", &pools, ROWS);
+    let rows = shown.iter().map(|pool| {
+        let status = &pool["status"];
+        let (ready, unready) = (number(&status["readyNodeNum"]), number(&status["unreadyNodeNum"]));
+        let leaders: Vec<&str> = items(&status["leaderEndpoints"])
+            .map(|it| text(&it["nodeName"]))
+            .collect();
+        let verdict = condition(pool, "LeaderReady");
+        let leader = if pool["spec"]["enableLeaderElection"] != true {
+            Health::Neutral.says("Not enabled")
+        } else if leaders.is_empty() {
+            Health::Warning.says("None").noting(text(&verdict["message"]))
+        } else if verdict["status"] == "False" {
+            Health::Warning.says(leaders.join(", ")).noting("not ready")
+        } else {
+            Health::Ok.says(leaders.join(", "))
+        };
+        let names = offline
+            .get(meta::name(pool))
+            .map(|it| examples(it))
+            .unwrap_or_default();
+        let health = if ready == 0 {
+            Health::Error
+        } else {
+            Health::Warning
+        };
+        [
+            named(pool, cluster),
+            text(&pool["spec"]["type"]).into(),
+            Cell::Meter(
+                ready,
+                ready + unready,
+                format!("{ready} of {} ready", ready + unready),
+            ),
+            leader.into(),
+            if unready == 0 {
+                "".into()
+            } else {
+                health.says(format!("{unready} offline")).noting(names).into()
+            },
+        ]
+    });
+    [Block::table(
+        ["Pool", "Type", "Nodes", "Leader", "Offline nodes"],
+        rows,
+    )]
+    .into_iter()
+    .chain(pager)
+    .collect()
+}
+
+fn set_table(sets: &[Arc<Value>], cluster: Option<&str>, location: &Location) -> Vec<Block> {
+    let (shown, pager) = location.part("workloads", sets, ROWS);
+    let rows = shown.iter().map(|set| {
+        let (ready, all) = (
+            number(&set["status"]["readyWorkloads"]),
+            number(&set["status"]["totalWorkloads"]),
+        );
+        let verdict = condition(set, "AppReady");
+        let status = if verdict["status"] == "True" {
+            Health::Ok.says("Ready")
+        } else {
+            Health::Warning
+                .says("Not ready")
+                .noting(text(&verdict["message"]))
+        };
+        [
+            named(set, cluster),
+            status.into(),
+            Cell::Meter(ready, all, format!("{ready} of {all} ready")),
+        ]
+    });
+    [Block::table(["YurtAppSet", "Status", "Pools"], rows)]
+        .into_iter()
+        .chain(pager)
+        .collect()
+}
+
+/// The first condition of a device that is not met.
+fn device_fault(device: &Value) -> Option<&Value> {
+    let conditions = ["DeviceSynced", "DevicePropertiesSynced"].map(|kind| condition(device, kind));
+    conditions
+        .into_iter()
+        .find(|it| !it.is_null() && it["status"] != "True")
+}
+
+fn device_table(devices: &[Arc<Value>], cluster: Option<&str>, location: &Location) -> Vec<Block> {
+    let mut devices: Vec<&Value> = devices.iter().map(|it| &**it).collect();
+    devices.sort_by_cached_key(|it| device_fault(it).is_none());
+    let (shown, pager) = location.part("devices", &devices, ROWS);
+    let rows = shown.iter().map(|device| {
+        let (spec, status) = (&device["spec"], &device["status"]);
+        let state = match device_fault(device) {
+            Some(fault) => Health::Warning
+                .says(text(&fault["reason"]))
+                .noting(text(&fault["message"])),
+            None if status["synced"] != true => Health::Neutral
+                .says("Not synced")
+                .noting("no dock runs for its pool"),
+            None if status["operatingState"] == "DOWN" => Health::Error.says("Down"),
+            None => Health::Ok.says("Synced"),
+        };
+        let properties = status["deviceProperties"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .take(MAX_PROPERTIES);
+        let values = properties.map(|(name, it)| {
+            let actual: String = text(&it["actualValue"]).chars().take(40).collect();
+            match text(&spec["deviceProperties"][name]["desiredValue"]) {
+                "" => format!("{name} = {actual}"),
+                desired => format!("{name} = {actual} (desired {desired})"),
+            }
+        });
+        [
+            named(device, cluster),
+            text(&spec["nodePool"]).into(),
+            state.into(),
+            Cell::Code(values.collect()),
+        ]
+    });
+    [Block::table(["Device", "Pool", "Status", "Values"], rows)]
+        .into_iter()
+        .chain(pager)
+        .collect()
+}

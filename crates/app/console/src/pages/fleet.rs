@@ -1,0 +1,225 @@
+//! The clusters that the console knows: members of the fleet, and clusters that are only searched. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api::reasons::READY;
+use machinery::meta;
+use machinery::selector::LabelSelector;
+use overview::{condition, count, lost_tunnel, search_lag, text};
+use serde_json::Value;
+
+use super::{href, number};
+use crate::view::{Block, Field, Health, Status, Tile, link};
+
+/// A ManagedCluster, its PediaCluster, or both.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Cluster<'a> {
+    /// The ManagedCluster if there is one.
+    pub(super) object: &'a Arc<Value>,
+    pub(super) searched: Option<&'a Arc<Value>>,
+}
+
+/// By name.
+pub(super) fn all<'a>(members: &'a [Arc<Value>], searched: &'a [Arc<Value>]) -> Vec<Cluster<'a>> {
+    let key = |it: &'a Value| (meta::namespace(it), meta::name(it));
+    let mut all: BTreeMap<_, _> = members
+        .iter()
+        .map(|object| {
+            (
+                key(object),
+                Cluster {
+                    object,
+                    searched: None,
+                },
+            )
+        })
+        .collect();
+    for object in searched {
+        let member = &object["spec"]["managedCluster"];
+        let member =
+            Some((text(&member["namespace"]), text(&member["name"]))).filter(|it| all.contains_key(it));
+        let entry = all.entry(member.unwrap_or(key(object)));
+        entry
+            .or_insert(Cluster {
+                object,
+                searched: None,
+            })
+            .searched = Some(object);
+    }
+    let mut all: Vec<Cluster<'_>> = all.into_values().collect();
+    all.sort_by_cached_key(|it| by_name(it.object));
+    all
+}
+
+/// Without a namespace, the name in search comes first: it is unique.
+pub(super) fn find<'a>(all: &[Cluster<'a>], namespace: Option<&str>, name: &str) -> Option<Cluster<'a>> {
+    let is_searched =
+        |it: &&Cluster<'_>| namespace.is_none() && it.searched.is_some() && it.search_name() == name;
+    let is_named = |it: &&Cluster<'_>| {
+        it.name() == name && namespace.is_none_or(|own| own == meta::namespace(it.object))
+    };
+    all.iter()
+        .find(is_searched)
+        .or_else(|| all.iter().find(is_named))
+        .copied()
+}
+
+/// Puts `edge-9` before `edge-10`.
+fn by_name(object: &Value) -> (&str, usize, &str) {
+    let name = meta::name(object);
+    (
+        name.trim_end_matches(|c: char| c.is_ascii_digit()),
+        name.len(),
+        name,
+    )
+}
+
+impl<'a> Cluster<'a> {
+    pub(super) fn name(self) -> &'a str {
+        meta::name(self.object)
+    }
+
+    pub(super) fn member(self) -> Option<&'a Arc<Value>> {
+        Some(self.object).filter(|it| !meta::namespace(it).is_empty())
+    }
+
+    /// Its name in search, which differs from a member's if that was taken.
+    pub(super) fn search_name(self) -> &'a str {
+        meta::name(self.searched.unwrap_or(self.object))
+    }
+
+    /// Its ready nodes, and all.
+    pub(super) fn nodes(self) -> (i128, i128) {
+        let count = |field: &str| number(&self.object["status"]["nodeStatistics"][field]);
+        let ready = count("readyNodes");
+        (
+            ready,
+            ready + count("notReadyNodes") + count("unknownNodes") + count("lostNodes"),
+        )
+    }
+
+    pub(super) fn status(self, tunnels: Option<&BTreeSet<String>>) -> Status {
+        let is_stale = self.searched.is_some_and(|it| search_lag(it).is_some());
+        let Some(member) = self.member() else {
+            let status = if is_stale {
+                Health::Warning.says("Not in sync")
+            } else {
+                Health::Ok.says("In sync")
+            };
+            return status.noting("search only");
+        };
+        let (ready, nodes) = self.nodes();
+        let status = if condition(member, READY)["status"] != "True" {
+            Health::Error.says("Not ready")
+        } else if lost_tunnel(member, tunnels) {
+            Health::Error.says("Tunnel lost")
+        } else if ready < nodes {
+            Health::Warning.says(count(
+                usize::try_from(nodes - ready).unwrap_or(0),
+                "node not ready",
+                "nodes not ready",
+            ))
+        } else if is_stale {
+            Health::Warning.says("Search is stale")
+        } else {
+            Health::Ok.says("Ready")
+        };
+        let nodes = count(usize::try_from(nodes).unwrap_or(0), "node", "nodes");
+        let facts = [text(&member["status"]["k8sVersion"]), &nodes];
+        status.noting(
+            facts
+                .into_iter()
+                .filter(|it| !it.is_empty())
+                .collect::<Vec<_>>()
+                .join(" · "),
+        )
+    }
+
+    pub(super) fn tile(self, tunnels: Option<&BTreeSet<String>>) -> Tile {
+        Tile {
+            link: link(self.name(), href::cluster(self.object)),
+            status: self.status(tunnels),
+        }
+    }
+}
+
+/// A part of a cluster's name, or a label selector.
+pub(super) struct Filter<'a> {
+    text: &'a str,
+    selector: Option<LabelSelector>,
+}
+
+impl<'a> Filter<'a> {
+    pub(super) fn new(text: &'a str) -> Self {
+        Self {
+            text,
+            selector: LabelSelector::parse(text).ok(),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.text.is_empty()
+    }
+
+    pub(super) fn matches(&self, cluster: &Value) -> bool {
+        let selects = |it: &LabelSelector| it.matches(|key| api::clusters::label(cluster, key));
+        meta::name(cluster).contains(self.text) || self.selector.as_ref().is_some_and(selects)
+    }
+
+    pub(super) fn field(&self) -> Block {
+        Block::Field(Field {
+            label: "Filter clusters",
+            placeholder: "Filter clusters: a name, or env=prod",
+            value: self.text.to_owned(),
+        })
+    }
+
+    pub(super) fn no_match(&self) -> Block {
+        Block::text(format!("No cluster matches {:?}.", self.text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_cluster_appears_once_with_its_worst_problem() {
+        let member = |name: &str, ready: &str, not_ready: u8| {
+            let status = json!({"useSocket": true, "conditions": [{"type": "Ready", "status": ready}], "nodeStatistics": {"readyNodes": 1, "unknownNodes": not_ready}});
+            Arc::new(
+                json!({"metadata": {"namespace": "n", "name": name}, "spec": {"clusterId": name}, "status": status}),
+            )
+        };
+        let members = [
+            member("e-10", "True", 0),
+            member("e-9", "True", 0),
+            member("e-1", "Unknown", 1),
+            member("e-2", "True", 2),
+            member("e-3", "True", 0),
+        ];
+        let searched = [
+            json!({"metadata": {"name": "e-9-x"}, "spec": {"managedCluster": {"namespace": "n", "name": "e-9"}}}),
+            json!({"metadata": {"name": "staging"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}),
+        ]
+        .map(Arc::new);
+        let tunnels = ["e-10", "e-9", "e-2"].map(str::to_owned).into();
+        let lines = all(&members, &searched)
+            .into_iter()
+            .map(|it| format!("{} {}", it.search_name(), it.status(Some(&tunnels)).text));
+        assert_eq!(
+            lines.collect::<Vec<_>>(),
+            [
+                "e-1 Not ready",
+                "e-2 2 nodes not ready",
+                "e-3 Tunnel lost",
+                "e-9-x Search is stale",
+                "e-10 Ready",
+                "staging In sync"
+            ]
+        );
+    }
+}

@@ -1,0 +1,121 @@
+//! The readiness of each object of an application in each cluster. Pure.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::feed::Feed;
+use distribution::status::{FeedState, in_cluster};
+use machinery::meta;
+use overview::FeedStatus;
+use serde_json::Value;
+
+use super::fleet::Cluster;
+use super::{Location, ROWS, href};
+use crate::view::{Block, Cell, Health, Status, link};
+
+const COLUMNS: usize = 12;
+
+/// `unavailable` is how an object that is not available is shown.
+fn status(state: &FeedState, unavailable: Health) -> Status {
+    let text = match (state.replicas, &state.cause) {
+        (Some((ready, all)), _) => format!("{ready}/{all} ready"),
+        (None, None) => "Ready".to_owned(),
+        (None, Some(_)) => "Not ready".to_owned(),
+    };
+    unavailable
+        .ok_or(state.cause.is_none())
+        .says(text)
+        .noting(state.cause.clone().unwrap_or_default())
+}
+
+fn cell(cluster: Cluster<'_>, feed: &Feed, status: Status) -> Cell {
+    let object = href::Object {
+        cluster: cluster.search_name(),
+        api_version: &feed.api_version,
+        kind: &feed.kind,
+        namespace: &feed.namespace,
+        name: &feed.name,
+    };
+    // A chart is no object in the member.
+    status
+        .linking(if feed.is_chart() {
+            String::new()
+        } else {
+            object.href()
+        })
+        .into()
+}
+
+fn title(feed: &Feed) -> String {
+    let separator = if feed.namespace.is_empty() { "" } else { "/" };
+    format!("{}\n{}{separator}{}", feed.kind, feed.namespace, feed.name)
+}
+
+/// Clusters and objects that are not available come first.
+pub(super) fn blocks(
+    subscription: &Value,
+    clusters: &[Cluster<'_>],
+    descriptions: &[Arc<Value>],
+    unavailable: Health,
+    location: &Location,
+) -> Vec<Block> {
+    let feeds = Feed::all_of(subscription);
+    let mut by_namespace: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
+    for description in descriptions {
+        by_namespace
+            .entry(meta::namespace(description))
+            .or_default()
+            .push(description.clone());
+    }
+    let row = |cluster: &Cluster<'_>| {
+        let own = by_namespace.get(meta::namespace(cluster.object));
+        in_cluster(subscription, &feeds, cluster.object, own.map_or(&[], |it| it))
+    };
+    let mut rows: Vec<(Cluster<'_>, Vec<FeedState>)> = clusters.iter().map(|it| (*it, row(it))).collect();
+    rows.sort_by_cached_key(|(_, states)| states.iter().all(|it| it.cause.is_none()));
+    let mut columns: Vec<usize> = (0..feeds.len()).collect();
+    columns.sort_by_cached_key(|index| {
+        let states = || rows.iter().map(|(_, states)| &states[*index]);
+        // With few objects all are in view, and their order stays put.
+        feeds.len() > COLUMNS && states().all(|it| it.cause.is_none())
+    });
+    let ((rows, more_rows), (columns, more_columns)) = (
+        location.part("clusters", &rows, ROWS),
+        location.part("objects", &columns, COLUMNS),
+    );
+    let head = ["Cluster".to_owned()]
+        .into_iter()
+        .chain(columns.iter().map(|it| title(&feeds[*it])));
+    let rows = rows.iter().map(|(cluster, states)| {
+        let cells = columns
+            .iter()
+            .map(|it| cell(*cluster, &feeds[*it], status(&states[*it], unavailable)));
+        [link(cluster.name(), href::cluster(cluster.object)).into()]
+            .into_iter()
+            .chain(cells)
+            .collect()
+    });
+    [
+        Some(Block::Table(head.collect(), rows.collect())),
+        more_rows,
+        more_columns,
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}
+
+/// The totals of the Subscription's status, for a user who may not read clusters or Descriptions.
+pub(super) fn totals(feeds: &[FeedStatus], unavailable: Health) -> Block {
+    let row = |feed: &FeedStatus| {
+        let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+        let state = FeedState {
+            cause: (!feed.available).then(String::new),
+            replicas: feed
+                .replicas
+                .map(|all| (signed(feed.ready_replicas), signed(all))),
+        };
+        [feed.feed.clone().into(), status(&state, unavailable).into()]
+    };
+    Block::table(["Object", "In all clusters"], feeds.iter().map(row))
+}

@@ -1,0 +1,176 @@
+//! The pages, by URL. Each reads from the [`Source`], and builds its [`Page`] with pure functions.
+
+mod application;
+mod cluster;
+mod edge;
+mod fleet;
+pub(crate) mod href;
+mod matrix;
+mod network;
+mod object;
+mod overrides;
+mod problems;
+mod rollout;
+mod search;
+mod summary;
+
+use std::sync::Arc;
+
+use http::Uri;
+use kubeio::query_string;
+use machinery::{ApiError, Reason, meta};
+use rest::query::{Query, decode};
+use serde_json::Value;
+
+use crate::source::{Loaded, Source};
+use crate::view::{Block, Cell, Page, link};
+
+/// The rows of a table on one page.
+const ROWS: usize = 50;
+
+pub(crate) async fn load(source: &Arc<Source>, uri: &Uri) -> Result<Page, ApiError> {
+    let location = Location::of(uri);
+    match location.segments()[..] {
+        [] => summary::load(source, &location).await,
+        ["hub"] => Ok(cluster::hub(source, &location).await),
+        ["clusters", name] => cluster::load(source, None, name, &location).await,
+        ["clusters", namespace, name] => cluster::load(source, Some(namespace), name, &location).await,
+        ["applications", namespace, name] if is_name(namespace) => {
+            application::load(source, namespace, name, &location).await
+        }
+        ["search"] => Ok(search::load(source, &location).await),
+        ["object"] => object::load(source, &location).await,
+        _ => Err(not_found(format!("there is no page {}", uri.path()))),
+    }
+}
+
+fn not_found(message: String) -> ApiError {
+    ApiError::new(Reason::NotFound, message)
+}
+
+/// Whether a text can stand in the path of an API request as it is.
+pub(crate) fn is_name(text: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._:@".contains(c);
+    text.chars().all(is_plain) && !text.trim_matches('.').is_empty()
+}
+
+/// The URL of a page.
+pub(crate) struct Location {
+    path: String,
+    segments: Vec<String>,
+    query: Query,
+}
+
+impl Location {
+    pub(crate) fn of(uri: &Uri) -> Self {
+        let segments: Vec<&str> = uri.path().split('/').filter(|it| !it.is_empty()).collect();
+        Self {
+            path: format!("/{}", segments.join("/")),
+            segments: segments.iter().map(|it| decode(it, false)).collect(),
+            query: Query::parse(uri.query().unwrap_or_default()),
+        }
+    }
+
+    pub(crate) fn segments(&self) -> Vec<&str> {
+        self.segments.iter().map(String::as_str).collect()
+    }
+
+    /// A parameter; empty if it is absent.
+    pub(crate) fn get(&self, key: &str) -> &str {
+        self.query.get(key).unwrap_or_default().trim()
+    }
+
+    /// The same URL with another value of one parameter.
+    fn with(&self, key: &str, value: &str) -> String {
+        let others = self.query.pairs().iter().map(|(key, value)| (&**key, &**value));
+        let pairs: Vec<(&str, &str)> = others.filter(|it| it.0 != key).chain([(key, value)]).collect();
+        format!("{}{}", self.path, query_string(&pairs))
+    }
+
+    /// The part of `items` that the parameter `what` selects, and the links to the other parts.
+    fn part<'a, T>(&self, what: &str, items: &'a [T], size: usize) -> (&'a [T], Option<Block>) {
+        let last = items.len().saturating_sub(1) / size;
+        let number = self
+            .get(what)
+            .parse()
+            .unwrap_or(1_usize)
+            .saturating_sub(1)
+            .min(last);
+        let (start, end) = (number * size, items.len().min(number * size + size));
+        let to = |text, number: usize| link(text, self.with(what, &(number + 1).to_string()));
+        let links = [
+            number.checked_sub(1).map(|it| to("Previous", it)),
+            (number < last).then(|| to("Next", number + 1)),
+        ];
+        let caption = format!("{} to {end} of {} {what}", start + 1, items.len());
+        (
+            &items[start..end],
+            (last > 0).then(|| Block::Pager(caption, links.into_iter().flatten().collect())),
+        )
+    }
+}
+
+/// The blocks for what has been loaded, or one that says why there are none.
+fn blocks<T>(what: &str, loaded: Loaded<T>, show: impl FnOnce(T) -> Vec<Block>) -> Vec<Block> {
+    match loaded {
+        Some(Ok(value)) => show(value),
+        Some(Err(error)) => vec![Block::failure(what, &error)],
+        None => vec![Block::loading()],
+    }
+}
+
+fn time(value: &Value) -> Cell {
+    Cell::Time(overview::text(value).to_owned())
+}
+
+fn number(value: &Value) -> i128 {
+    value.as_i64().unwrap_or(0).into()
+}
+
+/// An object's labels as `KEY=VALUE`.
+fn labels(object: &Value) -> impl Iterator<Item = String> {
+    let labels = meta::labels(object).into_iter().flatten();
+    labels.map(|(key, value)| format!("{key}={}", overview::text(value)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_item_is_on_exactly_one_page_whatever_the_parameter_says() {
+        let items: Vec<u8> = (0..7).collect();
+        for (value, expected) in [
+            ("", &[0, 1, 2][..]),
+            ("0", &[0, 1, 2]),
+            ("x", &[0, 1, 2]),
+            ("2", &[3, 4, 5]),
+            ("3", &[6]),
+            ("99", &[6]),
+        ] {
+            let location = Location::of(&format!("//example.com/?q=a%26b&rows={value}").parse().unwrap());
+            let (part, Some(Block::Pager(_, links))) = location.part("rows", &items, 3) else {
+                panic!("no pager")
+            };
+            assert_eq!(part, expected, "{value}");
+            assert!(
+                links[0].href.starts_with("/example.com?q=a%26b&rows="),
+                "{links:?}"
+            );
+        }
+        assert_eq!(
+            Location::of(&Uri::default()).part("rows", &items[..0], 3),
+            (&[][..], None)
+        );
+    }
+
+    #[test]
+    fn a_name_cannot_leave_its_place_in_a_path() {
+        assert!(["web-1.a", "system:node"].into_iter().all(is_name));
+        assert!(
+            !["", ".", "..", "a/b", "a?b", "a#b", "a%2Fb", "a b"]
+                .into_iter()
+                .any(is_name)
+        );
+    }
+}

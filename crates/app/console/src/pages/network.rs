@@ -1,0 +1,279 @@
+//! The drawing of a cluster's Gateways and the tunnels between them, as `raven diagnose` sees them. Pure.
+
+use std::collections::BTreeMap;
+use std::f64::consts::TAU;
+use std::sync::Arc;
+
+use commands::Objects;
+use edge_api::gateway::Gateway;
+use edge_api::raven::TUNNEL;
+use machinery::meta;
+use netplan::diagnosis::{Endpoints, elected_agent};
+use netplan::report::{Path, PathKind, Report};
+use overview::count;
+use serde_json::Value;
+
+use super::{Location, ROWS};
+use crate::source::Loaded;
+use crate::view::{Block, Drawing, Health, Line, Status};
+
+/// More Gateways do not fit into the drawing; the tables have all.
+const MAX_DRAWN: usize = 10;
+/// With more lines, only those that are down have a caption.
+const MAX_CAPTIONS: usize = 10;
+const WIDTH: f64 = 720.0;
+
+/// The worse direction of each pair of Gateways.
+type Tunnels = BTreeMap<(String, String), Status>;
+
+fn status(path: &Path) -> Status {
+    let status = match (path.kind, &path.relay) {
+        (PathKind::Down, _) => Health::Error.says("down"),
+        (PathKind::Unknown, _) => Health::Neutral.says("unknown"),
+        (_, Some(relay)) => Health::Warning.says(format!("relayed by {relay}")),
+        (kind, None) => Health::Ok.says(kind.name()),
+    };
+    status.noting(path.cause.clone().unwrap_or_default())
+}
+
+fn elected(gateway: &Gateway) -> Option<&str> {
+    gateway.active(TUNNEL).next().map(|it| it.node_name.as_str())
+}
+
+fn tunnels(gateways: &[Gateway], leases: &[Arc<Value>], now: i64) -> Tunnels {
+    let leases: BTreeMap<&str, &Value> = leases.iter().map(|it| (meta::name(it), &**it)).collect();
+    let report = |it: &Gateway| {
+        Some((
+            it.name().to_owned(),
+            leases
+                .get(elected_agent(it)?)
+                .and_then(|it| Report::from_lease(it)),
+        ))
+    };
+    let endpoints = Endpoints {
+        reports: gateways.iter().filter_map(report).collect(),
+        now,
+    };
+    let mut tunnels = Tunnels::new();
+    for gateway in gateways {
+        let Some(Some(report)) = endpoints.reports.get(gateway.name()) else {
+            continue;
+        };
+        for path in endpoints.check(report.clone(), elected(gateway)).paths {
+            let (status, mut ends) = (status(&path), [gateway.name().to_owned(), path.gateway]);
+            ends.sort();
+            let known = tunnels.entry(ends.into()).or_insert_with(|| status.clone());
+            if status.health < known.health {
+                *known = status;
+            }
+        }
+    }
+    tunnels
+}
+
+fn state(gateway: &Gateway) -> Status {
+    let mut conditions = gateway.status.iter().flat_map(|it| &it.conditions);
+    let fault = conditions.find(|it| it.status == "False" && it.reason != "Disabled");
+    match (fault, elected(gateway)) {
+        (Some(fault), _) => Health::Error.says(&fault.reason).noting(&fault.message),
+        (None, Some(_)) => Health::Ok.says("Elected"),
+        (None, None) => Health::Neutral.says("No tunnel"),
+    }
+}
+
+/// On an ellipse, beginning at the top.
+fn drawing(gateways: &[&Gateway], tunnels: &Tunnels) -> Drawing {
+    let (radius, turn) = match gateways.len() {
+        1 | 2 => (0.0, -0.25),
+        3 | 4 => (100.0, 0.0),
+        _ => (170.0, 0.0),
+    };
+    let place = |index: usize| {
+        let angle = TAU * (index as f64 / gateways.len() as f64 + turn);
+        (
+            (WIDTH / 2.0 + 270.0 * angle.sin()) as i32,
+            (30.0 + radius * (1.0 - angle.cos())) as i32,
+        )
+    };
+    let places: BTreeMap<&str, (i32, i32)> = gateways
+        .iter()
+        .enumerate()
+        .map(|(index, it)| (it.name(), place(index)))
+        .collect();
+    let lines = tunnels.iter().filter_map(|((a, b), status)| {
+        Some((
+            *places.get(&**a)?,
+            *places.get(&**b)?,
+            status,
+            format!("{a} – {b}: {}", status.text),
+        ))
+    });
+    let lines: Vec<_> = lines.collect();
+    let has_room = lines.len() <= MAX_CAPTIONS;
+    // Not in the middle, where diagonals cross.
+    let along = |a: i32, b: i32| a + (b - a) * if gateways.len() < 4 { 50 } else { 36 } / 100;
+    let lines = lines.into_iter().map(|(from, to, status, title)| Line {
+        from,
+        to,
+        caption_at: (has_room || status.health == Health::Error)
+            .then(|| (along(from.0, to.0), along(from.1, to.1))),
+        status: status.clone().noting(title),
+    });
+    let boxes = gateways.iter().map(|it| {
+        let state = state(it);
+        let note = elected(it)
+            .filter(|_| state.health == Health::Ok)
+            .map_or(state.text, str::to_owned);
+        (places[it.name()], state.health.says(it.name()).noting(note))
+    });
+    Drawing {
+        height: places.values().map(|it| it.1).max().unwrap_or(0) + 30,
+        boxes: boxes.collect(),
+        lines: lines.collect(),
+    }
+}
+
+pub(super) fn blocks(
+    gateways: &[Arc<Value>],
+    leases: &Loaded<Objects>,
+    now: i64,
+    location: &Location,
+) -> Vec<Block> {
+    let gateways: Vec<Gateway> = gateways
+        .iter()
+        .filter_map(|it| netplan::read_gateway(Value::clone(it)).ok())
+        .collect();
+    let tunnels = tunnels(
+        &gateways,
+        leases
+            .as_ref()
+            .and_then(|it| it.as_deref().ok())
+            .unwrap_or_default(),
+        now,
+    );
+    let mut down: BTreeMap<&str, usize> = BTreeMap::new();
+    for (a, b) in tunnels
+        .iter()
+        .filter(|it| it.1.health == Health::Error)
+        .map(|it| it.0)
+    {
+        [a, b]
+            .into_iter()
+            .for_each(|end| *down.entry(end).or_default() += 1);
+    }
+    let is_public = |it: &Gateway| it.active(TUNNEL).any(|it| !it.under_nat);
+    let mut sorted: Vec<&Gateway> = gateways.iter().collect();
+    sorted.sort_by_cached_key(|it| {
+        (
+            !is_public(it),
+            state(it).health,
+            std::cmp::Reverse(down.get(it.name())),
+        )
+    });
+    let mut blocks = vec![Block::Drawing(drawing(
+        &sorted[..sorted.len().min(MAX_DRAWN)],
+        &tunnels,
+    ))];
+    blocks.extend((sorted.len() > MAX_DRAWN).then(|| {
+        Block::text(format!(
+            "The drawing has {MAX_DRAWN} Gateways: public ones, and then the most impaired."
+        ))
+    }));
+    let (shown, pager) = location.part("gateways", &sorted, ROWS);
+    let rows = shown.iter().map(|it| {
+        let reached = match it.active(TUNNEL).next() {
+            Some(endpoint) if endpoint.under_nat => format!("behind NAT {}", endpoint.public_ip),
+            Some(endpoint) => format!("public {}", endpoint.public_ip),
+            None => String::new(),
+        };
+        [
+            it.name().into(),
+            state(it).into(),
+            elected(it).unwrap_or_default().into(),
+            reached.into(),
+            count(it.nodes().len(), "node", "nodes").into(),
+        ]
+    });
+    blocks.extend(
+        [Block::table(
+            ["Gateway", "Status", "Endpoint", "Address", "Region"],
+            rows,
+        )]
+        .into_iter()
+        .chain(pager),
+    );
+    let mut tunnels: Vec<_> = tunnels.into_iter().collect();
+    tunnels.sort_by_key(|it| it.1.health);
+    blocks.extend(super::blocks("the agents' reports", leases.clone(), |_| {
+        if tunnels.is_empty() {
+            return vec![Block::hint(
+                "No agent reports a tunnel. To find out why:",
+                "tombolo raven diagnose",
+            )];
+        }
+        let (shown, pager) = location.part("tunnels", &tunnels, ROWS);
+        let rows = shown
+            .iter()
+            .map(|((a, b), status)| [format!("{a} – {b}").into(), status.clone().into()]);
+        [Block::table(["Tunnel", "Path"], rows)]
+            .into_iter()
+            .chain(pager)
+            .collect()
+    }));
+    blocks
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn gateway(name: &str) -> Gateway {
+        let status = json!({"activeEndpoints": [{"nodeName": name, "type": "tunnel"}]});
+        netplan::read_gateway(json!({"metadata": {"name": name}, "status": status})).unwrap()
+    }
+
+    #[test]
+    fn a_tunnel_is_as_bad_as_its_worse_direction_and_unknown_once_its_reports_are_old() {
+        let lease = |node: &str, to: &str, kind: &str| {
+            let report = json!({"node": node, "endpoint": node, "time": 0, "paths": [{"gateway": to, "node": to, "kind": kind}]});
+            Arc::new(
+                json!({"metadata": {"name": node, "annotations": {netplan::report::ANNOTATION: report.to_string()}}}),
+            )
+        };
+        for (back, now, expected) in [
+            ("Direct", 0, "direct"),
+            ("Down", 0, "down"),
+            ("Direct", 600, "unknown"),
+        ] {
+            let found = tunnels(
+                &[gateway("a"), gateway("b")],
+                &[lease("a", "b", "Direct"), lease("b", "a", back)],
+                now,
+            );
+            assert_eq!(found.values().map(|it| &*it.text).collect::<Vec<_>>(), [expected]);
+        }
+    }
+
+    #[test]
+    fn boxes_stay_inside_the_drawing_and_apart() {
+        for number in 1..=MAX_DRAWN {
+            let gateways: Vec<Gateway> = (0..number).map(|it| gateway(&it.to_string())).collect();
+            let Drawing { height, boxes, .. } =
+                drawing(&gateways.iter().collect::<Vec<_>>(), &Tunnels::new());
+            for (index, ((x, y), _)) in boxes.iter().enumerate() {
+                assert!(
+                    (66..=654).contains(x) && (24..=height - 24).contains(y),
+                    "{number}: {x} {y}"
+                );
+                assert!(
+                    boxes[..index]
+                        .iter()
+                        .all(|(at, _)| (at.0 - x).abs() > 132 || (at.1 - y).abs() > 48),
+                    "{number}"
+                );
+            }
+        }
+    }
+}

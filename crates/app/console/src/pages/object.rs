@@ -1,0 +1,393 @@
+//! One object of a cluster: its YAML, owners, dependents and events, and a pod's logs.
+//!
+//! It comes from search. What search lacks is read from the member, through the hub.
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use api::clusters::MANAGED_CLUSTERS;
+use http::Request;
+use kubeio::{CacheOptions, Client, query_string};
+use machinery::json::items;
+use machinery::resource::split_api_version;
+use machinery::{ApiError, ApiResource, meta};
+use overview::text;
+use regex::Regex;
+use search_api::PEDIA_CLUSTERS;
+use serde_json::Value;
+
+use super::href::Object;
+use super::{Location, ROWS, blocks, fleet, is_name, labels, not_found, search, time};
+use crate::redact;
+use crate::source::{Loaded, Server, Source, api_error};
+use crate::view::{Block, Cell, Health, Page, Section, link};
+
+const EVENTS: ApiResource = ApiResource::namespaced("", "v1", "events", "Event");
+/// How often a member is asked for an object or a log.
+const POLL: Duration = Duration::from_millis(500);
+const LOG_LINES: &str = "500";
+const LOG_BYTES: usize = 1 << 20;
+const MAX_OWNERS: usize = 4;
+
+/// The way into a member; `None` for a cluster that is only searched.
+type Member = Option<Loaded<Server>>;
+
+pub(super) async fn load(source: &Source, location: &Location) -> Result<Page, ApiError> {
+    let [cluster, api_version, kind, namespace, name] =
+        ["cluster", "apiVersion", "kind", "namespace", "name"].map(|key| location.get(key));
+    let wanted = Object {
+        cluster,
+        api_version,
+        kind,
+        namespace,
+        name,
+    };
+    if [cluster, api_version, kind, name].contains(&"") {
+        return Err(ApiError::bad_request(
+            "the URL of an object needs cluster, apiVersion, kind and name",
+        ));
+    }
+    let (members, searched) = (
+        source.visible(&MANAGED_CLUSTERS).await,
+        source.visible(&PEDIA_CLUSTERS).await,
+    );
+    let member =
+        match fleet::find(&fleet::all(&members, &searched), None, cluster).and_then(fleet::Cluster::member) {
+            Some(member) => Some(source.member(member).await),
+            None => None,
+        };
+    let context = [
+        Some(link(cluster, format!("/clusters/{cluster}")).into()),
+        (!namespace.is_empty()).then(|| namespace.into()),
+        Some(kind.into()),
+    ];
+    let mut page = Page {
+        context: context.into_iter().flatten().collect(),
+        title: name.to_owned(),
+        ..Page::default()
+    };
+    let Some((mut object, warnings)) = read(source, &member, wanted).await.transpose()? else {
+        page.sections.push(Section::new("", [Block::loading()]));
+        return Ok(page);
+    };
+    let (owners, dependents, events, logs) = tokio::join!(
+        owners(source, wanted, &object),
+        dependents(source, cluster, &object),
+        events(source, &member, cluster, &object),
+        logs(source, &member, wanted, &object, location),
+    );
+    page.status = search::status(&object);
+    let chips: Vec<Cell> = labels(&object)
+        .map(|it| link(&it, super::href::search(&format!("label:{it}"))).into())
+        .collect();
+    page.sections = vec![
+        Section::new(
+            "",
+            warnings.iter().map(|it| Block::Notice(Health::Warning.says(it))),
+        ),
+        Section::new("Owners", owners).half(),
+        Section::new("Labels", (!chips.is_empty()).then_some(Block::Chips(chips))).half(),
+        Section::new("Dependents", dependents),
+        Section::new("Events", events),
+        logs,
+    ];
+    meta::ensure_metadata(&mut object).remove("managedFields");
+    redact::object(&mut object);
+    page.sections.push(Section::new(
+        "YAML",
+        [Block::Yaml(codec::yaml::to_string(&object))],
+    ));
+    Ok(page)
+}
+
+/// The object in search, with the warnings about its cluster.
+async fn search_one(source: &Source, wanted: Object<'_>) -> Result<Option<(Value, Vec<String>)>, ApiError> {
+    let parameters = [
+        ("clusters", wanted.cluster),
+        ("namespaces", wanted.namespace),
+        ("names", wanted.name),
+    ];
+    let found = search::find(source, &parameters).await?;
+    let group = |api_version| split_api_version(api_version).0;
+    let is_it = |it: &&Value| {
+        (meta::kind(it), meta::namespace(it), meta::name(it)) == (wanted.kind, wanted.namespace, wanted.name)
+            && split_api_version(meta::api_version(it)).0 == group(wanted.api_version)
+    };
+    Ok(found
+        .objects
+        .iter()
+        .find(is_it)
+        .map(|it| (it.clone(), found.warnings.clone())))
+}
+
+async fn read(source: &Source, member: &Member, wanted: Object<'_>) -> Loaded<(Value, Vec<String>)> {
+    let missing = || {
+        not_found(format!(
+            "{} {:?} not found in cluster {:?}",
+            wanted.kind, wanted.name, wanted.cluster
+        ))
+    };
+    let server = match (search_one(source, wanted).await, member.clone()) {
+        (Ok(Some(found)), _) => return Some(Ok(found)),
+        (_, Some(None)) => return None,
+        (_, Some(Some(Ok(server)))) => server,
+        (Err(error), _) => return Some(Err(error)),
+        (Ok(None), _) => return Some(Err(missing())),
+    };
+    let (group, version) = split_api_version(wanted.api_version);
+    let is_addressable = [group, wanted.namespace]
+        .into_iter()
+        .filter(|it| !it.is_empty())
+        .chain([version, wanted.name])
+        .all(is_name);
+    if !is_addressable {
+        return Some(Err(missing()));
+    }
+    let base = format!(
+        "/{}/{}",
+        if group.is_empty() { "api" } else { "apis" },
+        wanted.api_version
+    );
+    let [kind, namespace, name] = [wanted.kind, wanted.namespace, wanted.name].map(str::to_owned);
+    let get = |client: Client| async move {
+        let discovery = client.get_path(&base).await.map_err(|error| api_error(&error))?;
+        let resource =
+            items(&discovery["resources"]).find(|it| it["kind"] == kind && is_name(text(&it["name"])));
+        let resource = resource.ok_or_else(|| not_found(format!("the cluster has no kind {kind:?}")))?;
+        let scope = if resource["namespaced"] == true {
+            format!("/namespaces/{namespace}")
+        } else {
+            String::new()
+        };
+        let path = format!("{base}{scope}/{}/{name}", text(&resource["name"]));
+        client.get_path(&path).await.map_err(|error| api_error(&error))
+    };
+    Some(
+        source
+            .poll(&server, &wanted.href(), POLL, get)
+            .await?
+            .map(|object| (object, Vec::new())),
+    )
+}
+
+/// The owners of an object, and the chain of controllers above them.
+async fn owners(source: &Source, of: Object<'_>, object: &Value) -> Option<Block> {
+    let (mut rows, mut references) = (Vec::new(), meta::owner_references(object));
+    while rows.len() < MAX_OWNERS && !references.is_empty() {
+        let reference = references.remove(0);
+        let namespaced = Object {
+            api_version: &reference.api_version,
+            kind: &reference.kind,
+            name: &reference.name,
+            ..of
+        };
+        let mut found = None;
+        // The owner of a namespaced object may be cluster-scoped.
+        for owner in [
+            namespaced,
+            Object {
+                namespace: "",
+                ..namespaced
+            },
+        ] {
+            if found.is_none() {
+                found = search_one(source, owner).await.ok().flatten().map(|it| it.0);
+            }
+        }
+        let href = found
+            .as_ref()
+            .map_or(namespaced, |it| Object::of(of.cluster, it))
+            .href();
+        let status = found
+            .as_ref()
+            .and_then(search::status)
+            .map_or("".into(), Cell::from);
+        rows.push([
+            link(&reference.name, href).into(),
+            reference.kind.clone().into(),
+            status,
+        ]);
+        references.extend(found.as_ref().and_then(meta::controller));
+    }
+    (!rows.is_empty()).then(|| Block::table(["Name", "Kind", "Status"], rows))
+}
+
+/// What an object controls, and what that controls: a Deployment's ReplicaSets and their pods.
+async fn dependents(source: &Source, cluster: &str, object: &Value) -> Vec<Block> {
+    let (mut all, mut has_more) = (Vec::new(), false);
+    for seniority in ["0", "1"].into_iter().filter(|_| !meta::uid(object).is_empty()) {
+        let parameters = [
+            ("clusters", cluster),
+            ("ownerUID", meta::uid(object)),
+            ("ownerSeniority", seniority),
+        ];
+        match search::find(source, &parameters).await {
+            Ok(found) if !found.objects.is_empty() => {
+                has_more |= !found.next.is_empty();
+                all.extend(found.objects);
+            }
+            Ok(_) | Err(_) => break,
+        }
+    }
+    let more = has_more.then(|| Block::text("There are more: search for their labels."));
+    [(!all.is_empty()).then(|| search::table(&all)), more]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+async fn events(source: &Source, member: &Member, cluster: &str, object: &Value) -> Vec<Block> {
+    let (uid, namespace) = (
+        meta::uid(object),
+        Some(meta::namespace(object)).filter(|it| !it.is_empty()),
+    );
+    if !namespace.into_iter().chain([uid]).all(is_name) {
+        return Vec::new();
+    }
+    let field_selector = format!("involvedObject.uid={uid}");
+    let events = match member.clone() {
+        Some(Some(Ok(server))) => {
+            let options = CacheOptions {
+                namespace: namespace.map(str::to_owned),
+                field_selector,
+                ..CacheOptions::default()
+            };
+            source.list(&server, &EVENTS, options).await
+        }
+        Some(loaded) => loaded.map(|it| it.map(|_| Vec::new())),
+        // Search has them if the PediaCluster asks for that.
+        None => match search::find(
+            source,
+            &[
+                ("clusters", cluster),
+                ("q", "kind:event"),
+                ("fieldSelector", &field_selector),
+            ],
+        )
+        .await
+        {
+            Ok(found) => Some(Ok(found.objects.into_iter().map(Arc::new).collect())),
+            Err(_) => return Vec::new(),
+        },
+    };
+    blocks("its events", events, |mut events| {
+        fn last_seen(event: &Value) -> &Value {
+            let times = [
+                &event["series"]["lastObservedTime"],
+                &event["lastTimestamp"],
+                &event["eventTime"],
+            ];
+            times
+                .into_iter()
+                .find(|it| it.is_string())
+                .unwrap_or(&event["metadata"]["creationTimestamp"])
+        }
+        events.sort_by(|a, b| text(last_seen(b)).cmp(text(last_seen(a))));
+        let rows = events.iter().take(ROWS).map(|it| {
+            let health = if it["type"] == "Warning" {
+                Health::Warning
+            } else {
+                Health::Neutral
+            };
+            [
+                health.says(text(&it["reason"])).into(),
+                text(&it["message"]).into(),
+                time(last_seen(it)),
+            ]
+        });
+        Vec::from_iter((!events.is_empty()).then(|| Block::table(["Reason", "Message", "Last seen"], rows)))
+    })
+}
+
+async fn read_log(client: Client, path: String) -> Result<Value, ApiError> {
+    static COLOURS: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"\x1b\[[0-9;?]*[A-Za-z]").expect("it is valid"));
+    let request = Request::get(path)
+        .body(Vec::new())
+        .map_err(|error| api_error(&error))?;
+    let response = client
+        .request_at_most(request, 2 * LOG_BYTES)
+        .await
+        .map_err(|error| api_error(&error))?;
+    if !response.status().is_success() {
+        return Err(ApiError::from_body(response.status().as_u16(), response.body()));
+    }
+    Ok(COLOURS
+        .replace_all(&String::from_utf8_lossy(response.body()), "")
+        .into())
+}
+
+async fn logs(source: &Source, member: &Member, at: Object<'_>, pod: &Value, location: &Location) -> Section {
+    if (at.api_version, at.kind) != ("v1", "Pod")
+        || ![at.cluster, at.namespace, at.name].into_iter().all(is_name)
+    {
+        return Section::default();
+    }
+    let names = ["containers", "initContainers", "ephemeralContainers"]
+        .into_iter()
+        .flat_map(|it| items(&pod["spec"][it]));
+    let names: Vec<&str> = names.map(|it| text(&it["name"])).collect();
+    let asked = [
+        location.get("container"),
+        meta::annotation(pod, "kubectl.kubernetes.io/default-container").unwrap_or_default(),
+    ];
+    let container = asked
+        .iter()
+        .find(|it| names.contains(it))
+        .or(names.first())
+        .copied()
+        .unwrap_or_default();
+    let previous = if location.get("previous").is_empty() {
+        ""
+    } else {
+        "true"
+    };
+    let query = query_string(&[
+        ("container", container),
+        ("previous", previous),
+        ("tailLines", LOG_LINES),
+        ("limitBytes", &LOG_BYTES.to_string()),
+    ]);
+    let mut path = format!("/api/v1/namespaces/{}/pods/{}/log{query}", at.namespace, at.name);
+    if member.is_none() {
+        path = format!(
+            "/apis/clusterpedia.io/v1beta1/resources/clusters/{}{path}",
+            at.cluster
+        );
+    }
+    let log = match member.clone().unwrap_or_else(|| Some(Ok(source.hub_server()))) {
+        Some(Ok(server)) => {
+            source
+                .poll(&server, &path, POLL, |client| read_log(client, path.clone()))
+                .await
+        }
+        loaded => loaded.map(|it| it.map(|_| Value::Null)),
+    };
+    let others = names
+        .iter()
+        .filter(|it| **it != container)
+        .map(|it| link(*it, location.with("container", it)));
+    let run = match previous {
+        "" => link("Previous run", location.with("previous", "true")),
+        _ => link("Current run", location.with("previous", "")),
+    };
+    let needs_gate = member.is_none() && matches!(log, Some(Err(_)));
+    let hint = needs_gate.then(|| Block::text("This cluster is not a member of the fleet, so its logs need search's forwarding (docs/search.md)."));
+    let show = |log: Value| {
+        vec![if log == "" {
+            Block::text("The log is empty.")
+        } else {
+            Block::Log(text(&log).to_owned())
+        }]
+    };
+    let all = blocks("the log", log, show)
+        .into_iter()
+        .chain(hint)
+        .chain([Block::Pager(String::new(), others.chain([run]).collect())]);
+    let which = if previous.is_empty() {
+        ""
+    } else {
+        " of the previous run"
+    };
+    Section::new("Logs", all).subtitled(format!("container {container}, last {LOG_LINES} lines{which}"))
+}

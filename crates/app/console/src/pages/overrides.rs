@@ -1,0 +1,233 @@
+//! What each Globalization and Localization changes in an application's objects. Pure.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::feed::Feed;
+use distribution::overrides::{self, Applied, OverrideError, Overrides};
+use machinery::meta;
+use overview::{Snapshot, examples};
+use serde_json::{Value, json};
+
+use super::fleet::Cluster;
+use super::{Location, href};
+use crate::redact;
+use crate::view::{Block, Cell, Health, link};
+
+const PER_PAGE: usize = 20;
+const MAX_FIELDS: usize = 20;
+
+/// One override, and the clusters that it selects.
+struct Use<'a> {
+    feed: &'a Feed,
+    /// The overrides of the first cluster in their order, up to this one.
+    stack: Vec<Arc<Value>>,
+    clusters: Vec<Cluster<'a>>,
+}
+
+/// What a template becomes under `stack`.
+fn render(
+    feed: &Feed,
+    template: &Value,
+    stack: &[Arc<Value>],
+    cluster: &Arc<Value>,
+) -> Result<(Value, Applied), OverrideError> {
+    let (globalizations, localizations) =
+        stack.split_at(stack.partition_point(|it| meta::namespace(it).is_empty()));
+    let all = Overrides {
+        globalizations,
+        localizations,
+        clusters: std::slice::from_ref(cluster),
+        division: None,
+    };
+    let mut applied = Applied::default();
+    if !feed.is_chart() {
+        return Ok((overrides::manifest(&all, feed, template, &mut applied)?, applied));
+    }
+    let (values, chart) = overrides::chart(&all, feed, template, &mut applied)?;
+    let mut values = serde_json::from_str(&values).unwrap_or(json!({}));
+    redact::helm_values(&mut values);
+    Ok((json!({"values": values, "spec": chart["spec"]}), applied))
+}
+
+fn changes(it: &Use<'_>, template: Option<&Value>) -> Cell {
+    let Some(template) = template else {
+        return Health::Warning
+            .says("No template")
+            .noting("it does not exist, or you may not list Manifests")
+            .into();
+    };
+    // The message of a patch may quote its values.
+    let fault = |title: &str, why: &str| {
+        Health::Error
+            .says(title)
+            .noting(if it.feed.kind == "Secret" { "" } else { why })
+            .into()
+    };
+    let [before, after] = [1, 0].map(|less| {
+        render(
+            it.feed,
+            template,
+            &it.stack[..it.stack.len() - less],
+            it.clusters[0].object,
+        )
+    });
+    let ((before, earlier), (after, applied)) = match (before, after) {
+        (Ok(before), Ok(after)) => (before, after),
+        (Err(error), _) | (_, Err(error)) => return fault("Cannot be applied", &error.to_string()),
+    };
+    let mut lines = commands::changed_fields(&before, &after);
+    if lines.len() > MAX_FIELDS {
+        let more = lines.split_off(MAX_FIELDS).len();
+        lines.push(format!("and {more} more fields"));
+    }
+    match applied.dropped().get(earlier.dropped().len()) {
+        Some(why) => fault("Dropped", why),
+        None if lines.is_empty() => "No visible change".into(),
+        None => Cell::Code(lines),
+    }
+}
+
+pub(super) fn blocks(
+    subscription: &Value,
+    clusters: &[Cluster<'_>],
+    snapshot: &Snapshot,
+    location: &Location,
+) -> Vec<Block> {
+    let mut feeds = Feed::all_of(subscription);
+    let targets: Vec<Feed> = snapshot
+        .globalizations
+        .iter()
+        .chain(&snapshot.localizations)
+        .map(|it| Feed::from_value(&it["spec"]["feed"]))
+        .collect();
+    feeds.retain(|feed| targets.iter().any(|it| it.is_same(feed)));
+    let mut local: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
+    for policy in &snapshot.localizations {
+        local
+            .entry(meta::namespace(policy))
+            .or_default()
+            .push(policy.clone());
+    }
+    // By the policy's namespace and name, which puts Globalizations first.
+    let mut uses: BTreeMap<(String, String), Use<'_>> = BTreeMap::new();
+    for (feed, cluster) in feeds
+        .iter()
+        .flat_map(|feed| clusters.iter().map(move |it| (feed, it)))
+    {
+        let all = Overrides {
+            globalizations: &snapshot.globalizations,
+            localizations: local.get(meta::namespace(cluster.object)).map_or(&[], |it| it),
+            clusters: std::slice::from_ref(cluster.object),
+            division: None,
+        };
+        let policies = overrides::policies(&all, feed).unwrap_or_default();
+        for (index, policy) in policies.iter().enumerate() {
+            let first = || Use {
+                feed,
+                stack: policies[..=index].iter().copied().cloned().collect(),
+                clusters: Vec::new(),
+            };
+            let key = (meta::namespace(policy).to_owned(), meta::name(policy).to_owned());
+            uses.entry(key).or_insert_with(first).clusters.push(*cluster);
+        }
+    }
+    if uses.is_empty() {
+        return vec![Block::text(
+            "No Globalization or Localization changes these objects.",
+        )];
+    }
+    let uses: Vec<_> = uses.into_iter().collect();
+    let (shown, pager) = location.part("overrides", &uses, PER_PAGE);
+    let rows = shown.iter().map(|((namespace, name), it)| {
+        let kind = if namespace.is_empty() {
+            "Globalization"
+        } else {
+            "Localization"
+        };
+        let clusters = match it.clusters[..] {
+            [one] => link(one.name(), href::cluster(one.object)).into(),
+            _ => examples(
+                &it.clusters
+                    .iter()
+                    .map(|it| it.name().to_owned())
+                    .collect::<Vec<_>>(),
+            )
+            .into(),
+        };
+        let template = snapshot.templates.as_ref().and_then(|all| all.get(it.feed));
+        [
+            format!("{kind} {name}").into(),
+            it.feed.to_string().into(),
+            clusters,
+            changes(it, template.map(|it| &**it)),
+        ]
+    });
+    [Block::table(["Override", "Object", "Clusters", "Changes"], rows)]
+        .into_iter()
+        .chain(pager)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn changed(template: &Value, patches: &[(&str, Value)]) -> String {
+        let (feed, cluster) = (
+            Feed::of_object(template),
+            Arc::new(json!({"metadata": {"name": "c"}})),
+        );
+        let policy = |(kind, value): &(&str, Value)| {
+            let overrides = json!([{"name": "o", "type": kind, "value": value.to_string()}]);
+            Arc::new(
+                json!({"kind": "Globalization", "metadata": {"name": "g"}, "spec": {"feed": feed.to_value(), "overrides": overrides}}),
+            )
+        };
+        let it = Use {
+            feed: &feed,
+            stack: patches.iter().map(policy).collect(),
+            clusters: vec![Cluster {
+                object: &cluster,
+                searched: None,
+            }],
+        };
+        format!("{:?}", changes(&it, Some(&json!({"template": template}))))
+    }
+
+    #[test]
+    fn an_override_shows_what_it_changes_on_top_of_those_before_it() {
+        let template = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"x": "one", "y": "one"}});
+        let patches = [
+            json!({"data": {"x": "two", "y": "two"}}),
+            json!({"data": {"x": "three"}}),
+        ]
+        .map(|it| ("MergePatch", it));
+        assert_eq!(changed(&template, &patches), r#"Code(["data.x: two -> three"])"#);
+    }
+
+    #[test]
+    fn no_outcome_of_an_override_shows_the_value_of_a_secret() {
+        let template = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a"}, "stringData": {"p": "hunter1"}});
+        for (patch, expected) in [
+            (
+                ("MergePatch", json!({"stringData": {"p": "hunter2"}})),
+                "stringData.p: changed",
+            ),
+            (
+                (
+                    "JSONPatch",
+                    json!([{"op": "replace", "path": "/hunter3/x", "value": "hunter2"}]),
+                ),
+                "Dropped",
+            ),
+            (
+                ("JSONPatch", json!([{"op": "hunter2", "path": "/x"}])),
+                "Cannot be applied",
+            ),
+        ] {
+            let shown = changed(&template, &[patch]);
+            assert!(shown.contains(expected) && !shown.contains("hunter"), "{shown}");
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! The problems of a report, with links to where they can be examined. Pure.
+
+use jiff::{SignedDuration, Timestamp};
+use machinery::meta;
+use overview::{PodCause, Report, Severity, Snapshot, SubscriptionStatus, count, qualified, text};
+
+use super::{Location, href};
+use crate::view::{Block, Cell, Health, Problem, Section, Status, link};
+
+/// For this long, a Subscription that is unavailable without a known fault is shown as in progress.
+const SETTLING: SignedDuration = SignedDuration::from_secs(30);
+const PER_PAGE: usize = 8;
+
+pub(super) fn health(problem: &overview::Problem, now: Timestamp) -> Health {
+    let is_settling = matches!(problem.reason, "NotAvailable" | "Progressing")
+        && problem.since.is_none_or(|it| now.duration_since(it) < SETTLING)
+        && problem.hints.is_empty()
+        && problem.pods.iter().all(PodCause::is_starting);
+    match problem.severity {
+        _ if is_settling => Health::Busy,
+        Severity::Error => Health::Error,
+        Severity::Warning => Health::Warning,
+    }
+}
+
+/// The badge beside a page's title.
+pub(super) fn overall(report: &Report, now: Timestamp) -> Status {
+    let worst = report.problems.iter().map(|it| health(it, now)).min();
+    let number = report
+        .problems
+        .iter()
+        .filter(|it| Some(health(it, now)) == worst)
+        .count();
+    match worst {
+        Some(Health::Error) => Health::Error.says(count(number, "error", "errors")),
+        Some(Health::Warning) => Health::Warning.says(count(number, "warning", "warnings")),
+        Some(_) => Health::Busy.says("Changes in progress"),
+        None if report.skipped.is_empty() => Health::Ok.says("No problems"),
+        None => Health::Ok.says("No problems in what you may see"),
+    }
+}
+
+/// The state of one application.
+pub(super) fn of_application(application: &SubscriptionStatus, report: &Report, now: Timestamp) -> Status {
+    if application.healthy {
+        return Health::Ok.says("Available");
+    }
+    let name = format!("{}/{}", application.namespace, application.name);
+    let mut problems = report.problems.iter();
+    let own = problems.find(|it| it.reason == application.state && it.objects.contains(&name));
+    match own.map_or(Health::Error, |it| health(it, now)) {
+        Health::Busy => Health::Busy.says("Updating"),
+        health @ (Health::Error | Health::Warning | Health::Neutral | Health::Ok) => {
+            health.says(words(application.state))
+        }
+    }
+}
+
+/// `NotAvailable` as `Not available`.
+pub(super) fn words(reason: &str) -> String {
+    let letters = reason.chars().enumerate().flat_map(|(index, c)| {
+        let starts_word = index > 0 && c.is_ascii_uppercase();
+        [
+            starts_word.then_some(' '),
+            Some(if starts_word { c.to_ascii_lowercase() } else { c }),
+        ]
+    });
+    letters.flatten().collect()
+}
+
+fn page_of(problem: &overview::Problem, snapshot: &Snapshot) -> Option<String> {
+    let [object] = &problem.objects[..] else {
+        return None;
+    };
+    match &*problem.kind {
+        "Subscription" => Some(format!("/applications/{object}")),
+        "ManagedCluster" | "PediaCluster" => Some(format!("/clusters/{object}")),
+        "Rollout" => {
+            let rollout = snapshot.rollouts.iter().find(|it| qualified(it) == *object)?;
+            Some(format!(
+                "/applications/{}/{}",
+                meta::namespace(rollout),
+                text(&rollout["spec"]["subscription"])
+            ))
+        }
+        _ => None,
+    }
+}
+
+fn pod(cause: &PodCause) -> Cell {
+    let container = cause
+        .container
+        .as_ref()
+        .map(|it| format!(", container {it}"))
+        .unwrap_or_default();
+    let message = if cause.message.is_empty() {
+        String::new()
+    } else {
+        format!(": {}", cause.message)
+    };
+    let object = href::Object {
+        cluster: cause.clusters.first().map_or("", |it| it),
+        api_version: "v1",
+        kind: "Pod",
+        namespace: &cause.namespace,
+        name: &cause.pod,
+    };
+    let clusters = cause.clusters.join(", ");
+    link(
+        format!(
+            "{} in {}{container} ({clusters}){message}",
+            cause.reason, cause.feed
+        ),
+        object.href(),
+    )
+    .into()
+}
+
+pub(super) fn section(report: &Report, snapshot: &Snapshot, location: &Location) -> Section {
+    let mut all: Vec<&overview::Problem> = report.problems.iter().collect();
+    all.sort_by_key(|it| health(it, snapshot.now));
+    let (shown, pager) = location.part("problems", &all, PER_PAGE);
+    let problem = |it: &&overview::Problem| {
+        let elsewhere = page_of(it, snapshot).filter(|href| *href != location.path);
+        Problem {
+            status: health(it, snapshot.now)
+                .says(&it.summary)
+                .linking(elsewhere.unwrap_or_default()),
+            since: it.since.map(|it| Cell::Time(it.to_string())),
+            causes: it
+                .causes
+                .iter()
+                .map(|it| Cell::Text(it.clone()))
+                .chain(it.pods.iter().map(pod))
+                .collect(),
+            hints: it
+                .hints
+                .iter()
+                .map(|it| (it.purpose, it.command.clone()))
+                .collect(),
+        }
+    };
+    let problems = (!all.is_empty()).then(|| Block::Problems(shown.iter().map(problem).collect()));
+    let skipped = (!report.skipped.is_empty()).then(|| {
+        Block::Notice(
+            Health::Neutral
+                .says("Not checked")
+                .noting(report.skipped.join(", ")),
+        )
+    });
+    Section::new("Problems", [problems, pager, skipped].into_iter().flatten())
+}

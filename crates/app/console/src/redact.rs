@@ -1,0 +1,111 @@
+//! Removes the values of Secrets, wherever an object holds them.
+
+use serde_json::Value;
+
+const HIDDEN: &str = "(hidden)";
+
+/// The fields of other kinds that hold Secrets or credentials, as JSON pointers.
+const CREDENTIALS: [(&str, &[&str]); 4] = [
+    ("Description", &["/spec/raw", "/spec/chartRaw"]),
+    ("HelmRelease", &["/spec/overrides"]),
+    ("ClusterRegistrationRequest", &["/status/token"]),
+    (
+        "PediaCluster",
+        &["/spec/kubeconfig", "/spec/tokenData", "/spec/keyData"],
+    ),
+];
+
+/// Hides the values in a Secret, also in one that is nested, as in a Manifest. The keys stay.
+pub(crate) fn object(value: &mut Value) {
+    let kind = value["kind"].as_str().unwrap_or_default();
+    let mut pointers: Vec<&str> = CREDENTIALS
+        .iter()
+        .filter(|it| it.0 == kind)
+        .flat_map(|it| it.1)
+        .copied()
+        .collect();
+    if kind == "Secret" {
+        pointers.extend(["/data", "/stringData"]);
+    }
+    if value["spec"]["feed"]["kind"] == "Secret" {
+        pointers.push("/spec/overrides");
+    }
+    // Tools copy the whole object into annotations of many names.
+    if !pointers.is_empty() || value["template"]["kind"] == "Secret" {
+        pointers.push("/metadata/annotations");
+    }
+    for pointer in pointers {
+        value.pointer_mut(pointer).into_iter().for_each(hide);
+    }
+    match value {
+        Value::Object(fields) => fields.values_mut().for_each(object),
+        Value::Array(items) => items.iter_mut().for_each(object),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}
+
+/// Hides those of a chart's values whose key suggests that they end up in a Secret.
+pub(crate) fn helm_values(values: &mut Value) {
+    const WORDS: [&str; 6] = ["pass", "secret", "token", "key", "credential", "auth"];
+    let is_sensitive = |key: &str| WORDS.iter().any(|word| key.to_lowercase().contains(word));
+    match values {
+        Value::Object(fields) => {
+            for (key, value) in fields {
+                if is_sensitive(key) {
+                    hide(value)
+                } else {
+                    helm_values(value)
+                }
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(helm_values),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}
+
+fn hide(value: &mut Value) {
+    match value {
+        Value::Object(fields) => fields.values_mut().for_each(hide),
+        Value::Array(items) => items.iter_mut().for_each(hide),
+        Value::Number(_) | Value::String(_) => *value = HIDDEN.into(),
+        Value::Null | Value::Bool(_) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn no_place_that_holds_a_secret_keeps_its_value() {
+        let metadata =
+            json!({"name": "kept", "annotations": {"example.com/original": "{\"p\":\"hunter2\"}"}});
+        let secret = json!({"kind": "Secret", "metadata": metadata, "data": {"p": "hunter2"}, "stringData": {"q": "hunter2"}});
+        for mut holder in [
+            secret.clone(),
+            json!({"kind": "Manifest", "metadata": metadata, "template": secret}),
+            json!({"kind": "Bundle", "spec": {"objects": [secret]}}),
+            json!({"kind": "Description", "metadata": metadata, "spec": {"raw": ["hunter2"]}}),
+            json!({"kind": "PediaCluster", "metadata": metadata, "spec": {"tokenData": "hunter2"}}),
+            json!({"kind": "Localization", "metadata": metadata, "spec": {"feed": {"kind": "Secret"}, "overrides": [{"value": "hunter2"}]}}),
+        ] {
+            object(&mut holder);
+            let text = holder.to_string();
+            assert!(!text.contains("hunter2") && text.contains("kept"), "{text}");
+        }
+    }
+
+    #[test]
+    fn other_values_stay() {
+        let config_map =
+            json!({"kind": "ConfigMap", "metadata": {"annotations": {"a": "b"}}, "data": {"p": "q"}});
+        let mut shown = config_map.clone();
+        object(&mut shown);
+        assert_eq!(shown, config_map);
+        let mut values = json!({"replicas": 2, "db": [{"rootPassword": 1234}]});
+        helm_values(&mut values);
+        assert_eq!(values, json!({"replicas": 2, "db": [{"rootPassword": HIDDEN}]}));
+    }
+}

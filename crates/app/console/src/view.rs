@@ -1,0 +1,447 @@
+//! A page as a value, and its templates. Every string in it is text: the templates escape all of them.
+
+#![expect(clippy::let_underscore_must_use, reason = "in the code that askama generates for an enum")]
+
+use askama::Template;
+use askama::filters::HtmlSafe;
+use machinery::ApiError;
+
+/// Worst first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Health {
+    Error,
+    Warning,
+    Busy,
+    #[default]
+    Neutral,
+    Ok,
+}
+
+impl Health {
+    /// The style sheet gives each class a symbol as well as a colour.
+    pub(crate) fn class(&self) -> &'static str {
+        match self {
+            Self::Error => "error",
+            Self::Warning => "warning",
+            Self::Busy => "busy",
+            Self::Neutral => "neutral",
+            Self::Ok => "ok",
+        }
+    }
+
+    pub(crate) fn says(self, text: impl Into<String>) -> Status {
+        Status {
+            health: self,
+            text: text.into(),
+            ..Status::default()
+        }
+    }
+
+    pub(crate) fn ok_or(self, is_ok: bool) -> Self {
+        if is_ok { Self::Ok } else { self }
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Template)]
+#[template(path = "status.html", whitespace = "suppress")]
+pub(crate) struct Status {
+    pub(crate) health: Health,
+    pub(crate) text: String,
+    /// A second line.
+    pub(crate) note: String,
+    pub(crate) href: String,
+}
+
+impl HtmlSafe for Status {}
+
+impl Status {
+    pub(crate) fn noting(self, note: impl Into<String>) -> Self {
+        Self {
+            note: note.into(),
+            ..self
+        }
+    }
+
+    pub(crate) fn linking(self, href: String) -> Self {
+        Self { href, ..self }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Link {
+    pub(crate) text: String,
+    /// Always a path that the console has made.
+    pub(crate) href: String,
+}
+
+pub(crate) fn link(text: impl Into<String>, href: String) -> Link {
+    Link {
+        text: text.into(),
+        href,
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Template)]
+#[template(path = "cell.html", whitespace = "suppress")]
+pub(crate) enum Cell {
+    Text(String),
+    /// Lines in a fixed-width font.
+    Code(Vec<String>),
+    Link(Link),
+    Status(Status),
+    /// RFC 3339. The script shows it as an age, so a page does not change with every second.
+    Time(String),
+    /// A part of a whole, and its caption.
+    Meter(i128, i128, String),
+}
+
+impl HtmlSafe for Cell {}
+
+impl From<String> for Cell {
+    fn from(text: String) -> Self {
+        Self::Text(text)
+    }
+}
+
+impl From<&str> for Cell {
+    fn from(text: &str) -> Self {
+        Self::Text(text.to_owned())
+    }
+}
+
+impl From<Link> for Cell {
+    fn from(link: Link) -> Self {
+        Self::Link(link)
+    }
+}
+
+impl From<Status> for Cell {
+    fn from(status: Status) -> Self {
+        Self::Status(status)
+    }
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct Problem {
+    pub(crate) status: Status,
+    pub(crate) since: Option<Cell>,
+    pub(crate) causes: Vec<Cell>,
+    /// The purpose and the command line.
+    pub(crate) hints: Vec<(&'static str, String)>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Tile {
+    pub(crate) link: Link,
+    pub(crate) status: Status,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct Wave {
+    pub(crate) name: String,
+    pub(crate) status: Status,
+    pub(crate) progress: Cell,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct Action {
+    pub(crate) label: &'static str,
+    pub(crate) href: String,
+    /// What the user must confirm first, if anything.
+    pub(crate) question: Option<String>,
+}
+
+/// A text field that reloads its page with the parameter `q`.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Field {
+    pub(crate) label: &'static str,
+    pub(crate) placeholder: &'static str,
+    pub(crate) value: String,
+}
+
+/// Gateways and the tunnels between them, in the coordinates of the SVG.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Drawing {
+    pub(crate) height: i32,
+    pub(crate) boxes: Vec<((i32, i32), Status)>,
+    pub(crate) lines: Vec<Line>,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct Line {
+    pub(crate) from: (i32, i32),
+    pub(crate) to: (i32, i32),
+    /// Where its caption is, if there is room for one.
+    pub(crate) caption_at: Option<(i32, i32)>,
+    pub(crate) status: Status,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) enum Block {
+    /// A sentence, and the command that it refers to.
+    Hint(String, String),
+    Notice(Status),
+    Problems(Vec<Problem>),
+    /// The title of each is its link, and its figure is its status.
+    Figures(Vec<Tile>),
+    Tiles(Vec<Tile>),
+    /// Tiles for a large fleet.
+    Dots(Vec<Tile>),
+    /// Column titles, whose second line follows a newline, and rows.
+    Table(Vec<String>, Vec<Vec<Cell>>),
+    Facts(Vec<(&'static str, Cell)>),
+    Chips(Vec<Cell>),
+    Legend(Vec<Status>),
+    Waves(Vec<Wave>),
+    Actions(Vec<Action>),
+    Field(Field),
+    Drawing(Drawing),
+    Yaml(String),
+    Log(String),
+    /// A caption, and links to other parts.
+    Pager(String, Vec<Link>),
+}
+
+impl Block {
+    pub(crate) fn hint(text: impl Into<String>, command: impl Into<String>) -> Self {
+        Self::Hint(text.into(), command.into())
+    }
+
+    pub(crate) fn text(text: impl Into<String>) -> Self {
+        Self::hint(text, "")
+    }
+
+    pub(crate) fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [Cell; N]>) -> Self {
+        Self::Table(
+            head.map(str::to_owned).into(),
+            rows.into_iter().map(Vec::from).collect(),
+        )
+    }
+
+    /// The same table without the columns in which no cell has any text.
+    pub(crate) fn without_empty_columns(mut self) -> Self {
+        if let Self::Table(head, rows) = &mut self {
+            for column in (0..head.len()).rev() {
+                if rows.iter().all(|row| row[column] == Cell::Text(String::new())) {
+                    head.remove(column);
+                    rows.iter_mut().for_each(|row| drop(row.remove(column)));
+                }
+            }
+        }
+        self
+    }
+
+    pub(crate) fn failure(what: &str, error: &ApiError) -> Self {
+        Self::Notice(
+            Health::Warning
+                .says(format!("Cannot read {what}"))
+                .noting(&error.message),
+        )
+    }
+
+    pub(crate) fn loading() -> Self {
+        Self::Notice(Health::Busy.says("Loading…"))
+    }
+}
+
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Section {
+    /// Empty for blocks that stand by themselves.
+    pub(crate) title: &'static str,
+    pub(crate) subtitle: String,
+    /// Whether it shares a row with its neighbor on a wide screen.
+    pub(crate) is_half: bool,
+    pub(crate) blocks: Vec<Block>,
+}
+
+impl Section {
+    pub(crate) fn new(title: &'static str, blocks: impl IntoIterator<Item = Block>) -> Self {
+        Self {
+            title,
+            blocks: blocks.into_iter().collect(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn subtitled(self, subtitle: impl Into<String>) -> Self {
+        Self {
+            subtitle: subtitle.into(),
+            ..self
+        }
+    }
+
+    pub(crate) fn half(self) -> Self {
+        Self {
+            is_half: true,
+            ..self
+        }
+    }
+
+    fn id(&self) -> String {
+        self.title.to_lowercase().replace(' ', "-")
+    }
+}
+
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Page {
+    /// What stands above the title.
+    pub(crate) context: Vec<Cell>,
+    pub(crate) title: String,
+    pub(crate) status: Option<Status>,
+    /// Those without blocks are left out.
+    pub(crate) sections: Vec<Section>,
+}
+
+impl Page {
+    pub(crate) fn message(title: &str, blocks: impl IntoIterator<Item = Block>) -> Self {
+        Self {
+            title: title.to_owned(),
+            sections: vec![Section::new("", blocks)],
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn failure(error: &ApiError) -> Self {
+        let title = match error.code {
+            404 => "Not found",
+            401 | 403 => "Not allowed",
+            400..500 => "That did not work",
+            _ => "The hub cannot be read",
+        };
+        Self::message(title, [Block::Notice(Health::Error.says(&error.message))])
+    }
+
+    /// The title of the browser's tab.
+    pub(crate) fn tab(&self) -> String {
+        let status = self.status.as_ref().filter(|it| it.health < Health::Neutral);
+        let status = status.map(|it| format!(": {}", it.text)).unwrap_or_default();
+        format!("{}{status} · Tombolo", self.title)
+    }
+}
+
+/// The part of a document that live updates replace.
+#[derive(Template)]
+#[template(path = "main.html", whitespace = "minimize")]
+pub(crate) struct Main<'a> {
+    pub(crate) page: &'a Page,
+    pub(crate) csrf: &'a str,
+}
+
+impl HtmlSafe for Main<'_> {}
+
+#[derive(Template)]
+#[template(path = "document.html", whitespace = "minimize")]
+pub(crate) struct Document<'a> {
+    pub(crate) main: Main<'a>,
+    /// The path of a page that updates itself; empty for a message.
+    pub(crate) path: &'a str,
+    /// The hub's URL.
+    pub(crate) server: &'a str,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn markup_in_any_string_stays_text() {
+        const BAD: &str = "\"'><img src=x>";
+        let bad = || BAD.to_owned();
+        let status = || Health::Error.says(BAD).noting(BAD).linking(bad());
+        let tiles = || {
+            vec![Tile {
+                link: link(BAD, bad()),
+                status: status(),
+            }]
+        };
+        let cells = || {
+            vec![
+                BAD.into(),
+                Cell::Code(vec![bad()]),
+                link(BAD, bad()).into(),
+                status().into(),
+                Cell::Time(bad()),
+                Cell::Meter(1, 2, bad()),
+            ]
+        };
+        let line = Line {
+            from: (0, 0),
+            to: (1, 1),
+            caption_at: Some((0, 0)),
+            status: status(),
+        };
+        let blocks = [
+            Block::hint(BAD, BAD),
+            Block::Notice(status()),
+            Block::Problems(vec![Problem {
+                status: status(),
+                since: None,
+                causes: cells(),
+                hints: vec![(BAD, bad())],
+            }]),
+            Block::Figures(tiles()),
+            Block::Tiles(tiles()),
+            Block::Dots(tiles()),
+            Block::Table(vec![format!("{BAD}\n{BAD}")], vec![cells()]),
+            Block::Facts(vec![(BAD, BAD.into())]),
+            Block::Chips(cells()),
+            Block::Legend(vec![status()]),
+            Block::Waves(vec![Wave {
+                name: bad(),
+                status: status(),
+                progress: BAD.into(),
+            }]),
+            Block::Actions(vec![Action {
+                label: BAD,
+                href: bad(),
+                question: Some(bad()),
+            }]),
+            Block::Field(Field {
+                label: BAD,
+                placeholder: BAD,
+                value: bad(),
+            }),
+            Block::Drawing(Drawing {
+                height: 1,
+                boxes: vec![((0, 0), status())],
+                lines: vec![line],
+            }),
+            Block::Yaml(bad()),
+            Block::Log(bad()),
+            Block::Pager(bad(), vec![link(BAD, bad())]),
+        ];
+        for block in blocks {
+            let (name, sections) = (format!("{block:?}"), vec![Section::new("Title", [block])]);
+            let page = Page {
+                sections,
+                ..Page::default()
+            };
+            let html = Main {
+                page: &page,
+                csrf: "",
+            }
+            .to_string();
+            assert!(
+                html.contains("&#60;img") && !html.contains("<img") && !html.contains("\"'"),
+                "{name}: {html}"
+            );
+        }
+        let sections = vec![Section::new(BAD, [Block::loading()]).subtitled(BAD)];
+        let page = Page {
+            context: cells(),
+            title: bad(),
+            status: Some(status()),
+            sections,
+        };
+        let html = Document {
+            main: Main {
+                page: &page,
+                csrf: BAD,
+            },
+            path: BAD,
+            server: BAD,
+        }
+        .to_string();
+        assert!(!html.contains("<img src=x") && !html.contains("\"'"), "{html}");
+    }
+}
