@@ -7,6 +7,9 @@ use crate::{shell, tidy};
 /// Checks the named crates, or the whole workspace if there are none.
 pub(crate) fn run(crates: &[&str]) -> anyhow::Result<()> {
     style(crates)?;
+    if crates.is_empty() || crates.contains(&"console") {
+        script()?;
+    }
     shell::step("lints", || shell::run(&mut lints(crates)))?;
     tests(crates)?;
     shell::step("docs", || shell::run(&mut docs(crates)))
@@ -18,6 +21,33 @@ pub(crate) fn style(crates: &[&str]) -> anyhow::Result<()> {
         shell::run(&mut cargo("fmt", "--all", crates, "--check"))
     })?;
     shell::step("house rules", tidy::run)
+}
+
+/// Lints the console's script and checks its types. Nothing else needs Node.js.
+pub(crate) fn script() -> anyhow::Result<()> {
+    if !shell::has("npm", "--version") && !shell::in_ci() {
+        shell::say("SKIPPED: the checks of the console's script need npm");
+        return Ok(());
+    }
+    let folder = shell::target().join("script");
+    std::fs::create_dir_all(&folder)?;
+    let console = shell::root().join("crates/app/console");
+    for (from, to) in [
+        ("static/console.js", "console.js"),
+        ("eslint.config.mjs", "eslint.config.mjs"),
+    ] {
+        std::fs::copy(console.join(from), folder.join(to))?;
+    }
+    let lines = [
+        "install --silent --no-audit --ignore-scripts --prefix . eslint@9.39.1 @eslint/js@9.39.1 typescript@5.9.3",
+        "exec --no -- eslint --max-warnings 0 console.js",
+        "exec --no -- tsc --noEmit --strict --allowJs --checkJs --target es2022 console.js",
+    ];
+    shell::step("the console's script", || {
+        lines
+            .iter()
+            .try_for_each(|line| shell::run(Command::new("npm").args(line.split(' ')).current_dir(&folder)))
+    })
 }
 
 /// All tests but the end-to-end ones.

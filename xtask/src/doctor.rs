@@ -48,7 +48,19 @@ const WANTED: &[(&str, &str, bool, &str)] = &[
         false,
         "is the message bus in the tests of devices",
     ),
-    ("ip", "-V", false, "sets that network up"),
+    (
+        "chromedriver",
+        "--version",
+        false,
+        "drives Chromium in the test of the console",
+    ),
+    (
+        "npm",
+        "--version",
+        false,
+        "installs ESLint and TypeScript, which check the console's script",
+    ),
+    ("ip", "-V", false, "sets up network namespaces"),
     (
         "containerd",
         "--version",

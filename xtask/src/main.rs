@@ -1,4 +1,4 @@
-//! The one entry for developers: `cargo xtask doctor|check|test|applications|conformance|differential|bench|dist|image|codegen|tidy`.
+//! The one entry for developers: `cargo xtask doctor|check|test|applications|conformance|differential|bench|screenshots|dist|image|codegen|tidy`.
 
 mod background;
 mod bench;
@@ -26,6 +26,7 @@ const USAGE: &str = "cargo xtask COMMAND
                       PART in their names
   differential [...]  10,000 random request sequences against kube-apiserver, and their page; `--help` for parts of it
   bench [NAME]        measures against etcd + kube-apiserver and a null server in one run
+  screenshots         the console's pages in target/screenshots, and the README's picture
   dist [--target T]   archives of both programs with checksums, in target/archives
   image [...]         the container image as an OCI archive, without Docker; `--help` for its options
   codegen [NAME]      derives tables from ../shared and from Go modules, the CRDs, the command line's page and the
@@ -46,6 +47,7 @@ fn main() -> ExitCode {
         ["conformance", part] => test::conformance(part),
         ["differential", rest @ ..] => differential::run(rest),
         ["bench", rest @ ..] => bench::run(rest),
+        ["screenshots"] => test::screenshots(),
         ["dist"] => dist::run(None),
         ["dist", "--target", target] => dist::run(Some(target)),
         ["image", rest @ ..] => image::run(rest),

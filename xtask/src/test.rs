@@ -30,6 +30,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
 
 fn steps() -> anyhow::Result<()> {
     check::style(&[])?;
+    check::script()?;
     let kubernetes = start_kubernetes_build()?;
     build()?;
     // The simulation uses one core and the end-to-end tests mostly wait. These two take turns, by cargo's lock.
@@ -72,6 +73,23 @@ pub(crate) fn applications(files: &[&str]) -> anyhow::Result<()> {
         "other_peoples_applications",
     ];
     shell::run(end_to_end(&directory, &targets).env("TOMBOLO_APPLICATIONS", files))
+}
+
+/// Saves the console's pages in `target/screenshots`, and the overview for the README.
+pub(crate) fn screenshots() -> anyhow::Result<()> {
+    build()?;
+    let (directory, folder) = (
+        realkube::build(&realkube::CLUSTER)?,
+        shell::target().join("screenshots"),
+    );
+    std::fs::create_dir_all(&folder)?;
+    let mut test = end_to_end(&directory, &["--test", "end_to_end", "console::browser"]);
+    shell::run(test.env("TOMBOLO_SCREENSHOTS", &folder))?;
+    let copied = std::fs::copy(
+        folder.join("overview-1280-light.png"),
+        shell::root().join("docs/console.png"),
+    );
+    copied.map(drop).context("no screenshot was taken")
 }
 
 /// Times releases through the fleet against Helm alone, with the end-to-end tests' harness and the release build.

@@ -4,6 +4,7 @@
 //! whose `bin/` holds the Kubernetes binaries, see `tests/realkube`). Without them the tests say loudly that they
 //! are skipped, and fail instead when `CI` is set. `cargo xtask test` sets both.
 
+mod browser;
 mod cluster;
 mod fleet;
 pub mod helm;
@@ -23,6 +24,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub use browser::{Browser, ENTER};
 pub use cluster::Cluster;
 pub use fleet::{Fleet, Make, Part, Settings};
 pub use joined::{agent_in, joined_agent};

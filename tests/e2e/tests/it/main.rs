@@ -8,6 +8,7 @@ mod charts;
 mod charts_bench;
 mod commands;
 mod compromised;
+mod console;
 mod definitions;
 mod delivery;
 mod edge;

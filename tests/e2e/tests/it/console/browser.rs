@@ -1,0 +1,312 @@
+//! A user's walk through the demo. With `TOMBOLO_SCREENSHOTS`, the pages are saved in that folder.
+
+use std::path::Path;
+use std::time::SystemTime;
+
+use e2e::{Bench, Browser, ENTER, Up, contains, wait_for};
+use serde_json::json;
+
+use super::hostile::{self, MARKUP};
+use super::{LIMIT, apply, login_in};
+
+const TEMPLATES: &str = include_str!("../../../../../examples/rollout/templates.yaml");
+const SUBSCRIPTION: &str = include_str!("../../../../../examples/rollout/subscription.yaml");
+const ROLLOUT: &str = include_str!("../../../../../examples/rollout/rollout.yaml");
+
+struct Visit {
+    browser: Browser,
+    origin: String,
+    up: Up,
+}
+
+impl Visit {
+    fn open(&self, path: &str) {
+        self.browser.open(&format!("{}{path}", self.origin));
+    }
+
+    /// Checks that the page fits both widths and has run no foreign script.
+    fn look(&self, name: &str) {
+        self.browser.await_text("#live", "Live");
+        for (width, scheme) in [(400, "light"), (1280, "dark"), (1280, "light")] {
+            self.browser.emulate(width, scheme);
+            let overflow = self
+                .browser
+                .evaluate("document.documentElement.scrollWidth - innerWidth");
+            assert!(
+                overflow.as_i64().unwrap() <= 0,
+                "{name} is {overflow} pixels too wide at {width}"
+            );
+            if let Some(folder) = std::env::var_os("TOMBOLO_SCREENSHOTS") {
+                let file = Path::new(&folder).join(format!("{name}-{width}-{scheme}.png"));
+                std::fs::write(file, self.browser.screenshot()).unwrap();
+            }
+        }
+        assert_eq!(
+            self.browser
+                .evaluate("document.querySelectorAll('main img, main script').length"),
+            0,
+            "{name}"
+        );
+        assert_eq!(self.browser.errors(), Vec::<serde_json::Value>::new(), "{name}");
+    }
+}
+
+#[test]
+fn a_user_undoes_a_broken_rollout_searches_and_sees_markup_as_text() {
+    let test = "console::browser::a_user_undoes_a_broken_rollout_searches_and_sees_markup_as_text";
+    let Some(bench) = Bench::find(test) else {
+        return;
+    };
+    let up = Up::start(&bench, &["--demo"]);
+    let Some(browser) = Browser::start(test, up.folder.path()) else {
+        return;
+    };
+    let (login, origin) = wait_for("the console's URL", LIMIT, || login_in(&up.process.output()));
+    contains(
+        &up.process.output(),
+        &["web 1/1 in airport, web 3/3 in harbor", "pods in 3 clusters"],
+    );
+    let visit = Visit { browser, origin, up };
+    visit.open("/");
+    visit.browser.await_text("main", "tombolo console");
+    visit.browser.open(&login);
+    visit.browser.await_text("#clusters .ok", "member-3");
+
+    broken_rollout(&visit);
+    search(&visit);
+    edge(&visit);
+    secrets_overrides_and_history(&visit);
+    markup(&visit);
+
+    visit.browser.press("footer button", ENTER);
+    visit.browser.await_text("h1", "Log in");
+}
+
+fn broken_rollout(visit: &Visit) {
+    let (browser, kubectl) = (&visit.browser, visit.up.kubectl());
+    let rollout = ROLLOUT.replace("onFailure: RollBack", "onFailure: Pause");
+    kubectl.with_input(
+        "apply -f -",
+        &rollout.replace("progressDeadline: 10s", "progressDeadline: 10m"),
+    );
+    apply(&visit.up, TEMPLATES, &[]);
+    kubectl.with_input("apply -f -", SUBSCRIPTION);
+    // The link appears without a reload.
+    browser.follow("default/shop");
+    browser.await_text("#rollout dd .ok", "Complete");
+    browser.await_text("#readiness .ok", "2/2 ready");
+    browser.await_text("#placement", "chosen");
+    browser.press("#pause button", ENTER);
+    browser.press("#resume button", ENTER);
+    browser.await_text("#pause", "Pause");
+
+    browser.evaluate("window.isSameDocument = true");
+    let annotations = "      annotations: {members.tombolo.io/fail: ImagePullBackOff}\n    spec:";
+    apply(
+        &visit.up,
+        &TEMPLATES
+            .replace("nginx:1.28", "nginx:1.82")
+            .replace("    spec:", annotations),
+        &[],
+    );
+    browser.await_text("#problems .error", "ImagePullBackOff");
+    kubectl.run(r#"patch rollout shop --type=merge -p {"spec":{"progressDeadline":"1s"}}"#);
+    browser.await_text("#rollout dd .error", "Failed");
+    browser.await_text(".waves .error", "1 failed");
+    assert_eq!(browser.evaluate("window.isSameDocument"), true);
+    browser.emulate(1280, "light");
+    let color = browser.evaluate("getComputedStyle(document.querySelector('#heading .error .state')).color");
+    assert_eq!(color, "rgb(196, 38, 46)");
+    visit.look("application");
+    visit.open("/");
+    browser.await_text("#problems", "ImagePullBackOff");
+    browser.await_text("#rollouts .error", "Failed");
+    visit.look("overview");
+
+    browser.follow("Rollout default/shop failed");
+    kubectl.run(r#"patch rollout shop --type=merge -p {"spec":{"progressDeadline":"10m"}}"#);
+    browser.press("#undo summary", ENTER);
+    browser.press("#undo button", ENTER);
+    browser.await_text("#rollout dd", "Rolled back");
+    browser.await_text("#heading .ok", "Available");
+    let image = "-n shop get deployment web -o jsonpath={.spec.template.spec.containers[0].image}";
+    assert_eq!(visit.up.member("member-1").run(image), "nginx:1.28");
+}
+
+fn search(visit: &Visit) {
+    let browser = &visit.browser;
+    visit.open("/search");
+    visit.look("search-empty");
+    browser.press("input", "kind:deployment ns:web");
+    browser.await_text("#results h2", "3 objects");
+    assert_eq!(
+        browser.evaluate("location.search"),
+        "?q=kind%3Adeployment+ns%3Aweb"
+    );
+    visit
+        .up
+        .ours(&["scale", "deployment/nginx", "-n", "web", "--replicas", "3"]);
+    browser.await_text("#results .ok", "3/3 ready");
+    assert_eq!(
+        browser.evaluate("document.activeElement.value"),
+        "kind:deployment ns:web"
+    );
+    visit.look("search");
+    browser.follow("nginx");
+    browser.await_text("#yaml", "image: nginx:1.29");
+    browser.await_text("#dependents", "ReplicaSet");
+    visit.look("deployment");
+    browser.press("#dependents tr:last-child a", ENTER);
+    browser.await_text("#owners", "Deployment");
+    browser.await_text("#logs", "simulated by tombolo");
+    visit.look("pod");
+    visit.open("/search?q=staus.phase:Running");
+    browser.await_text("#results .warning", "staus.phase");
+}
+
+fn edge(visit: &Visit) {
+    let (browser, kubectl) = (&visit.browser, visit.up.kubectl());
+    visit.open("/clusters/member-3");
+    browser.await_text("#connection", "Connected");
+    browser.await_text("#applications", "default/nginx");
+    browser.await_text("#node-pools", "2 of 2 ready");
+    browser.await_text("#workloads-per-pool .ok", "Ready");
+    visit.look("cluster");
+    visit.open("/clusters/member-1");
+    browser.await_text("#node-pools", "No node pools");
+
+    // The hub's own edge, where the test can write what kubelets, agents and a dock would.
+    visit.open("/hub");
+    kubectl.run("create namespace raven-system");
+    kubectl.run("-n kube-system create configmap raven-cfg --from-literal=enable-l3-tunnel=true");
+    let create = |object: serde_json::Value| kubectl.with_input("create -f -", &object.to_string());
+    create(
+        json!({"apiVersion": "apps.openyurt.io/v1beta2", "kind": "NodePool", "metadata": {"name": "north"}, "spec": {"type": "Cloud", "enableLeaderElection": true}}),
+    );
+    let regions = ["cloud", "plant", "shop", "annex"];
+    for (index, name) in regions.into_iter().enumerate() {
+        let ready = json!({"type": "Ready", "status": if name == "annex" { "Unknown" } else { "True" }});
+        create(json!({
+            "apiVersion": "v1", "kind": "Node",
+            "metadata": {"name": name, "labels": {"apps.openyurt.io/nodepool": "north", "raven.openyurt.io/gateway": name}},
+            "status": {"conditions": [ready], "addresses": [{"type": "InternalIP", "address": format!("192.0.2.{index}")}]},
+        }));
+        let endpoint = json!({"nodeName": name, "type": "tunnel", "underNAT": index > 0, "publicIP": format!("203.0.113.1{index}")});
+        create(json!({
+            "apiVersion": "raven.openyurt.io/v1beta1", "kind": "Gateway", "metadata": {"name": name},
+            "spec": {"tunnelConfig": {"Replicas": 1}, "endpoints": [endpoint]},
+        }));
+    }
+    for name in &regions[..3] {
+        let paths = regions
+            .iter()
+            .filter(|it| *it != name)
+            .map(|other| match [*name, *other] {
+                [_, "annex"] => {
+                    json!({"gateway": other, "kind": "Down", "cause": "it has no elected endpoint"})
+                }
+                ["cloud", _] | [_, "cloud"] => json!({"gateway": other, "node": other, "kind": "Direct"}),
+                _ => json!({"gateway": other, "node": other, "kind": "Relayed", "relay": "cloud"}),
+            });
+        let time = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
+        let report = json!({"node": name, "endpoint": name, "gateway": name, "time": time, "paths": paths.collect::<Vec<_>>()});
+        let metadata = json!({"namespace": "raven-system", "name": name, "annotations": {"raven.openyurt.io/report": report.to_string()}});
+        create(json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata}));
+    }
+    browser.await_text("#gateways td .warning", "relayed by cloud");
+    assert_eq!(
+        browser.evaluate("document.querySelectorAll('.network line').length"),
+        6
+    );
+    kubectl.with_input(
+        "apply -f -",
+        include_str!("../../../../../examples/devices/valve.yaml"),
+    );
+    let status = json!({"status": {"synced": true, "deviceProperties": {"Opening": {"name": "Opening", "actualValue": "70"}}}});
+    kubectl.run(&format!(
+        "patch device main-valve --subresource=status --type=merge -p {status}"
+    ));
+    browser.await_text("#devices", "Opening = 70 (desired 75)");
+    browser.await_text("#node-pools .warning", "annex");
+    browser.await_text("#node-pools .ok", "");
+    visit.look("hub");
+}
+
+fn secrets_overrides_and_history(visit: &Visit) {
+    let browser = &visit.browser;
+    let app = |color: &str| {
+        let metadata = json!({"namespace": "default", "name": "settings"});
+        let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {"password": "hunter2"}});
+        let config = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"color": color, "size": "small"}});
+        let flags = [
+            "--subscription",
+            "settings",
+            "--to",
+            "clusters.clusternet.io/cluster-name!=member-3",
+        ];
+        apply(&visit.up, &format!("{secret}\n---\n{config}"), &flags);
+    };
+    app("green");
+    app("purple");
+    for (kind, patch) in [
+        ("Secret", json!({"data": {"password": "aHVudGVyMw=="}})),
+        ("ConfigMap", json!({"data": {"size": "large"}})),
+    ] {
+        let feed = json!({"apiVersion": "v1", "kind": kind, "namespace": "default", "name": "settings"});
+        let overrides = json!([{"name": "o", "type": "MergePatch", "value": patch.to_string()}]);
+        let policy = json!({
+            "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Globalization", "metadata": {"name": kind.to_lowercase()},
+            "spec": {"overridePolicy": "ApplyNow", "feed": feed, "overrides": overrides},
+        });
+        visit.up.kubectl().with_input("apply -f -", &policy.to_string());
+    }
+    let has_no_secret = || {
+        let html = browser.evaluate("document.documentElement.outerHTML").to_string();
+        assert!(!html.contains("hunter") && !html.contains("aHVudGVy"), "{html}");
+    };
+    visit.open("/applications/default/settings");
+    browser.await_text("#overrides", "data.size: small -> large");
+    browser.await_text("#overrides", "data.password: ");
+    browser.await_text("#placement", "unmatched");
+    browser.await_text("#heading .ok", "Available");
+    has_no_secret();
+    visit.look("overrides");
+    browser.press("#undo summary", ENTER);
+    browser.press("#undo button", ENTER);
+    wait_for("the previous revision", LIMIT, || {
+        let color = visit
+            .up
+            .member("member-1")
+            .run("get configmap settings -o jsonpath={.data.color}");
+        (color == "green").then_some(()).ok_or(color)
+    });
+    // Search does not have Secrets, so this one comes from the member.
+    browser.press("#readiness a[href*='kind=Secret']", ENTER);
+    browser.await_text("#yaml", "password: (hidden)");
+    has_no_secret();
+}
+
+fn markup(visit: &Visit) {
+    let browser = &visit.browser;
+    visit
+        .up
+        .kubectl()
+        .with_input("apply -f -", &hostile::start().to_string());
+    visit.open("/search?q=kind:pod+cluster:hostile");
+    browser.await_text("#results", MARKUP);
+    visit.look("hostile-search");
+    browser.follow("marked");
+    browser.await_text("#labels", MARKUP);
+    browser.await_text("#events", MARKUP);
+    visit.look("hostile-pod");
+
+    let container = json!({"name": "c", "image": "busybox", "command": ["echo", MARKUP]});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "talker"}, "spec": {"restartPolicy": "Never", "containers": [container]}});
+    visit
+        .up
+        .member("member-1")
+        .with_input("create -f -", &pod.to_string());
+    visit.open("/object?cluster=member-1&apiVersion=v1&kind=Pod&namespace=default&name=talker");
+    browser.await_text("#logs", MARKUP);
+    visit.look("hostile-log");
+}
