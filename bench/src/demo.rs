@@ -1,4 +1,4 @@
-//! The demo: how soon its clusters are ready, and how much memory it takes at most.
+//! The demo: how soon it has shown everything, and how much memory it takes at most with its console open.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,18 +6,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
+use crate::console::Visitor;
 use crate::phases::REST;
-use crate::report::{Metric, Report};
-use crate::servers::{self, Kind};
+use crate::servers;
 
-/// What the demo says once every member is ready…
-const READY: &str = "3 clusters, all ready";
-/// …and once its application runs everywhere, which is all that it does by itself.
-const DONE: &str = "nginx runs in all of them";
+/// The last line of the demo.
+const DONE: &str = "Ctrl-C stops everything";
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Starts `up --demo` in an empty folder and takes both measurements.
-pub(crate) async fn run(scratch: &Path, report: &mut Report) -> anyhow::Result<()> {
+/// Starts `up --demo` in an empty folder. Returns the seconds until its last line, and its peak memory in MB.
+pub(crate) async fn measure(scratch: &Path) -> anyhow::Result<(f64, f64)> {
     let folder = scratch.join("demo");
     std::fs::create_dir_all(&folder)?;
     let mut command = Command::new(servers::tombolo()?);
@@ -26,25 +24,25 @@ pub(crate) async fn run(scratch: &Path, report: &mut Report) -> anyhow::Result<(
         .arg(folder.join("data"));
     let start = Instant::now();
     let process = servers::Process::start(&mut command, &folder)?;
-    wait_for(READY, &folder, start).await?;
-    report.add(Metric::DemoSeconds, Kind::Tombolo, start.elapsed().as_secs_f64());
-    wait_for(DONE, &folder, start).await?;
-    tokio::time::sleep(REST).await;
-    let bytes = process.memory_kib("VmHWM")? * 1_024.0;
-    report.add(Metric::DemoPeakMb, Kind::Tombolo, bytes / 1e6);
-    Ok(())
-}
-
-async fn wait_for(words: &str, folder: &Path, start: Instant) -> anyhow::Result<()> {
-    let output = folder.join(servers::LOG);
     loop {
-        let said = std::fs::read_to_string(&output)?;
-        if said.contains(words) {
-            return Ok(());
-        }
-        if start.elapsed() > LIMIT {
-            bail!("the demo did not say \"{words}\" within {LIMIT:?}, only:\n{said}");
+        let said = std::fs::read_to_string(folder.join(servers::LOG))?;
+        if said.contains(DONE) {
+            break;
+        } else if start.elapsed() > LIMIT {
+            bail!("the demo did not end its output within {LIMIT:?}:\n{said}");
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+    let seconds = start.elapsed().as_secs_f64();
+    let visitor = Visitor::log_in(&folder.join("data")).await?;
+    for path in [
+        "/",
+        "/clusters/member-3",
+        "/applications/default/nginx",
+        "/search?q=kind:pod",
+    ] {
+        visitor.page(path).await?;
+    }
+    tokio::time::sleep(REST).await;
+    Ok((seconds, process.memory_kib("VmHWM")? * 1_024.0 / 1e6))
 }

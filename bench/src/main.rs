@@ -6,6 +6,7 @@
 
 mod agents;
 mod client;
+mod console;
 mod demo;
 mod edge;
 mod figures;
@@ -61,10 +62,11 @@ fn main() -> ExitCode {
         ["pools", parts @ ..] => runtime.block_on(the_pools(parts)),
         ["edge", size @ ..] => runtime.block_on(the_edge(size)),
         ["raven", parts @ ..] => runtime.block_on(the_pod_network(parts)),
+        ["console", size @ ..] => runtime.block_on(the_console(size)),
         ["iot", size @ ..] => runtime.block_on(the_devices(size)),
         ["search", parts @ ..] => runtime.block_on(the_search(parts)),
         _ => Err(anyhow::anyhow!(
-            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], search [PART…], edge [small], pools [small], raven [small], iot [small], tunnels [CLUSTERS], hop"
+            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], search [PART…], edge [small], pools [small], raven [small], iot [small], console [small], tunnels [CLUSTERS], hop"
         )),
     };
     match outcome {
@@ -119,6 +121,11 @@ async fn the_pools(parts: &[&str]) -> anyhow::Result<()> {
 async fn the_pod_network(parts: &[&str]) -> anyhow::Result<()> {
     let (_, scratch) = folders()?;
     raven::run(parts, &scratch.canonicalize()?).await
+}
+
+async fn the_console(size: &[&str]) -> anyhow::Result<()> {
+    let (_, scratch) = folders()?;
+    console::run(size, &scratch).await
 }
 
 async fn the_tunnels(count: usize) -> anyhow::Result<()> {

@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail};
 
 use crate::report::Report;
 use crate::servers::{Kind, Server};
-use crate::{demo, phases, scale};
+use crate::{phases, scale};
 
 /// What a whole run writes.
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/figures.md");
@@ -18,17 +18,15 @@ enum Phase {
     Watches,
     Heartbeats,
     Flood,
-    Demo,
 }
 
 impl Phase {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 5] = [
         Self::Requests,
         Self::Objects,
         Self::Watches,
         Self::Heartbeats,
         Self::Flood,
-        Self::Demo,
     ];
 
     fn parse(name: &str) -> Option<Self> {
@@ -42,7 +40,7 @@ impl Phase {
             Self::Requests => &Kind::ALL,
             Self::Watches | Self::Heartbeats | Self::Flood => &[Kind::Tombolo, Kind::Kubernetes],
             // Filling etcd would take half of the time that a run may have.
-            Self::Objects | Self::Demo => &[Kind::Tombolo],
+            Self::Objects => &[Kind::Tombolo],
         }
     }
 
@@ -61,7 +59,6 @@ impl Phase {
             Self::Watches => scale::watches(&server.await?, report).await,
             Self::Heartbeats => scale::heartbeats(&server.await?, report).await,
             Self::Flood => scale::flood(&server.await?, report).await,
-            Self::Demo => demo::run(folder, report).await,
         }
     }
 }

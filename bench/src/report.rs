@@ -25,8 +25,6 @@ pub(crate) enum Metric {
     HeartbeatSeconds,
     QuietMs,
     FloodedMs,
-    DemoSeconds,
-    DemoPeakMb,
 }
 
 /// What is to be reached.
@@ -68,8 +66,6 @@ impl Metric {
             Self::HeartbeatSeconds => ("10,000 Lease heartbeats, CPU s", Goal::None),
             Self::QuietMs => ("p99 of a quiet user's gets, ms", Goal::None),
             Self::FloodedMs => ("… beside a user with 256 lists in flight, ms", Goal::None),
-            Self::DemoSeconds => ("up --demo: 3 clusters ready, s", Goal::AtMost(5.0)),
-            Self::DemoPeakMb => ("… peak memory, MB", Goal::AtMost(120.0)),
         }
     }
 }

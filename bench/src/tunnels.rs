@@ -27,7 +27,7 @@ pub(crate) const CLUSTERS: usize = 5_000;
 const OBJECTS: usize = 6;
 /// Changes for one cluster that are timed.
 const SINGLE_CHANGES: usize = 200;
-const LISTEN: &str = "127.0.0.1:17191";
+pub(crate) const LISTEN: &str = "127.0.0.1:17191";
 /// Nothing that is waited for may take longer.
 const LIMIT: Duration = Duration::from_secs(1_800);
 /// Before memory is read: every watch is open, every report was made.
@@ -37,7 +37,7 @@ const TEMPLATES: ApiResource = ApiResource::namespaced("shadow", "v1alpha1", "co
 const LOCALIZATIONS: ApiResource = api::apps::LOCALIZATIONS;
 
 /// The agents' process and what it tells.
-struct Agents {
+pub(crate) struct Agents {
     process: Child,
     arrivals: Receiver<Arrival>,
 }
@@ -51,7 +51,7 @@ impl Drop for Agents {
 }
 
 impl Agents {
-    fn start(count: usize, token: &str, scratch: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn start(count: usize, token: &str, scratch: &Path) -> anyhow::Result<Self> {
         let log = std::fs::File::create(scratch.join("agents.log"))?;
         let mut process = Command::new(std::env::current_exe()?)
             .args(["agents", &count.to_string(), &format!("https://{LISTEN}"), token])

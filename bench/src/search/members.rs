@@ -21,21 +21,21 @@ use tokio::sync::broadcast;
 /// The size of a pod's JSON.
 const POD_BYTES: usize = 2_048;
 /// The annotation of a changed pod with the microseconds since [`Members::start`].
-pub(super) const SENT: &str = "bench/sent";
+pub(crate) const SENT: &str = "bench/sent";
 
-pub(super) struct Members {
+pub(crate) struct Members {
     url: String,
     ca: String,
     /// Pods in each cluster.
     pods: usize,
-    pub(super) began: Instant,
+    pub(crate) began: Instant,
     /// Watch events of cluster 0.
     changes: broadcast::Sender<Bytes>,
-    pub(super) stop: CancellationToken,
+    pub(crate) stop: CancellationToken,
 }
 
 impl Members {
-    pub(super) async fn start(pods: usize) -> anyhow::Result<Arc<Self>> {
+    pub(crate) async fn start(pods: usize) -> anyhow::Result<Arc<Self>> {
         let pki = Pki::ephemeral(&[], &clock::Env::system())?;
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let members = Arc::new(Self {
@@ -59,7 +59,7 @@ impl Members {
     }
 
     /// The PediaCluster of one of them.
-    pub(super) fn cluster(&self, number: usize) -> Value {
+    pub(crate) fn cluster(&self, number: usize) -> Value {
         json!({
             "apiVersion": "cluster.clusterpedia.io/v1alpha2", "kind": "PediaCluster", "metadata": {"name": format!("c{number}")},
             "spec": {
@@ -70,7 +70,7 @@ impl Members {
     }
 
     /// Changes `count` pods of cluster 0, at `rate` a second.
-    pub(super) async fn change(&self, count: usize, rate: usize) {
+    pub(crate) async fn change(&self, count: usize, rate: usize) {
         let (mut tick, step) = (tokio::time::interval(Duration::from_millis(10)), rate / 100);
         for first in (0..count).step_by(step) {
             tick.tick().await;
@@ -86,6 +86,15 @@ impl Members {
                 .send((first..first + step).map(event).collect::<String>().into())
                 .ok();
         }
+    }
+
+    /// Gives one pod of cluster 0 a resourceVersion above those of the first list.
+    pub(crate) fn change_one(&self, index: usize) {
+        let pod = pod(0, index, self.pods + 1 + index, 0);
+        // Without a watch the change never arrives, which the caller reports.
+        self.changes
+            .send(format!("{{\"type\":\"MODIFIED\",\"object\":{pod}}}\n").into())
+            .ok();
     }
 
     fn pods(&self, cluster: usize, query: &Query) -> Response<Body> {

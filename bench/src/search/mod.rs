@@ -1,6 +1,6 @@
 //! Search: beside Clusterpedia on PostgreSQL, and alone on SQLite with up to a million objects.
 
-mod members;
+pub(crate) mod members;
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -280,7 +280,7 @@ async fn client(kubeconfig: &Path, port: Option<u16>) -> anyhow::Result<Client> 
         .client)
 }
 
-async fn import(host: &Client, members: &Members, clusters: usize) -> anyhow::Result<Instant> {
+pub(crate) async fn import(host: &Client, members: &Members, clusters: usize) -> anyhow::Result<Instant> {
     let began = Instant::now();
     for number in 0..clusters {
         host.create(&PEDIA_CLUSTERS, None, &members.cluster(number))
@@ -289,7 +289,10 @@ async fn import(host: &Client, members: &Members, clusters: usize) -> anyhow::Re
     Ok(began)
 }
 
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+pub(crate) async fn until(
+    what: &str,
+    mut holds: impl AsyncFnMut() -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
     let began = Instant::now();
     while !holds().await? {
         ensure!(
@@ -313,7 +316,7 @@ async fn fetch(client: &Client, path: &str) -> anyhow::Result<bytes::Bytes> {
     Ok(response.into_body())
 }
 
-async fn count(client: &Client) -> Option<u64> {
+pub(crate) async fn count(client: &Client) -> Option<u64> {
     let list = fetch(client, &format!("{PODS}?limit=1&withRemainingCount=true"))
         .await
         .ok()?;
