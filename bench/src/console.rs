@@ -34,10 +34,12 @@ const PODS: usize = 100;
 const OBJECTS: usize = 10;
 const ROUNDS: usize = 41;
 const CHANGES: usize = 10;
+/// After this long the console shows an unavailable application as broken.
+const SETTLING: Duration = Duration::from_secs(30);
 /// Title, path, and what a complete page has in it.
 const PAGES: [(&str, &str, &str); 7] = [
     ("overview", "/", "default/all"),
-    ("cluster", "/clusters/member-7", "No node pools"),
+    ("cluster", "/clusters/member-7", "default/all"),
     (
         "application in all members",
         "/applications/default/all",
@@ -181,11 +183,18 @@ fn figure(value: f64, goal: f64) -> String {
     format!("{value:.0}{}", if value > goal { " (MISSED)" } else { "" })
 }
 
-async fn pages(visitor: &Visitor) -> anyhow::Result<String> {
-    let mut text = "\n| page, ms (goal: 100) | median | 9 of 10 | first view, which fills the caches |\n|---|--:|--:|--:|\n".to_owned();
-    for (title, path, expected) in PAGES {
+/// A row for each page, after it has been complete once.
+async fn pages(visitor: &Visitor, pages: &[(&str, &str, &str)]) -> anyhow::Result<String> {
+    let mut text = String::new();
+    for (title, path, expected) in pages {
         let start = Instant::now();
-        until(title, async || Ok(visitor.page(path).await?.contains(expected))).await?;
+        while !visitor.page(path).await?.contains(expected) {
+            ensure!(
+                start.elapsed() < Duration::from_secs(120),
+                "{title} lacks {expected:?}"
+            );
+            sleep(Duration::from_millis(20)).await;
+        }
         let (first, mut times) = (start.elapsed().as_secs_f64() * 1e3, Vec::new());
         for _ in 0..ROUNDS {
             sleep(Duration::from_millis(100)).await;
@@ -291,7 +300,22 @@ pub(crate) async fn run(parts: &[&str], scratch: &Path) -> anyhow::Result<()> {
     );
     let _agents = fill(&hub, clusters, &searched, scratch).await?;
     let visitor = Visitor::log_in(&scratch.join("hub")).await?;
-    let mut text = pages(&visitor).await? + &changes(&visitor, &hub, &searched).await?;
+    let mut text =
+        "\n| page, ms (goal: 100) | median | 9 of 10 | first view |\n|---|--:|--:|--:|\n".to_owned();
+    text += &pages(&visitor, &PAGES).await?;
+    let changes = changes(&visitor, &hub, &searched).await?;
+    // The last changes have left the application with feeds that have no template.
+    sleep(SETTLING).await;
+    text += &pages(
+        &visitor,
+        &[(
+            "application that is broken in all members",
+            PAGES[2].1,
+            "Not available",
+        )],
+    )
+    .await?;
+    text += &changes;
     writeln!(
         text,
         "\n| `up --demo` | | goal |\n|---|--:|--:|\n| until its last line, ms | {} | 5,000 |\n| peak memory with the console open, MB | {} | 120 |",

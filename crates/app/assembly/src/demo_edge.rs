@@ -60,7 +60,8 @@ pub(crate) async fn start(
 }
 
 async fn create_sample(client: &Client) -> Result<(), Error> {
-    for pool in documents(POOLS) {
+    for mut pool in documents(POOLS) {
+        pool["spec"]["enableLeaderElection"] = json!(true);
         client.create_or_get(&NODE_POOLS, None, &pool).await?;
     }
     let nodes = Cache::start(client.clone(), NODES, CacheOptions::default());

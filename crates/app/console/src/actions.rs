@@ -26,14 +26,13 @@ fn version(rollout: &Value) -> &str {
 
 /// The buttons that apply to a Rollout. Each names the version that the user has seen.
 pub(crate) fn of_rollout(subscription: &Value, rollout: &Value) -> Vec<Action> {
-    let pointless = if rollout["spec"]["paused"] == true {
-        Order::Pause
-    } else {
-        Order::Resume
+    let is_paused = rollout["spec"]["paused"] == true;
+    let is_offered = |order: Order| match order {
+        Order::Pause => !is_paused && !Order::Retry.applies_to(rollout),
+        Order::Resume => is_paused,
+        Order::Undo(_) | Order::Retry => order.applies_to(rollout),
     };
-    let orders = ORDERS
-        .into_iter()
-        .filter(|(_, order)| *order != pointless && order.applies_to(rollout));
+    let orders = ORDERS.into_iter().filter(|(_, order)| is_offered(*order));
     let action = |(label, order): (&'static str, Order)| {
         let query = query_string(&[("rollout", meta::name(rollout)), ("version", version(rollout))]);
         let short = distribution::rollout::short(version(rollout));

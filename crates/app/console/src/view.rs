@@ -1,6 +1,9 @@
 //! A page as a value, and its templates. Every string in it is text: the templates escape all of them.
 
-#![expect(clippy::let_underscore_must_use, reason = "in the code that askama generates for an enum")]
+#![expect(
+    clippy::let_underscore_must_use,
+    reason = "in the code that askama generates for an enum"
+)]
 
 use askama::Template;
 use askama::filters::HtmlSafe;

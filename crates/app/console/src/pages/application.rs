@@ -147,16 +147,16 @@ fn placement(explanation: &Explanation, clusters: &[Cluster<'_>], location: &Loc
             _ => Health::Neutral,
         };
         let namespace = meta::namespace(cluster.object);
-        let remedy = if row.remedy.is_empty() {
-            String::new()
-        } else {
-            format!(". To change that: {}", row.remedy)
+        let why = match (&*row.why, &*row.remedy) {
+            ("", _) => "it matches a subscriber and passes all filters".to_owned(),
+            (why, "") => why.to_owned(),
+            (why, remedy) => format!("{why}. To change that: {remedy}"),
         };
         let share = explanation.share(&row.cluster);
         vec![
             link(cluster.name(), href::cluster(cluster.object)).into(),
             health.says(row.verdict).into(),
-            format!("{}{remedy}", row.why).into(),
+            why.into(),
             row.total.map(|it| it.to_string()).unwrap_or_default().into(),
             if share == "-" { "".into() } else { share.into() },
             explanation.wave(namespace).unwrap_or_default().into(),

@@ -74,7 +74,6 @@ pub(super) async fn load(
             )],
         };
     }
-    sections.extend(edge);
     let chips = labels(cluster.object)
         .map(|it| link(&it, format!("/{}#clusters", query_string(&[("q", &it)]))).into());
     let chips: Vec<Cell> = chips.collect();
@@ -82,6 +81,7 @@ pub(super) async fn load(
         "Labels",
         (!chips.is_empty()).then_some(Block::Chips(chips)),
     ));
+    sections.extend(edge);
     Ok(Page {
         context: vec![link("Clusters", "/#clusters".to_owned()).into()],
         title: cluster.name().to_owned(),

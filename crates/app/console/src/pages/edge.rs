@@ -90,14 +90,10 @@ pub(super) async fn sections(
                  loaded: Loaded<Objects>,
                  (empty, command): (&str, &str),
                  show: &dyn Fn(&[Arc<Value>]) -> Vec<Block>| {
-        let show = |all: Objects| {
-            if all.is_empty() {
-                vec![Block::hint(empty, command)]
-            } else {
-                show(&all)
-            }
-        };
-        Section::new(title, super::blocks("them", loaded, show))
+        match loaded {
+            Some(Ok(all)) if all.is_empty() => Section::new(title, [Block::hint(empty, command)]).half(),
+            loaded => Section::new(title, super::blocks("them", loaded, |all| show(&all))),
+        }
     };
     let now = source.env.now().as_second();
     vec![

@@ -110,13 +110,15 @@ fn drawing(gateways: &[&Gateway], tunnels: &Tunnels) -> Drawing {
     });
     let lines: Vec<_> = lines.collect();
     let has_room = lines.len() <= MAX_CAPTIONS;
-    // Not in the middle, where diagonals cross.
-    let along = |a: i32, b: i32| a + (b - a) * if gateways.len() < 4 { 50 } else { 36 } / 100;
     let lines = lines.into_iter().map(|(from, to, status, title)| Line {
         from,
         to,
-        caption_at: (has_room || status.health == Health::Error)
-            .then(|| (along(from.0, to.0), along(from.1, to.1))),
+        caption_at: (has_room || status.health == Health::Error).then(|| {
+            // Diagonals cross in the middle.
+            let is_diagonal = gateways.len() > 3 && (from.0 + to.0 - WIDTH as i32).abs() < 4;
+            let along = |a: i32, b: i32| a + (b - a) * if is_diagonal { 32 } else { 50 } / 100;
+            (along(from.0, to.0), along(from.1, to.1))
+        }),
         status: status.clone().noting(title),
     });
     let boxes = gateways.iter().map(|it| {

@@ -90,7 +90,7 @@ fn figures(report: &Report, snapshot: &Snapshot) -> Block {
             "/search",
             search.unwrap_or_default(),
             Health::Warning,
-            "clusters in sync",
+            "in sync",
         ),
     ])
 }

@@ -17,7 +17,7 @@ pub(crate) struct HubArgs {
     /// .tombolo/kubeconfig, ~/.kube/config].
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
-    /// The data folder of a `tombolo up`.
+    /// The data directory of a `tombolo up`.
     #[arg(long, value_name = "DIR", env = "TOMBOLO_DATA_DIR", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     data_dir: Option<PathBuf>,
     /// The kubeconfig's context [default: its current one].

@@ -175,7 +175,7 @@ pub(crate) enum PersonCommand {
     ///
     /// The backup is a consistent snapshot of all objects, plus the hub's keys. The hub may be running; with --data-dir
     /// it may also be stopped. The file holds the CA keys and all Secrets, so anyone who can read it can act as the
-    /// hub. Simulated member clusters are not included.
+    /// hub. Simulated member clusters and the search database are not included.
     Backup(BackupArgs),
     /// Restore a backup into a new data directory for `tombolo up`.
     ///

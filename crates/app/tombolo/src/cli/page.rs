@@ -8,29 +8,32 @@ use tombolo_node::compat::{IDLE, Idle};
 
 use super::{Cli, Command, PersonCommand};
 
+/// A section for each command below `parent`, at any depth.
+fn sections(text: &mut String, path: &str, parent: &clap::Command) {
+    for command in parent.get_subcommands().filter(|it| it.get_name() != "help") {
+        let path = format!("{path} {}", command.get_name());
+        let mut shown = command
+            .clone()
+            .term_width(100)
+            .mut_args(|argument| argument.hide_env_values(true));
+        let help = shown.render_long_help().to_string();
+        let help: Vec<&str> = help.lines().map(str::trim_end).collect();
+        let _infallible = write!(
+            text,
+            "\n## {path}\n\n```text\n{}\n```\n",
+            help.join("\n").trim_end()
+        );
+        sections(text, &path, command);
+    }
+}
+
 fn page() -> String {
     let mut text = String::from(
         "# The command line\n\nGenerated from `tombolo --help` by `cargo xtask codegen cli`; do not edit.\n",
     );
     let mut root = super::command();
     root.build();
-    for command in root.get_subcommands_mut() {
-        if command.get_name() == "help" {
-            continue;
-        }
-        let command = command
-            .clone()
-            .term_width(100)
-            .mut_args(|argument| argument.hide_env_values(true));
-        let help = command.clone().render_long_help().to_string();
-        let help: Vec<&str> = help.lines().map(str::trim_end).collect();
-        let _infallible = write!(
-            text,
-            "\n## tombolo {}\n\n```text\n{}\n```\n",
-            command.get_name(),
-            help.join("\n").trim_end()
-        );
-    }
+    sections(&mut text, "tombolo", &root);
     text.push_str(
         "\n## Flags of the daemons that the roles replace\n\nThe roles take these too, so that a command line goes on working; they do \
          nothing, and the log says so.\n\n| flags | of | because |\n|---|---|---|\n",

@@ -157,7 +157,7 @@ pub(crate) enum Component {
     Fleet,
     /// Search and import policies.
     Search,
-    /// Node pools, and the RBAC and configuration of edge proxies.
+    /// Node pools, devices, the RBAC and configuration of edge proxies, and Raven's privileged DaemonSet.
     Edge,
 }
 

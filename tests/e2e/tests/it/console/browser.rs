@@ -170,6 +170,7 @@ fn edge(visit: &Visit) {
     browser.await_text("#connection", "Connected");
     browser.await_text("#applications", "default/nginx");
     browser.await_text("#node-pools", "2 of 2 ready");
+    browser.await_text("#node-pools .ok", "member-3-node-3");
     browser.await_text("#workloads-per-pool .ok", "Ready");
     visit.look("cluster");
     visit.open("/clusters/member-1");
