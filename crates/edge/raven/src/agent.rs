@@ -59,9 +59,7 @@ pub(crate) async fn run(config: Config, client: Client, env: Env) {
         agent.step(has_changed).await;
         let mut report = agent.report(env.now().as_second());
         if !cache.is_ready() {
-            report
-                .errors
-                .push("the Gateways cannot be read from the API server; keeping the last known".into());
+            report.errors.push(UNREADABLE.into());
         }
         log_changes(&reports.borrow().0, &report, is_synced);
         let own = agent.own_gateway().filter(|_| is_synced);
@@ -77,12 +75,14 @@ pub(crate) async fn run(config: Config, client: Client, env: Env) {
     }
 }
 
+const UNREADABLE: &str = "the Gateways cannot be read from the API server; keeping the last known";
+
 fn log_changes(old: &Report, new: &Report, is_synced: bool) {
     if let Some(reason) = new.idle.as_ref().filter(|_| new.idle != old.idle) {
         tracing::info!(reason, "this node is not in the pod network");
     }
     // Before the first list, the cache logs why it has none.
-    let errors = new.errors.iter().filter(|_| is_synced);
+    let errors = new.errors.iter().filter(|it| is_synced || *it != UNREADABLE);
     for error in errors.filter(|it| !old.errors.contains(it)) {
         tracing::warn!(error, "the pod network is impaired on this node");
     }
