@@ -33,6 +33,8 @@ pub struct MemberConfig {
     pub token: String,
     /// As [`Settings::encryption_config`]: the Secrets that are distributed to it lie in its folder too.
     pub encryption_config: Option<PathBuf>,
+    /// As `join --allow-all`.
+    pub allow_all: bool,
     /// Its agent's Helm program.
     pub helm: helm::Helm,
 }
@@ -64,7 +66,14 @@ pub async fn start_member(
         planes,
     )
     .await?;
-    prepare(&plane.administrator(), || child(&ChildOptions::default()), roles).await?;
+    let allow_all = config.allow_all;
+    let rbac = move || {
+        child(&ChildOptions {
+            allow_all,
+            ..ChildOptions::default()
+        })
+    };
+    prepare(&plane.administrator(), rbac, roles).await?;
 
     let metrics = SimulatedMetrics::new(plane.administrator(), env.clone());
     plane.server.add_group(Arc::new(metrics));

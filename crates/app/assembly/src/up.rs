@@ -267,6 +267,7 @@ async fn start_members(
             helm: config.helm.clone(),
             name: name.clone(),
             nodes: NODES,
+            allow_all: config.demo,
             labels: [(demo::LABEL.0.to_owned(), demo::LABEL.1.to_owned())].into(),
             token: token.clone(),
             encryption_config: config.settings.encryption_config.clone(),

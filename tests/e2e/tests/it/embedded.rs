@@ -26,7 +26,10 @@ fn an_application_lives_and_ends_on_the_embedded_control_plane() {
     let Some(bench) = Bench::find("an_application_lives_and_ends_on_the_embedded_control_plane") else {
         return;
     };
-    Up::start(&bench, &["--members", "2"]).suite().run();
+    let up = Up::start(&bench, &["--members", "2"]);
+    up.suite().run();
+    let refused = up.member("member-2").try_run("delete node member-2-node-1");
+    contains(&refused.expect_err("the account may not"), &["(Forbidden)"]);
 }
 
 fn reads(kubectl: &Kubectl) {
@@ -347,10 +350,6 @@ fn templates_members_and_a_second_start() {
         &["simulated by tombolo"],
     );
     pods_and_rollouts(&member, &pod);
-    let complaint = member
-        .try_run("delete node member-2-node-1")
-        .expect_err("the account may not");
-    contains(&complaint, &["(Forbidden)"]);
 
     let manifest = up.folder.path().join("settings.yaml");
     let text = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: settings, namespace: web}\ndata: {a: b}\n";

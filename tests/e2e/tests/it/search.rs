@@ -52,7 +52,12 @@ fn the_demo_is_searchable_at_once_with_a_read_only_account() {
     found.dedup();
     assert_eq!(
         found,
-        ["CLUSTER NAMESPACE KIND", "member-1 web Pod", "member-3 web Pod"]
+        [
+            "CLUSTER NAMESPACE KIND",
+            "member-1 web Pod",
+            "member-3 default Pod",
+            "member-3 web Pod"
+        ]
     );
     contains(&up.try_ours(&["find", "kind:pood"]).unwrap_err(), &["pood"]);
 
@@ -65,7 +70,7 @@ fn the_demo_is_searchable_at_once_with_a_read_only_account() {
         "web member-2 nginx",
         "web member-3 nginx",
     ];
-    assert_eq!(columns(&search.run("get deployments -A"), 3), rows);
+    assert_eq!(columns(&search.run("get deployments -A -l app=nginx"), 3), rows);
 
     let mut watch = search.start("get deployments -A --watch-only -o jsonpath={.spec.replicas}{\"\\n\"}");
     let mut replicas = 3..;

@@ -217,6 +217,7 @@ impl Member {
 
     async fn named(name: &str, folder: &Path, parent: &HttpsParent, token: String) -> Self {
         let config = MemberConfig {
+            allow_all: false,
             helm: helm::Helm::default(),
             encryption_config: None,
             name: name.to_owned(),

@@ -13,6 +13,7 @@ use super::plane::PlaneArgs;
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
     /// Start simulated member clusters and deliver a sample application to them; the third is an edge cluster.
+    /// They accept any kind, as after `join --allow-all`.
     #[arg(long)]
     pub(crate) demo: bool,
     /// The number of simulated member clusters, at most 1,000 [default: 3 with --demo, else 0].
