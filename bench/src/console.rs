@@ -37,7 +37,7 @@ const CHANGES: usize = 10;
 /// After this long the console shows an unavailable application as broken.
 const SETTLING: Duration = Duration::from_secs(30);
 /// Title, path, and what a complete page has in it.
-const PAGES: [(&str, &str, &str); 7] = [
+const PAGES: [(&str, &str, &str); 8] = [
     ("overview", "/", "default/all"),
     ("cluster", "/clusters/member-7", "default/all"),
     (
@@ -47,7 +47,16 @@ const PAGES: [(&str, &str, &str); 7] = [
     ),
     ("search: all pods", "/search?q=kind:pod", "and more"),
     ("search: by image", "/search?q=kind:pod+image:*log4j*", "pod-7"),
-    ("search: no match", "/search?q=no-such-name", "No object matches"),
+    (
+        "search: by a field that no pod has",
+        "/search?q=kind:pod+status.phase:Failed",
+        "No object matches",
+    ),
+    (
+        "search: by a name that no object has",
+        "/search?q=no-such-name",
+        "No object matches",
+    ),
     (
         "pod",
         "/object?cluster=c3&apiVersion=v1&kind=Pod&namespace=ns-7&name=pod-7",
@@ -206,7 +215,7 @@ async fn pages(visitor: &Visitor, pages: &[(&str, &str, &str)]) -> anyhow::Resul
             times.push(start.elapsed().as_secs_f64() * 1e3);
         }
         let [median, most] = [0.5, 0.9].map(|share| figure(quantile(&times, share), 100.0));
-        writeln!(text, "| {title} | {median} | {most} | {first:.0} |")?;
+        writeln!(text, "| {title} | {median} | {most} | {} |", figure(first, 100.0))?;
     }
     Ok(text)
 }

@@ -264,15 +264,27 @@ impl Recorder {
 
 /// Whether a rollback is worth suggesting: there is a revision before the present state, and that state is not itself the
 /// result of a rollback, which another would revert.
-///
-/// # Errors
-/// [`Error`] if the history or the templates cannot be read.
-pub async fn can_undo(hub: &Hub, subscription: &Value) -> Result<bool, Error> {
+pub(crate) async fn can_undo(hub: &Hub, subscription: &Value) -> Result<bool, Error> {
     Ok(match &revisions(hub, subscription).await?[..] {
         [] => false,
         [_, .., newest] if newest.restored().is_none() => true,
         [.., newest] => !newest.holds(&current(hub, &hub.discover().await?, subscription).await?),
     })
+}
+
+/// The revision that [`undo`] would restore, unless the present state is itself the result of a rollback.
+///
+/// # Errors
+/// [`Error`] if the history or the templates cannot be read.
+pub async fn undo_target(hub: &Hub, subscription: &Value) -> Result<Option<u64>, Error> {
+    let all = revisions(hub, subscription).await?;
+    let Some(newest) = all.last() else {
+        return Ok(None);
+    };
+    let present = current(hub, &hub.discover().await?, subscription).await?;
+    let is_rollback = newest.restored().is_some() && newest.holds(&present);
+    let target = all.iter().rev().find(|it| !is_rollback && !it.holds(&present));
+    Ok(target.map(|it| it.number))
 }
 
 fn no_history(subscription: &Value) -> Error {

@@ -46,7 +46,7 @@ pub use error::Error;
 pub use explain::{Explanation, explain};
 pub use find::{Find, cluster_of, find, search_error, search_kubeconfig, search_path, short_status};
 pub use get::{Listing, api_resources, get};
-pub use history::{can_undo, undo};
+pub use history::{undo, undo_target};
 pub use hub::{Hub, Place};
 pub use import_test::{ImportFiles, import_test};
 pub use join::{JoinOptions, ParentUrl, check_version, join};

@@ -51,11 +51,11 @@ pub(crate) fn of_rollout(subscription: &Value, rollout: &Value) -> Vec<Action> {
 }
 
 /// The button of a Subscription that has a history and no Rollout.
-pub(crate) fn undo(subscription: &Value) -> Action {
+pub(crate) fn undo(subscription: &Value, revision: u64) -> Action {
     Action {
         label: "Undo",
-        href: format!("{}/undo", href::application(subscription)),
-        question: Some("Restore the previous revision in all clusters?".to_owned()),
+        href: format!("{}/undo?revision={revision}", href::application(subscription)),
+        question: Some(format!("Restore revision {revision} in all clusters?")),
     }
 }
 
@@ -102,13 +102,13 @@ pub(crate) async fn perform(source: &Source, uri: &Uri) -> Result<(), ApiError> 
         .get(&SUBSCRIPTIONS, Some(namespace), name)
         .await
         .map_err(|error| api_error(&error))?;
-    // A second click must not return to the bad revision.
-    if order != Order::Undo(None) || !commands::can_undo(hub, &subscription).await.map_err(failed)? {
+    let target = commands::undo_target(hub, &subscription).await.map_err(failed)?;
+    if order != Order::Undo(None) || target.is_none() || target != location.get("revision").parse().ok() {
         return Err(conflict(
-            "there is no change to undo; `tombolo rollout history` lists the revisions",
+            "the application has changed since the page showed it; nothing was undone",
         ));
     }
-    commands::undo(hub, &subscription, None, &mut std::io::sink())
+    commands::undo(hub, &subscription, target, &mut std::io::sink())
         .await
         .map_err(failed)
 }

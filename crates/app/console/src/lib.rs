@@ -6,6 +6,7 @@
 
 mod access;
 mod actions;
+mod found;
 mod pages;
 mod recent;
 mod redact;

@@ -177,7 +177,7 @@ impl Console {
         }
         let hub = Hub::connect(&self.0.place, Namespaces::All).await?;
         let (source, now) = (
-            Source::new(hub, self.0.placement.clone(), self.0.env.clone()),
+            Source::start(hub, self.0.placement.clone(), self.0.env.clone()),
             Instant::now(),
         );
         *connected = Some(Connected {
@@ -304,7 +304,7 @@ impl Console {
         };
         let back = actions::page_of(uri);
         let Err(error) = outcome else {
-            return redirect(back, None);
+            return redirect(&format!("{back}#actions"), None);
         };
         let mut page = Page::failure(&error);
         page.context.push(link("Back", back.to_owned()).into());
@@ -325,7 +325,7 @@ impl Console {
             sleep(pause).await;
             console.is_valid(&session).then_some(())?;
             let started = Instant::now();
-            let (_, page, _) = console.page(&uri).await;
+            let (status, page, _) = console.page(&uri).await;
             let html = Main {
                 page: &page,
                 csrf: &access::csrf_token(&session),
@@ -335,7 +335,10 @@ impl Console {
             let event = if html == sent {
                 ":\n\n".to_owned()
             } else {
-                format!("data: {}\n\n", json!({"title": page.tab(), "html": html}))
+                format!(
+                    "data: {}\n\n",
+                    json!({"title": page.tab(), "html": html, "failing": status.is_server_error()})
+                )
             };
             let pause = (started.elapsed() * PAUSE_FACTOR).clamp(INTERVAL, Duration::from_secs(5));
             Some((

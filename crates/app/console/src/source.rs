@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::apps::{GLOBALIZATIONS, LOCALIZATIONS, SUBSCRIPTIONS};
+use api::clusters::{MANAGED_CLUSTERS, REGISTRATION_REQUESTS};
 use api::proxies::SOCKETS;
+use api::rollouts::ROLLOUTS;
 use clock::Env;
 use commands::{Causes, Explanation, Hub, Lister, Objects, Suspects};
 use futures::future::BoxFuture;
@@ -11,8 +14,11 @@ use kubeio::{Bounds, Cache, CacheOptions, Client, ListOptions};
 use machinery::{ApiError, ApiResource, Reason, meta};
 use overview::{Snapshot, condition, text};
 use runtime::Chain;
+use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
+use crate::found::Found;
 use crate::recent::{Pace, Recent};
 
 /// The longest that a load may take.
@@ -52,6 +58,7 @@ pub(crate) struct Source {
     lists: Recent<Result<Listing, ApiError>>,
     members: Recent<Result<Client, ApiError>>,
     values: Recent<Result<Value, ApiError>>,
+    searches: Recent<Result<watch::Receiver<Found>, ApiError>>,
     causes: Recent<Causes>,
     explanations: Recent<Result<Arc<Explanation>, ApiError>>,
 }
@@ -120,17 +127,34 @@ async fn load_listing(
 }
 
 impl Source {
-    pub(crate) fn new(hub: Hub, placement: placement::Config, env: Env) -> Arc<Self> {
-        Arc::new(Self {
+    /// Starts the caches of the overview, all at once: a page would fill them one after the other.
+    pub(crate) fn start(hub: Hub, placement: placement::Config, env: Env) -> Arc<Self> {
+        let source = Arc::new(Self {
             hub,
             env,
             placement,
             lists: Recent::default(),
             members: Recent::default(),
             values: Recent::default(),
+            searches: Recent::default(),
             causes: Recent::default(),
             explanations: Recent::default(),
-        })
+        });
+        let overview = [
+            MANAGED_CLUSTERS,
+            REGISTRATION_REQUESTS,
+            PEDIA_CLUSTERS,
+            SUBSCRIPTIONS,
+            ROLLOUTS,
+            GLOBALIZATIONS,
+            LOCALIZATIONS,
+            SOCKETS,
+        ];
+        for resource in overview {
+            let source = source.clone();
+            tokio::spawn(async move { source.visible(&resource).await });
+        }
+        source
     }
 
     pub(crate) fn hub_server(&self) -> Server {
@@ -210,6 +234,22 @@ impl Source {
         self.values
             .get(format!("{} {key}", server.id), server.pace(every), load)
             .await
+    }
+
+    /// The current results of a query, from the page that `token` names.
+    pub(crate) async fn search(&self, query: &str, token: &str) -> Result<watch::Receiver<Found>, ApiError> {
+        let load = |_| {
+            in_time(Found::follow(
+                self.hub.client.clone(),
+                query.to_owned(),
+                token.to_owned(),
+            ))
+        };
+        let found = self
+            .searches
+            .get(format!("{token} {query}"), self.hub_server().pace(RECHECK), load)
+            .await;
+        found.unwrap_or_else(|| Err(timed_out()))
     }
 
     /// The snapshot of the fleet or of one Subscription, with the causes that are known by now.

@@ -5,6 +5,7 @@ const main = document.getElementById("main");
 const live = document.getElementById("live");
 /** @type {EventSource | null} */
 let events = null;
+let hasActed = location.hash === "#actions";
 
 /**
  * Makes the children of `old` equal those of `fresh`. Nodes are kept where possible, and with them the focus, the
@@ -84,16 +85,24 @@ function connect() {
   if (document.hidden) return;
   const source = (events = new EventSource(location.href));
   source.onmessage = (event) => {
-    const { title, html } = JSON.parse(event.data);
+    const { title, html, failing } = JSON.parse(event.data);
     const template = document.createElement("template");
     template.innerHTML = html;
+    const buttons = document.querySelector("#actions");
+    const hadFocus = hasActed || buttons?.contains(document.activeElement);
     if (main) morph(main, template.content);
+    // Resume takes the place of Pause, and the keyboard goes on from there.
+    const first = document.querySelector("#actions :is(summary, button)");
+    if (hadFocus && document.activeElement === document.body && first instanceof HTMLElement) first.focus();
+    hasActed = false;
     document.title = title;
     showAges();
-    showState("ok", "Live");
+    main?.classList.remove("stale");
+    showState(failing ? "warning" : "ok", failing ? "Retrying" : "Live");
   };
   source.onerror = () => {
-    showState("error", "Disconnected");
+    if (!main?.classList.contains("stale")) showState("error", `Disconnected at ${new Date().toTimeString().slice(0, 5)}`);
+    main?.classList.add("stale");
     // The session has ended, and the reload says how to log in.
     if (source.readyState === EventSource.CLOSED) location.reload();
   };

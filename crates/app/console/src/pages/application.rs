@@ -111,20 +111,22 @@ async fn history(source: &Source, subscription: &Arc<Value>, snapshot: &Snapshot
         return rollout::section(subscription, &rollout);
     }
     let (hub, object) = (source.hub.clone(), subscription.clone());
-    let can_undo = async move { Ok(commands::can_undo(&hub, &object).await.unwrap_or(false).into()) };
+    let read = async move { Ok(commands::undo_target(&hub, &object).await.ok().flatten().into()) };
     let key = format!("history {}", meta::uid(subscription));
-    let can_undo = source
-        .poll(&source.hub_server(), &key, Duration::from_secs(2), |_| can_undo)
+    let target = source
+        .poll(&source.hub_server(), &key, Duration::from_secs(3), |_| read)
         .await;
-    let blocks = [
-        Block::text("This application has no Rollout, so a change reaches all clusters at once."),
-        Block::Actions(vec![actions::undo(subscription)]),
-    ];
+    let Some(revision) = target.and_then(|it| it.ok()?.as_u64()) else {
+        return Section::default();
+    };
+    let command = format!("tombolo rollout history {}", overview::qualified(subscription));
+    let hint = Block::hint(
+        "Without a Rollout, a change reaches all clusters at once. The revisions:",
+        command,
+    );
     Section::new(
         "Rollout",
-        blocks
-            .into_iter()
-            .filter(|_| can_undo == Some(Ok(Value::Bool(true)))),
+        [hint, Block::Actions(vec![actions::undo(subscription, revision)])],
     )
 }
 
@@ -169,6 +171,10 @@ fn placement(explanation: &Explanation, clusters: &[Cluster<'_>], location: &Loc
     .map(str::to_owned);
     let table =
         (!rows.is_empty()).then(|| Block::Table(head.into(), cells.collect()).without_empty_columns());
-    let conclusion = explanation.conclusion.lines().next().map(Block::text);
+    let conclusion = explanation
+        .conclusion
+        .lines()
+        .next()
+        .map(|it| Block::text(format!("Scheduler: {it}")));
     [table, pager, conclusion].into_iter().flatten().collect()
 }

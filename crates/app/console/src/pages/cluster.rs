@@ -18,7 +18,7 @@ use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
 use super::fleet::{self, Cluster};
-use super::{Location, ROWS, edge, href, labels, not_found, number, time};
+use super::{Location, ROWS, edge, href, labels, matrix, not_found, number, time};
 use crate::source::{Source, api_error};
 use crate::view::{Block, Cell, Health, Page, Section, link};
 
@@ -232,8 +232,7 @@ fn applications(
             .iter()
             .filter(|it| meta::label(it, SUBSCRIPTION_UID) == Some(meta::uid(subscription)));
         let feeds = Feed::all_of(subscription);
-        let states =
-            distribution::status::in_cluster(subscription, &feeds, member, &own.cloned().collect::<Vec<_>>());
+        let states = matrix::states(subscription, &feeds, member, &own.cloned().collect::<Vec<_>>());
         let causes: Vec<String> = feeds
             .iter()
             .zip(states)

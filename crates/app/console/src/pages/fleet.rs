@@ -176,7 +176,12 @@ impl<'a> Filter<'a> {
     }
 
     pub(super) fn no_match(&self) -> Block {
-        Block::text(format!("No cluster matches {:?}.", self.text))
+        let invalid = if self.selector.is_none() {
+            ", which is not a valid label selector"
+        } else {
+            ""
+        };
+        Block::text(format!("No cluster matches {:?}{invalid}.", self.text))
     }
 }
 

@@ -13,7 +13,37 @@ use super::fleet::Cluster;
 use super::{Location, ROWS, href};
 use crate::view::{Block, Cell, Health, Status, link};
 
-const COLUMNS: usize = 12;
+const COLUMNS: usize = 8;
+/// The longest cause in a cell, in characters. The problems have all of it.
+const MAX_CAUSE: usize = 90;
+
+/// The state of each feed in a cluster, each with its own short cause.
+pub(super) fn states(
+    subscription: &Value,
+    feeds: &[Feed],
+    cluster: &Arc<Value>,
+    descriptions: &[Arc<Value>],
+) -> Vec<FeedState> {
+    let mut states = in_cluster(subscription, feeds, cluster, descriptions);
+    for (feed, state) in feeds.iter().zip(&mut states) {
+        state.cause = state.cause.take().map(|it| own_cause(feed, &it));
+    }
+    states
+}
+
+/// An agent reports the failures of all objects in one message: `Kind name: why; Kind name: why`.
+fn own_cause(feed: &Feed, message: &str) -> String {
+    let prefix = format!("{feed}: ");
+    let cause = match message.split("; ").find_map(|it| it.strip_prefix(&prefix)) {
+        Some(own) => own,
+        None if message.starts_with(|c: char| c.is_ascii_uppercase()) => "is not applied; see the problems",
+        None => message,
+    };
+    match cause.char_indices().nth(MAX_CAUSE) {
+        Some((end, _)) => format!("{}…", &cause[..end]),
+        None => cause.to_owned(),
+    }
+}
 
 /// `unavailable` is how an object that is not available is shown.
 fn status(state: &FeedState, unavailable: Health) -> Status {
@@ -51,7 +81,7 @@ fn title(feed: &Feed) -> String {
     format!("{}\n{}{separator}{}", feed.kind, feed.namespace, feed.name)
 }
 
-/// Clusters and objects that are not available come first.
+/// Clusters and objects that are not available come first, and workloads before other objects.
 pub(super) fn blocks(
     subscription: &Value,
     clusters: &[Cluster<'_>],
@@ -69,7 +99,7 @@ pub(super) fn blocks(
     }
     let row = |cluster: &Cluster<'_>| {
         let own = by_namespace.get(meta::namespace(cluster.object));
-        in_cluster(subscription, &feeds, cluster.object, own.map_or(&[], |it| it))
+        states(subscription, &feeds, cluster.object, own.map_or(&[], |it| it))
     };
     let mut rows: Vec<(Cluster<'_>, Vec<FeedState>)> = clusters.iter().map(|it| (*it, row(it))).collect();
     rows.sort_by_cached_key(|(_, states)| states.iter().all(|it| it.cause.is_none()));
@@ -77,7 +107,12 @@ pub(super) fn blocks(
     columns.sort_by_cached_key(|index| {
         let states = || rows.iter().map(|(_, states)| &states[*index]);
         // With few objects all are in view, and their order stays put.
-        feeds.len() > COLUMNS && states().all(|it| it.cause.is_none())
+        (feeds.len() > COLUMNS).then(|| {
+            (
+                states().all(|it| it.cause.is_none()),
+                states().all(|it| it.replicas.is_none()),
+            )
+        })
     });
     let ((rows, more_rows), (columns, more_columns)) = (
         location.part("clusters", &rows, ROWS),
@@ -118,4 +153,24 @@ pub(super) fn totals(feeds: &[FeedStatus], unavailable: Health) -> Block {
         [feed.feed.clone().into(), status(&state, unavailable).into()]
     };
     Block::table(["Object", "In all clusters"], feeds.iter().map(row))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_cell_has_only_its_own_cause_and_stays_short() {
+        let feed = |kind: &str| Feed::from_value(&json!({"kind": kind, "name": "a"}));
+        let both = format!("ClusterRole a: refused; Role a: {}", "é".repeat(500));
+        assert_eq!(own_cause(&feed("ClusterRole"), &both), "refused");
+        assert_eq!(own_cause(&feed("Role"), &both), "é".repeat(MAX_CAUSE) + "…");
+        assert_eq!(
+            own_cause(&feed("Service"), &both),
+            "is not applied; see the problems"
+        );
+        assert_eq!(own_cause(&feed("Job"), "has failed"), "has failed");
+    }
 }

@@ -18,7 +18,8 @@ use std::sync::Arc;
 
 use http::Uri;
 use kubeio::query_string;
-use machinery::{ApiError, Reason, meta};
+use machinery::{ApiError, ApiResource, Reason, meta};
+use overview::Snapshot;
 use rest::query::{Query, decode};
 use serde_json::Value;
 
@@ -117,6 +118,14 @@ fn blocks<T>(what: &str, loaded: Loaded<T>, show: impl FnOnce(T) -> Vec<Block>) 
         Some(Err(error)) => vec![Block::failure(what, &error)],
         None => vec![Block::loading()],
     }
+}
+
+/// Whether the user may not list a resource, so that having none of it says nothing.
+fn is_hidden(snapshot: &Snapshot, resource: &ApiResource) -> bool {
+    snapshot
+        .skipped
+        .iter()
+        .any(|it| it.split(' ').next() == Some(&resource.plural))
 }
 
 fn time(value: &Value) -> Cell {

@@ -18,6 +18,7 @@ use serde_json::Value;
 
 use super::href::Object;
 use super::{Location, ROWS, blocks, fleet, is_name, labels, not_found, search, time};
+use crate::found::Found;
 use crate::redact;
 use crate::source::{Loaded, Server, Source, api_error};
 use crate::view::{Block, Cell, Health, Page, Section, link};
@@ -107,7 +108,7 @@ async fn search_one(source: &Source, wanted: Object<'_>) -> Result<Option<(Value
         ("namespaces", wanted.namespace),
         ("names", wanted.name),
     ];
-    let found = search::find(source, &parameters).await?;
+    let found = Found::list(&source.hub.client, &parameters).await?;
     let group = |api_version| split_api_version(api_version).0;
     let is_it = |it: &&Value| {
         (meta::kind(it), meta::namespace(it), meta::name(it)) == (wanted.kind, wanted.namespace, wanted.name)
@@ -221,7 +222,7 @@ async fn dependents(source: &Source, cluster: &str, object: &Value) -> Vec<Block
             ("ownerUID", meta::uid(object)),
             ("ownerSeniority", seniority),
         ];
-        match search::find(source, &parameters).await {
+        match Found::list(&source.hub.client, &parameters).await {
             Ok(found) if !found.objects.is_empty() => {
                 has_more |= !found.next.is_empty();
                 all.extend(found.objects);
@@ -256,8 +257,8 @@ async fn events(source: &Source, member: &Member, cluster: &str, object: &Value)
         }
         Some(loaded) => loaded.map(|it| it.map(|_| Vec::new())),
         // Search has them if the PediaCluster asks for that.
-        None => match search::find(
-            source,
+        None => match Found::list(
+            &source.hub.client,
             &[
                 ("clusters", cluster),
                 ("q", "kind:event"),

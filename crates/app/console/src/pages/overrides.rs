@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::apps::{GLOBALIZATIONS, LOCALIZATIONS};
+use api::clusters::MANAGED_CLUSTERS;
 use api::feed::Feed;
 use distribution::overrides::{self, Applied, OverrideError, Overrides};
 use machinery::meta;
@@ -10,7 +12,7 @@ use overview::{Snapshot, examples};
 use serde_json::{Value, json};
 
 use super::fleet::Cluster;
-use super::{Location, href};
+use super::{Location, href, is_hidden};
 use crate::redact;
 use crate::view::{Block, Cell, Health, link};
 
@@ -109,7 +111,7 @@ pub(super) fn blocks(
             .or_default()
             .push(policy.clone());
     }
-    // By the policy's namespace and name, which puts Globalizations first.
+    // By the policy's namespace and name.
     let mut uses: BTreeMap<(String, String), Use<'_>> = BTreeMap::new();
     for (feed, cluster) in feeds
         .iter()
@@ -132,12 +134,22 @@ pub(super) fn blocks(
             uses.entry(key).or_insert_with(first).clusters.push(*cluster);
         }
     }
+    let is_hidden = [GLOBALIZATIONS, LOCALIZATIONS, MANAGED_CLUSTERS]
+        .iter()
+        .any(|it| is_hidden(snapshot, it));
+    let hidden = is_hidden.then(|| {
+        Block::text(
+            "To see all overrides, you need to list Globalizations, Localizations and ManagedClusters.",
+        )
+    });
     if uses.is_empty() {
-        return vec![Block::text(
-            "No Globalization or Localization changes these objects.",
-        )];
+        return vec![
+            hidden.unwrap_or_else(|| Block::text("No Globalization or Localization changes these objects.")),
+        ];
     }
-    let uses: Vec<_> = uses.into_iter().collect();
+    let mut uses: Vec<_> = uses.into_iter().collect();
+    // In the order in which they are applied, so a later one wins.
+    uses.sort_by_key(|((namespace, _), it)| (it.feed, !namespace.is_empty(), it.stack.len()));
     let (shown, pager) = location.part("overrides", &uses, PER_PAGE);
     let rows = shown.iter().map(|((namespace, name), it)| {
         let kind = if namespace.is_empty() {
@@ -163,10 +175,14 @@ pub(super) fn blocks(
             changes(it, template.map(|it| &**it)),
         ]
     });
-    [Block::table(["Override", "Object", "Clusters", "Changes"], rows)]
-        .into_iter()
-        .chain(pager)
-        .collect()
+    [Block::table(
+        ["Override (a later one wins)", "Object", "Clusters", "Changes"],
+        rows,
+    )]
+    .into_iter()
+    .chain(pager)
+    .chain(hidden)
+    .collect()
 }
 
 #[cfg(test)]

@@ -11,11 +11,21 @@ use crate::view::{Block, Cell, Health, Problem, Section, Status, link};
 const SETTLING: SignedDuration = SignedDuration::from_secs(30);
 const PER_PAGE: usize = 8;
 
-pub(super) fn health(problem: &overview::Problem, now: Timestamp) -> Health {
+/// An application without a known fault is in progress for a while, and for as long as its Rollout is.
+fn health(problem: &overview::Problem, report: &Report, now: Timestamp) -> Health {
+    let is_rolling = || {
+        let name = problem.objects.first().and_then(|it| it.split_once('/'));
+        let own = report
+            .subscriptions
+            .iter()
+            .find(|it| Some((&*it.namespace, &*it.name)) == name);
+        own.and_then(|it| it.rollout.as_ref())
+            .is_some_and(|it| it.phase == "Progressing")
+    };
     let is_settling = matches!(problem.reason, "NotAvailable" | "Progressing")
-        && problem.since.is_none_or(|it| now.duration_since(it) < SETTLING)
-        && problem.hints.is_empty()
-        && problem.pods.iter().all(PodCause::is_starting);
+        && problem.hints.iter().all(|it| it.purpose == "Roll back")
+        && problem.pods.iter().all(PodCause::is_starting)
+        && (problem.since.is_none_or(|it| now.duration_since(it) < SETTLING) || is_rolling());
     match problem.severity {
         _ if is_settling => Health::Busy,
         Severity::Error => Health::Error,
@@ -25,11 +35,11 @@ pub(super) fn health(problem: &overview::Problem, now: Timestamp) -> Health {
 
 /// The badge beside a page's title.
 pub(super) fn overall(report: &Report, now: Timestamp) -> Status {
-    let worst = report.problems.iter().map(|it| health(it, now)).min();
+    let worst = report.problems.iter().map(|it| health(it, report, now)).min();
     let number = report
         .problems
         .iter()
-        .filter(|it| Some(health(it, now)) == worst)
+        .filter(|it| Some(health(it, report, now)) == worst)
         .count();
     match worst {
         Some(Health::Error) => Health::Error.says(count(number, "error", "errors")),
@@ -48,7 +58,7 @@ pub(super) fn of_application(application: &SubscriptionStatus, report: &Report, 
     let name = format!("{}/{}", application.namespace, application.name);
     let mut problems = report.problems.iter();
     let own = problems.find(|it| it.reason == application.state && it.objects.contains(&name));
-    match own.map_or(Health::Error, |it| health(it, now)) {
+    match own.map_or(Health::Error, |it| health(it, report, now)) {
         Health::Busy => Health::Busy.says("Updating"),
         health @ (Health::Error | Health::Warning | Health::Neutral | Health::Ok) => {
             health.says(words(application.state))
@@ -118,12 +128,12 @@ fn pod(cause: &PodCause) -> Cell {
 
 pub(super) fn section(report: &Report, snapshot: &Snapshot, location: &Location) -> Section {
     let mut all: Vec<&overview::Problem> = report.problems.iter().collect();
-    all.sort_by_key(|it| health(it, snapshot.now));
+    all.sort_by_key(|it| health(it, report, snapshot.now));
     let (shown, pager) = location.part("problems", &all, PER_PAGE);
     let problem = |it: &&overview::Problem| {
         let elsewhere = page_of(it, snapshot).filter(|href| *href != location.path);
         Problem {
-            status: health(it, snapshot.now)
+            status: health(it, report, snapshot.now)
                 .says(&it.summary)
                 .linking(elsewhere.unwrap_or_default()),
             since: it.since.map(|it| Cell::Time(it.to_string())),
@@ -149,4 +159,50 @@ pub(super) fn section(report: &Report, snapshot: &Snapshot, location: &Location)
         )
     });
     Section::new("Problems", [problems, pager, skipped].into_iter().flatten())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_unavailable_application_is_an_error_once_neither_time_nor_a_rollout_explains_it() {
+        let (early, late) = (SETTLING / 2, SETTLING * 20);
+        for (age, phase, message, expected) in [
+            (early, "Complete", "starting", "Updating"),
+            (late, "Complete", "starting", "Not available"),
+            (late, "Progressing", "nothing is delivered yet", "Updating"),
+            (late, "Failed", "nothing is delivered yet", "Not available"),
+            (
+                early,
+                "Progressing",
+                "forbidden (`tombolo join --allow a/b`)",
+                "Not available",
+            ),
+        ] {
+            let metadata = json!({"namespace": "n", "name": "a"});
+            let available = json!({"type": "Available", "status": "False", "message": message, "lastTransitionTime": "1970-01-01T00:00:00Z"});
+            let status = json!({"bindingClusters": ["m/c"], "conditions": [available]});
+            let snapshot = Snapshot {
+                subscriptions: vec![Arc::new(
+                    json!({"metadata": metadata, "spec": {"feeds": [{}]}, "status": status}),
+                )],
+                rollouts: vec![Arc::new(
+                    json!({"metadata": metadata, "spec": {"subscription": "a"}, "status": {"phase": phase}}),
+                )],
+                now: Timestamp::UNIX_EPOCH + age,
+                ..Snapshot::default()
+            };
+            let report = overview::report(&snapshot);
+            assert_eq!(
+                of_application(&report.subscriptions[0], &report, snapshot.now).text,
+                expected,
+                "{phase} {message}"
+            );
+        }
+    }
 }

@@ -84,6 +84,11 @@ pub(super) fn section(subscription: &Value, rollout: &Value) -> Section {
         .iter()
         .map(|it| ["cluster", "reason"].map(|field| text(&it[field]).into()));
     blocks.extend((!failures.is_empty()).then(|| Block::table(["Failed in", "Reason"], rows)));
+    if rollout["spec"]["paused"] == true && name != "Paused" {
+        blocks.push(Block::Notice(
+            Health::Warning.says("Paused: nothing new is delivered or retried until you resume it"),
+        ));
+    }
     blocks.push(Block::Actions(actions::of_rollout(subscription, rollout)));
     Section::new("Rollout", blocks).subtitled(meta::name(rollout))
 }

@@ -1,15 +1,14 @@
 //! Search: the query line of `tombolo find`, and its results.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
-
-use commands::{cluster_of, search_error, search_path, short_status};
-use machinery::{ApiError, Reason, meta};
-use overview::{count, text};
+use commands::{Lister as _, cluster_of, short_status};
+use machinery::meta;
+use overview::count;
+use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
 use super::{Location, href};
-use crate::source::{Source, api_error};
+use crate::found::Found;
+use crate::source::Source;
 use crate::view::{Block, Cell, Field, Health, Page, Section, Status, link};
 
 const EXAMPLES: [&str; 6] = [
@@ -20,45 +19,6 @@ const EXAMPLES: [&str; 6] = [
     "kind:service spec.type:LoadBalancer",
     "kind:node",
 ];
-
-/// One page of results.
-pub(super) struct Found {
-    pub(super) objects: Vec<Value>,
-    /// The token of the next page; empty on the last.
-    pub(super) next: String,
-    pub(super) warnings: Vec<String>,
-}
-
-/// An invalid query is a 400, and a hub without search a 404.
-pub(super) async fn find(source: &Source, parameters: &[(&str, &str)]) -> Result<Found, ApiError> {
-    let warnings = Arc::new(Mutex::new(Vec::new()));
-    let heard = warnings.clone();
-    let client = source
-        .hub
-        .client
-        .clone()
-        .with_warning_handler(move |it| heard.lock().expect("no holder panics").push(it.to_owned()));
-    let mut page = client
-        .get_path(&search_path(&[parameters, &[("limit", "100")]].concat()))
-        .await
-        .map_err(|error| {
-            let reason = error.api().map_or(Reason::ServiceUnavailable, |it| it.reason);
-            ApiError::new(reason, api_error(&search_error(error)).message)
-        })?;
-    let mut objects = page["items"]
-        .as_array_mut()
-        .map(std::mem::take)
-        .unwrap_or_default();
-    // A custom resource may be stored in several versions.
-    let mut seen = BTreeSet::new();
-    objects.retain(|it| seen.insert([cluster_of(it), meta::uid(it), meta::name(it)].map(str::to_owned)));
-    let warnings = warnings.lock().expect("no holder panics").clone();
-    Ok(Found {
-        objects,
-        next: text(&page["continue"]).to_owned(),
-        warnings,
-    })
-}
 
 /// The column STATUS of `tombolo find`, with a health.
 pub(super) fn status(object: &Value) -> Option<Status> {
@@ -91,15 +51,15 @@ pub(super) fn table(objects: &[Value]) -> Block {
         let cluster = cluster_of(it);
         [
             link(meta::name(it), href::Object::of(cluster, it).href()).into(),
-            meta::kind(it).into(),
-            status(it).map_or("".into(), Cell::from),
             link(cluster, format!("/clusters/{cluster}")).into(),
+            status(it).map_or("".into(), Cell::from),
+            meta::kind(it).into(),
             meta::namespace(it).into(),
             Cell::Time(meta::creation_timestamp(it).to_owned()),
         ]
     });
     Block::table(
-        ["Name", "Kind", "Status", "Cluster", "Namespace", "Created"],
+        ["Name", "Cluster", "Status", "Kind", "Namespace", "Created"],
         rows,
     )
 }
@@ -116,10 +76,18 @@ pub(super) async fn load(source: &Source, location: &Location) -> Page {
         placeholder: "kind:pod image:nginx* cluster:edge-*",
         value: line.to_owned(),
     };
+    let searched = source.objects(&PEDIA_CLUSTERS, None, "").await;
     let results = match query(line) {
+        _ if searched.is_ok_and(|it| it.is_empty()) => {
+            let hint = "No cluster is searched yet. Members are as soon as they join, and any other cluster needs a PediaCluster:";
+            Section::new(
+                "Results",
+                [Block::hint(hint, "kubectl explain pediacluster.spec")],
+            )
+        }
         "" => help(),
-        query => match find(source, &[("q", query), ("continue", token)]).await {
-            Ok(found) => results(&found, location),
+        query => match source.search(query, token).await {
+            Ok(found) => results(&found.borrow(), location),
             Err(error) if error.code == 400 => Section::new(
                 "Results",
                 [Block::Notice(

@@ -2,11 +2,15 @@
 
 use std::sync::Arc;
 
-use machinery::ApiError;
+use api::apps::SUBSCRIPTIONS;
+use api::clusters::MANAGED_CLUSTERS;
+use api::rollouts::ROLLOUTS;
+use machinery::{ApiError, ApiResource};
 use overview::{Report, Snapshot, SubscriptionStatus};
+use search_api::PEDIA_CLUSTERS;
 
 use super::fleet::{self, Filter};
-use super::{Location, ROWS, problems, rollout};
+use super::{Location, ROWS, is_hidden, problems, rollout};
 use crate::source::Source;
 use crate::view::{Block, Cell, Health, Page, Section, Tile, link};
 
@@ -26,20 +30,26 @@ pub(super) async fn load(source: &Arc<Source>, location: &Location) -> Result<Pa
             Section::new("", [figures(&report, &snapshot)]),
             Section::new("Clusters", clusters(&snapshot, &Filter::new(location.get("q")))),
             Section::new("Applications", applications(&report, &snapshot, location)).half(),
-            Section::new("Rollouts", rollouts(&report, location)).half(),
+            Section::new("Rollouts", rollouts(&report, &snapshot, location)).half(),
         ],
     })
 }
 
 fn figures(report: &Report, snapshot: &Snapshot) -> Block {
-    let figure = |title: &str, href: &str, (good, all): (usize, usize), bad: Health, what: &str| Tile {
+    let figure = |title: &str,
+                  href: &str,
+                  resource: &ApiResource,
+                  (good, all): (usize, usize),
+                  bad: Health,
+                  what: &str| Tile {
         link: link(title, href.to_owned()),
-        status: if all == 0 {
-            Health::Neutral.says("None")
-        } else {
-            bad.ok_or(good == all)
+        status: match all {
+            0 if is_hidden(snapshot, resource) => Health::Neutral.says("No access"),
+            0 => Health::Neutral.says("None"),
+            _ => bad
+                .ok_or(good == all)
                 .says(format!("{good} of {all}"))
-                .noting(what)
+                .noting(what),
         },
     };
     let (clusters, applications) = (
@@ -67,6 +77,7 @@ fn figures(report: &Report, snapshot: &Snapshot) -> Block {
         figure(
             "Member clusters",
             "#clusters",
+            &MANAGED_CLUSTERS,
             clusters.unwrap_or_default(),
             Health::Error,
             "ready",
@@ -74,6 +85,7 @@ fn figures(report: &Report, snapshot: &Snapshot) -> Block {
         figure(
             "Nodes",
             &super::href::search("kind:node"),
+            &MANAGED_CLUSTERS,
             nodes,
             Health::Warning,
             "ready",
@@ -81,6 +93,7 @@ fn figures(report: &Report, snapshot: &Snapshot) -> Block {
         figure(
             "Applications",
             "#applications",
+            &SUBSCRIPTIONS,
             available,
             worst.unwrap_or_default(),
             "available",
@@ -88,6 +101,7 @@ fn figures(report: &Report, snapshot: &Snapshot) -> Block {
         figure(
             "Search",
             "/search",
+            &PEDIA_CLUSTERS,
             search.unwrap_or_default(),
             Health::Warning,
             "in sync",
@@ -150,7 +164,9 @@ fn name(application: &SubscriptionStatus) -> Cell {
 }
 
 fn applications(report: &Report, snapshot: &Snapshot, location: &Location) -> Vec<Block> {
-    if report.subscriptions.is_empty() {
+    if report.subscriptions.is_empty() && is_hidden(snapshot, &SUBSCRIPTIONS) {
+        return vec![Block::text("There is no Subscription that you may list.")];
+    } else if report.subscriptions.is_empty() {
         return vec![Block::hint(
             "Nothing is delivered yet. To deliver an application:",
             "tombolo apply -f app.yaml --subscription NAME --to-all",
@@ -172,7 +188,7 @@ fn applications(report: &Report, snapshot: &Snapshot, location: &Location) -> Ve
         .collect()
 }
 
-fn rollouts(report: &Report, location: &Location) -> Vec<Block> {
+fn rollouts(report: &Report, snapshot: &Snapshot, location: &Location) -> Vec<Block> {
     let all = || {
         report
             .subscriptions
@@ -181,10 +197,12 @@ fn rollouts(report: &Report, location: &Location) -> Vec<Block> {
     };
     let mut open: Vec<_> = all().filter(|(_, it)| it.phase != "Complete").collect();
     open.sort_by_key(|(_, it)| rollout::phase(&it.phase).health);
-    if all().next().is_none() {
+    if is_hidden(snapshot, &ROLLOUTS) {
+        return vec![Block::text("You may not list Rollouts.")];
+    } else if all().next().is_none() {
         return vec![Block::hint(
             "No application is delivered in waves. To add a Rollout:",
-            "kubectl apply -f examples/rollout",
+            "tombolo apply -f examples/rollout",
         )];
     } else if open.is_empty() {
         return vec![Block::text("No rollout is under way.")];

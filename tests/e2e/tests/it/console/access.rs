@@ -103,11 +103,15 @@ fn only_a_login_gets_in_and_only_with_its_own_permissions() {
     assert_eq!(stranger.status("/logout", &["-d", &stranger.csrf()]), 303);
     assert_eq!(stranger.status("/", &[]), 401);
 
+    writes_need_a_token_and_permission(&up, &admin);
+}
+
+fn writes_need_a_token_and_permission(up: &Up, admin: &Visitor) {
     for text in [
         include_str!("../../../../../examples/rollout/rollout.yaml"),
         include_str!("../../../../../examples/rollout/subscription.yaml"),
     ] {
-        apply(&up, text, &[]);
+        apply(up, text, &[]);
     }
     let paused = || up.kubectl().run("get rollout shop -o jsonpath={.spec.paused}") == "true";
     let csrf = admin.csrf();
@@ -125,16 +129,30 @@ fn only_a_login_gets_in_and_only_with_its_own_permissions() {
         &["-d", &csrf],
     );
     contains(&stale, &[" 409 ", "newer version"]);
+    assert_eq!(
+        admin.status("/applications/default/shop/undo?revision=1", &["-d", &csrf]),
+        409
+    );
 
-    let served = serve_for_a_viewer(&up);
+    let served = serve_for_a_viewer(up);
     let (login, origin) = wait_for("its URL", LIMIT, || login_in(&served.output()));
-    let viewer = visitor(&origin, "viewer");
+    let viewer = Visitor {
+        origin,
+        jar: up.folder.path().join("viewer"),
+    };
     assert_eq!(viewer.log_in(&login), 303);
     contains(
         &viewer.request("/", &[]),
-        &["default/shop", "managedclusters across namespaces (forbidden)"],
+        &[
+            "default/shop",
+            "No access",
+            "managedclusters across namespaces (forbidden)",
+        ],
     );
-    assert_eq!(viewer.status("/applications/default/shop", &[]), 200);
+    contains(
+        &viewer.request("/applications/default/shop", &[]),
+        &[" 200 ", "To see all overrides"],
+    );
     contains(
         &viewer.request("/search?q=a", &[]),
         &["The search failed", "forbidden"],

@@ -66,7 +66,7 @@ fn a_user_undoes_a_broken_rollout_searches_and_sees_markup_as_text() {
         &up.process.output(),
         &["web 1/1 in airport, web 3/3 in harbor", "pods in 3 clusters"],
     );
-    let visit = Visit { browser, origin, up };
+    let mut visit = Visit { browser, origin, up };
     visit.open("/");
     visit.browser.await_text("main", "tombolo console");
     visit.browser.open(&login);
@@ -78,6 +78,7 @@ fn a_user_undoes_a_broken_rollout_searches_and_sees_markup_as_text() {
     secrets_overrides_and_history(&visit);
     markup(&visit);
 
+    restart_with_default_permissions(&mut visit);
     visit.browser.press("footer button", ENTER);
     visit.browser.await_text("h1", "Log in");
 }
@@ -97,7 +98,8 @@ fn broken_rollout(visit: &Visit) {
     browser.await_text("#readiness .ok", "2/2 ready");
     browser.await_text("#placement", "chosen");
     browser.press("#pause button", ENTER);
-    browser.press("#resume button", ENTER);
+    browser.await_text(":focus", "Resume");
+    browser.press(":focus", ENTER);
     browser.await_text("#pause", "Pause");
 
     browser.evaluate("window.isSameDocument = true");
@@ -273,18 +275,55 @@ fn secrets_overrides_and_history(visit: &Visit) {
     has_no_secret();
     visit.look("overrides");
     browser.press("#undo summary", ENTER);
+    browser.await_text("#undo p", "Restore revision 1");
+    // Somebody else's change closes the question.
+    app("orange");
+    browser.await_text("#undo[action$='revision=2'] details:not([open])", "Undo");
+    browser.press("#undo summary", ENTER);
     browser.press("#undo button", ENTER);
     wait_for("the previous revision", LIMIT, || {
         let color = visit
             .up
             .member("member-1")
             .run("get configmap settings -o jsonpath={.data.color}");
-        (color == "green").then_some(()).ok_or(color)
+        (color == "purple").then_some(()).ok_or(color)
     });
     // Search does not have Secrets, so this one comes from the member.
     browser.press("#readiness a[href*='kind=Secret']", ENTER);
     browser.await_text("#yaml", "password: (hidden)");
     has_no_secret();
+}
+
+/// Only the demo's members allow everything.
+fn restart_with_default_permissions(visit: &mut Visit) {
+    visit.up.stay_here(&["--members", "3"]);
+    let browser = &visit.browser;
+    visit
+        .up
+        .kill_and(|_| browser.await_text("#live.error", "Disconnected"));
+    (_, visit.origin) = wait_for("the console's URL", LIMIT, || {
+        login_in(&visit.up.process.output())
+    });
+    browser.open(visit.up.ours(&["console"]).trim());
+    visit.open("/clusters/member-3");
+    browser.await_text("#node-pools", "2 of 2 ready");
+    browser.await_text("#devices", "There are none");
+    visit.open("/clusters/member-1");
+    browser.await_text("#node-pools", "No node pools");
+
+    let role = |name: &str| json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": name}});
+    apply(
+        &visit.up,
+        &format!("{}\n---\n{}", role("one"), role("two")),
+        &["--subscription", "roles", "--to-all"],
+    );
+    visit.open("/applications/default/roles");
+    browser.await_text("#readiness .error", "clusterroles");
+    assert_eq!(
+        browser.evaluate("document.querySelector('#readiness tbody').innerText.includes('ClusterRole ')"),
+        false
+    );
+    visit.look("refused");
 }
 
 fn markup(visit: &Visit) {
