@@ -320,9 +320,13 @@ impl Console {
 
     /// Sends a page whenever it has changed, until the session ends.
     fn stream(self, uri: Uri, session: String) -> Response<Body> {
-        let start = (self, uri, session, String::new(), Duration::ZERO);
-        let events = futures::stream::unfold(start, async |(console, uri, session, sent, pause)| {
-            sleep(pause).await;
+        let start = (self, uri, session, String::new(), [Duration::ZERO; 2]);
+        let events = futures::stream::unfold(start, async |(console, uri, session, sent, took)| {
+            if !sent.is_empty() {
+                // One slow rendering, which filled a cache, does not lengthen the pause.
+                let usual = took[0].min(took[1]);
+                sleep((usual * PAUSE_FACTOR).clamp(INTERVAL, Duration::from_secs(5))).await;
+            }
             console.is_valid(&session).then_some(())?;
             let started = Instant::now();
             let (status, page, _) = console.page(&uri).await;
@@ -340,10 +344,9 @@ impl Console {
                     json!({"title": page.tab(), "html": html, "failing": status.is_server_error()})
                 )
             };
-            let pause = (started.elapsed() * PAUSE_FACTOR).clamp(INTERVAL, Duration::from_secs(5));
             Some((
                 Ok::<_, BoxError>(Bytes::from(event)),
-                (console, uri, session, html, pause),
+                (console, uri, session, html, [took[1], started.elapsed()]),
             ))
         });
         respond::bytes(StatusCode::OK, "text/event-stream", Bytes::new()).map(|_| Body::from_stream(events))
