@@ -200,6 +200,7 @@ mod tests {
                 json!({"kind": "Globalization", "metadata": {"name": "g"}, "spec": {"feed": feed.to_value(), "overrides": overrides}}),
             )
         };
+        let manifest = json!({"template": template});
         let it = Use {
             feed: &feed,
             stack: patches.iter().map(policy).collect(),
@@ -208,7 +209,10 @@ mod tests {
                 searched: None,
             }],
         };
-        format!("{:?}", changes(&it, Some(&json!({"template": template}))))
+        format!(
+            "{:?}",
+            changes(&it, Some(if feed.is_chart() { template } else { &manifest }))
+        )
     }
 
     #[test]
@@ -220,6 +224,19 @@ mod tests {
         ]
         .map(|it| ("MergePatch", it));
         assert_eq!(changed(&template, &patches), r#"Code(["data.x: two -> three"])"#);
+    }
+
+    #[test]
+    fn an_override_of_a_chart_shows_its_values_but_no_password() {
+        let chart = json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "metadata": {"name": "a"}, "spec": {}});
+        let shown = changed(
+            &chart,
+            &[("Helm", json!({"replicas": 2, "db": {"password": "hunter2"}}))],
+        );
+        assert!(
+            shown.contains("values.replicas: (none) -> 2") && !shown.contains("hunter"),
+            "{shown}"
+        );
     }
 
     #[test]

@@ -47,6 +47,7 @@ fn the_roles_run_as_pods() {
         "## Add search and node pools",
         &[("tombolo find", &["west", "east"])],
     );
+    the_console_serves_a_real_hub(&mut terminal);
     helm_runs_in_the_agents_pod(&mut terminal);
     a_second_replica_of_pools_takes_over(&mut terminal);
     for (context, namespace, deployment) in [
@@ -69,6 +70,32 @@ fn the_roles_run_as_pods() {
             assert!(!log.contains(sign), "{deployment}:\n{log}");
         }
     }
+}
+
+/// With a real kubelet's events and log.
+fn the_console_serves_a_real_hub(terminal: &mut Terminal) {
+    terminal
+        .run("kubectl --context west run talker --image=busybox:1.37 --restart=Never -- echo '<b>hello</b>'");
+    terminal.run("tombolo console --context hub >console.log &");
+    terminal.until("cat console.log", &["http://127.0.0.1:8480/login"]);
+    terminal.run("curl -fsc cookies $(head -1 console.log)");
+    for (path, words) in [
+        ("", &["default/hello", "west", "east"][..]),
+        ("applications/default/hello", &["1/1 ready", "chosen"]),
+        ("clusters/west", &["Connected", "In sync", "No node pools"]),
+        ("hub", &["No node pools"]),
+        ("search?q=talker", &["1 object"]),
+        (
+            "object?cluster=west&apiVersion=v1&kind=Pod&namespace=default&name=talker",
+            &["Started", "<pre>&#60;b&#62;hello"],
+        ),
+    ] {
+        terminal.until(
+            &format!("curl -fsb cookies 'http://127.0.0.1:8480/{path}'"),
+            words,
+        );
+    }
+    terminal.run("kill '%tombolo console'");
 }
 
 /// Stands in for a StorageClass. Like a disk, it belongs to root until `fsGroup` is applied.
