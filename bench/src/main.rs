@@ -14,6 +14,7 @@ mod fleet;
 mod hop;
 mod iot;
 mod null;
+mod page;
 mod phases;
 mod plane;
 mod pools;
