@@ -42,9 +42,12 @@ pub(crate) fn read(file: Option<&Path>, data_dir: &Path) -> Result<Encryption, E
 }
 
 fn parse(text: &str) -> Result<Encryption, String> {
-    let config = codec::yaml::parse_one(text)
-        .ok()
-        .ok_or("it is neither YAML nor JSON")?;
+    let config = codec::yaml::parse_one(text).map_err(|error| {
+        format!(
+            "it is neither YAML nor JSON (line {}, column {})",
+            error.line, error.column
+        )
+    })?;
     if config["kind"] != "EncryptionConfiguration" || config["apiVersion"] != "apiserver.config.k8s.io/v1" {
         return Err("it is not an EncryptionConfiguration of apiserver.config.k8s.io/v1".to_owned());
     }

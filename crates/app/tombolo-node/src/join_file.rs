@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use api::install::BOOTSTRAP_SECRET;
 use api::names::{AGENT, SYSTEM_NAMESPACE};
 use api::{kubernetes, secret};
@@ -31,7 +31,9 @@ impl JoinFile {
     }
 
     fn parse(text: &str) -> anyhow::Result<Self> {
-        let mut objects = codec::yaml::parse(text)?;
+        // The parser's own message may quote the file.
+        let mut objects = codec::yaml::parse(text)
+            .map_err(|error| anyhow!("malformed YAML at line {}, column {}", error.line, error.column))?;
         objects.retain(Value::is_object);
         let find = |kind: &str, name: &str| {
             let found = objects

@@ -1,9 +1,7 @@
 //! Which objects of a resource a list or watch selects, and whether one selection contains another.
 
-use std::collections::BTreeMap;
-
+use machinery::raw::Fields;
 use machinery::selector::{FieldSelector, LabelSelector};
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 /// A namespace and selectors. The default selects everything.
@@ -85,20 +83,15 @@ impl Scope {
 /// The part of an object's JSON that [`Scope::matches`] reads for a selector that is [evaluable](Scope::is_evaluable).
 #[must_use]
 pub fn selectable(group: &str, resource: &str, json: &[u8]) -> Box<[u8]> {
-    fn fields(json: &[u8]) -> BTreeMap<String, &RawValue> {
-        serde_json::from_slice(json).unwrap_or_default()
-    }
-    let (object, mut kept) = (fields(json), json!({}));
+    let (object, mut kept) = (Fields::of(json).unwrap_or_default(), json!({}));
     for path in ["metadata.labels"]
         .iter()
         .chain(selectable_fields(group, resource))
     {
-        let parse = |raw: &&RawValue| serde_json::from_str(raw.get()).ok();
         match path.split_once('.') {
-            None => kept[path] = object.get(*path).and_then(parse).unwrap_or_default(),
+            None => kept[path] = object.parse(path).unwrap_or_default(),
             Some((outer, inner)) => {
-                let outer_fields = object.get(outer).map(|raw| fields(raw.get().as_bytes()));
-                let value = outer_fields.and_then(|fields| parse(fields.get(inner)?));
+                let value = Fields::of(object.text(outer)).and_then(|fields| fields.parse(inner));
                 kept[outer][inner] = value.unwrap_or_default();
             }
         }

@@ -10,9 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, header};
 use kubeio::Client;
+use machinery::raw::{self, Fields};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode_byte, utf8_percent_encode};
 use serde::Deserialize;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use twin::Kind;
 
@@ -258,13 +258,6 @@ impl EdgeX {
     /// All pages of a list.
     pub(crate) async fn list(&self, kind: Kind) -> Result<Listing, Error> {
         #[derive(Deserialize)]
-        struct Page<'a> {
-            #[serde(rename = "totalCount")]
-            total: usize,
-            #[serde(borrow, alias = "devices", alias = "services", alias = "profiles")]
-            items: Option<Vec<&'a RawValue>>,
-        }
-        #[derive(Deserialize)]
         struct Named {
             name: Box<str>,
         }
@@ -276,20 +269,23 @@ impl EdgeX {
                 Err(Error::Refused { code: 416, .. }) if offset > 0 => return Ok(listing),
                 other => other?,
             };
-            let page: Page<'_> =
-                serde_json::from_slice(&bytes).map_err(|_| self.metadata.unexpected(200, &bytes))?;
-            let (items, before) = (page.items.unwrap_or_default(), listing.digests.len());
+            let page = Fields::of(&bytes).and_then(|page| {
+                let items = raw::items(page.text(&format!("{}s", kind.field())))?;
+                Ok((items, page.parse::<usize>("totalCount")?))
+            });
+            let (items, page_total) = page.map_err(|_| self.metadata.unexpected(200, &bytes))?;
+            let before = listing.digests.len();
             for item in &items {
-                if let Ok(Named { name }) = serde_json::from_str(item.get()) {
+                if let Ok(Named { name }) = serde_json::from_str(item) {
                     let mut digest = DefaultHasher::new();
-                    item.get().hash(&mut digest);
+                    item.hash(&mut digest);
                     listing.digests.insert(name, digest.finish());
                 }
             }
             offset += items.len();
-            let total = *first_total.get_or_insert(page.total);
-            if offset >= page.total.min(MAX_OBJECTS) || listing.digests.len() == before {
-                listing.is_complete = total == page.total && listing.digests.len() == total;
+            let total = *first_total.get_or_insert(page_total);
+            if offset >= page_total.min(MAX_OBJECTS) || listing.digests.len() == before {
+                listing.is_complete = total == page_total && listing.digests.len() == total;
                 return Ok(listing);
             }
         }

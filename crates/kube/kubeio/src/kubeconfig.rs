@@ -7,7 +7,7 @@ use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kube::config::{Cluster, Context, KubeConfigOptions};
+use kube::config::{Cluster, Context, KubeConfigOptions, KubeconfigError};
 use secrecy::ExposeSecret as _;
 
 use crate::client::Client;
@@ -79,9 +79,11 @@ impl Kubeconfig {
     /// A kubeconfig that is already parsed. Its programs are run and its files read, so check one from an object first.
     ///
     /// # Errors
-    /// [`Error::Config`] if it is not a kubeconfig. Its source may quote a value.
+    /// [`Error::Config`] if it is not a kubeconfig.
     pub fn from_value(value: serde_json::Value) -> Result<Self, Error> {
-        serde_json::from_value(value).map(Self).map_err(unusable)
+        // The parser's message may quote a credential.
+        let parsed = serde_json::from_value(value).map(Self);
+        parsed.map_err(|_| unusable("a field of the kubeconfig has the wrong type"))
     }
 
     /// What a choice leads to; nothing is asked of the cluster yet. The user's exec plugin is run, if there is one.
@@ -166,7 +168,7 @@ impl Kubeconfig {
 
 /// One file's text. Paths in it are relative to its folder, and an empty string is an unset field, as in Go.
 pub(crate) fn parse(bytes: &[u8], folder: &Path) -> Result<kube::config::Kubeconfig, BoxError> {
-    let mut read = kube::config::Kubeconfig::from_yaml(&text(bytes)?)?;
+    let mut read = kube::config::Kubeconfig::from_yaml(&text(bytes)?).map_err(redacted)?;
     read.current_context = read.current_context.filter(|name| !name.is_empty());
     let absolute = |path: &mut Option<String>| {
         if let Some(path) = path
@@ -219,6 +221,21 @@ pub(crate) fn parse(bytes: &[u8], folder: &Path) -> Result<kube::config::Kubecon
         }
     }
     Ok(read)
+}
+
+/// Only the position of a parse error: the parser's message quotes the lines around it, credentials included.
+fn redacted(error: KubeconfigError) -> BoxError {
+    let KubeconfigError::Parse(error) = error else {
+        return error.into();
+    };
+    let position = error
+        .location()
+        .map(|at| format!(" at line {}, column {}", at.line(), at.column()));
+    format!(
+        "malformed YAML or a field of the wrong type{}",
+        position.unwrap_or_default()
+    )
+    .into()
 }
 
 fn unset_empty<const N: usize>(fields: [&mut Option<String>; N]) {
@@ -413,5 +430,30 @@ mod tests {
         let complaint = kubeconfig.choose(&choice("w")).await.unwrap_err();
         let complaint = std::error::Error::source(&complaint).unwrap().to_string();
         assert_eq!(complaint, "there is no user \"w\"; available: \"u\", \"v\"");
+    }
+
+    #[test]
+    fn a_parse_error_has_a_position_and_quotes_nothing() {
+        for (user, line) in [
+            ("\n    token: SECRET\n   username: x", 5),
+            (" SECRET", 3),
+            ("\n    token: !!int SECRET", 4),
+            ("\n    token: *SECRET", 4),
+            ("\n    token: SECRET\n    token: SECRET", 5),
+            ("\n    exec: {interactiveMode: SECRET}", 4),
+        ] {
+            let error = parse(
+                format!("users:\n- name: u\n  user:{user}\n").as_bytes(),
+                Path::new(""),
+            )
+            .unwrap_err();
+            let all = format!("{error} {error:?}");
+            assert!(
+                all.contains(&format!("at line {line}, column ")) && !all.contains("SECRET"),
+                "{all}"
+            );
+        }
+        let error = Kubeconfig::from_value(serde_json::json!({"users": "SECRET"})).unwrap_err();
+        assert!(!format!("{error:?}").contains("SECRET"));
     }
 }

@@ -2,17 +2,12 @@
 //! recursively cannot afford that. Such an object is left out of lists and watches with a warning, as if no selector
 //! matched it, and the others are unaffected.
 
-use std::collections::BTreeMap;
-
 use machinery::meta;
-use serde_json::value::RawValue;
+use machinery::raw::{self, Fields};
 use serde_json::{Value, json};
 
 use crate::key::ObjectKey;
 use crate::watch::WatchEvent;
-
-/// The fields of a JSON object, unparsed: skipping over them takes no stack.
-type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
 /// Parses a response. Of a list, the items that are too deep are left out.
 pub(crate) fn response(bytes: &[u8]) -> serde_json::Result<Value> {
@@ -21,17 +16,15 @@ pub(crate) fn response(bytes: &[u8]) -> serde_json::Result<Value> {
 
 /// The metadata of a list, and its items, which are parsed as they are taken.
 pub(crate) fn page(bytes: &[u8]) -> serde_json::Result<(Value, impl Iterator<Item = Value>)> {
-    let fields: Fields<'_> = serde_json::from_slice(bytes)?;
-    let text = |name: &str| fields.get(name).copied().map_or("null", RawValue::get);
-    let metadata = serde_json::from_str(text("metadata"))?;
-    let items: Option<Vec<&RawValue>> = serde_json::from_str(text("items"))?;
-    let items = items.into_iter().flatten();
+    let fields = Fields::of(bytes)?;
+    let metadata = fields.parse("metadata")?;
+    let items = raw::items(fields.text("items"))?.into_iter();
     Ok((metadata, items.filter_map(|item| object(item).ok())))
 }
 
 fn list(bytes: &[u8]) -> Option<Value> {
-    let mut fields: Fields<'_> = serde_json::from_slice(bytes).ok()?;
-    let items: Vec<&RawValue> = serde_json::from_str(fields.remove("items")?.get()).ok()?;
+    let mut fields = Fields::of(bytes).ok()?;
+    let items = raw::items(fields.0.remove("items")?).ok()?;
     let mut list = parsable(fields);
     if !meta::kind(&list).ends_with("List") {
         return None;
@@ -43,9 +36,9 @@ fn list(bytes: &[u8]) -> Option<Value> {
 
 /// The event of a line that could not be parsed whole.
 pub(crate) fn event(line: &[u8]) -> Option<WatchEvent> {
-    let fields: Fields<'_> = serde_json::from_slice(line).ok()?;
-    let kind: String = serde_json::from_str(fields.get("type")?.get()).ok()?;
-    match (kind.as_str(), object(fields.get("object")?)) {
+    let fields = Fields::of(line).ok()?;
+    let kind: String = fields.parse("type").ok()?;
+    match (kind.as_str(), object(fields.0.get("object")?)) {
         ("ADDED", Ok(object)) => Some(WatchEvent::Added(object)),
         ("MODIFIED", Ok(object)) => Some(WatchEvent::Modified(object)),
         ("ADDED", Err(stub)) => Some(WatchEvent::Bookmark(meta::resource_version(&stub).to_owned())),
@@ -57,12 +50,12 @@ pub(crate) fn event(line: &[u8]) -> Option<WatchEvent> {
 }
 
 /// An object; or, as the error, what identifies it.
-fn object(raw: &RawValue) -> Result<Value, Value> {
-    serde_json::from_str(raw.get()).map_err(|error| {
-        let fields = |raw| serde_json::from_str::<Fields<'_>>(RawValue::get(raw)).unwrap_or_default();
-        let mut outer = fields(raw);
+fn object(text: &str) -> Result<Value, Value> {
+    serde_json::from_str(text).map_err(|error| {
+        let fields = |text| Fields::of(text).unwrap_or_default();
+        let mut outer = fields(text);
         // Managed fields are as deep as what they describe.
-        let metadata = parsable(outer.remove("metadata").map(fields).unwrap_or_default());
+        let metadata = parsable(outer.0.remove("metadata").map(fields).unwrap_or_default());
         let outer = parsable(outer);
         let stub = json!({"apiVersion": outer["apiVersion"], "kind": outer["kind"], "metadata": metadata});
         tracing::warn!(
@@ -74,6 +67,6 @@ fn object(raw: &RawValue) -> Result<Value, Value> {
 }
 
 fn parsable(fields: Fields<'_>) -> Value {
-    let parse = |(name, raw): (String, &RawValue)| Some((name, serde_json::from_str(raw.get()).ok()?));
-    Value::Object(fields.into_iter().filter_map(parse).collect())
+    let parse = |(name, text): (String, &str)| Some((name, serde_json::from_str(text).ok()?));
+    Value::Object(fields.0.into_iter().filter_map(parse).collect())
 }

@@ -15,6 +15,7 @@ pub mod names;
 pub mod openapi;
 pub mod patch;
 pub mod quantity;
+pub mod raw;
 pub mod resource;
 pub mod schema;
 pub mod selector;

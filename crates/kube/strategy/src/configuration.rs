@@ -151,8 +151,7 @@ fn json_object(entry: Field) {
         return entry.missing("");
     }
     let bytes = STANDARD.decode(entry.text()).unwrap_or_default();
-    let is_object = serde_json::from_slice::<&serde_json::value::RawValue>(&bytes)
-        .is_ok_and(|json| json.get().starts_with('{') || json.get() == "null");
+    let is_object = machinery::raw::Fields::of(&bytes).is_ok() || bytes.trim_ascii() == b"null";
     entry
         .holding(&json!("<secret contents redacted>"))
         .must(is_object, "must be a JSON object");

@@ -12,12 +12,11 @@ mod topology;
 mod tests;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use machinery::raw::{self, Fields};
 use serde::Deserialize;
 use serde_json::Value;
-use serde_json::value::{RawValue, to_raw_value};
 
 pub use addresses::PodAddresses;
 use rules::Effect;
@@ -201,8 +200,8 @@ impl FilterSet {
         if self.is_empty() {
             return None;
         }
-        let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(json).ok()?;
-        let Some(items) = fields.get("items") else {
+        let fields = Fields::of(json).ok()?;
+        let Some(items) = fields.0.get("items") else {
             return match apply(json) {
                 Outcome::Changed(json) => Some(json),
                 Outcome::Unchanged | Outcome::Hidden => None,
@@ -210,19 +209,19 @@ impl FilterSet {
         };
         let mut kept = Vec::new();
         let mut changed = false;
-        for item in serde_json::from_str::<Vec<&RawValue>>(items.get()).ok()? {
-            let outcome = apply(item.get().as_bytes());
+        for item in raw::items(items).ok()? {
+            let outcome = apply(item.as_bytes());
             changed |= outcome != Outcome::Unchanged;
             match outcome {
                 Outcome::Unchanged => kept.push(Cow::Borrowed(item)),
-                Outcome::Changed(json) => kept.push(Cow::Owned(serde_json::from_slice(&json).ok()?)),
+                Outcome::Changed(json) => kept.push(Cow::Owned(String::from_utf8(json).ok()?)),
                 Outcome::Hidden => {}
             }
         }
-        let items = to_raw_value(&changed.then_some(kept)?).ok()?;
+        let items = format!("[{}]", changed.then_some(kept)?.join(","));
         let mut fields = fields;
-        fields.insert("items".into(), &items);
-        serde_json::to_vec(&fields).ok()
+        fields.0.insert("items".into(), &items);
+        Some(fields.to_json().into_bytes())
     }
 }
 

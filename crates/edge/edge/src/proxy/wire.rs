@@ -7,11 +7,11 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use http::Response;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH};
 use http_body_util::BodyExt as _;
+use machinery::raw::{self, Fields};
 use machinery::{ApiError, Reason};
 use mirror::Object;
 use rest::Body;
 use serde::Deserialize;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
@@ -137,46 +137,28 @@ impl Page {
     /// Reads a list, or a Table whose rows hold whole objects. Every item gets its `kind` and `apiVersion`, which
     /// kube-apiserver leaves out in lists but not in watch events.
     pub(super) fn parse(body: &[u8]) -> Result<Self, serde_json::Error> {
-        #[derive(Deserialize)]
-        #[serde(rename_all = "camelCase")]
-        struct List<'a> {
-            kind: String,
-            api_version: String,
-            #[serde(default)]
-            metadata: Value,
-            #[serde(borrow)]
-            items: Option<Vec<&'a RawValue>>,
-            #[serde(borrow)]
-            rows: Option<Vec<Row<'a>>>,
+        let list = Fields::of(body)?;
+        let (list_kind, api_version): (String, String) = (list.parse("kind")?, list.parse("apiVersion")?);
+        let mut items = raw::items(list.text("items"))?;
+        for row in raw::items(list.text("rows"))? {
+            items.push(Fields::of(row)?.text("object"));
         }
-        #[derive(Deserialize)]
-        struct Row<'a> {
-            #[serde(borrow)]
-            object: &'a RawValue,
-        }
-        let list: List<'_> = serde_json::from_slice(body)?;
-        let rows = list.rows.into_iter().flatten().map(|row| row.object);
-        let items: Vec<&RawValue> = list.items.into_iter().flatten().chain(rows).collect();
-        let own_kind = items.first().and_then(|item| kind_of(item.get().as_bytes()));
-        let kind = match (&own_kind, list.kind.strip_suffix("List")) {
+        let own_kind = items.first().and_then(|item| kind_of(item.as_bytes()));
+        let kind = match (&own_kind, list_kind.strip_suffix("List")) {
             (Some(kind), _) => kind.as_str(),
             (None, Some(kind)) => kind,
-            (None, None) if list.kind == "Table" && items.is_empty() => "",
+            (None, None) if list_kind == "Table" && items.is_empty() => "",
             (None, None) => return Err(serde::de::Error::custom("the response is not a list")),
         };
-        let head = format!(
-            r#"{{"kind":{},"apiVersion":{},"#,
-            json!(kind),
-            json!(list.api_version)
-        );
-        let items = items.iter().map(|item| match item.get().as_bytes() {
+        let head = format!(r#"{{"kind":{},"apiVersion":{},"#, json!(kind), json!(api_version));
+        let items = items.iter().map(|item| match item.as_bytes() {
             [b'{', rest @ ..] if own_kind.is_none() => Object::from_json(&[head.as_bytes(), rest].concat()),
             whole => Object::from_json(whole),
         });
         Ok(Self {
             items: items.collect::<Result<_, _>>()?,
             kind: kind.to_owned(),
-            metadata: list.metadata,
+            metadata: list.parse("metadata")?,
         })
     }
 
@@ -250,18 +232,12 @@ impl EventDecoder {
 }
 
 fn parse_event(line: &[u8]) -> Result<WatchEvent, Failure> {
-    #[derive(Deserialize)]
-    struct Event<'a> {
-        r#type: &'a str,
-        #[serde(borrow)]
-        object: &'a RawValue,
-    }
     let malformed =
         |error: serde_json::Error| Failure::Unreachable(format!("malformed watch event: {error}"));
-    let event: Event<'_> = serde_json::from_slice(line).map_err(malformed)?;
-    let json = event.object.get().as_bytes();
+    let event = Fields::of(line).map_err(malformed)?;
+    let json = event.text("object").as_bytes();
     let value = || serde_json::from_slice::<Value>(json).map_err(malformed);
-    match event.r#type {
+    match event.parse("type").map_err(malformed)? {
         "ADDED" | "MODIFIED" => Object::from_json(json).map(WatchEvent::Put).map_err(malformed),
         "DELETED" => Object::from_json(json).map(WatchEvent::Delete).map_err(malformed),
         "BOOKMARK" => {

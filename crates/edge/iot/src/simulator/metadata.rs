@@ -5,7 +5,6 @@ use std::hash::BuildHasher as _;
 use bytes::Bytes;
 use http::Request;
 use machinery::json::list;
-use serde_json::value::to_raw_value;
 use serde_json::{Value, json};
 use twin::Kind;
 
@@ -96,7 +95,7 @@ impl State {
         if offset > all.len() {
             return Err((416, format!("offset {offset} is past the end")));
         }
-        let items = Vec::from_iter(all.values().skip(offset).take(limit).map(|it| it.get())).join(",");
+        let items = Vec::from_iter(all.values().skip(offset).take(limit).map(String::as_str)).join(",");
         let (total, field) = (all.len(), kind.field());
         Ok((
             200,
@@ -164,8 +163,7 @@ impl State {
         }
         self.clock += 1;
         object["modified"] = json!(self.clock);
-        let raw = to_raw_value(&object).map_err(|error| (500, error.to_string()))?;
-        self.objects[kind as usize].insert(text(&object["name"]).to_owned(), raw);
+        self.objects[kind as usize].insert(text(&object["name"]).to_owned(), object.to_string());
         Ok(())
     }
 

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use percent_encoding::percent_decode_str;
 use rest::plain::respond;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use twin::Kind;
 
@@ -28,7 +27,7 @@ pub struct Simulator(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     /// By kind and name.
-    objects: [BTreeMap<String, Box<RawValue>>; 3],
+    objects: [BTreeMap<String, String>; 3],
     /// By device and resource.
     values: BTreeMap<String, BTreeMap<String, String>>,
     /// Counts writes, for ids and `modified`.
@@ -128,7 +127,7 @@ impl State {
     fn get(&self, kind: Kind, name: &str) -> Result<Value, Refusal> {
         let found = self.objects[kind as usize]
             .get(name)
-            .and_then(|it| serde_json::from_str(it.get()).ok());
+            .and_then(|it| serde_json::from_str(it).ok());
         found.ok_or_else(|| (404, format!("{} {name:?} does not exist", kind.path())))
     }
 }

@@ -302,10 +302,8 @@ fn scalar_value(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Val
         };
     };
     let wrong = |found: Scalar, wanted: &str| {
-        Err(format!(
-            "cannot decode !!{} `{text}` as a !!{wanted}",
-            name_of(found)
-        ))
+        // Unlike Go's message, without the value: it may be a credential.
+        Err(format!("cannot decode !!{} as a !!{wanted}", name_of(found)))
     };
     let found = scalar::resolve(text);
     match (core_tag(tag), found) {

@@ -52,7 +52,7 @@ fn faults_name_line_and_column() {
         ("a: 1\n'a': 3\n", 2, 1, "key \"a\" already set in map"),
         ("a:\n  ~: x\n", 2, 3, "unsupported map key of type null"),
         ("a: .inf", 1, 4, "unsupported value: .inf"),
-        ("a: !!int x", 1, 10, "cannot decode !!str `x` as a !!int"),
+        ("a: !!int x", 1, 10, "cannot decode !!str as a !!int"),
         ("a: &x [*x]", 1, 8, "the anchor's value contains itself"),
         ("a: *x", 1, 4, ""),
         ("a: b: c", 1, 5, ""),

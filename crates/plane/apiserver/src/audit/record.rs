@@ -16,7 +16,6 @@ use rest::query::Query;
 use rest::request_info::RequestInfo;
 use rest::user::{Caller, UserInfo};
 use serde::Serialize;
-use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
 use super::policy::{Level, Scope, Stage};
@@ -53,10 +52,11 @@ struct Event {
     object_ref: BTreeMap<&'static str, String>,
     #[serde(skip_serializing_if = "Value::is_null")]
     response_status: Value,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    request_object: Option<Box<RawValue>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    response_object: Option<Box<RawValue>>,
+    /// Both objects are kept as JSON text, which is far smaller than a `Value`.
+    #[serde(skip)]
+    request_object: Option<String>,
+    #[serde(skip)]
+    response_object: Option<String>,
     request_received_timestamp: String,
     stage_timestamp: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -271,14 +271,14 @@ impl Record {
     }
 
     /// An object as events hold it, if they have that level.
-    fn shown(&self, level: Level, mut object: Value) -> Option<Box<RawValue>> {
+    fn shown(&self, level: Level, mut object: Value) -> Option<String> {
         if self.scope.level < level {
             return None;
         }
         if self.scope.omit_managed_fields {
             omit_managed_fields(&mut object);
         }
-        to_raw_value(&object).ok()
+        Some(object.to_string())
     }
 
     fn emit(&mut self, stage: Stage) {
@@ -289,12 +289,26 @@ impl Record {
         (event.level, event.stage) = (self.scope.level, Some(stage));
         event.stage_timestamp = microseconds(self.auditor.env.now());
         let objects = event.request_object.iter().chain(&event.response_object);
-        let size: usize = objects.map(|object| object.get().len()).sum();
+        let size: usize = objects.map(String::len).sum();
         if size > 0 && !self.auditor.has_room_for_objects(size) {
             (event.request_object, event.response_object) = (None, None);
             event.annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
         }
-        let text = |event: &Event| serde_json::to_vec(event).expect("all its keys are strings");
+        let text = |event: &Event| {
+            let mut line = serde_json::to_vec(event).expect("all its keys are strings");
+            for (key, object) in [
+                (r#","requestObject":"#, &event.request_object),
+                (r#","responseObject":"#, &event.response_object),
+            ] {
+                if let Some(object) = object {
+                    line.pop();
+                    for part in [key, object, "}"] {
+                        line.extend_from_slice(part.as_bytes());
+                    }
+                }
+            }
+            line
+        };
         let mut line = text(event);
         // A refusal repeats what it refuses, so a client can make it as large as an object.
         if let Some(message) = event.response_status["message"].as_str()

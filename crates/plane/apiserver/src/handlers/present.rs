@@ -7,13 +7,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use machinery::ApiError;
+use machinery::raw::Fields;
 use rest::body::Body;
 use rest::negotiate::{Encoding, Form};
 use rest::present::Presenter;
 use rest::respond;
 use rest::table::Subject;
-use serde::Deserialize;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use source::Object;
 
@@ -230,16 +229,10 @@ pub(super) fn metadata(object: &Object) -> Bytes {
 
 /// The metadata of an object's JSON as `PartialObjectMetadata`.
 pub(super) fn metadata_of(json: &[u8]) -> Bytes {
-    #[derive(Deserialize)]
-    struct Outer<'a> {
-        #[serde(borrow)]
-        metadata: Option<&'a RawValue>,
-    }
-    let outer: Result<Outer<'_>, _> = serde_json::from_slice(json);
-    let metadata = outer
-        .ok()
-        .and_then(|outer| outer.metadata)
-        .map_or("{}", RawValue::get);
+    let metadata = match Fields::of(json).unwrap_or_default().text("metadata") {
+        "null" => "{}",
+        metadata => metadata,
+    };
     Bytes::from(format!(
         "{{\"kind\":\"PartialObjectMetadata\",\"apiVersion\":\"meta.k8s.io/v1\",\"metadata\":{metadata}}}"
     ))

@@ -1,13 +1,11 @@
 //! The SQL function `callback`, by which SQLite evaluates filters with the code that watches use.
 
-use std::collections::BTreeMap;
-
+use machinery::raw::Fields;
 use query::{FieldPath, Pattern, Step};
 use rusqlite::Connection;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::Value as Sql;
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 use crate::sql::{Callback, Grants};
 
@@ -59,8 +57,7 @@ fn descend<'a>(mut json: &str, path: &'a FieldPath) -> Option<(Value, &'a [Step]
     while let [Step::Key(key), rest @ ..] = steps
         && json.starts_with('{')
     {
-        let mut members: BTreeMap<String, &RawValue> = serde_json::from_str(json).ok()?;
-        (json, steps) = (members.remove(key)?.get(), rest);
+        (json, steps) = (Fields::of(json).ok()?.0.remove(key)?, rest);
     }
     Some((serde_json::from_str(json).ok()?, steps))
 }

@@ -2,42 +2,20 @@
 
 use bytes::Bytes;
 use machinery::ApiError;
-use serde::{Deserialize, Serialize};
+use machinery::raw::Fields;
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 use crate::VERSION_ANNOTATION;
-
-#[derive(Deserialize, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Head<'a> {
-    #[serde(borrow)]
-    api_version: &'a RawValue,
-    kind: &'a RawValue,
-    metadata: &'a RawValue,
-}
-
-#[derive(Deserialize)]
-struct Versioned<'a> {
-    #[serde(borrow)]
-    metadata: Metadata<'a>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Metadata<'a> {
-    #[serde(borrow)]
-    annotations: &'a RawValue,
-    resource_version: &'a RawValue,
-}
 
 /// The object with the fleet's sequence number as its resourceVersion, and its own in an annotation. Client libraries
 /// resume a watch from the last object that they saw.
 pub(super) fn with_sequence(json: &Bytes, sequence: u64) -> Bytes {
-    let Ok(Versioned { metadata }) = serde_json::from_slice(json) else {
+    let metadata = Fields::of(json).and_then(|object| Fields::of(object.text("metadata")));
+    let Fields(metadata) = metadata.unwrap_or_default();
+    let (Some(version), Some(annotations)) = (metadata.get("resourceVersion"), metadata.get("annotations"))
+    else {
         return json.clone();
     };
-    let (version, annotations) = (metadata.resource_version.get(), metadata.annotations.get());
     let offset = |part: &str| part.as_ptr().addr() - json.as_ptr().addr();
     // The annotations are never empty: they name the cluster.
     let mut edits = [
@@ -62,8 +40,12 @@ pub(super) fn with_sequence(json: &Bytes, sequence: u64) -> Bytes {
 
 /// `apiVersion`, `kind` and `metadata` alone.
 pub(super) fn only_metadata(json: &Bytes) -> Bytes {
-    let head = serde_json::from_slice::<Head<'_>>(json).and_then(|head| serde_json::to_vec(&head));
-    head.map_or_else(|_| json.clone(), Bytes::from)
+    let Ok(mut head) = Fields::of(json) else {
+        return json.clone();
+    };
+    head.0
+        .retain(|name, _| ["apiVersion", "kind", "metadata"].contains(&name.as_str()));
+    head.to_json().into()
 }
 
 pub(super) fn parse(json: &[u8]) -> Result<Value, ApiError> {

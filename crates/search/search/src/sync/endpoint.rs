@@ -126,10 +126,7 @@ pub(super) fn from_fields(spec: &PediaClusterSpec) -> Result<Value, String> {
 
 /// A client of a kubeconfig's current context.
 pub(crate) async fn client(kubeconfig: &Value) -> Result<Client, kubeio::Error> {
-    let kubeconfig = Kubeconfig::from_value(kubeconfig.clone());
-    // The parser's message may quote a credential.
-    let kubeconfig = kubeconfig
-        .map_err(|_| kubeio::Error::Config("a field of the kubeconfig has the wrong type".into()))?;
+    let kubeconfig = Kubeconfig::from_value(kubeconfig.clone())?;
     Ok(kubeconfig.choose(&Choice::default()).await?.client)
 }
 

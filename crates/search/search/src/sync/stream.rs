@@ -12,10 +12,9 @@ use catalog::{Batch, Change, Cursor, Record, Stream};
 use clock::Backoff;
 use futures::FutureExt as _;
 use kubeio::{CancellationToken, Client, ListOptions, WatchEvent, WatchOptions};
+use machinery::raw::{self, Fields};
 use machinery::{ApiError, meta};
-use serde::Deserialize;
 use serde_json::Value;
-use serde_json::value::RawValue;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -62,14 +61,6 @@ pub(super) struct Syncer {
     pub(super) lists: Arc<Semaphore>,
     /// Never interrupts a write, so nothing is committed after [`Syncer::run`] has returned.
     pub(super) stop: CancellationToken,
-}
-
-#[derive(Deserialize)]
-struct Page<'a> {
-    #[serde(default)]
-    metadata: Value,
-    #[serde(borrow)]
-    items: Option<Vec<&'a RawValue>>,
 }
 
 impl Syncer {
@@ -161,13 +152,13 @@ impl Syncer {
             let body = self.member(fetch(&self.client, &path)).await?;
             let bytes = body.len().min(WRITING_BYTES as usize) as u32;
             let _writing = shared.writing.acquire_many(bytes).await;
-            let page: Page<'_> =
-                serde_json::from_slice(&body).map_err(|error| unusable(&path, error.to_string()))?;
+            let page = Fields::of(&body)
+                .and_then(|page| Ok((page.parse::<Value>("metadata")?, raw::items(page.text("items"))?)));
+            let (metadata, items) = page.map_err(|error| unusable(&path, error.to_string()))?;
             self.set(State::Listing);
             let mut changes = Vec::new();
-            for item in page.items.unwrap_or_default() {
-                let Ok(object) =
-                    serde_json::from_str::<Value>(item.get()).inspect_err(|error| self.dropped(error))
+            for item in items {
+                let Ok(object) = serde_json::from_str::<Value>(item).inspect_err(|error| self.dropped(error))
                 else {
                     continue;
                 };
@@ -177,7 +168,6 @@ impl Syncer {
                     changes.push(Change::Put(record));
                 }
             }
-            let metadata = page.metadata;
             drop(body);
             self.write(changes, "").await?;
             let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
