@@ -1,6 +1,7 @@
 //! `leave`: takes a cluster out of the fleet, leaving nothing behind on either side.
 
 use std::io::Write;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use agent::Leaving;
@@ -14,7 +15,7 @@ use machinery::{ApiResource, meta};
 use serde_json::Value;
 
 use crate::join::TOKEN_TYPE;
-use crate::{Error, Hub};
+use crate::{Confirm, Error, Hub};
 
 /// Where bootstrap tokens are.
 const TOKENS_NAMESPACE: &str = "kube-system";
@@ -22,11 +23,16 @@ const TOKENS_NAMESPACE: &str = "kube-system";
 const END_TRIES: u32 = 240;
 const END_PAUSE: Duration = Duration::from_millis(250);
 
-/// What becomes of the objects that the fleet brought into the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What becomes of the objects and Helm releases that the fleet brought into the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Brought {
     /// They go.
-    Remove,
+    Remove {
+        /// The Helm program.
+        helm: PathBuf,
+        /// Whether to ask first.
+        confirm: Confirm,
+    },
     /// They stay, as the cluster's own.
     Keep,
 }
@@ -41,6 +47,25 @@ pub async fn leave(
     brought: Brought,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
+    let mut leaving = Leaving {
+        remove_objects: brought != Brought::Keep,
+        ..Leaving::default()
+    };
+    if let Brought::Remove {
+        helm: binary,
+        confirm,
+    } = brought
+    {
+        leaving.helm = helm::Helm::new(helm::Options {
+            binary,
+            ..helm::Options::default()
+        });
+        if confirm == Confirm::Ask {
+            let heading =
+                "Leaving deletes these with their data, unless they existed before or are annotated keep:";
+            confirm.ask(heading, &holding_data(child).await?)?;
+        }
+    }
     let mut remaining = Vec::new();
     forget_tokens(hub, &joined(child).await?, out).await?;
     remove(
@@ -53,10 +78,6 @@ pub async fn leave(
     )
     .await?;
     await_end(child).await?;
-    let leaving = Leaving {
-        remove_objects: brought == Brought::Remove,
-        ..Leaving::default()
-    };
     let left = agent::leave(child, Some(&hub.client), &leaving)
         .await
         .map_err(|error| Error::Missing(format!("cannot read the cluster's id: {error}")))?;
@@ -108,6 +129,18 @@ pub async fn leave(
     } else {
         Err(Error::Missing(format!("left behind: {}", remaining.join("; "))))
     }
+}
+
+/// The delivered claims, namespaces, CRDs, StatefulSets and releases in a member.
+async fn holding_data(child: &Client) -> Result<Vec<String>, Error> {
+    let found = deployer::find(child)
+        .await
+        .map_err(Error::hub("cannot list the delivered objects"))?;
+    let ids = found.objects.into_iter().map(|(_, id)| id);
+    let holds_data = |id: &deployer::plan::ObjectId| {
+        deployer::release::is(id) || crate::confirm::holds_data(&api::feed::Feed::from_value(&id.to_feed()))
+    };
+    Ok(ids.filter(holds_data).map(|id| id.to_string()).collect())
 }
 
 fn resource_of(object: &Value) -> Option<&'static ApiResource> {

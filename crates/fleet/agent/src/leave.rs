@@ -1,22 +1,15 @@
 //! Takes a cluster out of the fleet, leaving nothing behind, or what the fleet brought as the cluster's own.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+mod objects;
 
 use api::{annotations, clusters, finalizers, kubernetes, labels, mcs, names};
-use deployer::outcome::Problem;
-use deployer::{Fate, Found, Needs, Removal, plan};
-use kubeio::{Client, DeleteOptions, ListOptions, Mapper, Patch};
+use helm::Helm;
+use kubeio::{Client, DeleteOptions, ListOptions, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::identity;
-
-/// How long the deletion of applied objects is waited for, and how often it is checked.
-const REMOVAL_TIMEOUT: Duration = Duration::from_mins(2);
-const REMOVAL_PERIOD: Duration = Duration::from_millis(500);
 
 /// What leaving needs to know.
 #[derive(Debug, Clone)]
@@ -25,6 +18,8 @@ pub struct Leaving {
     pub namespace: String,
     /// Also remove what Descriptions brought into the child. Else it stays, and says no longer where it comes from.
     pub remove_objects: bool,
+    /// Uninstalls releases.
+    pub helm: Helm,
 }
 
 impl Default for Leaving {
@@ -32,6 +27,7 @@ impl Default for Leaving {
         Self {
             namespace: names::SYSTEM_NAMESPACE.to_owned(),
             remove_objects: true,
+            helm: Helm::default(),
         }
     }
 }
@@ -83,6 +79,12 @@ pub async fn leave(child: &Client, parent: Option<&Client>, leaving: &Leaving) -
     let cluster_id = from_secret
         .or(lease.as_ref().map(identity::cluster_id))
         .map(str::to_owned);
+    let hub = parent.zip(cluster_id.as_deref());
+    // Nothing is changed unless all can be done.
+    if !objects::prepare(child, hub, leaving, &mut left).await {
+        left.remains_in_parent = true;
+        return Ok(left);
+    }
     // Nor shall the parent reach in any more.
     for (resource, name) in [
         (&kubernetes::SECRETS, names::APP_DEPLOYER),
@@ -91,22 +93,18 @@ pub async fn leave(child: &Client, parent: Option<&Client>, leaving: &Leaving) -
         delete(child, resource, namespace, name, &mut left).await;
     }
     // An agent that has not ended yet deletes what still has its marks as soon as the Descriptions go.
-    if !leaving.remove_objects && !release_objects(child, &mut left).await {
+    if !leaving.remove_objects && !objects::dispose(child, leaving, &mut left).await {
         left.remains_in_parent = true;
         return Ok(left);
     }
-    if let (Some(parent), Some(cluster_id)) = (parent, &cluster_id) {
+    if let Some((parent, cluster_id)) = hub {
         let before = left.remaining.len();
         leave_parent(parent, cluster_id, leaving, &mut left).await;
         left.remains_in_parent = left.remaining.len() > before;
     }
     release_exports(child, &mut left).await;
-    if leaving.remove_objects {
-        remove_objects(child, &mut left).await;
-    } else {
-        // Such an agent may have adopted them again.
-        release_objects(child, &mut left).await;
-    }
+    // What is kept is released a second time: such an agent may have adopted it again.
+    objects::dispose(child, leaving, &mut left).await;
     left.remaining.sort();
     left.remaining.dedup();
     if left.remains_in_parent {
@@ -149,7 +147,7 @@ async fn leave_parent(parent: &Client, cluster_id: &str, leaving: &Leaving, left
     for namespace in &namespaces {
         let dedicated = meta::name(namespace);
         if !leaving.remove_objects
-            && let Err(error) = keep_off(parent, dedicated).await
+            && let Err(error) = keep_off(parent, cluster_id, dedicated).await
         {
             left.note("ManagedCluster".to_owned(), Err(error));
             continue;
@@ -199,12 +197,13 @@ async fn leave_parent(parent: &Client, cluster_id: &str, leaving: &Leaving, left
     }
 }
 
-/// Keeps a parent that applies by itself from taking back what the child is to keep, before it learns of the departure.
-async fn keep_off(parent: &Client, dedicated: &str) -> Result<(), kubeio::Error> {
+/// Keeps the hub and a running agent from deleting what the member is to keep. An agent that does not know the annotation
+/// loses its RBAC permissions on the hub instead, without which it starts no uninstall.
+async fn keep_off(parent: &Client, cluster_id: &str, dedicated: &str) -> Result<(), kubeio::Error> {
     let (managed, everything) = (&clusters::MANAGED_CLUSTERS, ListOptions::default());
     let why = "the cluster is leaving and keeps its objects";
     let patch = json!({
-        "metadata": {"annotations": {annotations::HOLD_ORPHANS: why}},
+        "metadata": {"annotations": {annotations::HOLD_ORPHANS: why, annotations::KEEP: "true"}},
         "spec": {"syncMode": clusters::SyncMode::Pull.as_str()},
     });
     for cluster in parent
@@ -216,6 +215,24 @@ async fn keep_off(parent: &Client, dedicated: &str) -> Result<(), kubeio::Error>
         parent
             .patch(managed, namespace, name, None, Patch::Merge, &patch)
             .await?;
+    }
+    let request = names::for_cluster(cluster_id);
+    // The request first, or the controllers would restore the binding.
+    for (resource, namespace, name) in [
+        (&clusters::REGISTRATION_REQUESTS, None, request.as_str()),
+        (
+            &kubernetes::ROLE_BINDINGS,
+            Some(dedicated),
+            names::MANAGED_CLUSTER_ROLE,
+        ),
+    ] {
+        match parent
+            .delete(resource, namespace, name, &DeleteOptions::background())
+            .await
+        {
+            Err(error) if !error.is_not_found() => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
     }
     Ok(())
 }
@@ -258,103 +275,5 @@ async fn release_exports(child: &Client, left: &mut Left) {
             }
         }
         Err(error) => left.note("the ServiceExports".to_owned(), Err(error)),
-    }
-}
-
-/// Makes everything in the child that comes from a Description the child's own; answers whether none of it can be deleted
-/// by an agent any more.
-async fn release_objects(child: &Client, left: &mut Left) -> bool {
-    let Some(found) = find(child, left).await else {
-        return false;
-    };
-    let (mapper, before) = (Mapper::new(child.clone()), left.remaining.len());
-    for (_, id) in &found.objects {
-        let Some(resource) = resource_of(&mapper, id, left).await else {
-            continue;
-        };
-        let (namespace, name) = (id.key.namespace(), id.key.name.as_str());
-        match child
-            .patch(
-                &resource,
-                namespace,
-                name,
-                None,
-                Patch::Merge,
-                &deployer::unmark(),
-            )
-            .await
-        {
-            Ok(_) if left.kept.contains(&id.to_string()) => {}
-            Ok(_) => left.kept.push(id.to_string()),
-            Err(error) => left.note(id.to_string(), Err(error)),
-        }
-    }
-    found.missed.is_empty() && left.remaining.len() == before
-}
-
-/// Everything in the child that says that it comes from a Description.
-async fn find(child: &Client, left: &mut Left) -> Option<Found> {
-    let found = match deployer::find(child).await {
-        Ok(found) => found,
-        Err(error) => {
-            left.note("the applied objects".to_owned(), Err(error));
-            return None;
-        }
-    };
-    let unlisted = found.missed.iter().chain(&found.unavailable);
-    left.remaining
-        .extend(unlisted.map(|kind| format!("applied objects of {kind}: they cannot be listed")));
-    Some(found)
-}
-
-/// The resource of an object that was found; `None` if it is not served any more, or cannot be told, which is noted.
-async fn resource_of(mapper: &Mapper, id: &plan::ObjectId, left: &mut Left) -> Option<ApiResource> {
-    mapper.resource(&id.kind).await.unwrap_or_else(|error| {
-        left.note(id.to_string(), Err(error));
-        None
-    })
-}
-
-/// Removes everything in the child that comes from a Description, by the deployer's rules and in its order.
-async fn remove_objects(child: &Client, left: &mut Left) {
-    let Some(found) = find(child, left).await else {
-        return;
-    };
-    let mut ids: Vec<plan::ObjectId> = found.objects.into_iter().map(|(_, id)| id).collect();
-    let deadline = Instant::now() + REMOVAL_TIMEOUT;
-    let mut requested = BTreeSet::new();
-    while !ids.is_empty() {
-        let removal = Removal {
-            child,
-            ids: &ids,
-            owner: None,
-            needs: &Needs::default(),
-            was_applied: &|_| true,
-        };
-        let fates = removal.run().await;
-        let gives_up =
-            Instant::now() >= deadline || fates.iter().any(|(_, fate)| matches!(fate, Fate::Failed(_)));
-        ids.clear();
-        for (id, fate) in fates {
-            match fate {
-                Fate::Absent if !requested.contains(&id) => {}
-                Fate::Absent | Fate::Deleted => left.removed.push(id.to_string()),
-                Fate::Released(why) => left.kept.push(format!("{id}: {why}")),
-                Fate::Failed(problem) => left.remaining.push(problem.to_string()),
-                Fate::Pending(live) if gives_up => left.remaining.push(Problem::not_gone(&live).to_string()),
-                Fate::Queued if gives_up => left
-                    .remaining
-                    .push(format!("{id}: other objects must be deleted first")),
-                Fate::Pending(_) | Fate::Queued => {
-                    requested.insert(id.clone());
-                    ids.push(id);
-                }
-                // Nothing is needed any more.
-                Fate::HandedOver(_) | Fate::Deferred => {}
-            }
-        }
-        if !ids.is_empty() {
-            tokio::time::sleep(REMOVAL_PERIOD).await;
-        }
     }
 }

@@ -7,6 +7,7 @@
 
 mod config;
 mod credentials;
+mod demand;
 mod error;
 mod exchange;
 mod exports;

@@ -72,12 +72,19 @@ pub(crate) async fn features(parent: &Client) -> Option<Vec<&'static str>> {
 }
 
 fn served(resources: &Value) -> Vec<&'static str> {
-    let mut names = resources["resources"].as_array().into_iter().flatten();
-    let serves = names.any(|it| it["name"] == proxies::PAYLOADS);
-    serves.then_some(entry::PAYLOAD_REFERENCES).into_iter().collect()
+    let serves = |name: &str| machinery::json::items(&resources["resources"]).any(|it| it["name"] == name);
+    let features = [
+        (proxies::PAYLOADS, entry::PAYLOAD_REFERENCES),
+        (proxies::DEMAND, proxies::DEMAND_FEATURE),
+    ];
+    features
+        .into_iter()
+        .filter(|(resource, _)| serves(resource))
+        .map(|(_, feature)| feature)
+        .collect()
 }
 
-fn root() -> String {
+pub(crate) fn root() -> String {
     format!("/apis/{}/{}", proxies::GROUP, proxies::VERSION)
 }
 

@@ -23,7 +23,7 @@ use crate::predictor::Predictor;
 use crate::registration::Membership;
 use crate::run::Child;
 use crate::sight::Sight;
-use crate::{payloads, renewal, sealing_key, tunnel};
+use crate::{demand, payloads, renewal, sealing_key, tunnel};
 
 /// How long what is under way may take once the session is over.
 const FINISH: Duration = Duration::from_secs(4);
@@ -93,24 +93,33 @@ impl Session {
         };
         let exports = Exports::new(&env, &child, &parent, &membership.namespace);
         let ((duty, duties), (chart_duty, chart_duties)) = (watch::channel(None), watch::channel(None));
-        let deployer = Deployer::new(Parts {
+        // Cancelled when the session ends for whatever reason.
+        let over = shutdown.child_token();
+        let _end = over.clone().drop_guard();
+        let deployer = Arc::new(Deployer::new(Parts {
             parent: parent.clone(),
             child: child.clone(),
             namespace: membership.namespace.clone(),
             contents: payloads::contents(&parent, &cluster_id, ring),
+            demand: Arc::new(demand::Hub {
+                parent: parent.clone(),
+                cluster_id: cluster_id.clone(),
+            }),
+            uninstall: config.helm.uninstaller(&child, &env, &over),
             duty: duties,
             recovery: config.gates.recovery,
             workers: config.workers,
             component: names::AGENT,
             metrics: config.metrics.deployer.clone(),
             env: env.clone(),
-        });
+        }));
         let releases = helm::Releases {
             helm: config.helm.clone(),
             parent: parent.clone(),
             child: child.clone(),
             namespace: membership.namespace.clone(),
             descriptions: deployer.descriptions(),
+            deployer: Arc::clone(&deployer),
             approval: None,
             component: names::AGENT,
             env: env.clone(),
@@ -121,9 +130,6 @@ impl Session {
             Some(address) => Arc::new(Predictor::new(sight, address, dialer, config.metrics.clone())),
             None => dialer,
         };
-        // Cancelled when the session ends for whatever reason.
-        let over = shutdown.child_token();
-        let _end = over.clone().drop_guard();
         let tunnel = async {
             if !config.gates.socket_connection {
                 return over.cancelled().await;

@@ -105,6 +105,8 @@ pub enum Operation {
     Install,
     /// `helm upgrade`.
     Upgrade,
+    /// `helm rollback` to this revision.
+    Rollback(i64),
     /// `helm uninstall`.
     Uninstall,
 }
@@ -150,10 +152,19 @@ pub fn operation(
                 (is("force"), force),
             ],
         ),
+        Operation::Rollback(_) => (
+            "rollback",
+            false,
+            vec![
+                (true, "--history-max=5"),
+                (is("force"), force),
+                (is("disableHooks"), "--no-hooks"),
+            ],
+        ),
         Operation::Uninstall => ("uninstall", false, vec![(true, "--ignore-not-found")]),
     };
     flags.extend([(is("wait") || is_atomic, wait), (is_atomic, rollback)]);
-    let has_chart = operation != Operation::Uninstall;
+    let has_chart = matches!(operation, Operation::Install | Operation::Upgrade);
     if has_chart {
         flags.extend([
             (true, "--values=-"),
@@ -178,6 +189,9 @@ pub fn operation(
     );
     arguments.extend(["--".to_owned(), target.name.clone()]);
     arguments.extend(has_chart.then(|| ARCHIVE.to_owned()));
+    if let Operation::Rollback(revision) = operation {
+        arguments.push(revision.to_string());
+    }
     arguments
 }
 

@@ -25,7 +25,7 @@ pub(crate) fn revision(number: i64, status: &str) -> Value {
     });
     json!({
         "metadata": {"namespace": "shop", "name": format!("web.v{number}"),
-            "labels": {"version": number.to_string(), "status": status}},
+            "labels": {"name": "web", "version": number.to_string(), "status": status}},
         "data": {"release": stored::pack(&record)},
     })
 }

@@ -5,6 +5,8 @@
 
 pub mod archive;
 pub mod command;
+mod manifest;
+pub mod marks;
 pub mod output;
 pub mod plan;
 pub mod spec;

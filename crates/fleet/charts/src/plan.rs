@@ -9,8 +9,8 @@ use machinery::meta;
 use serde_json::Value;
 
 use crate::spec::{Target, Wanted};
-use crate::status;
 use crate::stored::Stored;
+use crate::{marks, status};
 
 /// What one plan may look at.
 #[derive(Clone, Copy)]
@@ -62,7 +62,8 @@ pub fn step(view: &View<'_>) -> Step {
         return pull_or(version, Step::Install);
     };
     let is_same_chart = stored.chart.name == wanted.source.chart_name();
-    if !is_same_chart && Target::claimed_by(release).as_ref() != Some(&wanted.target) {
+    let is_claimed = Target::claimed_by(release).as_ref() == Some(&wanted.target);
+    if !is_same_chart && !is_claimed && marks::origin(release, stored) != marks::CREATED {
         return Step::Refuse(stored.chart.name.clone());
     }
     if stored.is_pending() {
@@ -93,6 +94,17 @@ pub fn step(view: &View<'_>) -> Step {
         }
         Some(_) | None => pull_or(version, Step::Upgrade),
     }
+}
+
+/// The newest revision that ran with the wanted chart version and values. Rolling back to it needs no repository.
+pub fn earlier_revision(wanted: &Wanted, history: &[Stored]) -> Option<i64> {
+    let matching = history.iter().filter(|it| {
+        matches!(it.info.status.as_str(), "superseded" | "deployed")
+            && it.chart.name == wanted.source.chart_name()
+            && it.chart.version.trim_start_matches('v') == wanted.source.version.trim_start_matches('v')
+            && are_equal(&it.values, &wanted.values)
+    });
+    matching.map(|it| it.revision).max()
 }
 
 /// For how much longer a pending revision may have a live owner.
@@ -129,34 +141,40 @@ fn are_equal(a: &Value, b: &Value) -> bool {
 }
 
 /// The HelmReleases that ask for a release.
-fn users<'a>(all: &'a [Arc<Value>], target: &'a Target) -> impl Iterator<Item = &'a Value> {
+pub(crate) fn users<'a>(all: &'a [Arc<Value>], target: &'a Target) -> impl Iterator<Item = &'a Value> {
     let all = all.iter().map(|it| &**it);
     all.filter(|it| !meta::is_deleting(it) && Target::of(it).as_ref() == Ok(target))
 }
 
 /// The name of another HelmRelease of the cluster that has the release and wants it otherwise. Of several, the release
-/// belongs to one that has installed it, else to the oldest.
-pub fn other_owner<'a>(all: &'a [Arc<Value>], release: &Value, wanted: &'a Wanted) -> Option<&'a str> {
+/// belongs to one that `yields` does not select, then to one that has installed it, then to the oldest.
+pub fn other_owner<'a>(
+    all: &'a [Arc<Value>],
+    release: &Value,
+    wanted: &'a Wanted,
+    yields: impl Fn(&Value) -> bool,
+) -> Option<&'a str> {
     let owner = users(all, &wanted.target).min_by_key(|it| {
         let has_it = Target::claimed_by(it).as_ref() == Some(&wanted.target);
-        (!has_it, meta::creation_timestamp(it), meta::name(it))
+        (yields(it), !has_it, meta::creation_timestamp(it), meta::name(it))
     })?;
     let agrees = || Wanted::of(owner).is_ok_and(|theirs| theirs.inputs() == wanted.inputs());
     (meta::name(owner) != meta::name(release) && !agrees()).then(|| meta::name(owner))
 }
 
-/// The release that a HelmRelease has to uninstall: the one that it installed, if it is deleted or has moved to another
-/// namespace, unless another HelmRelease has that release too or can take it over.
-pub fn obsolete(all: &[Arc<Value>], release: &Value) -> Option<Target> {
+/// Whether another HelmRelease asks for the same release with another chart or other values.
+pub fn is_contested(all: &[Arc<Value>], wanted: &Wanted) -> bool {
+    users(all, &wanted.target)
+        .any(|it| !Wanted::of(it).is_ok_and(|theirs| theirs.inputs() == wanted.inputs()))
+}
+
+/// The release that a HelmRelease has claimed and no longer asks for, because it is deleted or has moved to another
+/// namespace. What becomes of that release is the deployer's decision.
+pub fn abandoned(release: &Value) -> Option<Target> {
     let target = Target::claimed_by(release)?;
     // A typing error in the new namespace removes nothing.
     let has_moved = Target::of(release).is_ok_and(|new| new != target);
-    let is_needed = users(all, &target).any(|other| {
-        meta::name(other) != meta::name(release)
-            && (Target::claimed_by(other).as_ref() == Some(&target)
-                || other["spec"]["chart"] == release["spec"]["chart"])
-    });
-    ((meta::is_deleting(release) || has_moved) && !is_needed).then_some(target)
+    (meta::is_deleting(release) || has_moved).then_some(target)
 }
 
 #[cfg(test)]
@@ -226,7 +244,8 @@ mod tests {
     #[test]
     fn an_unchanged_release_needs_no_helm_and_a_range_stays_where_it_is() {
         let mut ours = stored(1, "deployed");
-        ours.secret = ours.marked(&Wanted::of(&release(&json!({"version": "^1"}))).unwrap().inputs());
+        let inputs = Wanted::of(&release(&json!({"version": "^1"}))).unwrap().inputs();
+        meta::set_annotation(&mut ours.secret, api::annotations::RELEASE_INPUTS, &inputs);
         for (changes, expected) in [
             (json!({"version": "^1"}), Step::Keep),
             (
@@ -301,34 +320,55 @@ mod tests {
                 &json!({}),
             ),
         ];
-        let owners = all
-            .each_ref()
-            .map(|it| other_owner(&all, it, &Wanted::of(it).unwrap()).map(str::to_owned));
-        assert_eq!(owners, [Some("b".to_owned()), None, None, None]);
+        let owners = |yielding: &str| {
+            all.each_ref().map(|it| {
+                let wanted = Wanted::of(it).unwrap();
+                other_owner(&all, it, &wanted, |it| yielding.contains(meta::name(it)))
+                    .unwrap_or("-")
+                    .to_owned()
+            })
+        };
+        assert_eq!(owners(""), ["b", "-", "-", "-"]);
+        assert_eq!(owners("b"), ["-", "a", "a", "-"]);
+        assert_eq!(owners("abc"), owners(""));
     }
 
     #[test]
-    fn uninstalls_only_what_it_installed_and_nobody_else_needs() {
-        let (same, none, has) = (json!({}), json!({}), json!({"namespace": "shop"}));
-        let mysql = json!({"chart": "mysql"});
-        for (changes, status, deleting, other, expected) in [
-            (&same, &has, true, None, true),
-            (&same, &json!({"version": 2}), true, None, true),
-            (&same, &json!({"phase": "failed"}), true, None, false),
-            (&same, &has, false, None, false),
-            (&json!({"targetNamespace": "new"}), &has, false, None, true),
-            (&json!({"targetNamespace": "New!"}), &has, false, None, false),
-            (&same, &has, true, Some(named("b", &same, &none)), false),
-            (&same, &has, true, Some(named("b", &mysql, &has)), false),
-            (&same, &has, true, Some(named("b", &mysql, &none)), true),
+    fn abandons_only_what_it_has_claimed() {
+        let (same, has) = (json!({}), json!({"namespace": "shop"}));
+        for (changes, status, deleting, expected) in [
+            (&same, &has, true, true),
+            (&same, &json!({"version": 2}), true, true),
+            (&same, &json!({"phase": "failed"}), true, false),
+            (&same, &has, false, false),
+            (&json!({"targetNamespace": "new"}), &has, false, true),
+            (&json!({"targetNamespace": "New!"}), &has, false, false),
         ] {
             let mut own = Value::clone(&named("a", changes, status));
             if deleting {
                 own["metadata"]["deletionTimestamp"] = json!("x");
             }
-            let all: Vec<_> = other.into_iter().chain([Arc::new(own.clone())]).collect();
-            let found = obsolete(&all, &own).map(|it| it.to_string());
-            assert_eq!(found.as_deref(), expected.then_some("shop/web"), "{all:?}");
+            let found = abandoned(&own).map(|it| it.to_string());
+            assert_eq!(found.as_deref(), expected.then_some("shop/web"), "{own}");
+        }
+    }
+
+    #[test]
+    fn rolls_back_only_to_a_revision_that_ran_as_it_is_wanted() {
+        let history = [
+            stored(1, "superseded"),
+            stored(2, "deployed"),
+            stored(3, "failed"),
+        ];
+        for (changes, expected) in [
+            (json!({}), Some(2)),
+            (json!({"version": "1.1.0"}), None),
+            (json!({"version": "^1"}), None),
+            (json!({"chart": "mysql"}), None),
+            (json!({"overrides": null}), None),
+        ] {
+            let wanted = Wanted::of(&release(&changes)).unwrap();
+            assert_eq!(earlier_revision(&wanted, &history), expected, "{changes}");
         }
     }
 }

@@ -66,7 +66,7 @@ pub fn release(release: &Value, state: &State, claim: Option<(&Target, Option<&S
     let (phase, description) = match state {
         State::Waiting(why) => (info.status.as_str(), why.as_str()),
         State::Running(Operation::Install) => INSTALLING,
-        State::Running(Operation::Upgrade) => UPGRADING,
+        State::Running(Operation::Upgrade | Operation::Rollback(_)) => UPGRADING,
         State::Running(Operation::Uninstall) => ("uninstalling", "Uninstalling"),
         State::Deployed => {
             status["notes"] = json!(Some(shortened(&info.notes)).filter(|notes| !notes.is_empty()));
@@ -176,6 +176,9 @@ fn text(Entry { title, state, .. }: &Entry) -> Option<String> {
         State::Waiting(why) => format!("{title}: {why}"),
         State::Running(Operation::Install) => format!("{title} is being installed"),
         State::Running(Operation::Upgrade) => format!("{title} is being upgraded"),
+        State::Running(Operation::Rollback(revision)) => {
+            format!("{title} is being rolled back to revision {revision}")
+        }
         State::Running(Operation::Uninstall) => format!("{title} is being uninstalled"),
         State::Failed(failure) => format!("{title}: {}", failure.message),
     })

@@ -11,6 +11,7 @@ use machinery::meta;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::manifest;
 use crate::spec::Target;
 use crate::workload::{self, Workload};
 
@@ -22,7 +23,7 @@ const UNPACKED_LIMIT: u64 = 32 << 20;
 #[error("Secret {0} does not contain a Helm release")]
 pub struct Unreadable(String);
 
-/// The newest revision of a release.
+/// A revision of a release.
 #[derive(Clone)]
 pub struct Stored {
     /// Its Secret.
@@ -37,6 +38,7 @@ pub struct Stored {
     pub values: Value,
     /// The workloads in its manifest.
     pub workloads: Vec<Workload>,
+    manifest: String,
 }
 
 /// Helm's account of a revision.
@@ -80,9 +82,14 @@ struct Chart {
     metadata: Metadata,
 }
 
+/// The label selector of the Secrets of all revisions of a release.
+pub fn history_selector(target: &Target) -> String {
+    format!("owner=helm,name={}", target.name)
+}
+
 /// The label selector of the Secrets among which the newest revision of a release is.
 pub fn selector(target: &Target) -> String {
-    format!("owner=helm,name={},status!=superseded", target.name)
+    format!("{},status!=superseded", history_selector(target))
 }
 
 impl Stored {
@@ -92,18 +99,56 @@ impl Stored {
     /// Its Secret cannot be read.
     pub fn newest(secrets: Vec<Value>) -> Result<Option<Self>, Unreadable> {
         let revision = |secret: &Value| meta::label(secret, "version")?.parse::<i64>().ok();
-        let Some(secret) = secrets.into_iter().max_by_key(revision) else {
-            return Ok(None);
-        };
+        secrets.into_iter().max_by_key(revision).map(Self::of).transpose()
+    }
+
+    /// The revision in a Secret.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    pub fn of(secret: Value) -> Result<Self, Unreadable> {
         let record: Record = unpack(&secret)?;
-        Ok(Some(Self {
+        Ok(Self {
             revision: record.version,
             info: record.info,
             chart: record.chart.metadata,
             values: record.config.unwrap_or_else(|| json!({})),
             workloads: workload::of_manifest(&record.manifest, meta::namespace(&secret)),
+            manifest: record.manifest,
             secret,
-        }))
+        })
+    }
+
+    /// Its release.
+    pub fn target(&self) -> Target {
+        Target {
+            namespace: meta::namespace(&self.secret).to_owned(),
+            name: meta::label(&self.secret, "name").unwrap_or_default().to_owned(),
+        }
+    }
+
+    /// The objects that an uninstall deletes. Those without a namespace get the release's, whatever their scope.
+    pub fn objects(&self) -> Vec<Value> {
+        let documents = self.manifest.split(manifest::SEPARATOR);
+        documents
+            .flat_map(|text| manifest::objects(text, meta::namespace(&self.secret)))
+            .collect()
+    }
+
+    /// The Secret with some objects removed from its manifest, so that an uninstall leaves them alone.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    pub fn sparing(&self, is_spared: impl Fn(&Value) -> bool) -> Result<Value, Unreadable> {
+        let mut record: Value = unpack(&self.secret)?;
+        record["manifest"] = json!(manifest::without(
+            &self.manifest,
+            meta::namespace(&self.secret),
+            is_spared
+        ));
+        let mut secret = self.secret.clone();
+        secret["data"]["release"] = pack(&record);
+        Ok(secret)
     }
 
     /// Whether Helm refuses to touch the release because an operation has not finished.
@@ -115,13 +160,6 @@ impl Stored {
     /// a new revision, so one that somebody else made has none.
     pub fn inputs(&self) -> Option<&str> {
         meta::annotation(&self.secret, annotations::RELEASE_INPUTS)
-    }
-
-    /// The Secret with a mark of its inputs.
-    pub fn marked(&self, inputs: &str) -> Value {
-        let mut secret = self.secret.clone();
-        meta::set_annotation(&mut secret, annotations::RELEASE_INPUTS, inputs);
-        secret
     }
 
     /// The Secret with the status `failed`, from which Helm upgrades.

@@ -1,10 +1,11 @@
 //! The workloads of a release, whose health decides whether the chart is available.
 
-use codec::yaml::{self, Duplicates};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
 use api::kubernetes::{DAEMON_SETS, DEPLOYMENTS, JOBS, REPLICA_SETS, STATEFUL_SETS};
+
+use crate::manifest;
 
 /// The kinds that count.
 static KINDS: [ApiResource; 5] = [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, REPLICA_SETS, JOBS];
@@ -26,26 +27,18 @@ pub struct Workload {
 /// The workloads in the manifest of a release in `namespace`.
 pub(crate) fn of_manifest(manifest: &str, namespace: &str) -> Vec<Workload> {
     // CRDs can be megabytes, and need not be parsed.
-    let candidates = manifest.split("\n---").filter(|text| {
+    let candidates = manifest.split(manifest::SEPARATOR).filter(|text| {
         !text.contains("\nkind: CustomResourceDefinition") && KINDS.iter().any(|it| text.contains(&*it.kind))
     });
-    let parsed =
-        candidates.filter_map(|text| yaml::parse_with(text, Duplicates::LastWins, &Default::default()).ok());
-    let objects = parsed
-        .flatten()
-        .flat_map(|object| match object["items"].as_array() {
-            Some(items) => items.clone(),
-            None => vec![object],
-        });
+    let objects = candidates.flat_map(|text| manifest::objects(text, namespace));
     let workload = |object: Value| {
         let is_its_kind = |it: &&ApiResource| {
             it.kind == meta::kind(&object) && it.api_version() == meta::api_version(&object)
         };
-        let own = Some(meta::namespace(&object)).filter(|it| !it.is_empty());
         Some(Workload {
             resource: KINDS.iter().find(is_its_kind)?,
-            namespace: own.unwrap_or(namespace).to_owned(),
-            name: Some(meta::name(&object)).filter(|it| !it.is_empty())?.to_owned(),
+            namespace: meta::namespace(&object).to_owned(),
+            name: meta::name(&object).to_owned(),
         })
     };
     objects.filter_map(workload).collect()

@@ -1,5 +1,6 @@
 //! The loop over Descriptions: applies, prunes, removes, reports.
 
+mod confirm;
 mod deploy;
 mod observe;
 mod orphans;
@@ -11,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use api::{apps, finalizers};
+use charts::spec::Target;
 use clock::Env;
 use futures::future::BoxFuture;
 use kubeio::{
@@ -25,6 +27,7 @@ use self::orphans::Orphans;
 use self::report::Reported;
 use crate::apply::Applier;
 use crate::contents::Contents;
+use crate::demand;
 use crate::drift::Record;
 use crate::metrics::Metrics;
 use crate::plan::{self, ObjectId};
@@ -50,8 +53,10 @@ pub enum Duty {
     Prune,
 }
 
+/// Runs `helm uninstall` in the member.
+pub type Uninstall = Arc<dyn Fn(Target) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
 /// What a deployer is made of.
-#[derive(Debug)]
 pub struct Parts {
     /// The parent, which has the Descriptions.
     pub parent: Client,
@@ -61,6 +66,10 @@ pub struct Parts {
     pub namespace: String,
     /// Where the contents of what stands for objects come from.
     pub contents: Contents,
+    /// Asked before anything is deleted.
+    pub demand: Arc<dyn demand::Source>,
+    /// For releases whose HelmRelease is gone.
+    pub uninstall: Uninstall,
     /// What is to be done; nothing is done before that is known.
     pub duty: watch::Receiver<Option<Duty>>,
     /// Whether applied objects are watched, so that drift is undone and their status reported at once.
@@ -91,12 +100,14 @@ pub struct Deployer {
     reported: Mutex<BTreeMap<ObjectKey, Reported>>,
     records: Mutex<Records>,
     orphans: Orphans,
+    /// Since when the removals of each Description have waited for the scheduler.
+    undecided: Mutex<BTreeMap<ObjectKey, tokio::time::Instant>>,
 }
 
 impl std::fmt::Debug for Deployer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Deployer")
-            .field("parts", &self.parts)
+            .field("namespace", &self.parts.namespace)
             .finish_non_exhaustive()
     }
 }
@@ -127,6 +138,7 @@ impl Deployer {
             reported: Mutex::default(),
             records: Mutex::default(),
             orphans: Orphans::default(),
+            undecided: Mutex::default(),
             parts,
         }
     }
@@ -137,7 +149,7 @@ impl Deployer {
     }
 
     /// Works until `shutdown`, then finishes what is under way.
-    pub async fn run(self, shutdown: CancellationToken) {
+    pub async fn run(&self, shutdown: CancellationToken) {
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
@@ -152,12 +164,9 @@ impl Deployer {
                     self.orphans.see_dropped(&change);
                 }
                 let recorded = |it: &Option<Arc<Value>>| it.as_deref().map(plan::recorded);
-                let waiting = self.orphans.keys();
-                if !waiting.is_empty() && recorded(&change.old) != recorded(&change.new) {
-                    // A namespace or CRD may have waited for the objects that went.
-                    for key in waiting {
-                        self.queue.add(key);
-                    }
+                let is_helm = change.object()["spec"]["deployer"] == "Helm";
+                if change.old.is_some() && is_helm || recorded(&change.old) != recorded(&change.new) {
+                    self.wake_waiting(&change.key);
                 }
                 if plan::asks_anew(change.old.as_deref(), change.new.as_deref()) {
                     self.queue.add(change.key);
@@ -211,7 +220,9 @@ impl Deployer {
         };
         let result = match self.descriptions.get_key(&key) {
             None => self.prune(&key, duty).await,
-            Some(description) if description["spec"]["deployer"] != "Generic" => Ok(Outcome::Done),
+            Some(description) if description["spec"]["deployer"] != "Generic" => {
+                self.prune_releases(&key, &description, duty).await
+            }
             Some(description) => match (duty, meta::is_deleting(&description)) {
                 (Duty::Deploy, false) => self.deploy(&key, &description).await,
                 (Duty::Deploy | Duty::Release, true) => self.remove(&key, &description).await,

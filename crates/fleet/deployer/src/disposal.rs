@@ -1,4 +1,4 @@
-//! What becomes of an applied object that is no longer wanted: only what the deployer created is deleted. Pure.
+//! The one decision to delete: what becomes of an object or Helm release that its Description no longer wants. Pure.
 
 use std::fmt;
 
@@ -9,6 +9,7 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::desired::{self, MARKS};
+use crate::order::Stage;
 use crate::plan::{self, ObjectId};
 
 /// Where an object in a member came from.
@@ -55,6 +56,10 @@ impl Origin {
 pub enum Kept {
     /// It has the annotation that says so.
     Annotated,
+    /// This, which it was delivered for, has the annotation.
+    Inherited(&'static str),
+    /// A release that cannot be uninstalled, and why.
+    NoHelm(String),
     /// It existed before it was first applied.
     Adopted,
     /// Nobody recorded whether it did.
@@ -70,7 +75,9 @@ pub enum Kept {
 impl fmt::Display for Kept {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Annotated => write!(f, "it has the annotation {}", annotations::KEEP),
+            Self::Annotated => write!(f, "it has the annotation {} or {}", annotations::KEEP, annotations::HELM_RESOURCE_POLICY),
+            Self::Inherited(holder) => write!(f, "{holder} has the annotation {}", annotations::KEEP),
+            Self::NoHelm(why) => f.write_str(why),
             Self::Adopted => f.write_str("it existed before it was first applied"),
             Self::UnknownOrigin => f.write_str(
                 "the agent that first applied it did not record whether it existed before; delete it by hand if it is \
@@ -83,43 +90,86 @@ impl fmt::Display for Kept {
     }
 }
 
-/// What the member's Descriptions still need.
-#[derive(Debug, Default)]
+/// What is still needed in a member.
+#[derive(Debug, Clone, Default)]
 pub struct Needs {
-    /// What other Descriptions ask for, with one of them.
-    pub asked: Vec<(ObjectId, ObjectKey)>,
-    /// What any Description has or is to have in the member, apart from what is being removed now.
-    pub present: Vec<ObjectId>,
+    /// What Descriptions ask for, with one of them.
+    pub(crate) asked: Vec<(ObjectId, ObjectKey)>,
+    /// The releases that HelmReleases look after, with their Descriptions.
+    pub(crate) claimed: Vec<(ObjectId, ObjectKey)>,
+    /// What Subscriptions want, rendered or not, with one of them.
+    pub(crate) wanted: Vec<(ObjectId, String)>,
+    /// What a Subscription may turn out to want in a moment.
+    pub(crate) undecided: Vec<(ObjectId, String)>,
+    /// What other applications still have in the member.
+    pub(crate) present: Vec<ObjectId>,
+    /// What the same application is removing through its other Description, or its other HelmReleases.
+    pub(crate) going: Vec<ObjectId>,
+    /// Why nothing may be deleted, if that is so.
+    pub(crate) keep: Option<Kept>,
 }
 
-/// What to do with an object.
+impl Needs {
+    /// Nothing is needed, and nothing may be deleted.
+    pub fn keeping(why: Kept) -> Self {
+        Self {
+            keep: Some(why),
+            ..Self::default()
+        }
+    }
+}
+
+/// What to do with an object or release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Disposal {
+    /// Delete it, unless it is a namespace or CRD that contains something that must stay ([`crate::Removal`] looks).
     Delete,
     /// Take our marks off and leave it.
     Release(Kept),
     /// Another Description asks for it.
     HandOver(ObjectKey),
+    /// This Subscription wants it or something in it, and has not delivered that yet: leave it as it is.
+    Hold(String),
     /// A namespace or CRD that objects of a Description depend on: it goes after the last of them.
     Defer,
+    /// Decide again after this.
+    Wait(String),
 }
 
 pub(crate) fn decide(live: &Value, needs: &Needs) -> Disposal {
     let id = ObjectId::of(live);
-    if let Some((_, heir)) = needs.asked.iter().find(|(asked, _)| asked.is_same_object(&id)) {
+    let mut heirs = needs.asked.iter().chain(&needs.claimed);
+    if let Some((_, heir)) = heirs.find(|(asked, _)| asked.is_same_object(&id)) {
         return Disposal::HandOver(heir.clone());
     }
-    if let Some(why) = protection(live) {
+    let holder = needs.wanted.iter().find(|(wanted, _)| wanted.is_same_object(&id));
+    if let Some(why) = needs
+        .keep
+        .clone()
+        .or_else(|| protection(live).filter(|_| holder.is_none()))
+    {
         return Disposal::Release(why);
     }
-    let depends = |other: &ObjectId| {
+    let contains = |other: &ObjectId| {
         (id.is("", "Namespace") && other.key.namespace == id.key.name)
             || defined_kind(live).is_some_and(|(group, kind)| other.is(group, kind))
     };
-    if needs.present.iter().any(depends) {
-        Disposal::Defer
-    } else {
-        Disposal::Delete
+    let mut staying = needs.asked.iter().map(|it| &it.0).chain(&needs.present);
+    if holder.is_none() && staying.any(contains) {
+        return Disposal::Defer;
+    }
+    if let Some((_, subscription)) = holder.or_else(|| needs.wanted.iter().find(|it| contains(&it.0))) {
+        return Disposal::Hold(subscription.clone());
+    }
+    let mut undecided = needs.undecided.iter();
+    if let Some((_, subscription)) = undecided.find(|(it, _)| it.is_same_object(&id) || contains(it)) {
+        return Disposal::Wait(format!(
+            "Subscription {subscription} to be scheduled, which may need it"
+        ));
+    }
+    match needs.going.iter().find(|it| Stage::of(it) > Stage::of(&id)) {
+        Some(first) => Disposal::Wait(format!("{first} to be deleted")),
+        None => Disposal::Delete,
     }
 }
 
@@ -151,7 +201,7 @@ pub(crate) fn pins_namespace(id: &ObjectId, why: &Kept) -> bool {
 }
 
 /// The merge patch that takes the deployer's marks off an object, which is the member's own from then on.
-pub fn unmark() -> Value {
+fn unmark() -> Value {
     let mut metadata = json!({"labels": {labels::CREATED_BY: null}});
     for mark in MARKS {
         metadata["annotations"][mark] = Value::Null;
@@ -160,9 +210,9 @@ pub fn unmark() -> Value {
 }
 
 /// The merge patch that releases an object. Its content stays, apart from what was added to an adopted one's metadata.
-pub(crate) fn release(live: &Value) -> Value {
+pub(crate) fn release(live: &Value, why: &Kept) -> Value {
     let mut patch = unmark();
-    if !is_annotated(live) {
+    if !matches!(why, Kept::Annotated | Kept::Inherited(_)) {
         for (map, key) in desired::added_metadata(live) {
             patch["metadata"][map][key] = Value::Null;
         }
@@ -172,7 +222,9 @@ pub(crate) fn release(live: &Value) -> Value {
 
 /// Whether an object asks to be kept.
 pub(crate) fn is_annotated(live: &Value) -> bool {
+    let policy = meta::annotation(live, annotations::HELM_RESOURCE_POLICY);
     meta::annotation(live, annotations::KEEP) == Some("true")
+        || policy.is_some_and(|it| it.trim().eq_ignore_ascii_case("keep"))
 }
 
 /// The merge patch that leaves an object to another Description.
@@ -213,7 +265,10 @@ mod tests {
         let earlier = json!({annotations::OWNED_BY_DESCRIPTION: "a.b"});
         let mut keep = origin("created");
         keep[annotations::KEEP] = json!("true");
+        let mut policy = origin("created");
+        policy[annotations::HELM_RESOURCE_POLICY] = json!("keep");
         for (kind, annotations, expected) in [
+            ("PersistentVolumeClaim", policy, Some(Kept::Annotated)),
             ("Namespace", origin("created"), None),
             ("PersistentVolumeClaim", origin("created"), None),
             ("Secret", origin("adopted"), Some(Kept::Adopted)),

@@ -1,13 +1,15 @@
 //! What is in the child and says that it comes from a Description: the record that outlives agent and parent.
 
-use api::labels;
+use std::collections::BTreeSet;
+
+use api::{kubernetes, labels};
 use kubeio::{Client, Discovery, ListOptions, ObjectKey};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
 
-use crate::desired;
 use crate::plan::{self, ObjectId};
+use crate::{desired, release};
 
 /// Applied objects that a child may have; with more, the rest is missed.
 const MAX_FOUND: usize = 200_000;
@@ -25,7 +27,7 @@ pub(crate) fn selector() -> String {
 /// The applied objects of a child.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Found {
-    /// The objects, each with the Description that it names.
+    /// The objects and Helm releases, each with the Description that it names.
     pub objects: Vec<(ObjectKey, ObjectId)>,
     /// The kinds that could not be listed, with the cause, though it may be possible later.
     pub missed: Vec<String>,
@@ -58,7 +60,22 @@ pub async fn find(child: &Client) -> Result<Found, kubeio::Error> {
                 .push(format!("{} ({})", resource.kind, Chain(&error))),
         }
     }
+    match releases(child).await {
+        Ok(releases) => found.objects.extend(releases),
+        Err(error) if is_final(&error) => {}
+        Err(error) => found.missed.push(format!("Helm release ({})", Chain(&error))),
+    }
     Ok(found)
+}
+
+/// The marked Helm releases, each with the Description that it names.
+async fn releases(child: &Client) -> Result<BTreeSet<(ObjectKey, ObjectId)>, kubeio::Error> {
+    let selector = ListOptions::labels(charts::marks::selector());
+    let secrets = child.list_all(&kubernetes::SECRETS, None, &selector).await?.items;
+    Ok(secrets
+        .iter()
+        .filter_map(|it| applied(release::object(it)))
+        .collect())
 }
 
 /// The resources whose objects may have been applied.

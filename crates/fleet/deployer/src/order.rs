@@ -14,19 +14,22 @@ pub(crate) enum Stage {
     Workloads,
     /// They are served by workloads, and block requests when those are gone.
     Extensions,
+    /// Helm releases. Their hooks may need all of the above, and they may bring operators.
+    Releases,
     /// Their webhooks and finalizers need the operators.
     Operands,
 }
 
 impl Stage {
     /// First to last.
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Namespaces,
         Self::Definitions,
         Self::Dependencies,
         Self::Bindings,
         Self::Workloads,
         Self::Extensions,
+        Self::Releases,
         Self::Operands,
     ];
 
@@ -38,6 +41,7 @@ impl Stage {
             ("apps" | "batch" | "autoscaling", _) | ("", "Pod" | "ReplicationController") => Self::Workloads,
             ("admissionregistration.k8s.io" | "apiregistration.k8s.io", _) => Self::Extensions,
             ("networking.k8s.io", "Ingress") => Self::Operands,
+            _ if crate::release::is(id) => Self::Releases,
             _ if id.is_built_in() => Self::Dependencies,
             _ => Self::Operands,
         }
@@ -54,6 +58,7 @@ mod tests {
     fn an_operator_outlives_its_objects_and_its_permissions_outlive_it() {
         let deletion = [
             ("gateway.networking.k8s.io/v1", "Gateway"),
+            ("helm.sh/v1", "Release"),
             (
                 "admissionregistration.k8s.io/v1",
                 "ValidatingWebhookConfiguration",

@@ -113,6 +113,15 @@ pub fn ids(asked: &[Asked]) -> Vec<ObjectId> {
     asked.iter().map(|asked| asked.id.clone()).collect()
 }
 
+/// The objects, or the releases, that a Description asks for.
+pub fn wanted(description: &Value) -> Vec<ObjectId> {
+    if description["spec"]["deployer"] == "Helm" {
+        crate::release::of_description(description)
+    } else {
+        ids(&asked(description).0)
+    }
+}
+
 /// The value of the owned-by annotation.
 pub fn owner_text(description: &ObjectKey) -> String {
     format!("{}.{}", description.namespace, description.name)
@@ -178,7 +187,7 @@ pub fn dropped(old: &Value, new: &Value) -> Vec<ObjectId> {
 
 /// Everything that a Description may have brought: what it asks for, what its status names, what says that it is owned.
 pub fn brought(description: &Value, owned: impl IntoIterator<Item = ObjectId>) -> Vec<ObjectId> {
-    let mut all = ids(&asked(description).0);
+    let mut all = wanted(description);
     for id in leftovers(description, owned, &[]) {
         if !all.iter().any(|other| other.is_same_object(&id)) {
             all.push(id);
@@ -194,6 +203,7 @@ pub fn recorded(description: &Value) -> Vec<ObjectId> {
         .into_iter()
         .flatten()
         .filter_map(ObjectId::from_feed)
+        .filter(|_| description["spec"]["deployer"] != "Helm")
         .collect()
 }
 

@@ -230,6 +230,19 @@ impl fmt::Display for Problem {
             Self::FieldsDropped { id, warnings } => {
                 write!(f, "{id}: the cluster dropped fields: {}", warnings.join(", "))
             }
+            Self::Immutable { id, message, kept }
+                if id.is("apiextensions.k8s.io", "CustomResourceDefinition")
+                    && (kept.is_some() || message.contains("storedVersions")) =>
+            {
+                write!(f, "{id}: {message} (")?;
+                if let Some(why) = kept {
+                    write!(f, "it is not recreated: {why}; ")?;
+                }
+                f.write_str(
+                    "to drop a stored version, do a storage migration: deliver both versions, rewrite every object, then \
+                     remove the old version from the CRD's status.storedVersions)",
+                )
+            }
             Self::Immutable {
                 id,
                 message,

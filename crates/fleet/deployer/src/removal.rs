@@ -1,12 +1,15 @@
-//! Takes objects out of a member in reverse order of dependency, each as [`disposal`] decides.
+//! Takes objects and Helm releases out of a member in reverse order of dependency, each as [`disposal`] decides.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod collateral;
+mod releases;
+
+use std::sync::Arc;
 
 use api::annotations::ORIGIN;
 use api::{kubernetes, stateful};
-use futures::StreamExt;
-use futures::future::BoxFuture;
-use kubeio::{Client, DeleteOptions, Discovery, Error, ListOptions, ObjectKey, Patch, Propagation};
+use futures::future::{BoxFuture, Shared};
+use futures::{FutureExt as _, StreamExt as _};
+use kubeio::{Client, DeleteOptions, Discovery, Error, ObjectKey, Patch, Propagation};
 use machinery::{ApiResource, Gvk, meta};
 use runtime::Chain;
 use serde_json::{Value, json};
@@ -15,12 +18,10 @@ use crate::disposal::{self, Disposal, Kept, Needs, Origin};
 use crate::order::Stage;
 use crate::outcome::Problem;
 use crate::plan::{self, ObjectId};
-use crate::{desired, found};
+use crate::{desired, release};
 
 /// Objects in flight.
 const PARALLEL: usize = 8;
-/// How far a chain of owners is followed.
-const OWNER_DEPTH: usize = 8;
 
 /// What became of an object that was to go.
 #[derive(Debug, Clone, PartialEq)]
@@ -33,6 +34,12 @@ pub enum Fate {
     Released(Kept),
     /// It belongs to another Description now.
     HandedOver(ObjectKey),
+    /// This Subscription wants it, and has not delivered it yet.
+    Held(String),
+    /// A release that the caller is to uninstall now.
+    Uninstall,
+    /// Its deletion has not begun, and waits for this.
+    Waiting(String),
     /// Objects of a Description still depend on it.
     Deferred,
     /// It is still there, in this state; usually its deletion waits for a finalizer.
@@ -46,22 +53,59 @@ pub enum Fate {
 impl Fate {
     /// Whether another pass is needed.
     pub fn is_open(&self) -> bool {
-        matches!(self, Self::Pending(_) | Self::Queued | Self::Failed(_))
+        matches!(
+            self,
+            Self::Pending(_) | Self::Queued | Self::Failed(_) | Self::Uninstall | Self::Waiting(_)
+        )
     }
 }
 
+/// What is needed in the member as the hub says now, read when it is first awaited; or why the hub cannot say.
+pub(crate) type Confirmed<'a> = Shared<BoxFuture<'a, Result<Arc<Needs>, String>>>;
+
 /// One pass over objects that are to go.
 pub struct Removal<'a> {
-    /// The member.
-    pub child: &'a Client,
-    /// The objects.
-    pub ids: &'a [ObjectId],
+    pub(crate) child: &'a Client,
+    pub(crate) ids: &'a [ObjectId],
     /// Whose they must be; `None` for any Description's.
-    pub owner: Option<&'a ObjectKey>,
-    /// What stays in the member.
-    pub needs: &'a Needs,
+    pub(crate) owner: Option<&'a ObjectKey>,
+    /// What stays in the member, as far as caches know. That is enough to keep an object, never to delete one.
+    pub(crate) needs: &'a Needs,
+    pub(crate) confirmed: Confirmed<'a>,
     /// Whether an object was ever seen in the member. One that was not and may not be read holds nothing up.
-    pub was_applied: &'a (dyn Fn(&ObjectId) -> bool + Sync),
+    pub(crate) was_applied: &'a (dyn Fn(&ObjectId) -> bool + Sync),
+}
+
+impl<'a> Removal<'a> {
+    /// A removal of any Description's objects that asks no hub.
+    pub fn new(child: &'a Client, ids: &'a [ObjectId], needs: &'a Needs) -> Self {
+        Self {
+            child,
+            ids,
+            owner: None,
+            needs,
+            confirmed: async { Ok(Arc::new(needs.clone())) }.boxed().shared(),
+            was_applied: &|_| true,
+        }
+    }
+}
+
+/// Why an object may not be deleted in order to create it again, if that is so.
+pub(crate) async fn obstacle(child: &Client, live: &Value) -> Result<Option<Kept>, Error> {
+    let needs = Needs::default();
+    match disposal::decide(live, &needs) {
+        Disposal::Release(why) => Ok(Some(why)),
+        Disposal::Delete
+        | Disposal::HandOver(_)
+        | Disposal::Hold(_)
+        | Disposal::Defer
+        | Disposal::Wait(_) => {
+            let discovery = child.discover().await?;
+            Removal::new(child, &[], &needs)
+                .collateral(live, &needs, &discovery)
+                .await
+        }
+    }
 }
 
 impl Removal<'_> {
@@ -107,6 +151,10 @@ impl Removal<'_> {
         Box::pin(async move {
             let is_away = |version: &String| version.split('/').next() == Some(&id.kind.group);
             let fate = match served(discovery, &id.kind) {
+                _ if release::is(id) => self
+                    .dispose_release(id, discovery)
+                    .await
+                    .unwrap_or_else(Fate::Failed),
                 Some(resource) => self
                     .dispose(id, resource, discovery)
                     .await
@@ -134,13 +182,10 @@ impl Removal<'_> {
             Err(problem) => return Err(problem),
             Ok(None) => return Ok(Fate::Absent),
         };
-        let mut disposal = disposal::decide(&live, self.needs);
-        if disposal == Disposal::Delete && !meta::is_deleting(&live) {
-            let kept = self.collateral(&live, discovery).await.map_err(failed("list"))?;
-            disposal = kept.map_or(Disposal::Delete, Disposal::Release);
-        }
-        let (mut patch, fate) = match disposal {
+        let (patch, fate) = match self.decide(&live, resource, discovery).await? {
             Disposal::Defer => return Ok(Fate::Deferred),
+            Disposal::Hold(subscription) => return Ok(Fate::Held(subscription)),
+            Disposal::Wait(what) => return Ok(Fate::Waiting(what)),
             Disposal::Delete if meta::is_deleting(&live) => return Ok(Fate::Pending(live)),
             Disposal::Delete => {
                 delete(self.child, resource, &live)
@@ -151,31 +196,81 @@ impl Removal<'_> {
             }
             Disposal::HandOver(heir) => (disposal::hand_over(&heir), Fate::HandedOver(heir)),
             Disposal::Release(why) => {
-                if disposal::pins_namespace(id, &why) {
-                    self.pin(&id.key.namespace).await.map_err(failed("patch"))?;
-                }
-                (disposal::release(&live), Fate::Released(why))
+                self.pin_for(id, &why).await?;
+                (disposal::release(&live, &why), Fate::Released(why))
             }
         };
-        meta::set_text(&mut patch, "resourceVersion", meta::resource_version(&live));
-        let (namespace, name) = (id.key.namespace(), id.key.name.as_str());
+        self.patch(resource, &live, patch, fate)
+            .await
+            .map_err(failed("patch"))
+    }
+
+    /// [`disposal::decide`], confirmed by the hub and by what a namespace or CRD contains.
+    async fn decide(
+        &self,
+        live: &Value,
+        resource: &ApiResource,
+        discovery: &Discovery,
+    ) -> Result<Disposal, Problem> {
+        let cached = disposal::decide(live, self.needs);
+        if matches!(cached, Disposal::HandOver(_) | Disposal::Defer) {
+            return Ok(cached);
+        }
+        if meta::is_deleting(live) {
+            let kept = self.needs.keep.clone().or_else(|| disposal::protection(live));
+            return Ok(kept.map_or(Disposal::Delete, Disposal::Release));
+        }
+        let needs = match self.confirmed.clone().await {
+            Ok(needs) => needs,
+            Err(why) => return Ok(Disposal::Wait(format!("the hub to confirm it: {why}"))),
+        };
+        let disposal = disposal::decide(live, &needs);
+        if disposal != Disposal::Delete {
+            return Ok(disposal);
+        }
+        match self.collateral(live, &needs, discovery).await {
+            Ok(kept) => Ok(kept.map_or(Disposal::Delete, Disposal::Release)),
+            Err(error) => Err(Problem::from_error(&ObjectId::of(live), "list", resource, &error)),
+        }
+    }
+
+    /// Patches the very state that was read, which gives the object this fate.
+    async fn patch(
+        &self,
+        resource: &ApiResource,
+        live: &Value,
+        mut patch: Value,
+        fate: Fate,
+    ) -> Result<Fate, Error> {
+        meta::set_text(&mut patch, "resourceVersion", meta::resource_version(live));
+        let key = ObjectKey::of(live);
         match self
             .child
-            .patch(resource, namespace, name, None, Patch::Merge, &patch)
+            .patch(resource, key.namespace(), &key.name, None, Patch::Merge, &patch)
             .await
         {
             Ok(_) => Ok(fate),
             Err(error) if error.is_not_found() => Ok(Fate::Absent),
-            Err(error) if error.is_conflict() => Ok(Fate::Pending(live)),
-            Err(error) => Err(failed("patch")(error)),
+            Err(error) if error.is_conflict() => Ok(Fate::Waiting("a concurrent change".to_owned())),
+            Err(error) => Err(error),
         }
+    }
+
+    fn is_ours(&self, live: &Value) -> bool {
+        plan::owner(live).is_some_and(|owner| self.owner.is_none_or(|it| *it == owner))
     }
 
     async fn get_ours(&self, resource: &ApiResource, key: &ObjectKey) -> Result<Option<Value>, Error> {
         let live = self.child.get_opt(resource, key.namespace(), &key.name).await?;
-        let is_ours =
-            |live: &Value| plan::owner(live).is_some_and(|owner| self.owner.is_none_or(|it| *it == owner));
-        Ok(live.map(desired::unmark_copy).filter(is_ours))
+        Ok(live.map(desired::unmark_copy).filter(|it| self.is_ours(it)))
+    }
+
+    async fn pin_for(&self, kept: &ObjectId, why: &Kept) -> Result<(), Problem> {
+        if !disposal::pins_namespace(kept, why) {
+            return Ok(());
+        }
+        let pinned = self.pin(&kept.key.namespace).await;
+        pinned.map_err(|error| Problem::from_error(kept, "patch", &kubernetes::NAMESPACES, &error))
     }
 
     /// Keeps a namespace from being deleted with an object in it that stays, whichever Description has the namespace.
@@ -192,110 +287,6 @@ impl Removal<'_> {
                 .await?;
         }
         Ok(())
-    }
-
-    /// Why an object has to stay for the sake of others that would be deleted with it.
-    async fn collateral(&self, live: &Value, discovery: &Discovery) -> Result<Option<Kept>, Error> {
-        if ObjectId::of(live).is("", "Namespace") {
-            self.annotated_in(meta::name(live), discovery).await
-        } else {
-            self.foreign_instance(live, discovery).await
-        }
-    }
-
-    /// An object in a namespace that asks to be kept, whoever created it, among the kinds that the deployer may list.
-    async fn annotated_in(&self, namespace: &str, discovery: &Discovery) -> Result<Option<Kept>, Error> {
-        let mut seen = BTreeSet::new();
-        for resource in found::listable(discovery).filter(|it| it.namespaced && it.kind != "Event") {
-            if !seen.insert((&resource.group, &resource.plural)) {
-                continue;
-            }
-            let listed = match self
-                .child
-                .list_all(resource, Some(namespace), &ListOptions::default())
-                .await
-            {
-                Err(error) if found::is_final(&error) => continue,
-                answer => answer?,
-            };
-            if let Some(kept) = listed
-                .items
-                .iter()
-                .find(|it| disposal::is_annotated(it) && !meta::is_deleting(it))
-            {
-                return Ok(Some(Kept::Instance(ObjectId::of(kept).to_string())));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Whether a namespace is about to be deleted.
-    async fn is_doomed(&self, namespace: &str, discovery: &Discovery) -> Result<bool, Error> {
-        let Some(id) = self
-            .ids
-            .iter()
-            .find(|id| id.is("", "Namespace") && id.key.name == namespace)
-        else {
-            return Ok(false);
-        };
-        let live = self.get_ours(&kubernetes::NAMESPACES, &id.key).await?;
-        Ok(
-            live.is_some_and(|live| disposal::decide(&live, self.needs) == Disposal::Delete)
-                && self.annotated_in(namespace, discovery).await?.is_none(),
-        )
-    }
-
-    /// Why a CRD has to stay, if deleting it would delete an object that does not go anyway.
-    async fn foreign_instance(&self, live: &Value, discovery: &Discovery) -> Result<Option<Kept>, Error> {
-        let Some((group, kind)) = disposal::defined_kind(live) else {
-            return Ok(None);
-        };
-        // The stored version needs no conversion webhook, which may be gone by now.
-        let version = live["status"]["storedVersions"][0].as_str().unwrap_or_default();
-        let Some(resource) = served(discovery, &Gvk::new(&format!("{group}/{version}"), kind)) else {
-            return Ok(None);
-        };
-        let instances = match self.child.list_all(resource, None, &ListOptions::default()).await {
-            Ok(listed) => listed.items,
-            Err(Error::Api(error)) if matches!(error.code, 403 | 500) => {
-                return Ok(Some(Kept::Unlisted(error.message)));
-            }
-            Err(error) => return Err(error),
-        };
-        let mut doomed = BTreeMap::new();
-        for instance in instances {
-            let id = ObjectId::of(&instance);
-            let namespace = &id.key.namespace;
-            if !doomed.contains_key(namespace) {
-                doomed.insert(namespace.clone(), self.is_doomed(namespace, discovery).await?);
-            }
-            if !doomed[namespace] && !self.is_garbage(instance, discovery).await? {
-                return Ok(Some(Kept::Instance(id.to_string())));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Whether an object, or one of its owners, is being deleted or gone.
-    async fn is_garbage(&self, mut object: Value, discovery: &Discovery) -> Result<bool, Error> {
-        let namespace = meta::namespace(&object).to_owned();
-        for _ in 0..OWNER_DEPTH {
-            let owner = meta::owner_references(&object).into_iter().next();
-            let Some(owner) = owner.filter(|_| !meta::is_deleting(&object)) else {
-                break;
-            };
-            let Some(resource) = served(discovery, &Gvk::new(&owner.api_version, &owner.kind)) else {
-                return Ok(true);
-            };
-            let scope = resource.namespaced.then_some(namespace.as_str());
-            match self.child.get_opt(resource, scope, &owner.name).await {
-                Ok(Some(found)) if meta::uid(&found) == owner.uid => object = found,
-                Ok(_) => return Ok(true),
-                Err(error) if error.is_forbidden() => break,
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(meta::is_deleting(&object))
     }
 }
 

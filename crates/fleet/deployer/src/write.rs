@@ -10,6 +10,7 @@ use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
 use crate::desired::Desired;
+use crate::disposal::Kept;
 use crate::outcome::Problem;
 use crate::{disposal, fields, removal, step};
 
@@ -173,7 +174,10 @@ impl<'a> Writer<'a> {
         let Some(api) = refusal.api().filter(|_| is_valid) else {
             return Err(refused());
         };
-        let kept = disposal::protection(live);
+        let kept = removal::obstacle(&self.child, live)
+            .await
+            .map_err(|error| self.failed("list", &error))?;
+        let kept = kept.or_else(|| disposal::is_annotated(&desired.object).then_some(Kept::Annotated));
         if kept.is_some() || !step::is_replaceable(desired, api) {
             let (id, message) = (id.clone(), api.message.clone());
             return Err(NotWritten::Failed(Problem::Immutable { id, message, kept }));

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::annotations::FENCED;
+use api::annotations::{FENCED, KEEP};
 use api::{apps, clusters, entry, finalizers, labels, reasons};
 use machinery::meta;
 use serde_json::Value;
@@ -47,16 +47,28 @@ pub fn plan(view: &View<'_>) -> Plan {
         return plan;
     }
     let loss = loss(view);
-    if let (Loss::Yes(_), Some(feed), Some(cluster)) = (&loss, view.left, view.clusters.first())
+    if let (Loss::Yes(_), Some(cluster)) = (&loss, view.clusters.first())
         && !clusters::is_fenced(cluster)
         && !meta::is_deleting(cluster)
     {
-        plan.next = Next::Blocked(format!(
-            "{feed} is stateful and may still be running in ManagedCluster \"{}\", which is not ready; if \
-             it is stopped, delete the ManagedCluster or label it {FENCED}=true",
-            meta::name(cluster)
-        ));
-        return plan;
+        let name = meta::name(cluster);
+        if let Some(feed) = view.left {
+            plan.next = Next::Blocked(format!(
+                "{feed} is stateful and may still be running in ManagedCluster \"{name}\", which is not ready; if \
+                 it is stopped, delete the ManagedCluster or label it {FENCED}=true"
+            ));
+            return plan;
+        }
+        // Without the Description, the returning member would delete the objects as orphans.
+        if view
+            .subscription
+            .is_some_and(|it| meta::annotation(it, KEEP) == Some("true"))
+        {
+            plan.next = Next::Blocked(format!(
+                "waiting for ManagedCluster \"{name}\", which is not ready, to release the objects"
+            ));
+            return plan;
+        }
     }
     let (lost, patience) = match loss {
         Loss::No => (None, None),
@@ -310,6 +322,23 @@ mod tests {
             assert_eq!(!plan.actions.is_empty(), released, "{what}: {plan:?}");
             assert_eq!(matches!(plan.next, Next::Blocked(_)), !released, "{what}");
         }
+    }
+
+    #[test]
+    fn an_offline_member_must_confirm_that_it_keeps_the_objects() {
+        let plan = plan(&View {
+            description: &json!({"metadata": {"finalizers": [finalizers::APP], "deletionTimestamp": "x"}}),
+            subscription: Some(&json!({"metadata": {"annotations": {KEEP: "true"}}})),
+            namespace_terminating_for: None,
+            clusters: &[cluster(Some("Unknown"))],
+            releases: &[],
+            unready_for: Duration::ZERO,
+            left: None,
+        });
+        assert!(
+            !plan.writes() && matches!(plan.next, Next::Blocked(_)),
+            "{plan:?}"
+        );
     }
 
     #[test]

@@ -112,7 +112,12 @@ fn correct(description: &Value, have: &Value, wanted: &Value, plan: &mut Plan) {
         // It was made before releases were named, and is installed under its own name.
         spec.as_object_mut().and_then(|spec| spec.remove("releaseName"));
     }
-    if let Some(patch) = correction(have, wanted, &spec) {
+    let mut patch = correction(have, wanted, &spec);
+    let keep = meta::annotation(wanted, annotations::KEEP);
+    if meta::annotation(have, annotations::KEEP) != keep {
+        patch.get_or_insert_default()["metadata"]["annotations"] = json!({annotations::KEEP: keep});
+    }
+    if let Some(patch) = patch {
         plan.push(Action::patch(&apps::HELM_RELEASES, have, patch));
         let note = format!("HelmRelease {} updated", meta::name(have));
         plan.push(Action::normal(description, reasons::HELM_RELEASE_UPDATED, note));
@@ -203,7 +208,7 @@ fn release(description: &Value, chart: &Value, values: &[u8], object: &Value) ->
     owner.kind = apps::DESCRIPTIONS.kind.to_string();
     let mut labels = meta::labels(object).cloned().unwrap_or_default();
     labels.extend(names::descent(&apps::DESCRIPTIONS, description));
-    json!({
+    let mut release = json!({
         "apiVersion": apps::HELM_RELEASES.api_version(), "kind": apps::HELM_RELEASES.kind,
         "metadata": {
             "namespace": meta::namespace(description),
@@ -212,7 +217,11 @@ fn release(description: &Value, chart: &Value, values: &[u8], object: &Value) ->
             "ownerReferences": [owner.to_value()],
         },
         "spec": spec,
-    })
+    });
+    if let Some(keep) = meta::annotation(object, annotations::KEEP) {
+        meta::set_annotation(&mut release, annotations::KEEP, keep);
+    }
+    release
 }
 
 #[cfg(test)]
@@ -332,6 +341,21 @@ mod tests {
         );
         world.apply(&pass(&world));
         assert!(!meta::is_deleting(&release(&world, "web")));
+    }
+
+    #[test]
+    fn a_release_has_the_keep_annotation_of_its_chart() {
+        let mut world = World::default();
+        for keep in [Some("true"), None, Some("true")] {
+            let mut chart = mysql();
+            chart["metadata"]["annotations"] = json!({annotations::KEEP: keep});
+            describe(&mut world, &[(chart, "")]);
+            world.apply(&pass(&world));
+            assert_eq!(
+                meta::annotation(&release(&world, "mysql"), annotations::KEEP),
+                keep
+            );
+        }
     }
 
     #[test]

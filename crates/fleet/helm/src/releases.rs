@@ -3,6 +3,7 @@
 
 mod reconcile;
 mod report;
+mod uninstall;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -14,6 +15,7 @@ use charts::spec::Target;
 use charts::status::State;
 use charts::workload::Workload;
 use clock::{Backoff, Env};
+use deployer::Deployer;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kubeio::{
@@ -54,6 +56,8 @@ pub struct Releases {
     pub namespace: String,
     /// The Descriptions in it.
     pub descriptions: Cache,
+    /// Decides what becomes of a release that is no longer asked for.
+    pub deployer: Arc<Deployer>,
     /// Asked before a chart is pulled. An agent, which is the child, needs none.
     pub approval: Option<Approval>,
     /// The source of events.
@@ -205,7 +209,7 @@ impl Controller<'_> {
                 tokio::select! {
                     biased;
                     change = releases.next() => self.release_changed(&change),
-                    change = descriptions.next() => self.reports.add_after(change.key.name, SETTLE),
+                    change = descriptions.next() => self.description_changed(&change),
                     (kind, change) = self.watches.next() => self.workload_changed(kind, &change),
                 }
             }
@@ -223,12 +227,32 @@ impl Controller<'_> {
         }
     }
 
+    fn description_changed(&self, change: &Change) {
+        self.reports.add_after(change.key.name.clone(), SETTLE);
+        // An uninstall may have waited for its custom objects.
+        if change.object()["spec"]["deployer"] != "Helm" {
+            self.requeue_removals();
+        }
+    }
+
+    fn requeue_removals(&self) {
+        for release in self.releases.list() {
+            let name = meta::name(&release).to_owned();
+            if meta::is_deleting(&release) && self.queue.failures(&name) > 0 {
+                self.queue.add(name);
+            }
+        }
+    }
+
     fn release_changed(&self, change: &Change) {
         if change.old.as_deref().map(request) == change.new.as_deref().map(request) {
             return;
         }
         self.queue.add(change.key.name.clone());
         self.report_on(change.object());
+        if change.new.is_none() {
+            self.requeue_removals();
+        }
         // Another that names the same release may be its owner now.
         if let Some(Ok(target)) = change.old.as_deref().map(Target::of) {
             for other in self

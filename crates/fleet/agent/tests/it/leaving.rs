@@ -73,13 +73,7 @@ async fn what_cannot_be_listed_is_told() {
         ca: None,
     };
     let parent = world.connector.connect(&credential).unwrap();
-    let kinds = [
-        clusters::MANAGED_CLUSTERS,
-        apps::BASES,
-        apps::HELM_RELEASES,
-        apps::DESCRIPTIONS,
-    ];
-    for kind in &kinds {
+    let ignore = |kind: &machinery::ApiResource| {
         let list = format!(
             "GET /apis/{}/namespaces/{NAMESPACE}/{}",
             kind.api_version(),
@@ -87,7 +81,17 @@ async fn what_cannot_be_listed_is_told() {
         );
         let mut unanswered = world.unanswered.lock().unwrap();
         unanswered.extend([format!("{list}?"), format!("{list}$")]);
-    }
+    };
+    // Without the HelmReleases it is not known which releases are the fleet's, so nothing is begun.
+    ignore(&apps::HELM_RELEASES);
+    let left = leave(&world.child, Some(&parent), &Leaving::default())
+        .await
+        .unwrap();
+    assert!(left.removed.is_empty() && left.remains_in_parent, "{left:?}");
+    assert!(left.remaining[0].starts_with("the Helm releases: "), "{left:?}");
+    world.unanswered.lock().unwrap().clear();
+    let kinds = [clusters::MANAGED_CLUSTERS, apps::BASES, apps::DESCRIPTIONS];
+    kinds.iter().for_each(ignore);
     let left = leave(&world.child, Some(&parent), &Leaving::default())
         .await
         .unwrap();

@@ -228,7 +228,7 @@ fn controllers() -> Vec<Value> {
             rule(&[""], &["events"], &["list", "delete"]),
             rule(
                 &[PROXIES],
-                &["sockets", "sockets/proxy", "sockets/payloads"],
+                &["sockets", "sockets/proxy", "sockets/payloads", "sockets/demand"],
                 WRITE,
             ),
             // Who may read its metrics.
@@ -276,6 +276,8 @@ fn hub() -> Vec<Value> {
                 // A child gets the payloads that its Descriptions name.
                 rule(&[APPS], &["descriptions"], &["get"]),
                 rule(&[PAYLOADS], &["payloads"], &["get"]),
+                // A member asks what is still wanted in it before it deletes anything.
+                rule(&[APPS], &["bases", "helmcharts"], &["list"]),
                 // Their labels say which cluster they were made for.
                 rule(&[""], &["namespaces"], READ),
                 rule(&["apiextensions.k8s.io"], &["customresourcedefinitions"], READ),

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::deployer::contents::Store;
-use ::deployer::{Contents, Deployer, Duty, Metrics, Parts};
+use ::deployer::{Contents, Deployer, Duty, Metrics, Parts, demand};
 use api::{apps, clusters, kubernetes, names};
 use distribution::sync;
 use kubeio::{Bounds, Cache, CacheOptions, Changes, ObjectKey};
@@ -57,6 +57,7 @@ pub(crate) async fn run(
         hitches: Arc::clone(&hitches),
         metrics: metrics.clone(),
         contents: Contents::new(Arc::new(Store(shared.client.clone())), Arc::clone(keys)),
+        demand: Arc::new(demand::Reader::new(shared.client.clone())),
         pushed: BTreeMap::new(),
         tasks: JoinSet::new(),
     };
@@ -95,6 +96,8 @@ struct Pusher {
     metrics: Metrics,
     /// One for all clusters: what is kept of payloads is kept once.
     contents: Contents,
+    /// One for all clusters, which share its reads.
+    demand: Arc<demand::Reader>,
     /// By ManagedCluster.
     pushed: BTreeMap<ObjectKey, Pushed>,
     tasks: JoinSet<()>,
@@ -151,6 +154,7 @@ impl Pusher {
         };
         let (shared, metrics) = (Arc::clone(&self.shared), self.metrics.clone());
         let (hitches, contents) = (Arc::clone(&self.hitches), self.contents.clone());
+        let demand = Arc::clone(&self.demand);
         self.tasks.spawn(async move {
             let _over = over.drop_guard();
             if let Some(earlier) = earlier {
@@ -162,6 +166,7 @@ impl Pusher {
                 namespace: &namespace,
                 link: &link,
                 contents: &contents,
+                demand: &demand,
             };
             push(&child, duty, &metrics, &stop).await;
         });
@@ -192,6 +197,7 @@ struct Child<'a> {
     namespace: &'a str,
     link: &'a Link,
     contents: &'a Contents,
+    demand: &'a Arc<demand::Reader>,
 }
 
 /// Does its duty about the Descriptions of one namespace until `stop`.
@@ -201,6 +207,7 @@ async fn push(child: &Child<'_>, duty: Duty, metrics: &Metrics, stop: &Cancellat
         namespace,
         link,
         contents,
+        demand,
         hitches: _,
     } = *child;
     let options = CacheOptions {
@@ -215,19 +222,21 @@ async fn push(child: &Child<'_>, duty: Duty, metrics: &Metrics, stop: &Cancellat
             () = stop.cancelled() => return,
             reached = reach(child, &published, &mut changes) => reached,
         };
-        let deployer = Deployer::new(Parts {
+        let over = stop.child_token();
+        let deployer = Arc::new(Deployer::new(Parts {
             parent: shared.client.clone(),
             child: client.clone(),
             namespace: namespace.to_owned(),
             contents: contents.clone(),
+            demand: demand.clone(),
+            uninstall: shared.helm.uninstaller(&client, &shared.env, &over),
             duty: watch::channel(Some(duty)).1,
             recovery: true,
             workers: WORKERS,
             component: names::CONTROLLERS,
             metrics: metrics.clone(),
             env: shared.env.clone(),
-        });
-        let over = stop.child_token();
+        }));
         let approver = Arc::clone(shared);
         let releases = helm::Releases {
             helm: shared.helm.clone(),
@@ -235,6 +244,7 @@ async fn push(child: &Child<'_>, duty: Duty, metrics: &Metrics, stop: &Cancellat
             child: client,
             namespace: namespace.to_owned(),
             descriptions: deployer.descriptions(),
+            deployer: Arc::clone(&deployer),
             approval: Some(Arc::new(move |release| {
                 rendered_from(&approver, release).is_some()
             })),
@@ -290,6 +300,7 @@ async fn reach(child: &Child<'_>, published: &Cache, changes: &mut Changes) -> (
         namespace,
         link,
         contents: _,
+        demand: _,
     } = *child;
     published.ready().await;
     loop {

@@ -10,7 +10,7 @@ use machinery::{ApiResource, Gvk, meta};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{BLIND_PERIOD, Deployer, REMOVAL_PERIOD, RESYNC_PERIOD};
+use super::{BLIND_PERIOD, Deployer, RESYNC_PERIOD};
 use crate::apply::Reconciled;
 use crate::desired::Desired;
 use crate::drift::Record;
@@ -56,8 +56,13 @@ impl Deployer {
         let leftovers = plan::leftovers(description, left.ids.iter().cloned(), &asked_for);
         self.record_first(key, description, &asked_for, &leftovers)
             .await?;
-        let mut pass = self.apply_all(key, description, &wanted).await;
+        let mut pass = self.apply_all(key, description, &wanted, &[]).await;
+        let yielding = self.yielding(key, &pass.problems).await;
+        if !yielding.is_empty() {
+            pass = self.apply_all(key, description, &wanted, &yielding).await;
+        }
         let mut removed = self.prune_leftovers(key, description, &asked_for, left).await;
+        let removal = removed.outcome();
         problems.append(&mut pass.problems);
         problems.append(&mut removed.problems);
         pass.warnings
@@ -66,7 +71,6 @@ impl Deployer {
             .sights
             .values()
             .any(|sight| matches!(sight, Sight::Shared(_)));
-        let removing = !removed.left.is_empty();
         // What could not be obtained stays as it is in the member.
         let observed = asked_for.into_iter().map(|id| {
             let sight = pass.sights.remove(&id).unwrap_or(Sight::Unknown);
@@ -87,11 +91,11 @@ impl Deployer {
             self.parts.metrics.problem(problem.word());
         }
         self.parts.metrics.passed(started.elapsed());
-        if removing {
-            self.queue.add_after(key.clone(), REMOVAL_PERIOD);
+        if let Outcome::After(pause) = removal {
+            self.queue.add_after(key.clone(), pause);
         }
         Ok(
-            if !problems.is_empty() || (pass.unwatched && self.parts.recovery) {
+            if !problems.is_empty() || removal == Outcome::Retry || (pass.unwatched && self.parts.recovery) {
                 Outcome::Retry
             } else if !held && !shares && self.applier.watches.sees_all(key) {
                 Outcome::After(RESYNC_PERIOD)
@@ -99,6 +103,22 @@ impl Deployer {
                 Outcome::After(BLIND_PERIOD)
             },
         )
+    }
+
+    /// The Descriptions that own objects which this one wants, although their Subscriptions no longer select the cluster.
+    async fn yielding(&self, key: &ObjectKey, problems: &[Problem]) -> Vec<ObjectKey> {
+        let mut owners = Vec::new();
+        for problem in problems {
+            if let Problem::OwnedByAnother { other, .. } = problem {
+                owners.push(other.clone());
+            }
+        }
+        if !owners.is_empty() {
+            // Without an answer the conflict stays, and is retried.
+            let demand = self.demand().await.unwrap_or_default();
+            owners.retain(|it| demand.yields(&it.name) && !demand.yields(&key.name));
+        }
+        owners
     }
 
     /// The objects that are asked for, as far as their contents can be had.
@@ -147,7 +167,13 @@ impl Deployer {
             .await
     }
 
-    async fn apply_all(&self, key: &ObjectKey, description: &Value, wanted: &[Desired]) -> Pass {
+    async fn apply_all(
+        &self,
+        key: &ObjectKey,
+        description: &Value,
+        wanted: &[Desired],
+        yielding: &[ObjectKey],
+    ) -> Pass {
         let mut before = self.records().remove(key).unwrap_or_default();
         let (mut pass, mut records) = (Pass::default(), BTreeMap::new());
         let mut resources: BTreeMap<Gvk, Result<ApiResource, Problem>> = BTreeMap::new();
@@ -164,7 +190,7 @@ impl Deployer {
                 } else {
                     resources[&id.kind].clone().map_err(|problem| problem.about(id))
                 };
-                applying.push(self.apply_one(desired, resource, description, before.remove(id)));
+                applying.push(self.apply_one(desired, resource, description, before.remove(id), yielding));
             }
             let done: Vec<_> = futures::stream::iter(applying).buffered(PARALLEL).collect().await;
             for (Desired { id, .. }, state) in done {
@@ -226,6 +252,7 @@ impl Deployer {
         resource: Result<ApiResource, Problem>,
         description: &'a Value,
         record: Option<Record>,
+        yielding: &'a [ObjectKey],
     ) -> BoxFuture<'a, (&'a Desired, Reconciled)> {
         Box::pin(async move {
             let resource = match resource {
@@ -239,7 +266,7 @@ impl Deployer {
                     return (desired, state);
                 }
             };
-            let exists = |key: &ObjectKey| self.is_there(key);
+            let exists = |key: &ObjectKey| self.is_there(key) && !yielding.contains(key);
             let state = self
                 .applier
                 .reconcile(desired, &resource, description, record, &exists)

@@ -17,8 +17,10 @@ use serde_json::Value;
 use tokio::sync::Notify;
 
 use super::{BLIND_PERIOD, Deployer, Duty, REMOVAL_PERIOD, RESYNC_PERIOD};
-use crate::found;
+use crate::disposal::Needs;
 use crate::plan::{self, ObjectId};
+use crate::removal::Removal;
+use crate::{found, release};
 
 /// What is known of such objects. It is not trusted: every object is read once more before it is removed.
 #[derive(Debug, Default)]
@@ -59,7 +61,7 @@ impl Orphans {
             .new
             .as_deref()
             .is_some_and(|new| meta::uid(new) == meta::uid(old));
-        if stays || old["spec"]["deployer"] != "Generic" {
+        if stays {
             return;
         }
         let mut known = self.lock();
@@ -104,6 +106,11 @@ impl Orphans {
     /// The Descriptions of which something may be left.
     pub(super) fn keys(&self) -> Vec<ObjectKey> {
         self.lock().objects.keys().cloned().collect()
+    }
+
+    /// All that may be left, by Description.
+    pub(super) fn all(&self) -> BTreeMap<ObjectKey, BTreeSet<ObjectId>> {
+        self.lock().objects.clone()
     }
 
     /// The objects that may be left of earlier Descriptions of this name.
@@ -190,6 +197,7 @@ impl Deployer {
         ids.extend(self.applier.watches.owned(key));
         ids.sort();
         ids.dedup();
+        self.forget_uninstalled(key, &mut ids).await;
         if ids.is_empty() || key.namespace != self.parts.namespace {
             return Ok(self.pruned(key, &ids));
         }
@@ -203,7 +211,7 @@ impl Deployer {
         if self.hold(key, &ids).await? {
             return Ok(Outcome::After(BLIND_PERIOD));
         }
-        let removed = self.remove_all(key, &Value::Null, &ids, &[]).await;
+        let removed = self.remove_all(key, &Value::Null, &ids).await;
         for problem in &removed.problems {
             tracing::warn!(description = %key, error = %problem, "cannot remove an orphaned object");
         }
@@ -211,12 +219,38 @@ impl Deployer {
             return Ok(removed.outcome());
         }
         if !removed.deferred.is_empty() {
-            self.pruned(key, &ids);
+            let gone: Vec<ObjectId> = ids
+                .into_iter()
+                .filter(|id| !removed.deferred.contains(id))
+                .collect();
+            self.pruned(key, &gone);
             self.orphans.remember(key, &removed.deferred);
-            return Ok(Outcome::After(RESYNC_PERIOD));
+            self.queue.add_after(key.clone(), RESYNC_PERIOD);
+            return Ok(removed.outcome());
         }
         tracing::info!(description = %key, objects = ids.len(), "removed the orphaned objects of a Description");
         Ok(self.pruned(key, &ids))
+    }
+
+    /// Forgets the releases that their HelmReleases have dealt with.
+    async fn forget_uninstalled(&self, key: &ObjectKey, ids: &mut Vec<ObjectId>) {
+        let needs = Needs::default();
+        let mut reader = Removal::new(&self.parts.child, &[], &needs);
+        reader.was_applied = &|_| false;
+        let mut gone = Vec::new();
+        for id in ids.iter().filter(|id| release::is(id)) {
+            if reader
+                .read(id)
+                .await
+                .is_ok_and(|it| it.and_then(|it| plan::owner(&it.secret)).as_ref() != Some(key))
+            {
+                gone.push(id.clone());
+            }
+        }
+        if !gone.is_empty() {
+            ids.retain(|id| !gone.contains(id));
+            self.pruned(key, &gone);
+        }
     }
 
     /// What says that it comes from a Description, or may have come from an earlier one of its name, as far as it may be
@@ -269,6 +303,9 @@ impl Deployer {
     fn pruned(&self, key: &ObjectKey, ids: &[ObjectId]) -> Outcome {
         self.orphans.forget(key, ids);
         self.applier.watches.set(key, &BTreeMap::new());
+        if !ids.is_empty() {
+            self.wake_waiting(key);
+        }
         Outcome::Done
     }
 
@@ -316,7 +353,7 @@ mod tests {
             ("goes", Some(&one), None, false, 1),
             ("is replaced", Some(&one), Some(&two), false, 1),
             ("goes when nothing is left", Some(&one), None, true, 0),
-            ("is not ours", Some(&helm), None, false, 0),
+            ("has no charts", Some(&helm), None, false, 0),
         ] {
             let orphans = Orphans::default();
             if released {

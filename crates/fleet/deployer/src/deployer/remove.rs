@@ -8,12 +8,12 @@ use machinery::meta;
 use serde_json::Value;
 
 use super::orphans::Left;
-use super::{Deployer, REMOVAL_PERIOD};
-use crate::disposal::Needs;
+use super::{BLIND_PERIOD, Deployer, Duty, REMOVAL_PERIOD};
 use crate::metrics::Done;
 use crate::outcome::{self, Observed, Problem, Sight, Verdict};
 use crate::plan::{self, ObjectId};
-use crate::removal::{Fate, Removal};
+use crate::release;
+use crate::removal::Fate;
 
 /// The state after one pass over objects that are to go.
 #[derive(Default)]
@@ -26,42 +26,15 @@ pub(super) struct Removed {
     pub(super) waits: Vec<Problem>,
     /// What is gone from the member.
     pub(super) gone: Vec<ObjectId>,
-    /// What stays until no Description's objects depend on it.
+    /// What stays until nothing wants it or depends on it.
     pub(super) deferred: Vec<ObjectId>,
+    /// Whether something depends on the hub's state, which is asked again with back-off.
+    polls_hub: bool,
 }
 
 impl Deployer {
-    /// What the member's Descriptions need when `key` has only the objects `own`.
-    fn needs(&self, key: &ObjectKey, own: &[ObjectId]) -> Needs {
-        let mut needs = Needs {
-            asked: Vec::new(),
-            present: own.to_vec(),
-        };
-        for description in self.descriptions.list() {
-            let other = ObjectKey::of(&description);
-            if other == *key || description["spec"]["deployer"] != "Generic" {
-                continue;
-            }
-            needs.present.extend(plan::recorded(&description));
-            if !meta::is_deleting(&description) {
-                let asked = plan::ids(&plan::asked(&description).0);
-                needs
-                    .asked
-                    .extend(asked.iter().map(|id| (id.clone(), other.clone())));
-                needs.present.extend(asked);
-            }
-        }
-        needs
-    }
-
-    /// One pass over objects of a Description, which is null if it is gone and otherwise still wants `wanted`.
-    pub(super) async fn remove_all(
-        &self,
-        key: &ObjectKey,
-        description: &Value,
-        ids: &[ObjectId],
-        wanted: &[ObjectId],
-    ) -> Removed {
+    /// One pass over objects of a Description, which is null if it is gone.
+    pub(super) async fn remove_all(&self, key: &ObjectKey, description: &Value, ids: &[ObjectId]) -> Removed {
         let mut removed = Removed::default();
         if ids.is_empty() {
             return removed;
@@ -71,14 +44,21 @@ impl Deployer {
             outcome::last_seen(description, id).is_some()
                 || in_sight.iter().any(|other| other.is_same_object(id))
         };
-        let removal = Removal {
-            child: &self.parts.child,
-            ids,
-            owner: Some(key),
-            needs: &self.needs(key, wanted),
-            was_applied: &was_applied,
+        let note = |text: String| {
+            if !description.is_null() {
+                self.recorder
+                    .record(description, EventType::Normal, reasons::OBJECT_KEPT, &text);
+            }
         };
-        for (id, fate) in removal.run().await {
+        for (id, mut fate) in self.run_removal(key, ids, None, &was_applied).await {
+            if fate == Fate::Uninstall
+                && let Err(message) = (self.parts.uninstall)(release::target(&id)).await
+            {
+                fate = Fate::Failed(Problem::Refused {
+                    id: id.clone(),
+                    message,
+                });
+            }
             if !fate.is_open() {
                 self.applier.watches.forget_status(&id);
             }
@@ -91,20 +71,31 @@ impl Deployer {
                 }
                 Fate::Released(why) => {
                     tracing::info!(description = %key, object = %id, %why, "object kept");
-                    if !description.is_null() {
-                        let note = format!("{id} is not deleted: {why}");
-                        self.recorder
-                            .record(description, EventType::Normal, reasons::OBJECT_KEPT, &note);
-                    }
+                    note(format!("{id} is not deleted: {why}"));
                 }
-                Fate::HandedOver(heir) => self.queue.add(heir),
+                Fate::HandedOver(_) => {}
+                Fate::Held(subscription) => {
+                    note(format!(
+                        "{id} is not deleted: Subscription {subscription} needs it in this cluster"
+                    ));
+                    removed.polls_hub = true;
+                    removed.deferred.push(id);
+                }
+                Fate::Waiting(waits_for) => {
+                    removed.polls_hub = true;
+                    removed.waits.push(Problem::NotGone {
+                        id: id.clone(),
+                        waits_for,
+                    });
+                    removed.left.push(Observed { id, sight });
+                }
                 Fate::Deferred => removed.deferred.push(id),
                 Fate::Pending(live) => {
                     removed.waits.push(Problem::not_gone(&live));
                     let sight = Sight::Ours(live);
                     removed.left.push(Observed { id, sight });
                 }
-                Fate::Queued => removed.left.push(Observed { id, sight }),
+                Fate::Queued | Fate::Uninstall => removed.left.push(Observed { id, sight }),
                 Fate::Failed(problem) => {
                     removed.problems.push(problem);
                     removed.left.push(Observed { id, sight });
@@ -125,7 +116,7 @@ impl Deployer {
         }
         let Left { ids, held } = self.left(key, description).await?;
         let ids = plan::brought(description, ids);
-        let mut removed = self.remove_all(key, description, &ids, &[]).await;
+        let mut removed = self.remove_all(key, description, &ids).await;
         if removed.left.is_empty() {
             self.applier.watches.set(key, &BTreeMap::new());
             self.records().remove(key);
@@ -157,6 +148,29 @@ impl Deployer {
         }
     }
 
+    /// Removes the releases that a Description of charts has left without a HelmRelease.
+    pub(super) async fn prune_releases(
+        &self,
+        key: &ObjectKey,
+        description: &Value,
+        duty: Duty,
+    ) -> Result<Outcome, kubeio::Error> {
+        if self.orphans.of(key).is_empty() || matches!(duty, Duty::Observe | Duty::Prune) {
+            return Ok(Outcome::Done);
+        }
+        let wanted = Some(plan::wanted(description)).filter(|_| !meta::is_deleting(description));
+        let left = self.left(key, description).await?;
+        let is_held = left.held;
+        let removed = self
+            .prune_leftovers(key, description, &wanted.unwrap_or_default(), left)
+            .await;
+        Ok(if is_held {
+            Outcome::After(BLIND_PERIOD)
+        } else {
+            removed.outcome()
+        })
+    }
+
     /// Removes what is no longer wanted, for an agent that applies and does not prune.
     pub(super) async fn prune_for_another(
         &self,
@@ -177,7 +191,7 @@ impl Deployer {
         Left { ids, held }: Left,
     ) -> Removed {
         let leftovers = plan::leftovers(description, ids.iter().cloned(), asked_for);
-        let removed = self.remove_all(key, description, &leftovers, asked_for).await;
+        let removed = self.remove_all(key, description, &leftovers).await;
         for problem in &removed.problems {
             self.warn(description, reasons::UNSUCCESSFULLY_PRUNING_FEED, problem);
         }
@@ -201,7 +215,7 @@ impl Deployer {
 impl Removed {
     /// When to come back for these objects.
     pub(super) fn outcome(&self) -> Outcome {
-        if !self.problems.is_empty() {
+        if !self.problems.is_empty() || self.polls_hub {
             Outcome::Retry
         } else if !self.left.is_empty() {
             Outcome::After(REMOVAL_PERIOD)

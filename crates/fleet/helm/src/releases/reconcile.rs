@@ -1,15 +1,17 @@
 //! One HelmRelease: reads what Helm stored, takes the steps that `charts::plan` names, and writes the status.
 
+mod remove;
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::{annotations, apps, finalizers, kubernetes, reasons};
+use api::{annotations, apps, kubernetes, reasons};
 use charts::command::Operation;
 use charts::plan::{self, Step};
 use charts::spec::{self, Invalid, Source, Target, Wanted};
 use charts::status::{self, Failure, State};
 use charts::stored::{self, Stored};
-use charts::{archive, output};
+use charts::{archive, marks, output};
 use clock::Backoff;
 use futures::future::BoxFuture;
 use kubeio::{EventType, ListOptions, Outcome, Patch};
@@ -112,6 +114,7 @@ impl Controller<'_> {
                 release: Value::clone(&release),
                 retry,
                 has_run: false,
+                origin: marks::CREATED.to_owned(),
             };
             pass.run().await
         })
@@ -140,6 +143,8 @@ struct Pass<'a> {
     retry: Option<Retry>,
     /// Whether Helm was run on the release.
     has_run: bool,
+    /// Where the release that it asks for came from.
+    origin: String,
 }
 
 impl Pass<'_> {
@@ -177,13 +182,14 @@ impl Pass<'_> {
     async fn deploy(&mut self) -> Result<Outcome, Halt> {
         let (parts, wanted) = (self.controller.parts, Wanted::of(&self.release)?);
         let target = &wanted.target;
-        if let Some(owner) = plan::other_owner(&self.controller.releases.list(), &self.release, &wanted) {
-            let message = format!(
-                "release {target} belongs to HelmRelease {owner}, which has a different chart or values"
-            );
-            return Err(failed("OwnedByAnother", message));
-        }
+        self.check_owner(&wanted).await?;
         let mut stored = self.read(target).await?;
+        if let Some(stored) = stored
+            .as_ref()
+            .filter(|it| !it.info.status.starts_with("uninstall"))
+        {
+            self.origin = marks::origin(&self.release, stored).to_owned();
+        }
         let mut chart: Option<Arc<Chart>> = None;
         loop {
             let step = plan::step(&plan::View {
@@ -195,9 +201,9 @@ impl Pass<'_> {
             });
             // The release in the previous namespace goes once its successor is at hand.
             if !matches!(step, Step::Pull(_) | Step::Refuse(_))
-                && let Some(old) = plan::obsolete(&self.controller.releases.list(), &self.release)
+                && let Some(old) = plan::abandoned(&self.release)
             {
-                self.uninstall(&old).await?;
+                self.dispose(&old).await?;
                 self.publish(
                     &State::Running(Operation::Install),
                     Some((target, stored.as_ref())),
@@ -205,7 +211,12 @@ impl Pass<'_> {
                 .await?;
             }
             match (step, &stored, &chart) {
-                (Step::Pull(version), ..) => chart = Some(self.pull(&wanted, version).await?),
+                (Step::Pull(version), ..) => match self.pull(&wanted, version).await {
+                    Err(Halt::Failed(failure)) => {
+                        return self.roll_back(&wanted, stored.as_ref(), failure).await;
+                    }
+                    pulled => chart = Some(pulled?),
+                },
                 (Step::Keep | Step::Adopt, Some(stored), _) => return self.deployed(&wanted, stored).await,
                 (step @ (Step::Install | Step::Upgrade), _, Some(chart)) => {
                     let operation = if step == Step::Install {
@@ -213,7 +224,9 @@ impl Pass<'_> {
                     } else {
                         Operation::Upgrade
                     };
-                    let stored = self.apply(operation, &wanted, chart, stored.as_ref()).await?;
+                    let stored = self
+                        .apply(operation, &wanted, Some(chart), stored.as_ref())
+                        .await?;
                     return self.deployed(&wanted, &stored).await;
                 }
                 (Step::Unlock, Some(pending), _) => stored = self.unlock(target, pending).await?,
@@ -248,48 +261,77 @@ impl Pass<'_> {
         }
     }
 
-    async fn remove(&mut self) -> Result<Outcome, Halt> {
-        if !meta::has_finalizer(&self.release, finalizers::APP) {
-            return Ok(Outcome::Done);
+    /// Fails if another HelmRelease has the release and wants it otherwise.
+    async fn check_owner(&self, wanted: &Wanted) -> Result<(), Halt> {
+        let all = self.controller.releases.list();
+        if !plan::is_contested(&all, wanted) {
+            return Ok(());
         }
-        let Controller { parts, releases, .. } = self.controller;
-        if let Some(target) = plan::obsolete(&releases.list(), &self.release) {
-            match self.uninstall(&target).await {
-                Err(Halt::Failed(failure)) if failure.reason == reasons::CHARTS_NOT_EXECUTED => {
-                    let note = format!("release {target} stays in the cluster: {}", failure.message);
-                    self.event(EventType::Warning, reasons::HELM_RELEASE_FAILURE, &note);
-                }
-                other => other?,
-            }
-        }
-        let (namespace, name) = (Some(parts.namespace.as_str()), meta::name(&self.release));
-        let Some(latest) = releases.get(namespace, name) else {
-            return Ok(Outcome::Done);
-        };
-        let left: Vec<&str> = meta::finalizers(&latest)
-            .filter(|it| *it != finalizers::APP)
-            .collect();
-        let patch =
-            json!({"metadata": {"finalizers": left, "resourceVersion": meta::resource_version(&latest)}});
-        match parts
-            .parent
-            .patch(&apps::HELM_RELEASES, namespace, name, None, Patch::Merge, &patch)
+        let demand = self
+            .controller
+            .parts
+            .deployer
+            .demand()
             .await
-        {
-            Err(error) if !error.is_not_found() => Err(Halt::Parent(error)),
-            Ok(_) | Err(_) => Ok(Outcome::Done),
-        }
+            .map_err(Halt::Waiting)?;
+        let yields = |it: &Value| meta::controller(it).is_some_and(|owner| demand.yields(&owner.name));
+        let Some(owner) = plan::other_owner(&all, &self.release, wanted, yields) else {
+            return Ok(());
+        };
+        let target = &wanted.target;
+        let message =
+            format!("release {target} belongs to HelmRelease {owner}, which has a different chart or values");
+        Err(failed("OwnedByAnother", message))
     }
 
-    async fn read(&self, target: &Target) -> Result<Option<Stored>, Halt> {
-        let (child, options) = (
-            &self.controller.parts.child,
-            ListOptions::labels(stored::selector(target)),
-        );
+    /// The chart cannot be pulled: returns to a stored revision that has it and the wanted values, if there is one.
+    async fn roll_back(
+        &mut self,
+        wanted: &Wanted,
+        current: Option<&Stored>,
+        failure: Failure,
+    ) -> Result<Outcome, Halt> {
+        let history = self
+            .list(&wanted.target, stored::history_selector(&wanted.target))
+            .await?;
+        let history: Vec<Stored> = history.into_iter().filter_map(|it| Stored::of(it).ok()).collect();
+        // If the newest revision matches, it is the repository that was edited.
+        let revision = plan::earlier_revision(wanted, &history).filter(|revision| {
+            current.is_some_and(|it| it.revision != *revision && it.info.status != "uninstalled")
+        });
+        let Some(revision) = revision.filter(|_| plan::abandoned(&self.release).is_none()) else {
+            return Err(Halt::Failed(failure));
+        };
+        let stored = self
+            .apply(Operation::Rollback(revision), wanted, None, current)
+            .await?;
+        self.deployed(wanted, &stored).await
+    }
+
+    async fn list(&self, target: &Target, selector: String) -> Result<Vec<Value>, Halt> {
+        let (child, options) = (&self.controller.parts.child, ListOptions::labels(selector));
         let listed = child
             .list(&kubernetes::SECRETS, Some(&target.namespace), &options)
             .await;
-        Ok(Stored::newest(listed.map_err(Halt::Child)?.items)?)
+        Ok(listed.map_err(Halt::Child)?.items)
+    }
+
+    async fn read(&self, target: &Target) -> Result<Option<Stored>, Halt> {
+        Ok(Stored::newest(
+            self.list(target, stored::selector(target)).await?,
+        )?)
+    }
+
+    /// Records on a revision whose it is, where the release came from and, if it is as wanted, its inputs.
+    async fn mark(&self, stored: &Stored, origin: &str, inputs: Option<&str>) -> Result<(), Halt> {
+        let mut secret = marks::marked(stored, origin, &self.release, &self.controller.releases.list());
+        if let Some(inputs) = inputs {
+            meta::set_annotation(&mut secret, annotations::RELEASE_INPUTS, inputs);
+        }
+        if secret == stored.secret {
+            return Ok(());
+        }
+        self.write(&secret).await
     }
 
     async fn write(&self, secret: &Value) -> Result<(), Halt> {
@@ -384,28 +426,33 @@ impl Pass<'_> {
         }
     }
 
-    /// Installs or upgrades, and returns the new revision.
+    /// Installs, upgrades or rolls back, and returns the new revision.
     async fn apply(
         &mut self,
         operation: Operation,
         wanted: &Wanted,
-        chart: &Chart,
+        chart: Option<&Chart>,
         before: Option<&Stored>,
     ) -> Result<Stored, Halt> {
         let target = &wanted.target;
-        if self.release["spec"]["replaceCRDs"] == true && self.release["spec"]["skipCRDs"] != true {
+        let spec = &self.release["spec"];
+        if let Some(chart) = chart.filter(|_| spec["replaceCRDs"] == true && spec["skipCRDs"] != true) {
             self.replace_crds(chart).await?;
+        }
+        // Helm copies the origin to the new revision, whatever happens to this process.
+        if let Some(before) = before {
+            self.mark(before, &self.origin, None).await?;
         }
         self.publish(&State::Running(operation), Some((target, before)))
             .await?;
         let result = self
-            .execute(operation, target, Some((chart, &wanted.values)))
+            .execute(operation, target, chart.map(|it| (it, &wanted.values)))
             .await;
         match (result, self.read(target).await?) {
             (Ok(()), Some(stored)) if stored.info.status == "deployed" => {
                 let note = format!(
                     "revision {} of release {target} has chart version {}",
-                    stored.revision, chart.version
+                    stored.revision, stored.chart.version
                 );
                 self.event(EventType::Normal, reasons::HELM_RELEASE_UPDATED, &note);
                 Ok(stored)
@@ -414,13 +461,18 @@ impl Pass<'_> {
                 "release {target} was changed concurrently"
             ))),
             (Err(Halt::Failed(failure)), mut after) => {
-                self.controller.parts.helm.0.pulls.forget(chart);
+                if let Some(chart) = chart {
+                    self.controller.parts.helm.0.pulls.forget(chart);
+                }
                 // A Helm that was killed leaves its revision pending.
                 if let Some(pending) = after
                     .as_ref()
                     .filter(|it| it.is_pending() && !output::is_locked(&failure.message))
                 {
                     after = self.unlock(target, pending).await?;
+                }
+                if let Some(after) = after.as_ref().filter(|it| !it.is_pending()) {
+                    self.mark(after, &self.origin, None).await?;
                 }
                 self.publish(&State::Failed(failure.clone()), Some((target, after.as_ref())))
                     .await?;
@@ -455,18 +507,6 @@ impl Pass<'_> {
         Ok(())
     }
 
-    async fn uninstall(&mut self, target: &Target) -> Result<(), Halt> {
-        let Some(stored) = self.read(target).await? else {
-            return Ok(());
-        };
-        self.publish(
-            &State::Running(Operation::Uninstall),
-            Some((target, Some(&stored))),
-        )
-        .await?;
-        self.execute(Operation::Uninstall, target, None).await
-    }
-
     async fn execute(
         &mut self,
         operation: Operation,
@@ -487,10 +527,7 @@ impl Pass<'_> {
     }
 
     async fn deployed(&mut self, wanted: &Wanted, stored: &Stored) -> Result<Outcome, Halt> {
-        let inputs = wanted.inputs();
-        if stored.inputs() != Some(&inputs) {
-            self.write(&stored.marked(&inputs)).await?;
-        }
+        self.mark(stored, &self.origin, Some(&wanted.inputs())).await?;
         let mut workloads = Vec::new();
         for workload in &stored.workloads {
             let live = self

@@ -5,6 +5,7 @@
 //!   into the cluster. Whose authority it has there is in the child credential that the caller hands over as
 //!   impersonation extras ([`credentials`]); nothing of the caller's own credential goes along.
 //! - `GET sockets/{id}/payloads/{digest}?description=NAME` is what a Description of the cluster refers to.
+//! - `GET sockets/{id}/demand` is what the Subscriptions want in the cluster ([`deployer::demand`]).
 //! - `templates/{name}/proxy/…` is the [templates endpoint](crate::shadow::endpoint_path).
 
 mod clusters;
@@ -18,6 +19,7 @@ mod tls;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
+use deployer::demand::{self, Source as _};
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -50,6 +52,7 @@ pub struct Proxy {
     peers: OnceLock<Peers>,
     client: Client,
     clusters: Clusters,
+    demand: demand::Reader,
     pool: Arc<Pool>,
     shadow: Arc<Shadow>,
     shutdown: CancellationToken,
@@ -68,6 +71,7 @@ impl Proxy {
             registry,
             peers: OnceLock::new(),
             clusters: Clusters::start(client.clone()),
+            demand: demand::Reader::new(client.clone()),
             client,
             pool: Arc::new(Pool::default()),
             shadow,
@@ -97,6 +101,12 @@ impl Proxy {
             }
             let (id, digest) = (info.name.as_str(), info.rest.as_str());
             return payloads::get(&self.client, &self.clusters, id, digest, request.uri()).await;
+        }
+        if info.subresource == "demand" && *info.resource == *api::proxies::SOCKETS.plural {
+            if request.method() != Method::GET {
+                return Err(rest::error::no_such_verb());
+            }
+            return self.demand(&info.name).await;
         }
         if !self.config.socket_connection {
             let text = "tunnels are disabled on this hub (feature gate SocketConnection)";
@@ -136,6 +146,19 @@ impl Proxy {
                 id,
             )),
         }
+    }
+
+    /// Every failure is a 503: after a 403 or 404 an agent would delete without the answer.
+    async fn demand(&self, id: &str) -> Result<Response<Body>, ApiError> {
+        let unavailable = |why: String| ApiError::new(Reason::ServiceUnavailable, why);
+        let cluster = self.clusters.find(id).await?;
+        let cluster = cluster.ok_or_else(|| unavailable(format!("cluster {id:?} has no ManagedCluster")))?;
+        let demand = self
+            .demand
+            .demand(machinery::meta::namespace(&cluster))
+            .await
+            .map_err(unavailable)?;
+        Ok(rest::respond::json(StatusCode::OK, &json!(demand)))
     }
 
     /// Answers 101 and serves the tunnel on the connection.
@@ -278,6 +301,10 @@ impl GroupHandler for Proxy {
                 },
                 {
                     "name": api::proxies::PAYLOADS, "singularName": "", "namespaced": false, "kind": "Socket",
+                    "verbs": ["get"],
+                },
+                {
+                    "name": api::proxies::DEMAND, "singularName": "", "namespaced": false, "kind": "Socket",
                     "verbs": ["get"],
                 },
             ],

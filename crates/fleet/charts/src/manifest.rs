@@ -1,0 +1,64 @@
+//! The rendered manifest that Helm stores with a revision: what an uninstall deletes.
+
+use codec::yaml::{self, Duplicates};
+use machinery::meta;
+use serde_json::Value;
+
+/// What Helm puts between two documents.
+pub(crate) const SEPARATOR: &str = "\n---";
+
+/// The objects of one document, which may be a list. Those without a namespace get the release's, whatever their scope.
+pub(crate) fn objects(document: &str, namespace: &str) -> Vec<Value> {
+    let parsed = yaml::parse_with(document, Duplicates::LastWins, &Default::default()).unwrap_or_default();
+    let unlisted = parsed
+        .into_iter()
+        .flat_map(|object| match object["items"].as_array() {
+            Some(items) => items.clone(),
+            None => vec![object],
+        });
+    let mut objects: Vec<Value> = unlisted.filter(|it| !meta::name(it).is_empty()).collect();
+    for object in objects.iter_mut().filter(|it| meta::namespace(it).is_empty()) {
+        meta::set_text(object, "namespace", namespace);
+    }
+    objects
+}
+
+/// A manifest without the objects that `is_spared` selects. All other documents keep their text.
+pub(crate) fn without(manifest: &str, namespace: &str, is_spared: impl Fn(&Value) -> bool) -> String {
+    let mut documents = Vec::new();
+    for document in manifest.split(SEPARATOR) {
+        let objects = objects(document, namespace);
+        if objects.iter().any(&is_spared) {
+            let others = objects.iter().filter(|it| !is_spared(it));
+            documents.extend(others.map(|it| format!("\n{it}")));
+        } else {
+            documents.push(document.to_owned());
+        }
+    }
+    documents.join(SEPARATOR)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_spared_objects_leave_a_manifest() {
+        let manifest = "---\n# Source: a\nkind: A\nmetadata: {name: a}\n---\nkind: List\nitems:\n\
+            - {kind: B, metadata: {name: b}}\n- {kind: C, metadata: {name: c, namespace: other}}\n---\n\
+            kind: D\nmetadata: {name: d}\n";
+        for (spared, expected) in [
+            ("", "shop/a shop/b other/c shop/d"),
+            ("a", "shop/b other/c shop/d"),
+            ("b", "shop/a other/c shop/d"),
+            ("abcd", ""),
+        ] {
+            let left = without(manifest, "shop", |it| spared.contains(meta::name(it)));
+            let left = left.split(SEPARATOR).flat_map(|it| objects(it, "shop"));
+            let names: Vec<_> = left
+                .map(|it| format!("{}/{}", meta::namespace(&it), meta::name(&it)))
+                .collect();
+            assert_eq!(names.join(" "), expected);
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! What Tombolo records on Helm's Secret of a release's newest revision: the marks that a delivered object has too.
+
+use std::sync::Arc;
+
+use api::annotations::{KEEP, ORIGIN, OWNED_BY_DESCRIPTION, RELEASE_INPUTS};
+use jiff::Timestamp;
+use machinery::meta;
+use serde_json::{Value, json};
+
+use crate::plan;
+use crate::spec::Target;
+use crate::stored::Stored;
+
+/// The origin of a release that Tombolo installed.
+pub const CREATED: &str = "created";
+/// The origin of a release that existed before.
+const ADOPTED: &str = "adopted";
+
+/// The label selector of the Secrets that may have marks.
+pub fn selector() -> String {
+    format!("owner=helm,{ORIGIN},status!=superseded")
+}
+
+/// Where a release came from. Without a label, as after Clusternet's agent or an interrupted install, it counts as created
+/// if the HelmRelease has claimed it and is older than its first revision.
+pub fn origin<'a>(release: &Value, stored: &'a Stored) -> &'a str {
+    let time = |text: &str| text.parse::<Timestamp>().ok();
+    let is_claimed =
+        Target::claimed_by(release).is_some_and(|it| it.namespace == meta::namespace(&stored.secret));
+    let is_older = time(
+        release["metadata"]["creationTimestamp"]
+            .as_str()
+            .unwrap_or_default(),
+    )
+    .zip(time(&stored.info.first_deployed))
+    .is_some_and(|(created, installed)| created <= installed);
+    meta::label(&stored.secret, ORIGIN).unwrap_or(if is_claimed && is_older { CREATED } else { ADOPTED })
+}
+
+/// The Secret with the marks of a HelmRelease, one of `all`. A shared release keeps the owner that it has, and is kept if
+/// any of its HelmReleases asks for that.
+pub fn marked(stored: &Stored, origin: &str, release: &Value, all: &[Arc<Value>]) -> Value {
+    let description = |it: &Value| {
+        let name = meta::controller(it).map_or_else(|| meta::name(it).to_owned(), |owner| owner.name);
+        format!("{}.{name}", meta::namespace(it))
+    };
+    let mut secret = stored.secret.clone();
+    let target = stored.target();
+    let users = || plan::users(all, &target).chain([release]);
+    let owner = meta::annotation(&stored.secret, OWNED_BY_DESCRIPTION);
+    if !users().any(|it| Some(description(it).as_str()) == owner) {
+        meta::set_annotation(&mut secret, OWNED_BY_DESCRIPTION, &description(release));
+    }
+    if users().any(|it| meta::annotation(it, KEEP) == Some("true")) {
+        meta::set_annotation(&mut secret, KEEP, "true");
+    } else {
+        meta::ensure_annotations(&mut secret).remove(KEEP);
+    }
+    meta::set_label(&mut secret, ORIGIN, origin);
+    secret
+}
+
+/// The merge patch that removes all marks.
+pub fn unmark() -> Value {
+    json!({"metadata": {
+        "labels": {ORIGIN: null},
+        "annotations": {OWNED_BY_DESCRIPTION: null, KEEP: null, RELEASE_INPUTS: null},
+    }})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{release, stored};
+
+    #[test]
+    fn a_release_without_a_label_is_ours_only_if_its_helm_release_came_first() {
+        let (before, after) = ("2026-01-02T14:04:05Z", "2026-01-02T14:04:06Z");
+        for (created, status, label, expected) in [
+            (before, json!({"namespace": "shop"}), None, CREATED),
+            (before, json!({"version": 1}), None, CREATED),
+            (before, json!({}), None, ADOPTED),
+            (before, json!({"namespace": "elsewhere"}), None, ADOPTED),
+            (after, json!({"namespace": "shop"}), None, ADOPTED),
+            (after, json!({}), Some(CREATED), CREATED),
+            (before, json!({"namespace": "shop"}), Some(ADOPTED), ADOPTED),
+        ] {
+            let (mut release, mut stored) = (release(&json!({})), stored(1, "deployed"));
+            (release["metadata"]["creationTimestamp"], release["status"]) = (json!(created), status);
+            if let Some(label) = label {
+                meta::set_label(&mut stored.secret, ORIGIN, label);
+            }
+            assert_eq!(origin(&release, &stored), expected, "{release} {label:?}");
+        }
+    }
+
+    #[test]
+    fn helm_releases_that_share_a_release_agree_on_its_marks() {
+        let (first, mut second) = (release(&json!({})), release(&json!({})));
+        second["metadata"] = json!({"namespace": "cluster", "name": "second", "annotations": {KEEP: "true"}});
+        let all = [Arc::new(first.clone()), Arc::new(second.clone())];
+        let mut stored = stored(1, "deployed");
+        stored.secret = marked(&stored, CREATED, &first, &all);
+        assert_eq!(marked(&stored, CREATED, &second, &all), stored.secret);
+        assert_eq!(meta::annotation(&stored.secret, KEEP), Some("true"));
+        assert_eq!(
+            meta::annotation(&marked(&stored, CREATED, &first, &[]), KEEP),
+            None
+        );
+    }
+}

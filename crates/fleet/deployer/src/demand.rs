@@ -1,0 +1,210 @@
+//! What the hub's Subscriptions want in one member, whether or not it is scheduled and rendered yet. Pure, but for
+//! [`Reader`].
+//!
+//! Descriptions lag behind Subscriptions, each by its own delay: the scheduler, a settle window, a wave, an outage. So a
+//! deployer asks for the demand before it deletes anything. It is computed from reads that begin after the question, which
+//! makes the answer independent of the order in which controllers see changes.
+
+mod reader;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::annotations::{KEEP, VERSION};
+use api::feed::Feed;
+use api::labels;
+use distribution::base::name_of_base;
+use futures::future::BoxFuture;
+use kubeio::ObjectKey;
+use machinery::json::items;
+use machinery::meta;
+use placement::{Cluster, Strategy, Subscription, model, taints};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use self::reader::Reader;
+use crate::plan::ObjectId;
+use crate::release;
+
+/// Where a deployer gets the demand.
+pub trait Source: Send + Sync + std::fmt::Debug {
+    /// The demand in the member that has this namespace on the hub; `None` if the hub does not serve it.
+    fn demand<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Result<Option<Demand>, String>>;
+}
+
+/// The answer of `sockets/{id}/demand`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Demand {
+    /// The Subscriptions that select the member, are bound to it or have a Base in it.
+    pub(crate) subscriptions: Vec<Entry>,
+}
+
+/// One Subscription in one member.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Entry {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) placement: Placement,
+    /// Whether a selector matches the member. The scheduler keeps a binding that has no alternative, even if none does.
+    pub(crate) selects: bool,
+    /// Whether the scheduler picks among the selected clusters.
+    pub(crate) selective: bool,
+    /// Whether it is annotated `keep`.
+    pub(crate) keep: bool,
+    pub(crate) base: Option<Base>,
+    /// Its objects and releases, in the form of feeds; empty if it is not wanted here.
+    pub(crate) objects: Vec<Value>,
+}
+
+/// Whether a Subscription belongs in a member.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Placement {
+    /// It is bound, or will be as soon as the scheduler can.
+    Certain,
+    /// The scheduler may choose the member once it is ready, or uncordoned.
+    Blocked,
+    /// The scheduler has not chosen the member, but may be about to.
+    Possible,
+    #[default]
+    No,
+}
+
+/// A Subscription's Base in a member.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Base {
+    pub(crate) name: String,
+    pub(crate) terminating: bool,
+    /// The version that a Rollout has assigned to it.
+    pub(crate) version: Option<String>,
+}
+
+impl Demand {
+    /// The Subscription that a Description belongs to.
+    pub(crate) fn owner(&self, description: &str) -> Option<&Entry> {
+        let base = name_of_base(description)?;
+        let mut all = self.subscriptions.iter();
+        all.find(|it| it.base.as_ref().is_some_and(|it| it.name == base))
+    }
+
+    /// Whether a Description's Subscription no longer selects the member, so that another may take its objects over.
+    pub fn yields(&self, description: &str) -> bool {
+        self.owner(description).is_some_and(|it| !it.selects)
+    }
+}
+
+/// The hub's Subscriptions, reduced to what a demand needs.
+#[derive(Debug, Default)]
+pub(crate) struct Snapshot(Vec<Known>);
+
+#[derive(Debug)]
+struct Known {
+    uid: String,
+    /// With the fields that are the same for all members.
+    entry: Entry,
+    deleting: bool,
+    /// The namespaces of its bound clusters.
+    bound: BTreeSet<String>,
+    /// `None` if the scheduler cannot read it.
+    parsed: Option<Subscription>,
+}
+
+impl Snapshot {
+    pub(crate) fn new(subscriptions: &[Value], charts: &[Value]) -> Self {
+        let charts: BTreeMap<ObjectKey, &Value> = charts.iter().map(|it| (ObjectKey::of(it), it)).collect();
+        let id = |feed: &Feed| {
+            if !feed.is_chart() {
+                return Some(ObjectId::of_feed(feed));
+            }
+            let chart = charts.get(&ObjectKey::new(&*feed.namespace, &*feed.name))?;
+            Some(release::of_chart(&feed.name, chart))
+        };
+        let mut names = placement::Names::default();
+        let known = |object: &Value| {
+            let parsed = Subscription::read(object, &mut names).ok();
+            let bound = items(&object["status"]["bindingClusters"]);
+            let bound = bound.filter_map(|key| Some(key.as_str()?.split_once('/')?.0.to_owned()));
+            Known {
+                uid: meta::uid(object).to_owned(),
+                entry: Entry {
+                    namespace: meta::namespace(object).to_owned(),
+                    name: meta::name(object).to_owned(),
+                    selective: parsed.as_ref().is_some_and(|it| {
+                        it.strategy != Strategy::Replication
+                            || it.by_sub_group
+                            || !matches!(it.scheduler_name.as_str(), "" | "default")
+                    }),
+                    keep: meta::annotation(object, KEEP) == Some("true"),
+                    objects: Feed::all_of(object)
+                        .iter()
+                        .filter_map(id)
+                        .map(|it| it.to_feed())
+                        .collect(),
+                    ..Entry::default()
+                },
+                deleting: meta::is_deleting(object),
+                bound: bound.collect(),
+                parsed,
+            }
+        };
+        Self(subscriptions.iter().map(known).collect())
+    }
+
+    /// The demand in a ManagedCluster, given the Bases in its namespace.
+    pub(crate) fn demand(&self, cluster: &Cluster, bases: &[Value]) -> Demand {
+        let entry = |known: &Known| {
+            let is_own = |it: &&Value| meta::label(it, labels::SUBSCRIPTION_UID) == Some(&known.uid);
+            let base = bases.iter().filter(is_own).min_by_key(|it| meta::is_deleting(it));
+            let selects = known.parsed.as_ref().is_none_or(|it| {
+                let mut subscribers = it.subscribers.iter();
+                subscribers.any(|it| model::selects(&it.affinity, &cluster.labels))
+            });
+            let placement = known.placement(cluster, selects);
+            (placement != Placement::No || base.is_some()).then(|| {
+                let mut entry = known.entry.clone();
+                (entry.placement, entry.selects) = (placement, selects);
+                entry.base = base.map(|it| Base {
+                    name: meta::name(it).to_owned(),
+                    terminating: meta::is_deleting(it),
+                    version: meta::annotation(it, VERSION).map(str::to_owned),
+                });
+                if placement == Placement::No {
+                    entry.objects.clear();
+                }
+                entry
+            })
+        };
+        Demand {
+            subscriptions: self.0.iter().filter_map(entry).collect(),
+        }
+    }
+}
+
+impl Known {
+    fn placement(&self, cluster: &Cluster, selects: bool) -> Placement {
+        if self.deleting || cluster.deleting {
+            return Placement::No;
+        }
+        if self.bound.contains(&cluster.key.namespace) {
+            return Placement::Certain;
+        }
+        let Some(subscription) = self.parsed.as_ref().filter(|_| selects) else {
+            return Placement::No;
+        };
+        let repelling = || {
+            let all = cluster.taints.iter();
+            all.filter(|it| taints::keeps_off(it, &subscription.tolerations))
+        };
+        // Any other taint unbinds the cluster.
+        if repelling().any(|it| !it.means_not_ready() && !it.is_cordon()) {
+            Placement::No
+        } else if !self.entry.selective || subscription.bound.spec_hash.is_none() {
+            Placement::Certain
+        } else if repelling().next().is_some() {
+            Placement::Blocked
+        } else {
+            Placement::Possible
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! From the hub's objects to the decision about a claim that Subscription `a` delivered.
+
+use api::annotations::{KEEP, ORIGIN};
+use api::reasons::{TAINT_CORDONED, TAINT_UNSCHEDULABLE};
+use api::{labels, secret};
+use machinery::patch::merge_patch;
+use placement::Cluster;
+use serde_json::json;
+
+use super::*;
+use crate::demand::Snapshot;
+use crate::disposal::Disposal;
+
+const OWNER: &str = "a-xxxxx-generic";
+
+fn created(kind: &str, namespace: &str, name: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": kind,
+        "metadata": {"namespace": namespace, "name": name, "annotations": {ORIGIN: "created"}}})
+}
+
+fn claim() -> Value {
+    created("PersistentVolumeClaim", "shop", "data")
+}
+
+fn with(mut object: Value, changes: &Value) -> Value {
+    merge_patch(&mut object, changes);
+    object
+}
+
+/// Feeds the claim to `env=ENV`.
+fn subscription(name: &str, env: &str, changes: &Value) -> Value {
+    let subscription = json!({"metadata": {"namespace": "default", "name": name, "uid": name}, "spec": {
+        "subscribers": [{"clusterAffinity": {"matchLabels": {"env": env}}}],
+        "feeds": [ObjectId::of(&claim()).to_feed()]}});
+    with(subscription, changes)
+}
+
+fn deleting() -> Value {
+    json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}})
+}
+
+/// A member labelled `env=b`, in which the Base and the Description of `a` are being deleted.
+struct Hub {
+    cluster: Value,
+    subscriptions: Vec<Value>,
+    base: Value,
+    descriptions: Vec<Value>,
+    releases: Vec<Value>,
+}
+
+impl Hub {
+    fn new(subscriptions: &[Value]) -> Self {
+        let base = json!({"metadata": {"name": "a-xxxxx", "labels": {labels::SUBSCRIPTION_UID: "a"}}});
+        Self {
+            cluster: json!({"metadata": {"namespace": "ns", "name": "c", "labels": {"env": "b"}}}),
+            subscriptions: subscriptions.to_vec(),
+            base: with(base, &deleting()),
+            descriptions: vec![with(
+                json!({"metadata": {"namespace": "ns", "name": OWNER}}),
+                &deleting(),
+            )],
+            releases: Vec::new(),
+        }
+    }
+
+    fn demand(&self) -> Demand {
+        let chart =
+            json!({"metadata": {"namespace": "default", "name": "db"}, "spec": {"targetNamespace": "shop"}});
+        let cluster = Cluster::from_value(&self.cluster).unwrap();
+        let demand =
+            Snapshot::new(&self.subscriptions, &[chart]).demand(&cluster, std::slice::from_ref(&self.base));
+        serde_json::from_value(json!(demand)).unwrap()
+    }
+
+    fn decide_for(&self, owner: &str, live: &Value) -> &'static str {
+        let descriptions: Vec<_> = self.descriptions.iter().cloned().map(Arc::new).collect();
+        let needs = of(&View {
+            owner: &ObjectKey::new("ns", owner),
+            ids: &[ObjectId::of(live)],
+            remover: None,
+            descriptions: &descriptions,
+            releases: &self.releases,
+            clusters: std::slice::from_ref(&self.cluster),
+            orphans: &BTreeMap::new(),
+            demand: &self.demand(),
+        });
+        match disposal::decide(live, &needs) {
+            Disposal::Delete => "delete",
+            Disposal::Release(_) => "release",
+            Disposal::HandOver(_) => "hand over",
+            Disposal::Hold(_) => "hold",
+            Disposal::Defer => "defer",
+            Disposal::Wait(_) => "wait",
+        }
+    }
+
+    fn decide(&self, live: &Value) -> &'static str {
+        self.decide_for(OWNER, live)
+    }
+}
+
+#[test]
+fn what_any_subscription_still_wants_is_not_deleted() {
+    let bound = json!({"status": {"bindingClusters": ["ns/c"]}});
+    let dividing =
+        json!({"spec": {"schedulingStrategy": "Dividing", "dividingScheduling": {"type": "Static"}}});
+    let divided = with(
+        dividing.clone(),
+        &json!({"status": {"specHash": 1, "bindingClusters": []}}),
+    );
+    let none = json!({});
+    for (name, env, changes, taint, expected) in [
+        ("b", "b", &none, "", "hold"),
+        ("b", "b", &none, TAINT_UNSCHEDULABLE, "hold"),
+        ("b", "b", &none, TAINT_CORDONED, "hold"),
+        ("b", "b", &none, "dedicated", "delete"),
+        ("b", "b", &deleting(), "", "delete"),
+        ("b", "b", &json!({"spec": {"feeds": []}}), "", "delete"),
+        ("b", "other", &none, "", "delete"),
+        ("b", "other", &bound, "", "hold"),
+        ("b", "b", &dividing, "", "hold"),
+        ("b", "b", &divided, "", "wait"),
+        ("b", "b", &divided, TAINT_UNSCHEDULABLE, "hold"),
+        // The member was relabelled and labelled back.
+        ("a", "b", &none, "", "hold"),
+        // Its replicas have failed over.
+        ("a", "b", &divided, TAINT_UNSCHEDULABLE, "delete"),
+    ] {
+        let mut hub = Hub::new(&[subscription(name, env, changes)]);
+        if !taint.is_empty() {
+            hub.cluster["spec"] = json!({"taints": [{"key": taint, "effect": "NoSchedule"}]});
+        }
+        for live in [claim(), created("Namespace", "", "shop")] {
+            assert_eq!(
+                hub.decide(&live),
+                expected,
+                "{name} {env} {changes} {taint} {live}"
+            );
+        }
+        merge_patch(&mut hub.cluster, &deleting());
+        assert_eq!(hub.decide(&claim()), "delete");
+    }
+}
+
+#[test]
+fn a_description_that_drops_a_feed_on_purpose_is_believed() {
+    let version = |name: &str| json!({"metadata": {"annotations": {VERSION: name}}});
+    let live = json!({"metadata": {"deletionTimestamp": null}});
+    let overridden = with(
+        live.clone(),
+        &json!({"metadata": {"annotations": {OVERRIDES: "rename"}}}),
+    );
+    for (what, base, description, expected) in [
+        ("deleted by hand", json!({}), json!({}), "hold"),
+        ("deleted by hand in a rollout", version("1"), version("1"), "hold"),
+        ("deleted by a rollback", version("1"), version("2"), "delete"),
+        (
+            "the feed is back and not rendered yet",
+            json!({}),
+            live.clone(),
+            "hold",
+        ),
+        ("pruned by a rollback", version("1"), live.clone(), "delete"),
+        ("renamed by an override", json!({}), overridden, "delete"),
+    ] {
+        let mut hub = Hub::new(&[subscription("a", "b", &json!({}))]);
+        hub.base = with(with(hub.base, &live), &base);
+        merge_patch(&mut hub.descriptions[0], &description);
+        assert_eq!(hub.decide(&claim()), expected, "{what}");
+    }
+}
+
+#[test]
+fn keep_on_a_subscription_or_cluster_releases_everything() {
+    let keep = json!({"metadata": {"annotations": {KEEP: "true"}}});
+    let hub = Hub::new(&[subscription("a", "b", &with(keep.clone(), &deleting()))]);
+    assert_eq!(hub.decide(&claim()), "release");
+    let mut hub = Hub::new(&[subscription("b", "other", &keep)]);
+    assert_eq!(hub.decide(&claim()), "delete");
+    merge_patch(&mut hub.cluster, &keep);
+    assert_eq!(hub.decide(&claim()), "release");
+}
+
+fn release() -> Value {
+    release::object(&json!({"metadata": {"namespace": "shop", "labels": {"name": "db", ORIGIN: "created"}}}))
+}
+
+#[test]
+fn a_release_is_held_and_handed_over_like_an_object() {
+    let chart = json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "namespace": "default", "name": "db"});
+    let mut hub = Hub::new(&[]);
+    assert_eq!(hub.decide_for("a-xxxxx-helm", &release()), "delete");
+    hub.subscriptions
+        .push(subscription("b", "b", &json!({"spec": {"feeds": [chart]}})));
+    assert_eq!(hub.decide_for("a-xxxxx-helm", &release()), "hold");
+    assert_eq!(hub.decide(&created("Namespace", "", "shop")), "hold");
+    let raw = secret::encode(json!({"spec": {"targetNamespace": "shop"}}).to_string());
+    hub.descriptions
+        .push(json!({"metadata": {"namespace": "ns", "name": "b-xxxxx-helm"},
+        "spec": {"deployer": "Helm", "charts": [{"name": "db"}], "chartRaw": [raw]}}));
+    assert_eq!(hub.decide_for("a-xxxxx-helm", &release()), "hand over");
+}
+
+#[test]
+fn custom_objects_go_before_releases_and_releases_before_the_rest() {
+    let vault = with(
+        created("Vault", "default", "v"),
+        &json!({"apiVersion": "example.com/v1"}),
+    );
+    let mut hub = Hub::new(&[subscription("a", "b", &deleting())]);
+    hub.descriptions[0]["status"] = json!({"manifestStatuses": [ObjectId::of(&vault).to_feed()]});
+    assert_eq!(hub.decide_for("a-xxxxx-helm", &release()), "wait");
+    hub.releases.push(json!({
+        "metadata": {"namespace": "ns", "name": "r", "ownerReferences": [
+            {"apiVersion": "v1", "kind": "Description", "name": "a-xxxxx-helm", "uid": "u", "controller": true}]},
+        "spec": {"releaseName": "db", "targetNamespace": "shop"}, "status": {"namespace": "shop"}}));
+    assert_eq!(hub.decide(&vault), "delete");
+    assert_eq!(hub.decide(&claim()), "wait");
+    assert_eq!(hub.decide(&created("Namespace", "", "shop")), "wait");
+    assert_eq!(hub.decide_for("b-xxxxx-generic", &claim()), "delete");
+    assert_eq!(
+        hub.decide_for("b-xxxxx-generic", &created("Namespace", "", "shop")),
+        "defer"
+    );
+}
+
+#[test]
+fn a_subscription_yields_a_cluster_that_it_no_longer_selects() {
+    let bound = json!({"status": {"bindingClusters": ["ns/c"]}});
+    for (env, expected) in [("a", true), ("b", false)] {
+        assert_eq!(
+            Hub::new(&[subscription("a", env, &bound)]).demand().yields(OWNER),
+            expected
+        );
+    }
+}

@@ -1,0 +1,89 @@
+//! A Helm release as an object of the kind `Release`, so that one decision and one order cover releases and objects. Pure.
+
+use api::{annotations, secret};
+use charts::spec::Target;
+use kubeio::ObjectKey;
+use machinery::json::items;
+use machinery::{Gvk, meta};
+use serde_json::{Value, json};
+
+use crate::disposal::defined_kind;
+use crate::plan::ObjectId;
+
+const GROUP: &str = "helm.sh";
+const KIND: &str = "Release";
+
+/// The id of a release.
+pub fn id(target: &Target) -> ObjectId {
+    named(&target.namespace, &target.name)
+}
+
+fn named(namespace: &str, name: &str) -> ObjectId {
+    ObjectId {
+        kind: Gvk::new(&format!("{GROUP}/v1"), KIND),
+        key: ObjectKey::new(namespace, name),
+    }
+}
+
+/// Whether an id is that of a release.
+pub fn is(id: &ObjectId) -> bool {
+    id.is(GROUP, KIND)
+}
+
+/// The release that an id names.
+pub fn target(id: &ObjectId) -> Target {
+    Target {
+        namespace: id.key.namespace.clone(),
+        name: id.key.name.clone(),
+    }
+}
+
+/// The release of the HelmChart `name`.
+pub(crate) fn of_chart(name: &str, chart: &Value) -> ObjectId {
+    named(
+        chart["spec"]["targetNamespace"].as_str().unwrap_or_default(),
+        name,
+    )
+}
+
+/// The releases that a Description of charts asks for.
+pub(crate) fn of_description(description: &Value) -> Vec<ObjectId> {
+    let spec = &description["spec"];
+    let release = |(reference, raw): (&Value, &Value)| {
+        let chart = serde_json::from_slice(&secret::decode(raw)?).ok()?;
+        Some(of_chart(reference["name"].as_str()?, &chart))
+    };
+    items(&spec["charts"])
+        .zip(items(&spec["chartRaw"]))
+        .filter_map(release)
+        .collect()
+}
+
+/// The release that installed a live object.
+pub(crate) fn of_part(live: &Value) -> Option<ObjectId> {
+    Some(named(
+        meta::annotation(live, "meta.helm.sh/release-namespace")?,
+        meta::annotation(live, "meta.helm.sh/release-name")?,
+    ))
+}
+
+/// The release of a revision's Secret, with that Secret's marks.
+pub(crate) fn object(secret: &Value) -> Value {
+    let mut object = json!({
+        "apiVersion": format!("{GROUP}/v1"), "kind": KIND,
+        "metadata": {
+            "namespace": meta::namespace(secret), "name": meta::label(secret, "name"),
+            "annotations": secret["metadata"]["annotations"],
+        },
+    });
+    let origin = meta::label(secret, annotations::ORIGIN).unwrap_or("unknown");
+    meta::set_annotation(&mut object, annotations::ORIGIN, origin);
+    object
+}
+
+/// Whether a manifest has custom objects of a CRD that it does not define. Their operator may be another release.
+pub(crate) fn has_operands(objects: &[Value]) -> bool {
+    let defined: Vec<_> = objects.iter().filter_map(defined_kind).collect();
+    let mut ids = objects.iter().map(ObjectId::of);
+    ids.any(|id| !id.is_built_in() && !defined.iter().any(|(group, kind)| id.is(group, kind)))
+}

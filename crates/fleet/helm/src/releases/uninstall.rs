@@ -1,0 +1,40 @@
+//! Uninstalls a release that has no HelmRelease any more, once the deployer has decided so.
+
+use std::sync::Arc;
+
+use charts::command::Operation;
+use clock::Env;
+use kubeio::{CancellationToken, Client};
+use serde_json::Value;
+
+use crate::process::Error;
+use crate::program::{Helm, Job};
+
+impl Helm {
+    /// Uninstalls releases in a cluster with Helm's default options, until `stop`.
+    pub fn uninstaller(&self, cluster: &Client, env: &Env, stop: &CancellationToken) -> deployer::Uninstall {
+        let parts = (self.clone(), cluster.clone(), env.clone(), stop.clone());
+        Arc::new(move |target| {
+            let (helm, cluster, env, stop) = parts.clone();
+            Box::pin(async move {
+                let job = Job {
+                    operation: Operation::Uninstall,
+                    target: &target,
+                    spec: &Value::Null,
+                    content: None,
+                };
+                helm.execute(&job, &cluster, &env, &stop)
+                    .await
+                    .map_err(|error| error.to_string())
+            })
+        })
+    }
+
+    /// Checks that the program can be run.
+    ///
+    /// # Errors
+    /// It is missing, or of a version that is not supported.
+    pub async fn check(&self) -> Result<(), Error> {
+        self.major(&CancellationToken::new()).await.map(drop)
+    }
+}
