@@ -115,7 +115,7 @@ fn outcome(
     }
     let mut objects = parse(&file.display().to_string(), &after, warn)?;
     match objects.len() {
-        1 => Ok(Some(objects.remove(0))),
+        1 => crate::wanted::refuse_null_selectors(&objects[0]).map(|()| objects.pop()),
         several => Err(Error::Missing(format!(
             "expected one object in the edited file, found {several}"
         ))),

@@ -2,8 +2,10 @@
 //! and the manifests that prepare a parent or a child. Every command writes to the given output and returns an
 //! [`Error`] that says what to do next; parsing command lines is the binary's business.
 
+mod applied;
 mod apply;
 mod clusters;
+mod confirm;
 mod delete;
 mod diff;
 mod edit;
@@ -12,6 +14,7 @@ mod explain;
 mod find;
 mod get;
 mod history;
+mod hold;
 mod hub;
 mod import_test;
 mod join;
@@ -19,8 +22,10 @@ mod kept;
 mod kubeconfig;
 mod leave;
 mod lister;
+mod losses;
 mod manifests;
 mod member;
+mod membership;
 mod node_kubeconfig;
 mod objects;
 mod output;
@@ -37,9 +42,10 @@ mod version;
 mod wanted;
 mod words;
 
-pub use apply::{Tracking, WriteOptions, apply, create};
+pub use apply::{ApplyOptions, Prune, Tracking, WriteOptions, apply, create};
 pub use clusters::{ClusterListing, clusters, label_clusters, tunnels};
-pub use delete::{Deletion, Trial, delete};
+pub use confirm::Confirm;
+pub use delete::{Cascade, Deletion, Trial, delete};
 pub use diff::diff;
 pub use edit::edit;
 pub use error::Error;
@@ -55,6 +61,7 @@ pub use leave::{Brought, leave};
 pub use lister::{Lister, Objects};
 pub use manifests::{crds, install, print as print_manifests, print_rights, search_crds};
 pub use member::{KubectlWords, in_member};
+pub use membership::{Scheduling, cordon, remove_cluster};
 pub use node_kubeconfig::node_kubeconfig;
 pub use objects::{Source, read};
 pub use output::Format;

@@ -5,15 +5,20 @@ use std::sync::Arc;
 
 use api::annotations::{RETRY, UNDO};
 use api::apps::SUBSCRIPTIONS;
+use api::feed::Feed;
+use api::kubernetes::SECRETS;
+use api::names::RESERVED_NAMESPACE;
 use api::reasons;
 use api::rollouts::{ROLLOUTS, RolloutPhase};
+use distribution::version::Version;
 use jiff::Timestamp;
 use kubeio::{ListOptions, Patch, WatchOptions};
 use machinery::meta;
 use serde_json::{Value, json};
 
+use crate::losses::Losses;
 use crate::output::{plain, print_objects, print_table};
-use crate::{Error, Format, Hub, explain, history};
+use crate::{Confirm, Error, Format, Hub, SubscriptionName, applied, confirm, explain, history};
 
 /// Whether to stay until a Rollout has come to an end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,20 +86,77 @@ pub async fn rollout_order(
     hub: &Hub,
     name: &str,
     order: Order,
+    confirm: Confirm,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let rollout = match (find(hub, name).await?, order) {
         (Found::Subscription(subscription), Order::Undo(to)) => {
-            return history::undo(hub, &subscription, to, out).await;
+            return history::undo_confirmed(hub, &subscription, to, confirm, out).await;
         }
         (found, _) => found.rollout()?,
     };
+    if order == Order::Undo(None) && confirm == Confirm::Ask && order.applies_to(&rollout) {
+        confirm_undo(hub, &rollout).await?;
+    }
     let done = order.send(hub, &rollout).await?;
     Ok(writeln!(
         out,
         "rollout.apps.tombolo.io/{} {done}",
         meta::name(&rollout)
     )?)
+}
+
+/// Asks if going back would delete data, which is in a feed that only the newer version has.
+async fn confirm_undo(hub: &Hub, rollout: &Value) -> Result<(), Error> {
+    let key = format!(
+        "{}/{}",
+        meta::namespace(rollout),
+        text(&rollout["spec"], "subscription")
+    );
+    let name: SubscriptionName = key.parse()?;
+    let mut all = applied::subscriptions(hub, Some(&name)).await?;
+    let Some(subscription) = all.iter_mut().find(|it| applied::qualified(it) == key) else {
+        return Ok(());
+    };
+    let options = ListOptions::default();
+    let secrets = hub
+        .client
+        .list_all(&SECRETS, Some(RESERVED_NAMESPACE), &options)
+        .await;
+    let secrets = secrets.unwrap_or_default().items;
+    let secret = |name: &str| {
+        secrets
+            .iter()
+            .find(|it| meta::name(it) == name)
+            .cloned()
+            .map(Arc::new)
+    };
+    let with_feeds_of = |field: &str| {
+        let version = Version::load(text(&rollout["status"], field), subscription, &secret).ok()?;
+        let mut it = subscription.clone();
+        it["spec"]["feeds"] = version.templates().map(|(feed, _)| feed.to_value()).collect();
+        Some(it)
+    };
+    let Some((now, then)) = with_feeds_of("targetVersion").zip(with_feeds_of(earlier(rollout))) else {
+        let feeds = Feed::all_of(subscription).into_iter().filter(confirm::holds_data);
+        let feeds: Vec<String> = feeds.map(|it| confirm::describe(&it)).collect();
+        let heading =
+            "The earlier version cannot be read. If it lacks one of these, that is deleted with its data:";
+        return Confirm::Ask.ask(heading, &feeds);
+    };
+    *subscription = now;
+    let mut losses = Losses::new(&all);
+    losses.write(None, &then);
+    losses.confirm(hub, Confirm::Ask).await
+}
+
+/// The field of the status that names the version that an undo returns to.
+fn earlier(rollout: &Value) -> &'static str {
+    if rollout["status"]["stableVersion"] == rollout["status"]["targetVersion"] {
+        "previousVersion"
+    } else {
+        "stableVersion"
+    }
 }
 
 impl Order {
@@ -332,12 +394,7 @@ fn order_patch(rollout: &Value, order: Order) -> Result<(Value, &'static str), E
             if target.is_null() {
                 return Err(nothing("no version has been rolled out yet"));
             }
-            let back = if status["stableVersion"] == *target {
-                "previousVersion"
-            } else {
-                "stableVersion"
-            };
-            if status[back].is_null() {
+            if status[earlier(rollout)].is_null() {
                 return Err(nothing("there is no earlier version to roll back to"));
             }
             if status["failedVersion"] == *target && status["phase"] != "Failed" {

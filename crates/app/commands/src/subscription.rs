@@ -13,7 +13,7 @@ use machinery::{meta, names};
 use serde_json::{Value, json};
 
 use crate::apply::{Written, patch, post};
-use crate::resolve::SHADOW;
+use crate::resolve::{Named, SHADOW};
 use crate::wanted::Wanted;
 use crate::{Error, Hub, Trial};
 
@@ -37,6 +37,21 @@ impl FromStr for SubscriptionName {
             namespace: namespace.to_owned(),
             name: name.to_owned(),
         })
+    }
+}
+
+impl SubscriptionName {
+    pub(crate) fn named(&self) -> Named {
+        Named {
+            resource: SUBSCRIPTIONS,
+            namespace: Some(self.namespace.clone()),
+            name: self.name.clone(),
+        }
+    }
+
+    pub(crate) fn find<'a>(&self, all: &'a [Value]) -> Option<&'a Value> {
+        all.iter()
+            .find(|it| meta::namespace(it) == self.namespace && meta::name(it) == self.name)
     }
 }
 
@@ -168,7 +183,8 @@ impl Subscribe {
         for feed in live.map(Feed::all_of).unwrap_or_default() {
             if !feeds.iter().any(|other| other.is_same(&feed)) {
                 hub.warn(&format!(
-                    "{feed} is not in the files: subscription {name:?} removes it from its clusters"
+                    "{feed} is not in the files: subscription {name:?} removes it from its clusters (unless \
+                     --prune=false)"
                 ));
             }
         }
@@ -251,7 +267,7 @@ impl Subscribe {
                 "apiVersion": SUBSCRIPTIONS.api_version(), "kind": SUBSCRIPTIONS.kind,
                 "metadata": {"namespace": namespace, "name": name},
             }),
-            crd_version: None,
+            crd: None,
         }
     }
 

@@ -1,7 +1,8 @@
 //! The objects of files, each with the hub's resource that stores it.
 
+use std::sync::Arc;
+
 use kubeio::FieldValidation;
-use machinery::schema::Schema;
 use machinery::{ApiError, ApiResource, Gvk, meta};
 use serde_json::{Value, json};
 
@@ -26,14 +27,17 @@ pub(crate) struct Wanted {
     pub(crate) resource: ApiResource,
     pub(crate) namespace: Option<String>,
     pub(crate) object: Value,
-    /// The entry of `spec.versions` for this object, if its CRD is in the same files.
-    pub(crate) crd_version: Option<Value>,
+    /// Its CRD, if that is in the same files.
+    pub(crate) crd: Option<Arc<Value>>,
 }
 
 impl Wanted {
-    fn new(discovery: &Served, scope: &Scope, crds: &[Value], mut object: Value) -> Result<Self, Error> {
+    fn new(discovery: &Served, scope: &Scope, crds: &[Arc<Value>], mut object: Value) -> Result<Self, Error> {
         let gvk = meta::gvk(&object);
-        let defined = crds.iter().rev().find_map(|crd| defined_by(crd, &gvk));
+        let defined = crds
+            .iter()
+            .rev()
+            .find_map(|crd| Some((defined_by(crd, &gvk)?, crd)));
         let resource = match (by_kind(discovery, &gvk), &defined) {
             (Err(_), Some((resource, _))) => resource.clone(),
             (served, _) => served?,
@@ -62,9 +66,7 @@ impl Wanted {
             resource,
             namespace,
             object,
-            crd_version: defined
-                .filter(|_| is_template)
-                .map(|(_, version)| version.clone()),
+            crd: defined.filter(|_| is_template).map(|(_, crd)| Arc::clone(crd)),
         })
     }
 
@@ -89,11 +91,10 @@ impl Wanted {
     /// Validates the object against the CRD in its files, which the hub does not have during a dry run.
     pub(crate) fn validate_locally(&self, hub: &Hub) -> Result<(), Error> {
         let skipped = meta::annotation(&self.object, api::annotations::SKIP_VALIDATING) == Some("true");
-        let Some(version) = self.crd_version.as_ref().filter(|_| !skipped) else {
-            return Ok(());
-        };
-        // A schema that cannot be read is reported for the CRD.
-        let Ok(schema) = Schema::from_openapi(&version["schema"]["openAPIV3Schema"]) else {
+        let crd = self.crd.as_ref().filter(|_| !skipped);
+        // A CRD that cannot be read is reported by itself.
+        let kind = crd.and_then(|crd| hub::shadow::kind_of_template(crd, &meta::gvk(&self.object).version));
+        let Some((kind, schema)) = kind.as_ref().and_then(|kind| Some((kind, kind.schema()?))) else {
             return Ok(());
         };
         let mut object = self.object.clone();
@@ -113,36 +114,68 @@ impl Wanted {
             FieldValidation::Strict | FieldValidation::Ignore => {}
         }
         schema.drop_nulls(&mut object);
-        schema.add_defaults(&mut object);
-        let causes = schema.validate(&object);
-        if causes.is_empty() {
-            return Ok(());
-        }
-        let Gvk { group, kind, .. } = meta::gvk(&object);
-        Err(refused(ApiError::invalid(&group, &kind, self.name(), causes)))
+        kind.validate(&object).map(drop).map_err(refused)
     }
+}
+
+/// Refuses a null in a selector of one of our kinds, which is what `env: $ENV` becomes if the variable is unset. An API
+/// server drops it before validation and admission, and the selector then matches more clusters, or all.
+pub(crate) fn refuse_null_selectors(object: &Value) -> Result<(), Error> {
+    fn find(value: &Value, path: &str, in_selector: bool, found: &mut Vec<String>) {
+        match value {
+            Value::Null if in_selector => found.push(path.to_owned()),
+            Value::Object(fields) => {
+                for (key, value) in fields
+                    .iter()
+                    .filter(|(key, _)| in_selector || !key.to_lowercase().ends_with("template"))
+                {
+                    let is_selector =
+                        key == "clusterAffinity" || key == "selector" || key.ends_with("Selector");
+                    find(value, &format!("{path}.{key}"), in_selector || is_selector, found);
+                }
+            }
+            Value::Array(items) => {
+                for (index, item) in items.iter().enumerate() {
+                    find(item, &format!("{path}[{index}]"), in_selector, found);
+                }
+            }
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+        }
+    }
+    let (group, mut found) = (meta::gvk(object).group, Vec::new());
+    if api::is_own_group(&group) || group.ends_with(".openyurt.io") {
+        find(&object["spec"], "spec", false, &mut found);
+    }
+    if found.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Failed(format!(
+        "{} {:?}: {} has no value, so the selector would ignore it; give it a value (\"\" for an empty label), or remove it",
+        meta::kind(object),
+        meta::name(object),
+        crate::output::plain(&found.join(", "))
+    )))
 }
 
 fn is_crd(object: &Value) -> bool {
     meta::kind(object) == "CustomResourceDefinition" && meta::gvk(object).group == "apiextensions.k8s.io"
 }
 
-/// The shadow resource and the version entry of a kind, if `crd` serves it.
-fn defined_by<'a>(crd: &'a Value, gvk: &Gvk) -> Option<(ApiResource, &'a Value)> {
+/// The shadow resource of a kind, if `crd` serves it.
+fn defined_by(crd: &Value, gvk: &Gvk) -> Option<ApiResource> {
     let spec = &crd["spec"];
     if spec["group"] != gvk.group || spec["names"]["kind"] != gvk.kind {
         return None;
     }
     let mut versions = spec["versions"].as_array()?.iter();
-    let version = versions.find(|version| version["name"] == gvk.version && version["served"] == true)?;
-    let resource = ApiResource {
+    versions.find(|version| version["name"] == gvk.version && version["served"] == true)?;
+    Some(ApiResource {
         group: SHADOW.into(),
         version: hub::shadow::VERSION.into(),
         plural: format!("{}.{}", spec["names"]["plural"].as_str()?, gvk.group).into(),
         kind: gvk.kind.clone().into(),
         namespaced: spec["scope"] == "Namespaced",
-    };
-    Some((resource, version))
+    })
 }
 
 /// What the files ask for; see [`resolve`].
@@ -154,8 +187,57 @@ pub(crate) async fn wanted(hub: &Hub, sources: &[Source]) -> Result<Vec<Result<W
 /// CRDs come first, then the rest in the files' order. An object that makes no sense is an error of its own.
 pub(crate) fn resolve(discovery: &Served, scope: &Scope, objects: Vec<Value>) -> Vec<Result<Wanted, Error>> {
     let (crds, rest): (Vec<Value>, Vec<Value>) = objects.into_iter().partition(is_crd);
-    let objects = crds.iter().cloned().chain(rest);
+    let objects = crds.clone().into_iter().chain(rest);
+    let crds: Vec<Arc<Value>> = crds.into_iter().map(Arc::new).collect();
     objects
         .map(|object| Wanted::new(discovery, scope, &crds, object))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_null_anywhere_in_a_selector_of_our_kinds_is_refused() {
+        let (fleet, edge) = ("apps.clusternet.io", "apps.openyurt.io");
+        for (group, spec, path) in [
+            (
+                fleet,
+                "{subscribers: [{clusterAffinity: {matchLabels: {a: b, env: }}}]}",
+                "spec.subscribers[0].clusterAffinity.matchLabels.env",
+            ),
+            (
+                fleet,
+                "{clusterAffinity: {matchLabels: }}",
+                "spec.clusterAffinity.matchLabels",
+            ),
+            (fleet, "{clusterAffinity: }", "spec.clusterAffinity"),
+            (
+                "apps.tombolo.io",
+                "{waves: [{clusterSelector: {matchExpressions: [{values: [null]}]}}]}",
+                "spec.waves[0].clusterSelector.matchExpressions[0].values[0]",
+            ),
+            (
+                edge,
+                "{nodepoolSelector: {matchLabels: {env: }}}",
+                "spec.nodepoolSelector.matchLabels.env",
+            ),
+            (
+                fleet,
+                "{clusterAffinity: {matchLabels: {env: ''}}, priority: }",
+                "",
+            ),
+            (edge, "{workloadTemplate: {nodeSelector: }}", ""),
+            ("apps", "{selector: }", ""),
+        ] {
+            let spec = codec::yaml::parse_one(spec).unwrap();
+            let object = json!({"apiVersion": format!("{group}/v1"), "kind": "K", "metadata": {"name": "n"}, "spec": spec});
+            let error = refuse_null_selectors(&object).err().map(|it| it.to_string());
+            let named = error
+                .as_deref()
+                .and_then(|it| it.strip_prefix("K \"n\": ")?.split(' ').next());
+            assert_eq!(named.unwrap_or_default(), path, "{error:?}");
+        }
+    }
 }

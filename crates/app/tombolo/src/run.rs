@@ -205,16 +205,7 @@ async fn person(command: PersonCommand, out: &mut (dyn Write + Send)) -> Result<
     match command {
         PersonCommand::Apply(args) => {
             let (hub, sources) = files(&args.files).await?;
-            let (subscribe, options) = (args.subscribe(), (&args.write).into());
-            commands::apply(
-                &hub,
-                &sources,
-                &args.tracking(),
-                subscribe.as_ref(),
-                &options,
-                out,
-            )
-            .await?;
+            commands::apply(&hub, &sources, &args.options(&sources), out).await?;
         }
         PersonCommand::Create(args) => create(args, out).await?,
         PersonCommand::Edit(args) => {
@@ -322,6 +313,8 @@ async fn delete(args: DeleteArgs, out: &mut (dyn Write + Send)) -> Result<(), Fa
         ignore_not_found: args.ignore_not_found,
         trial: args.dry_run.into(),
         wait: args.wait.then_some(args.timeout),
+        cascade: args.cascade.into(),
+        confirm: args.yes.confirm(&sources),
         subscription: args.subscription,
     };
     Ok(commands::delete(&hub, &sources, &selection, &deletion, out).await?)
@@ -373,7 +366,7 @@ async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), 
         }
         RolloutAction::Retry => Order::Retry,
     };
-    Ok(commands::rollout_order(&hub, &args.name, order, out).await?)
+    Ok(commands::rollout_order(&hub, &args.name, order, args.yes.confirm(&[]), out).await?)
 }
 
 async fn leave(args: LeaveArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
@@ -390,7 +383,8 @@ async fn leave(args: LeaveArgs, out: &mut (dyn Write + Send)) -> Result<(), Fail
     } else {
         Brought::Remove
     };
-    Ok(commands::leave(&hub(&args.hub).await?, &child, brought, out).await?)
+    let (hub, confirm) = (hub(&args.hub).await?, args.yes.confirm(&[]));
+    Ok(commands::leave(&hub, &child, brought, args.helm_binary, confirm, out).await?)
 }
 
 /// Hands over to kubectl, whose exit code is ours.

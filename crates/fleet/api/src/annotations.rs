@@ -29,6 +29,9 @@ pub const SERVICE_ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 pub const CREDENTIAL_ENDS: &str = "clusters.tombolo.io/credential-ends";
 /// `true` on a ManagedCluster, Tombolo's own: when it is deleted it is not asked to take its objects away.
 pub const EXPEL: &str = "clusters.tombolo.io/expel";
+/// `true`, Tombolo's own, by the controllers, when a ManagedCluster is deleted with [`KEEP`]. On a Description or
+/// HelmRelease: it gets no finalizer again. On the ManagedCluster: all of them are so, and it can be unbound.
+pub const DETACHED: &str = "clusters.tombolo.io/detached";
 /// On a ServiceImport, Tombolo's own: the names of the clusters whose exports count, separated by commas; all count
 /// without it.
 pub const EXPORTING_CLUSTERS: &str = "services.tombolo.io/clusters";
@@ -45,6 +48,9 @@ pub const CHANGE_SET: &str = "apps.tombolo.io/change-set";
 pub const CHANGE_SETS_TAKEN: &str = "apps.tombolo.io/change-sets-taken";
 /// On a Subscription, by the controllers: the incomplete change sets for which it is kept as it is, separated by commas.
 pub const FROZEN_BY: &str = "apps.tombolo.io/frozen-by";
+/// On a Subscription, by `apply --subscription`: the objects that came with it, as a JSON list of
+/// `[apiVersion, kind, namespace, name]`.
+pub const APPLIED_OBJECTS: &str = "apps.tombolo.io/applied-objects";
 /// On a ManagedCluster, by the controllers: when it became ready and when it stopped, the last few times.
 pub const READY_TURNS: &str = "clusters.tombolo.io/ready-turns";
 /// On a ManagedCluster, as a label, which its child cannot write, Tombolo's own: `true` says that the cluster, which is not
@@ -59,12 +65,16 @@ pub const SERVER_SIDE: &str = "apps.tombolo.io/server-side-apply";
 /// On a template, Tombolo's own: fields that are set when the object is created and then left to the member, as JSON
 /// pointers separated by commas or white space. `*` matches every list item or map key.
 pub const IGNORE_FIELDS: &str = "apps.tombolo.io/ignore-fields";
-/// On a template or on an object in a member, Tombolo's own: `true` releases the object instead of deleting it.
+/// Tombolo's own: `true` releases instead of deleting. On a template or an object in a member it covers that object, on a
+/// HelmChart its release, and on a Subscription or ManagedCluster all that was delivered for it.
 pub const KEEP: &str = "apps.tombolo.io/keep";
+/// Helm's own: with the value `keep` it has the effect of [`KEEP`].
+pub const HELM_RESOURCE_POLICY: &str = "helm.sh/resource-policy";
 /// On a template, Tombolo's own: `true` deletes and recreates the object when an edit changes an immutable field.
 pub const RECREATE: &str = "apps.tombolo.io/recreate";
 /// In a member, Tombolo's own: `created` if the deployer created the object, `adopted` if it existed before, `unknown`
 /// if an agent that did not record this applied it first, `pinned` for a namespace that holds an object that was kept.
+/// On Helm's Secret of a revision it is a label, because Helm copies labels to the next revision.
 pub const ORIGIN: &str = "apps.tombolo.io/origin";
 /// On an adopted object in a member, Tombolo's own: the labels and annotations that the deployer added, as
 /// `labels/KEY` and `annotations/KEY` separated by commas. They are removed when the object is released.
@@ -83,8 +93,17 @@ pub const VERSION: &str = "apps.tombolo.io/version";
 pub const OVERRIDES: &str = "apps.tombolo.io/overrides";
 /// On a Description, Tombolo's own: the JSON patches that were dropped for a missing path, one per line.
 pub const DROPPED_OVERRIDES: &str = "apps.tombolo.io/dropped-overrides";
-/// On a Base, Tombolo's own: since when its cluster is not available with that version; none if it is, or not reachable.
+/// On a Base, Tombolo's own: since when a Rollout waits for its cluster to be available with that version.
 pub const WAITING_SINCE: &str = "apps.tombolo.io/waiting-since";
+/// On a Base, Tombolo's own: its cluster's last heartbeat at the end of the wave's `successTime`. The wave waits for another.
+pub const LAST_HEARTBEAT: &str = "apps.tombolo.io/last-heartbeat";
+/// On a Subscription, Tombolo's own: a new value makes its waiting `ApplyLater` overrides take effect, as a change of its
+/// spec does.
+pub const APPLY_OVERRIDES: &str = "apps.tombolo.io/apply-overrides";
+/// On a Base, Tombolo's own: which revision of each override is in force in its cluster, as JSON.
+pub const OVERRIDES_IN_FORCE: &str = "apps.tombolo.io/overrides-in-force";
+/// On a Base and its Subscription, by the controllers: the `ApplyLater` overrides that are waiting, as JSON.
+pub const WAITING_OVERRIDES: &str = "apps.tombolo.io/waiting-overrides";
 /// On a Base, Tombolo's own: why its Descriptions are not what is wanted now; none if they are.
 pub const BLOCKED: &str = "apps.tombolo.io/blocked";
 /// On a Rollout, Tombolo's own: the failed version that is to be tried again. It is taken off when that begins.
@@ -103,3 +122,5 @@ pub const PULL_SECRET_VERSION: &str = "apps.tombolo.io/pull-secret-version";
 pub const PULL_SECRET_GENERATION: &str = "apps.tombolo.io/release-generation";
 /// On the copy of a pull secret, Tombolo's own: why it is empty.
 pub const PULL_SECRET_ERROR: &str = "apps.tombolo.io/pull-secret-error";
+/// On a Subscription, Tombolo's own: a new value makes its waiting `ApplyLater` overrides take effect.
+pub const OVERRIDES_REVISION: &str = "apps.tombolo.io/overrides-revision";

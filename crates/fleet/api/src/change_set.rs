@@ -10,6 +10,11 @@ use crate::annotations::{CHANGE_SET, CHANGE_SETS_TAKEN, FROZEN_BY};
 /// The largest set.
 pub const LARGEST: usize = 1_000;
 
+/// Why a Subscription that a command holds is frozen, and the remedy.
+pub const UNFINISHED: &str = "an apply, delete or rollback has not finished, so the clusters keep what they have; if it was \
+                              interrupted, run it again";
+const HOLD_PREFIX: &str = "hold.tombolo.";
+
 /// Text that is no change set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InvalidSet(String);
@@ -58,6 +63,27 @@ pub fn is_frozen(subscription: &Value) -> bool {
     let own = of(subscription).filter(|set| count(set).is_ok());
     let waits = own.is_some_and(|set| taken(subscription).all(|it| it != set));
     waits || meta::annotation(subscription, FROZEN_BY).is_some_and(|sets| !sets.is_empty())
+}
+
+/// The set with which a command freezes a Subscription while it writes. It has the Subscription's UID in its name and a
+/// count of two, so it never completes: the command removes it. `command` is a DNS label.
+pub fn hold(command: &str, uid: &str) -> String {
+    format!("{HOLD_PREFIX}{command}.{uid}/2")
+}
+
+/// The command of a set that [`hold`] made.
+pub fn command_of(set: &str) -> Option<&str> {
+    Some(set.strip_prefix(HOLD_PREFIX)?.split_once('.')?.0)
+}
+
+/// The command that has frozen a Subscription, and is still running or was interrupted.
+pub fn held_by(subscription: &Value) -> Option<&str> {
+    of(subscription).and_then(command_of)
+}
+
+/// [`UNFINISHED`], if a command holds the Subscription.
+pub fn interrupted(subscription: &Value) -> Option<&'static str> {
+    held_by(subscription).map(|_| UNFINISHED)
 }
 
 #[cfg(test)]
@@ -112,6 +138,15 @@ mod tests {
             }
             assert_eq!(is_frozen(&object), expected, "{set} {taken} {frozen_by}");
         }
+    }
+
+    #[test]
+    fn a_hold_freezes_and_names_its_command() {
+        let with = |set: &str| json!({"metadata": {"annotations": {CHANGE_SET: set}}});
+        let held = with(&hold("undo-7", "20fa46fc-d1d6-4080-b27e-bc6790b47feb"));
+        assert!(is_frozen(&held) && interrupted(&held).is_some());
+        assert_eq!(held_by(&held), Some("undo-7"));
+        assert_eq!(interrupted(&with("release.42/2")), None);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use api::annotations::{CHANGE_SETS_TAKEN, FROZEN_BY};
-use api::change_set::{count, of, taken};
+use api::change_set::{UNFINISHED, command_of, count, of, taken};
 use api::{apps, reasons};
 use machinery::meta;
 use serde_json::{Value, json};
@@ -35,6 +35,9 @@ pub struct Incomplete {
 impl fmt::Display for Incomplete {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { set, there, missing } = self;
+        if command_of(set).is_some() {
+            return f.write_str(UNFINISHED);
+        }
         write!(f, "change set {set} is missing {missing} object(s); it has ")?;
         f.write_str(&there.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", "))?;
         if there.len() > NAMED {
@@ -129,7 +132,8 @@ impl Standing {
             let patch = json!({"metadata": {"annotations": patch}});
             plan.push(Action::patch(&apps::SUBSCRIPTIONS, subscription, patch));
         }
-        for incomplete in &self.incomplete {
+        // A command's hold is part of every larger apply, and worth no event.
+        for incomplete in self.incomplete.iter().filter(|it| command_of(&it.set).is_none()) {
             let note = incomplete.to_string();
             plan.push(Action::normal(subscription, reasons::CHANGE_SET_INCOMPLETE, note));
         }

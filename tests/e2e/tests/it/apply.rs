@@ -12,7 +12,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 
 /// Runs a command line with `input` on standard input; checks the exit code and returns both outputs.
 #[track_caller]
-fn run(up: &Up, code: i32, line: &str, input: &str) -> String {
+pub(crate) fn run(up: &Up, code: i32, line: &str, input: &str) -> String {
     let words: Vec<&str> = line.split(' ').collect();
     let mut child = tombolo(&up.bench, &words)
         .env("TOMBOLO_DATA_DIR", up.data())
@@ -34,12 +34,12 @@ fn run(up: &Up, code: i32, line: &str, input: &str) -> String {
 }
 
 #[track_caller]
-fn get(up: &Up, what: &str) -> Value {
+pub(crate) fn get(up: &Up, what: &str) -> Value {
     serde_json::from_str(&run(up, 0, &format!("get {what} -o json"), "")).expect("JSON")
 }
 
 /// Every Manifest, Subscription and Globalization, with its generation.
-fn stored(up: &Up) -> String {
+pub(crate) fn stored(up: &Up) -> String {
     up.kubectl().run(
         "get manifests,subs,glob -A -o jsonpath={.items[*].metadata.name}/{.items[*].metadata.generation}",
     )
@@ -119,7 +119,7 @@ fn one_command_delivers_an_application_and_one_removes_it() {
     );
     contains(
         &run(&up, 1, apply, &(one.clone() + MISSPELT_TEMPLATE)),
-        &["was not created or updated"],
+        &["nothing was changed"],
     );
     assert_eq!(get(&up, "subscription shop")["spec"], spec);
     let mistyped = run(&up, 0, &format!("{apply} --to env=nope --dry-run=server"), &one);
@@ -167,13 +167,11 @@ fn one_command_delivers_an_application_and_one_removes_it() {
 fn a_template_in_use_is_shown_as_terminating(up: &Up) {
     let file = config_map("c");
     contains(
-        &run(up, 0, "delete -f - --wait=false", &file),
-        &["is terminating"],
+        &run(up, 1, "delete -f - --wait=false", &file),
+        &["\"default/other\" uses it", "nothing was deleted"],
     );
-    contains(
-        &run(up, 1, "delete -f - --timeout 3s", &file),
-        &["is terminating, and waits", "still terminating", "default/other"],
-    );
+    up.kubectl()
+        .run("delete configmaps.v1alpha1.shadow c -n shop --wait=false");
     contains(&run(up, 0, "get configmaps -n shop", ""), &["(Terminating)"]);
     for line in ["apply -f -", "apply -f - --server-side"] {
         contains(
@@ -188,7 +186,7 @@ fn commands_do_no_harm() {
     let Some(bench) = Bench::find("commands_do_no_harm") else {
         return;
     };
-    let up = Up::start(&bench, &[]);
+    let up = Up::start(&bench, &["--members", "1"]);
     dry_runs_store_nothing(&up);
     unknown_fields_are_refused(&up);
     diff_is_empty_after_apply_and_masks_secrets(&up);
@@ -285,9 +283,14 @@ fn diff_is_empty_after_apply_and_masks_secrets(up: &Up) {
     run(up, 0, "apply -f - --subscription key --to-all", secret);
     let edited = secret.replace("private", "private2");
     shown += &run(up, 1, "diff -f -", &edited);
-    shown += &run(up, 0, "plan -f - -o json", &edited);
+    up.kubectl()
+        .run("wait subscription key --for=condition=Applied --timeout=60s");
+    let labelled = secret.replace("name: key", "name: key, labels: {a: b}");
+    assert!(!run(up, 1, "plan -f -", &labelled).contains("data.key"));
+    shown += &run(up, 1, "plan -f - -o json", &edited);
+    shown += &run(up, 1, "plan -f -", &edited);
     shown += &run(up, 2, "diff -f -", &MISSPELT_TEMPLATE.replace("typo", "key"));
-    contains(&shown, &["*** (after)"]);
+    contains(&shown, &["*** (after)", "data.key: changed"]);
     assert!(
         !shown.contains("private") && !shown.contains("cHJpdmF0"),
         "{shown}"

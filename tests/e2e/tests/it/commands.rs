@@ -171,6 +171,8 @@ fn goes_on_when_nobody_reads(up: &Up) {
 
 fn deletes(up: &Up) {
     let all = ["delete", "deploy,svc", "--all", "-n", "web"];
+    contains(&up.try_ours(&all).expect_err("they are in use"), &["uses it"]);
+    up.kubectl().run("delete sub nginx --timeout=30s");
     for (how, expected) in [
         ("client", "deleted (dry run)"),
         ("server", "deleted (server dry run)"),
@@ -184,7 +186,6 @@ fn deletes(up: &Up) {
         &up.try_ours(&missing).expect_err("it is not there"),
         &["not found"],
     );
-    up.kubectl().run("delete sub nginx --timeout=30s");
     up.ours(&all);
     contains(
         &up.ours(&["get", "deploy,svc", "-n", "web"]),

@@ -143,8 +143,12 @@ impl Content {
                 path: "content".to_owned(),
                 change: fields::Change::Hidden("changed"),
             }],
-            // Whoever plans says that what is sealed is not compared.
-            (Some(_), Some(_)) | (None, _) | (_, None) => Vec::new(),
+            // Its template is gone, or cannot be rendered now.
+            (None, Some(_)) => vec![Field {
+                path: "content".to_owned(),
+                change: fields::Change::Hidden("rewritten"),
+            }],
+            (Some(_), Some(_)) | (_, None) => Vec::new(),
         }
     }
 }
@@ -160,7 +164,8 @@ pub(super) struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    /// What becomes of it in each cluster that has something of it, or would.
+    /// What becomes of it in each cluster that has something of it, or would. An encrypted object is taken to be as in the
+    /// `unedited` Descriptions, which are rendered from what the hub has now.
     ///
     /// # Errors
     /// [`Error::Missing`] for a Description that cannot be read.
@@ -168,9 +173,19 @@ impl Comparison<'_> {
         &self,
         bases: &[Arc<Value>],
         before: &[Arc<Value>],
+        unedited: &[Arc<Value>],
         after: &[Arc<Value>],
     ) -> Result<Vec<Fate>, Error> {
         let (mut old, mut new) = (by_namespace(before)?, by_namespace(after)?);
+        for (namespace, objects) in by_namespace(unedited)? {
+            for (key, rendered) in objects {
+                if let Some(sealed @ Content::Sealed(_)) =
+                    old.get_mut(&namespace).and_then(|it| it.get_mut(&key))
+                {
+                    *sealed = rendered;
+                }
+            }
+        }
         let named = |object: &Arc<Value>| {
             let name = meta::label(object, labels::CLUSTER_NAME).unwrap_or_default();
             ClusterKey::new(meta::namespace(object), name)
@@ -285,8 +300,8 @@ fn decoded(description: &Value) -> Result<Vec<Content>, Error> {
         texts
             .map(|text| {
                 let bytes = BASE64.decode(text.as_str()?).ok()?;
-                // A chart without values.
-                if bytes.is_empty() {
+                // A chart without values has a blank.
+                if bytes.trim_ascii().is_empty() {
                     return Some(Value::Null);
                 }
                 serde_json::from_slice(&bytes).ok()
@@ -342,7 +357,7 @@ mod tests {
         let raw = |text: &str| json!([BASE64.encode(text)]);
         let chart = json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "metadata": {"name": "c"}});
         let mut description = json!({"metadata": {"namespace": "ns", "name": "d"},
-            "spec": {"deployer": "Helm", "chartRaw": raw(&chart.to_string()), "raw": raw("")}});
+            "spec": {"deployer": "Helm", "chartRaw": raw(&chart.to_string()), "raw": raw(" ")}});
         assert_eq!(decoded(&description).unwrap(), [Content::Whole(chart)]);
         description["spec"]["raw"] = raw("{\"a\":1}");
         let Content::Whole(chart) = &decoded(&description).unwrap()[0] else {
@@ -375,7 +390,7 @@ mod tests {
             (whole("a"), digest("a"), None),
             (digest("a"), whole("b"), Some("content")),
             (digest("a"), digest("b"), Some("content")),
-            (Content::Sealed(Feed::default()), whole("a"), None),
+            (Content::Sealed(Feed::default()), whole("a"), Some("content")),
             (whole("a"), whole("b"), Some("data.a")),
         ] {
             let fields = old.diff(&new);

@@ -51,6 +51,21 @@ pub(super) struct Live {
     pub(super) inventory: Option<Value>,
     pub(super) bases: Vec<Arc<Value>>,
     pub(super) descriptions: Vec<Arc<Value>>,
+    /// The Descriptions as [`Live::render`] makes them, if one has an encrypted object.
+    pub(super) unedited: Vec<Arc<Value>>,
+}
+
+impl Live {
+    pub(super) fn has_encrypted(&self) -> bool {
+        let mut entries = self.descriptions.iter().flat_map(|it| entry::entries(it));
+        entries.any(|it| matches!(it, Entry::Sealed(_)))
+    }
+
+    /// Renders the Descriptions, unencrypted, from a world without the edit.
+    pub(super) fn render(&mut self, subscription: &Value, unedited: &World) {
+        self.unedited =
+            descriptions_after(subscription, self.inventory.as_ref(), self, &self.bases, unedited).0;
+    }
 }
 
 /// How the hub's scheduler and controllers are configured.
@@ -103,7 +118,6 @@ pub(super) fn foresee(
     }
     let bases = bases_after(&after, live, world);
     let (descriptions, held) = descriptions_after(&after, inventory.as_ref(), live, &bases, world);
-    notes.extend(not_compared(&live.descriptions));
     for (why, count) in held {
         notes.push(format!("Nothing changes in {count} cluster(s) for now: {why}."));
     }
@@ -120,7 +134,7 @@ pub(super) fn foresee(
         divided: divided(&after, inventory.as_ref()),
         ranges,
     }
-    .fates(&live.bases, &live.descriptions, &descriptions)?;
+    .fates(&live.bases, &live.descriptions, &live.unedited, &descriptions)?;
     Ok(Outlook {
         namespace: read.namespace.clone(),
         name: read.name.clone(),
@@ -464,23 +478,6 @@ fn descriptions_after(
         descriptions.extend(carried_out(have, &apps::DESCRIPTIONS, plan.actions));
     }
     (descriptions, held)
-}
-
-/// That what only its recipients can read is not compared.
-fn not_compared(descriptions: &[Arc<Value>]) -> Option<String> {
-    let entries = descriptions.iter().flat_map(|it| entry::entries(it));
-    let sealed = entries.filter_map(|entry| match entry {
-        Entry::Sealed(sealed) => Some(sealed.object.to_string()),
-        Entry::Object(_) | Entry::Reference(_) => None,
-    });
-    let sealed: BTreeSet<String> = sealed.collect();
-    (!sealed.is_empty()).then(|| {
-        let names: Vec<String> = sealed.into_iter().collect();
-        format!(
-            "Cannot tell whether {} changes: it is encrypted for its clusters.",
-            names.join(", ")
-        )
-    })
 }
 
 /// The feeds that are divided, and where their number of replicas is.

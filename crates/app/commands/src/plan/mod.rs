@@ -32,9 +32,9 @@ use self::report::{Names, Report};
 use crate::apply::apply_client_side;
 use crate::error::Failures;
 use crate::output::print_objects;
-use crate::resolve::SHADOW;
+use crate::resolve::{Named, SHADOW};
 use crate::wanted::{Wanted, wanted};
-use crate::{Error, Format, Hub, Source, Subscribe, Trial};
+use crate::{Error, Format, Hub, Source, Subscribe, Trial, applied};
 
 /// What is to become of the objects that files name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,6 +76,7 @@ pub async fn plan(
     if let Some(subscribe) = &options.subscribe {
         let feeds = subscribe.feeds(all.iter().flatten())?;
         edits.extend(Edit::of_subscription(hub, subscribe, &feeds, intent).await?);
+        edits.extend(Edit::of_dropped_overrides(hub, subscribe, &all).await?);
     }
     for wanted in all {
         let edit = async { Edit::new(hub, &wanted?, intent).await };
@@ -189,6 +190,31 @@ impl Edit {
         }))
     }
 
+    /// The deletions of the overrides that came with the Subscription and are not in the files.
+    async fn of_dropped_overrides(
+        hub: &Hub,
+        subscribe: &Subscribe,
+        files: &[Result<Wanted, Error>],
+    ) -> Result<Vec<Self>, Error> {
+        let all = applied::subscriptions(hub, Some(&subscribe.name)).await?;
+        let Some(owner) = subscribe.name.find(&all) else {
+            return Ok(Vec::new());
+        };
+        let files: Vec<Feed> = files
+            .iter()
+            .flatten()
+            .map(|it| Feed::of_object(&it.object))
+            .collect();
+        let pruned = applied::exclusive(hub, &all, owner, &applied::dropped_overrides(owner, &files)).await?;
+        let edit = |(object, live): (Named, Value)| Self {
+            title: object.title(),
+            resource: object.resource,
+            before: Some(live),
+            after: None,
+        };
+        Ok(pruned.into_iter().map(edit).collect())
+    }
+
     /// What `apply` would make of an object; `None` if nothing else than it is.
     async fn applied(hub: &Hub, wanted: &Wanted, live: Option<&Value>) -> Result<Option<Value>, Error> {
         let written = apply_client_side(hub, wanted, live, Trial::Server).await?;
@@ -263,10 +289,10 @@ struct Edits(Vec<Edit>);
 impl Edits {
     async fn report(&self, hub: &Hub, options: &PlanOptions) -> Result<Report, Error> {
         let mut notes = Vec::new();
-        let subscriptions = self.subscriptions(hub, &mut notes).await?;
+        let subscriptions = self.subscriptions(hub, options, &mut notes).await?;
         let (mut outlooks, mut names) = (Vec::new(), Names::default());
         if !subscriptions.is_empty() {
-            let world = self.world(hub).await?;
+            let (world, mut unedited) = (self.world(hub).await?, None);
             names = Names::new(world.clusters.iter().map(|cluster| meta::name(cluster)));
             let rules = Rules {
                 placement: &options.placement,
@@ -274,7 +300,16 @@ impl Edits {
                 now: options.now,
             };
             for subscription in &self.let_go(subscriptions, &world, &mut notes) {
-                let live = live(hub, subscription).await?;
+                let mut live = live(hub, subscription).await?;
+                if live.has_encrypted() {
+                    let unedited = match &mut unedited {
+                        Some(world) => world,
+                        None => unedited.insert(Self(Vec::new()).world(hub).await?),
+                    };
+                    let mut before = unedited.subscriptions.iter();
+                    let before = before.find(|it| meta::uid(it) == meta::uid(subscription));
+                    live.render(before.unwrap_or(subscription), unedited);
+                }
                 outlooks.push(foresee(subscription, &live, &world, &rules)?);
             }
         }
@@ -286,7 +321,12 @@ impl Edits {
     }
 
     /// The Subscriptions that the edit touches, as they would be, with their status as it is.
-    async fn subscriptions(&self, hub: &Hub, notes: &mut Vec<String>) -> Result<Vec<Value>, Error> {
+    async fn subscriptions(
+        &self,
+        hub: &Hub,
+        options: &PlanOptions,
+        notes: &mut Vec<String>,
+    ) -> Result<Vec<Value>, Error> {
         let mut touched: Vec<Value> = Vec::new();
         for edit in self.0.iter().filter(|edit| edit.resource == SUBSCRIPTIONS) {
             let mut after = match (&edit.after, &edit.before) {
@@ -333,7 +373,8 @@ impl Edits {
             edit.is_of_policy() && states.all(|it| it["spec"]["overridePolicy"] != "ApplyNow")
         };
         let waiting: Vec<&str> = self.0.iter().filter(waits).map(|it| &*it.title).collect();
-        if !waiting.is_empty() {
+        // Those that come with a Subscription take effect with it.
+        if !waiting.is_empty() && options.subscribe.is_none() {
             notes.push(format!(
                 "These are ApplyLater, and take effect with the next change of their templates or Subscriptions: {}.",
                 waiting.join(", ")
@@ -394,7 +435,8 @@ impl Edits {
             });
             if matches!(plan.next, Next::Blocked(_)) {
                 notes.push(format!(
-                    "{} is still delivered until no Subscription uses it.",
+                    "{} is in use, so `tombolo delete` refuses it; deleted otherwise, it is still delivered until no \
+                     Subscription uses it.",
                     edit.title
                 ));
             }
@@ -485,6 +527,7 @@ async fn live(hub: &Hub, subscription: &Value) -> Result<Live, Error> {
         inventory,
         bases: listed(hub, &BASES, None, &selector).await?,
         descriptions: listed(hub, &DESCRIPTIONS, None, &selector).await?,
+        unedited: Vec::new(),
     })
 }
 
@@ -513,7 +556,7 @@ mod tests {
                 resource: LOCALIZATIONS,
                 namespace: Some("ns".into()),
                 object: json!({"metadata": {"name": name}, "value": value}),
-                crd_version: None,
+                crd: None,
             })
         };
         let bad = || Err(Error::Missing("bad".into()));
@@ -556,7 +599,8 @@ mod tests {
             (
                 finalizers::FEED_PROTECTION,
                 1,
-                "configmap/web is still delivered until no Subscription uses it.",
+                "configmap/web is in use, so `tombolo delete` refuses it; deleted otherwise, it is still delivered until \
+                 no Subscription uses it.",
             ),
             (finalizers::APP, 0, ""),
         ] {

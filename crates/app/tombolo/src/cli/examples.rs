@@ -20,6 +20,8 @@ tombolo sim --seed 7 --clusters 1000 --for 1h"),
 tombolo apply -f app.yaml --subscription web --to env=prod
 # Deliver a new version to the same clusters
 tombolo apply -f app.yaml --subscription web
+# Update one of its files, and keep its other objects
+tombolo apply -f config.yaml --subscription web --prune=false
 # Apply a directory tree
 tombolo apply -R -f manifests/ --subscription web
 # For `kubectl apply -k`, `--prune` and Helm, get a kubeconfig
@@ -41,6 +43,8 @@ tombolo find kind:deployment -n shop -w"),
 tombolo edit deployment web -n shop"),
     ("delete", "# Remove an application from its clusters and from the hub
 tombolo delete -f app.yaml --subscription web
+# Remove it from the hub, and leave it running in its clusters
+tombolo delete -f app.yaml --subscription web --cascade=orphan
 # Delete one template
 tombolo delete configmap settings -n shop"),
     ("scale", "# Scale a Deployment template
@@ -53,6 +57,8 @@ tombolo annotate pvc data -n shop apps.tombolo.io/keep=true"),
     ("version", "tombolo version"),
     ("status", "# Check the whole fleet
 tombolo status
+# Check one cluster
+tombolo status --cluster edge-7
 # Watch one Subscription while a new version goes out
 tombolo status web -w
 # List the reasons of all problems
@@ -65,6 +71,12 @@ tombolo clusters label edge-7 env=prod"),
 tombolo clusters label edge-7 env=prod canary-
 # Change a label of several clusters
 tombolo clusters label -l region=eu env=staging --overwrite"),
+    ("clusters remove", "# Remove a cluster and what was delivered to it
+tombolo clusters remove edge-7
+# Remove a cluster and leave its applications running
+tombolo clusters remove edge-7 --keep-objects"),
+    ("clusters cordon", "tombolo clusters cordon edge-7"),
+    ("clusters uncordon", "tombolo clusters uncordon edge-7"),
     ("explain", "# Show why a Subscription is, or is not, scheduled to each cluster
 tombolo explain web"),
     ("plan", "# Preview `tombolo apply` with the same arguments

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use clap::{ArgAction, Args, Parser, ValueEnum};
-use commands::{ClusterSelector, Format, Source, Subscribe, SubscriptionName, Trial, WriteOptions};
+use commands::{
+    ApplyOptions, Cascade, ClusterSelector, Confirm, Format, Prune, Source, Subscribe, SubscriptionName,
+    Trial, WriteOptions,
+};
 use jiff::SignedDuration;
 use kubeio::FieldValidation;
 
@@ -104,6 +107,43 @@ impl From<&WriteArgs> for WriteOptions {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct YesArgs {
+    /// Do not ask before deleting claims, namespaces, CRDs, StatefulSets or Helm releases in member clusters. Without a
+    /// terminal, nothing is asked.
+    #[arg(short, long)]
+    yes: bool,
+}
+
+impl YesArgs {
+    /// Whether a command that reads these files asks.
+    pub(crate) fn confirm(&self, sources: &[Source]) -> Confirm {
+        if self.yes {
+            Confirm::Skip
+        } else {
+            Confirm::on_terminal(sources)
+        }
+    }
+}
+
+/// `--cascade`.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum CascadeArg {
+    /// Delete them.
+    Background,
+    /// Leave them running, unmanaged.
+    Orphan,
+}
+
+impl From<CascadeArg> for Cascade {
+    fn from(cascade: CascadeArg) -> Self {
+        match cascade {
+            CascadeArg::Background => Self::Background,
+            CascadeArg::Orphan => Self::Orphan,
+        }
+    }
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct ApplyArgs {
     #[command(flatten)]
     pub(crate) files: FileArgs,
@@ -118,6 +158,12 @@ pub(crate) struct ApplyArgs {
     /// Deliver to all clusters.
     #[arg(long, requires = "subscription", conflicts_with = "to")]
     to_all: bool,
+    /// Remove the Subscription's templates and overrides that are not in the files from its clusters. With
+    /// --prune=false, the files only add to it [default: true].
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", requires = "subscription")]
+    prune: Option<bool>,
+    #[command(flatten)]
+    yes: YesArgs,
     #[command(flatten)]
     pub(crate) write: WriteArgs,
     /// Use server-side apply instead of the last-applied annotation.
@@ -137,7 +183,21 @@ pub(crate) struct ApplyArgs {
 }
 
 impl ApplyArgs {
-    pub(crate) fn subscribe(&self) -> Option<Subscribe> {
+    pub(crate) fn options(&self, sources: &[Source]) -> ApplyOptions {
+        ApplyOptions {
+            tracking: self.tracking(),
+            subscribe: self.subscribe(),
+            prune: if self.prune == Some(false) {
+                Prune::No
+            } else {
+                Prune::Yes
+            },
+            confirm: self.yes.confirm(sources),
+            write: (&self.write).into(),
+        }
+    }
+
+    fn subscribe(&self) -> Option<Subscribe> {
         Some(Subscribe {
             name: self.subscription.clone()?,
             to: self.to.clone().or(self.to_all.then(ClusterSelector::all)),
@@ -145,7 +205,7 @@ impl ApplyArgs {
     }
 
     /// Who keeps track of what was applied.
-    pub(crate) fn tracking(&self) -> commands::Tracking {
+    fn tracking(&self) -> commands::Tracking {
         if !self.server_side {
             return commands::Tracking::Annotation;
         }
@@ -255,8 +315,8 @@ pub(crate) struct DeleteArgs {
     pub(crate) tree: RecursiveArgs,
     #[command(flatten)]
     pub(crate) which: WhichArgs,
-    /// Delete this Subscription first and wait until it is gone; undoes `apply --subscription`. Templates that another
-    /// Subscription uses are kept.
+    /// Delete this Subscription first and wait until it is gone; undoes `apply --subscription`. Objects that were dropped
+    /// from the files go too. Those that another Subscription uses are kept.
     #[arg(
         long,
         value_name = "[NAMESPACE/]NAME",
@@ -264,6 +324,11 @@ pub(crate) struct DeleteArgs {
         conflicts_with_all = ["targets", "selector"]
     )]
     pub(crate) subscription: Option<SubscriptionName>,
+    /// What becomes of a deleted Subscription's objects and Helm releases in the member clusters.
+    #[arg(long, value_enum, default_value = "background", value_name = "HOW")]
+    pub(crate) cascade: CascadeArg,
+    #[command(flatten)]
+    pub(crate) yes: YesArgs,
     /// Wait until the objects are gone, and report what blocks each one.
     #[arg(long, action = ArgAction::Set, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true")]
     pub(crate) wait: bool,

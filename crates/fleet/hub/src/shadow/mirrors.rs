@@ -244,7 +244,7 @@ impl Mirrors {
             return Ok(None);
         };
         let kind = match object.get("template") {
-            Some(template) => Kind::custom(&established(template), version),
+            Some(template) => kind_of_template(template, version),
             None => Kind::custom(&object, version),
         };
         let mut kinds = lock(&self.kinds);
@@ -281,15 +281,15 @@ impl Mirrors {
     }
 }
 
-/// A CRD template as an API server would serve it.
-fn established(template: &Value) -> Value {
+/// What an API server would serve in a version, had it established this CRD template.
+pub fn kind_of_template(template: &Value, version: &str) -> Option<Kind> {
     let mut definition = template.clone();
     if let Some(kind) = Kind::built_in(&CUSTOM_RESOURCE_DEFINITIONS) {
         definition = kind.defaulted(&definition);
     }
     let status = json!({"conditions": [{"type": "Established", "status": "True"}]});
     strategy::set_field(&mut definition, "status", status);
-    definition
+    Kind::custom(&definition, version)
 }
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -48,6 +48,7 @@ pub use self::endpoint::{endpoint_path, split_endpoint_url};
 use self::feeds::Scope;
 pub use self::feeds::is_bookkeeping;
 use self::mirrors::Mirrors;
+pub use self::mirrors::kind_of_template;
 pub(crate) use self::parent::Parameters;
 use self::parent::Parent;
 pub use self::template::to_manifest;

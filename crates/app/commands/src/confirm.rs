@@ -1,0 +1,111 @@
+//! The prompt before a command deletes data in member clusters. What would be deleted is the caller's to find out.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, IsTerminal as _, Write, stderr, stdin, stdout};
+
+use api::feed::Feed;
+
+use crate::output::plain;
+use crate::{Error, Source};
+
+/// Whether a command asks before it deletes data.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Confirm {
+    /// It does not: `--yes`, or a script.
+    #[default]
+    Skip,
+    /// It asks on the terminal.
+    Ask,
+}
+
+impl Confirm {
+    /// [`Self::Ask`] if a person can answer. With `-f -`, standard input is the file and says nothing about that.
+    pub fn on_terminal(sources: &[Source]) -> Self {
+        let can_answer = if sources.contains(&Source::Input) {
+            stdout().is_terminal() && File::open("/dev/tty").is_ok()
+        } else {
+            stdin().is_terminal()
+        };
+        if can_answer && stderr().is_terminal() {
+            Self::Ask
+        } else {
+            Self::Skip
+        }
+    }
+
+    /// Lists the items under the heading and asks whether to continue, unless there are none.
+    ///
+    /// # Errors
+    /// [`Error::Failed`] for any answer but yes.
+    pub(crate) fn ask(self, heading: &str, items: &[String]) -> Result<(), Error> {
+        if self == Self::Skip || items.is_empty() {
+            return Ok(());
+        }
+        if stdin().is_terminal() {
+            return prompt(heading, items, &mut stdin().lock(), &mut stderr());
+        }
+        let terminal = File::open("/dev/tty").map_err(crate::objects::unreadable("/dev/tty".as_ref()))?;
+        prompt(heading, items, &mut BufReader::new(terminal), &mut stderr())
+    }
+}
+
+fn prompt(
+    heading: &str,
+    items: &[String],
+    input: &mut dyn BufRead,
+    out: &mut dyn Write,
+) -> Result<(), Error> {
+    writeln!(out, "{heading}")?;
+    for item in items {
+        writeln!(out, "  {}", plain(item))?;
+    }
+    write!(out, "Continue? [y/N] ")?;
+    out.flush()?;
+    let mut answer = String::new();
+    if input.read_line(&mut answer).is_ok() && matches!(&*answer.trim().to_lowercase(), "y" | "yes") {
+        return Ok(());
+    }
+    Err(Error::Failed("cancelled; nothing was changed".into()))
+}
+
+/// Whether deleting what a feed delivers can destroy data: a claim, a namespace, a CRD, a StatefulSet or a Helm release.
+pub(crate) fn holds_data(feed: &Feed) -> bool {
+    let kinds = [
+        "PersistentVolumeClaim",
+        "Namespace",
+        "CustomResourceDefinition",
+        "StatefulSet",
+    ];
+    feed.is_chart() || kinds.contains(&feed.kind.as_str())
+}
+
+/// What a feed is in a member cluster.
+pub(crate) fn describe(feed: &Feed) -> String {
+    if feed.is_chart() {
+        format!("the Helm release of {feed}")
+    } else {
+        feed.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_yes_continues() {
+        for (answer, continues) in [
+            ("y\n", true),
+            (" YES \r\n", true),
+            ("\n", false),
+            ("", false),
+            ("no\n", false),
+            ("yesterday\n", false),
+        ] {
+            let mut out = Vec::new();
+            let outcome = prompt("Deletes:", &["a\u{1b}".into()], &mut answer.as_bytes(), &mut out);
+            assert_eq!(outcome.is_ok(), continues, "{answer:?}");
+            assert_eq!(out, b"Deletes:\n  a^[\nContinue? [y/N] ");
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! Freezes Subscriptions while a command writes several of their objects, so that members get all of the writes or none.
+//!
+//! A hold is a [change set](api::change_set::hold) that only the Subscription carries, and that never completes. A command
+//! that is killed leaves it in place, and the same command removes it when it runs again. Nothing is left on any object
+//! afterwards, so controllers that know no change sets have nothing to record.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use api::annotations::{APPLIED_OBJECTS, CHANGE_SET, FROZEN_BY, OVERRIDES_REVISION};
+use api::apps::SUBSCRIPTIONS;
+use api::change_set::{self, held_by};
+use api::entry::Digest;
+use api::feed::Feed;
+use kubeio::Patch;
+use machinery::meta;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::applied::{self, has, qualified};
+use crate::resolve::Named;
+use crate::{Error, Hub, Trial};
+
+/// How long the controllers get to acknowledge a write. If they are down, they start with all of it in their caches.
+const PATIENCE: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(15);
+
+/// Names a command by its objects, so that it is recognized when it runs again, also with corrected files.
+pub(crate) fn command(verb: &str, objects: impl Iterator<Item = String>) -> String {
+    let objects = Vec::from_iter(BTreeSet::from_iter(objects)).join("\n");
+    let digest = Digest::of(objects.as_bytes()).to_string();
+    format!("{verb}-{}", &digest[digest.len() - 12..])
+}
+
+/// What a command is about to do.
+#[derive(Default)]
+pub(crate) struct Intent<'a> {
+    /// Its name, see [`command`].
+    pub(crate) command: String,
+    /// The objects that it creates, changes or deletes.
+    pub(crate) changes: Vec<&'a Value>,
+    /// The Subscription that the overrides among them come with.
+    pub(crate) owner: Option<&'a Value>,
+    /// Whether it writes the owner's whole application, and so supersedes any command that was interrupted.
+    pub(crate) is_whole: bool,
+    /// The Subscriptions that its files put into a change set of their own.
+    pub(crate) exempt: Vec<String>,
+}
+
+impl Intent<'_> {
+    fn is_owner(&self, subscription: &Value) -> bool {
+        self.owner
+            .is_some_and(|it| qualified(it) == qualified(subscription))
+    }
+
+    /// Whether the overrides that come with a Subscription change. They take effect then, whatever their policy.
+    fn changes_overrides_of(&self, subscription: &Value) -> bool {
+        self.is_owner(subscription)
+            && self
+                .changes
+                .iter()
+                .any(|it| applied::is_override(&Feed::of_object(it)))
+    }
+
+    /// How many of the changes concern a Subscription.
+    fn count(&self, subscription: &Value) -> usize {
+        let key = qualified(subscription);
+        let is_it = |it: &Value| applied::is_subscription(&Feed::of_object(it)) && qualified(it) == key;
+        let states = self.changes.iter().copied().filter(|it| is_it(it));
+        let feeds: Vec<Feed> = states.chain([subscription]).flat_map(Feed::all_of).collect();
+        let concerns = |it: &Value| match applied::feed_of(it) {
+            feed if applied::is_override(&feed) => has(&feeds, &Feed::from_value(&it["spec"]["feed"])),
+            feed if applied::is_rollout(&feed) => {
+                feed.namespace == meta::namespace(subscription)
+                    && it["spec"]["subscription"] == meta::name(subscription)
+            }
+            feed => is_it(it) || has(&feeds, &feed),
+        };
+        self.changes.iter().filter(|it| concerns(it)).count()
+    }
+
+    fn decide(&self, subscription: &Value) -> Decision {
+        let superseded = self.owner.filter(|_| self.is_whole).and_then(held_by);
+        match held_by(subscription) {
+            Some(other) if other == self.command || Some(other) == superseded => return Decision::Hold,
+            Some(_) if self.count(subscription) > 0 => return Decision::HeldByAnother,
+            Some(_) => return Decision::Leave,
+            None => {}
+        }
+        let is_waiting = change_set::of(subscription).is_some() && change_set::is_frozen(subscription);
+        let is_exempt = is_waiting || self.exempt.contains(&qualified(subscription));
+        if !is_exempt && (self.count(subscription) > 1 || self.changes_overrides_of(subscription)) {
+            Decision::Hold
+        } else {
+            Decision::Leave
+        }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Decision {
+    Hold,
+    /// One write is atomic, and a user's own change set is not ours to replace.
+    Leave,
+    /// Releasing it would deliver the half that another command has written.
+    HeldByAnother,
+}
+
+/// The Subscriptions that a command has frozen. They stay so unless it is released.
+#[must_use]
+pub(crate) struct Hold {
+    held: Vec<Value>,
+    /// The Subscription whose overrides take effect at the end.
+    overridden: Option<Value>,
+}
+
+impl Hold {
+    /// Freezes the Subscriptions that need it, and waits until the controllers have seen that.
+    pub(crate) async fn begin(
+        hub: &Hub,
+        subscriptions: &[Value],
+        intent: &Intent<'_>,
+    ) -> Result<Self, Error> {
+        let mut held = Vec::new();
+        // The owner is last: until then it names the interrupted command that this one supersedes.
+        let (owner, others): (Vec<&Value>, _) = subscriptions.iter().partition(|it| intent.is_owner(it));
+        for subscription in others.into_iter().chain(owner) {
+            match intent.decide(subscription) {
+                Decision::Hold => {
+                    let set = change_set::hold(&intent.command, meta::uid(subscription));
+                    held.extend(annotate(hub, subscription, &json!({CHANGE_SET: set})).await?);
+                }
+                Decision::HeldByAnother => hub.warn(&format!(
+                    "subscription {:?} does not get this change yet: {}",
+                    qualified(subscription),
+                    change_set::interrupted(subscription).unwrap_or_default()
+                )),
+                Decision::Leave => {}
+            }
+        }
+        // Templates reach the controllers through another watch, which may overtake that of the Subscriptions.
+        let deadline = Instant::now() + PATIENCE;
+        for subscription in held.iter().filter(|it| has_our_controllers(it)) {
+            let set = change_set::of(subscription).unwrap_or_default();
+            let is_seen = |it: &Value| meta::annotation(it, FROZEN_BY).is_some_and(|it| it.contains(set));
+            wait(hub, &named(subscription), deadline, is_seen).await?;
+        }
+        // An interrupted command may have written the overrides already.
+        let is_due = |it: &&Value| intent.changes_overrides_of(it) || held_by(it).is_some();
+        let overridden = intent.owner.filter(is_due).cloned();
+        Ok(Self { held, overridden })
+    }
+
+    /// Releases the Subscriptions if all `writes` succeeded.
+    pub(crate) async fn end(self, hub: &Hub, writes: Result<(), Error>) -> Result<(), Error> {
+        if let Err(error) = writes {
+            let note = |it: &Value| {
+                let why = change_set::interrupted(it).unwrap_or_default();
+                Error::Failed(format!("subscription {:?}: {why}", qualified(it)))
+            };
+            let notes: Vec<Error> = self.held.iter().map(note).collect();
+            return Err(if notes.is_empty() {
+                error
+            } else {
+                Error::Several([error].into_iter().chain(notes).collect())
+            });
+        }
+        if let Some(owner) = &self.overridden {
+            annotate(
+                hub,
+                owner,
+                &json!({OVERRIDES_REVISION: meta::resource_version(owner)}),
+            )
+            .await?;
+        }
+        for subscription in &self.held {
+            let live = applied::read(hub, &named(subscription)).await?;
+            match live.filter(|it| held_by(it).is_some()) {
+                Some(live) if held_by(&live) == held_by(subscription) => {
+                    annotate(hub, subscription, &json!({CHANGE_SET: null})).await?;
+                }
+                Some(_) => hub.warn(&format!(
+                    "another command is changing subscription {:?} at the same time",
+                    qualified(subscription)
+                )),
+                None => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Deletes overrides, and waits until the controllers have let them go.
+pub(crate) async fn prune(hub: &Hub, overrides: &[(Named, Value)], trial: Trial) -> Result<(), Error> {
+    for (object, _) in overrides {
+        match crate::delete::request(hub, object, trial).await {
+            Err(error) if error.is_not_found() => {}
+            outcome => outcome.map_err(Error::hub(format!("cannot delete {}", object.title())))?,
+        }
+    }
+    let deadline = Instant::now() + PATIENCE;
+    for (object, _) in overrides.iter().filter(|_| trial == Trial::No) {
+        wait(hub, object, deadline, |it| !meta::is_deleting(it)).await?;
+    }
+    Ok(())
+}
+
+/// Whether Tombolo's controllers have reported on a Subscription. Clusternet's write no conditions.
+pub(crate) fn has_our_controllers(subscription: &Value) -> bool {
+    !overview::condition(subscription, api::reasons::APPLIED).is_null()
+}
+
+fn named(subscription: &Value) -> Named {
+    Named {
+        resource: SUBSCRIPTIONS,
+        namespace: Some(meta::namespace(subscription).to_owned()),
+        name: meta::name(subscription).to_owned(),
+    }
+}
+
+/// Waits until an object is gone or `is_done`, at most until the deadline.
+async fn wait(
+    hub: &Hub,
+    object: &Named,
+    deadline: Instant,
+    is_done: impl Fn(&Value) -> bool,
+) -> Result<(), Error> {
+    while Instant::now() < deadline && applied::read(hub, object).await?.is_some_and(|it| !is_done(&it)) {
+        tokio::time::sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Updates the [list of the objects](applied) that came with a Subscription, and returns it as it is then.
+pub(crate) async fn list_applied(
+    hub: &Hub,
+    subscription: &Value,
+    added: &[Feed],
+    removed: &[Feed],
+) -> Result<Value, Error> {
+    let text = applied::listing(subscription, added, removed);
+    if meta::annotation(subscription, APPLIED_OBJECTS) == Some(&text) {
+        return Ok(subscription.clone());
+    }
+    let patched = annotate(hub, subscription, &json!({APPLIED_OBJECTS: text})).await?;
+    Ok(patched.unwrap_or_else(|| subscription.clone()))
+}
+
+/// Patches a Subscription's annotations. `None` if it is gone, or if the user may write templates but not it.
+pub(crate) async fn annotate(
+    hub: &Hub,
+    subscription: &Value,
+    annotations: &Value,
+) -> Result<Option<Value>, Error> {
+    let (namespace, name) = (meta::namespace(subscription), meta::name(subscription));
+    let (patch, key) = (
+        json!({"metadata": {"annotations": annotations}}),
+        qualified(subscription),
+    );
+    match hub
+        .client
+        .patch(&SUBSCRIPTIONS, Some(namespace), name, None, Patch::Merge, &patch)
+        .await
+    {
+        Err(error) if error.is_not_found() => Ok(None),
+        Err(error) if error.is_forbidden() => {
+            hub.warn(&format!(
+                "without the permission to patch subscription {key:?}, its clusters may get these changes one by one"
+            ));
+            Ok(None)
+        }
+        patched => patched
+            .map(Some)
+            .map_err(Error::hub(format!("cannot annotate subscription {key:?}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn holds_for_several_writes_and_releases_only_what_it_completes() {
+        let api = "apps.clusternet.io/v1alpha1";
+        let map = |name: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
+        let (a, b, foreign) = (map("a"), map("b"), map("foreign"));
+        let feeds = [&a, &b].map(|it| Feed::of_object(it).to_value());
+        let values = json!({"apiVersion": api, "kind": "Globalization", "spec": {"feed": feeds[0]}});
+        let held = |command: &str| change_set::hold(command, "uid");
+        for (set, changes, role, expected) in [
+            (String::new(), vec![&a, &foreign], "", Decision::Leave),
+            (String::new(), vec![&a, &b], "", Decision::Hold),
+            (String::new(), vec![&b, &values], "", Decision::Hold),
+            (String::new(), vec![&values], "", Decision::Leave),
+            (String::new(), vec![&values], "owner", Decision::Hold),
+            (String::new(), vec![&a, &b], "exempt", Decision::Leave),
+            ("waiting/3".into(), vec![&a, &b], "", Decision::Leave),
+            ("done/3".into(), vec![&a, &b], "", Decision::Hold),
+            (held("apply-1"), vec![], "", Decision::Hold),
+            (held("apply-2"), vec![&a], "", Decision::HeldByAnother),
+            (held("apply-2"), vec![&a], "owner", Decision::HeldByAnother),
+            (held("apply-2"), vec![&foreign], "", Decision::Leave),
+            (held("apply-2"), vec![], "whole", Decision::Hold),
+        ] {
+            let mut it = json!({"apiVersion": api, "kind": "Subscription", "spec": {"feeds": feeds}});
+            it["metadata"] = json!({"namespace": "n", "name": "app", "annotations": {
+                api::annotations::CHANGE_SETS_TAKEN: "done/3", CHANGE_SET: (!set.is_empty()).then_some(&set)}});
+            let intent = Intent {
+                command: "apply-1".into(),
+                changes,
+                owner: matches!(role, "owner" | "whole").then_some(&it),
+                is_whole: role == "whole",
+                exempt: Vec::from_iter((role == "exempt").then(|| "n/app".to_owned())),
+            };
+            assert_eq!(intent.decide(&it), expected, "{set} {role} {:?}", intent.changes);
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! The data that an edit of Subscriptions would delete in member clusters, for the [prompt](crate::confirm).
+//!
+//! It is judged from the hub alone. The deployer decides, and may keep more, such as an object that existed before.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::annotations::KEEP;
+use api::clusters::{self, MANAGED_CLUSTERS};
+use api::feed::Feed;
+use kubeio::ListOptions;
+use machinery::json::items;
+use machinery::meta;
+use machinery::selector::LabelSelector;
+use serde_json::Value;
+
+use crate::applied::{self, has, qualified};
+use crate::confirm::{Confirm, describe, holds_data};
+use crate::{Error, Hub};
+
+/// How many clusters a line names.
+const NAMED: usize = 3;
+
+/// All Subscriptions before and after a command.
+pub(crate) struct Losses<'a> {
+    before: &'a [Value],
+    pub(crate) after: Vec<Value>,
+    /// Feeds that stay, while what they deliver is deleted and created again.
+    replaced: Vec<Feed>,
+}
+
+impl<'a> Losses<'a> {
+    pub(crate) fn new(before: &'a [Value]) -> Self {
+        Self {
+            before,
+            after: before.to_vec(),
+            replaced: Vec::new(),
+        }
+    }
+
+    /// Notes that an object of any kind is written.
+    pub(crate) fn write(&mut self, live: Option<&Value>, object: &Value) {
+        let (feed, home) = (Feed::of_object(object), &object["spec"]["targetNamespace"]);
+        if applied::is_subscription(&feed) {
+            self.after.retain(|it| qualified(it) != qualified(object));
+            self.after.push(object.clone());
+        } else if feed.is_chart() && live.is_some_and(|it| it["spec"]["targetNamespace"] != *home) {
+            self.replaced.push(feed);
+        }
+    }
+
+    /// Notes that an object of any kind is deleted.
+    pub(crate) fn delete(&mut self, object: &Value) {
+        let (feed, key) = (applied::feed_of(object), qualified(object));
+        if applied::is_subscription(&feed) {
+            self.after.retain(|it| qualified(it) != key || is_kept(it));
+        } else if feed.kind == MANAGED_CLUSTERS.kind {
+            let bound = self.after.iter_mut();
+            for bound in bound.filter_map(|it| it["status"]["bindingClusters"].as_array_mut()) {
+                bound.retain(|it| *it != key);
+            }
+        }
+    }
+
+    /// The clusters that a Subscription will be in. It stays where it is if its new selectors match none.
+    fn clusters_after(&self, subscription: &Value, clusters: &[Value]) -> BTreeSet<String> {
+        let subscribers = &subscription["spec"]["subscribers"];
+        let mut before = self.before.iter();
+        if before
+            .any(|it| qualified(it) == qualified(subscription) && it["spec"]["subscribers"] == *subscribers)
+        {
+            return bound(subscription).collect();
+        }
+        let selectors: Vec<LabelSelector> = items(subscribers)
+            .filter_map(|it| LabelSelector::from_value(&it["clusterAffinity"]).ok())
+            .collect();
+        let is_selected = |it: &&Value| {
+            selectors
+                .iter()
+                .any(|by| by.matches(|key| clusters::label(it, key)))
+        };
+        let mut selected: BTreeSet<String> = clusters.iter().filter(is_selected).map(qualified).collect();
+        if selected.is_empty() && !clusters.is_empty() {
+            selected.extend(bound(subscription));
+        }
+        selected
+    }
+
+    /// The feeds that hold data, each with the clusters where no Subscription delivers it afterwards.
+    fn lost(&self, clusters: &[Value]) -> BTreeMap<Feed, BTreeSet<String>> {
+        let data = |it: &Value| Vec::from_iter(Feed::all_of(it).into_iter().filter(holds_data));
+        let after: Vec<_> = (self.after.iter())
+            .map(|it| (data(it), self.clusters_after(it, clusters)))
+            .collect();
+        let mut lost: BTreeMap<Feed, BTreeSet<String>> = BTreeMap::new();
+        for subscription in self.before {
+            for feed in data(subscription) {
+                let users = after
+                    .iter()
+                    .filter(|it| has(&it.0, &feed) && !has(&self.replaced, &feed));
+                let users: Vec<_> = users.map(|it| &it.1).collect();
+                for cluster in bound(subscription).filter(|it| !users.iter().any(|of| of.contains(it))) {
+                    lost.entry(feed.clone()).or_default().insert(cluster);
+                }
+            }
+        }
+        lost
+    }
+
+    /// Asks, if data would be lost.
+    pub(crate) async fn confirm(&self, hub: &Hub, confirm: Confirm) -> Result<(), Error> {
+        if confirm == Confirm::Skip {
+            return Ok(());
+        }
+        // For a user who may not list clusters, a changed selector loses all of them.
+        let options = ListOptions::default();
+        let clusters = hub.client.list_all(&MANAGED_CLUSTERS, None, &options).await;
+        let (served, mut lines) = (hub.discover().await?, Vec::new());
+        for (feed, clusters) in self.lost(&clusters.unwrap_or_default().items) {
+            let template = applied::get(hub, &served, &feed).await;
+            if template.is_ok_and(|it| it.as_ref().is_some_and(is_kept)) {
+                continue;
+            }
+            let names = clusters.iter().filter_map(|it| it.rsplit('/').next());
+            let mut names: Vec<String> = names.map(str::to_owned).collect();
+            names.sort();
+            if names.len() > NAMED {
+                let more = names.split_off(NAMED).len();
+                names.push(format!("{more} more"));
+            }
+            lines.push(format!("{} (in {})", describe(&feed), names.join(", ")));
+        }
+        confirm.ask("This deletes from the member clusters, with their data:", &lines)
+    }
+}
+
+pub(crate) fn is_kept(object: &Value) -> bool {
+    meta::annotation(object, KEEP) == Some("true")
+        || meta::annotation(object, "helm.sh/resource-policy") == Some("keep")
+}
+
+fn bound(subscription: &Value) -> impl Iterator<Item = String> {
+    items(&subscription["status"]["bindingClusters"]).filter_map(|it| Some(it.as_str()?.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const API: &str = "apps.clusternet.io/v1alpha1";
+
+    fn object(kind: &str, name: &str, spec: Value) -> Value {
+        let api_version = if kind == "Subscription" || kind == "HelmChart" {
+            API
+        } else {
+            "v1"
+        };
+        json!({"apiVersion": api_version, "kind": kind, "metadata": {"namespace": "n", "name": name}, "spec": spec})
+    }
+
+    /// Feeds one object of each kind, and is bound to clusters that are named by one letter.
+    fn subscription(name: &str, kinds: &str, labels: Value, bound: &str) -> Value {
+        let feed = |kind| Feed::of_object(&object(kind, "x", Value::Null)).to_value();
+        let feeds: Vec<Value> = kinds.split_whitespace().map(feed).collect();
+        let spec = json!({"feeds": feeds, "subscribers": [{"clusterAffinity": {"matchLabels": labels}}]});
+        let mut it = object("Subscription", name, spec);
+        it["status"]["bindingClusters"] = bound.chars().map(|it| format!("n/{it}")).collect();
+        it
+    }
+
+    #[test]
+    fn lists_the_data_that_no_subscription_delivers_afterwards() {
+        let all = "ConfigMap HelmChart Namespace StatefulSet";
+        let app = |kinds, labels| subscription("app", kinds, labels, "ab");
+        let before = [
+            app(all, json!({})),
+            subscription("other", "Namespace", json!({"zone": "a"}), "a"),
+        ];
+        let cluster = |name: &str| {
+            let mut it = object("ManagedCluster", name, Value::Null);
+            it["metadata"]["labels"] = json!({"zone": name});
+            it
+        };
+        let check = |edit: &dyn Fn(&mut Losses<'_>), expected: &str| {
+            let mut losses = Losses::new(&before);
+            edit(&mut losses);
+            let lost = losses.lost(&[cluster("a"), cluster("b")]).into_iter();
+            let lost: Vec<String> = lost
+                .map(|(feed, of)| format!("{}:{}", feed.kind, String::from_iter(of)))
+                .collect();
+            assert_eq!(lost.join(" ").replace("n/", ""), expected);
+        };
+        let write = |object: Value| move |it: &mut Losses<'_>| it.write(None, &object);
+        check(&write(app("HelmChart Namespace StatefulSet", json!({}))), "");
+        check(&write(app("HelmChart", json!({}))), "Namespace:b StatefulSet:ab");
+        check(
+            &write(app(all, json!({"zone": "b"}))),
+            "HelmChart:a StatefulSet:a",
+        );
+        check(&write(app(all, json!({"zone": "none"}))), "");
+        check(
+            &|it| it.delete(&before[0]),
+            "HelmChart:ab Namespace:b StatefulSet:ab",
+        );
+        check(
+            &|it| it.delete(&cluster("b")),
+            "HelmChart:b Namespace:b StatefulSet:b",
+        );
+        let renamed = |it: &mut Losses<'_>| {
+            it.delete(&before[0]);
+            it.write(None, &subscription("new", all, json!({}), ""));
+        };
+        check(&renamed, "");
+        let chart = |home: &str| object("HelmChart", "x", json!({"targetNamespace": home}));
+        check(&|it| it.write(Some(&chart("a")), &chart("a")), "");
+        check(&|it| it.write(Some(&chart("a")), &chart("b")), "HelmChart:ab");
+    }
+}
