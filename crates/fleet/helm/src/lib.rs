@@ -14,6 +14,6 @@ mod releases;
 pub use charts::command::Schema;
 
 pub use crate::process::Error;
-pub use crate::program::{Helm, Options};
+pub use crate::program::{Helm, Invocation, Model, Options};
 pub use crate::pull::Chart;
 pub use crate::releases::{Approval, Duty, Releases};

@@ -9,6 +9,7 @@ use std::time::Duration;
 use charts::command::{self, Major, Operation, Schema};
 use charts::spec::{self, Target};
 use clock::Env;
+use futures::future::BoxFuture;
 use kubeio::{CancellationToken, Client};
 use serde_json::Value;
 use tokio::sync::{OnceCell, Semaphore};
@@ -54,14 +55,35 @@ impl Default for Options {
     }
 }
 
+/// Stands in for the program in a simulation, which has no processes, sockets or files. Every version of every chart
+/// can be pulled.
+pub trait Model: Send + Sync {
+    /// Does what the program would.
+    fn execute<'a>(&'a self, invocation: Invocation<'a>) -> BoxFuture<'a, Result<(), Error>>;
+}
+
+/// One run of a [`Model`].
+#[derive(Clone, Copy)]
+pub struct Invocation<'a> {
+    /// The command line for Helm 4.
+    pub arguments: &'a [String],
+    /// The chart's version and its values, if the operation takes a chart.
+    pub content: Option<(&'a str, &'a Value)>,
+    /// The cluster of the release.
+    pub cluster: &'a Client,
+    /// Time and randomness.
+    pub env: &'a Env,
+}
+
 /// The program. Clones share its limits and the charts that were pulled. The default has no program and starts no
-/// process, as tests and simulations need.
+/// process, as tests need.
 #[derive(Clone)]
 pub struct Helm(pub(crate) Arc<Shared>);
 
 pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) pulls: Pulls,
+    pub(crate) model: Option<Arc<dyn Model>>,
     major: OnceCell<Major>,
     running: Semaphore,
     busy: Semaphore,
@@ -84,7 +106,16 @@ impl Default for Helm {
 
 impl Helm {
     /// Nothing is run before a chart needs it, so the program may be installed later.
-    pub fn new(mut options: Options) -> Self {
+    pub fn new(options: Options) -> Self {
+        Self::with(options, None)
+    }
+
+    /// A Helm that runs a model instead of the program.
+    pub fn modelled(model: Arc<dyn Model>) -> Self {
+        Self::with(Options::default(), Some(model))
+    }
+
+    fn with(mut options: Options, model: Option<Arc<dyn Model>>) -> Self {
         options.concurrency = options.concurrency.max(1);
         // Helm runs in another directory.
         if options.binary.components().count() > 1 {
@@ -92,7 +123,8 @@ impl Helm {
         }
         Self(Arc::new(Shared {
             pulls: Pulls::default(),
-            major: OnceCell::new(),
+            major: OnceCell::new_with(model.as_ref().map(|_| Major::Four)),
+            model,
             running: Semaphore::new(options.concurrency * WAITING_FACTOR),
             busy: Semaphore::new(options.concurrency),
             options,
@@ -169,12 +201,27 @@ impl Helm {
     ) -> Result<(), Error> {
         let major = self.major(stop).await?;
         let arguments = command::operation(major, job.operation, job.target, job.spec, self.0.options.schema);
+        if let Some(model) = &self.0.model {
+            let content = job
+                .content
+                .map(|(chart, values)| (chart.version.as_str(), values));
+            let running = model.execute(Invocation {
+                arguments: &arguments,
+                content,
+                cluster,
+                env,
+            });
+            return stop
+                .run_until_cancelled(running)
+                .await
+                .unwrap_or(Err(Error::Interrupted));
+        }
         let (mut workspace, gateway) = (Workspace::new()?, Gateway::bind(env).await?);
         workspace.set_file("KUBECONFIG", gateway.kubeconfig().to_string().as_bytes())?;
         let mut values = String::new();
         if let Some((chart, given)) = job.content {
             std::fs::write(workspace.path().join(command::ARCHIVE), &chart.archive)?;
-            values = given.to_string();
+            values = values_file(given);
         }
         // The timeout applies anew to hooks, to the wait and to a rollback.
         let time = spec::timeout(job.spec) * 4 + SLACK;
@@ -188,6 +235,44 @@ impl Helm {
     }
 }
 
+/// Values as Helm reads them back unchanged. It parses them as YAML, and Helm 4 drops a last line that has no line break
+/// if its length is a multiple of 4,096 bytes.
+fn values_file(values: &Value) -> String {
+    flow_yaml(values) + "\n"
+}
+
+/// JSON, except where YAML would read that differently.
+fn flow_yaml(value: &Value) -> String {
+    match value {
+        Value::Array(items) => format!("[{}]", items.iter().map(flow_yaml).collect::<Vec<_>>().join(",")),
+        Value::Object(map) => {
+            let entry = |(key, value): (&String, &Value)| {
+                let key = quoted(key);
+                // An implicit key is limited to 1,024 characters.
+                let explicit = if key.len() > 1_000 { "? " } else { "" };
+                format!("{explicit}{key}:{}", flow_yaml(value))
+            };
+            format!("{{{}}}", map.iter().map(entry).collect::<Vec<_>>().join(","))
+        }
+        Value::String(text) => quoted(text),
+        Value::Null | Value::Bool(_) | Value::Number(_) => value.to_string(),
+    }
+}
+
+/// A JSON string in which the characters that YAML forbids or takes for line breaks are escaped too.
+fn quoted(text: &str) -> String {
+    let mut quoted = String::new();
+    for character in Value::from(text).to_string().chars() {
+        match character {
+            '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {
+                quoted += &format!("\\u{:04x}", u32::from(character));
+            }
+            _ => quoted.push(character),
+        }
+    }
+    quoted
+}
+
 /// An operation on a release.
 pub(crate) struct Job<'a> {
     pub(crate) operation: Operation,
@@ -196,4 +281,30 @@ pub(crate) struct Job<'a> {
     pub(crate) spec: &'a Value,
     /// The chart and its values, unless it is an uninstall.
     pub(crate) content: Option<(&'a Chart, &'a Value)>,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn values_end_with_a_line_break_and_mean_the_same_in_yaml() {
+        let long = "k".repeat(1_024);
+        for (values, file) in [
+            (json!({}), "{}".to_owned()),
+            (
+                json!({"a": [1, null, {"b": "ä😀\n"}]}),
+                r#"{"a":[1,null,{"b":"ä😀\n"}]}"#.to_owned(),
+            ),
+            (
+                json!({"\u{7f}": "\u{85}\u{9f}\u{2028}\u{2029}\u{feff}\u{ffff}"}),
+                r#"{"\u007f":"\u0085\u009f\u2028\u2029\ufeff\uffff"}"#.to_owned(),
+            ),
+            (json!({&long: true}), format!(r#"{{? "{long}":true}}"#)),
+        ] {
+            assert_eq!(values_file(&values), file + "\n");
+        }
+    }
 }

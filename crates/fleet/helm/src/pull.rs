@@ -104,6 +104,10 @@ impl Helm {
     }
 
     async fn download(&self, source: &Source) -> Pulled {
+        if self.0.model.is_some() {
+            let (version, archive) = (source.version.clone(), Vec::new());
+            return Ok(Arc::new(Chart { version, archive }));
+        }
         let never = CancellationToken::new();
         let major = self.major(&never).await?;
         let mut workspace = Workspace::new()?;
