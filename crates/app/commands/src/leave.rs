@@ -24,15 +24,10 @@ const END_TRIES: u32 = 240;
 const END_PAUSE: Duration = Duration::from_millis(250);
 
 /// What becomes of the objects and Helm releases that the fleet brought into the cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Brought {
     /// They go.
-    Remove {
-        /// The Helm program.
-        helm: PathBuf,
-        /// Whether to ask first.
-        confirm: Confirm,
-    },
+    Remove,
     /// They stay, as the cluster's own.
     Keep,
 }
@@ -45,26 +40,22 @@ pub async fn leave(
     hub: &Hub,
     child: &Client,
     brought: Brought,
+    helm_binary: PathBuf,
+    confirm: Confirm,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let mut leaving = Leaving {
-        remove_objects: brought != Brought::Keep,
+    let leaving = Leaving {
+        remove_objects: brought == Brought::Remove,
+        helm: helm::Helm::new(helm::Options {
+            binary: helm_binary,
+            ..helm::Options::default()
+        }),
         ..Leaving::default()
     };
-    if let Brought::Remove {
-        helm: binary,
-        confirm,
-    } = brought
-    {
-        leaving.helm = helm::Helm::new(helm::Options {
-            binary,
-            ..helm::Options::default()
-        });
-        if confirm == Confirm::Ask {
-            let heading =
-                "Leaving deletes these with their data, unless they existed before or are annotated keep:";
-            confirm.ask(heading, &holding_data(child).await?)?;
-        }
+    if leaving.remove_objects && confirm == Confirm::Ask {
+        let heading =
+            "Leaving deletes these with their data, unless they existed before or are annotated keep:";
+        confirm.ask(heading, &holding_data(child).await?)?;
     }
     let mut remaining = Vec::new();
     forget_tokens(hub, &joined(child).await?, out).await?;
