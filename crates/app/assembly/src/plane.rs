@@ -94,6 +94,9 @@ impl Plane {
                 source,
             })?;
         let server = serve_source(&store, &pki, env, pods, settings).await?;
+        if components == Components::Expected {
+            server.add_group(Arc::new(hub::Starting));
+        }
         let auditing = settings
             .audit
             .as_ref()

@@ -277,7 +277,12 @@ pub(crate) fn not_connected(id: &str) -> ApiError {
     .about(api::proxies::GROUP, "sockets", id)
 }
 
-impl GroupHandler for Proxy {
+/// Stands in for the [`Proxy`] in a server that listens before its hub runs. From a 404 an agent would conclude that there
+/// is no hub to ask before it deletes.
+#[derive(Debug)]
+pub struct Starting;
+
+impl GroupHandler for Starting {
     fn group(&self) -> &str {
         api::proxies::GROUP
     }
@@ -309,6 +314,24 @@ impl GroupHandler for Proxy {
                 },
             ],
         })
+    }
+
+    fn handle(&self, _: RequestInfo, _: UserInfo, _: Request<Body>) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(async { respond::error(&ApiError::new(Reason::ServiceUnavailable, "the hub is starting")) })
+    }
+}
+
+impl GroupHandler for Proxy {
+    fn group(&self) -> &str {
+        Starting.group()
+    }
+
+    fn version(&self) -> &str {
+        Starting.version()
+    }
+
+    fn discovery(&self) -> Value {
+        Starting.discovery()
     }
 
     fn handle(
