@@ -3,6 +3,7 @@
 use std::fmt;
 
 use api::{annotations, labels};
+pub(crate) use distribution::kept::is_annotated;
 use kubeio::ObjectKey;
 use machinery::json::items;
 use machinery::meta;
@@ -105,6 +106,8 @@ pub struct Needs {
     pub(crate) present: Vec<ObjectId>,
     /// What the same application is removing through its other Description, or its other HelmReleases.
     pub(crate) going: Vec<ObjectId>,
+    /// Annotated `keep` on the hub, which the member may not have seen.
+    pub(crate) kept: Vec<ObjectId>,
     /// Why nothing may be deleted, if that is so.
     pub(crate) keep: Option<Kept>,
 }
@@ -143,11 +146,9 @@ pub(crate) fn decide(live: &Value, needs: &Needs) -> Disposal {
         return Disposal::HandOver(heir.clone());
     }
     let holder = needs.wanted.iter().find(|(wanted, _)| wanted.is_same_object(&id));
-    if let Some(why) = needs
-        .keep
-        .clone()
-        .or_else(|| protection(live).filter(|_| holder.is_none()))
-    {
+    let is_kept = needs.kept.iter().any(|it| it.is_same_object(&id));
+    let protected = is_kept.then_some(Kept::Annotated).or_else(|| protection(live));
+    if let Some(why) = needs.keep.clone().or(protected.filter(|_| holder.is_none())) {
         return Disposal::Release(why);
     }
     let contains = |other: &ObjectId| {
@@ -218,13 +219,6 @@ pub(crate) fn release(live: &Value, why: &Kept) -> Value {
         }
     }
     patch
-}
-
-/// Whether an object asks to be kept.
-pub(crate) fn is_annotated(live: &Value) -> bool {
-    let policy = meta::annotation(live, annotations::HELM_RESOURCE_POLICY);
-    meta::annotation(live, annotations::KEEP) == Some("true")
-        || policy.is_some_and(|it| it.trim().eq_ignore_ascii_case("keep"))
 }
 
 /// The merge patch that leaves an object to another Description.

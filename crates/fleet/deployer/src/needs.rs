@@ -90,6 +90,20 @@ pub(crate) fn of(view: &View<'_>) -> Needs {
             needs.present.push(id);
         }
     }
+    let own = view
+        .descriptions
+        .iter()
+        .find(|it| meta::name(it) == view.owner.name);
+    for feed in own.map(|it| distribution::kept::listed(it)).unwrap_or_default() {
+        let is_it = |id: &&ObjectId| {
+            if feed.is_chart() {
+                id.key.name == feed.name
+            } else {
+                id.is_same_object(&ObjectId::of_feed(&feed))
+            }
+        };
+        needs.kept.extend(view.ids.iter().filter(is_it).cloned());
+    }
     if view.clusters.iter().any(disposal::is_annotated) {
         needs.keep = Some(Kept::Inherited("its ManagedCluster"));
     } else if subscription.is_some_and(|it| it.keep) {

@@ -14,6 +14,7 @@ use crate::action::{Action, Next, Plan, add_finalizer, correction, remove_finali
 use crate::division::{self, Division};
 use crate::feed::{self, Feed};
 use crate::floor;
+use crate::kept;
 use crate::labels as names;
 use crate::overrides::{self, Applied, OverrideError, Overrides};
 use crate::pack::{self, Item, PackError, Packing, TooLarge};
@@ -115,10 +116,16 @@ pub fn plan_without(view: &View<'_>, withheld: &[Feed]) -> Plan {
     if meta::label(base, meta::uid(base)).is_none() {
         patch["metadata"]["labels"] = json!({meta::uid(base): apps::BASES.kind});
     }
-    let kept = [annotations::VERSION, annotations::WAITING_SINCE];
-    if matches!(view.content, Content::Current) && kept.iter().any(|it| meta::annotation(base, it).is_some())
-    {
-        patch["metadata"]["annotations"] = json!({kept[0]: null, kept[1]: null});
+    if matches!(view.content, Content::Current) {
+        for key in [
+            annotations::VERSION,
+            annotations::WAITING_SINCE,
+            annotations::LAST_HEARTBEAT,
+        ] {
+            if meta::annotation(base, key).is_some() {
+                patch["metadata"]["annotations"][key] = Value::Null;
+            }
+        }
     }
     let mut rest = Plan::default();
     let blocked = fill(view, withheld, &mut rest).err().map(short);
@@ -195,7 +202,7 @@ fn plan_deletion(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     if !view.descriptions.is_empty() {
         for description in view.descriptions.iter().filter(|it| !meta::is_deleting(it)) {
-            plan.push(Action::delete(&apps::DESCRIPTIONS, description));
+            delete_description(view, description, &mut plan);
         }
         plan.next = Next::Blocked(format!(
             "waiting for {} Description(s) to be deleted",
@@ -274,7 +281,7 @@ fn describe(
             .iter()
             .any(|object| meta::name(object) == meta::name(description));
         if !kept && !meta::is_deleting(description) {
-            plan.push(Action::delete(&apps::DESCRIPTIONS, description));
+            delete_description(view, description, plan);
         }
     }
     if left.is_empty() {
@@ -288,6 +295,15 @@ fn describe(
         why.clone(),
     ));
     Err(why)
+}
+
+fn delete_description(view: &View<'_>, description: &Value, plan: &mut Plan) {
+    let kept = kept::annotation(description, &Value::Null, view.template);
+    if meta::annotation(description, kept::ANNOTATION) != kept.as_deref() {
+        let patch = json!({"metadata": {"annotations": {kept::ANNOTATION: kept}}});
+        plan.push(Action::patch(&apps::DESCRIPTIONS, description, patch));
+    }
+    plan.push(Action::delete(&apps::DESCRIPTIONS, description));
 }
 
 fn sync_description(view: &View<'_>, object: &Value, plan: &mut Plan) {
@@ -310,6 +326,12 @@ fn sync_description(view: &View<'_>, object: &Value, plan: &mut Plan) {
         return;
     }
     let mut patch = correction(have, object, &object["spec"]);
+    if let Some(patch) = patch.as_mut().filter(|it| it.get("spec").is_some()) {
+        let kept = kept::annotation(have, &object["spec"], view.template);
+        if meta::annotation(have, kept::ANNOTATION) != kept.as_deref() {
+            patch["metadata"]["annotations"][kept::ANNOTATION] = json!(kept);
+        }
+    }
     for note in NOTES {
         let text = meta::annotation(object, note);
         if meta::annotation(have, note) != text {
@@ -335,19 +357,10 @@ enum BuildError {
     Document(Feed),
 }
 
-/// The objects that a cluster would get anew, otherwise or no more, were its Descriptions made of a version.
-pub fn changes(view: &View<'_>, version: &Version) -> BTreeSet<Feed> {
-    let overrides = Overrides {
-        globalizations: version.globalizations(),
-        ..*view.overrides
-    };
-    let view = View {
-        overrides: &overrides,
-        ..view.clone()
-    };
-    let templates: Vec<(&Feed, &Value)> = version.templates().collect();
+/// The objects that a cluster would get anew, otherwise or no more, were its Descriptions made of these templates.
+pub fn changes(view: &View<'_>, templates: &[(&Feed, &Value)]) -> BTreeSet<Feed> {
     let have = entries(view.descriptions.iter().map(|it| &**it));
-    let Ok(built) = build(&view, &templates) else {
+    let Ok(built) = build(view, templates) else {
         return have.into_keys().collect();
     };
     let wanted = entries(built.descriptions.iter());

@@ -6,13 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::annotations::{FENCED, KEEP};
+use api::annotations::FENCED;
 use api::{apps, clusters, entry, finalizers, labels, reasons};
 use machinery::meta;
 use serde_json::Value;
 
 use crate::action::{Action, Next, Plan, remove_finalizers};
 use crate::feed::{self, Feed};
+use crate::kept;
 
 /// What one plan may look at.
 #[derive(Clone, Copy)]
@@ -60,10 +61,7 @@ pub fn plan(view: &View<'_>) -> Plan {
             return plan;
         }
         // Without the Description, the returning member would delete the objects as orphans.
-        if view
-            .subscription
-            .is_some_and(|it| meta::annotation(it, KEEP) == Some("true"))
-        {
+        if view.subscription.is_some_and(kept::is_annotated) || !kept::listed(description).is_empty() {
             plan.next = Next::Blocked(format!(
                 "waiting for ManagedCluster \"{name}\", which is not ready, to release the objects"
             ));
@@ -328,7 +326,7 @@ mod tests {
     fn an_offline_member_must_confirm_that_it_keeps_the_objects() {
         let plan = plan(&View {
             description: &json!({"metadata": {"finalizers": [finalizers::APP], "deletionTimestamp": "x"}}),
-            subscription: Some(&json!({"metadata": {"annotations": {KEEP: "true"}}})),
+            subscription: Some(&json!({"metadata": {"annotations": {api::annotations::KEEP: "true"}}})),
             namespace_terminating_for: None,
             clusters: &[cluster(Some("Unknown"))],
             releases: &[],

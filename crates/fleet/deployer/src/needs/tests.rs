@@ -181,6 +181,16 @@ fn keep_on_a_subscription_or_cluster_releases_everything() {
     assert_eq!(hub.decide(&claim()), "release");
 }
 
+#[test]
+fn keep_counts_before_it_has_reached_the_member() {
+    let chart = json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "name": "db"});
+    let mut hub = Hub::new(&[]);
+    let listed = json!([ObjectId::of(&claim()).to_feed(), chart]).to_string();
+    meta::set_annotation(&mut hub.descriptions[0], distribution::kept::ANNOTATION, &listed);
+    assert_eq!([hub.decide(&claim()), hub.decide(&release())], ["release"; 2]);
+    assert_eq!(hub.decide(&created("Secret", "shop", "data")), "delete");
+}
+
 fn release() -> Value {
     release::object(&json!({"metadata": {"namespace": "shop", "labels": {"name": "db", ORIGIN: "created"}}}))
 }

@@ -1,0 +1,124 @@
+//! Records on a Description which of the objects that it drops are annotated `keep`, if the member may not have seen that.
+//!
+//! The deployer reads `keep` from the live object. A user who annotates a template and then removes it is faster than a
+//! settle window, a wave or an offline member, so the annotation may never get there.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api::annotations::{HELM_RESOURCE_POLICY, KEEP};
+use api::entry::Entry;
+use machinery::json::{items, list};
+use machinery::meta;
+use serde_json::{Value, json};
+
+use crate::feed::{self, Feed};
+
+/// On a Description: the dropped objects and charts that must not be deleted, as a JSON list of feeds.
+pub const ANNOTATION: &str = "apps.tombolo.io/kept-objects";
+
+/// Whether an object asks not to be deleted.
+pub fn is_annotated(object: &Value) -> bool {
+    meta::annotation(object, KEEP) == Some("true")
+        || meta::annotation(object, HELM_RESOURCE_POLICY)
+            .is_some_and(|it| it.trim().eq_ignore_ascii_case("keep"))
+}
+
+/// What a Description's annotation lists.
+pub fn listed(description: &Value) -> Vec<Feed> {
+    let feeds = meta::annotation(description, ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
+    items(&feeds.unwrap_or_default()).map(Feed::from_value).collect()
+}
+
+/// The annotation for a Description that gets the spec `wanted`, or is deleted if that is null.
+pub(crate) fn annotation(
+    have: &Value,
+    wanted: &Value,
+    template: &dyn Fn(&Feed) -> Option<Arc<Value>>,
+) -> Option<String> {
+    let status = &have["status"];
+    let is_applied = status["phase"] == "Success"
+        && status["observedGeneration"]
+            .as_i64()
+            .is_none_or(|it| it == meta::generation(have));
+    let mut kept: BTreeSet<Feed> = listed(have).into_iter().filter(|_| !is_applied).collect();
+    for (feed, is_rendered) in entries(&have["spec"], wanted) {
+        let is_asked = || {
+            template(&feed)
+                .is_some_and(|it| is_annotated(if feed.is_chart() { &it } else { &it["template"] }))
+        };
+        let may_be_unseen = match is_rendered {
+            Some(true) => !is_applied,
+            Some(false) | None => is_asked(),
+        };
+        if may_be_unseen {
+            kept.insert(feed);
+        }
+    }
+    if !kept.is_empty() {
+        for (feed, _) in entries(wanted, &have["spec"]) {
+            kept.remove(&feed);
+        }
+    }
+    (!kept.is_empty()).then(|| json!(kept.iter().map(Feed::to_value).collect::<Vec<_>>()).to_string())
+}
+
+/// The entries of a spec that another lacks, each with whether it is annotated, if its content can be read.
+fn entries(spec: &Value, other: &Value) -> Vec<(Feed, Option<bool>)> {
+    let is_helm = spec["deployer"] == "Helm";
+    let field = if is_helm { "chartRaw" } else { "raw" };
+    let changed = items(&spec[field])
+        .enumerate()
+        .filter(|(_, raw)| !list(&other[field]).contains(raw));
+    let read = |(index, raw): (usize, &Value)| {
+        let entry = Entry::read(raw).ok()?;
+        let feed = if is_helm {
+            feed::of_chart(&spec["charts"][index])
+        } else {
+            entry.feed()
+        };
+        Some(match entry {
+            Entry::Object(object) => (feed, Some(is_annotated(&object))),
+            Entry::Reference(_) | Entry::Sealed(_) => (feed, None),
+        })
+    };
+    changed.filter_map(read).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn claim(keep: bool) -> Value {
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"name": "data", "annotations": {KEEP: keep.to_string()}}})
+    }
+
+    fn spec(claims: &[Value]) -> Value {
+        json!({"raw": claims.iter().map(|it| Entry::Object(it.clone()).to_raw()).collect::<Vec<_>>()})
+    }
+
+    #[test]
+    fn lists_what_is_dropped_before_the_member_has_its_annotation() {
+        for (what, rendered, observed, in_template, wanted, expected) in [
+            ("never kept", false, 1, false, Value::Null, false),
+            ("applied", true, 2, true, Value::Null, false),
+            ("not rendered", false, 2, true, Value::Null, true),
+            ("not applied", true, 1, false, spec(&[]), true),
+            ("being rendered", false, 2, true, spec(&[claim(true)]), false),
+            ("taken back", true, 1, false, spec(&[claim(false)]), false),
+        ] {
+            let mut have = json!({"metadata": {"generation": 2}, "spec": spec(&[claim(rendered)]),
+                "status": {"phase": "Success", "observedGeneration": observed}});
+            let template = |_: &Feed| Some(Arc::new(json!({"template": claim(in_template)})));
+            let text = annotation(&have, &wanted, &template);
+            assert_eq!(text.is_some(), expected, "{what}");
+            // It outlasts further edits, until the member has applied one.
+            have["metadata"] = json!({"generation": 3, "annotations": {ANNOTATION: text}});
+            have["spec"] = spec(&[]);
+            assert_eq!(annotation(&have, &spec(&[]), &|_| None), text, "{what}");
+            have["status"]["observedGeneration"] = json!(3);
+            assert_eq!(annotation(&have, &spec(&[]), &|_| None), None, "{what}");
+        }
+    }
+}
