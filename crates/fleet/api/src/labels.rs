@@ -47,7 +47,8 @@ pub const MULTI_CLUSTER_SERVICE_NAME: &str = "services.clusternet.io/multi-clust
 /// The namespace of the exported Service that an EndpointSlice or ServiceImport belongs to.
 pub const MULTI_CLUSTER_SERVICE_NAMESPACE: &str = "services.clusternet.io/multi-cluster-service-namespace";
 
-/// On a Secret that holds a piece of a version, Tombolo's own: which piece, `index`, `template` or `globalization`.
+/// On a Secret that holds a piece of a version, Tombolo's own: which piece, `index`, `template` or `globalization`;
+/// `override` for an `ApplyLater` override that is in force.
 pub const REVISION: &str = "apps.tombolo.io/revision";
 
 /// Default prefix of the node labels that are promoted to labels of the ManagedCluster.

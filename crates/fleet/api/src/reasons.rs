@@ -37,6 +37,8 @@ pub const CLUSTER_INIT_DONE: &str = "ClusterInitDone";
 
 /// Taint key (NoSchedule; the value is the reason of Ready).
 pub const TAINT_UNSCHEDULABLE: &str = "clusters.clusternet.io/unschedulable";
+/// Taint key (NoSchedule), Tombolo's own: set by `tombolo clusters cordon`.
+pub const TAINT_CORDONED: &str = "clusters.tombolo.io/cordoned";
 /// Taint key (NoSchedule; the value is [`CLUSTER_INIT_WAITING`]).
 pub const TAINT_INITIALIZATION: &str = "clusters.clusternet.io/initialization";
 
@@ -116,8 +118,6 @@ pub const FAILED_SYNCING_LOCALIZATION: &str = "FailedSyncingLocalization";
 pub const FAILED_UPDATING_CLUSTER_STATUS: &str = "FailedUpdatingClusterStatus";
 /// Event (warning).
 pub const FEED_INVENTORY_NOT_SYNCED: &str = "FeedInventoryNotSynced";
-/// Event (warning).
-pub const HELM_CHART_NOT_FOUND: &str = "HelmChartNotFound";
 /// Event (warning).
 pub const HELM_RELEASE_FAILURE: &str = "HelmReleaseFailure";
 /// Event (warning): the annotation of a change set makes no sense. One of ours.

@@ -104,6 +104,9 @@ pub struct Wave {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "number_or_share")]
     pub count: Option<IntOrString>,
+    /// If true, the rollout goes on when the selector matches no cluster, or none of the wave's clusters is available.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub optional: Option<bool>,
 }
 
 /// What happens when too many clusters have failed.
@@ -221,8 +224,8 @@ pub struct WaveStatus {
     pub available: i32,
     /// Number of clusters that failed.
     pub failed: i32,
-    /// Number of clusters that are not ready. The wave waits for them until the progress deadline; they are updated
-    /// when they return.
+    /// Number of clusters that are not ready. The wave waits for them until the progress deadline; those that have the
+    /// target version then fail, and the others are updated when they return.
     pub unreachable: i32,
     /// When the wave started.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -187,26 +187,16 @@ fn follows_changes_and_drops_what_is_no_longer_used() {
 }
 
 #[test]
-fn waits_for_charts_to_be_found() {
+fn a_chart_that_is_not_found_goes_out() {
     let mut world = World::default();
     add_manifest(&mut world, "Service", "web");
     let mut chart = json!({"metadata": {"namespace": "foo", "name": "mysql"}, "spec": {"chart": "mysql"}});
     set_base(&mut world, &[feed("HelmChart", "mysql"), feed("Service", "web")]);
+    // Clusternet's CRD has no `observedGeneration`.
     chart["status"] = json!({"phase": "NotFound", "reason": "no such repository"});
-    world.put(&apps::HELM_CHARTS, chart.clone());
-    let blocked = pass(&world);
-    world.apply(&blocked);
-    assert_eq!(
-        blocked.next,
-        Next::Blocked("HelmChart foo/mysql was not found: no such repository".to_owned())
-    );
-    chart["status"] = json!({"phase": "Found"});
     world.put(&apps::HELM_CHARTS, chart);
     world.apply(&pass(&world));
-    assert_eq!(
-        world.events,
-        ["HelmChartNotFound", "DescriptionCreated", "DescriptionCreated"]
-    );
+    assert_eq!(world.events, ["DescriptionCreated", "DescriptionCreated"]);
     let helm = world
         .get(&apps::DESCRIPTIONS, NAMESPACE, "app-x7k2p-helm")
         .unwrap();

@@ -20,14 +20,38 @@ pub fn override_ranges(policies: &[Arc<Value>], feed: &Feed) -> BTreeSet<String>
     let all = overrides::sorted(policies, feed)
         .into_iter()
         .flat_map(|it| items(&it["spec"]["overrides"]));
-    let range = |item: &Value| {
-        let changes = codec::yaml::parse_one(item["value"].as_str()?).ok()?;
-        changes["spec"].get("version")?;
-        Some(chart_version::of(&changes).to_owned()).filter(|it| !chart_version::is_exact(it))
-    };
-    all.filter(|it| it["overrideChart"] == true && it["type"] == "Helm")
-        .filter_map(range)
-        .collect()
+    all.filter_map(range_of).map(|(range, _)| range).collect()
+}
+
+/// The range that one override sets as the chart's version, and all its changes.
+fn range_of(item: &Value) -> Option<(String, Value)> {
+    let text = item["value"].as_str();
+    let text = text.filter(|_| item["overrideChart"] == true && item["type"] == "Helm")?;
+    let changes = codec::yaml::parse_one(text).ok()?;
+    changes["spec"].get("version")?;
+    let range = chart_version::of(&changes).to_owned();
+    (!chart_version::is_exact(&range)).then_some((range, changes))
+}
+
+/// A Globalization or Localization with the versions that its ranges resolved to in a HelmChart's status.
+pub fn pin_ranges(policy: &Value, chart: &Value) -> Value {
+    let (mut policy, frozen) = (policy.clone(), frozen(chart));
+    let all = policy
+        .pointer_mut("/spec/overrides")
+        .and_then(Value::as_array_mut);
+    for item in all.into_iter().flatten() {
+        // Ranges are resolved in the chart's own repository only.
+        if let Some((range, mut changes)) = range_of(item)
+            && let Some(version) = override_version(&frozen, &range)
+            && changes["spec"]
+                .get("repo")
+                .is_none_or(|it| *it == chart["spec"]["repo"])
+        {
+            changes["spec"]["version"] = json!(version);
+            item["value"] = json!(changes.to_string());
+        }
+    }
+    policy
 }
 
 /// A HelmChart with what has been resolved so far, which waits for nothing more.
@@ -129,6 +153,26 @@ mod tests {
             render(chart).filter(|_| feed::trouble(&web(), Some(chart)).is_none()),
             version.and_then(|version| render(version.templates().next()?.1)),
         ]
+    }
+
+    #[test]
+    fn an_earlier_version_goes_out_whatever_the_check_says() {
+        let resolved =
+            json!({"phase": "Found", "observedGeneration": 2, "overrideVersions": {"^2": "2.1.0"}});
+        let pinned = pin_ranges(&policies("spec: {version: ^2}")[0], &chart("^1", &resolved));
+        let pinned = pinned["spec"]["overrides"][0]["value"].as_str().unwrap();
+        for status in [
+            json!({"phase": "Found", "observedGeneration": 1, "version": "9.0.0"}),
+            json!({"phase": "NotFound", "observedGeneration": 2, "reason": "withdrawn"}),
+            json!({"phase": "NotFound", "reason": "withdrawn"}),
+            json!({"observedGeneration": 2, "reason": "connection refused"}),
+        ] {
+            for (change, expected) in [("", "1.0.0"), (pinned, "2.1.0")] {
+                let expected = Some(expected.to_owned());
+                let got = delivered(&chart("1.0.0", &status), change);
+                assert_eq!(got, [expected.clone(), expected], "{status} {change}");
+            }
+        }
     }
 
     #[test]

@@ -31,8 +31,8 @@ impl Trouble {
 
 /// Whether a feed's template can go out, and if not, why.
 ///
-/// A chart waits until its version range is resolved. One that our controllers did not find goes out and fails by itself,
-/// so that it holds up no other feed; one that Clusternet's did not find is held back, as there.
+/// A chart waits until its version range is resolved. One that was not found goes out and fails by itself: it holds up no
+/// other feed, and a cluster can roll back to a version that is no longer published.
 pub(crate) fn trouble(feed: &Feed, template: Option<&Value>) -> Option<Trouble> {
     // One that is deleted while it is in use stays in force until it goes.
     let in_force =
@@ -43,26 +43,10 @@ pub(crate) fn trouble(feed: &Feed, template: Option<&Value>) -> Option<Trouble> 
             note: format!("{feed} in {} does not exist", feed.api_version),
         });
     };
-    if !feed.is_chart() {
-        return None;
-    }
-    if crate::chart::is_pending(template) {
-        return Some(Trouble {
-            reason: reasons::VERIFYING_HELM_CHART.to_owned(),
-            note: crate::chart::resolving(feed, api::chart_version::of(template)),
-        });
-    }
-    let status = &template["status"];
-    match status["phase"].as_str().unwrap_or_default() {
-        "NotFound" if status["observedGeneration"].is_null() => Some(Trouble {
-            reason: reasons::HELM_CHART_NOT_FOUND.to_owned(),
-            note: format!(
-                "{feed} was not found: {}",
-                status["reason"].as_str().unwrap_or_default()
-            ),
-        }),
-        _ => None,
-    }
+    (feed.is_chart() && crate::chart::is_pending(template)).then(|| Trouble {
+        reason: reasons::VERIFYING_HELM_CHART.to_owned(),
+        note: crate::chart::resolving(feed, api::chart_version::of(template)),
+    })
 }
 
 /// The feed of one of the charts that a Description names.

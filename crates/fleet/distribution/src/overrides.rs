@@ -325,7 +325,7 @@ pub(crate) fn sorted<'a>(policies: &'a [Arc<Value>], feed: &Feed) -> Vec<&'a Arc
 }
 
 /// A Globalization without affinity is for every cluster, else for those it matches.
-fn matches_cluster(policy: &Value, clusters: &[Arc<Value>]) -> Result<bool, OverrideError> {
+pub(crate) fn matches_cluster(policy: &Value, clusters: &[Arc<Value>]) -> Result<bool, OverrideError> {
     let affinity = &policy["spec"]["clusterAffinity"];
     if affinity.is_null() {
         return Ok(true);
@@ -342,7 +342,7 @@ fn items(policy: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// A policy as people name it.
-fn title(policy: &Value) -> String {
+pub(crate) fn title(policy: &Value) -> String {
     let (kind, namespace, name) = (meta::kind(policy), meta::namespace(policy), meta::name(policy));
     let slash = if namespace.is_empty() { "" } else { "/" };
     format!("{kind} {namespace}{slash}{name}")

@@ -28,7 +28,7 @@ pub const PIECE_LIMIT: usize = 1_000_000;
 /// The most bytes that a piece is unpacked to: what is larger was not made here.
 const UNPACKED_LIMIT: u64 = 64 << 20;
 /// The prefix of the Secrets' names.
-const PREFIX: &str = "revision-";
+pub(crate) const PREFIX: &str = "revision-";
 /// The key of the Secrets' data.
 const KEY: &str = "revision";
 /// How many hex digits name a version or a piece: 128 bits.
@@ -222,23 +222,8 @@ impl Version {
             if is_there(&secret_name(name)) || !made.insert(name) {
                 continue;
             }
-            let packed = pack(&ageless(content));
-            if packed.len() > PIECE_LIMIT {
-                let size = packed.len();
-                return Err(TooLarge { what, size });
-            }
-            let (created_by, by) = names::created_by();
-            let of = format!("{}/{}", meta::namespace(subscription), meta::name(subscription));
-            secrets.push(json!({
-                "apiVersion": kubernetes::SECRETS.api_version(), "kind": kubernetes::SECRETS.kind,
-                "type": rollouts::REVISION_TYPE, "immutable": true,
-                "metadata": {
-                    "namespace": namespace, "name": secret_name(name),
-                    "labels": {created_by: by, labels::REVISION: piece, labels::SUBSCRIPTION_UID: meta::uid(subscription)},
-                    "annotations": {annotations::REVISION_OF: of},
-                },
-                "data": {KEY: secret::encode(packed)},
-            }));
+            let secret = secret(namespace, subscription, piece, name, &ageless(content));
+            secrets.push(secret.map_err(|size| TooLarge { what, size })?);
         }
         Ok(secrets)
     }
@@ -280,6 +265,32 @@ impl Index {
     }
 }
 
+/// The Secret that holds a piece of a kind, or the piece's compressed size if that is too large.
+pub(crate) fn secret(
+    namespace: &str,
+    subscription: &Value,
+    kind: &str,
+    piece: &str,
+    content: &Value,
+) -> Result<Value, usize> {
+    let packed = pack(content);
+    if packed.len() > PIECE_LIMIT {
+        return Err(packed.len());
+    }
+    let (created_by, by) = names::created_by();
+    let of = format!("{}/{}", meta::namespace(subscription), meta::name(subscription));
+    Ok(json!({
+        "apiVersion": kubernetes::SECRETS.api_version(), "kind": kubernetes::SECRETS.kind,
+        "type": rollouts::REVISION_TYPE, "immutable": true,
+        "metadata": {
+            "namespace": namespace, "name": secret_name(piece),
+            "labels": {created_by: by, labels::REVISION: kind, labels::SUBSCRIPTION_UID: meta::uid(subscription)},
+            "annotations": {annotations::REVISION_OF: of},
+        },
+        "data": {KEY: secret::encode(packed)},
+    }))
+}
+
 /// The name of the Secret that holds a piece.
 pub fn secret_name(piece: &str) -> String {
     format!("{PREFIX}{piece}")
@@ -319,7 +330,7 @@ fn ageless(content: &Value) -> Value {
 }
 
 /// The name of a piece of a Subscription's. Maps are in the order of their keys, so equal content is equal text.
-fn digest(uid: &str, content: &Value) -> String {
+pub(crate) fn digest(uid: &str, content: &Value) -> String {
     let mut hash = Sha256::new();
     hash.update(uid);
     hash.update([0]);
@@ -337,7 +348,11 @@ fn pack(content: &Value) -> Vec<u8> {
         .expect("writing into memory does not fail")
 }
 
-fn unpack(piece: &str, uid: &str, get: &dyn Fn(&str) -> Option<Arc<Value>>) -> Result<Value, Unreadable> {
+pub(crate) fn unpack(
+    piece: &str,
+    uid: &str,
+    get: &dyn Fn(&str) -> Option<Arc<Value>>,
+) -> Result<Value, Unreadable> {
     let name = secret_name(piece);
     let Some(found) = get(&name) else {
         return Err(Unreadable::Missing(name));

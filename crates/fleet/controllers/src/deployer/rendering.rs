@@ -19,11 +19,19 @@ enum State {
 /// The state of each Base that was rendered since the controller started. The caches replay every object at the
 /// start, which is no edit, so the others count as current.
 #[derive(Debug, Default)]
-pub(super) struct Rendering(Mutex<BTreeMap<ObjectKey, State>>);
+pub(super) struct Rendering {
+    states: Mutex<BTreeMap<ObjectKey, State>>,
+    /// The generation of its Subscription that each Base was last rendered for.
+    generations: Mutex<BTreeMap<ObjectKey, i64>>,
+}
 
 impl Rendering {
     fn states(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, State>> {
-        self.0.lock().expect("no holder panics")
+        self.states.lock().expect("no holder panics")
+    }
+
+    pub(super) fn generations(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, i64>> {
+        self.generations.lock().expect("no holder panics")
     }
 
     /// Something that a Base is rendered from was edited.
@@ -54,6 +62,7 @@ impl Rendering {
     /// A Base is gone.
     pub(super) fn forget(&self, base: &ObjectKey) {
         self.states().remove(base);
+        self.generations().remove(base);
     }
 
     /// Whether a Base has edits that its Descriptions do not show.

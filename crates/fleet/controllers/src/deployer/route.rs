@@ -58,10 +58,15 @@ impl Deployer {
     }
 
     fn subscription(&self, change: &Change) {
+        // Either releases the `ApplyLater` overrides that are waiting.
+        let is_edit = changed(change, &["/spec"])
+            || differs(change, |it| {
+                meta::annotation(it, annotations::OVERRIDES_REVISION).map(str::to_owned)
+            });
         match (&change.old, &change.new) {
             // One that is placed already when it is seen first may be in the middle of being edited.
             (None, Some(new)) if new["status"]["bindingClusters"].is_array() => self.settle.edited(new),
-            (Some(old), Some(new)) if old["spec"] != new["spec"] => self.settle.edited(new),
+            (Some(_), Some(new)) if is_edit => self.settle.edited(new),
             (Some(old), None) => {
                 self.settle.forget(old);
                 self.waits.take(meta::uid(old));
@@ -69,7 +74,8 @@ impl Deployer {
             (Some(_) | None, Some(_)) | (None, None) => {}
         }
         self.change_sets(change);
-        if change.old.is_some() && changed(change, &["/spec/feeds"]) {
+        let releases = is_edit && meta::annotation(change.object(), annotations::WAITING_OVERRIDES).is_some();
+        if change.old.is_some() && (releases || changed(change, &["/spec/feeds"])) {
             let uid = Tie::Uid(meta::uid(change.object()).to_owned());
             let bases = self.indexes().bases.keys(&[uid]);
             self.outdate(bases);
@@ -85,7 +91,7 @@ impl Deployer {
             // What was written and never answered may be older than what was last planned on top of it.
             self.gather(change.object(), Job::Status);
         }
-        if changed(change, &["/spec/schedulingStrategy"]) || changed(change, &BINDING) {
+        if is_edit || changed(change, &BINDING) {
             self.wake_bases(change.object());
         }
         if differs(change, |it| {
@@ -206,6 +212,7 @@ impl Deployer {
                 it["spec"].clone(),
                 status,
                 Feed::of_template(it),
+                delivered_metadata(it),
             )
         };
         if differs(change, of) {
@@ -272,7 +279,7 @@ impl Deployer {
         }
     }
 
-    /// `ApplyNow` syncs whoever uses the feed; `ApplyLater`, the default, waits for another reason.
+    /// `ApplyNow` is an edit for whoever uses the feed. With `ApplyLater`, the default, their Bases only record that it waits.
     fn policy(&self, change: &Change) {
         if change.new.is_some() {
             self.queue.add(Job::Policy(change.key.clone()));
@@ -286,14 +293,27 @@ impl Deployer {
         if made_here || !differs(change, |it| (it["spec"].clone(), is_deleting(it))) {
             return;
         }
-        // Under a Rollout a Globalization is part of what goes in waves, whatever its policy.
-        if change.key.namespace.is_empty() {
-            let states = [&change.old, &change.new].into_iter().flatten();
-            let feeds: Vec<Tie> = states
-                .map(|it| feed_tie(&Feed::from_value(&it["spec"]["feed"])))
-                .collect();
-            let users = self.indexes().subscriptions.keys(&feeds);
-            self.wake_rollouts(users);
+        for state in change.states() {
+            let feed = feed_tie(&Feed::from_value(&state["spec"]["feed"]));
+            // Under a Rollout a Globalization is part of what goes in waves, whatever its policy.
+            if change.key.namespace.is_empty() {
+                let users = self.indexes().subscriptions.keys(std::slice::from_ref(&feed));
+                self.wake_rollouts(users);
+            }
+            if state["spec"]["overridePolicy"] == "ApplyNow" {
+                continue;
+            }
+            let bases = self.shared.cache(&apps::BASES);
+            let mut users = if change.key.namespace.is_empty() {
+                self.indexes().bases.find(&feed)
+            } else {
+                bases.list_namespace(&change.key.namespace)
+            };
+            // A Base without a Subscription records nothing, and would apply the override.
+            users.retain(|it| meta::label(it, labels::SUBSCRIPTION_UID).is_some());
+            for base in &users {
+                self.queue.add(Job::Base(ObjectKey::of(base)));
+            }
         }
         let states = [&change.old, &change.new].into_iter().flatten();
         let now = states.filter(|it| it["spec"]["overridePolicy"] == "ApplyNow");
@@ -339,6 +359,21 @@ impl Deployer {
                 .list_namespace(&change.key.namespace)
             {
                 self.queue.add(Job::Base(ObjectKey::of(&base)));
+            }
+        }
+        // A wave may be waiting for this heartbeat.
+        if let Some(old) = &change.old
+            && changed(change, &["/status/lastObservedTime"])
+        {
+            let last = old["status"]["lastObservedTime"].as_str();
+            for base in self
+                .shared
+                .cache(&apps::BASES)
+                .list_namespace(&change.key.namespace)
+            {
+                if meta::annotation(&base, annotations::LAST_HEARTBEAT) == last {
+                    self.wake_rollouts_of(&base);
+                }
             }
         }
         // Whoever is not ready holds no floor, and whoever is fenced runs nothing any more.
@@ -457,19 +492,36 @@ impl Deployer {
         let (Some((namespace, name)), false) = (of, change.old.is_some() && change.new.is_some()) else {
             return;
         };
-        self.queue.add(Job::Rollout(ObjectKey::new(namespace, name)));
-        // A Base can be seen at its new version before the version's Secrets are.
         let subscription = self.shared.cache(&apps::SUBSCRIPTIONS).get(Some(namespace), name);
-        if let Some(subscription) = subscription.filter(|_| change.new.is_some()) {
-            let uid = Tie::Uid(meta::uid(&subscription).to_owned());
-            for key in self.indexes().bases.keys(&[uid]) {
-                self.queue.add(Job::Base(key));
+        let is_override =
+            meta::label(change.object(), labels::REVISION) == Some(distribution::deferred::PIECE);
+        match subscription {
+            // A Base stores its overrides itself, and does so again if one is deleted.
+            Some(subscription) if is_override => {
+                self.gather(&subscription, Job::Rollout);
+                if change.new.is_none() {
+                    let uid = Tie::Uid(meta::uid(&subscription).to_owned());
+                    let bases = self.indexes().bases.find(&uid);
+                    for base in bases
+                        .iter()
+                        .filter(|it| distribution::deferred::needs(it, &change.key.name))
+                    {
+                        self.queue.add(Job::Base(ObjectKey::of(base)));
+                    }
+                }
+            }
+            subscription => {
+                self.queue.add(Job::Rollout(ObjectKey::new(namespace, name)));
+                // A Base can be seen at its new version before the version's Secrets are.
+                if let Some(subscription) = subscription.filter(|_| change.new.is_some()) {
+                    self.wake_bases(&subscription);
+                }
             }
         }
     }
 
     /// Looks at the Rollouts of those of these Subscriptions that have any, or have something kept for them.
-    fn wake_rollouts(&self, subscriptions: impl IntoIterator<Item = ObjectKey>) {
+    pub(super) fn wake_rollouts(&self, subscriptions: impl IntoIterator<Item = ObjectKey>) {
         let indexes = self.indexes();
         for key in subscriptions {
             if indexes.rolls_out(&key) {
@@ -525,6 +577,15 @@ fn gathering(subscription: &Value) -> Duration {
 
 fn label(object: &Value, key: &str) -> Tie {
     Tie::Uid(meta::label(object, key).unwrap_or_default().to_owned())
+}
+
+/// The labels and annotations that a HelmChart is delivered with. Those of a Manifest are in its template.
+fn delivered_metadata(template: &Value) -> Option<[Value; 2]> {
+    (meta::kind(template) == distribution::feed::HELM_CHART).then(|| {
+        let mut labels = meta::labels(template).cloned().unwrap_or_default();
+        labels.retain(|key, value| !distribution::labels::names_a_user(key, value));
+        [labels.into(), template["metadata"]["annotations"].clone()]
+    })
 }
 
 fn template_job(template: &Value) -> Job {

@@ -66,9 +66,16 @@ impl Settle {
 
 /// What a look at a Base has found of its Subscription.
 pub(super) struct Found<'a> {
+    pub(super) base: &'a Value,
     pub(super) subscription: &'a Value,
     pub(super) inventory: Option<&'a Value>,
     pub(super) template: &'a Lookup<'a>,
+}
+
+fn is_bound(subscription: &Value, namespace: &str) -> bool {
+    let mut keys =
+        machinery::json::items(&subscription["status"]["bindingClusters"]).filter_map(Value::as_str);
+    keys.any(|key| key.split_once('/').is_some_and(|(it, _)| it == namespace))
 }
 
 impl Deployer {
@@ -105,6 +112,13 @@ impl Deployer {
         };
         if let Some(incomplete) = self.standing(subscription).incomplete.first() {
             return hold(&incomplete.to_string(), Outcome::Done);
+        }
+        // The old feeds with the new templates are half of an edit. The Base of a cluster that is not bound keeps them.
+        if found.base["spec"]["feeds"] != subscription["spec"]["feeds"]
+            && Feed::all_of(found.base) != Feed::all_of(subscription)
+            && is_bound(subscription, meta::namespace(found.base))
+        {
+            return hold("the Base does not have the new feeds yet", Outcome::Done);
         }
         if let Some((unsettled, left)) = waits {
             return hold(unsettled.why(), Outcome::After(left));
@@ -172,12 +186,17 @@ impl Deployer {
         let all = self.shared.cache(&apps::SUBSCRIPTIONS);
         for key in keys {
             if let Some(subscription) = all.get_key(&key) {
+                // The watches of the set's other objects may lag behind this one.
+                if change.old.is_some() {
+                    self.settle.edited(&subscription);
+                }
                 let uid = Tie::Uid(meta::uid(&subscription).to_owned());
                 for base in self.indexes().bases.keys(&[uid]) {
                     self.queue.add(Job::Base(base));
                 }
             }
             self.queue.add(Job::Subscription(key.clone()));
+            self.wake_rollouts([key.clone()]);
             self.queue.add(Job::Inventory(key));
         }
     }

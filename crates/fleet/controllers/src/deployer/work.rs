@@ -8,13 +8,14 @@ use std::time::Duration;
 use api::entry::Digest;
 use api::{apps, clusters, kubernetes, labels, payloads, reasons};
 use distribution::change_set::Standing;
+use distribution::deferred::InForce;
 use distribution::division::Division;
 use distribution::moves::Situation;
 use distribution::overrides::Overrides;
 use distribution::pack::{self, Packing};
 use distribution::{
-    EventKind, Feed, Next, base, description, division, floor, inventory, payload, policy, protection,
-    release, stateful, status, subscription, undivided,
+    EventKind, Feed, Next, base, deferred, description, division, floor, inventory, payload, policy,
+    protection, release, stateful, status, subscription, undivided,
 };
 use jiff::Timestamp;
 use kubeio::{ObjectKey, Outcome};
@@ -67,7 +68,7 @@ impl Deployer {
         };
         let standing = self.standing(&object);
         let stays = Cell::new(false);
-        let plan = subscription::plan(&subscription::View {
+        let mut plan = subscription::plan(&subscription::View {
             subscription: &object,
             standing: &standing,
             namespace: &|name| namespaces.get(None, name).filter(|_| !self.is_leaving(name)),
@@ -83,6 +84,9 @@ impl Deployer {
                 there.is_some_and(|base| meta::label(&base, labels::CONFIG_UID) != Some(uid))
             },
         });
+        if !meta::is_deleting(&object) {
+            plan.actions.extend(deferred::report(&object, &bases));
+        }
         if !stays.get() {
             self.waits.end(uid, &look);
         }
@@ -170,6 +174,7 @@ impl Deployer {
         let inventory = subscription.as_deref().and_then(|it| self.inventory_of(it));
         if let Some(subscription) = subscription.as_deref().filter(|_| !meta::is_deleting(&object))
             && let Some(outcome) = self.holds(&Found {
+                base: &object,
                 subscription,
                 inventory: inventory.as_deref(),
                 template: &|feed| lookup(&templates, feed),
@@ -183,6 +188,7 @@ impl Deployer {
             None => Division::Whole,
         };
         let told = self.told(&object, subscription.as_deref());
+        let mut going = told.templates(&templates);
         let (division, withheld) = match subscription.as_deref() {
             Some(subscription) => {
                 let situation = Situation {
@@ -193,29 +199,35 @@ impl Deployer {
                     all: &|| self.indexes().tallies(subscription),
                     clusters: &|home| self.clusters_of(home),
                 };
-                let going = told.templates(&templates);
                 let division = undivided::complete(&situation, &going, &self.own_kinds, division);
                 self.restrain(&situation, &going, Job::Base(key.clone()), division)
             }
             None => (division, Vec::new()),
         };
-        let globalizations = self.shared.cache(&apps::GLOBALIZATIONS).list();
-        let localizations = self
-            .shared
-            .cache(&apps::LOCALIZATIONS)
-            .list_namespace(&key.namespace);
+        going.retain(|(feed, _)| !withheld.contains(feed));
+        let in_force = match subscription.as_deref() {
+            Some(subscription) => self.in_force(&object, subscription, &going, told.version()),
+            None => InForce {
+                globalizations: self.shared.cache(&apps::GLOBALIZATIONS).list(),
+                localizations: self
+                    .shared
+                    .cache(&apps::LOCALIZATIONS)
+                    .list_namespace(&key.namespace),
+                actions: Vec::new(),
+            },
+        };
         let clusters = self.clusters_of(&key.namespace);
         let payloads = self.shared.cache(&payloads::PAYLOADS);
         let is_stored = |name: &str| payloads.get(Some(payloads::NAMESPACE), name).is_some();
-        let plan = base::plan_without(
+        let mut plan = base::plan_without(
             &base::View {
                 base: &object,
                 content: told.content(),
                 template: &|feed| lookup(&templates, feed),
                 descriptions: &descriptions,
                 overrides: &Overrides {
-                    globalizations: &globalizations,
-                    localizations: &localizations,
+                    globalizations: &in_force.globalizations,
+                    localizations: &in_force.localizations,
                     clusters: &clusters,
                     division: Some(&division),
                 },
@@ -227,14 +239,21 @@ impl Deployer {
             },
             &withheld,
         );
+        let is_rendered = !meta::is_deleting(&object) && !matches!(plan.next, Next::Blocked(_));
+        if is_rendered {
+            plan.actions.splice(..0, in_force.actions);
+        }
         let outcome = self
             .finish(&object, reasons::FAILED_SYNCING_DESCRIPTION, plan)
             .await;
-        if let Some(subscription) = subscription.filter(|_| !matches!(outcome, Outcome::Retry))
-            && Feed::all_of(&subscription) == Feed::all_of(&object)
-            && self.rendering.finish(key)
-        {
-            self.gather(&subscription, Job::Status);
+        if let Some(subscription) = subscription.filter(|_| !matches!(outcome, Outcome::Retry)) {
+            if is_rendered {
+                let generation = meta::generation(&subscription);
+                self.rendering.generations().insert(key.clone(), generation);
+            }
+            if Feed::all_of(&subscription) == Feed::all_of(&object) && self.rendering.finish(key) {
+                self.gather(&subscription, Job::Status);
+            }
         }
         outcome
     }

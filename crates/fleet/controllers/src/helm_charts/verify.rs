@@ -92,7 +92,10 @@ impl Verifier<'_> {
         };
         status["observedGeneration"] = json!(generation);
         let mut is_complete = own.is_ok();
-        let mut versions = json!({});
+        // An `ApplyLater` override that was edited or deleted may still be in force with its range.
+        let earlier = old["overrideVersions"].as_object();
+        let earlier = earlier.filter(|_| old["observedGeneration"] == generation);
+        let mut versions = json!(earlier.cloned().unwrap_or_default());
         for range in self.override_ranges(&object) {
             let mut version = known(&old["overrideVersions"][&range]);
             if version.is_none() {

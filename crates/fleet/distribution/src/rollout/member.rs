@@ -21,6 +21,8 @@ pub(super) struct Member {
     pub(super) has: Option<String>,
     /// Since when it has been waited for.
     pub(super) waiting: Option<Timestamp>,
+    /// Its last heartbeat at the end of its wave's success time.
+    pub(super) last_heartbeat: Option<String>,
     pub(super) is_reachable: bool,
     /// Of how many divided feeds it is to have no replica.
     pub(super) idle: usize,
@@ -74,6 +76,7 @@ impl Member {
                     descriptions: descriptions.get(namespace).cloned().unwrap_or_default(),
                     has: noted(annotations::VERSION).map(str::to_owned),
                     waiting: noted(annotations::WAITING_SINCE).and_then(|it| it.parse().ok()),
+                    last_heartbeat: noted(annotations::LAST_HEARTBEAT).map(str::to_owned),
                     is_reachable: clusters::is_ready(&cluster),
                     idle: shares.map_or(0, |all| all.values().filter(|it| it[place] == 0).count()),
                     base,
@@ -97,6 +100,18 @@ impl Member {
         self.has.as_deref() == Some(version)
     }
 
+    /// Whether its cluster has seen its Descriptions as they are.
+    pub(super) fn has_observed(&self) -> bool {
+        !self.descriptions.is_empty() && self.descriptions.iter().all(|it| is_observed(it))
+    }
+
+    /// Whether it has sent a heartbeat since the first time this was asked. The times are by the cluster's clock, so they
+    /// are only compared with each other.
+    pub(super) fn has_new_heartbeat(&mut self) -> bool {
+        let latest = self.cluster["status"]["lastObservedTime"].as_str();
+        latest.is_none_or(|latest| self.last_heartbeat.get_or_insert_with(|| latest.to_owned()) != latest)
+    }
+
     /// How far its Descriptions are with a version.
     pub(super) fn stage(&self, version: &str, index: &Index) -> Stage {
         // One for the charts, one for the others.
@@ -111,9 +126,7 @@ impl Member {
                 return Stage::Coming("its Description has another version".to_owned());
             }
             let status = &description["status"];
-            // A Clusternet agent does not say which generation it speaks of.
-            let seen = &status["observedGeneration"];
-            let is_current = seen.is_null() || seen.as_i64() == Some(meta::generation(description));
+            let is_current = is_observed(description);
             if status["phase"] != "Success" || !is_current {
                 let reason = status["reason"]
                     .as_str()
@@ -133,6 +146,7 @@ impl Member {
         for (key, value) in [
             (annotations::VERSION, self.has.as_deref()),
             (annotations::WAITING_SINCE, waiting.as_deref()),
+            (annotations::LAST_HEARTBEAT, self.last_heartbeat.as_deref()),
         ] {
             if meta::annotation(base, key) != value {
                 changed.insert(key.to_owned(), json!(value));
@@ -144,4 +158,10 @@ impl Member {
         let patch = json!({"metadata": {"annotations": changed}});
         Some(Action::patch(&apps::BASES, base, patch))
     }
+}
+
+/// Whether a Description's status is about its current spec. A Clusternet agent does not say which generation it saw.
+fn is_observed(description: &Value) -> bool {
+    let seen = &description["status"]["observedGeneration"];
+    seen.is_null() || seen.as_i64() == Some(meta::generation(description))
 }

@@ -170,7 +170,7 @@ struct Kept {
     secrets: BTreeSet<String>,
 }
 
-/// Removes what keeps none of these versions.
+/// Deletes the Secrets that store neither one of these versions nor an override that is in force.
 fn collect(view: &View<'_>, kept: Kept, plan: &mut Plan) {
     let Kept {
         versions,
@@ -184,6 +184,7 @@ fn collect(view: &View<'_>, kept: Kept, plan: &mut Plan) {
             }
         }
     }
+    needed.extend(view.bases.iter().flat_map(|it| crate::deferred::secret_names(it)));
     for secret in view.revisions {
         if !needed.contains(meta::name(secret)) && !meta::is_deleting(secret) {
             plan.push(Action::delete(&kubernetes::SECRETS, secret));

@@ -32,6 +32,10 @@ pub(super) struct Pass<'a> {
     pub(super) judged: BTreeMap<String, Vec<Stage>>,
     /// By wave, the places of its members.
     pub(super) waves: Vec<(String, Vec<usize>)>,
+    /// Why the current wave holds.
+    pub(super) held: Option<String>,
+    /// What the wave or the rollback is waiting for, where the numbers do not show it.
+    pub(super) waits_for: Option<String>,
     pub(super) events: Vec<Action>,
     /// When to look again at the latest.
     pub(super) due: Option<Timestamp>,
@@ -56,6 +60,8 @@ pub(super) fn run(
         found: None,
         judged: BTreeMap::new(),
         waves: Vec::new(),
+        held: None,
+        waits_for: None,
         events: Vec::new(),
         due: None,
     };
@@ -293,7 +299,8 @@ impl Pass<'_> {
         self.count(&target);
     }
 
-    /// What moves at once, without waves: all that is not at the stable version, if that is where all are to be.
+    /// What moves at once, without waves: all that is not at the stable version, if that is where all are to be. Going
+    /// back is over when every cluster that was moved is available.
     fn go_back_or_stay(&mut self, target: &str) {
         let (Some(stable), Some(phase)) = (self.state.stable.clone(), self.state.phase) else {
             return;
@@ -303,33 +310,35 @@ impl Pass<'_> {
             Progressing => stable == target,
             Paused | Failed => false,
         };
-        if !everyone {
-            return;
-        }
         let is_over = matches!(phase, Complete | RolledBack);
         for member in 0..self.members.len() {
-            if !self.members[member].is_at(&stable) {
+            // One that has been offline all along never got what is taken back.
+            let it = &self.members[member];
+            let mut is_exempt = !it.is_reachable && it.waiting.is_none() && !it.has_observed();
+            if everyone && !it.is_at(&stable) {
                 self.move_to(member, &stable);
-                if is_over {
-                    self.members[member].waiting = None;
-                }
+            } else {
+                is_exempt = self.is_available(member, &stable);
+            }
+            if is_over || is_exempt {
+                self.members[member].waiting = None;
             }
         }
-        if is_over {
+        if is_over || !everyone {
             return;
         }
-        self.wait_for_all(&stable);
-        let failed = self.failed(&stable);
-        let is_there = |member: usize| {
-            self.members[member].base.is_some()
-                && (!self.members[member].is_reachable
-                    || failed.contains_key(&member)
-                    || matches!(
-                        self.stage(member, &stable),
-                        Stage::Unavailable(_) | Stage::Available
-                    ))
+        let is_behind = |member: &usize| {
+            let it = &self.members[*member];
+            it.base.is_none() || it.waiting.is_some()
         };
-        if !(0..self.members.len()).all(is_there) {
+        let behind: Vec<usize> = (0..self.members.len()).filter(is_behind).collect();
+        if let Some(first) = behind.first() {
+            let (name, why) = (self.members[*first].name(), self.problem(*first, &stable));
+            let more = match behind.len() - 1 {
+                0 => String::new(),
+                more => format!(" and {more} more"),
+            };
+            self.waits_for = Some(format!("{name} ({}){more}", why.unwrap_or_default()));
             return;
         }
         let note = format!("all clusters are rolled back to version {}", short(&stable));

@@ -79,6 +79,8 @@ pub(crate) enum Choice {
 pub(crate) struct Wave {
     pub(crate) name: String,
     pub(crate) choice: Choice,
+    /// Whether the rollout goes on when no cluster of the wave can try the version.
+    pub(crate) is_optional: bool,
 }
 
 impl Wave {
@@ -129,7 +131,12 @@ impl Spec {
                 ),
                 (_, _) => return Err(fault("set either clusterSelector or count".to_owned())),
             };
-            waves.push(Wave { name, choice });
+            let is_optional = wave["optional"] == true;
+            waves.push(Wave {
+                name,
+                choice,
+                is_optional,
+            });
         }
         let name = (1..)
             .map(|n| {
@@ -141,8 +148,11 @@ impl Spec {
             })
             .find(|name| waves.iter().all(|wave| wave.name != *name))
             .expect("names never run out");
-        let choice = Choice::Rest;
-        waves.push(Wave { name, choice });
+        waves.push(Wave {
+            name,
+            choice: Choice::Rest,
+            is_optional: false,
+        });
         let max_concurrent = Amount::parse(&spec["maxConcurrent"], "maxConcurrent")?;
         if matches!(max_concurrent, Some(Amount::Count(0) | Amount::Percent(0))) {
             return Err(Fault {

@@ -16,6 +16,7 @@ use crate::pack::Packing;
 use crate::version::Version;
 use crate::world::World;
 
+mod proof;
 mod properties;
 
 const HOME: &str = "reserved";
@@ -189,7 +190,7 @@ impl Fleet {
                     overrides: &Overrides::default(),
                     packing: &Packing::default(),
                 };
-                base::changes(&view, version)
+                base::changes(&view, &version.templates().collect::<Vec<_>>())
             },
             revisions: &self.world.list(&kubernetes::SECRETS),
             reserved_namespace: HOME,
@@ -401,21 +402,6 @@ fn the_first_version_goes_wave_by_wave() {
     );
 }
 
-#[test]
-fn a_wave_that_nobody_is_in_is_told() {
-    let mut fleet = Fleet::new("ab", &careful());
-    fleet.check("Progressing 2/3 1/2 a=1 b=-");
-    fleet.pass_time(60);
-    fleet.check("Progressing 3/3 2/2 a=1 b=1");
-    fleet.pass_time(60);
-    fleet.check("Complete 3/3 2/2 a=1 b=1");
-    let told = fleet.condition("Progressing");
-    assert!(
-        told.ends_with("completed all waves (no clusters in canary)"),
-        "{told}"
-    );
-}
-
 /// A fleet in which version `1` is everywhere.
 fn stable(names: &str, spec: &Value) -> Fleet {
     let mut fleet = Fleet::new(names, &json!({}));
@@ -536,6 +522,7 @@ fn some_may_fail() {
     fleet.pass_time(300);
     fleet.check("RolledBack 2/3 0/4 a=1 b=1 c=1 d=1");
     spec["failureThreshold"] = json!(1);
+    spec["waves"][1]["optional"] = json!(true);
     fleet.set_rollout("ro", &spec);
     fleet.set_image("bad-ab");
     fleet.settle();
@@ -745,31 +732,6 @@ fn no_more_are_on_their_way_than_may_be() {
         fleet.turn();
         assert_eq!(fleet.shown(), expected);
     }
-}
-
-#[test]
-fn clusters_that_cannot_be_reached_are_waited_for_but_not_for_ever() {
-    let mut fleet = stable("abcd", &careful());
-    fleet.set_ready('c', false);
-    fleet.set_image("2");
-    fleet.check("Progressing 1/3 0/4 a=1 b=1 c=1 d=1");
-    let wave = fleet.rollout()["status"]["waves"][0].clone();
-    assert_eq!((&wave["unreachable"], &wave["failed"]), (&json!(1), &json!(0)));
-    fleet.pass_time(300);
-    fleet.settle();
-    fleet.pass_time(60);
-    fleet.check("Progressing 2/3 1/4 a=2 b=1 c=1 d=1");
-    fleet.set_ready('c', true);
-    fleet.check("Progressing 2/3 2/4 a=2 b=1 c=2 d=1");
-    fleet.set_ready('d', false);
-    for _ in 0..2 {
-        fleet.pass_time(400);
-        fleet.settle();
-    }
-    fleet.pass_time(60);
-    fleet.check("Complete 3/3 3/4 a=2 b=2 c=2 d=2");
-    fleet.set_ready('d', true);
-    fleet.check("Complete 3/3 4/4 a=2 b=2 c=2 d=2");
 }
 
 #[test]

@@ -15,13 +15,19 @@ use super::state::{Counts, WaveState};
 
 /// How many clusters that failed are named.
 const EXAMPLES: usize = 10;
+/// The problem of a cluster that went silent.
+const SILENT: &str = "the cluster stopped being ready after it got the new version";
 
 /// Which members are in which wave. One without members is left out if it is the implicit last.
 pub(super) fn memberships(waves: &[Wave], members: &[Member], target: &str) -> Vec<(String, Vec<usize>)> {
     // Who runs no replica proves nothing, and comes last. Among equals those that have the target already come first, so
-    // that nobody who joins takes their places.
+    // that nobody who joins takes their places, and then those that can be reached.
     let mut left: Vec<usize> = (0..members.len()).collect();
-    left.sort_by_key(|place| (members[*place].idle, !members[*place].is_at(target)));
+    left.sort_by_key(|place| {
+        let member = &members[*place];
+        let is_updated = member.is_at(target);
+        (member.idle, !is_updated, !is_updated && !member.is_reachable)
+    });
     let mut found = Vec::new();
     for wave in waves {
         let (mut taken, rest): (Vec<usize>, Vec<usize>) = left
@@ -68,39 +74,55 @@ impl Pass<'_> {
     pub(super) fn move_to(&mut self, member: usize, version: &str) {
         self.members[member].has = Some(version.to_owned());
         self.members[member].waiting = None;
+        self.members[member].last_heartbeat = None;
         self.wait_for(member, version);
+    }
+
+    pub(super) fn is_available(&self, member: usize, version: &str) -> bool {
+        self.members[member].is_reachable && self.stage(member, version) == Stage::Available
     }
 
     /// Notes since when a member is waited for, and that it is not.
     fn wait_for(&mut self, member: usize, version: &str) {
-        let waits = self.members[member].is_reachable && self.stage(member, version) != Stage::Available;
-        let now = self.now();
+        let (waits, now) = (!self.is_available(member, version), self.now());
         let waiting = &mut self.members[member].waiting;
         *waiting = waits.then(|| waiting.unwrap_or(now));
+    }
+
+    /// Why a member is not available with a version.
+    pub(super) fn problem(&self, member: usize, version: &str) -> Option<String> {
+        match self.stage(member, version) {
+            _ if !self.members[member].is_reachable => Some(SILENT.to_owned()),
+            Stage::Available => None,
+            Stage::Coming(why) | Stage::Unavailable(why) => Some(why),
+        }
     }
 
     /// The members that failed with a version, and why.
     pub(super) fn failed(&self, version: &str) -> BTreeMap<usize, String> {
         let late = |member: &usize| {
             self.members[*member].is_at(version)
-                && self.members[*member].is_reachable
                 && self
                     .deadline(*member)
                     .is_some_and(|deadline| deadline <= self.now())
         };
         (0..self.members.len())
             .filter(late)
-            .filter_map(|member| match self.stage(member, version) {
-                Stage::Available => None,
-                Stage::Coming(why) | Stage::Unavailable(why) => Some((member, why)),
-            })
+            .filter_map(|member| Some((member, self.problem(member, version)?)))
             .collect()
     }
 
+    /// Only a reachable cluster is given the target, so one that has it and is unreachable went silent afterwards. That
+    /// counts against the version until the cluster's wave is complete.
     pub(super) fn wait_for_all(&mut self, version: &str) {
-        for member in 0..self.members.len() {
-            if self.members[member].is_at(version) {
-                self.wait_for(member, version);
+        for (name, members) in self.waves.clone() {
+            let mut states = self.state.waves.iter();
+            let is_complete = states.any(|it| it.name == name && it.completed.is_some());
+            for member in members {
+                let it = &self.members[member];
+                if it.is_at(version) && (it.is_reachable || !is_complete) {
+                    self.wait_for(member, version);
+                }
             }
         }
         let deadlines: Vec<Timestamp> = (0..self.members.len())
@@ -142,13 +164,8 @@ impl Pass<'_> {
             if self.state.waves[place].started.is_none() {
                 self.state.waves[place].started = Some(self.now());
                 self.state.waves[place].completed = None;
-                if members.is_empty() {
-                    let note = format!("wave {name}: skipped, because it has no clusters");
-                    self.warn(reasons::WAVE_STARTED, note);
-                } else {
-                    let note = format!("wave {name}: {} cluster(s)", members.len());
-                    self.note(reasons::WAVE_STARTED, note);
-                }
+                let note = format!("wave {name}: {} cluster(s)", members.len());
+                self.note(reasons::WAVE_STARTED, note);
             }
             self.move_wave(members, target, failed);
             if self.state.waves[place].completed.is_some() {
@@ -183,9 +200,8 @@ impl Pass<'_> {
             .map_or(usize::MAX, |it| it.of(members.len()));
         let on_the_way = |member: &&usize| {
             self.members[**member].is_at(target)
-                && self.members[**member].is_reachable
+                && self.members[**member].waiting.is_some()
                 && !failed.contains_key(*member)
-                && self.stage(**member, target) != Stage::Available
         };
         let mut on_the_way = members.iter().filter(on_the_way).count();
         for member in members {
@@ -203,8 +219,41 @@ impl Pass<'_> {
         }
     }
 
-    /// Whether a wave is through: all of it available for long enough, but for what failed and may, and for what cannot
-    /// be reached and was waited for.
+    /// Why a wave that is not optional holds: no cluster of it can try the version.
+    fn hold(&self, place: usize, members: &[usize], failed: &BTreeMap<usize, String>) -> Option<String> {
+        let wave = self.spec.waves.get(place).filter(|it| !it.is_optional)?;
+        let name = &wave.name;
+        if members.is_empty() {
+            // Clusters that it matches but an earlier wave took have tried the version there.
+            let is_unmatched = matches!(wave.choice, Choice::Selector(_))
+                && !self.members.iter().any(|it| wave.takes(&it.cluster));
+            return is_unmatched.then(|| {
+                format!(
+                    "the clusterSelector of wave {name} matches none of the Subscription's {} cluster(s); correct it, or \
+                     set `optional: true` on the wave",
+                    self.members.len()
+                )
+            });
+        }
+        let target = self.state.target.as_deref().unwrap_or_default();
+        let is_out = |member: &usize| {
+            let it = &self.members[*member];
+            failed.contains_key(member) || !(it.is_reachable || it.is_at(target))
+        };
+        members.iter().all(is_out).then(|| {
+            let remedy = match wave.choice {
+                Choice::Rest => "add a last wave with `count: 100%` and `optional: true`",
+                Choice::Selector(_) | Choice::Amount(_) => "set `optional: true` on the wave",
+            };
+            format!(
+                "no cluster of wave {name} is available ({}); to go on without them, {remedy}",
+                self.names(members)
+            )
+        })
+    }
+
+    /// Whether a wave is through: all of it available for long enough, but for what failed and may, and for what was
+    /// offline before and was waited for.
     fn is_completed(
         &mut self,
         place: usize,
@@ -212,6 +261,11 @@ impl Pass<'_> {
         target: &str,
         failed: &BTreeMap<usize, String>,
     ) -> bool {
+        self.held = self.hold(place, members, failed);
+        if self.held.is_some() {
+            self.state.waves[place].available_since = None;
+            return false;
+        }
         if members.is_empty() {
             return true;
         }
@@ -219,14 +273,16 @@ impl Pass<'_> {
         let patience = started
             .checked_add(self.spec.progress_deadline)
             .unwrap_or(Timestamp::MAX);
-        let (mut settled, mut lost) = (true, false);
+        let (mut tried, mut lost) = (Vec::new(), false);
         for member in members {
-            if !self.members[*member].is_reachable {
+            let it = &self.members[*member];
+            if !it.is_reachable && !it.is_at(target) {
                 lost = true;
             } else if !failed.contains_key(member) {
-                settled &= self.stage(*member, target) == Stage::Available;
+                tried.push(*member);
             }
         }
+        let mut settled = tried.iter().all(|it| self.is_available(*it, target));
         if lost && patience > self.now() {
             self.look_at(patience);
             settled = false;
@@ -243,9 +299,20 @@ impl Pass<'_> {
             .unwrap_or(Timestamp::MAX);
         if until > now {
             self.look_at(until);
+            for member in tried {
+                self.members[member].last_heartbeat = None;
+            }
             return false;
         }
-        true
+        if self.spec.success_time.is_zero() {
+            return true;
+        }
+        // A silent cluster stays `Ready` for three heartbeats: only a new one proves that it outlived the success time.
+        tried.retain(|it| !self.members[*it].has_new_heartbeat());
+        if !tried.is_empty() {
+            self.waits_for = Some(format!("the next heartbeat of {}", self.names(&tried)));
+        }
+        tried.is_empty()
     }
 
     /// The numbers of the status.

@@ -10,8 +10,11 @@ impl Pass<'_> {
     /// The conditions.
     pub(super) fn tell(&mut self) {
         let (view, rollout) = (self.view, self.rollout);
-        let blocked = self.current.as_ref().err().cloned();
-        let (holds, reason, message) = self.progress();
+        let blocked = self.current.as_ref().err().or(self.held.as_ref()).cloned();
+        let (holds, reason, mut message) = self.progress();
+        if let Some(what) = &self.waits_for {
+            message = format!("{message}; waiting for {what}");
+        }
         if let Some(why) = blocked {
             if self.state.message(reasons::PROGRESSING) != why {
                 self.warn(reasons::ROLLOUT_BLOCKED, why.clone());
@@ -40,6 +43,19 @@ impl Pass<'_> {
             };
             self.state
                 .condition(view, rollout, reasons::HEALTHY, holds, reason, &message);
+        }
+    }
+
+    /// The names of the first few of some members.
+    pub(super) fn names(&self, members: &[usize]) -> String {
+        let names: Vec<&str> = members
+            .iter()
+            .take(3)
+            .map(|it| self.members[*it].name())
+            .collect();
+        match members.len() - names.len() {
+            0 => names.join(", "),
+            more => format!("{} and {more} more", names.join(", ")),
         }
     }
 

@@ -1,6 +1,8 @@
 //! Localizations and Globalizations while their feed is in use.
 
-use api::{apps, clusters};
+use api::{annotations, apps, clusters, kubernetes, labels, rollouts};
+use kubeio::{ListOptions, Patch};
+use machinery::meta;
 use serde_json::{Value, json};
 
 use super::harness::{Fleet, objects};
@@ -92,4 +94,289 @@ async fn a_globalization_follows_the_labels_of_clusters() {
     fleet.delete(&apps::GLOBALIZATIONS, None, "north").await;
     fleet.await_gone(&apps::GLOBALIZATIONS, None, "north").await;
     fleet.stop().await;
+}
+
+/// A fleet whose Subscription delivers a ConfigMap and the Deployment to one cluster.
+struct App {
+    fleet: Fleet,
+    home: String,
+}
+
+impl App {
+    /// With these Globalizations in force from the start.
+    async fn start(overrides: &[Value]) -> Self {
+        let fleet = Fleet::start().await;
+        let home = fleet.join("edge-7").await;
+        fleet.heartbeat(&home, "edge-7").await;
+        fleet.manifest("v1", "ConfigMap", "foo", "settings").await;
+        fleet.manifest("apps/v1", "Deployment", "foo", "web").await;
+        for it in overrides {
+            fleet.create(&apps::GLOBALIZATIONS, None, it).await;
+        }
+        fleet.subscribe(&[&home]).await;
+        fleet.await_one(&apps::DESCRIPTIONS, &home).await;
+        Self { fleet, home }
+    }
+
+    async fn patch(&self, name: &str, patch: &Value) {
+        let (client, resource) = (&self.fleet.client, apps::GLOBALIZATIONS);
+        let patched = client.patch(&resource, None, name, None, Patch::Merge, patch);
+        patched.await.unwrap();
+    }
+
+    async fn edit_template(&self, name: &str, text: &str) {
+        let patch = json!({"template": {"metadata": {"annotations": {"note": text}}}});
+        self.fleet
+            .change(&apps::MANIFESTS, RESERVED, name, None, &patch)
+            .await;
+    }
+
+    async fn edit_subscription(&self, patch: &Value) {
+        self.fleet
+            .change(&apps::SUBSCRIPTIONS, "default", "app", None, patch)
+            .await;
+    }
+
+    async fn restart(&mut self) {
+        self.fleet.stop().await;
+        self.fleet.run();
+    }
+
+    /// The Deployment that a cluster gets once the controllers are idle.
+    async fn web(&self, home: &str) -> Value {
+        self.fleet.idle().await;
+        self.fleet.idle().await;
+        objects(&self.fleet.await_one(&apps::DESCRIPTIONS, home).await).remove(1)
+    }
+
+    async fn label(&self, key: &str) -> Value {
+        self.web(&self.home).await["metadata"]["labels"][key].take()
+    }
+
+    async fn waiting(&self) -> Vec<(String, bool)> {
+        let subscription = self.fleet.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
+        let reports = distribution::deferred::reported(&subscription).into_iter();
+        reports.map(|it| (it.waiting.name, it.waiting.deleted)).collect()
+    }
+
+    async fn stored(&self) -> usize {
+        let (client, pieces) = (&self.fleet.client, ListOptions::labels(labels::REVISION));
+        let listed = client.list(&kubernetes::SECRETS, Some(RESERVED), &pieces).await;
+        listed.unwrap().items.len()
+    }
+}
+
+const RESERVED: &str = "clusternet-reserved";
+const WEB: &str = "deployments.foo.web";
+
+/// An override that sets the label of its own name.
+fn setting(name: &str, value: &str, when: &str) -> Value {
+    let mut object = policy(name, when);
+    object["spec"]["overrides"][0]["value"] = json!(format!("metadata: {{labels: {{{name}: {value}}}}}"));
+    object
+}
+
+#[tokio::test(start_paused = true)]
+async fn apply_later_waits_through_restarts_and_unrelated_edits() {
+    for edit in ["create", "edit", "delete"] {
+        for release in ["template", "spec", "annotation"] {
+            wait_and_release(edit, release).await;
+        }
+    }
+}
+
+async fn wait_and_release(edit: &str, release: &str) {
+    let case = format!("{edit}, released by the {release}");
+    let (old, new) = (
+        setting("later", "old", "ApplyLater"),
+        setting("later", "new", "ApplyLater"),
+    );
+    let mut app = App::start(Vec::from_iter((edit != "create").then_some(old)).as_slice()).await;
+    let before = app.label("later").await;
+    assert_eq!(before, json!((edit != "create").then_some("old")), "{case}");
+    // Once with no controllers to see it.
+    if release == "template" {
+        app.fleet.stop().await;
+    }
+    match edit {
+        "create" => drop(app.fleet.create(&apps::GLOBALIZATIONS, None, &new).await),
+        "edit" => app.patch("later", &new).await,
+        _ => app.fleet.delete(&apps::GLOBALIZATIONS, None, "later").await,
+    }
+    app.restart().await;
+    assert_eq!(app.label("later").await, before, "{case}");
+    app.edit_template("configmaps.foo.settings", "other").await;
+    let relabel = json!({"metadata": {"labels": {"area": "south"}}});
+    let fleet = &app.fleet;
+    fleet
+        .change(&clusters::MANAGED_CLUSTERS, &app.home, "edge-7", None, &relabel)
+        .await;
+    fleet
+        .create(&apps::GLOBALIZATIONS, None, &setting("now", "set", "ApplyNow"))
+        .await;
+    let (after, second) = (
+        json!((edit != "delete").then_some("new")),
+        fleet.join("edge-8").await,
+    );
+    fleet.bind(&[&app.home, &second]).await;
+    assert_eq!(
+        app.web(&second).await["metadata"]["labels"]["later"],
+        after,
+        "{case}"
+    );
+    app.restart().await;
+    assert_eq!(
+        (app.label("now").await, app.label("later").await),
+        (json!("set"), before),
+        "{case}"
+    );
+    assert_eq!(
+        app.waiting().await,
+        [("Globalization later".to_owned(), edit == "delete")],
+        "{case}"
+    );
+
+    let annotated = json!({"metadata": {"annotations": {annotations::OVERRIDES_REVISION: "1"}}});
+    match release {
+        "template" => app.edit_template(WEB, "own").await,
+        "spec" => app.edit_subscription(&json!({"spec": {"priority": 3}})).await,
+        _ => app.edit_subscription(&annotated).await,
+    }
+    assert_eq!(app.label("later").await, after, "{case}");
+    assert_eq!(
+        (app.waiting().await, app.stored().await),
+        (vec![], usize::from(edit != "delete")),
+        "{case}"
+    );
+    app.fleet.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_apply_later_override_goes_with_what_it_came_with() {
+    for with in ["template", "spec", "change set", "apply now"] {
+        let mut app = App::start(&[]).await;
+        let mut later = setting("later", "new", "ApplyLater");
+        app.fleet.idle().await;
+        match with {
+            "template" => {
+                app.fleet.stop().await;
+                app.edit_template(WEB, "own").await;
+            }
+            "spec" => app.edit_subscription(&json!({"spec": {"priority": 3}})).await,
+            "change set" => later["metadata"]["annotations"] = json!({annotations::CHANGE_SET: "one/1"}),
+            _ => {}
+        }
+        app.fleet.create(&apps::GLOBALIZATIONS, None, &later).await;
+        if with == "template" {
+            app.fleet.run();
+        } else if with == "apply now" {
+            assert_eq!(app.label("later").await, Value::Null);
+            app.patch("later", &json!({"spec": {"overridePolicy": "ApplyNow"}}))
+                .await;
+        }
+        assert_eq!(app.label("later").await, "new", "{with}");
+        app.fleet.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replicas_move_while_an_override_waits() {
+    let mut app = App::start(&[setting("later", "old", "ApplyLater")]).await;
+    let ten = json!({"template": {"spec": {"replicas": 10}}});
+    app.fleet
+        .change(&apps::MANIFESTS, RESERVED, WEB, None, &ten)
+        .await;
+    let dividing = json!({"schedulingStrategy": "Dividing", "dividingScheduling": {"type": "Static"}});
+    app.edit_subscription(&json!({"spec": dividing})).await;
+    let second = app.fleet.join("edge-8").await;
+    app.fleet.bind(&[&app.home, &second]).await;
+    for (share, value) in [(5, "new"), (10, "newer")] {
+        let status = json!({"status": {"replicas": {"apps/v1/Deployment/foo/web": [share, 10 - share]}}});
+        app.fleet
+            .change(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &status)
+            .await;
+        let web = app.web(&app.home).await;
+        assert_eq!(
+            (&web["spec"]["replicas"], &web["metadata"]["labels"]["later"]),
+            (&json!(share), &json!("old"))
+        );
+        app.patch("later", &setting("later", value, "ApplyLater")).await;
+    }
+    app.fleet.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_override_in_force_follows_the_labels_of_clusters() {
+    let mut south = setting("later", "old", "ApplyLater");
+    south["spec"]["clusterAffinity"] = json!({"matchLabels": {"area": "south"}});
+    let mut app = App::start(&[south]).await;
+    assert_eq!(app.label("later").await, Value::Null);
+    let relabel = json!({"metadata": {"labels": {"area": "south"}}});
+    app.fleet
+        .change(&clusters::MANAGED_CLUSTERS, &app.home, "edge-7", None, &relabel)
+        .await;
+    assert_eq!(app.label("later").await, "old");
+    app.fleet.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_localization_waits_when_a_rollout_comes_and_goes() {
+    let mut app = App::start(&[]).await;
+    let fleet = &app.fleet;
+    fleet
+        .create(
+            &apps::LOCALIZATIONS,
+            Some(&app.home),
+            &setting("later", "new", "ApplyLater"),
+        )
+        .await;
+    let rollout = json!({"metadata": {"name": "ro"}, "spec": {"subscription": "app"}});
+    fleet.create(&rollouts::ROLLOUTS, Some("default"), &rollout).await;
+    let is_adopted = |it: &Value| it["status"]["phase"] == "Complete";
+    fleet
+        .await_object(&rollouts::ROLLOUTS, Some("default"), "ro", is_adopted)
+        .await;
+    app.edit_template("configmaps.foo.settings", "other").await;
+    assert_eq!(app.label("later").await, Value::Null);
+    fleet.delete(&rollouts::ROLLOUTS, Some("default"), "ro").await;
+    assert_eq!(app.label("later").await, Value::Null);
+    app.edit_template(WEB, "own").await;
+    assert_eq!(app.label("later").await, "new");
+    app.fleet.stop().await;
+}
+
+/// Earlier releases and Subscriptions without overrides have no record.
+#[tokio::test(start_paused = true)]
+async fn an_upgrade_rewrites_no_description() {
+    let mut app = App::start(&[]).await;
+    app.fleet.idle().await;
+    let base = app.fleet.await_one(&apps::BASES, &app.home).await;
+    assert_eq!(meta::annotation(&base, annotations::OVERRIDES_IN_FORCE), None);
+    for (name, when) in [("later", "ApplyLater"), ("now", "ApplyNow")] {
+        app.fleet
+            .create(&apps::GLOBALIZATIONS, None, &setting(name, "old", when))
+            .await;
+    }
+    app.edit_template(WEB, "own").await;
+    assert_eq!(app.label("later").await, "old");
+    app.fleet.stop().await;
+    let unrecorded = json!({"metadata": {"annotations": {annotations::OVERRIDES_IN_FORCE: null}}});
+    app.fleet
+        .change(&apps::BASES, &app.home, meta::name(&base), None, &unrecorded)
+        .await;
+    app.fleet
+        .create(
+            &apps::GLOBALIZATIONS,
+            None,
+            &setting("waiting", "new", "ApplyLater"),
+        )
+        .await;
+    let before = app.fleet.await_one(&apps::DESCRIPTIONS, &app.home).await;
+    app.fleet.run();
+    app.fleet.idle().await;
+    app.patch("later", &setting("later", "new", "ApplyLater")).await;
+    app.fleet.idle().await;
+    assert_eq!(app.fleet.await_one(&apps::DESCRIPTIONS, &app.home).await, before);
+    assert_eq!(app.waiting().await.len(), 2);
+    app.fleet.stop().await;
 }

@@ -266,3 +266,112 @@ async fn drop_a_feed(at_once: bool) {
     assert!(stable.is_string() && stable != target, "{rollout}");
     fleet.stop().await;
 }
+
+/// A canary and another cluster that both run the text `one` under a Rollout with a success time; their namespaces.
+async fn soaking(fleet: &Fleet) -> [String; 2] {
+    let (canary, edge) = (fleet.join("canary").await, fleet.join("edge").await);
+    fleet.heartbeat(&canary, "canary").await;
+    fleet.heartbeat(&edge, "edge").await;
+    fleet.manifest("v1", "ConfigMap", "foo", "settings").await;
+    write(fleet, "one").await;
+    fleet.subscribe(&[]).await;
+    let bound = json!({"status": {"bindingClusters": [format!("{canary}/canary"), format!("{edge}/edge")]}});
+    fleet
+        .change(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &bound)
+        .await;
+    for home in [&canary, &edge] {
+        take_in(fleet, home, "one", "Success").await;
+    }
+    let rollout = json!({"metadata": {"name": "careful"}, "spec": {
+        "subscription": "app", "successTime": "30s", "progressDeadline": "40s",
+        "waves": [{"name": "canary", "clusterSelector": {"matchLabels": {labels::CLUSTER_NAME: "canary"}}}],
+    }});
+    fleet.create(&rollouts::ROLLOUTS, Some("default"), &rollout).await;
+    await_phase(fleet, "Complete").await;
+    [canary, edge]
+}
+
+async fn await_wave(fleet: &Fleet, condition: impl Fn(&Value) -> bool) {
+    let holds = |it: &Value| condition(&it["status"]["waves"][0]);
+    fleet
+        .await_object(&rollouts::ROLLOUTS, Some("default"), "careful", holds)
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_canary_proves_with_a_heartbeat_that_it_outlived_the_success_time() {
+    for is_alive in [true, false] {
+        let mut fleet = Fleet::start().await;
+        let [canary, edge] = soaking(&fleet).await;
+        write(&fleet, "two").await;
+        take_in(&fleet, &canary, "two", "Success").await;
+        await_wave(&fleet, |it| it["availableSince"].is_string()).await;
+        fleet.stop().await;
+        fleet.env.advance(31);
+        fleet.run();
+        fleet.idle().await;
+        assert_eq!(text(&fleet.await_one(&apps::DESCRIPTIONS, &edge).await), "one");
+        if is_alive {
+            fleet.heartbeat(&canary, "canary").await;
+            fleet.idle().await;
+            assert_eq!(text(&fleet.await_one(&apps::DESCRIPTIONS, &edge).await), "two");
+        } else {
+            await_wave(&fleet, |it| it["unreachable"] == 1).await;
+            fleet.idle().await;
+            fleet.stop().await;
+            fleet.env.advance(40);
+            fleet.run();
+            let back = await_phase(&fleet, "RollingBack").await;
+            assert_eq!(back["status"]["failures"][0]["cluster"], "canary");
+            fleet.heartbeat(&canary, "canary").await;
+            take_in(&fleet, &canary, "one", "Success").await;
+            await_phase(&fleet, "RolledBack").await;
+            assert_eq!(
+                meta::generation(&fleet.await_one(&apps::DESCRIPTIONS, &edge).await),
+                1
+            );
+        }
+        fleet.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restart_releases_neither_half_a_change_set_nor_a_paused_version() {
+    let mut fleet = Fleet::start().await;
+    let [canary, _] = soaking(&fleet).await;
+    let set = json!({"metadata": {"annotations": {annotations::CHANGE_SET: "next/2"}}});
+    let pause = |paused: bool| json!({"spec": {"paused": paused}});
+    fleet
+        .change(&apps::SUBSCRIPTIONS, "default", "app", None, &set)
+        .await;
+    write(&fleet, "two").await;
+    for phase in ["Complete", "Paused"] {
+        fleet.idle().await;
+        fleet.stop().await;
+        fleet.run();
+        fleet.idle().await;
+        let rollout = fleet.get(&rollouts::ROLLOUTS, Some("default"), "careful").await;
+        assert_eq!(rollout["status"]["phase"], phase);
+        assert_eq!(text(&fleet.await_one(&apps::DESCRIPTIONS, &canary).await), "one");
+        fleet
+            .change(
+                &rollouts::ROLLOUTS,
+                "default",
+                "careful",
+                None,
+                &pause(phase == "Complete"),
+            )
+            .await;
+        fleet
+            .change(
+                &apps::MANIFESTS,
+                MANIFEST.0,
+                MANIFEST.1,
+                None,
+                &json!({"template": set}),
+            )
+            .await;
+    }
+    take_in(&fleet, &canary, "two", "Success").await;
+    fleet.stop().await;
+}

@@ -129,6 +129,10 @@ proptest! {
         let mut spec = careful();
         spec["maxConcurrent"] = json!(1);
         spec["failureThreshold"] = json!(1);
+        // A wave whose only cluster has failed would hold.
+        for wave in spec["waves"].as_array_mut().unwrap() {
+            wave["optional"] = json!(true);
+        }
         let mut fleet = stable("abcd", &json!({}));
         fleet.join('e');
         fleet.join('f');

@@ -1,0 +1,211 @@
+//! A wave completes only on evidence, and so does a rollback. Every plan starts from the stored objects alone, as after
+//! a restart of the controllers.
+
+use super::*;
+
+impl Fleet {
+    fn heartbeat(&mut self, name: char) {
+        let (namespace, name) = (format!("ns-{name}"), name.to_string());
+        let have = self.world.get(&clusters::MANAGED_CLUSTERS, &namespace, &name);
+        let mut cluster = Value::clone(have.unwrap());
+        cluster["status"]["lastObservedTime"] = json!(self.now.to_string());
+        self.world.put(&clusters::MANAGED_CLUSTERS, cluster);
+    }
+
+    #[track_caller]
+    fn check_after(&mut self, seconds: u64, expected: &str) {
+        self.pass_time(seconds);
+        self.check(expected);
+    }
+
+    #[track_caller]
+    fn check_message(&self, words: &str) {
+        let message = self.condition("Progressing");
+        assert!(message.contains(words), "{message}");
+    }
+}
+
+fn selecting(stage: &str, optional: bool) -> Value {
+    json!({"waves": [{"name": "canary", "optional": optional, "clusterSelector": {"matchLabels": {"stage": stage}}}],
+        "progressDeadline": "5m"})
+}
+
+#[test]
+fn a_selector_that_matches_nothing_holds_unless_the_wave_is_optional() {
+    for (remedy, note) in [
+        (selecting("canary", false), "completed all waves"),
+        (selecting("canray", true), "(no clusters in canary)"),
+    ] {
+        let mut fleet = stable("abc", &selecting("canray", false));
+        fleet.set_image("2");
+        fleet.settle();
+        fleet.check_after(100_000, "Progressing 1/2 0/3 a=1 b=1 c=1");
+        fleet.check_message("False RolloutBlocked: the clusterSelector of wave canary matches none");
+        fleet.set_rollout("ro", &remedy);
+        fleet.check("Complete 2/2 3/3 a=2 b=2 c=2");
+        fleet.check_message(note);
+    }
+}
+
+#[test]
+fn waves_that_earlier_ones_left_empty_pass() {
+    let canary = json!({"clusterSelector": {"matchLabels": {"stage": "canary"}}});
+    let mut fleet = stable(
+        "ac",
+        &json!({"waves": [{"count": 0}, {"count": 2}, canary, {"count": "50%"}]}),
+    );
+    fleet.set_image("2");
+    fleet.check("Complete 4/4 2/2 a=2 c=2");
+}
+
+#[test]
+fn a_wave_without_an_available_cluster_holds_unless_it_is_optional() {
+    for optional in [false, true] {
+        let mut fleet = stable("abc", &selecting("canary", optional));
+        fleet.set_ready('c', false);
+        fleet.set_image("2");
+        fleet.check("Progressing 1/2 0/3 a=1 b=1 c=1");
+        if optional {
+            fleet.check_after(300, "Complete 2/2 2/3 a=2 b=2 c=2");
+        } else {
+            fleet.check_after(100_000, "Progressing 1/2 0/3 a=1 b=1 c=1");
+            fleet.check_message("False RolloutBlocked: no cluster of wave canary is available (c)");
+        }
+        let wave = fleet.rollout()["status"]["waves"][0].clone();
+        assert_eq!((&wave["unreachable"], &wave["failed"]), (&json!(1), &json!(0)));
+        fleet.set_ready('c', true);
+        fleet.check("Complete 2/2 3/3 a=2 b=2 c=2");
+    }
+}
+
+#[test]
+fn a_wave_whose_clusters_all_failed_within_the_threshold_holds() {
+    let mut spec = selecting("canary", false);
+    spec["failureThreshold"] = json!(1);
+    let mut fleet = stable("abc", &spec);
+    fleet.set_image("bad");
+    fleet.settle();
+    fleet.check_after(300, "Progressing 1/2 1/3 a=1 b=1 c=bad");
+    fleet.check_message("no cluster of wave canary is available (c)");
+}
+
+#[test]
+fn a_cluster_that_was_offline_before_is_only_unreachable() {
+    let mut fleet = stable("abcd", &careful());
+    fleet.set_ready('a', false);
+    fleet.set_image("2");
+    fleet.settle();
+    // The count passes over it.
+    fleet.check_after(60, "Progressing 2/3 2/4 a=1 b=2 c=2 d=1");
+    fleet.check_after(60, "Progressing 3/3 3/4 a=1 b=2 c=2 d=2");
+    fleet.check_after(300, "Progressing 3/3 3/4 a=1 b=2 c=2 d=2");
+    fleet.check_after(60, "Complete 3/3 3/4 a=2 b=2 c=2 d=2");
+    // It never ran the version, so a rollback does not wait for it.
+    fleet.annotate(annotations::UNDO);
+    fleet.check("RolledBack 3/3 0/4 a=1 b=1 c=1 d=1");
+}
+
+#[test]
+fn a_cluster_that_goes_silent_with_the_version_fails_and_delays_the_rollback() {
+    for (has_reported, optional) in [(false, false), (true, false), (true, true)] {
+        let mut spec = selecting("canary", optional);
+        spec["successTime"] = json!("1m");
+        let mut fleet = stable("abc", &spec);
+        fleet.set_image("2");
+        fleet.roll();
+        fleet.describe();
+        if has_reported {
+            fleet.settle();
+        }
+        fleet.set_ready('c', false);
+        fleet.settle();
+        let updated = u8::from(has_reported);
+        fleet.check_after(299, &format!("Progressing 1/2 {updated}/3 a=1 b=1 c=2"));
+        fleet.check_after(1, "RollingBack 1/2 0/3 a=1 b=1 c=1");
+        assert!(
+            fleet
+                .condition("Healthy")
+                .contains("c: the cluster stopped being ready")
+        );
+        fleet.check_after(100_000, "RollingBack 1/2 0/3 a=1 b=1 c=1");
+        fleet.check_message("; waiting for c (");
+        fleet.set_ready('c', true);
+        fleet.check("RolledBack 1/2 0/3 a=1 b=1 c=1");
+    }
+}
+
+#[test]
+fn silence_that_ends_in_time_or_follows_the_wave_is_no_failure() {
+    let mut fleet = stable("abcd", &careful());
+    fleet.set_image("2");
+    fleet.settle();
+    fleet.set_ready('c', false);
+    fleet.settle();
+    fleet.pass_time(299);
+    fleet.set_ready('c', true);
+    fleet.check("Progressing 1/3 1/4 a=1 b=1 c=2 d=1");
+    fleet.check_after(60, "Progressing 2/3 2/4 a=2 b=1 c=2 d=1");
+    fleet.set_ready('c', false);
+    fleet.settle();
+    fleet.check_after(400, "Progressing 3/3 4/4 a=2 b=2 c=2 d=2");
+    fleet.check_after(400, "Complete 3/3 4/4 a=2 b=2 c=2 d=2");
+}
+
+#[test]
+fn a_silent_cluster_keeps_its_place_among_those_that_update_at_a_time() {
+    let mut fleet = stable("abc", &json!({"maxConcurrent": 1}));
+    fleet.set_image("2");
+    fleet.roll();
+    fleet.set_ready('a', false);
+    fleet.check("Progressing 1/1 0/3 a=2 b=1 c=1");
+}
+
+#[test]
+fn only_a_heartbeat_after_the_success_time_completes_a_wave() {
+    let mut fleet = stable("abcd", &careful());
+    fleet.set_image("2");
+    fleet.settle();
+    fleet.pass_time(30);
+    fleet.heartbeat('c');
+    fleet.settle();
+    // It is silent from now on, and still `Ready`.
+    fleet.check_after(30, "Progressing 1/3 1/4 a=1 b=1 c=2 d=1");
+    fleet.check_after(400, "Progressing 1/3 1/4 a=1 b=1 c=2 d=1");
+    fleet.check_message("waiting for the next heartbeat of c");
+    fleet.heartbeat('c');
+    fleet.check("Progressing 2/3 2/4 a=2 b=1 c=2 d=1");
+    // The next version needs its own.
+    fleet.set_image("3");
+    fleet.settle();
+    fleet.check_after(60, "Progressing 1/3 1/4 a=2 b=1 c=3 d=1");
+}
+
+#[test]
+fn a_rollback_is_over_when_the_clusters_run_the_old_version() {
+    for (field, value) in [
+        ("/status/phase", json!("Failure")),
+        (
+            "/status/manifestStatuses/0/observedStatus/availableReplicas",
+            json!(0),
+        ),
+    ] {
+        let mut fleet = stable("abcd", &careful());
+        fleet.set_image("bad");
+        fleet.settle();
+        fleet.pass_time(300);
+        fleet.turn();
+        let description = fleet.world.get(&apps::DESCRIPTIONS, "ns-c", "app-x-generic");
+        let mut description = Value::clone(description.unwrap());
+        *description.pointer_mut(field).unwrap() = value;
+        fleet.world.put(&apps::DESCRIPTIONS, description);
+        fleet.pass_time(100_000);
+        fleet.roll();
+        assert!(
+            fleet.shown().starts_with("RollingBack"),
+            "{field}: {}",
+            fleet.shown()
+        );
+        fleet.check_message("; waiting for c (");
+        fleet.check("RolledBack 1/3 0/4 a=1 b=1 c=1 d=1");
+    }
+}
