@@ -238,4 +238,10 @@ mod tests {
             assert!(told.contains(expected) && !told.contains(SECRET), "{told}");
         }
     }
+
+    #[test]
+    fn a_syntax_error_has_a_position_and_quotes_nothing() {
+        let error = parse("keys:\n  secret: !!int SECRET").err().unwrap();
+        assert_eq!(error, "it is neither YAML nor JSON (line 2, column 17)");
+    }
 }

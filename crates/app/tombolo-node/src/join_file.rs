@@ -159,4 +159,12 @@ mod tests {
             assert!(error.contains(expected), "{error}");
         }
     }
+
+    #[test]
+    fn a_syntax_error_has_a_position_and_quotes_nothing() {
+        let error = JoinFile::parse("stringData:\n  SECRET: a\n  SECRET: b")
+            .err()
+            .unwrap();
+        assert_eq!(format!("{error:#}"), "malformed YAML at line 3, column 3");
+    }
 }

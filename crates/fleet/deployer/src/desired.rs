@@ -97,7 +97,7 @@ impl Desired {
         }
         self.mark(&mut object, live);
         // Clusternet's agent computes its patches from this, and so does the client-side fallback.
-        let applied = object.to_string();
+        let applied = redacted(&object).as_ref().unwrap_or(&object).to_string();
         if applied.len() <= LAST_APPLIED_LIMIT {
             meta::set_annotation(&mut object, annotations::LAST_APPLIED, &applied);
         }
@@ -150,6 +150,29 @@ pub(crate) fn last_applied(live: &Value) -> Value {
     let text = meta::annotation(live, annotations::LAST_APPLIED);
     text.and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default()
+}
+
+/// A Secret's configuration with its keys and empty values, since `kubectl describe` prints annotations. A three-way patch
+/// reads only which keys to remove from it. `None` if there is nothing to hide.
+fn redacted(configuration: &Value) -> Option<Value> {
+    let mut secret = is_secret(configuration).then(|| configuration.clone())?;
+    for field in ["data", "stringData"] {
+        let values = secret.get_mut(field).and_then(Value::as_object_mut);
+        values
+            .into_iter()
+            .flat_map(Map::values_mut)
+            .for_each(|value| *value = json!(""));
+    }
+    (secret != *configuration).then_some(secret)
+}
+
+fn is_secret(object: &Value) -> bool {
+    object["kind"] == "Secret" && object["apiVersion"] == "v1"
+}
+
+/// Whether an earlier agent left a Secret's values in its last applied configuration.
+pub(crate) fn exposes_values(live: &Value) -> bool {
+    is_secret(live) && redacted(&last_applied(live)).is_some()
 }
 
 /// Takes the marks off an object that has them only because it was copied from an applied one, as replicators of
@@ -246,6 +269,48 @@ mod tests {
             *copy.pointer_mut(pointer).unwrap() = json!("other");
             let copy = unmark_copy(copy);
             assert_eq!((plan::owner(&copy), Origin::of(&copy)), (None, Origin::Adopted));
+        }
+    }
+
+    fn secret(data: Value) -> Desired {
+        desired(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, "stringData": data}))
+    }
+
+    #[test]
+    fn no_annotation_of_a_secret_holds_a_value_and_a_patch_still_removes_keys() {
+        use crate::step::{client_side_patch, is_edited};
+        let first = secret(json!({"a": "hunter2", "b": "swordfish"}));
+        let live = first.configuration(None);
+        assert_eq!(last_applied(&live)["data"], json!({"a": "", "b": ""}));
+        let metadata = live["metadata"].to_string();
+        assert!(
+            !metadata.contains("hunter2") && !metadata.contains(&secret::encode("hunter2")),
+            "{metadata}"
+        );
+        let (_, patch) = client_side_patch(&secret(json!({"a": ""})).configuration(Some(&live)), &live);
+        assert_eq!(patch["data"], json!({"a": "", "b": null}));
+        // An immutable Secret is replaced only if it was edited.
+        assert!(is_edited(&secret(json!({"a": "", "b": ""})), &live));
+        let mut unhashed = live;
+        meta::ensure_annotations(&mut unhashed).remove(annotations::APPLIED_HASH);
+        assert!(!is_edited(&first, &unhashed));
+    }
+
+    #[test]
+    fn a_secret_whose_annotation_holds_values_is_written_again() {
+        use crate::step::{Step, step};
+        let wanted = secret(json!({"a": "hunter2"}));
+        let step = |live: &Value| {
+            let view = crate::drift::view(live.clone());
+            step(&wanted, &view, None, |_| true, jiff::Timestamp::UNIX_EPOCH)
+        };
+        for field in ["data", "stringData"] {
+            let mut live = wanted.configuration(None);
+            assert_eq!(step(&live), Step::Nothing);
+            let earlier = json!({"apiVersion": "v1", "kind": "Secret", field: {"a": "aHVudGVyMg=="}});
+            meta::set_annotation(&mut live, annotations::LAST_APPLIED, &earlier.to_string());
+            assert_eq!(step(&live), Step::Write);
+            assert_eq!(step(&wanted.configuration(Some(&live))), Step::Nothing);
         }
     }
 }

@@ -31,11 +31,16 @@ const DROPPED_RETRY: Duration = Duration::from_mins(1);
 const OWNED_FIELDS: &str = "ownedFields";
 /// Is `true` in a [`view`] of an object that the deployer has written by server-side apply only.
 pub(crate) const SERVER_SIDE_ONLY: &str = "serverSideOnly";
+/// Is `true` in a [`view`] of a Secret whose last applied configuration holds its values.
+pub(crate) const EXPOSES_VALUES: &str = "exposesValues";
 
 /// What the watches keep of an object: neither the last applied configuration nor `managedFields`, which together are
 /// larger than the rest.
 pub(crate) fn view(live: Value) -> Value {
     let mut live = desired::unmark_copy(live);
+    if desired::exposes_values(&live) {
+        live["metadata"][EXPOSES_VALUES] = json!(true);
+    }
     let managed = meta::ensure_metadata(&mut live).remove("managedFields");
     let managed = managed.unwrap_or_default();
     if let Some(ours) = items(&managed).find(|entry| fields::is_our_apply(entry)) {

@@ -58,7 +58,8 @@ pub(crate) fn step(
     match plan::owner(view) {
         Some(owner) if owner == desired.owner => {
             let holds = || record.map_or_else(is_as_written, |record| record.holds(desired, view, now));
-            if is_current && (meta::is_deleting(view) || holds()) {
+            let exposes_values = view["metadata"][drift::EXPOSES_VALUES] == true;
+            if is_current && !exposes_values && (meta::is_deleting(view) || holds()) {
                 Step::Nothing
             } else {
                 Step::Write
@@ -72,8 +73,15 @@ pub(crate) fn step(
 
 /// Whether a template differs from the one that a live object was last applied from, by whichever agent.
 pub(crate) fn is_edited(desired: &Desired, live: &Value) -> bool {
-    !desired.was_applied_to(live)
-        && Desired::new(desired::last_applied(live), &desired.owner).hash != desired.hash
+    let mut applied = desired::last_applied(live);
+    if desired.id.is("", "Secret")
+        && let Some(data) = applied.get_mut("data").and_then(Value::as_object_mut)
+    {
+        // Its values are not recorded.
+        data.iter_mut()
+            .for_each(|(key, value)| value.clone_from(&live["data"][key]));
+    }
+    !desired.was_applied_to(live) && Desired::new(applied, &desired.owner).hash != desired.hash
 }
 
 /// Whether an object may be deleted and created again because the member refuses to update it.
