@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 
-use api::clusters::MANAGED_CLUSTERS;
+use api::clusters::{MANAGED_CLUSTERS, is_cordoned};
 use api::proxies::SOCKETS;
 use jiff::Timestamp;
 use kubeio::ListOptions;
@@ -28,7 +28,7 @@ pub struct ClusterListing {
     pub format: Format,
 }
 
-async fn list(hub: &Hub, selector: &str) -> Result<Vec<Value>, Error> {
+pub(crate) async fn list(hub: &Hub, selector: &str) -> Result<Vec<Value>, Error> {
     LabelSelector::parse(selector)
         .map_err(|error| Error::Usage(format!("--selector {selector:?}: {error}")))?;
     let options = ListOptions::labels(selector);
@@ -180,7 +180,11 @@ fn row(cluster: &Value, connected: Option<&BTreeSet<String>>, now: Timestamp) ->
     vec![
         meta::name(cluster).to_owned(),
         meta::namespace(cluster).to_owned(),
-        ready.to_owned(),
+        if is_cordoned(cluster) {
+            format!("{ready},Cordoned")
+        } else {
+            ready.to_owned()
+        },
         text(&cluster["spec"]["syncMode"]),
         text(&status["k8sVersion"]),
         format!("{}/{all}", count("readyNodes")),
@@ -194,7 +198,7 @@ pub(crate) async fn find(hub: &Hub, wanted: &str) -> Result<Value, Error> {
     named(&list(hub, "").await?, wanted).cloned()
 }
 
-fn named<'a>(clusters: &'a [Value], wanted: &str) -> Result<&'a Value, Error> {
+pub(crate) fn named<'a>(clusters: &'a [Value], wanted: &str) -> Result<&'a Value, Error> {
     let fits = |cluster: &&Value| {
         let qualified = format!("{}/{}", meta::namespace(cluster), meta::name(cluster));
         meta::name(cluster) == wanted || qualified == wanted || cluster["spec"]["clusterId"] == wanted

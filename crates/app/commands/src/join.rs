@@ -6,10 +6,13 @@ mod token;
 use std::io::Write;
 use std::str::FromStr;
 
+use api::clusters::{REGISTRATION_REQUESTS, is_removed};
 use api::install::{AgentOptions, ChildOptions, agent, bootstrap_secret, child};
 use clock::Env;
 use http::Uri;
 use jiff::SignedDuration;
+use kubeio::{DeleteOptions, ListOptions};
+use machinery::meta;
 
 pub use self::preflight::check_version;
 pub(crate) use self::token::TOKEN_TYPE;
@@ -113,7 +116,35 @@ pub async fn join(
     if printed.is_err() {
         token.revoke(hub).await?;
     }
-    printed
+    printed?;
+    if let Err(error) = readmit(hub, &options.name).await {
+        hub.warn(&format!(
+            "cannot check whether a cluster of this name was removed, and stays out: {error}"
+        ));
+    }
+    Ok(())
+}
+
+/// Deletes the denied requests that keep removed clusters of a name out.
+async fn readmit(hub: &Hub, name: &str) -> Result<(), kubeio::Error> {
+    let requests = hub
+        .client
+        .list_all(&REGISTRATION_REQUESTS, None, &ListOptions::default())
+        .await?;
+    for request in requests
+        .items
+        .iter()
+        .filter(|it| it["spec"]["clusterName"] == name && is_removed(it))
+    {
+        let options = DeleteOptions::background();
+        hub.client
+            .delete(&REGISTRATION_REQUESTS, None, meta::name(request), &options)
+            .await?;
+        hub.warn(&format!(
+            "cluster {name:?} was removed earlier: if its agent still runs, it joins again now"
+        ));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

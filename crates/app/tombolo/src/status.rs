@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use clock::Env;
-use commands::{ClusterListing, Existing, Namespaces, StatusOptions, Words};
+use commands::{Brought, ClusterListing, Existing, Namespaces, Scheduling, StatusOptions, Words};
 
 use crate::cli::{ClustersArgs, ClustersCommand, StatusArgs};
 use crate::run::{Failure, hub, hub_in};
@@ -18,6 +18,7 @@ pub(crate) async fn status(args: StatusArgs, out: &mut (dyn Write + Send)) -> Re
     let hub = hub_in(&args.hub, namespaces).await.map_err(Failure::untold)?;
     let options = StatusOptions {
         subscription: args.subscription,
+        cluster: args.cluster,
         watch: args.watch,
         format: args.output,
     };
@@ -29,28 +30,53 @@ pub(crate) async fn status(args: StatusArgs, out: &mut (dyn Write + Send)) -> Re
 }
 
 pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
-    let Some(ClustersCommand::Label {
-        words,
-        selector,
-        overwrite,
-    }) = args.command
-    else {
-        let listing = ClusterListing {
-            selector: args.selector.unwrap_or_default(),
-            show_labels: args.show_labels,
-            format: args.output.output,
-        };
-        return Ok(commands::clusters(&hub(&args.hub).await?, &listing, Env::system().now(), out).await?);
+    let hub = hub(&args.hub);
+    let outcome = match args.command {
+        None => {
+            let listing = ClusterListing {
+                selector: args.selector.unwrap_or_default(),
+                show_labels: args.show_labels,
+                format: args.output.output,
+            };
+            commands::clusters(&hub.await?, &listing, Env::system().now(), out).await
+        }
+        Some(ClustersCommand::Label {
+            words,
+            selector,
+            overwrite,
+        }) => {
+            let (changes, names): (Vec<String>, Vec<String>) = words
+                .into_iter()
+                .partition(|it| it.contains('=') || it.ends_with('-'));
+            let (changes, selector) = (Words::parse(&changes)?, selector.or(args.selector));
+            let existing = if overwrite {
+                Existing::Replace
+            } else {
+                Existing::Keep
+            };
+            commands::label_clusters(&hub.await?, &names, selector.as_deref(), &changes, existing, out).await
+        }
+        Some(_) if args.selector.is_some() => Err(commands::Error::Usage(
+            "--selector does not apply here: name the clusters".into(),
+        )),
+        Some(ClustersCommand::Remove {
+            name,
+            keep_objects,
+            yes,
+        }) => {
+            let brought = if keep_objects {
+                Brought::Keep
+            } else {
+                Brought::Remove
+            };
+            commands::remove_cluster(&hub.await?, &name, brought, yes.confirm(&[]), out).await
+        }
+        Some(ClustersCommand::Cordon { names }) => {
+            commands::cordon(&hub.await?, &names, Scheduling::Cordoned, out).await
+        }
+        Some(ClustersCommand::Uncordon { names }) => {
+            commands::cordon(&hub.await?, &names, Scheduling::Uncordoned, out).await
+        }
     };
-    let (changes, names): (Vec<String>, Vec<String>) = words
-        .into_iter()
-        .partition(|it| it.contains('=') || it.ends_with('-'));
-    let (changes, selector) = (Words::parse(&changes)?, selector.or(args.selector));
-    let existing = if overwrite {
-        Existing::Replace
-    } else {
-        Existing::Keep
-    };
-    let hub = hub(&args.hub).await?;
-    Ok(commands::label_clusters(&hub, &names, selector.as_deref(), &changes, existing, out).await?)
+    Ok(outcome?)
 }

@@ -58,6 +58,23 @@ pub fn is_ready(cluster: &Value) -> bool {
     conditions.any(|it| it["type"] == reasons::READY && it["status"] == "True")
 }
 
+/// How the `errorMessage` of a removed cluster's registration request begins.
+pub const REMOVED: &str = "the cluster was removed from the fleet";
+
+/// Whether a registration request is that of a removed cluster. It stays, denied, so that the agent cannot register again.
+pub fn is_removed(request: &Value) -> bool {
+    let status = &request["status"];
+    status["result"] == "Denied"
+        && status["errorMessage"]
+            .as_str()
+            .is_some_and(|it| it.starts_with(REMOVED))
+}
+
+/// Whether a ManagedCluster is cordoned: it keeps what it has and gets nothing new.
+pub fn is_cordoned(cluster: &Value) -> bool {
+    machinery::json::items(&cluster["spec"]["taints"]).any(|taint| taint["key"] == reasons::TAINT_CORDONED)
+}
+
 /// Whether a person says that a ManagedCluster, which is not ready, runs nothing any more.
 pub fn is_fenced(cluster: &Value) -> bool {
     meta::label(cluster, FENCED) == Some("true") && !is_ready(cluster)

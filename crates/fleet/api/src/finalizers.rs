@@ -4,3 +4,5 @@
 pub const APP: &str = "apps.clusternet.io/finalizer";
 /// On a Manifest or HelmChart that is in use.
 pub const FEED_PROTECTION: &str = "apps.clusternet.io/feed-protection";
+/// On every ManagedCluster, Tombolo's own: the controllers deregister it before it goes.
+pub const DEREGISTRATION: &str = "clusters.clusternet.io/deregistration";

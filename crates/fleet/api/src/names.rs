@@ -38,6 +38,8 @@ pub const SCHEDULER: &str = "clusternet-scheduler";
 pub const CONTROLLERS: &str = "clusternet-controller-manager";
 /// Name of the hub, of its Lease, and source of its events.
 pub const HUB: &str = "clusternet-hub";
+/// Where the embedded control plane reports on itself: `{"diskFull": BOOL}`.
+pub const HUB_STATE_PATH: &str = "/tombolo/state";
 /// Resource name of GPUs.
 pub const GPU: &str = "nvidia.com/gpu";
 /// Group that a bootstrap token's user belongs to.

@@ -34,7 +34,9 @@ pub fn failure_reason(action: &Action, about: &Value) -> Option<&'static str> {
 /// exactly this spec; `None` if it has them.
 pub(crate) fn correction(have: &Value, wanted: &Value, spec: &Value) -> Option<Value> {
     let untouched = json!({"metadata": {}});
-    let mut patch = add_finalizer(have, finalizers::APP).unwrap_or_else(|| untouched.clone());
+    let is_detached = meta::annotation(have, api::annotations::DETACHED).is_some();
+    let finalizer = add_finalizer(have, finalizers::APP).filter(|_| !is_detached);
+    let mut patch = finalizer.unwrap_or_else(|| untouched.clone());
     if let Some(labels) = meta::labels(wanted) {
         let missing = labels::missing(have, labels);
         if !missing.is_empty() {

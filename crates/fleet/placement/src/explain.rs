@@ -108,7 +108,9 @@ fn describe(subscription: &Subscription, cluster: &Cluster, verdict: &Verdict, r
             row.verdict = if *chosen { "chosen" } else { "fits" };
             row.scores.clone_from(scores);
             row.total = Some(*total);
-            if let Some(taint) = kept_despite {
+            if kept_despite.as_ref().is_some_and(taints::Taint::is_cordon) {
+                row.why = "the cluster is cordoned: it stays bound, and gets no more replicas".to_owned();
+            } else if let Some(taint) = kept_despite {
                 row.why = format!("it stays bound, although the cluster now has the taint {taint}");
             } else if !chosen && subscription.by_sub_group {
                 row.why = "the matching subgroups are filled by clusters with higher scores".to_owned();
@@ -170,7 +172,11 @@ fn tolerate(subscription: &Subscription, cluster: &Cluster) -> String {
         .iter()
         .filter(|taint| taints::keeps_off(taint, &subscription.tolerations));
     let (theirs, ready): (Vec<_>, Vec<_>) = taints.partition(|taint| !taint.means_not_ready());
+    let (cordons, theirs): (Vec<_>, Vec<_>) = theirs.into_iter().partition(|taint| taint.is_cordon());
     let mut steps = Vec::new();
+    if !cordons.is_empty() {
+        steps.push(format!("tombolo clusters uncordon {}", cluster.key.name));
+    }
     if !ready.is_empty() {
         steps.push("wait until the cluster is ready".to_owned());
     }

@@ -84,11 +84,14 @@ impl Cluster {
         let metadata = &object["metadata"];
         let key = ClusterKey::new(metadata["namespace"].as_str()?, metadata["name"].as_str()?);
         let taints = object["spec"]["taints"].as_array();
+        // One that keeps its objects stays bound until its agent can no longer act on a deleted Description.
+        let has = |annotation: &str| metadata["annotations"][annotation] == "true";
+        let is_detaching = has(api::annotations::KEEP) && !has(api::annotations::DETACHED);
         Some(Self {
             key,
             labels: labels(object),
             taints: taints.into_iter().flatten().map(Taint::from_value).collect(),
-            deleting: !metadata["deletionTimestamp"].is_null(),
+            deleting: !metadata["deletionTimestamp"].is_null() && !is_detaching,
             id: object["spec"]["clusterId"]
                 .as_str()
                 .unwrap_or_default()

@@ -122,6 +122,8 @@ enum Keeps {
     NoTarget,
     /// Its taint is tolerated for a while.
     Tainted,
+    /// It is cordoned.
+    Cordoned,
 }
 
 /// What a cluster's readiness, or a taint that is tolerated for a while, means for divided replicas.
@@ -145,7 +147,12 @@ fn presence(
     let tainted = tainted.filter_map(|taint| taints::tolerated_until(taint, tolerations, time.1));
     let tainted = tainted.min();
     let known = tainted.filter(taints::is_known);
+    let mut cordons = cluster.taints.iter().filter(|taint| taint.is_cordon());
+    let is_cordoned = cordons.any(|taint| taints::keeps_off(taint, tolerations));
     match readiness(cluster, tolerations, time) {
+        None | Some((Presence::Returning { .. }, _)) if is_cordoned => {
+            Some((Presence::Keeps(Keeps::Cordoned), known))
+        }
         Some((presence, until)) => Some((presence, [until, known].into_iter().flatten().min())),
         None => tainted.map(|_| (Presence::Keeps(Keeps::Tainted), known)),
     }
@@ -370,6 +377,7 @@ impl<'a> Outages<'a> {
             let is_empty = self.is_empty(key, next);
             let group = match presence {
                 Presence::Keeps(Keeps::Off) => Group::Off,
+                Presence::Keeps(Keeps::Cordoned) => continue,
                 Presence::Keeps(Keeps::Tainted) if !is_bound => continue,
                 Presence::Keeps(Keeps::Tainted) => Group::Tainted,
                 Presence::Keeps(Keeps::Flapping) => Group::Flapping,

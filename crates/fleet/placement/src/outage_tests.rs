@@ -46,6 +46,7 @@ fn cluster(text: &str) -> Value {
             }
             _ if word == "back" => taints(&mut object, reasons::TAINT_UNSCHEDULABLE),
             _ if word == "closed" => taints(&mut object, "mine"),
+            _ if word == "cordoned" => taints(&mut object, reasons::TAINT_CORDONED),
             _ if word == "fenced" => {
                 meta::set_label(&mut object, FENCED, "true");
             }
@@ -688,5 +689,44 @@ fn who_is_not_steady_gets_only_what_has_no_other_place() {
                 assert_eq!(case.place(1_400).fail_over.unwrap().active, expected != "b10");
             }
         }
+    }
+}
+
+#[test]
+fn a_cordoned_cluster_keeps_its_replicas_and_gets_no_more() {
+    for dynamic in [false, true] {
+        for (now_at, b, expected) in [
+            ("a5 b5", "b cordoned", "a5 b5: AllReady"),
+            ("a2 b2", "b cordoned", "a8 b2: AllReady"),
+            ("a2 b2", "b cordoned turns=-900,+990", "a8 b2: AllReady"),
+            ("", "b cordoned", "a10: AllReady"),
+            ("a5 b5", "b cordoned silent since=0", "a10: Moved"),
+        ] {
+            let clusters = ["a", b];
+            let case = Case {
+                dynamic,
+                ..Case::new(WEB, now_at, &clusters)
+            };
+            assert_eq!(
+                case.comes_to(1_000),
+                expected,
+                "{now_at}, {b}, dynamic: {dynamic}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_cluster_that_keeps_its_objects_is_unbound_only_once_it_is_detached() {
+    use api::annotations::{DETACHED, KEEP};
+    for (annotations, deleting) in [
+        (json!({}), true),
+        (json!({KEEP: "true"}), false),
+        (json!({KEEP: "true", DETACHED: "true"}), true),
+    ] {
+        let mut object = cluster("a");
+        object["metadata"]["annotations"] = annotations;
+        object["metadata"]["deletionTimestamp"] = json!(at(0).to_string());
+        assert_eq!(Cluster::from_value(&object).unwrap().deleting, deleting);
     }
 }

@@ -560,8 +560,9 @@ fn pass_taints<'a>(
         if !taints::keeps_off(taint, tolerations) {
             continue;
         }
-        let stays_despite =
-            taint.means_not_ready() || taints::tolerated_until(taint, tolerations, snapshot.now).is_some();
+        let stays_despite = taint.means_not_ready()
+            || taint.is_cordon()
+            || taints::tolerated_until(taint, tolerations, snapshot.now).is_some();
         if !(stays_despite && stays()) {
             return Err(taint);
         }

@@ -44,6 +44,11 @@ impl Taint {
     pub fn means_not_ready(&self) -> bool {
         self.key == api::reasons::TAINT_UNSCHEDULABLE && self.effect == "NoSchedule"
     }
+
+    /// Whether it is that of `tombolo clusters cordon`, which keeps new work away and removes nothing.
+    pub fn is_cordon(&self) -> bool {
+        self.key == api::reasons::TAINT_CORDONED && self.effect == "NoSchedule"
+    }
 }
 
 impl fmt::Display for Taint {

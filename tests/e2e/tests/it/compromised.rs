@@ -256,7 +256,6 @@ fn a_compromised_child_is_expelled() {
         "{complaint}"
     );
     wait_for("nothing of it is left", Duration::from_secs(60), || {
-        // Its agent may ask again, with the token that all simulated members share, and gets a place of its own then.
         let left = hub.try_run(&format!("get ns {home} --ignore-not-found"))?;
         left.is_empty().then_some(()).ok_or(left)
     });

@@ -298,6 +298,8 @@ pub(crate) struct RolloutArgs {
     /// With undo, for a Subscription that has no Rollout: the revision to restore [default: the previous one].
     #[arg(long, value_name = "N")]
     pub(crate) to_revision: Option<u64>,
+    #[command(flatten)]
+    pub(crate) yes: super::write::YesArgs,
     /// With status: print changes until the Rollout is complete, rolled back or failed.
     #[arg(short, long)]
     pub(crate) watch: bool,
@@ -454,6 +456,16 @@ pub(crate) struct LeaveArgs {
     /// that it delivers under the same names.
     #[arg(long)]
     pub(crate) keep_objects: bool,
+    /// The Helm program that uninstalls the delivered releases: a path, or a name on PATH.
+    #[arg(
+        long,
+        value_name = "FILE",
+        default_value = "helm",
+        env = "TOMBOLO_HELM_BINARY"
+    )]
+    pub(crate) helm_binary: PathBuf,
+    #[command(flatten)]
+    pub(crate) yes: super::write::YesArgs,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
     #[command(flatten)]

@@ -10,6 +10,9 @@ pub(crate) struct StatusArgs {
     /// Show one Subscription and its feeds [default: the whole fleet].
     #[arg(value_name = "[NAMESPACE/]SUBSCRIPTION")]
     pub(crate) subscription: Option<String>,
+    /// Show one member cluster (name, NAMESPACE/NAME or id) and the state of its Subscriptions in it.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) cluster: Option<String>,
     /// The namespace of the Subscription [default: the context's], or the only one to show [default: all].
     #[arg(short, long)]
     pub(crate) namespace: Option<String>,
@@ -27,7 +30,7 @@ pub(crate) struct StatusArgs {
 }
 
 #[derive(Debug, Args)]
-// The flags that name the hub may stand before or after `label`.
+// The flags that name the hub may stand before or after the subcommand.
 #[command(mut_args(|arg| {
     let is_own = ["selector", "show_labels", "output"].contains(&arg.get_id().as_str());
     arg.global(!is_own)
@@ -60,6 +63,31 @@ pub(crate) enum ClustersCommand {
         /// Replace existing values; without this flag, changing one is an error.
         #[arg(long)]
         overwrite: bool,
+    },
+    /// Remove a member cluster from the fleet, and delete what was delivered to it.
+    ///
+    /// Needs only the hub. The cluster stays out, also while its agent runs, until `tombolo join` is run for its name.
+    /// The agent stays installed; `tombolo leave` uninstalls it.
+    Remove {
+        /// The cluster: name, NAMESPACE/NAME or id.
+        name: String,
+        /// Leave all objects and Helm releases running in the cluster.
+        #[arg(long)]
+        keep_objects: bool,
+        #[command(flatten)]
+        yes: super::write::YesArgs,
+    },
+    /// Place no new Subscriptions or replicas in member clusters. What they have stays, and is still updated.
+    Cordon {
+        /// The clusters: name, NAMESPACE/NAME or id.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
+    /// Let cordoned clusters get new Subscriptions and replicas again.
+    Uncordon {
+        /// The clusters: name, NAMESPACE/NAME or id.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
     },
 }
 

@@ -1,18 +1,18 @@
 //! Finishes deletions that did not go through a ManagedCluster's finalizer ([`super::leave`]).
 //!
 //! The Secret that a cluster publishes carries our finalizer, so that the parent can still remove what it pushed. It is
-//! released as soon as nothing needs it. A dedicated namespace that is deleted without a ManagedCluster in it takes the
-//! cluster's RBAC objects and its request along, and no HelmRelease in it waits for an agent.
+//! released as soon as nothing needs it. A dedicated namespace that is deleted without a ManagedCluster in it also
+//! gets the cluster's request denied, and no HelmRelease in it waits for an agent.
 
 use std::sync::Arc;
 
 use api::{apps, clusters, finalizers, kubernetes, labels, names, reasons};
-use kubeio::controller::{Action, Controller, Plan};
+use kubeio::controller::{Controller, Plan};
 use kubeio::{CacheOptions, Error, ListOptions};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
-use super::leave::release;
+use super::leave::{disown, release};
 use crate::shared::Shared;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,18 +124,14 @@ async fn plan_namespace(shared: &Shared, namespace: &str, cluster_id: &str) -> R
     let binding = client
         .get_opt(&kubernetes::CLUSTER_ROLE_BINDINGS, None, &name)
         .await?;
-    if let Some(binding) = binding.filter(|it| it["subjects"][0]["namespace"] == namespace) {
-        let role = client.get_opt(&kubernetes::CLUSTER_ROLES, None, &name).await?;
-        plan.actions
-            .extend(role.map(|role| Action::delete(&kubernetes::CLUSTER_ROLES, &role)));
-        plan.push(Action::delete(&kubernetes::CLUSTER_ROLE_BINDINGS, &binding));
-    }
+    let binding = binding.filter(|it| it["subjects"][0]["namespace"] == namespace);
+    let role = client.get_opt(&kubernetes::CLUSTER_ROLES, None, &name).await?;
+    let role = role.filter(|_| binding.is_some());
     let request = client
         .get_opt(&clusters::REGISTRATION_REQUESTS, None, &name)
         .await?;
-    if let Some(request) = request.filter(|it| it["status"]["dedicatedNamespace"] == namespace) {
-        plan.push(Action::delete(&clusters::REGISTRATION_REQUESTS, &request));
-    }
+    let request = request.filter(|it| it["status"]["dedicatedNamespace"] == namespace);
+    disown([&request, &role, &binding], &mut plan);
     Ok(plan)
 }
 

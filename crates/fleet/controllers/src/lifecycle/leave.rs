@@ -1,10 +1,11 @@
-//! A ManagedCluster that is deleted leaves the fleet, and nothing of it stays behind.
+//! Deregisters a deleted ManagedCluster.
 //!
-//! First the agent, if it still answers, takes its objects away; then its rights and its request go, then its
-//! namespace with everything in it, and last the ManagedCluster itself.
+//! First the agent, if it still answers, deletes its objects; then its permissions are revoked, then its namespace is
+//! deleted, and last the ManagedCluster itself. Its registration request stays, denied, so that the agent cannot
+//! register again until `tombolo join` deletes that.
 //!
-//! One that is expelled is not waited for, for it may be somebody else's by now: its rights go first, and then whatever it
-//! holds up by finalizers of its own making.
+//! An expelled cluster is not waited for, since it may be compromised: its permissions go first, and then whatever it
+//! blocks with its own finalizers. So it is for one that keeps its objects, which is also [detached](detach).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +15,10 @@ use distribution::{Action, Next, Plan, description};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
+use crate::registration::{plan::answer, rights};
+
 /// On every ManagedCluster: its departure is seen through.
-pub const FINALIZER: &str = "clusters.clusternet.io/deregistration";
+pub const FINALIZER: &str = finalizers::DEREGISTRATION;
 
 /// Before the next look at what an expelled cluster leaves.
 const LOOK_PERIOD: Duration = Duration::from_millis(200);
@@ -54,10 +57,15 @@ pub fn is_expelled(cluster: &Value) -> bool {
     meta::annotation(cluster, annotations::EXPEL) == Some("true")
 }
 
+/// Whether a cluster that leaves keeps what was delivered to it.
+pub fn keeps_objects(cluster: &Value) -> bool {
+    meta::annotation(cluster, annotations::KEEP) == Some("true")
+}
+
 /// What to do about a cluster that leaves.
 pub fn plan(view: &View) -> Plan {
     let mut plan = Plan::default();
-    if is_expelled(&view.cluster) {
+    if is_expelled(&view.cluster) || (keeps_objects(&view.cluster) && view.alone) {
         expel(view, &mut plan);
         if plan.writes() {
             plan.next = Next::Again(LOOK_PERIOD);
@@ -82,7 +90,7 @@ pub fn plan(view: &View) -> Plan {
         ));
         return plan;
     }
-    disown(view, &mut plan);
+    disown([&view.request, &view.role, &view.binding], &mut plan);
     if let Some(credential) = &view.credential
         && meta::has_finalizer(credential, finalizers::APP)
     {
@@ -99,29 +107,81 @@ pub fn plan(view: &View) -> Plan {
     plan
 }
 
-/// Takes away what it has outside its namespace.
-fn disown(view: &View, plan: &mut Plan) {
-    let owned = [
-        (&kubernetes::CLUSTER_ROLE_BINDINGS, &view.binding),
-        (&kubernetes::CLUSTER_ROLES, &view.role),
-        (&clusters::REGISTRATION_REQUESTS, &view.request),
-    ];
-    for (resource, object) in owned {
-        if let Some(object) = object.as_ref().filter(|object| !meta::is_deleting(object)) {
-            plan.push(Action::delete(resource, object));
+/// Denies a cluster's request. Its ClusterRole and ClusterRoleBinding are cut down to letting a join token read that
+/// answer, and later notice that it is gone; without a request they are deleted.
+pub(super) fn disown(objects: [&Option<Value>; 3], plan: &mut Plan) {
+    let [request, role, binding] = objects.map(|it| it.as_ref().filter(|it| !meta::is_deleting(it)));
+    let (roles, bindings) = (&kubernetes::CLUSTER_ROLES, &kubernetes::CLUSTER_ROLE_BINDINGS);
+    let Some(request) = request else {
+        plan.actions
+            .extend(binding.map(|it| Action::delete(bindings, it)));
+        plan.actions.extend(role.map(|it| Action::delete(roles, it)));
+        return;
+    };
+    let text = |field: &str| request["spec"][field].as_str().unwrap_or_default();
+    let name = text("clusterName");
+    for (resource, have, field, wanted) in [
+        (
+            roles,
+            role,
+            "rules",
+            json!([rights::read_request(text("clusterId"))]),
+        ),
+        (bindings, binding, "subjects", json!(rights::join_subjects(name))),
+    ] {
+        if let Some(have) = have.filter(|have| have[field] != wanted) {
+            // The annotation lets a new registration restore it.
+            let patch =
+                json!({"metadata": {"annotations": {annotations::AUTO_UPDATE: "true"}}, field: wanted});
+            plan.push(Action::patch(resource, have, patch));
         }
+    }
+    if !clusters::is_removed(request) {
+        let why = format!(
+            "{}; to add it again, run `tombolo join --name {name}`",
+            clusters::REMOVED
+        );
+        let status = json!({
+            "result": "Denied", "errorMessage": why,
+            "token": null, "caCertificate": null, "dedicatedNamespace": null, "managedClusterName": null,
+        });
+        plan.push(answer(request, status));
+    }
+}
+
+/// Makes sure that no agent deletes anything, also one that does not know the annotation `keep`. A watch outlives its
+/// credential, and agents act on a deletion timestamp, so Descriptions and HelmReleases lose their finalizers before
+/// anything deletes them: they then vanish without one. The scheduler unbinds the cluster only after that.
+fn detach(view: &View, plan: &mut Plan) {
+    let is_detached = |object: &Value| meta::annotation(object, annotations::DETACHED) == Some("true");
+    for (resource, object) in &view.left {
+        if [apps::DESCRIPTIONS, apps::HELM_RELEASES].contains(resource) && !is_detached(object) {
+            let patch =
+                json!({"metadata": {"finalizers": [], "annotations": {annotations::DETACHED: "true"}}});
+            plan.push(Action::patch(resource, object, patch));
+        }
+    }
+    if !plan.writes() && !is_detached(&view.cluster) {
+        let why = "the cluster is being removed and keeps its objects";
+        let marks = json!({annotations::DETACHED: "true", annotations::HOLD_ORPHANS: why});
+        let patch = json!({"metadata": {"annotations": marks}});
+        plan.push(Action::patch(&clusters::MANAGED_CLUSTERS, &view.cluster, patch));
     }
 }
 
 /// The next step of expelling, if one is left: the rights; then what it could hold up is deleted, and let go.
 fn expel(view: &View, plan: &mut Plan) {
-    disown(view, plan);
+    disown([&view.request, &view.role, &view.binding], plan);
     let delete = |objects: &[(ApiResource, Value)], plan: &mut Plan| {
         for (resource, object) in objects.iter().filter(|(_, object)| !meta::is_deleting(object)) {
             plan.push(Action::delete(resource, object));
         }
     };
     delete(&view.granted, plan);
+    let keeps = keeps_objects(&view.cluster);
+    if keeps && !plan.writes() {
+        detach(view, plan);
+    }
     if plan.writes() {
         return;
     }
@@ -137,6 +197,7 @@ fn expel(view: &View, plan: &mut Plan) {
         }
         let owner = meta::label(object, labels::SUBSCRIPTION_UID);
         if *resource == apps::DESCRIPTIONS
+            && !keeps
             && meta::has_finalizer(object, finalizers::APP)
             && let Some(subscription) = view.subscriptions.iter().find(|it| Some(meta::uid(it)) == owner)
         {
@@ -181,7 +242,7 @@ mod tests {
             bases: Vec::new(),
             descriptions: Vec::new(),
             subscriptions: Vec::new(),
-            request: Some(object("request")),
+            request: None,
             role: Some(object("role")),
             binding: Some(object("binding")),
             credential: Some(credential),
@@ -218,13 +279,7 @@ mod tests {
         meta::set_annotation(&mut expelled.cluster, annotations::EXPEL, "true");
         assert_eq!(
             steps(&expelled),
-            [
-                "delete binding",
-                "delete role",
-                "delete request",
-                "delete account",
-                "delete home"
-            ],
+            ["delete binding", "delete role", "delete account", "delete home"],
             "nothing else while it could still write"
         );
         (expelled.binding, expelled.role, expelled.request) = (None, None, None);
@@ -262,13 +317,12 @@ mod tests {
     }
 
     #[test]
-    fn leaves_nothing_behind() {
+    fn without_a_request_nothing_stays_behind() {
         assert_eq!(
             steps(&view()),
             [
                 "delete binding",
                 "delete role",
-                "delete request",
                 "child-cluster-deployer []",
                 "delete ns",
                 "edge-7 []"

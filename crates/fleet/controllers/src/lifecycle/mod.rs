@@ -108,7 +108,7 @@ async fn snapshot(shared: &Shared, key: &ObjectKey, cluster: &Value) -> Result<l
     let others = cache(&clusters::MANAGED_CLUSTERS);
     let alone = others.len() <= 1;
     let (mut granted, mut left, mut subscriptions) = (Vec::new(), Vec::new(), Vec::new());
-    if leave::is_expelled(cluster) && alone {
+    if (leave::is_expelled(cluster) || leave::keeps_objects(cluster)) && alone {
         let home = Some(key.namespace.as_str());
         let list = async |resource: ApiResource| -> Result<Vec<(ApiResource, Value)>, Error> {
             let found = client
@@ -127,7 +127,7 @@ async fn snapshot(shared: &Shared, key: &ObjectKey, cluster: &Value) -> Result<l
         let named = namespace
             .as_ref()
             .and_then(|it| meta::label(it, labels::CLUSTER_NAME));
-        if let Some(named) = named {
+        if let Some(named) = named.filter(|_| leave::is_expelled(cluster)) {
             let own = ListOptions::labels(format!("{}={named}", labels::CLUSTER_NAME));
             let tokens = client
                 .list_all(&kubernetes::SECRETS, Some("kube-system"), &own)

@@ -291,7 +291,8 @@ fn approve(view: &View, secret: &Value, plan: &mut Plan) {
     ));
 }
 
-fn answer(request: &Value, status: Value) -> Action {
+/// The patch of a request's status.
+pub(crate) fn answer(request: &Value, status: Value) -> Action {
     Action::Patch {
         resource: clusters::REGISTRATION_REQUESTS,
         target: Target::of(request),

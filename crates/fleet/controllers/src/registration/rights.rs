@@ -11,13 +11,18 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 pub fn cluster_rules(cluster_id: &str) -> Value {
     json!([
         {"apiGroups": ["clusters.clusternet.io"], "resources": ["clusterregistrationrequests"], "verbs": ["create"]},
-        {"apiGroups": ["clusters.clusternet.io"], "resources": ["clusterregistrationrequests"],
-         "resourceNames": [names::for_cluster(cluster_id)], "verbs": ["get"]},
+        read_request(cluster_id),
         {"apiGroups": ["proxies.clusternet.io"], "resources": ["sockets"], "resourceNames": [cluster_id],
          "verbs": ["create", "get", "update", "patch", "delete"]},
-        {"apiGroups": ["proxies.clusternet.io"], "resources": ["sockets/payloads"], "resourceNames": [cluster_id],
-         "verbs": ["get"]},
+        {"apiGroups": ["proxies.clusternet.io"], "resources": ["sockets/payloads", "sockets/demand"],
+         "resourceNames": [cluster_id], "verbs": ["get"]},
     ])
+}
+
+/// The rule for reading a cluster's own registration request.
+pub fn read_request(cluster_id: &str) -> Value {
+    json!({"apiGroups": ["clusters.clusternet.io"], "resources": ["clusterregistrationrequests"],
+        "resourceNames": [names::for_cluster(cluster_id)], "verbs": ["get"]})
 }
 
 /// What a child may do in its dedicated namespace: exactly what an agent, ours or Clusternet's, does there, and renew the
@@ -66,11 +71,16 @@ fn subject(account: &Value) -> Value {
 /// Whose a child's ClusterRole is: its account's, and whoever's who holds a token that was made for its name, for such
 /// read the account's credential in the answer to the request.
 pub fn cluster_subjects(account: &Value, cluster_name: &str) -> Value {
-    json!([
-        subject(account),
-        {"apiGroup": RBAC, "kind": "Group", "name": names::join_group(cluster_name)},
-        {"kind": "ServiceAccount", "name": names::join_account(cluster_name), "namespace": names::SYSTEM_NAMESPACE},
-    ])
+    let [group, join_account] = join_subjects(cluster_name);
+    json!([subject(account), group, join_account])
+}
+
+/// Who holds a token of `tombolo join` for a cluster name.
+pub fn join_subjects(cluster_name: &str) -> [Value; 2] {
+    [
+        json!({"apiGroup": RBAC, "kind": "Group", "name": names::join_group(cluster_name)}),
+        json!({"kind": "ServiceAccount", "name": names::join_account(cluster_name), "namespace": names::SYSTEM_NAMESPACE}),
+    ]
 }
 
 /// The ClusterRole of a child.

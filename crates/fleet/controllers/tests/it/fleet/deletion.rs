@@ -1,7 +1,7 @@
 //! Deletions on the hub end in every order, and say what they wait for and what they leave.
 
 use api::{annotations, apps, clusters, finalizers, kubernetes, labels, names};
-use kubeio::{DeleteOptions, ListOptions, Patch};
+use kubeio::{DeleteOptions, ListOptions, Patch, WatchEvent};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -108,12 +108,26 @@ async fn ends_in_every_order(steps: &[Step]) {
             .await_gone(&apps::SUBSCRIPTIONS, Some("default"), "app")
             .await;
         fleet.await_gone(&kubernetes::NAMESPACES, None, &home).await;
+        fleet.idle().await;
+        // A denied request stays, with the permission to read it and no other.
+        assert!(
+            all(&fleet, &clusters::REGISTRATION_REQUESTS)
+                .await
+                .iter()
+                .all(clusters::is_removed)
+        );
+        for role in all(&fleet, &kubernetes::CLUSTER_ROLES).await {
+            assert_eq!(machinery::json::list(&role["rules"]).len(), 1, "{role}");
+        }
         for resource in [
             &clusters::REGISTRATION_REQUESTS,
             &kubernetes::CLUSTER_ROLES,
             &kubernetes::CLUSTER_ROLE_BINDINGS,
         ] {
-            fleet.await_gone(resource, None, meta::name(&request)).await;
+            for left in all(&fleet, resource).await {
+                assert!(!left.to_string().contains(&home), "{left}");
+                fleet.delete(resource, None, meta::name(&left)).await;
+            }
         }
         let told = fleet
             .await_events("Subscription", "app", "ObjectsLeftBehind")
@@ -253,5 +267,40 @@ async fn a_deleted_subscription_says_what_it_waits_for_and_what_a_lost_cluster_k
             "Subscription app has finalizer example.com/audit",
         )
         .await;
+    fleet.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_agent_sees_a_deletion_when_its_cluster_keeps_its_objects() {
+    let mut fleet = hub().await;
+    let (home, _) = deliver(&fleet).await;
+    let release = json!({"metadata": {"name": "db", "finalizers": [finalizers::APP]},
+        "spec": {"repo": "https://charts.example", "chart": "db", "targetNamespace": "shop"}});
+    fleet.create(&apps::HELM_RELEASES, Some(&home), &release).await;
+    let mut watches = Vec::new();
+    for resource in [&apps::DESCRIPTIONS, &apps::HELM_RELEASES] {
+        let watch = fleet
+            .client
+            .watch(resource, Some(&home), &kubeio::WatchOptions::default())
+            .await;
+        watches.push(watch.unwrap());
+    }
+    let managed = &clusters::MANAGED_CLUSTERS;
+    let keep = json!({"metadata": {"annotations": {annotations::KEEP: "true"}}});
+    fleet.change(managed, &home, "edge-7", None, &keep).await;
+    fleet.delete(managed, Some(&home), "edge-7").await;
+    fleet.await_gone(&kubernetes::NAMESPACES, None, &home).await;
+    for mut watch in watches {
+        loop {
+            match watch.next().await.unwrap().unwrap() {
+                WatchEvent::Added(it) | WatchEvent::Modified(it) => assert!(!meta::is_deleting(&it), "{it}"),
+                WatchEvent::Deleted(it) => break assert!(!meta::is_deleting(&it), "{it}"),
+                WatchEvent::Bookmark(_) => {}
+            }
+        }
+    }
+    assert!(clusters::is_removed(
+        &all(&fleet, &clusters::REGISTRATION_REQUESTS).await[0]
+    ));
     fleet.stop().await;
 }

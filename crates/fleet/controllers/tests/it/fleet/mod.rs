@@ -408,13 +408,12 @@ async fn takes_a_deleted_cluster_out_of_the_fleet() {
     fleet
         .await_gone(&clusters::MANAGED_CLUSTERS, Some(&home), "edge-7")
         .await;
-    for resource in [
-        &kubernetes::CLUSTER_ROLES,
-        &kubernetes::CLUSTER_ROLE_BINDINGS,
-        &clusters::REGISTRATION_REQUESTS,
-    ] {
-        fleet.await_gone(resource, None, &name).await;
-    }
+    let request = fleet.get(&clusters::REGISTRATION_REQUESTS, None, &name).await;
+    let why = "the cluster was removed from the fleet; to add it again, run `tombolo join --name edge-7`";
+    assert_eq!(
+        request["status"],
+        json!({"result": "Denied", "errorMessage": why})
+    );
     let namespace = fleet
         .client
         .get_opt(&kubernetes::NAMESPACES, None, &home)
@@ -450,15 +449,12 @@ async fn a_cluster_that_leaves_takes_no_other_along() {
     fleet.change(managed, &home, "edge-7", None, &posing).await;
     fleet.delete(managed, Some(&home), "edge-7").await;
     fleet.await_gone(managed, Some(&home), "edge-7").await;
-    for resource in [
-        &kubernetes::CLUSTER_ROLES,
-        &kubernetes::CLUSTER_ROLE_BINDINGS,
-        &clusters::REGISTRATION_REQUESTS,
-    ] {
-        fleet
-            .await_gone(resource, None, &format!("clusternet-{own}"))
-            .await;
-        fleet.get(resource, None, &format!("clusternet-{theirs}")).await;
+    for (id, is_removed) in [(own, true), (theirs, false)] {
+        let name = format!("clusternet-{id}");
+        let request = fleet.get(&clusters::REGISTRATION_REQUESTS, None, &name).await;
+        assert_eq!(clusters::is_removed(&request), is_removed);
+        let binding = fleet.get(&kubernetes::CLUSTER_ROLE_BINDINGS, None, &name).await;
+        assert_eq!(binding["subjects"][0]["kind"] == "Group", is_removed);
     }
     fleet.stop().await;
 }

@@ -1,0 +1,218 @@
+//! `clusters remove`, `cordon` and `uncordon`: they change a ManagedCluster, and the controllers do the rest.
+
+use std::io::Write;
+use std::time::Duration;
+
+use api::annotations::{EXPEL, KEEP};
+use api::apps::DESCRIPTIONS;
+use api::clusters::{MANAGED_CLUSTERS, is_cordoned, is_ready};
+use api::entry::{self, Entry};
+use api::feed::{Feed, HELM_CHART};
+use api::finalizers::DEREGISTRATION;
+use api::reasons::TAINT_CORDONED;
+use kubeio::{DeleteOptions, Patch};
+use machinery::json::items;
+use machinery::meta;
+use serde_json::{Value, json};
+
+use crate::{Brought, Confirm, Error, Hub, Lister as _, clusters, confirm};
+
+/// How often a removal is checked, and with which pause, before it is left to finish by itself.
+const REMOVAL_TRIES: u32 = 240;
+const REMOVAL_PAUSE: Duration = Duration::from_millis(250);
+/// How often taints are written while heartbeats change the object.
+const CONFLICT_TRIES: u32 = 5;
+
+/// Whether a cluster gets new Subscriptions and replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scheduling {
+    /// It does not.
+    Cordoned,
+    /// It does.
+    Uncordoned,
+}
+
+/// Cordons or uncordons clusters.
+///
+/// # Errors
+/// [`Error`] before anything is changed if a name is unknown; else that of the first cluster that refuses the change.
+pub async fn cordon(
+    hub: &Hub,
+    names: &[String],
+    wanted: Scheduling,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let all = clusters::list(hub, "").await?;
+    let chosen: Result<Vec<&Value>, Error> = names.iter().map(|name| clusters::named(&all, name)).collect();
+    let verdict = match wanted {
+        Scheduling::Cordoned => "cordoned",
+        Scheduling::Uncordoned => "uncordoned",
+    };
+    for cluster in chosen? {
+        let name = meta::name(cluster);
+        let changed = set_taint(hub, cluster.clone(), wanted).await;
+        let changed = changed.map_err(Error::hub(format!(
+            "cannot change the taints of cluster {name:?}"
+        )))?;
+        writeln!(
+            out,
+            "cluster {name} {}{verdict}",
+            if changed { "" } else { "already " }
+        )?;
+    }
+    Ok(())
+}
+
+/// Returns whether it changed anything.
+async fn set_taint(hub: &Hub, mut cluster: Value, wanted: Scheduling) -> Result<bool, kubeio::Error> {
+    let (mut tries, cordons) = (1, wanted == Scheduling::Cordoned);
+    while is_cordoned(&cluster) != cordons {
+        let mut taints: Vec<Value> = items(&cluster["spec"]["taints"]).cloned().collect();
+        taints.retain(|taint| taint["key"] != TAINT_CORDONED);
+        taints.extend(cordons.then(|| json!({"key": TAINT_CORDONED, "effect": "NoSchedule"})));
+        let version = meta::resource_version(&cluster);
+        let body = json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
+        match patch(hub, &cluster, &body).await {
+            Err(error) if error.is_conflict() && tries < CONFLICT_TRIES => tries += 1,
+            outcome => return outcome.map(|_| true),
+        }
+        cluster = hub
+            .client
+            .get(
+                &MANAGED_CLUSTERS,
+                Some(meta::namespace(&cluster)),
+                meta::name(&cluster),
+            )
+            .await?;
+    }
+    Ok(false)
+}
+
+async fn patch(hub: &Hub, cluster: &Value, body: &Value) -> Result<Value, kubeio::Error> {
+    let (namespace, name) = (Some(meta::namespace(cluster)), meta::name(cluster));
+    hub.client
+        .patch(&MANAGED_CLUSTERS, namespace, name, None, Patch::Merge, body)
+        .await
+}
+
+/// Removes a cluster from the fleet, and waits a minute for that to finish.
+///
+/// # Errors
+/// [`Error`] if the cluster is unknown, the user declines, its objects cannot be kept, or the hub refuses.
+pub async fn remove_cluster(
+    hub: &Hub,
+    name: &str,
+    brought: Brought,
+    confirm: Confirm,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let cluster = clusters::find(hub, name).await?;
+    let (namespace, name) = (Some(meta::namespace(&cluster)), meta::name(&cluster));
+    let failed = || Error::hub(format!("cannot remove cluster {name:?}"));
+    let has = |annotation: &str| meta::annotation(&cluster, annotation) == Some("true");
+    if brought == Brought::Keep && !has(KEEP) {
+        if meta::is_deleting(&cluster) || !meta::has_finalizer(&cluster, DEREGISTRATION) {
+            return Err(Error::Failed(format!(
+                "cannot keep the objects of cluster {name:?}: its removal has already begun, or the hub does not run \
+                 Tombolo's controllers"
+            )));
+        }
+        let body = json!({"metadata": {"uid": meta::uid(&cluster), "annotations": {KEEP: "true"}}});
+        patch(hub, &cluster, &body).await.map_err(failed())?;
+    }
+    let keeps = brought == Brought::Keep || has(KEEP) || has(EXPEL);
+    if !keeps && confirm == Confirm::Ask {
+        let descriptions = hub
+            .client
+            .objects(&DESCRIPTIONS, namespace, "")
+            .await
+            .map_err(failed())?;
+        let doomed: Vec<String> = descriptions.iter().flat_map(|it| holding_data(it)).collect();
+        let heading = format!(
+            "Removing cluster {name} deletes these in it, unless they are marked to be kept or existed before \
+             (--keep-objects keeps everything):"
+        );
+        confirm.ask(&heading, &doomed)?;
+    }
+    if !keeps && !is_ready(&cluster) {
+        hub.warn(&format!(
+            "cluster {name:?} is not ready, so its objects may stay in it"
+        ));
+    }
+    let options = DeleteOptions {
+        uid: Some(meta::uid(&cluster).to_owned()),
+        ..DeleteOptions::background()
+    };
+    hub.client
+        .delete(&MANAGED_CLUSTERS, namespace, name, &options)
+        .await
+        .map_err(failed())?;
+    let kept = if keeps { "; its objects stay in it" } else { "" };
+    for _ in 0..REMOVAL_TRIES {
+        if hub
+            .client
+            .get_opt(&MANAGED_CLUSTERS, namespace, name)
+            .await
+            .map_err(failed())?
+            .is_none()
+        {
+            return Ok(writeln!(
+                out,
+                "cluster {name} removed{kept}; `tombolo join --name {name}` lets it join again"
+            )?);
+        }
+        tokio::time::sleep(REMOVAL_PAUSE).await;
+    }
+    Ok(writeln!(
+        out,
+        "cluster {name} is still being removed{kept}; `tombolo clusters` lists it until that has finished"
+    )?)
+}
+
+/// What of a Description holds data.
+fn holding_data(description: &Value) -> Vec<String> {
+    let feeds: Vec<Feed> = if description["spec"]["deployer"] == "Helm" {
+        let chart = |chart| Feed {
+            api_version: api::apps::HELM_CHARTS.api_version(),
+            kind: HELM_CHART.to_owned(),
+            ..Feed::from_value(chart)
+        };
+        items(&description["spec"]["charts"]).map(chart).collect()
+    } else {
+        let is_kept = |it: &Entry| matches!(it, Entry::Object(object) if meta::annotation(object, KEEP) == Some("true"));
+        entry::entries(description)
+            .filter(|it| !is_kept(it))
+            .map(|it| it.feed())
+            .collect()
+    };
+    feeds
+        .iter()
+        .filter(|it| confirm::holds_data(it))
+        .map(confirm::describe)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_prompt_lists_what_holds_data_and_is_not_kept() {
+        let raw = [
+            ("Namespace", "false"),
+            ("ConfigMap", "false"),
+            ("PersistentVolumeClaim", "true"),
+        ]
+        .map(|(kind, keep)| {
+            let metadata = json!({"name": "shop", "annotations": {KEEP: keep}});
+            Entry::Object(json!({"apiVersion": "v1", "kind": kind, "metadata": metadata})).to_raw()
+        });
+        assert_eq!(holding_data(&json!({"spec": {"raw": raw}})), ["Namespace shop"]);
+        let charts =
+            json!({"spec": {"deployer": "Helm", "charts": [{"namespace": "default", "name": "db"}]}});
+        assert_eq!(
+            holding_data(&charts),
+            ["the Helm release of HelmChart default/db"]
+        );
+    }
+}
