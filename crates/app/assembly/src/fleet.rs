@@ -1,6 +1,9 @@
 //! What has become of the sample application, read from the parent alone: which object runs where, and what is
 //! missing. Pure.
 
+use std::collections::BTreeSet;
+
+use machinery::json::items;
 use machinery::meta;
 use serde_json::Value;
 
@@ -37,25 +40,26 @@ pub fn rows(subscription: &Value, clusters: &[&str], desired: impl Fn(&Value) ->
         .as_array()
         .cloned()
         .unwrap_or_default();
+    let keys = items(&subscription["status"]["bindingClusters"]);
+    let bound: BTreeSet<&str> = keys
+        .filter_map(|key| Some(key.as_str()?.split_once('/')?.1))
+        .collect();
     let mut rows = Vec::new();
     for cluster in clusters {
         for feed in &feeds {
-            let detail = statuses
-                .iter()
-                .find(|status| same_feed(status, feed))
-                .and_then(|status| {
-                    status["feedStatusDetails"]
-                        .as_array()
-                        .into_iter()
-                        .flatten()
-                        .find(|detail| detail["clusterName"] == *cluster)
-                        .cloned()
-                });
-            let available = detail.as_ref().is_some_and(|detail| detail["available"] == true);
-            let ready = detail
-                .as_ref()
-                .and_then(|detail| detail["replicaStatus"]["readyReplicas"].as_i64());
-            let wanted = desired(feed);
+            let status = statuses.iter().find(|status| same_feed(status, feed));
+            let status = status.unwrap_or(&Value::Null);
+            let (wanted, summary) = (desired(feed), &status["feedStatusSummary"]);
+            let (available, ready) =
+                match items(&status["feedStatusDetails"]).find(|it| it["clusterName"] == *cluster) {
+                    Some(detail) => (
+                        detail["available"] == true,
+                        detail["replicaStatus"]["readyReplicas"].as_i64(),
+                    ),
+                    // The status of a large fleet is shortened: its summary speaks for every bound cluster.
+                    None if summary["available"] == true && bound.contains(cluster) => (true, wanted),
+                    None => (false, None),
+                };
             rows.push(Row {
                 cluster: (*cluster).to_owned(),
                 object: title(feed),
@@ -124,5 +128,18 @@ mod tests {
                 "c Deployment web/nginx 0/2 false",
             ]
         );
+    }
+
+    #[test]
+    fn a_shortened_status_counts_for_every_bound_cluster() {
+        for available in [true, false] {
+            let subscription = json!({
+                "spec": {"feeds": [{"kind": "Deployment"}]},
+                "status": {"bindingClusters": ["ns-a/a"],
+                    "aggregatedStatuses": [{"kind": "Deployment", "feedStatusSummary": {"available": available}}]},
+            });
+            let rows = rows(&subscription, &["a", "unbound"], |_| Some(2));
+            assert_eq!((rows[0].done, rows[1].done), (available, false));
+        }
     }
 }

@@ -50,6 +50,13 @@ pub struct SearchConfig {
     pub import_election: Option<ElectorConfig>,
 }
 
+impl SearchConfig {
+    fn storage(&self, folder: &Path) -> StorageConfig {
+        let default = || StorageConfig::sqlite(folder.join(DATABASE));
+        self.storage.clone().unwrap_or_else(default)
+    }
+}
+
 /// A part of search that can run in a process of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SearchPart {
@@ -76,13 +83,12 @@ impl Search {
         client: &Client,
         env: &Env,
     ) -> Result<Self, catalog::Error> {
-        let storage = config
-            .storage
-            .clone()
-            .unwrap_or_else(|| StorageConfig::sqlite(folder.join(DATABASE)));
+        let storage = config.storage(folder);
         let catalog = catalog::open(&storage, env.clone()).await?;
+        let mut config = config.clone();
+        config.search.storage_advice = storage.advice();
         Ok(Self {
-            config: config.clone(),
+            config,
             catalog,
             client: client.clone(),
             env: env.clone(),
@@ -178,7 +184,9 @@ pub(crate) async fn start(
                 match Search::open(&config, &folder, &client, &env).await {
                     Ok(search) => return search,
                     Err(error) => {
-                        tracing::warn!(error = %Chain(&error), "cannot open the search database")
+                        tracing::warn!(error = %Chain(&error), "cannot open the search database");
+                        let why = format!("{error}; {}", config.storage(&folder).advice());
+                        server.add_group(Arc::new(search::Unavailable(why)));
                     }
                 }
                 tried = None;

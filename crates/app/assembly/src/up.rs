@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::clusters::{REGISTRATION_REQUESTS, is_removed};
 use api::kubernetes::SECRETS;
-use api::names::BOOTSTRAP_GROUP;
+use api::names::{BOOTSTRAP_GROUP, HUB_STATE_PATH};
 use api::secret;
 use clock::Env;
 use kubeio::{Client, ListOptions};
@@ -164,6 +165,7 @@ async fn start(
         parent.url
     ))?;
     backup::serve(&parent);
+    serve_state(&parent);
     let administrator = parent.administrator();
     let members_ready = CancellationToken::new();
     let (prepared, hub) = start_roles(config, &parent, folder, env, &members_ready, &mut tasks.roles).await?;
@@ -181,12 +183,19 @@ async fn start(
         console_line(config).map(&mut say).transpose()?;
         return say(format!("kubeconfig: {}", folder.kubeconfig().display()));
     }
-    let (names, edge) = start_members(config, &parent, folder, env, tasks).await?;
+    // Before the members, of which there may be a thousand to wait for.
+    console_line(config).map(&mut say).transpose()?;
+    let (mut names, edge) = start_members(config, &parent, folder, env, tasks).await?;
     say(format!(
         "{:>8}  {} simulated members started",
         shown(begin.elapsed()),
         names.len()
     ))?;
+    let requests = administrator
+        .list_all(&REGISTRATION_REQUESTS, None, &ListOptions::default())
+        .await?;
+    let removed: Vec<_> = requests.items.iter().filter(|it| is_removed(it)).collect();
+    names.retain(|name| removed.iter().all(|it| it["spec"]["clusterName"] != *name));
     let mut watcher = Watcher::start(&administrator, hub, names.clone()).await;
     let mut distributes = config.demo;
     if config.demo {
@@ -208,7 +217,7 @@ async fn start(
         names.len()
     ))?;
     if !config.demo {
-        return console_line(config).map_or(Ok(()), say);
+        return Ok(());
     }
     let mut step = |line: &str| say(format!("{:>8}  {line}", shown(begin.elapsed())));
     if let Some(edge) = edge {
@@ -218,7 +227,7 @@ async fn start(
         watcher.distributed(deadline).await.map_err(not_ready)?;
         step("nginx runs in all of them")?;
     }
-    let is_searchable = is_searchable(config, &administrator).await;
+    let is_searchable = is_searchable(config, &administrator, names.len()).await;
     if is_searchable {
         step(&search::sample_query(&administrator).await)?;
     }
@@ -227,6 +236,18 @@ async fn start(
         demo::print_rows(out, &watcher.rows()).map_err(Error::Output)?;
     }
     print_next_steps(out, config, is_searchable).map_err(Error::Output)
+}
+
+/// Serves what `tombolo status` cannot learn from objects, since a hub with a full disk may be unable to write any.
+fn serve_state(plane: &Plane) {
+    let store = plane.store.clone();
+    let answer = move || {
+        rest::respond::json(
+            http::StatusCode::OK,
+            &json!({"diskFull": store.stats().read_only}),
+        )
+    };
+    plane.server.add_path(HUB_STATE_PATH, Arc::new(answer));
 }
 
 fn console_line(config: &UpConfig) -> Option<String> {
@@ -293,8 +314,8 @@ async fn start_members(
 }
 
 /// Waits for search to have the members, though not for ever: one may have opted out since the last start.
-async fn is_searchable(config: &UpConfig, administrator: &Client) -> bool {
-    let synchronized = search::members_searchable(administrator, config.members);
+async fn is_searchable(config: &UpConfig, administrator: &Client, members: usize) -> bool {
+    let synchronized = search::members_searchable(administrator, members);
     !config.without.contains(&Role::Search)
         && !config.search.skip_members
         && tokio::time::timeout(SEARCH_LIMIT, synchronized).await.is_ok()
@@ -415,10 +436,10 @@ fn print_next_steps(
 ) -> std::io::Result<()> {
     let kubeconfig = config.data_dir.join(data_dir::KUBECONFIG);
     let (kubeconfig, data_dir) = (kubeconfig.display(), config.data_dir.display());
-    if let Some(line) = console_line(config) {
+    if config.console.is_some() {
         writeln!(
             out,
-            "\n{line}\nThis link logs in once; `tombolo console` prints another."
+            "\nThe console's link above logs in once; `tombolo console` prints another."
         )?;
     }
     writeln!(out, "\nTry next, in another terminal:")?;

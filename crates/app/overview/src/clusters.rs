@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::annotations::HOLD_ORPHANS;
+use api::clusters::{is_cordoned, is_removed};
 use api::reasons;
 use jiff::Timestamp;
 use machinery::meta;
@@ -124,9 +126,58 @@ pub(crate) fn members(
     }
 }
 
+/// Clusters that run, but get or lose less than the Subscriptions say.
+pub(crate) fn notices(members: &Members<'_>, problems: &mut Vec<Problem>) {
+    let (mut cordoned, mut holding) = (Group::default(), Group::default());
+    for cluster in members.values() {
+        let name = meta::name(cluster);
+        if is_cordoned(cluster) {
+            cordoned.add(
+                cluster,
+                name,
+                "no new Subscriptions or replicas are placed there",
+                None,
+            );
+        }
+        if let Some(why) = meta::annotation(cluster, HOLD_ORPHANS).filter(|_| !meta::is_deleting(cluster)) {
+            holding.add(cluster, name, why, None);
+        }
+    }
+    let summary = ("cluster is cordoned", "clusters are cordoned");
+    if let Some(mut problem) = cordoned.problem(Severity::Warning, "Cordoned", "ManagedCluster", summary) {
+        problem.hint(
+            "Uncordon",
+            format!("tombolo clusters uncordon {}", problem.objects[0]),
+        );
+        problems.push(problem);
+    }
+    let summary = (
+        "cluster holds back objects that the hub does not know, if it has any",
+        "clusters hold back objects that the hub does not know, if they have any",
+    );
+    if let Some(mut problem) = holding.problem(
+        Severity::Warning,
+        reasons::ORPHANS_HELD,
+        "ManagedCluster",
+        summary,
+    ) {
+        let events = format!(
+            "kubectl get events -A --field-selector reason={}",
+            reasons::ORPHANS_HELD
+        );
+        problem.hint("List them", events);
+        let release = format!("kubectl annotate managedclusters -A --all {HOLD_ORPHANS}-");
+        problem.hint("Apply what is missing, then delete the rest", release);
+        problems.push(problem);
+    }
+}
+
 pub(crate) fn requests(requests: &[Arc<Value>], problems: &mut Vec<Problem>) {
     let mut group = Group::default();
-    for request in requests.iter().filter(|it| it["status"]["result"] != "Approved") {
+    for request in requests
+        .iter()
+        .filter(|it| it["status"]["result"] != "Approved" && !is_removed(it))
+    {
         let message = match text(&request["status"]["errorMessage"]) {
             "" => request["status"]["result"]
                 .as_str()

@@ -1,9 +1,11 @@
 //! The health of a fleet as a value: [`report`] turns a [`Snapshot`] of the hub's objects into a serializable [`Report`].
 //!
 //! It knows no client, clock or terminal. A caller fills the snapshot in two rounds: first the lists of the hub, then what
-//! [`probes`] and [`needs_descriptions`] ask for, which grows with the number of problems and not with the fleet.
+//! [`probes`] asks for, which grows with the number of problems and not with the fleet.
 
 mod clusters;
+mod focus;
+mod hub;
 mod model;
 mod overrides;
 mod permissions;
@@ -22,11 +24,12 @@ use machinery::meta;
 use serde_json::Value;
 
 pub use clusters::{examples, lost_tunnel, search_lag};
+pub use focus::focus;
+pub use hub::HubState;
 pub use model::{
     ClusterCounts, FeedStatus, Hint, PodCause, Problem, Report, RolloutStatus, SearchStatus, Severity,
     SubscriptionStatus,
 };
-pub use overrides::{is_listed, needs_descriptions};
 pub use pods::{FailingPod, Probe, failing_pod, probes, workloads};
 
 /// What a report covers.
@@ -37,6 +40,8 @@ pub enum Scope {
     Fleet,
     /// The Subscriptions of the snapshot, and only the clusters, Rollouts and overrides that concern them.
     Subscriptions,
+    /// One cluster, and the Subscriptions that are bound to it: see [`focus()`].
+    Cluster,
 }
 
 /// The objects that a report is made of. What could not be read stays empty.
@@ -62,12 +67,12 @@ pub struct Snapshot {
     pub localizations: Vec<Arc<Value>>,
     /// Manifests and HelmCharts; `None` if they were not listed, and then overrides are not checked.
     pub templates: Option<FeedIndex>,
-    /// The Descriptions of the Subscriptions of [`needs_descriptions`], by Subscription UID.
-    pub descriptions: BTreeMap<String, Vec<Arc<Value>>>,
     /// The UIDs of the Subscriptions whose history has an earlier revision.
     pub revertible: BTreeSet<String>,
     /// The outcome of each of [`probes`]: the pod at fault if there is one, or why the member could not be asked.
     pub pods: BTreeMap<Probe, Result<Option<FailingPod>, String>>,
+    /// What the hub says of itself.
+    pub hub: HubState,
     /// What could not be read, and why.
     pub skipped: Vec<String>,
     /// When the snapshot was taken.
@@ -95,18 +100,24 @@ pub fn report(snapshot: &Snapshot) -> Report {
     let members = snapshot.members();
     let mut problems = Vec::new();
     let covered: BTreeMap<String, &Arc<Value>> = match snapshot.scope {
-        Scope::Fleet => members.clone(),
+        Scope::Fleet | Scope::Cluster => members.clone(),
         Scope::Subscriptions => {
             let bound = snapshot.subscriptions.iter().flat_map(|it| bound(it, &members));
             bound.map(|cluster| (qualified(cluster), cluster)).collect()
         }
     };
+    hub::check(&snapshot.hub, &mut problems);
     let counts = clusters::members(&covered, snapshot.tunnels.as_ref(), &mut problems);
+    clusters::notices(&covered, &mut problems);
     let subscriptions = subscriptions::all(snapshot, &members, &mut problems);
     subscriptions::rollouts(snapshot, &mut problems);
-    overrides::check(snapshot, &members, &mut problems);
+    overrides::check(snapshot, &mut problems);
     clusters::requests(&snapshot.requests, &mut problems);
-    let search = clusters::search(&snapshot.pedia_clusters, &mut problems);
+    let mut search = clusters::search(&snapshot.pedia_clusters, &mut problems);
+    if let Some(search) = search.as_mut().filter(|_| snapshot.hub.search_error.is_some()) {
+        // The conditions are those of the last time that search ran.
+        search.synced = 0;
+    }
     problems.sort_by_key(|problem| problem.severity);
     Report {
         healthy: problems.iter().all(|it| it.severity != Severity::Error),

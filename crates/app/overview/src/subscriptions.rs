@@ -1,5 +1,7 @@
 //! The state and the problems of Subscriptions and their Rollouts. Causes are the controllers' own condition messages.
 
+use std::collections::BTreeMap;
+
 use api::feed::Feed;
 use api::rollouts::RolloutPhase;
 use api::{annotations, reasons};
@@ -134,6 +136,12 @@ fn problem(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>) -> 
             )
         });
     }
+    if let Some(why) = api::change_set::interrupted(subscription) {
+        return Some(Problem {
+            causes: vec![why.to_owned()],
+            ..error("Unfinished", "has an unfinished change", &Value::Null)
+        });
+    }
     if list(&subscription["spec"]["feeds"]).is_empty() {
         let what = "has no feeds, so it delivers nothing";
         let mut problem = new(Severity::Warning, "NoFeeds", subscription, what, &Value::Null);
@@ -149,6 +157,9 @@ fn problem(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>) -> 
                 .push("no scheduler has processed it yet".to_owned());
         }
         problem.hint("Explain", format!("tombolo explain {}", arguments(subscription)));
+        if scheduled["reason"] == reasons::UNSCHEDULABLE && total > 0 {
+            add_kept(snapshot, subscription, members, &mut problem);
+        }
         return Some(problem);
     }
     // Clusternet's controllers write no conditions.
@@ -185,6 +196,47 @@ fn problem(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>) -> 
         add_rollback(snapshot, subscription, &mut problem);
     }
     Some(problem)
+}
+
+/// A Subscription that no cluster fits stays in those that it had, so that a wrong label deletes nothing.
+fn add_kept(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>, problem: &mut Problem) {
+    let feeds = Feed::all_of(subscription);
+    let shares_a_feed = |other: &Value| {
+        Feed::all_of(other)
+            .iter()
+            .any(|it| feeds.iter().any(|own| own.is_same(it)))
+    };
+    let mut successors: Vec<&Value> = snapshot.subscriptions.iter().map(|it| &**it).collect();
+    successors
+        .retain(|it| condition(it, reasons::SCHEDULED_CONDITION)["status"] == "True" && shares_a_feed(it));
+    let mut by_successor: BTreeMap<Option<String>, Vec<String>> = BTreeMap::new();
+    for key in items(&subscription["status"]["bindingClusters"]) {
+        let successor = successors
+            .iter()
+            .find(|it| list(&it["status"]["bindingClusters"]).contains(key));
+        let name = members.get(text(key)).map_or(text(key), |it| meta::name(it));
+        by_successor
+            .entry(successor.map(|it| qualified(it)))
+            .or_default()
+            .push(name.to_owned());
+    }
+    let clusters = count(counts(subscription).0, "cluster", "clusters");
+    problem.summary = format!(
+        "{}, and keeps its application in the {clusters} that it had",
+        problem.summary
+    );
+    problem
+        .causes
+        .extend(by_successor.iter().map(|(successor, names)| match successor {
+            Some(other) => format!(
+                "{}: Subscription {other} takes over what both feed; the rest is kept",
+                examples(names)
+            ),
+            None => format!(
+                "{}: kept until a cluster fits, or the Subscription is deleted",
+                examples(names)
+            ),
+        }));
 }
 
 fn add_pods(snapshot: &Snapshot, subscription: &Value, problem: &mut Problem) {

@@ -1,6 +1,5 @@
 //! Reports of small fleets, built object by object.
 
-use api::entry::Entry;
 use api::feed::Feed;
 use serde_json::json;
 
@@ -432,8 +431,8 @@ fn a_rollout_says_what_to_run_next() {
     }
 }
 
-/// The healthy fleet with a Globalization that sets `spec.paused` in cluster `a`, whose Description holds this.
-fn with_override(spec: Value, listed: &str, delivered: Value) -> Snapshot {
+/// The healthy fleet with a Globalization that sets `spec.paused` in cluster `a`.
+fn with_override(spec: Value) -> Snapshot {
     let object = |spec: Value| json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"namespace": "shop", "name": "web"}, "spec": spec});
     let mut snapshot = fleet(&[]);
     let mut policy = json!({"kind": "Globalization", "metadata": {"name": "g"}, "spec": {
@@ -456,66 +455,7 @@ fn with_override(spec: Value, listed: &str, delivered: Value) -> Snapshot {
         .templates
         .get_or_insert_default()
         .insert(&Arc::new(manifest));
-    let description = |namespace: &str, listed: &str, spec: Value| {
-        Arc::new(json!({
-            "metadata": {"namespace": namespace, "annotations": {api::annotations::OVERRIDES: listed}},
-            "spec": {"deployer": "Generic", "raw": [Entry::Object(object(spec)).to_raw()]},
-        }))
-    };
-    let descriptions = vec![
-        description("ns-a", listed, delivered),
-        description("ns-b", "", json!({"replicas": 4})),
-    ];
-    snapshot.descriptions = needs_descriptions(&snapshot)
-        .into_iter()
-        .map(|it| (it, descriptions.clone()))
-        .collect();
     snapshot
-}
-
-#[test]
-fn an_apply_later_override_shows_until_it_is_delivered() {
-    let (before, after) = (json!({"replicas": 4}), json!({"replicas": 4, "paused": true}));
-    for (spec, listed, delivered, is_waiting) in [
-        (json!({}), "", &before, true),
-        (json!({}), "Globalization g2", &before, true),
-        (json!({}), "Globalization g", &before, true),
-        (
-            json!({}),
-            "Globalization x; Globalization g (no effect: o)",
-            &after,
-            false,
-        ),
-        (json!({"overridePolicy": "ApplyNow"}), "", &before, false),
-        (
-            json!({"clusterAffinity": {"matchLabels": {"site": "c"}}}),
-            "",
-            &before,
-            false,
-        ),
-    ] {
-        let snapshot = with_override(spec.clone(), listed, delivered.clone());
-        assert_eq!(
-            reasons(&snapshot) == ["OverrideWaiting"],
-            is_waiting,
-            "{spec} {listed}"
-        );
-        assert!(report(&snapshot).healthy);
-    }
-    let waiting = report(&with_override(json!({}), "", before)).problems.remove(0);
-    assert!(waiting.causes[0].ends_with("(a)"), "{waiting:?}");
-
-    // Neither a share of the replicas nor a template on its way is the override's doing.
-    let share = json!({"replicas": 1, "paused": true});
-    for patch in [
-        json!({"status": {"replicas": {"apps/v1/Deployment/shop/web": [1, 3]}}}),
-        json!({"status": {"conditions": [cond("Available", "True", "")]}}),
-    ] {
-        let mut snapshot = with_override(json!({}), "Globalization g", share.clone());
-        assert_eq!(reasons(&snapshot), ["OverrideWaiting"]);
-        edit(&mut snapshot, patch);
-        assert_eq!(reasons(&snapshot), [""; 0]);
-    }
 }
 
 #[test]
@@ -536,7 +476,7 @@ fn an_override_without_a_template_is_reported_with_the_likely_feed() {
         (Value::Null, Some("spec.feed is not set")),
         (json!({"apiVersion": "apps/v1beta2"}), None),
     ] {
-        let snapshot = with_override(json!({"feed": feed, "overridePolicy": "ApplyNow"}), "", json!({}));
+        let snapshot = with_override(json!({"feed": feed, "overridePolicy": "ApplyNow"}));
         let problems = report(&snapshot).problems;
         assert_eq!(problems.first().map(|it| &*it.causes[0]), expected);
     }
@@ -558,6 +498,7 @@ fn search_lag_and_refused_registrations_are_warnings() {
         ],
         requests: vec![
             request(json!({"result": "Approved"})),
+            request(json!({"result": "Denied", "errorMessage": api::clusters::REMOVED})),
             request(json!({"result": "Denied", "errorMessage": "taken"})),
         ],
         ..Snapshot::default()
@@ -573,4 +514,64 @@ fn search_lag_and_refused_registrations_are_warnings() {
         })
     );
     assert!(report.healthy);
+}
+
+#[test]
+fn the_hubs_own_state_comes_first() {
+    let mut snapshot = fleet(&[]);
+    let synced = json!({"status": {"conditions": [cond("ResourcesSynced", "True", "")]}});
+    snapshot.pedia_clusters = vec![Arc::new(synced)];
+    snapshot.hub = HubState {
+        is_disk_full: true,
+        search_error: Some("not a database".into()),
+    };
+    let patch = json!({
+        "metadata": {"annotations": {api::annotations::HOLD_ORPHANS: "restored from a backup"}},
+        "spec": {"taints": [{"key": api::reasons::TAINT_CORDONED}]},
+    });
+    machinery::patch::merge_patch(Arc::make_mut(&mut snapshot.clusters.as_mut().unwrap()[0]), &patch);
+    assert_eq!(
+        reasons(&snapshot),
+        ["HubDiskFull", "SearchUnavailable", "Cordoned", "OrphansHeld"]
+    );
+    let report = report(&snapshot);
+    assert_eq!((report.healthy, report.search.unwrap().synced), (false, 0));
+    assert_eq!(report.problems[3].causes, ["a: restored from a backup"]);
+}
+
+#[test]
+fn an_interrupted_command_is_an_error() {
+    let mut snapshot = fleet(&[]);
+    let hold = api::change_set::hold("apply", "u");
+    edit(
+        &mut snapshot,
+        json!({"metadata": {"annotations": {api::annotations::CHANGE_SET: hold}}}),
+    );
+    assert_eq!(reasons(&snapshot), ["Unfinished"]);
+}
+
+#[test]
+fn a_subscription_that_no_cluster_fits_says_where_it_stays_and_who_takes_over() {
+    let mut snapshot = fleet(&[]);
+    let mut other = Value::clone(&snapshot.subscriptions[0]);
+    other["metadata"]["name"] = json!("next");
+    other["status"] = json!({"bindingClusters": ["ns-b/b"], "completedReleases": 1,
+        "conditions": [cond("Scheduled", "True", "")]});
+    snapshot.subscriptions.push(Arc::new(other));
+    let mut unfit = cond("Scheduled", "False", "0/2 clusters are available");
+    unfit["reason"] = json!("Unschedulable");
+    edit(&mut snapshot, json!({"status": {"conditions": [unfit]}}));
+    let problem = report(&snapshot).problems.remove(0);
+    assert!(
+        problem
+            .summary
+            .ends_with("keeps its application in the 2 clusters that it had")
+    );
+    assert_eq!(
+        problem.causes[1..],
+        [
+            "a: kept until a cluster fits, or the Subscription is deleted",
+            "b: Subscription default/next takes over what both feed; the rest is kept",
+        ]
+    );
 }

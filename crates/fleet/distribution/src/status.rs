@@ -227,7 +227,11 @@ impl<'a> Member<'a> {
         let stale = if let Some(ready) = ready.filter(|ready| *ready != "True") {
             Some(format!("the cluster is not ready (Ready is {ready})"))
         } else if change_set::is_frozen(view.subscription) {
-            Some("edits are waiting for an incomplete change set".to_owned())
+            let why = change_set::interrupted(view.subscription);
+            Some(
+                why.unwrap_or("edits are waiting for an incomplete change set")
+                    .to_owned(),
+            )
         } else {
             let is_outdated = report.is_outdated || bases.iter().any(|base| (view.is_outdated)(base));
             is_outdated.then(|| report::OUTDATED.to_owned())

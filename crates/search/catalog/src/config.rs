@@ -60,6 +60,21 @@ impl fmt::Debug for StorageConfig {
 }
 
 impl StorageConfig {
+    /// Which database this is and what to do when it fails, without any secret.
+    pub fn advice(&self) -> String {
+        match &self.database {
+            Database::Sqlite(path) => format!(
+                "check the SQLite database {} and its disk; if it is corrupt, delete it with its -wal and -shm files and \
+                 restart, and it is filled again from the clusters",
+                path.display()
+            ),
+            Database::Postgres(server) => format!(
+                "check that the PostgreSQL database {} is running and reachable; search reconnects by itself",
+                server.address()
+            ),
+        }
+    }
+
     /// SQLite in this file, which is created if it is missing.
     pub fn sqlite(path: impl Into<PathBuf>) -> Self {
         Self {

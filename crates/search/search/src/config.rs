@@ -29,6 +29,8 @@ pub struct Config {
     pub health_period: Duration,
     /// Watches that were resumed at the start are verified by a list after this long, plus up to half. Default 20 minutes.
     pub verify_after: Duration,
+    /// What a client is told to do when the database fails.
+    pub storage_advice: String,
 }
 
 impl Default for Config {
@@ -45,6 +47,7 @@ impl Default for Config {
             watch_limit: Duration::from_mins(30),
             health_period: Duration::from_secs(5),
             verify_after: Duration::from_mins(20),
+            storage_advice: "check the log of search".to_owned(),
         }
     }
 }

@@ -6,7 +6,7 @@ mod api;
 mod config;
 pub mod sync;
 
-pub use api::Api;
+pub use api::{Api, Unavailable};
 pub use config::{Config, FlagError, Forwarding, Gates};
 
 /// The annotation that names an object's cluster.

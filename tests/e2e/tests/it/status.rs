@@ -22,14 +22,14 @@ fn run(up: &Up, line: &str) -> (i32, String) {
     (output.status.code().unwrap(), String::from_utf8(text).unwrap())
 }
 
-fn expect(up: &Up, line: &str, code: i32, wanted: &[&str]) -> String {
+pub(crate) fn expect(up: &Up, line: &str, code: i32, wanted: &[&str]) -> String {
     let (found, text) = run(up, line);
     assert_eq!(found, code, "{line}: {text}");
     contains(&text, wanted);
     text
 }
 
-fn eventually(up: &Up, line: &str, code: i32, wanted: &[&str]) -> String {
+pub(crate) fn eventually(up: &Up, line: &str, code: i32, wanted: &[&str]) -> String {
     wait_for(line, PATIENCE, || match run(up, line) {
         (found, text) if found == code && wanted.iter().all(|it| text.contains(it)) => Ok(text),
         (found, text) => Err(format!("exit code {found}: {text}")),
@@ -209,7 +209,7 @@ fn overrides_without_effect_are_shown(up: &Up) {
         ],
     );
     apply("web", "one");
-    expect(
+    eventually(
         up,
         "status",
         0,
@@ -218,7 +218,7 @@ fn overrides_without_effect_are_shown(up: &Up) {
     expect(up, "scale deployment web -n shop --replicas 3", 0, &[]);
     eventually(up, "status web", 0, &["No problems", "6/6"]);
     apply("web", "two");
-    let text = expect(up, "status", 0, &["Globalization g is waiting"]);
+    let text = eventually(up, "status", 0, &["Globalization g is waiting"]);
     up.kubectl().run(&hint(&text, "Apply now").replace('\'', ""));
     eventually(up, "status", 0, &["No problems"]);
 }

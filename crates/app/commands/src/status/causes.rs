@@ -1,24 +1,29 @@
-//! The slow part of a snapshot: why pods fail, and whether there is a revision to roll back to.
+//! The slow part of a snapshot: why pods fail, whether there is a revision to roll back to, and how the hub itself is.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use api::names::HUB_STATE_PATH;
 use api::reasons::AVAILABLE;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use machinery::meta;
-use overview::{FailingPod, Probe, Snapshot, condition};
+use overview::{FailingPod, HubState, Probe, Scope, Snapshot, condition};
 
 use super::members;
-use crate::{Hub, Objects, history};
+use crate::{Hub, Objects, history, search_path};
 
 /// For how many unavailable Subscriptions the history is read.
 const MAX_HISTORIES: usize = 20;
+/// How long search may take to find one object.
+const SEARCH_DEADLINE: Duration = Duration::from_secs(10);
 
 /// What a snapshot shows to be unavailable.
 #[derive(Debug)]
 pub struct Suspects {
     probes: Vec<Probe>,
     subscriptions: Objects,
+    covers_search: bool,
 }
 
 /// What members and histories say about [`Suspects`].
@@ -26,6 +31,7 @@ pub struct Suspects {
 pub struct Causes {
     pods: BTreeMap<Probe, Result<Option<FailingPod>, String>>,
     revertible: BTreeSet<String>,
+    hub: HubState,
 }
 
 impl Suspects {
@@ -39,6 +45,7 @@ impl Suspects {
         Self {
             probes,
             subscriptions,
+            covers_search: snapshot.scope != Scope::Subscriptions,
         }
     }
 
@@ -56,13 +63,40 @@ impl Suspects {
                 revertible.insert(meta::uid(&subscription).to_owned());
             }
         }
-        Causes { pods, revertible }
+        // A hub on Kubernetes has no such path.
+        let state = hub.client.get_path(HUB_STATE_PATH).await;
+        let hub = HubState {
+            is_disk_full: state.is_ok_and(|it| it["diskFull"] == true),
+            search_error: if self.covers_search {
+                search_error(hub).await
+            } else {
+                None
+            },
+        };
+        Causes {
+            pods,
+            revertible,
+            hub,
+        }
     }
+}
+
+/// Why search fails, unless it is not installed or the user may not use it. PediaClusters cannot tell: their conditions
+/// stay as they are while search does not run.
+async fn search_error(hub: &Hub) -> Option<String> {
+    let path = search_path(&[("onlyMetadata", "true"), ("limit", "1")]);
+    let Ok(answer) = tokio::time::timeout(SEARCH_DEADLINE, hub.client.get_path(&path)).await else {
+        return Some(format!(
+            "no response within {}s: check its database",
+            SEARCH_DEADLINE.as_secs()
+        ));
+    };
+    Some(answer.err()?.api().filter(|it| it.code >= 500)?.message.clone())
 }
 
 impl Causes {
     /// Completes a snapshot.
     pub fn add_to(self, snapshot: &mut Snapshot) {
-        (snapshot.pods, snapshot.revertible) = (self.pods, self.revertible);
+        (snapshot.pods, snapshot.revertible, snapshot.hub) = (self.pods, self.revertible, self.hub);
     }
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use api::apps::{DESCRIPTIONS, GLOBALIZATIONS, HELM_CHARTS, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
 use api::clusters::{MANAGED_CLUSTERS, REGISTRATION_REQUESTS};
-use api::labels;
 use api::rollouts::ROLLOUTS;
 use clock::Env;
 use distribution::{FeedIndex, division};
@@ -37,6 +36,8 @@ const PAUSE_FACTOR: u32 = 4;
 pub struct StatusOptions {
     /// One Subscription, as `NAME`, `NAMESPACE/NAME` or `subscription/NAME`; `None` for the fleet.
     pub subscription: Option<String>,
+    /// One cluster, by name, `NAMESPACE/NAME` or id; `None` for all.
+    pub cluster: Option<String>,
     /// Whether to print the report again whenever it changes.
     pub watch: bool,
     /// [`Format::Wide`] lifts the limits that keep the text on one screen.
@@ -62,7 +63,7 @@ pub async fn status(
     let mut is_failing = false;
     loop {
         let started = tokio::time::Instant::now();
-        match snapshot(hub, options.subscription.as_deref(), env.now()).await {
+        match snapshot(hub, options, env.now()).await {
             Ok(snapshot) => {
                 let report = overview::report(&snapshot);
                 if std::mem::take(&mut is_failing) || printed.as_ref() != Some(&report) {
@@ -147,12 +148,30 @@ impl Reader<'_> {
     }
 }
 
-async fn snapshot(hub: &Hub, subscription: Option<&str>, now: Timestamp) -> Result<Snapshot, Error> {
-    let subscription = match subscription {
+async fn snapshot(hub: &Hub, options: &StatusOptions, now: Timestamp) -> Result<Snapshot, Error> {
+    let subscription = match &options.subscription {
         Some(name) => Some(Arc::new(explain::subscription(hub, name).await?)),
         None => None,
     };
     let mut snapshot = read_snapshot(hub, &hub.client, subscription, now).await?;
+    if let Some(name) = &options.cluster {
+        let cluster = Arc::new(clusters::find(hub, name).await?);
+        let listed = hub
+            .client
+            .objects(&DESCRIPTIONS, Some(meta::namespace(&cluster)), "")
+            .await;
+        let descriptions = listed.map_err(Error::hub("cannot list the cluster's Descriptions"))?;
+        overview::focus(&mut snapshot, cluster, &descriptions);
+        if let Some(subscription) = options
+            .subscription
+            .as_ref()
+            .filter(|_| snapshot.subscriptions.is_empty())
+        {
+            return Err(Error::Missing(format!(
+                "Subscription {subscription} is not bound to cluster {name:?}: `tombolo explain` says why"
+            )));
+        }
+    }
     Suspects::of(&snapshot).inspect(hub).await.add_to(&mut snapshot);
     Ok(snapshot)
 }
@@ -229,7 +248,7 @@ fn nothing_to_read(hub: &Hub, skipped: &[String]) -> Error {
     })
 }
 
-/// Templates and Descriptions are large, so they are only read if there are overrides to check.
+/// Templates are large, so they are only read if there are overrides to check.
 async fn read_overrides(reader: &mut Reader<'_>, snapshot: &mut Snapshot) -> Result<(), Error> {
     snapshot.globalizations = reader.all(&GLOBALIZATIONS).await?;
     snapshot.localizations = reader.all(&LOCALIZATIONS).await?;
@@ -249,10 +268,5 @@ async fn read_overrides(reader: &mut Reader<'_>, snapshot: &mut Snapshot) -> Res
         .chain(&charts)
         .for_each(|it| templates.insert(it));
     snapshot.templates = Some(templates);
-    for uid in overview::needs_descriptions(snapshot) {
-        let selector = format!("{}={uid}", labels::SUBSCRIPTION_UID);
-        let descriptions = reader.list(&DESCRIPTIONS, None, &selector).await?;
-        snapshot.descriptions.extend(descriptions.map(|it| (uid, it)));
-    }
     Ok(())
 }

@@ -54,6 +54,17 @@ impl fmt::Debug for Server {
 }
 
 impl Server {
+    /// `HOST:PORT/DATABASE` of the first host.
+    pub(crate) fn address(&self) -> String {
+        let host = match self.config.get_hosts().first() {
+            Some(tokio_postgres::config::Host::Tcp(name)) => name.clone(),
+            Some(socket) => format!("{socket:?}"),
+            None => String::new(),
+        };
+        let port = self.config.get_ports().first().unwrap_or(&5432);
+        format!("{host}:{port}/{}", self.config.get_dbname().unwrap_or_default())
+    }
+
     /// What the DSN says wins over the fields.
     pub(crate) fn new(dsn: Option<&str>, mut fields: Fields, max_connections: usize) -> Result<Self, String> {
         if let Some(dsn) = dsn {

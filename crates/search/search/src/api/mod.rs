@@ -40,6 +40,8 @@ const VERSION: &str = "v1beta1";
 const API_VERSION: &str = "clusterpedia.io/v1beta1";
 const COLLECTIONS: ApiResource =
     ApiResource::cluster(GROUP, VERSION, "collectionresources", "CollectionResource");
+/// The cause is only logged: any user of search may get this.
+const STORAGE_FAILED: &str = "the search database does not answer";
 /// How long a request waits for the first list of PediaClusters.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -109,10 +111,7 @@ impl GroupHandler for Api {
     }
 
     fn discovery(&self) -> Value {
-        json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": API_VERSION, "resources": [
-            {"name": "collectionresources", "singularName": "collectionresource", "namespaced": false, "kind": "CollectionResource", "verbs": ["get", "list"]},
-            {"name": "resources", "singularName": "", "namespaced": false, "kind": "Resources", "verbs": []},
-        ]})
+        discovery_document()
     }
 
     fn is_long_running(&self, info: &RequestInfo, query: &rest::query::Query) -> bool {
@@ -130,9 +129,44 @@ impl GroupHandler for Api {
         let (parts, body) = request.into_parts();
         Box::pin(async move {
             let answer = self.0.answer(&info, user, parts, body).await;
-            answer.unwrap_or_else(|error| respond::error(&error, Encoding::Json))
+            answer.unwrap_or_else(|mut error| {
+                if error.message == STORAGE_FAILED {
+                    error.message = format!("{STORAGE_FAILED}; {}", self.0.config.storage_advice);
+                }
+                respond::error(&error, Encoding::Json)
+            })
         })
     }
+}
+
+/// Stands in for [`Api`] while its database cannot be opened: answers every request with 503 and this message.
+#[derive(Debug)]
+pub struct Unavailable(pub String);
+
+impl GroupHandler for Unavailable {
+    fn group(&self) -> &str {
+        GROUP
+    }
+
+    fn version(&self) -> &str {
+        VERSION
+    }
+
+    fn discovery(&self) -> Value {
+        discovery_document()
+    }
+
+    fn handle(&self, _: RequestInfo, _: UserInfo, _: Request<Body>) -> BoxFuture<'_, Response<Body>> {
+        let error = ApiError::new(Reason::ServiceUnavailable, self.0.clone());
+        Box::pin(async move { respond::error(&error, Encoding::Json) })
+    }
+}
+
+fn discovery_document() -> Value {
+    json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": API_VERSION, "resources": [
+        {"name": "collectionresources", "singularName": "collectionresource", "namespaced": false, "kind": "CollectionResource", "verbs": ["get", "list"]},
+        {"name": "resources", "singularName": "", "namespaced": false, "kind": "Resources", "verbs": []},
+    ]})
 }
 
 /// Splits what follows `/resources` into the cluster that it names and a Kubernetes path.
@@ -160,7 +194,10 @@ fn storage_error(error: catalog::Error) -> ApiError {
         return ApiError::new(Reason::Expired, error.to_string());
     }
     tracing::warn!(error = %runtime::Chain(&error), "a search query failed");
-    ApiError::new(Reason::ServiceUnavailable, "the search database does not answer")
+    if matches!(error, catalog::Error::Timeout(_)) {
+        return ApiError::new(Reason::ServiceUnavailable, error.to_string());
+    }
+    ApiError::new(Reason::ServiceUnavailable, STORAGE_FAILED)
 }
 
 fn accepted(headers: &HeaderMap, protobuf: bool) -> Result<Accepted, ApiError> {

@@ -1,0 +1,67 @@
+//! Narrows a snapshot to one cluster.
+
+use std::sync::Arc;
+
+use api::feed::Feed;
+use api::{labels, reasons};
+use machinery::json::items;
+use machinery::meta;
+use serde_json::{Value, json};
+
+use crate::{Scope, Snapshot, condition, qualified};
+
+/// Leaves one cluster in a snapshot, and the Subscriptions that are bound to it as if it were their only one. Their
+/// status is computed from the cluster's `descriptions`, since the stored one has only examples in a large fleet.
+pub fn focus(snapshot: &mut Snapshot, cluster: Arc<Value>, descriptions: &[Arc<Value>]) {
+    let key = qualified(&cluster);
+    let subscriptions = &mut snapshot.subscriptions;
+    subscriptions.retain(|it| items(&it["status"]["bindingClusters"]).any(|bound| *bound == key));
+    for subscription in subscriptions {
+        *subscription = Arc::new(narrowed(subscription, &cluster, descriptions));
+    }
+    let reference = json!({"namespace": meta::namespace(&cluster), "name": meta::name(&cluster)});
+    snapshot
+        .pedia_clusters
+        .retain(|it| it["spec"]["managedCluster"] == reference);
+    snapshot.requests.clear();
+    snapshot.globalizations.clear();
+    snapshot.localizations.clear();
+    (snapshot.scope, snapshot.clusters) = (Scope::Cluster, Some(vec![cluster]));
+}
+
+fn narrowed(subscription: &Value, cluster: &Arc<Value>, descriptions: &[Arc<Value>]) -> Value {
+    let mut own = descriptions.to_vec();
+    own.retain(|it| meta::label(it, labels::SUBSCRIPTION_UID) == Some(meta::uid(subscription)));
+    let feeds = Feed::all_of(subscription);
+    let states = distribution::status::in_cluster(subscription, &feeds, cluster, &own);
+    let (mut statuses, mut causes) = (Vec::new(), Vec::new());
+    for (feed, state) in feeds.iter().zip(states) {
+        let (mut status, available) = (feed.to_value(), state.cause.is_none());
+        let replicas = state
+            .replicas
+            .map(|(ready, all)| json!({"readyReplicas": ready, "replicas": all}));
+        status["feedStatusSummary"] = json!({"available": available, "replicaStatus": replicas});
+        status["feedStatusDetails"] =
+            json!([{"clusterId": cluster["spec"]["clusterId"], "available": available}]);
+        statuses.push(status);
+        // As the controllers word their causes.
+        causes.extend(
+            state
+                .cause
+                .map(|why| format!("1 of 1 cluster(s): {feed}: {why} ({})", meta::name(cluster))),
+        );
+    }
+    let mut available = condition(subscription, reasons::AVAILABLE).clone();
+    if !meta::is_deleting(subscription) {
+        available["type"] = json!(reasons::AVAILABLE);
+        available["status"] = json!(if causes.is_empty() { "True" } else { "False" });
+        available["message"] = json!(causes.join("; "));
+    }
+    let mut narrowed = subscription.clone();
+    narrowed["status"] = json!({
+        "bindingClusters": [qualified(cluster)], "completedReleases": u8::from(causes.is_empty()),
+        "aggregatedStatuses": statuses,
+        "conditions": [condition(subscription, reasons::SCHEDULED_CONDITION), available],
+    });
+    narrowed
+}

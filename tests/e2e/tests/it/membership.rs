@@ -1,0 +1,282 @@
+//! Cordoning and removing clusters, one cluster's status, the hub's own state, and objects that need care.
+
+use std::time::Duration;
+
+use e2e::{Bench, Process, Up, contains, free_ports, tombolo, wait_for};
+use serde_json::{Value, json};
+
+use crate::status::{eventually, expect};
+
+const PATIENCE: Duration = Duration::from_secs(120);
+const CLAIM: &str = "get pvc data -n shop -o jsonpath={.metadata.uid}{.metadata.deletionTimestamp}";
+
+fn write(up: &Up, file: &str, objects: &[Value]) {
+    let documents: Vec<String> = objects.iter().map(|it| format!("---\n{it}\n")).collect();
+    std::fs::write(up.folder.path().join(file), documents.concat()).unwrap();
+}
+
+fn object(kind: &str, name: &str, mut fields: Value) -> Value {
+    (fields["apiVersion"], fields["kind"]) = (json!("v1"), json!(kind));
+    fields["metadata"]["name"] = json!(name);
+    if kind != "Namespace" {
+        fields["metadata"]["namespace"] = json!("shop");
+    }
+    fields
+}
+
+fn shop() -> [Value; 2] {
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    [
+        object("Namespace", "shop", json!({})),
+        object("PersistentVolumeClaim", "data", json!({"spec": spec})),
+    ]
+}
+
+/// Starts the agent of the cluster `edge`, with a token that stays valid.
+fn agent(hub: &Up, member: &Up, flags: &[&str]) -> Process {
+    let port = format!("--secure-port={}", free_ports());
+    let mut command = tombolo(
+        &hub.bench,
+        &["agent", &port, "--cluster-status-update-frequency=2s"],
+    );
+    command
+        .args(flags)
+        .arg("--join-file")
+        .arg(hub.folder.path().join("join.yaml"));
+    command.arg("--kubeconfig").arg(member.data().join("kubeconfig"));
+    Process::start("agent", &mut command, member.folder.path())
+}
+
+fn await_removed(agent: &Process) {
+    wait_for("the agent says why it stays out", PATIENCE, || {
+        let output = agent.output();
+        let says =
+            output.contains("was removed from the fleet; to add it again, run `tombolo join --name edge`");
+        says.then_some(()).ok_or(output)
+    });
+}
+
+fn removed_clusters_stay_out(test: &str, flags: &[&str]) {
+    let Some(bench) = Bench::find(test) else { return };
+    let (mut hub, member) = (Up::start(&bench, &[]), Up::start(&bench, &[]));
+    hub.stay_here(&[]);
+    let url = hub
+        .kubectl()
+        .run("config view -o jsonpath={.clusters[0].cluster.server}");
+    let join = |hub: &Up| {
+        hub.ours(&[
+            "join",
+            "--name",
+            "edge",
+            "--parent-url",
+            url.trim(),
+            "--allow-all",
+        ])
+    };
+    std::fs::write(hub.folder.path().join("join.yaml"), join(&hub)).unwrap();
+    let mut running = agent(&hub, &member, flags);
+    write(&hub, "shop.yaml", &shop());
+    expect(&hub, "apply -f shop.yaml --subscription shop --to-all", 0, &[]);
+    eventually(&hub, "status --cluster edge", 0, &["1/1 ready", "1/1 available"]);
+    let claim = member.kubectl().run(CLAIM);
+
+    expect(
+        &hub,
+        "clusters remove edge --keep-objects",
+        0,
+        &["cluster edge removed; its objects stay"],
+    );
+    await_removed(&running);
+    running.stop(Duration::from_secs(30)).unwrap();
+    hub.restart();
+    let running = agent(&hub, &member, flags);
+    await_removed(&running);
+    expect(&hub, "clusters", 0, &["No clusters yet"]);
+    assert_eq!(member.kubectl().run(CLAIM), claim);
+
+    join(&hub);
+    eventually(&hub, "status --cluster edge", 0, &["1/1 ready", "1/1 available"]);
+    assert_eq!(member.kubectl().run(CLAIM), claim);
+    expect(
+        &hub,
+        "clusters remove edge",
+        0,
+        &["cluster edge removed; `tombolo join"],
+    );
+    contains(&member.kubectl().try_run(CLAIM).unwrap_err(), &["not found"]);
+}
+
+#[test]
+fn a_removed_cluster_stays_out_until_it_is_joined_again() {
+    removed_clusters_stay_out(
+        "membership::a_removed_cluster_stays_out_until_it_is_joined_again",
+        &[],
+    );
+}
+
+#[test]
+fn a_removed_cluster_stays_out_in_push_mode() {
+    removed_clusters_stay_out(
+        "membership::a_removed_cluster_stays_out_in_push_mode",
+        &["--cluster-sync-mode=Push", "--feature-gates=AppPusher=true"],
+    );
+}
+
+#[test]
+fn a_cordoned_cluster_keeps_what_it_has_and_gets_nothing_new() {
+    let Some(bench) = Bench::find("membership::a_cordoned_cluster_keeps_what_it_has_and_gets_nothing_new")
+    else {
+        return;
+    };
+    let mut up = Up::start(&bench, &["--members", "2"]);
+    write(&up, "shop.yaml", &shop());
+    expect(&up, "apply -f shop.yaml --subscription shop --to-all", 0, &[]);
+    eventually(&up, "status", 0, &["1/1 available"]);
+    expect(&up, "clusters cordon member-2 nowhere", 1, &["nowhere"]);
+    expect(&up, "clusters cordon member-2", 0, &["cluster member-2 cordoned"]);
+    expect(&up, "clusters", 0, &["True,Cordoned"]);
+    write(&up, "new.yaml", &[object("ConfigMap", "new", json!({}))]);
+    expect(&up, "apply -f new.yaml --subscription new --to-all", 0, &[]);
+    eventually(
+        &up,
+        "status --cluster member-1",
+        0,
+        &["No problems", "2/2 available"],
+    );
+    expect(
+        &up,
+        "status --cluster member-2",
+        0,
+        &["1 cluster is cordoned", "1/1 available"],
+    );
+    expect(
+        &up,
+        "status new --cluster member-2",
+        2,
+        &["is not bound to cluster"],
+    );
+    expect(&up, "explain shop", 0, &["is cordoned"]);
+    expect(&up, "explain new", 0, &["tombolo clusters uncordon member-2"]);
+    expect(&up, "clusters uncordon member-2", 0, &["uncordoned"]);
+    eventually(
+        &up,
+        "status --cluster member-2",
+        0,
+        &["No problems", "2/2 available"],
+    );
+
+    // One cluster's fault is not the other's.
+    expect(&up, "clusters label member-1 env=a", 0, &[]);
+    let containers = json!([{"name": "a", "image": "a"}]);
+    let metadata = json!({"annotations": {"members.tombolo.io/fail": "ImagePullBackOff"}});
+    write(
+        &up,
+        "bad.yaml",
+        &[object(
+            "Pod",
+            "bad",
+            json!({"metadata": metadata, "spec": {"containers": containers}}),
+        )],
+    );
+    expect(&up, "apply -f bad.yaml --subscription bad --to env=a", 0, &[]);
+    eventually(
+        &up,
+        "status --cluster member-1",
+        1,
+        &["ImagePullBackOff in Pod shop/bad", "2/3 available"],
+    );
+    expect(&up, "status --cluster member-2", 0, &["No problems"]);
+    expect(&up, "clusters label member-1 env-", 0, &[]);
+    eventually(
+        &up,
+        "status bad",
+        1,
+        &[
+            "keeps its application in the 1 cluster that it had",
+            "member-1: kept",
+        ],
+    );
+
+    // Simulated members share a token, and `up` does not wait for one that was removed.
+    expect(&up, "clusters remove member-2", 0, &["removed"]);
+    up.restart_until("1 clusters, all ready");
+    expect(&up, "status --cluster member-2", 2, &["member-2"]);
+}
+
+#[test]
+fn odd_keys_and_secret_values_are_safe_and_a_corrupt_database_is_reported() {
+    let Some(bench) =
+        Bench::find("membership::odd_keys_and_secret_values_are_safe_and_a_corrupt_database_is_reported")
+    else {
+        return;
+    };
+    let mut up = Up::start(&bench, &["--members", "1"]);
+    let member = up.member("member-1");
+    let csi =
+        json!({"driver": "none.example.com", "volumeAttributes": {"$serde_json::private::RawValue": "x"}});
+    let spec = json!({"containers": [{"name": "a", "image": "a"}], "volumes": [{"name": "v", "csi": csi}]});
+    let client_side = json!({"annotations": {"apps.tombolo.io/server-side-apply": "false"}});
+    let deliver = |data: Value| {
+        write(
+            &up,
+            "app.yaml",
+            &[
+                object("Namespace", "shop", json!({})),
+                object("Pod", "odd", json!({"spec": spec})),
+                object("Secret", "server", json!({"stringData": data})),
+                object(
+                    "Secret",
+                    "client",
+                    json!({"stringData": data, "metadata": client_side}),
+                ),
+            ],
+        );
+        expect(&up, "apply -f app.yaml --subscription app --to-all", 0, &[]);
+    };
+    let await_secrets = |data: Value| {
+        wait_for("the Secrets have their data, and only there", PATIENCE, || {
+            let secrets = member.json("secrets server client -n shop")?;
+            let is_right =
+                |it: &Value| it["data"] == data && !it["metadata"].to_string().contains("aHVudGVyMg");
+            let are_right = secrets["items"].as_array().unwrap().iter().all(is_right);
+            are_right.then_some(()).ok_or(secrets.to_string())
+        });
+    };
+    deliver(json!({"a": "hunter2", "b": "x"}));
+    await_secrets(json!({"a": "aHVudGVyMg==", "b": "eA=="}));
+    deliver(json!({"a": "hunter2"}));
+    await_secrets(json!({"a": "aHVudGVyMg=="}));
+    // As an earlier agent left it.
+    let earlier = object("Secret", "server", json!({"data": {"a": "aHVudGVyMg=="}})).to_string();
+    let patch = json!({"metadata": {"annotations": {api::annotations::LAST_APPLIED: earlier}}});
+    member.run(&format!("patch secret server -n shop --type merge -p '{patch}'"));
+    await_secrets(json!({"a": "aHVudGVyMg=="}));
+
+    eventually(
+        &up,
+        "find kind:pod name:odd -o json",
+        0,
+        &["$serde_json::private::RawValue"],
+    );
+    contains(
+        &member.run("get pods -A --field-selector spec.restartPolicy=Always"),
+        &["odd"],
+    );
+
+    assert_eq!(
+        up.kubectl().run("get --raw /tombolo/state").trim(),
+        r#"{"diskFull":false}"#
+    );
+    up.kill_and(|up| {
+        for file in ["search.db", "search.db-wal"] {
+            std::fs::write(up.data().join(file), [7; 8_192]).unwrap();
+        }
+    });
+    expect(
+        &up,
+        "status",
+        1,
+        &["search is unavailable", "search.db", "delete it", "0/1 in sync"],
+    );
+    expect(&up, "find kind:pod", 1, &["search.db", "delete it"]);
+}
