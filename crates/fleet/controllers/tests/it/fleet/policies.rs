@@ -380,3 +380,42 @@ async fn an_upgrade_rewrites_no_description() {
     assert_eq!(app.waiting().await.len(), 2);
     app.fleet.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn chart_values_wait_for_the_spec_of_the_chart() {
+    let mut fleet = Fleet::start().await;
+    let home = fleet.join("edge-7").await;
+    let feed = json!({"apiVersion": apps::HELM_CHARTS.api_version(), "kind": "HelmChart", "namespace": "default", "name": "db"});
+    let values = |text: &str| json!({"metadata": {"name": "db"}, "spec": {"feed": feed, "overrides": [{"name": "values", "type": "Helm", "value": text}]}});
+    fleet
+        .create(&apps::LOCALIZATIONS, Some(&home), &values("size: 1"))
+        .await;
+    // The check of the chart ends at the missing pull secret, and runs no Helm.
+    let chart = json!({"metadata": {"name": "db"}, "spec": {"repo": "http://127.0.0.1:1", "chart": "db", "version": "1.0.0",
+        "targetNamespace": "db", "chartPullSecret": {"namespace": "default", "name": "absent"}}});
+    fleet.create(&apps::HELM_CHARTS, Some("default"), &chart).await;
+    let subscription = json!({"metadata": {"name": "app"}, "spec": {"subscribers": [{"clusterAffinity": {}}], "feeds": [feed]}});
+    fleet
+        .create(&apps::SUBSCRIPTIONS, Some("default"), &subscription)
+        .await;
+    fleet.bind(&[&home]).await;
+    fleet.await_one(&apps::DESCRIPTIONS, &home).await;
+    fleet
+        .change(&apps::LOCALIZATIONS, &home, "db", None, &values("size: 2"))
+        .await;
+    for (edit, size) in [
+        (json!({"metadata": {"labels": {"team": "a"}}}), 1),
+        (json!({"spec": {"version": "1.1.0"}}), 2),
+    ] {
+        fleet
+            .change(&apps::HELM_CHARTS, "default", "db", None, &edit)
+            .await;
+        fleet.idle().await;
+        let description = fleet.await_one(&apps::DESCRIPTIONS, &home).await;
+        assert_eq!(objects(&description), [json!({"size": size})]);
+        let chart = api::secret::decode(&description["spec"]["chartRaw"][0]).unwrap();
+        let chart: Value = serde_json::from_slice(&chart).unwrap();
+        assert_eq!(meta::label(&chart, "team"), Some("a"));
+    }
+    fleet.stop().await;
+}
