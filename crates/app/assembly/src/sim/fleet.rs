@@ -41,7 +41,7 @@ const BOOTSTRAP_TOKEN: (&str, &str) = ("abcdef", "0123456789abcdef");
 /// How long a message between a role and its own cluster takes at most.
 const NEAR: Duration = Duration::from_millis(2);
 /// How long a message between clusters takes at most.
-const FAR: Duration = Duration::from_millis(40);
+pub(crate) const FAR: Duration = Duration::from_millis(40);
 
 /// A member and its ways to the parent.
 pub(crate) struct Member {
@@ -195,16 +195,21 @@ impl Drop for Fleet {
 fn parent_objects() -> Vec<Value> {
     let mut objects = api::crds();
     objects.extend(api::install::roles(&api::install::ParentOptions::default()));
+    objects.push(bootstrap_token());
+    objects
+}
+
+/// The Secret of [`BOOTSTRAP_TOKEN`].
+pub(crate) fn bootstrap_token() -> Value {
     let (id, secret) = BOOTSTRAP_TOKEN;
-    objects.push(json!({
+    json!({
         "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
         "metadata": {"name": format!("bootstrap-token-{id}"), "namespace": "kube-system"},
         "stringData": {
             "token-id": id, "token-secret": secret, "usage-bootstrap-authentication": "true",
             "auth-extra-groups": names::BOOTSTRAP_GROUP,
         },
-    }));
-    objects
+    })
 }
 
 fn account(name: &str) -> UserInfo {
@@ -251,7 +256,10 @@ fn controllers(seed: u64, parent: &Cluster) -> Arc<Role> {
         called,
         account(names::CONTROLLERS),
         |client, env| {
-            let config = controllers::Config::default();
+            let config = controllers::Config {
+                helm: super::helm::helm(),
+                ..controllers::Config::default()
+            };
             boxed(controllers::run(config, client, env, CancellationToken::new()))
         },
     )
@@ -314,6 +322,7 @@ fn agent_of(
             config.sync_mode = SyncMode::Push;
             config.gates.app_pusher = true;
         }
+        config.helm = super::helm::helm();
         config.report_interval = pace.report;
         config.lease_duration = pace.lease;
         config.renew_deadline = pace.lease * 2 / 3;

@@ -6,6 +6,7 @@
 //! | objects stay themselves | [`stays_itself`]: uid, generation and deletion only go forward |
 //! | no object outside its Subscription | [`is_fed`] in the parent, [`is_asked_for`] in the children |
 //! | nothing is lost that is still wanted | [`stays_bound`], [`goes_with_reason`] |
+//! | whatever stays wanted keeps its UID | [`keeps_its_uid`], whichever Subscription wants it |
 //! | no foreign deletion, and no foreign change | [`spares_the_foreign`] |
 //! | floors held | [`holds_the_floor`] |
 //!
@@ -23,8 +24,8 @@ use serde_json::Value;
 use source::Key;
 
 use super::world::{
-    BASES, CLUSTERS, Change, DEPLOYMENTS, DESCRIPTIONS, FOREIGN, MANIFESTS, MEANT, NAMESPACES, PARENT, PODS,
-    REQUESTS, SUBSCRIPTIONS, World, key_of, owner, subscription_of,
+    BASES, CLUSTERS, Change, DEPLOYMENTS, DESCRIPTIONS, FOREIGN, MANIFESTS, NAMESPACES, PARENT, PODS,
+    REQUESTS, SUBSCRIPTIONS, World, asked_as, key_of, owner, subscription_of,
 };
 use crate::fleet as overview;
 
@@ -36,11 +37,12 @@ const HINDSIGHT_MS: u64 = 90_000;
 type Step = fn(&World, &Change<'_>) -> Option<String>;
 
 /// See the table above.
-pub(crate) const STEPS: [Step; 7] = [
+pub(crate) const STEPS: [Step; 8] = [
     stays_itself,
     stays_bound,
     is_fed,
     is_asked_for,
+    keeps_its_uid,
     goes_with_reason,
     spares_the_foreign,
     holds_the_floor,
@@ -91,13 +93,28 @@ fn stays_bound(world: &World, change: &Change<'_>) -> Option<String> {
             it.namespace == namespace
                 && it.name == name
                 && !meta::is_deleting(cluster)
-                && meta::label(cluster, MEANT.0) == Some(MEANT.1)
+                && selects(new, cluster)
         });
         meant && !after.contains(cluster)
     })?;
     Some(format!(
         "{key} is not bound to {lost} any more, for which it is meant"
     ))
+}
+
+/// Whether a Subscription selects a cluster. The scenarios use `matchLabels` only.
+fn selects(subscription: &Value, cluster: &Value) -> bool {
+    let mut subscribers = subscription["spec"]["subscribers"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    subscribers.any(|it| {
+        let mut labels = it["clusterAffinity"]["matchLabels"]
+            .as_object()
+            .into_iter()
+            .flatten();
+        labels.all(|(key, value)| meta::label(cluster, key) == value.as_str())
+    })
 }
 
 /// What the parent makes for a cluster is fed by a Subscription that is there and was bound to the cluster.
@@ -146,13 +163,22 @@ fn is_asked_for(world: &World, change: &Change<'_>) -> Option<String> {
     let Some(asked) = world.asked.get(owner) else {
         return said("belongs to a Description that never was:");
     };
-    if !asked.ever.contains(key) {
+    if !asked.ever.contains(&asked_as(key, new)) {
         return said("was never asked for by");
     }
     if change.old.is_none() && asked.ended {
         return said("was made again after the end of");
     }
     None
+}
+
+/// Whatever stays wanted in a member keeps its UID: it is not deleted, not even to be created again.
+fn keeps_its_uid(world: &World, change: &Change<'_>) -> Option<String> {
+    let (cluster, key) = (change.cluster, change.key);
+    let is_lost = change.is_deletion()
+        && world.wanted.contains(&(cluster.to_owned(), key.clone()))
+        && !world.is_by_hand(cluster, key);
+    is_lost.then(|| format!("{key} of {cluster} lost its UID: it was deleted though it stayed wanted"))
 }
 
 /// What goes has a reason to go: nothing wants it any more, or somebody took it away by hand.
@@ -176,6 +202,7 @@ fn goes_with_reason(world: &World, change: &Change<'_>) -> Option<String> {
                 .asked
                 .get(owner)
                 .is_some_and(|it| it.now.contains(key) && it.dropped.get(key).is_none_or(dropped_before))
+            && world.leaving.as_deref() != Some(change.cluster)
             && !is_namespace_going(world, change.cluster, key);
         return if wanted {
             missed(format!("the Description {owner} asks for it"))
@@ -190,8 +217,18 @@ fn goes_with_reason(world: &World, change: &Change<'_>) -> Option<String> {
             let mut bases = world.all(PARENT, BASES);
             let base = bases
                 .find(|(it, base_object)| it.namespace == key.namespace && meta::uid(base_object) == base);
+            // A Base has one Description for its charts, and one for its other feeds.
+            let is_for_it =
+                |feed: &Value| (feed["kind"] == "HelmChart") == (old["spec"]["deployer"] == "Helm");
+            let needs_it = |base: &Value| {
+                base["spec"]["feeds"]
+                    .as_array()
+                    .is_none_or(|it| it.iter().any(is_for_it))
+            };
             match base {
-                Some((base, object)) if !meta::is_deleting(object) && world.is_member(&key.namespace) => {
+                Some((base, object))
+                    if !meta::is_deleting(object) && needs_it(object) && world.is_member(&key.namespace) =>
+                {
                     missed(format!("{base} is there"))
                 }
                 _ => None,
@@ -283,12 +320,18 @@ pub(crate) struct Goal {
     pub(crate) application: Option<Application>,
 }
 
-/// What has not come right.
-pub(crate) fn lacks(world: &World, goal: &Goal) -> Vec<String> {
+/// What has not come right, whatever is delivered.
+pub(crate) fn unsettled(world: &World, goal: &Goal) -> Vec<String> {
     let mut missing = Vec::new();
     fleet_is_there(world, goal, &mut missing);
     deletions_end(world, &mut missing);
     nothing_strays(world, &mut missing);
+    missing
+}
+
+/// What has not come right.
+pub(crate) fn lacks(world: &World, goal: &Goal) -> Vec<String> {
+    let mut missing = unsettled(world, goal);
     match &goal.application {
         Some(application) => {
             let shares = bound(world, application, &mut missing);
@@ -360,7 +403,7 @@ fn nothing_strays(world: &World, missing: &mut Vec<String>) {
         for (key, object) in world.everything(cluster) {
             let Some(owner) = owner(object) else { continue };
             let asked = world.description(owner).and(world.asked.get(owner));
-            if !asked.is_some_and(|asked| asked.now.contains(key)) {
+            if !asked.is_some_and(|asked| asked.now.contains(&asked_as(key, object))) {
                 missing.push(format!(
                     "{key} of {cluster} belongs to {owner}, which does not ask for it"
                 ));

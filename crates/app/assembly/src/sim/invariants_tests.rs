@@ -55,7 +55,8 @@ fn story() -> Vec<(&'static str, Value)> {
         json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Subscription",
             "metadata": {"name": "nginx", "namespace": "default", "uid": "s", "generation": 1,
                 "annotations": {"apps.tombolo.io/min-available": "80%"}},
-            "spec": {"schedulingStrategy": "Dividing", "feeds": [feed]},
+            "spec": {"schedulingStrategy": "Dividing", "feeds": [feed],
+                "subscribers": [{"clusterAffinity": {"matchLabels": {"demo": "nginx"}}}]},
             "status": {"bindingClusters": ["home-one/one", "home-two/two"],
                 "conditions": [{"type": "Applied", "status": "True", "message": "all"}],
                 "replicas": {"apps/v1/Deployment/web/nginx": [3, 3]}, "aggregatedStatuses": [status]}}),
@@ -244,6 +245,19 @@ fn each_broken_write_is_caught() {
             "{expected}: {broken:?}"
         );
     }
+}
+
+#[test]
+fn the_deletion_of_a_wanted_object_is_caught_whoever_owns_it() {
+    let key = key_of(&changed("one", "Namespace", 0, |_| {}));
+    let mut world = well();
+    world.wanted.insert(("one".to_owned(), key.clone()));
+    assert_eq!(write(&mut world, LATER, "two", &key, None), Vec::<String>::new());
+    let broken = write(&mut world, LATER, "one", &key, None);
+    assert!(
+        broken.len() == 1 && broken[0].contains("lost its UID"),
+        "{broken:?}"
+    );
 }
 
 #[test]

@@ -6,13 +6,16 @@
 //! out, changed, moved and taken back while clusters leave and join, tunnels are cut, members cut off, clocks set,
 //! stores crash and roles die between two writes. What must hold at each write is checked at each write, and what has
 //! to come right, whenever nothing has gone wrong for a while (`invariants.rs`); nothing that was acknowledged may be
-//! lost, and nobody may write without need. [`run_together`] tells another story: of edits that are meant together. The
+//! lost, and nobody may write without need. Every fourth seed runs another scenario instead, in which manifests and
+//! Helm releases change hands (`handover.rs`), and [`run_together`] a third, of edits that are meant together. The
 //! entry points are [`run`], [`run_told`], [`run_together`] and [`run_fresh`].
 
 mod cluster;
 mod door;
 mod fault;
 mod fleet;
+mod handover;
+mod helm;
 mod invariants;
 mod link;
 mod recorded;
@@ -218,6 +221,9 @@ fn main_story<'a>(
     config: &'a SimConfig,
     trace: &'a Trace,
 ) -> futures::future::LocalBoxFuture<'a, Result<(), String>> {
+    if config.seed % 4 == 3 && config.clusters == CLUSTERS {
+        return Box::pin(handover::live(config, trace));
+    }
     Box::pin(scenario::live(config, trace))
 }
 

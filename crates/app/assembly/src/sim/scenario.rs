@@ -100,14 +100,14 @@ pub(super) type Look<'a> = futures::future::BoxFuture<'a, Vec<String>>;
 
 /// A fleet in a run.
 pub(super) struct Run<'a> {
-    config: &'a SimConfig,
+    pub(super) config: &'a SimConfig,
     pub(super) fleet: Arc<Fleet>,
     pub(super) trace: &'a Trace,
     /// A client of the parent.
     pub(super) admin: Client,
-    random: SplitMix,
+    pub(super) random: SplitMix,
     /// What should come true.
-    goal: Goal,
+    pub(super) goal: Goal,
     /// How much a cluster of the left and of the right side counts where replicas are divided.
     weights: [u64; 2],
     /// How often clusters were asked through the hub.
@@ -227,7 +227,7 @@ impl Run<'_> {
     }
 
     /// Whether there is time left for another round.
-    fn is_to_go_on(&self) -> bool {
+    pub(super) fn is_to_go_on(&self) -> bool {
         let passed = Duration::from_millis(self.trace.elapsed_ms());
         self.config.lasts.is_some_and(|lasts| passed < lasts)
     }
@@ -296,7 +296,7 @@ impl Run<'_> {
     }
 
     /// When the next thing is to happen, and what goes wrong around it.
-    fn next_part(&mut self) -> (Duration, JoinSet<()>) {
+    pub(super) fn next_part(&mut self) -> (Duration, JoinSet<()>) {
         let when = self.moment(10_000);
         let span = Span {
             whole: Duration::from_secs(30),
@@ -441,7 +441,7 @@ impl Run<'_> {
     }
 
     /// The dedicated namespace of a cluster, and the cluster.
-    fn registered(&self, name: &str) -> Result<(String, Value), String> {
+    pub(super) fn registered(&self, name: &str) -> Result<(String, Value), String> {
         let found = self.trace.with_world(|world| {
             let mut all = world.all(PARENT, CLUSTERS).filter(|(key, _)| key.name == name);
             all.next()
@@ -454,13 +454,19 @@ impl Run<'_> {
         self.trace.violated().map_or(Ok(()), Err)
     }
 
-    /// Waits until the faults are over, and then until nothing is missing.
-    async fn settle(&mut self, mut faults: JoinSet<()>, what: &str) -> Result<(), String> {
+    /// Waits until the faults are over.
+    pub(super) async fn outlast(&self, mut faults: JoinSet<()>) -> Result<(), String> {
         while let Some(over) = faults.join_next().await {
             over.map_err(|error| format!("a fault failed: {error}"))?;
             self.check()?;
         }
         self.trace.line("-", "no more faults");
+        Ok(())
+    }
+
+    /// Waits until the faults are over, and then until nothing is missing.
+    async fn settle(&mut self, faults: JoinSet<()>, what: &str) -> Result<(), String> {
+        self.outlast(faults).await?;
         self.asked += 1;
         self.until(what, |run| Box::pin(run.lacks())).await?;
         self.trace.with_world(World::hands_off);
@@ -590,7 +596,7 @@ impl Run<'_> {
     }
 
     /// Does something until it works: the server may be down.
-    async fn persist<F, E>(&self, what: &str, attempt: impl Fn() -> F) -> Result<(), String>
+    pub(super) async fn persist<F, E>(&self, what: &str, attempt: impl Fn() -> F) -> Result<(), String>
     where
         F: Future<Output = Result<(), E>>,
         E: fmt::Display,
@@ -610,7 +616,7 @@ impl Run<'_> {
 
     /// A member is away for so long that the parent knows it, and then comes back by itself. What is deleted meanwhile is
     /// deleted without it.
-    async fn send_away(&mut self) -> Result<(String, JoinSet<()>), String> {
+    pub(super) async fn send_away(&mut self) -> Result<(String, JoinSet<()>), String> {
         let member = self.random.below(self.fleet.members.len());
         let lasts = self.fleet.pace.report * 4 + AWAY + self.moment(40_000);
         let fault = if self.random.coin() {
@@ -636,7 +642,7 @@ impl Run<'_> {
         Ok((name, away))
     }
 
-    async fn patch(
+    pub(super) async fn patch(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
@@ -667,7 +673,7 @@ impl Run<'_> {
         .await
     }
 
-    async fn delete(
+    pub(super) async fn delete(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
@@ -728,14 +734,6 @@ pub(super) fn said(error: &Error) -> String {
     runtime::Chain(error).to_string()
 }
 
-fn resource(object: &Value) -> ApiResource {
-    match meta::kind(object) {
-        "Namespace" => kubernetes::NAMESPACES,
-        "Service" => kubernetes::SERVICES,
-        _ => kubernetes::DEPLOYMENTS,
-    }
-}
-
 pub(super) fn templates(replicas: u64) -> [Value; 3] {
     let app = json!({"app": NAME});
     [
@@ -779,7 +777,7 @@ pub(super) fn subscription(shape: Shape, weights: [u64; 2]) -> Value {
     subscription
 }
 
-fn feed(object: &Value) -> Value {
+pub(super) fn feed(object: &Value) -> Value {
     let mut feed = json!({
         "apiVersion": object["apiVersion"], "kind": object["kind"], "name": meta::name(object),
     });
@@ -815,7 +813,7 @@ pub(super) fn shadow(object: &Value) -> ApiResource {
         kind,
         namespaced,
         ..
-    } = resource(object);
+    } = super::helm::resource(object).clone();
     ApiResource {
         group: "shadow".into(),
         version: "v1alpha1".into(),

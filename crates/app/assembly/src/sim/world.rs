@@ -30,6 +30,7 @@ pub(crate) const REQUESTS: &str = "clusters.clusternet.io/clusterregistrationreq
 pub(crate) const NAMESPACES: &str = "namespaces";
 pub(crate) const DEPLOYMENTS: &str = "apps/deployments";
 pub(crate) const PODS: &str = "pods";
+pub(crate) const SECRETS: &str = "secrets";
 
 /// The objects that count in the parent, and those in a child.
 const IN_PARENT: [&str; 7] = [
@@ -41,7 +42,15 @@ const IN_PARENT: [&str; 7] = [
     REQUESTS,
     NAMESPACES,
 ];
-const IN_CHILD: [&str; 5] = [NAMESPACES, "services", DEPLOYMENTS, "configmaps", PODS];
+const IN_CHILD: [&str; 7] = [
+    NAMESPACES,
+    "services",
+    DEPLOYMENTS,
+    "configmaps",
+    "persistentvolumeclaims",
+    SECRETS,
+    PODS,
+];
 
 /// What was written, once it is committed.
 #[derive(Debug, Clone)]
@@ -166,6 +175,10 @@ pub(crate) struct World {
     pub(crate) homes: BTreeMap<String, String>,
     /// By Deployment.
     pub(crate) running: BTreeMap<Key, Running>,
+    /// The objects in members that the user has wanted without a break since everything was last right.
+    pub(crate) wanted: BTreeSet<(String, Key)>,
+    /// The member that `leave` is emptying, whatever its Descriptions say.
+    pub(crate) leaving: Option<String>,
     /// What somebody is about to delete or change by hand.
     by_hand: BTreeSet<(String, Key)>,
 }
@@ -181,6 +194,23 @@ pub(crate) fn key_of(object: &Value) -> Key {
             .unwrap_or_default()
     };
     Key::new(&Resource::new(group, &plural), field("namespace"), field("name"))
+}
+
+/// The key under which a release is fed and asked for.
+fn release(name: &Value) -> Key {
+    Key::new(
+        &Resource::new("helm.sh", "releases"),
+        "",
+        name.as_str().unwrap_or_default(),
+    )
+}
+
+/// What a Description asks for to get an object of a member: the object, or the release whose revision it stores.
+pub(crate) fn asked_as(key: &Key, object: &Value) -> Key {
+    match meta::label(object, "owner") {
+        Some("helm") => release(&object["metadata"]["labels"]["name"]),
+        Some(_) | None => key.clone(),
+    }
 }
 
 /// The key of a Deployment.
@@ -290,6 +320,7 @@ impl World {
     /// From now on only the parts change things.
     pub(crate) fn hands_off(&mut self) {
         self.by_hand.clear();
+        self.leaving = None;
         for running in self.running.values_mut() {
             running.excused = false;
             running.judge();
@@ -384,7 +415,11 @@ impl World {
         let raws = new["spec"]["raw"].as_array().into_iter().flatten();
         let raws = raws.filter_map(|raw| STANDARD.decode(raw.as_str()?).ok());
         let objects = raws.filter_map(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
-        let before = std::mem::replace(&mut asked.now, objects.map(|object| key_of(&object)).collect());
+        let now = match new["spec"]["charts"].as_array().filter(|it| !it.is_empty()) {
+            Some(charts) => charts.iter().map(|chart| release(&chart["name"])).collect(),
+            None => objects.map(|object| key_of(&object)).collect(),
+        };
+        let before = std::mem::replace(&mut asked.now, now);
         let dropped = before.difference(&asked.now);
         asked.dropped.extend(dropped.map(|key| (key.clone(), at)));
         asked.ever.extend(asked.now.iter().cloned());
@@ -398,7 +433,11 @@ impl World {
         };
         let uid = meta::uid(new).to_owned();
         for feed in new["spec"]["feeds"].as_array().into_iter().flatten() {
-            let key = key_of(feed);
+            let key = if feed["kind"] == "HelmChart" {
+                release(&feed["name"])
+            } else {
+                key_of(feed)
+            };
             if key.resource.as_str() == DEPLOYMENTS {
                 let running = self.running.entry(key.clone()).or_default();
                 running.declare(floor(new, feed));

@@ -33,6 +33,17 @@ fn edits_that_are_made_together_take_effect_together() {
 }
 
 #[test]
+fn whatever_stays_wanted_keeps_its_uid_when_it_changes_hands() {
+    let report = well(SimConfig::new(3));
+    assert!(
+        report
+            .trace
+            .iter()
+            .any(|line| line.contains("sh.helm.release.v1.store.v2"))
+    );
+}
+
+#[test]
 fn a_larger_fleet_lives_for_a_while() {
     let report = well(SimConfig {
         clusters: 6,

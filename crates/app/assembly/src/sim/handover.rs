@@ -1,0 +1,525 @@
+//! The scenario in which manifests and Helm releases change hands while things go wrong: clusters are relabelled, leave
+//! and join again; Subscriptions are renamed, overlap, pass feeds on and are deleted, also while a member is offline.
+//!
+//! [`Intent`] is the reference model of what the user wants where. Whatever it wants both before and after a step must
+//! keep its UID (`invariants::keeps_its_uid`); once the step has settled, the members hold that and nothing else.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::{apps, clusters, kubernetes, reasons};
+use futures::FutureExt as _;
+use machinery::meta;
+use rest::UserInfo;
+use serde_json::{Value, json};
+use source::{Key, Resource};
+use tokio::task::JoinSet;
+
+use super::fleet::{FAR, Fleet, SIDE, bootstrap_token, side};
+use super::link::Link;
+use super::scenario::{NAME, NAMESPACE, Run, feed, namespace, shadow, templates};
+use super::trace::Trace;
+use super::world::{PARENT, SECRETS, SUBSCRIPTIONS, World, deployment, key_of};
+use super::{SimConfig, helm, invariants};
+
+/// The namespaces of the two HelmCharts of the release `store`, and their versions.
+const STORES: [(&str, &str); 2] = [("default", "1.0.0"), ("next", "1.1.0")];
+
+/// What a Subscription can feed besides the Namespace, which each one feeds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Feed {
+    /// A Service and a Deployment.
+    Web,
+    /// A claim.
+    Claim,
+    /// The release `store` in the same namespace, from one of [`STORES`].
+    Store(usize),
+    /// The release `archive` in a namespace of its own. Its claim has Helm's `resource-policy: keep`.
+    Archive,
+    /// The claim of the release `store`, as a manifest.
+    StoreClaim,
+}
+
+impl Feed {
+    const ALL: [Self; 6] = [
+        Self::Web,
+        Self::Claim,
+        Self::Store(0),
+        Self::Store(1),
+        Self::Archive,
+        Self::StoreClaim,
+    ];
+
+    /// Its templates, or its HelmChart.
+    fn templates(self) -> Vec<Value> {
+        let chart = |name: &str, (namespace, version): (&str, &str), target: &str| {
+            let spec = json!({"repo": "https://charts.sim", "chart": helm::CHART, "version": version, "targetNamespace": target});
+            vec![hub_object("HelmChart", namespace, name, &spec)]
+        };
+        let claim = |name: &str| vec![in_namespace(helm::claim(name), NAMESPACE)];
+        match self {
+            Self::Web => templates(1)[1..].to_vec(),
+            Self::Claim => claim("data"),
+            Self::Store(index) => chart("store", STORES[index], NAMESPACE),
+            Self::Archive => chart("archive", STORES[0], "archive"),
+            Self::StoreClaim => claim("store-data"),
+        }
+    }
+
+    /// The objects that it brings into a member, each with its chart's version.
+    fn objects(self) -> Vec<(Key, Option<String>)> {
+        let objects = self.templates().into_iter().flat_map(|template| {
+            let spec = &template["spec"];
+            let (Some(version), Some(target)) = (spec["version"].as_str(), spec["targetNamespace"].as_str())
+            else {
+                return vec![(key_of(&template), None)];
+            };
+            let rendered = helm::render(meta::name(&template), version, &Value::Null);
+            rendered
+                .map(|it| (key_of(&in_namespace(it, target)), Some(version.to_owned())))
+                .to_vec()
+        });
+        objects.collect()
+    }
+}
+
+fn in_namespace(mut object: Value, namespace: &str) -> Value {
+    object["metadata"]["namespace"] = json!(namespace);
+    object
+}
+
+fn hub_object(kind: &str, namespace: &str, name: &str, spec: &Value) -> Value {
+    let metadata = json!({"namespace": namespace, "name": name});
+    json!({"apiVersion": apps::SUBSCRIPTIONS.api_version(), "kind": kind, "metadata": metadata, "spec": spec})
+}
+
+#[derive(Debug, Clone)]
+struct Subscription {
+    /// The value of the label [`SIDE`] that it selects.
+    side: &'static str,
+    feeds: BTreeSet<Feed>,
+}
+
+impl Subscription {
+    fn spec(&self) -> Value {
+        let fed = self.feeds.iter().flat_map(|it| it.templates());
+        let feeds: Vec<Value> = templates(1)
+            .into_iter()
+            .take(1)
+            .chain(fed)
+            .map(|it| feed(&it))
+            .collect();
+        json!({"subscribers": [{"clusterAffinity": {"matchLabels": {SIDE: self.side}}}], "feeds": feeds})
+    }
+
+    fn objects(&self) -> impl Iterator<Item = (Key, Option<String>)> {
+        let fed = self.feeds.iter().flat_map(|it| it.objects());
+        fed.chain([(key_of(&templates(1)[0]), None)])
+    }
+}
+
+/// An object in a member.
+type Placed = (String, Key);
+
+/// What the user wants.
+#[derive(Debug, Clone, Default)]
+struct Intent {
+    /// The clusters of the fleet, each with its label.
+    sides: BTreeMap<String, &'static str>,
+    subscriptions: BTreeMap<String, Subscription>,
+    /// What outlives its Subscriptions: it was kept, or existed before.
+    kept: BTreeSet<Placed>,
+}
+
+impl Intent {
+    /// The wanted objects, each with the chart versions that it is wanted in.
+    fn wanted(&self) -> BTreeMap<Placed, BTreeSet<String>> {
+        let mut wanted = BTreeMap::<_, BTreeSet<String>>::new();
+        for (cluster, side) in &self.sides {
+            let selecting = self.subscriptions.values().filter(|it| it.side == *side);
+            for (key, version) in selecting.flat_map(Subscription::objects) {
+                wanted.entry((cluster.clone(), key)).or_default().extend(version);
+            }
+        }
+        wanted
+    }
+
+    /// What must not be deleted. A fault may replace the Deployment, which is then no longer one that existed before.
+    fn protected(&self) -> BTreeSet<Placed> {
+        let kept = self
+            .kept
+            .iter()
+            .filter(|(_, key)| *key != deployment(NAMESPACE, NAME));
+        self.wanted().into_keys().chain(kept.cloned()).collect()
+    }
+
+    /// How the members and the Subscriptions' statuses differ from it.
+    fn lacks(&self, world: &World) -> Vec<String> {
+        let (wanted, mut missing) = (self.wanted(), Vec::new());
+        for ((cluster, key), versions) in &wanted {
+            match world.get(cluster, key).map(|it| meta::label(it, helm::VERSION)) {
+                None => missing.push(format!("{cluster} has no {key}")),
+                Some(found) if versions.is_empty() || found.is_some_and(|it| versions.contains(it)) => {}
+                Some(found) => missing.push(format!(
+                    "{key} of {cluster} has version {found:?}, not {versions:?}"
+                )),
+            }
+        }
+        let has_conflict = wanted.values().any(|versions| versions.len() > 1);
+        let mut allowed: BTreeSet<Placed> = wanted.into_keys().chain(self.kept.iter().cloned()).collect();
+        for (key, live) in world.all(PARENT, SUBSCRIPTIONS) {
+            let Some(subscription) = self.subscriptions.get(key.name.as_str()) else {
+                missing.push(format!("{key} is left"));
+                continue;
+            };
+            let list = |field: &str| live["status"][field].as_array().into_iter().flatten();
+            let applied = list("conditions").find(|it| it["type"] == reasons::APPLIED);
+            if !self.sides.values().any(|side| *side == subscription.side) {
+                // A Subscription that selects no cluster stays in its last ones.
+                for (_, cluster) in list("bindingClusters").filter_map(|it| it.as_str()?.split_once('/')) {
+                    allowed.extend(subscription.objects().map(|(key, _)| (cluster.to_owned(), key)));
+                }
+            } else if !has_conflict && applied.is_none_or(|it| it["status"] != "True") {
+                missing.push(format!(
+                    "{key} is not applied: {}",
+                    applied.unwrap_or(&Value::Null)
+                ));
+            }
+        }
+        for cluster in world.clusters().filter(|it| *it != PARENT) {
+            // The claim with a resource policy always stays.
+            let objects = delivered(world, cluster).filter(|key| *key != Feed::Archive.objects()[0].0);
+            let revisions = world.all(cluster, SECRETS).filter_map(|(key, secret)| {
+                Some((
+                    key.clone(),
+                    deployment(&key.namespace, meta::label(secret, "name")?),
+                ))
+            });
+            for (key, part_of) in objects.map(|key| (key.clone(), key)).chain(revisions) {
+                if !allowed.contains(&(cluster.to_owned(), part_of)) {
+                    missing.push(format!("{key} is left in {cluster}"));
+                }
+            }
+        }
+        missing
+    }
+}
+
+/// The objects of any feed that a member has.
+fn delivered(world: &World, cluster: &str) -> impl Iterator<Item = Key> {
+    let keys: BTreeSet<Key> = Feed::ALL
+        .iter()
+        .flat_map(|it| it.objects())
+        .map(|(key, _)| key)
+        .collect();
+    keys.into_iter()
+        .filter(move |key| world.get(cluster, key).is_some())
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Relabel,
+    Rename,
+    Overlap,
+    MoveFeed,
+    Unsubscribe,
+    Leave,
+}
+
+struct Handover<'a> {
+    run: Run<'a>,
+    intent: Intent,
+    /// How many Subscriptions there have been.
+    created: usize,
+}
+
+/// Runs the scenario: every step once, in the seed's order, and again while there is time.
+///
+/// # Errors
+/// What was violated.
+pub(crate) async fn live(config: &SimConfig, trace: &Trace) -> Result<(), String> {
+    let fleet = Fleet::start(config.seed, config.clusters, trace)
+        .await
+        .map_err(|error| format!("the fleet does not start: {}", runtime::Chain(&*error)))?;
+    let mut roles = JoinSet::new();
+    fleet.run_roles(config.seed, &mut roles);
+    let mut handover = Handover {
+        run: Run::of(config, fleet, trace),
+        intent: Intent::default(),
+        created: 0,
+    };
+    handover.begin().await?;
+    loop {
+        let mut steps = vec![
+            Step::Relabel,
+            Step::Rename,
+            Step::Overlap,
+            Step::MoveFeed,
+            Step::Unsubscribe,
+            Step::Leave,
+        ];
+        while !steps.is_empty() {
+            let step = steps.remove(handover.run.random.below(steps.len()));
+            handover.step(step).await?;
+        }
+        if !handover.run.is_to_go_on() {
+            return handover.end().await;
+        }
+    }
+}
+
+impl Handover<'_> {
+    /// Each side gets a Subscription of everything, with its own version of `store`.
+    async fn begin(&mut self) -> Result<(), String> {
+        let run = &self.run;
+        let next = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": STORES[1].0}});
+        run.create(&kubernetes::NAMESPACES, None, &next).await?;
+        let values = json!({
+            "overridePolicy": "ApplyNow", "feed": feed(&Feed::Archive.templates()[0]),
+            "overrides": [{"name": "values", "type": "Helm", "value": "keep: true"}],
+        });
+        run.create(
+            &apps::GLOBALIZATIONS,
+            None,
+            &hub_object("Globalization", "", "archive", &values),
+        )
+        .await?;
+        for object in templates(1)
+            .into_iter()
+            .take(1)
+            .chain(Feed::ALL.iter().flat_map(|it| it.templates()))
+        {
+            let resource = if meta::kind(&object) == "HelmChart" {
+                apps::HELM_CHARTS
+            } else {
+                shadow(&object)
+            };
+            run.create(&resource, namespace(&object), &object).await?;
+        }
+        for (index, member) in (1..).zip(&run.fleet.members) {
+            self.intent
+                .sides
+                .insert(member.cluster.name().to_owned(), side(index));
+        }
+        for index in 0..2 {
+            let feeds = [Feed::Web, Feed::Claim, self.any_store(), Feed::Archive].into();
+            self.subscribe(Subscription {
+                side: side(index),
+                feeds,
+            })
+            .await?;
+        }
+        self.settle(JoinSet::new(), "everything runs").await
+    }
+
+    fn any_store(&mut self) -> Feed {
+        Feed::Store(self.run.random.below(STORES.len()))
+    }
+
+    /// Starts the faults around a step; one time in three a member is offline for it.
+    async fn disturb(&mut self) -> Result<JoinSet<()>, String> {
+        let away = if self.run.config.faults > 0 && self.run.random.below(3) == 0 {
+            self.run.send_away().await?.1
+        } else {
+            JoinSet::new()
+        };
+        let (when, mut faults) = self.run.next_part();
+        faults.spawn(away.join_all().map(drop));
+        tokio::time::sleep(when).await;
+        Ok(faults)
+    }
+
+    async fn step(&mut self, step: Step) -> Result<(), String> {
+        let faults = self.disturb().await?;
+        let member = self.run.random.below(self.run.fleet.members.len());
+        let all = &self.intent.subscriptions;
+        let chosen = all.iter().nth(self.run.random.below(all.len()));
+        let (name, mut old) = chosen
+            .map(|(name, it)| (name.clone(), it.clone()))
+            .expect("one always stays");
+        let mut new = old.clone();
+        if old.feeds.iter().any(|it| matches!(it, Feed::Store(_))) {
+            new.feeds.retain(|it| !matches!(it, Feed::Store(_)));
+            new.feeds.insert(self.any_store());
+        }
+        match step {
+            Step::Leave => return self.leave_and_join(member, faults).await,
+            Step::Relabel => self.relabel(member).await?,
+            Step::Rename => {
+                self.subscribe(new).await?;
+                self.unsubscribe(&name).await?;
+            }
+            Step::Overlap => drop(self.subscribe(new).await?),
+            Step::MoveFeed => {
+                let moved = old
+                    .feeds
+                    .iter()
+                    .copied()
+                    .nth(self.run.random.below(old.feeds.len().max(1)));
+                old.feeds.retain(|it| Some(*it) != moved);
+                new.feeds.clear();
+                let receiver = self.subscribe(new.clone()).await?;
+                // Sometimes the receiver is already in the members when it gets the feed.
+                tokio::time::sleep(Duration::from_secs(self.run.random.below(3) as u64)).await;
+                new.feeds.extend(moved);
+                self.edit(&receiver, new).await?;
+                self.edit(&name, old).await?;
+            }
+            Step::Unsubscribe if self.intent.subscriptions.len() > 1 => self.unsubscribe(&name).await?,
+            Step::Unsubscribe => {}
+        }
+        self.settle(faults, &format!("{step:?} has settled")).await
+    }
+
+    /// Every Subscription is deleted, right after a new one has asked for the claim of a release.
+    async fn end(&mut self) -> Result<(), String> {
+        let faults = self.disturb().await?;
+        let names: Vec<String> = self.intent.subscriptions.keys().cloned().collect();
+        let (side, feeds) = (side(self.run.random.below(2)), [Feed::StoreClaim].into());
+        self.subscribe(Subscription { side, feeds }).await?;
+        for name in names {
+            self.unsubscribe(&name).await?;
+        }
+        self.settle(faults, "everything else is removed").await?;
+        self.run.quiet().await
+    }
+
+    /// Changes the intent, before the hub learns of it: what is no longer wanted loses its protection.
+    fn intend(&mut self, what: &str, change: impl FnOnce(&mut Intent)) {
+        change(&mut self.intent);
+        let protected = self.intent.protected();
+        self.run.trace.line("-", what);
+        self.run
+            .trace
+            .with_world(|world| world.wanted.retain(|it| protected.contains(it)));
+    }
+
+    async fn subscribe(&mut self, subscription: Subscription) -> Result<String, String> {
+        self.created += 1;
+        let name = format!("app-{}", self.created);
+        let object = hub_object("Subscription", "default", &name, &subscription.spec());
+        self.intend(&format!("{name} is created: {subscription:?}"), |it| {
+            it.subscriptions.insert(name.clone(), subscription);
+        });
+        self.run
+            .create(&apps::SUBSCRIPTIONS, Some("default"), &object)
+            .await?;
+        Ok(name)
+    }
+
+    async fn edit(&mut self, name: &str, subscription: Subscription) -> Result<(), String> {
+        let patch = json!({"spec": subscription.spec()});
+        self.intend(&format!("{name} is edited: {subscription:?}"), |it| {
+            it.subscriptions.insert(name.to_owned(), subscription);
+        });
+        self.run
+            .patch(&apps::SUBSCRIPTIONS, Some("default"), name, &patch)
+            .await
+    }
+
+    async fn unsubscribe(&mut self, name: &str) -> Result<(), String> {
+        self.intend(&format!("{name} is deleted"), |it| {
+            drop(it.subscriptions.remove(name))
+        });
+        self.run.delete(&apps::SUBSCRIPTIONS, Some("default"), name).await
+    }
+
+    async fn relabel(&mut self, member: usize) -> Result<(), String> {
+        let name = self.run.fleet.members[member].cluster.name().to_owned();
+        let (place, _) = self.run.registered(&name)?;
+        let other = side(usize::from(self.intent.sides[&name] == side(0)));
+        self.intend(&format!("{name} is relabelled to {other}"), |it| {
+            it.sides.insert(name.clone(), other);
+        });
+        let patch = json!({"metadata": {"labels": {SIDE: other}}});
+        self.run
+            .patch(&clusters::MANAGED_CLUSTERS, Some(&place), &name, &patch)
+            .await
+    }
+
+    /// As `tombolo leave` does it. A member that keeps its objects has an agent that runs until `leave` has returned.
+    async fn leave_and_join(&mut self, index: usize, faults: JoinSet<()>) -> Result<(), String> {
+        let (fleet, trace) = (self.run.fleet.clone(), self.run.trace);
+        let member = &fleet.members[index];
+        let name = member.cluster.name().to_owned();
+        let (place, _) = self.run.registered(&name)?;
+        let leaving = agent::Leaving {
+            remove_objects: self.run.random.coin(),
+            helm: helm::helm(),
+            ..agent::Leaving::default()
+        };
+        let keeps = !leaving.remove_objects;
+        let cluster = Key::new(&Resource::new(clusters::GROUP, "managedclusters"), &place, &name);
+        let present: Vec<Key> = trace.with_world(|world| {
+            world.by_hand(PARENT, cluster);
+            world.leaving = Some(name.clone());
+            delivered(world, &name).collect()
+        });
+        self.intend(&format!("{name} leaves, keeping its objects: {keeps}"), |it| {
+            it.sides.remove(&name);
+            it.kept.extend(
+                present
+                    .into_iter()
+                    .filter(|_| keeps)
+                    .map(|key| (name.clone(), key)),
+            );
+        });
+        let token = bootstrap_token();
+        self.run
+            .delete(&kubernetes::SECRETS, namespace(&token), meta::name(&token))
+            .await?;
+        let link = Link::new(self.run.config.seed, "leave", FAR);
+        let [child, parent] = [&member.cluster, &fleet.parent]
+            .map(|it| it.client(UserInfo::loopback(), &link, &Arc::default()));
+        let leave = || async {
+            match agent::leave(&child, Some(&parent), &leaving).await {
+                Ok(left) if left.remaining.is_empty() => Ok(()),
+                Ok(left) => Err(left.remaining.join("; ")),
+                Err(error) => Err(runtime::Chain(&error).to_string()),
+            }
+        };
+        if keeps {
+            self.run
+                .persist("a cluster with a running agent leaves", leave)
+                .await?;
+        }
+        member.agent.wanted.send_replace(false);
+        self.run.persist("a cluster leaves", leave).await?;
+        let nodes = self.run.goal.fleet.remove(&name).unwrap_or_default();
+        self.settle(faults, "it has left").await?;
+
+        self.run
+            .create(&kubernetes::SECRETS, namespace(&token), &token)
+            .await?;
+        self.run.goal.fleet.insert(name.clone(), nodes);
+        self.intend(&format!("{name} joins again"), |it| {
+            it.sides.insert(name.clone(), side(index + 1));
+        });
+        member.agent.wanted.send_replace(true);
+        self.settle(JoinSet::new(), "it is in the fleet again").await
+    }
+
+    /// Waits until the faults are over and the members are as intended, and protects what they have then.
+    async fn settle(&mut self, faults: JoinSet<()>, what: &str) -> Result<(), String> {
+        self.run.outlast(faults).await?;
+        let intent = &mut self.intent;
+        let lacks =
+            |world: &mut World| [invariants::unsettled(world, &self.run.goal), intent.lacks(world)].concat();
+        self.run
+            .until(what, |run| {
+                Box::pin(std::future::ready(run.trace.with_world(lacks)))
+            })
+            .await?;
+        self.run.trace.with_world(|world| {
+            let (claim, _) = Feed::Archive.objects().remove(0);
+            let clusters = world.clusters().filter(|it| world.get(it, &claim).is_some());
+            intent
+                .kept
+                .extend(clusters.map(|it| (it.to_owned(), claim.clone())));
+            world.hands_off();
+            world.wanted = intent.protected();
+        });
+        Ok(())
+    }
+}
