@@ -228,10 +228,12 @@ impl Checked {
             live => live?,
         };
         let role = &wanted.object["roleRef"];
-        let binds_own_role = self
+        let own_role = self
             .objects
             .iter()
-            .any(|it| role["kind"] == it.kind && role["name"] == it.name);
+            .find(|it| role["kind"] == it.kind && role["name"] == it.name);
+        let binds_own_role =
+            own_role.is_some_and(|it| earlier(&it.kind, &it.name).is_none_or(Step::is_change));
         let tried = match write(hub, &wanted, live.as_ref(), Some(tracking), trial).await {
             // Whether the user may bind a role can be told only once the role is stored.
             Err(Error::Hub { source, .. })

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::applied::{self, feed_of, has, qualified};
+use crate::confirm::holds_data;
 use crate::error::Failures;
 use crate::hold::{self, Hold, Intent};
 use crate::losses::{Losses, is_kept};
@@ -294,9 +295,16 @@ impl<'a> Doomed<'a> {
     }
 
     fn losses(&self) -> Losses<'_> {
-        let mut losses = Losses::new(&self.subscriptions);
+        let (mut losses, staying) = (Losses::new(&self.subscriptions), self.staying());
         for (object, live) in &self.objects {
-            if object.resource != SUBSCRIPTIONS || self.deletion.cascade != Cascade::Orphan {
+            let feed = feed_of(live);
+            // A template that only deleted Subscriptions feed shares their fate.
+            let is_lost = if object.resource == SUBSCRIPTIONS {
+                self.deletion.cascade != Cascade::Orphan
+            } else {
+                !holds_data(&feed) || applied::user(staying.iter(), &feed).is_some()
+            };
+            if is_lost {
                 losses.delete(live);
             }
         }

@@ -24,8 +24,8 @@ const NAMED: usize = 3;
 pub(crate) struct Losses<'a> {
     before: &'a [Value],
     pub(crate) after: Vec<Value>,
-    /// Feeds that stay, while what they deliver is deleted and created again.
-    replaced: Vec<Feed>,
+    /// Feeds whose objects are deleted, whichever Subscription has them.
+    removed: Vec<Feed>,
 }
 
 impl<'a> Losses<'a> {
@@ -33,7 +33,7 @@ impl<'a> Losses<'a> {
         Self {
             before,
             after: before.to_vec(),
-            replaced: Vec::new(),
+            removed: Vec::new(),
         }
     }
 
@@ -44,7 +44,7 @@ impl<'a> Losses<'a> {
             self.after.retain(|it| qualified(it) != qualified(object));
             self.after.push(object.clone());
         } else if feed.is_chart() && live.is_some_and(|it| it["spec"]["targetNamespace"] != *home) {
-            self.replaced.push(feed);
+            self.removed.push(feed);
         }
     }
 
@@ -58,6 +58,9 @@ impl<'a> Losses<'a> {
             for bound in bound.filter_map(|it| it["status"]["bindingClusters"].as_array_mut()) {
                 bound.retain(|it| *it != key);
             }
+        } else if holds_data(&feed) {
+            // Without the gate `FeedInUseProtection`, a deleted template leaves the feeds.
+            self.removed.push(feed);
         }
     }
 
@@ -96,7 +99,7 @@ impl<'a> Losses<'a> {
             for feed in data(subscription) {
                 let users = after
                     .iter()
-                    .filter(|it| has(&it.0, &feed) && !has(&self.replaced, &feed));
+                    .filter(|it| has(&it.0, &feed) && !has(&self.removed, &feed));
                 let users: Vec<_> = users.map(|it| &it.1).collect();
                 for cluster in bound(subscription).filter(|it| !users.iter().any(|of| of.contains(it))) {
                     lost.entry(feed.clone()).or_default().insert(cluster);
@@ -206,6 +209,10 @@ mod tests {
         check(
             &|it| it.delete(&cluster("b")),
             "HelmChart:b Namespace:b StatefulSet:b",
+        );
+        check(
+            &|it| it.delete(&object("StatefulSet", "x", Value::Null)),
+            "StatefulSet:ab",
         );
         let renamed = |it: &mut Losses<'_>| {
             it.delete(&before[0]);
