@@ -35,10 +35,7 @@ fn shop() -> [Value; 2] {
 /// Starts the agent of the cluster `edge`, with a token that stays valid.
 fn agent(hub: &Up, member: &Up, flags: &[&str]) -> Process {
     let port = format!("--secure-port={}", free_ports());
-    let mut command = tombolo(
-        &hub.bench,
-        &["agent", &port, "--cluster-status-update-frequency=2s"],
-    );
+    let mut command = tombolo(&hub.bench, &["agent", &port]);
     command
         .args(flags)
         .arg("--join-file")
@@ -74,7 +71,12 @@ fn removed_clusters_stay_out(test: &str, flags: &[&str]) {
         ])
     };
     std::fs::write(hub.folder.path().join("join.yaml"), join(&hub)).unwrap();
-    let mut running = agent(&hub, &member, flags);
+    // An agent notices its removal at its next heartbeat.
+    let mut running = agent(
+        &hub,
+        &member,
+        &[flags, &["--cluster-status-update-frequency=2s"]].concat(),
+    );
     write(&hub, "shop.yaml", &shop());
     expect(&hub, "apply -f shop.yaml --subscription shop --to-all", 0, &[]);
     eventually(&hub, "status --cluster edge", 0, &["1/1 ready", "1/1 available"]);
@@ -95,7 +97,9 @@ fn removed_clusters_stay_out(test: &str, flags: &[&str]) {
     assert_eq!(member.kubectl().run(CLAIM), claim);
 
     join(&hub);
-    eventually(&hub, "status --cluster edge", 0, &["1/1 ready", "1/1 available"]);
+    write(&hub, "new.yaml", &[object("ConfigMap", "new", json!({}))]);
+    expect(&hub, "apply -f new.yaml --subscription new --to-all", 0, &[]);
+    eventually(&hub, "status --cluster edge", 0, &["1/1 ready", "2/2 available"]);
     assert_eq!(member.kubectl().run(CLAIM), claim);
     expect(
         &hub,
@@ -103,7 +107,10 @@ fn removed_clusters_stay_out(test: &str, flags: &[&str]) {
         0,
         &["cluster edge removed; `tombolo join"],
     );
-    contains(&member.kubectl().try_run(CLAIM).unwrap_err(), &["not found"]);
+    contains(
+        &member.kubectl().try_run("get configmap new -n shop").unwrap_err(),
+        &["not found"],
+    );
 }
 
 #[test]
