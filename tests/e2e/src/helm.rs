@@ -75,6 +75,11 @@ impl Charts {
         format!("--helm-binary={}/helm", self.folder.path().display())
     }
 
+    /// The folder of the recording Helm, for `PATH`.
+    pub fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
     /// Each run of the recording Helm so far: its process id and its arguments.
     pub fn runs(&self) -> Vec<String> {
         let text = std::fs::read_to_string(self.folder.path().join("runs")).unwrap_or_default();
@@ -113,6 +118,12 @@ impl Charts {
         if let Some(Registry { url, flags, .. }) = registry {
             self.helm(None, &format!("push {chart}-{version}.tgz {url} {flags}"));
         }
+    }
+
+    /// Removes a version of a chart from the repository.
+    pub fn withdraw(&self, chart: &str, version: &str) {
+        std::fs::remove_file(self.folder().join(format!("{chart}-{version}.tgz"))).expect("it was published");
+        self.helm(None, "repo index .");
     }
 }
 
@@ -225,6 +236,7 @@ pub struct Member {
     pub namespace: String,
     /// The member.
     pub plane: ControlPlane,
+    join_flags: Vec<String>,
     agent_flags: Vec<String>,
 }
 
@@ -235,27 +247,26 @@ impl Member {
         hub.stay_here(hub_flags);
         let plane = ControlPlane::start(bench, name, "api kcm scheduler kwok");
         plane.add_nodes(1);
-        let (admin, kubectl) = (hub.kubectl(), plane.kubectl());
-        let server = admin.run("config view -o jsonpath={.clusters[0].cluster.server}");
-        let join = [
-            &["join", "--name", "real", "--parent-url", server.trim()],
-            join_flags,
-        ]
-        .concat();
-        kubectl.with_input("apply -f -", &hub.ours(&join));
-        kubectl.run("-n clusternet-system scale deployment clusternet-agent --replicas=0");
-        let agent = agent_in(bench, &plane.kubeconfig(), hub.folder.path(), agent_flags);
-        wait_for("the member is ready", LIMIT, || {
-            admin.try_run("wait mcls -A --all --for=condition=Ready --timeout=5s")
-        });
+        let [join_flags, agent_flags]: [Vec<String>; 2] =
+            [join_flags, agent_flags].map(|flags| flags.iter().map(|it| (*it).to_owned()).collect());
+        let (agent, namespace) = join(&hub, &plane, &join_flags, &agent_flags);
         Self {
             agent,
             hub,
-            kubectl,
-            namespace: admin.run("get mcls -A -o jsonpath={.items[0].metadata.namespace}"),
+            kubectl: plane.kubectl(),
+            namespace,
             plane,
-            agent_flags: agent_flags.iter().map(|it| (*it).to_owned()).collect(),
+            join_flags,
+            agent_flags,
         }
+    }
+
+    /// Joins again after `tombolo leave`, with a new agent.
+    pub fn join_again(&mut self) {
+        self.kubectl
+            .run("wait --for=delete namespace/clusternet-system --timeout=3m");
+        self.agent.kill();
+        (self.agent, self.namespace) = join(&self.hub, &self.plane, &self.join_flags, &self.agent_flags);
     }
 
     /// Starts the agent again, after it was stopped or killed.
@@ -270,19 +281,41 @@ impl Member {
     }
 }
 
+/// Joins a cluster under the name `real` and waits until it is ready. Returns its agent and its namespace on the hub.
+fn join(hub: &Up, plane: &ControlPlane, join_flags: &[String], agent_flags: &[String]) -> (Process, String) {
+    let (admin, kubectl) = (hub.kubectl(), plane.kubectl());
+    let server = admin.run("config view -o jsonpath={.clusters[0].cluster.server}");
+    let mut line = vec!["join", "--name", "real", "--parent-url", server.trim()];
+    line.extend(join_flags.iter().map(String::as_str));
+    kubectl.with_input("apply -f -", &hub.ours(&line));
+    kubectl.run("-n clusternet-system scale deployment clusternet-agent --replicas=0");
+    let flags: Vec<&str> = agent_flags.iter().map(String::as_str).collect();
+    let agent = agent_in(&hub.bench, &plane.kubeconfig(), hub.folder.path(), &flags);
+    let real = "mcls -A --field-selector=metadata.name=real";
+    wait_for("the member is ready", LIMIT, || {
+        admin.try_run(&format!("wait {real} --for=condition=Ready --timeout=5s"))
+    });
+    (
+        agent,
+        admin.run(&format!(
+            "get {real} -o jsonpath={{.items[0].metadata.namespace}}"
+        )),
+    )
+}
+
 /// A HelmChart `default/NAME` of the chart `web` 1.0.0 for the namespace `web`, with changes to its spec.
 pub fn chart(name: &str, repo: &str, changes: &serde_json::Value) -> String {
     let mut spec = json!({"repo": repo, "chart": "web", "version": "1.0.0", "targetNamespace": "web"});
     spec.as_object_mut()
         .expect("an object")
         .extend(changes.as_object().cloned().unwrap_or_default());
-    object("HelmChart", "default", name, &spec)
+    document("HelmChart", "default", name, &spec)
 }
 
 /// A Subscription `default/NAME` of charts, for all clusters.
 pub fn subscription(name: &str, charts: &[&str]) -> String {
     let feeds: Vec<_> = charts.iter().map(|chart| feed(chart)).collect();
-    object(
+    document(
         "Subscription",
         "default",
         name,
@@ -298,7 +331,7 @@ pub fn values(namespace: &str, chart: &str, values: &serde_json::Value) -> Strin
     } else {
         "Localization"
     };
-    object(
+    document(
         kind,
         namespace,
         chart,
@@ -310,11 +343,13 @@ fn feed(chart: &str) -> serde_json::Value {
     json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "namespace": "default", "name": chart})
 }
 
-/// An object of `apps.clusternet.io`, as one document of a YAML stream.
-fn object(kind: &str, namespace: &str, name: &str, spec: &serde_json::Value) -> String {
+/// An object of `apps.clusternet.io`.
+pub fn object(kind: &str, namespace: &str, name: &str, spec: &serde_json::Value) -> serde_json::Value {
     let metadata = json!({"namespace": namespace, "name": name});
-    format!(
-        "---\n{}\n",
-        json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec})
-    )
+    json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec})
+}
+
+/// The same as one document of a YAML stream.
+fn document(kind: &str, namespace: &str, name: &str, spec: &serde_json::Value) -> String {
+    format!("---\n{}\n", object(kind, namespace, name, spec))
 }
