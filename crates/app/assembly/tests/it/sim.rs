@@ -34,7 +34,7 @@ fn edits_that_are_made_together_take_effect_together() {
 
 #[test]
 fn whatever_stays_wanted_keeps_its_uid_when_it_changes_hands() {
-    let report = well(SimConfig::new(3));
+    let report = well(SimConfig::new(11));
     assert!(
         report
             .trace
