@@ -101,6 +101,11 @@ pub(crate) fn user<'a>(mut all: impl Iterator<Item = &'a Value>, feed: &Feed) ->
     })
 }
 
+/// The Subscription among `all` that feeds what an override changes. Its values are part of what that one runs.
+pub(crate) fn user_of_override<'a>(all: impl Iterator<Item = &'a Value>, live: &Value) -> Option<&'a Value> {
+    user(all, &Feed::from_value(&live["spec"]["feed"])).filter(|_| is_override(&feed_of(live)))
+}
+
 /// The overrides that came with a Subscription and are not among `wanted`.
 pub(crate) fn dropped_overrides(subscription: &Value, wanted: &[Feed]) -> Vec<Feed> {
     let mut dropped = of(subscription);
@@ -108,24 +113,36 @@ pub(crate) fn dropped_overrides(subscription: &Value, wanted: &[Feed]) -> Vec<Fe
     dropped
 }
 
-/// Those of a Subscription's overrides that exist, and came with no other Subscription.
+/// Those of a Subscription's overrides that exist, and came with no other Subscription. One whose feed is not among
+/// `wanted` any more stays if another Subscription has that feed.
 pub(crate) async fn exclusive(
     hub: &Hub,
     all: &[Value],
     subscription: &Value,
     overrides: &[Feed],
+    wanted: &[Feed],
 ) -> Result<Vec<(Named, Value)>, Error> {
     let mut found = Vec::new();
     for feed in overrides {
         let others = all.iter().filter(|it| qualified(it) != qualified(subscription));
-        if user(others, feed).is_none() {
+        if user(others.clone(), feed).is_none() {
             let resource = if is(feed, &GLOBALIZATIONS) {
                 GLOBALIZATIONS
             } else {
                 LOCALIZATIONS
             };
             let object = named(resource, feed);
-            found.extend(read(hub, &object).await?.map(|live| (object, live)));
+            let Some(live) = read(hub, &object).await? else {
+                continue;
+            };
+            let has_moved = !has(wanted, &Feed::from_value(&live["spec"]["feed"]));
+            match user_of_override(others, &live)
+                .filter(|_| has_moved)
+                .map(qualified)
+            {
+                Some(user) => hub.warn(&format!("{feed} is kept: subscription {user:?} uses its feed")),
+                None => found.push((object, live)),
+            }
         }
     }
     Ok(found)

@@ -188,7 +188,9 @@ impl Checked {
                 (Some(owner), Prune::No) => checked.feeds = with_live_feeds(owner, &checked.feeds),
                 (Some(owner), Prune::Yes) => {
                     checked.dropped = applied::dropped_overrides(owner, &checked.objects);
-                    checked.pruned = applied::exclusive(hub, subscriptions, owner, &checked.dropped).await?;
+                    checked.pruned =
+                        applied::exclusive(hub, subscriptions, owner, &checked.dropped, &checked.objects)
+                            .await?;
                     failures.take(hold::prune(hub, &checked.pruned, trial).await)?;
                 }
                 (None, _) => {}

@@ -237,7 +237,8 @@ impl<'a> Doomed<'a> {
                 .warn(&format!("subscription {:?} not found", name.to_string())),
         }
         for (object, live) in std::mem::take(&mut self.objects) {
-            match user(&feed_of(&live)).map(qualified) {
+            let user = user(&feed_of(&live)).or_else(|| applied::user_of_override(staying.iter(), &live));
+            match user.map(qualified) {
                 Some(user) => writeln!(
                     notes,
                     "{} kept: subscription {user:?} uses it",

@@ -604,7 +604,7 @@ impl Rollback<'_> {
         let all = applied::subscriptions(hub, Some(&name)).await?;
         let wanted: Vec<Feed> = objects(content).map(Feed::of_object).collect();
         let dropped = applied::dropped_overrides(subscription, &wanted);
-        let pruned = applied::exclusive(hub, &all, subscription, &dropped).await?;
+        let pruned = applied::exclusive(hub, &all, subscription, &dropped, &wanted).await?;
         hold::prune(hub, &pruned, Trial::Server).await?;
         let after = self.restore(Trial::Server).await?;
         let changed = objects(content).filter(|it| find(present, it) != Some(it));

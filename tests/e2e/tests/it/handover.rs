@@ -121,6 +121,8 @@ impl Fleet {
         self.a_custom_object_goes_before_the_release();
         self.another_subscription_takes_over_from_one_without_clusters();
         self.values_reach_helm_unchanged();
+        self.an_upgrade_drops_no_claim();
+        self.values_stay_with_a_chart_that_changes_hands();
         self.going_back_needs_no_repository();
         self.leave_keeping_objects_and_join();
         self.leave_uninstalls_without_an_agent();
@@ -433,6 +435,57 @@ impl Fleet {
             let [stored, given] = [stored, values].map(|it| serde_json::from_str::<Value>(&it).unwrap());
             assert_eq!(stored, given);
         }
+    }
+
+    fn an_upgrade_drops_no_claim(&self) {
+        let chart = self.chart("shrinks", "1.0.0");
+        self.deliver("shrinks", std::slice::from_ref(&chart));
+        let before = self.claims("-n shrinks");
+        let revision =
+            "get secrets -n shrinks -l status=deployed -o jsonpath={.items[*].metadata.labels.version}";
+        self.set_values(&chart, "ephemeral: true");
+        until(&self.real, revision, "2");
+        assert_eq!(self.claims("-n shrinks"), before);
+        self.hub.run("delete globalization default-shrinks");
+        until(&self.real, revision, "3");
+        assert_eq!(self.claims("-n shrinks"), before);
+        // Back in the manifest, it goes with the release.
+        self.unsubscribe("shrinks");
+        until(&self.real, "get pvc -n shrinks -o name", "");
+    }
+
+    fn values_stay_with_a_chart_that_changes_hands(&self) {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let (path, to) = (
+            file.path().to_str().unwrap(),
+            format!("{}=real", labels::CLUSTER_NAME),
+        );
+        let ours = |words: &[&str]| {
+            self.member
+                .hub
+                .ours(&[words, &["-f", path, "--subscription=former"]].concat())
+        };
+        for name in ["moved", "renamed"] {
+            let chart = self.chart(name, "1.0.0");
+            let spec =
+                json!({"feed": feed(&chart), "overrides": [{"name": "v", "type": "Helm", "value": "a: 1"}]});
+            std::fs::write(
+                &file,
+                format!("{chart}\n---\n{}", object("Globalization", "", name, &spec)),
+            )
+            .unwrap();
+            // The second apply drops the first chart.
+            ours(&["apply", "--to", &to]);
+            self.deliver(name, &[chart]);
+        }
+        ours(&["delete"]);
+        let path = "jsonpath={.items[*].metadata.name}{.items[*].metadata.deletionTimestamp}";
+        assert_eq!(
+            self.hub
+                .run(&format!("get globalizations moved renamed -o {path}"))
+                .trim(),
+            "moved renamed"
+        );
     }
 
     fn going_back_needs_no_repository(&mut self) {

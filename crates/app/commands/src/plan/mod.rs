@@ -205,7 +205,14 @@ impl Edit {
             .flatten()
             .map(|it| Feed::of_object(&it.object))
             .collect();
-        let pruned = applied::exclusive(hub, &all, owner, &applied::dropped_overrides(owner, &files)).await?;
+        let pruned = applied::exclusive(
+            hub,
+            &all,
+            owner,
+            &applied::dropped_overrides(owner, &files),
+            &files,
+        )
+        .await?;
         let edit = |(object, live): (Named, Value)| Self {
             title: object.title(),
             resource: object.resource,

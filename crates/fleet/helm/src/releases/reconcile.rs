@@ -1,5 +1,6 @@
 //! One HelmRelease: reads what Helm stored, takes the steps that `charts::plan` names, and writes the status.
 
+mod claims;
 mod remove;
 
 use std::sync::{Arc, Mutex};
@@ -442,6 +443,7 @@ impl Pass<'_> {
         // Helm copies the origin to the new revision, whatever happens to this process.
         if let Some(before) = before {
             self.mark(before, &self.origin, None).await?;
+            self.guard_claims(before).await?;
         }
         self.publish(&State::Running(operation), Some((target, before)))
             .await?;
@@ -527,7 +529,11 @@ impl Pass<'_> {
     }
 
     async fn deployed(&mut self, wanted: &Wanted, stored: &Stored) -> Result<Outcome, Halt> {
-        self.mark(stored, &self.origin, Some(&wanted.inputs())).await?;
+        let inputs = wanted.inputs();
+        if stored.inputs() != Some(&inputs) {
+            self.unguard_claims(stored).await?;
+        }
+        self.mark(stored, &self.origin, Some(&inputs)).await?;
         let mut workloads = Vec::new();
         for workload in &stored.workloads {
             let live = self

@@ -47,6 +47,8 @@ impl Pass<'_> {
         };
         self.mark(&stored, marks::origin(&self.release, &stored), None)
             .await?;
+        // A failed upgrade leaves them guarded.
+        self.unguard_claims(&stored).await?;
         let mut fate = parts.deployer.remove_release(&self.release, target).await;
         if fate == Fate::Uninstall
             && let Err(error @ crate::Error::NoProgram(_)) = parts.helm.check().await

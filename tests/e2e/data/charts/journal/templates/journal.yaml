@@ -1,9 +1,11 @@
+{{- if not .Values.ephemeral }}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: {{ .Release.Name }}-data
   labels: {version: {{ .Chart.Version }}}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+{{- end }}
 {{- if .Values.operator }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

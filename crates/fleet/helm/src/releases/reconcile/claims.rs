@@ -1,0 +1,61 @@
+//! Keeps an upgrade or rollback from deleting a PersistentVolumeClaim, as a lost override or an undone value would.
+//!
+//! What the new revision drops is known only afterwards. So every claim has Helm's `resource-policy: keep` while Helm
+//! runs, and those that are still in the manifest lose it again once a revision is deployed.
+
+use api::annotations::HELM_RESOURCE_POLICY;
+use api::kubernetes::PERSISTENT_VOLUME_CLAIMS;
+use charts::stored::Stored;
+use kubeio::Patch;
+use machinery::meta;
+use serde_json::{Value, json};
+
+use super::{Halt, Pass};
+
+/// On a claim whose resource policy is not the user's or the chart's.
+const GUARDED: &str = "apps.tombolo.io/guarded";
+
+impl Pass<'_> {
+    pub(super) async fn guard_claims(&self, stored: &Stored) -> Result<(), Halt> {
+        self.annotate_claims(stored, |_, live| {
+            let has_policy = meta::annotation(live, HELM_RESOURCE_POLICY).is_some();
+            (!has_policy).then(|| json!({HELM_RESOURCE_POLICY: "keep", GUARDED: "true"}))
+        })
+        .await
+    }
+
+    pub(super) async fn unguard_claims(&self, stored: &Stored) -> Result<(), Halt> {
+        self.annotate_claims(stored, |rendered, live| {
+            let policy = meta::annotation(rendered, HELM_RESOURCE_POLICY);
+            meta::annotation(live, GUARDED).map(|_| json!({HELM_RESOURCE_POLICY: policy, GUARDED: null}))
+        })
+        .await
+    }
+
+    /// Patches each claim of a revision with the annotations that `changes` derives from its rendered and live states.
+    async fn annotate_claims(
+        &self,
+        stored: &Stored,
+        changes: fn(&Value, &Value) -> Option<Value>,
+    ) -> Result<(), Halt> {
+        let (child, claims) = (&self.controller.parts.child, &PERSISTENT_VOLUME_CLAIMS);
+        for rendered in stored.objects() {
+            if meta::kind(&rendered) != claims.kind || meta::api_version(&rendered) != "v1" {
+                continue;
+            }
+            let (namespace, name) = (Some(meta::namespace(&rendered)), meta::name(&rendered));
+            let live = child
+                .get_opt(claims, namespace, name)
+                .await
+                .map_err(Halt::Child)?;
+            if let Some(annotations) = live.and_then(|live| changes(&rendered, &live)) {
+                let patch = json!({"metadata": {"annotations": annotations}});
+                child
+                    .patch(claims, namespace, name, None, Patch::Merge, &patch)
+                    .await
+                    .map_err(Halt::Child)?;
+            }
+        }
+        Ok(())
+    }
+}
