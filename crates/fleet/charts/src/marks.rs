@@ -60,10 +60,11 @@ pub fn marked(stored: &Stored, origin: &str, release: &Value, all: &[Arc<Value>]
     secret
 }
 
-/// The merge patch that removes all marks.
+/// The merge patch that releases a release. It counts as adopted from then on: without a label, another HelmRelease that
+/// shared it would infer its origin again.
 pub fn unmark() -> Value {
     json!({"metadata": {
-        "labels": {ORIGIN: null},
+        "labels": {ORIGIN: ADOPTED},
         "annotations": {OWNED_BY_DESCRIPTION: null, KEEP: null, RELEASE_INPUTS: null},
     }})
 }
@@ -92,6 +93,16 @@ mod tests {
             }
             assert_eq!(origin(&release, &stored), expected, "{release} {label:?}");
         }
+    }
+
+    #[test]
+    fn a_released_release_never_counts_as_created_again() {
+        let (mut release, mut stored) = (release(&json!({})), stored(1, "deployed"));
+        release["metadata"]["creationTimestamp"] = json!("2020-01-01T00:00:00Z");
+        release["status"] = json!({"namespace": "shop"});
+        assert_eq!(origin(&release, &stored), CREATED);
+        machinery::patch::merge_patch(&mut stored.secret, &unmark());
+        assert_eq!(origin(&release, &stored), ADOPTED);
     }
 
     #[test]

@@ -44,6 +44,11 @@ fn whatever_stays_wanted_keeps_its_uid_when_it_changes_hands() {
 }
 
 #[test]
+fn an_adopted_release_survives_two_subscriptions_deleted_at_once() {
+    well(SimConfig::new(1051));
+}
+
+#[test]
 fn a_larger_fleet_lives_for_a_while() {
     let report = well(SimConfig {
         clusters: 6,
