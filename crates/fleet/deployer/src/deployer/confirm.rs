@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use api::{apps, clusters};
 use charts::spec::Target;
+use distribution::base::{description_names, name_of_base};
 use futures::FutureExt as _;
 use kubeio::{ListOptions, ObjectKey};
 use machinery::{ApiResource, meta};
@@ -68,11 +69,16 @@ impl Deployer {
         remover: Option<&str>,
         was_applied: &(dyn Fn(&ObjectId) -> bool + Sync),
     ) -> Vec<(ObjectId, Fate)> {
+        // The cache may not show yet that the application's other Description is being deleted too.
+        let mut descriptions = self.descriptions.list();
+        descriptions.retain(|it| {
+            meta::name(it) == key.name || name_of_base(meta::name(it)) != name_of_base(&key.name)
+        });
         let cached = View {
             owner: key,
             ids,
             remover,
-            descriptions: &self.descriptions.list(),
+            descriptions: &descriptions,
             releases: &[],
             clusters: &[],
             orphans: &self.orphans.all(),
@@ -153,8 +159,8 @@ impl Deployer {
 
     /// Requeues the removals that may have waited for a Description's objects or releases.
     pub(super) fn wake_waiting(&self, changed: &ObjectKey) {
-        let base = distribution::base::name_of_base(&changed.name);
-        let siblings = base.into_iter().flat_map(distribution::base::description_names);
+        let base = name_of_base(&changed.name);
+        let siblings = base.into_iter().flat_map(description_names);
         let siblings = siblings.map(|name| ObjectKey::new(&*changed.namespace, name));
         let waiting = siblings
             .filter(|key| self.queue.failures(key) > 0)
