@@ -97,9 +97,6 @@ pub const DROPPED_OVERRIDES: &str = "apps.tombolo.io/dropped-overrides";
 pub const WAITING_SINCE: &str = "apps.tombolo.io/waiting-since";
 /// On a Base, Tombolo's own: its cluster's last heartbeat at the end of the wave's `successTime`. The wave waits for another.
 pub const LAST_HEARTBEAT: &str = "apps.tombolo.io/last-heartbeat";
-/// On a Subscription, Tombolo's own: a new value makes its waiting `ApplyLater` overrides take effect, as a change of its
-/// spec does.
-pub const APPLY_OVERRIDES: &str = "apps.tombolo.io/apply-overrides";
 /// On a Base, Tombolo's own: which revision of each override is in force in its cluster, as JSON.
 pub const OVERRIDES_IN_FORCE: &str = "apps.tombolo.io/overrides-in-force";
 /// On a Base and its Subscription, by the controllers: the `ApplyLater` overrides that are waiting, as JSON.
