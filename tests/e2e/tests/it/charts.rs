@@ -346,7 +346,9 @@ fn options(member: &Member, charts: &Charts) {
     );
 
     hub.run("delete subscription options --timeout=3m");
-    assert_eq!(charts.helm(Some(&kubeconfig), "list -n web --short"), "other\n");
+    // Both existed before.
+    let left = charts.helm(Some(&kubeconfig), "list -n web --short");
+    assert_eq!(left, "other\ntheirs\n");
 }
 
 #[test]
