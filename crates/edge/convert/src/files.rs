@@ -3,10 +3,12 @@
 /// How a [`unit()`] begins.
 pub(crate) const UNIT_HEADER: &str = "# Written by `tombolo join --edge`";
 const KUBEADM_ARGS: &str = "KUBELET_KUBEADM_ARGS=";
+const NO_BOOTSTRAP: &str = "--bootstrap-kubeconfig=";
+const QUOTES: [char; 2] = ['"', '\''];
 
 /// kubeadm's unit passes these after its own `--kubeconfig`, so they win.
 fn redirection(kubeconfig: &str) -> String {
-    format!(" --kubeconfig={kubeconfig} --bootstrap-kubeconfig=")
+    format!(" --kubeconfig={kubeconfig} {NO_BOOTSTRAP}")
 }
 
 /// `kubeadm-flags.env` with the kubelet pointed at another kubeconfig. All other bytes stay.
@@ -31,16 +33,40 @@ pub(crate) fn redirect(flags: &str, kubeconfig: &str) -> Result<String, &'static
     Ok(text)
 }
 
-/// `kubeadm-flags.env` without what [`redirect`] added. Edits that were made since then stay.
+/// `kubeadm-flags.env` without what [`redirect`] added. Edits that were made since then stay. Each flag is found by
+/// itself, because `kubeadm upgrade` sorts them.
 pub(crate) fn restore(flags: &str, kubeconfig: &str) -> Result<String, &'static str> {
-    let text = flags.replace(&redirection(kubeconfig), "");
-    let mut settings = text
-        .lines()
-        .filter(|line| !line.trim_start().starts_with(['#', ';']));
-    if settings.any(|line| line.contains(kubeconfig)) {
-        return Err("its --kubeconfig flag for the edge proxy was edited; remove that flag");
+    let (mut text, flag) = (String::new(), format!("--kubeconfig={kubeconfig}"));
+    for line in flags.split_inclusive('\n') {
+        let mut line = line.to_owned();
+        if !line.trim_start().starts_with(['#', ';']) {
+            while remove_flag(&mut line, &flag) {
+                remove_flag(&mut line, NO_BOOTSTRAP);
+            }
+            if line.contains(kubeconfig) {
+                return Err("its --kubeconfig flag for the edge proxy was edited; remove that flag");
+            }
+        }
+        text += &line;
     }
     Ok(text)
+}
+
+/// Removes the last word of a line that equals `flag`, with one space. Returns whether there was one.
+fn remove_flag(line: &mut String, flag: &str) -> bool {
+    let found = line.rmatch_indices(flag).find_map(|(start, _)| {
+        let end = start + flag.len();
+        let (before, after) = (&line[..start], &line[end..]);
+        let is_first = before.trim_end_matches(QUOTES).ends_with(KUBEADM_ARGS);
+        if !after.starts_with([' ', '\t']) && !after.trim_end().trim_end_matches(QUOTES).is_empty() {
+            None
+        } else if before.ends_with([' ', '\t']) {
+            Some(start - 1..end)
+        } else {
+            is_first.then(|| start..end + usize::from(after.starts_with(' ')))
+        }
+    });
+    found.map(|range| line.replace_range(range, "")).is_some()
 }
 
 /// The kubelet's kubeconfig. It has no credential: on loopback the proxy supplies the node's.
@@ -116,6 +142,33 @@ mod tests {
     }
 
     #[test]
+    fn each_flag_is_found_wherever_kubeadm_upgrade_has_put_it() {
+        for (edited, rest) in [
+            ("B K", ""),
+            (
+                "B --cloud-provider= K --node-ip=::1",
+                "--cloud-provider= --node-ip=::1",
+            ),
+            ("--address=:: B --config=/c K", "--address=:: --config=/c"),
+            ("K --v=2 B", "--v=2"),
+            ("--v=2 K", "--v=2"),
+            ("B B K", "B"),
+            ("B --v=2", "B --v=2"),
+            ("B B/own K", "B/own"),
+            ("B'/own' K", "B'/own'"),
+        ] {
+            let [edited, rest] = [edited, rest].map(|args| {
+                let args = args
+                    .replace('B', NO_BOOTSTRAP)
+                    .replace('K', "--kubeconfig=/k.conf");
+                format!("{KUBEADM_ARGS}\"{args}\"\n")
+            });
+            assert_eq!(restore(&edited, "/k.conf").unwrap(), rest);
+            assert_eq!(redirect(&edited, "/k.conf"), redirect(&rest, "/k.conf"));
+        }
+    }
+
+    #[test]
     fn refuses_files_that_it_cannot_edit_safely() {
         for text in [
             "",
@@ -124,6 +177,7 @@ mod tests {
             "KUBELET_KUBEADM_ARGS=--a=1 \\\n --b=2\n",
             "KUBELET_KUBEADM_ARGS=\"\n",
             "KUBELET_KUBEADM_ARGS=\"--kubeconfig /k.conf\"\n",
+            "KUBELET_KUBEADM_ARGS=\"--kubeconfig=/k.conf.old\"\n",
         ] {
             assert!(redirect(text, "/k.conf").is_err(), "{text:?}");
         }
