@@ -48,7 +48,7 @@ pub const POD_IMAGE_READY_CONDITION: &str = "PodImageReady";
 pub const AUTONOMY_ANNOTATION: &str = "node.beta.openyurt.io/autonomy";
 /// On a Node: `true` binds its Pods to it. Deprecated.
 pub const BINDING_ANNOTATION: &str = "apps.openyurt.io/binding";
-/// On a Node: how long it is autonomous, as a Go duration; zero or less is unlimited.
+/// On a Node: how long it is autonomous, as a Go duration that may begin with days; zero or less is unlimited.
 pub const AUTONOMY_DURATION_ANNOTATION: &str = "node.openyurt.io/autonomy-duration";
 /// On a Pod: its own `tolerationSeconds` for a node that is not ready.
 pub const ORIGINAL_NOT_READY_TOLERATION_ANNOTATION: &str =
@@ -56,6 +56,8 @@ pub const ORIGINAL_NOT_READY_TOLERATION_ANNOTATION: &str =
 /// On a Pod: its own `tolerationSeconds` for an unreachable node.
 pub const ORIGINAL_UNREACHABLE_TOLERATION_ANNOTATION: &str =
     "apps.openyurt.io/original-unreachable-toleration-duration";
+/// On a Pod: since when its tolerations are unlimited, so that Kubernetes cancels an eviction that is due too early.
+pub const EVICTION_RESET_ANNOTATION: &str = "edge.tombolo.io/eviction-reset";
 /// On a Service: `kubernetes.io/hostname`, `kubernetes.io/zone` or `openyurt.io/nodepool`.
 pub const TOPOLOGY_KEYS_ANNOTATION: &str = "openyurt.io/topologyKeys";
 /// On Endpoints and EndpointSlices: Unix seconds, written to cause a watch event.

@@ -2,6 +2,7 @@
 //! annotations ([`keys`]). No I/O.
 
 pub mod app_set;
+pub mod autonomy;
 pub mod builtin;
 pub mod device;
 pub mod gateway;

@@ -36,6 +36,18 @@ pub fn project(mut node: Value) -> Value {
     crate::project::object(node)
 }
 
+/// Why this controller must not replace kube-controller-manager's, given the API server's `/version`.
+pub fn version_problem(version: &Value) -> Option<String> {
+    // Some distributions write `32+`.
+    let minor: u32 = version["minor"].as_str()?.trim_end_matches('+').parse().ok()?;
+    (version["major"] == "1" && minor < 33).then(|| {
+        format!(
+            "on Kubernetes 1.{minor}, disabling kube-controller-manager's node-lifecycle-controller stops taint-based \
+             eviction in the whole cluster; keep it enabled and start tombolo pools with --controllers=-nodelifecycle,*"
+        )
+    })
+}
+
 /// The next write to a Node: first its conditions, then its taints.
 pub fn plan(node: &Value, verdict: &Verdict, now: Timestamp) -> Plan {
     let now = conditions::time(now);

@@ -15,7 +15,7 @@ use pooling::admission::{Lookups, Operation, Request, WEBHOOKS};
 use pooling::autonomy::monitor::{self, Monitor, Settings};
 use pooling::autonomy::{Autonomy, binding, lifecycle};
 use proptest::prelude::*;
-use reconcile::Action;
+use reconcile::{Action, Next, Plan};
 use serde_json::{Value, json};
 
 use crate::node_pools::{after, seeded};
@@ -54,9 +54,13 @@ fn usual_pod() -> Value {
     pod(&TAINTS.map(|key| toleration(key, Some(300))))
 }
 
+fn plan_now<'a>(node: &Value, pods: impl IntoIterator<Item = &'a Value>) -> Plan {
+    binding::plan(node, pods, Timestamp::UNIX_EPOCH)
+}
+
 fn bound(node: &Value, pod: &Value) -> Value {
     let projected = Some(binding::project(pod.clone())).filter(|it| it["spec"]["nodeName"] == "n");
-    after(&PODS, pod, binding::plan(node, projected.as_ref()))
+    after(&PODS, pod, plan_now(node, projected.as_ref()))
 }
 
 /// After how long Kubernetes evicts a Pod for each taint; `None` is never.
@@ -86,7 +90,17 @@ fn one_rule_says_which_nodes_are_autonomous() {
         (lasting("0"), Autonomy::Unlimited),
         (lasting("-5s"), Autonomy::Unlimited),
         (lasting(""), Autonomy::Off),
-        (lasting("2d"), Autonomy::Invalid),
+        (lasting("7d"), Autonomy::Seconds(7 * 86_400)),
+        (lasting("1.5d"), Autonomy::Seconds(36 * 3600)),
+        (lasting("1d12h30m"), Autonomy::Seconds(36 * 3600 + 1800)),
+        (lasting("0d"), Autonomy::Unlimited),
+        (lasting("-1d1h"), Autonomy::Unlimited),
+        (lasting("7 days"), Autonomy::Invalid),
+        (lasting("1h2d"), Autonomy::Invalid),
+        (lasting("1d-1h"), Autonomy::Invalid),
+        (lasting("1d2d"), Autonomy::Invalid),
+        (lasting("d"), Autonomy::Invalid),
+        (lasting("99999999999999999999d"), Autonomy::Invalid),
         (
             with(lasting("0s"), json!({"metadata": {"labels": null}})),
             Autonomy::NotEdge,
@@ -127,7 +141,7 @@ fn binding_sets_the_tolerations_and_saves_the_pods_own() {
 #[test]
 fn a_pod_that_tolerates_for_ever_is_left_alone() {
     let own = pod(&TAINTS.map(|key| toleration(key, None)));
-    assert!(!binding::plan(&lasting("100s"), [&binding::project(own)]).writes());
+    assert!(!plan_now(&lasting("100s"), [&binding::project(own)]).writes());
 }
 
 #[test]
@@ -147,24 +161,99 @@ fn daemon_set_pods_and_static_pods_are_left_alone() {
 fn an_annotation_without_effect_is_reported_and_changes_no_pod() {
     let unlabelled = |node| with(node, json!({"metadata": {"labels": null}}));
     for (node, why) in [
-        (lasting("2d"), "\"2d\""),
         (unlabelled(lasting("48h")), EDGE_WORKER_LABEL),
         (
             unlabelled(edge_node(json!({AUTONOMY_ANNOTATION: "true"}))),
             EDGE_WORKER_LABEL,
         ),
     ] {
-        let plan = binding::plan(&node, [&binding::project(usual_pod())]);
+        let plan = plan_now(&node, [&binding::project(usual_pod())]);
         assert!(
             matches!(&plan.actions[..], [Action::Event { note, .. }] if note.contains(why)),
             "{plan:?}"
         );
     }
     assert!(
-        binding::plan(&unlabelled(edge_node(json!({}))), None)
+        plan_now(&unlabelled(edge_node(json!({}))), None)
             .actions
             .is_empty()
     );
+}
+
+#[test]
+fn a_duration_that_cannot_be_parsed_is_reported_and_evicts_nothing() {
+    let node = lasting("1w");
+    assert_eq!(evicted_after(&bound(&node, &usual_pod())), [None; 2]);
+    let plan = plan_now(&node, None);
+    assert!(
+        matches!(&plan.actions[..], [Action::Event { note, .. }] if note.contains("\"1w\"")),
+        "{plan:?}"
+    );
+}
+
+#[test]
+fn a_limit_that_changes_during_an_outage_is_lifted_first_so_that_kubernetes_schedules_the_eviction_anew() {
+    let outages = [
+        json!({"spec": {"taints": [{"key": TAINTS[1], "effect": "NoExecute"}]}}),
+        json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}}),
+    ];
+    for (old, new, seconds) in [
+        ("1h", "7d", 604_800),
+        ("", "1h", 3600),
+        ("1h", "1m", 60),
+        ("1h", "", 300),
+    ] {
+        for outage in &outages {
+            let down = |duration| with(lasting(duration), outage.clone());
+            let before = bound(&lasting(old), &usual_pod());
+            assert_eq!(
+                plan_now(&down(old), [&binding::project(before.clone())]),
+                Plan::default()
+            );
+            let mut pod = before.clone();
+            for (second, limit, again) in [
+                (0, None, 30),
+                (29, None, 1),
+                (30, Some(seconds), 0),
+                (31, Some(seconds), 0),
+            ] {
+                let now = Timestamp::from_second(second).unwrap();
+                let plan = binding::plan(&down(new), [&binding::project(pod.clone())], now);
+                let next = if again == 0 {
+                    Next::Done
+                } else {
+                    Next::Again(Duration::from_secs(again))
+                };
+                assert_eq!(plan.next, next);
+                pod = after(&PODS, &pod, plan);
+                assert_eq!(
+                    evicted_after(&pod),
+                    [limit; 2],
+                    "{old} to {new}, after {second} s"
+                );
+            }
+            assert_eq!(pod, bound(&lasting(new), &before));
+            // The outage ends in between.
+            assert_eq!(pod, bound(&lasting(new), &bound(&down(new), &before)));
+        }
+    }
+}
+
+#[test]
+fn replacing_the_node_lifecycle_controller_is_warned_against_below_1_33() {
+    for (minor, warns) in [
+        ("30", true),
+        ("32+", true),
+        ("33", false),
+        ("34+", false),
+        ("", false),
+    ] {
+        let problem = lifecycle::version_problem(&json!({"major": "1", "minor": minor}));
+        assert_eq!(
+            problem.map(|it| it.contains("--controllers=-nodelifecycle,*")),
+            warns.then_some(true)
+        );
+    }
 }
 
 fn any_toleration() -> impl Strategy<Value = Value> {
@@ -190,13 +279,13 @@ proptest! {
             pod = bound(&node, &pod);
             let expected = own.map(|own| own.and((minutes > 0).then_some(minutes * 60)));
             prop_assert_eq!(evicted_after(&pod), expected);
-            prop_assert!(!binding::plan(&node, [&binding::project(pod.clone())]).writes());
+            prop_assert!(!plan_now(&node, [&binding::project(pod.clone())]).writes());
         }
         let plain = edge_node(json!({}));
         pod = bound(&plain, &pod);
         prop_assert_eq!(evicted_after(&pod), own);
         prop_assert_eq!(SAVED.map(|key| meta::annotation(&pod, key)), [None; 2]);
-        prop_assert!(!binding::plan(&plain, [&binding::project(pod)]).writes());
+        prop_assert!(!plan_now(&plain, [&binding::project(pod)]).writes());
     }
 }
 

@@ -71,17 +71,18 @@ async fn bind_pods(host: Host) {
         })
         .run(|key| {
             let pods = by_node.find(&key);
+            let context = &host.context;
             let plan = nodes
                 .get_key(&key)
-                .map(|node| binding::plan(&node, pods.iter().map(|pod| &**pod)));
-            let context = &host.context;
+                .map(|node| binding::plan(&node, pods.iter().map(|pod| &**pod), context.env().now()));
             async move {
+                let mut plan = plan.unwrap_or_default();
                 // A Pod that cannot be patched must not leave the others on its node unprotected.
-                let mut result = Ok(Plan::default());
-                for action in plan.unwrap_or_default().actions {
+                let mut result = Ok(());
+                for action in std::mem::take(&mut plan.actions) {
                     result = context.execute(Plan::from_iter([action])).await.and(result);
                 }
-                result
+                result.map(|()| plan)
             }
         })
         .await;
@@ -116,7 +117,24 @@ async fn run_lifecycle(host: Host) {
     tokio::select! {
         biased;
         () = controller.reconciles(&lifecycle.nodes).run(|key| lifecycle.reconcile(key)) => {}
-        () = lifecycle.monitor(&queue) => {}
+        _ = async { tokio::join!(lifecycle.monitor(&queue), check_version(&lifecycle.host)) } => {}
+    }
+}
+
+async fn check_version(host: &Host) {
+    loop {
+        match host.context.client().get_path("/version").await {
+            Ok(version) => {
+                if let Some(problem) = lifecycle::version_problem(&version) {
+                    tracing::warn!(problem, "the controller nodelifecycle needs Kubernetes 1.33");
+                }
+                return;
+            }
+            Err(error) => {
+                tracing::debug!(error = %runtime::Chain(&error), "cannot read the API server's version")
+            }
+        }
+        tokio::time::sleep(monitor::PERIOD).await;
     }
 }
 

@@ -52,6 +52,15 @@ async fn a_pools_annotation_binds_the_pods_of_its_nodes() {
         move |pod: &Value| items(&pod["spec"]["tolerations"]).all(|it| it["tolerationSeconds"] == seconds)
     };
     world.await_object(&PODS, DEFAULT, "n", tolerates(7200)).await;
+
+    let down = json!({"conditions": [{"type": "Ready", "status": "Unknown"}]});
+    world.change_status(&NODES, None, "n", &down).await;
+    let raised = json!({"spec": {"annotations": {AUTONOMY_DURATION_ANNOTATION: "7d"}}});
+    world.change(&NODE_POOLS, None, "site", &raised).await;
+    let is_unlimited = |pod: &Value| pod["spec"]["tolerations"][1]["tolerationSeconds"].is_null();
+    world.await_object(&PODS, DEFAULT, "n", is_unlimited).await;
+    world.await_object(&PODS, DEFAULT, "n", tolerates(604_800)).await;
+
     world
         .change(&NODE_POOLS, None, "site", &json!({"spec": {"annotations": null}}))
         .await;
