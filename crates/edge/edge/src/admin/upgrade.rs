@@ -52,7 +52,8 @@ pub(super) async fn upgrade(
             replace_manifest(config, &found)?;
         }
     }
-    Ok(format!("the upgrade of pod {namespace}/{name} has started"))
+    // Scripts match YurtHub's text, here and in `pull_image`.
+    Ok(format!("Start updating pod {namespace}/{name}"))
 }
 
 /// Marks the pod; a controller in the cloud then pulls the image with a Job.
@@ -75,7 +76,7 @@ pub(super) async fn pull_image(
         &patch,
     );
     patched.await.map_err(failed)?;
-    Ok(format!("the image of pod {namespace}/{name} will be pulled"))
+    Ok(format!("Image pre-pull requested for pod {namespace}/{name}"))
 }
 
 fn plan<'a>(pod: &'a Value, node: &str) -> Result<Upgrade<'a>, Refusal> {

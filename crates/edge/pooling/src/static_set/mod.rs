@@ -1,5 +1,6 @@
 //! The YurtStaticSet controller: upgrades a static pod on the nodes that have it. It deploys none.
 
+mod access;
 pub(crate) mod admission;
 mod manifest;
 mod worker;
@@ -16,6 +17,7 @@ use machinery::{conditions, meta};
 use reconcile::{Action, Plan};
 use serde_json::{Value, json};
 
+pub use self::access::{Access, ROLES};
 pub use self::manifest::config_map_name;
 pub use self::worker::Image;
 use crate::template::{describe, summarize};
@@ -31,6 +33,8 @@ pub struct Snapshot<'a> {
     pub set: &'a Value,
     /// Its ConfigMap.
     pub config_map: Option<&'a Value>,
+    /// Its RBAC objects, if they can be read.
+    pub access: Option<&'a Access>,
     /// The pods of its namespace, after [`project_pod`].
     pub pods: &'a [Arc<Value>],
     /// Whether the node of a name exists and is ready.
@@ -93,6 +97,21 @@ impl Site<'_> {
     fn is_ready(&self) -> bool {
         self.mirror.is_some_and(|pod| holds(pod, "Ready"))
     }
+
+    /// Offers an OTA upgrade. An offer is withdrawn when the strategy changes.
+    fn offer(&self, is_ota: bool, now: Timestamp) -> Option<Action> {
+        let pod = self
+            .mirror
+            .filter(|pod| is_ota || holds(pod, POD_NEED_UPGRADE_CONDITION))?;
+        let offer = new_condition(
+            POD_NEED_UPGRADE_CONDITION,
+            is_ota && !self.is_current,
+            "",
+            "",
+            now,
+        );
+        upgrade::set_pod_condition(pod, offer)
+    }
 }
 
 /// Keeps the ConfigMap, upgrades or marks the static pods, and writes the status.
@@ -133,19 +152,19 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     let failures = tend_workers(&sites, &hash, &mut plan);
     let upgrade_strategy = &set["spec"]["upgradeStrategy"];
     let is_ota = upgrade_strategy["type"].as_str().and_then(Strategy::parse) == Some(Strategy::Ota);
-    for (pod, site) in sites.values().filter_map(|site| Some((site.mirror?, site))) {
-        // An offer is withdrawn when the strategy changes.
-        if is_ota || holds(pod, POD_NEED_UPGRADE_CONDITION) {
-            let offer = new_condition(
-                POD_NEED_UPGRADE_CONDITION,
-                is_ota && !site.is_current,
-                "",
-                "",
-                now,
-            );
-            plan.actions.extend(upgrade::set_pod_condition(pod, offer));
-        }
-    }
+    let waiting = sites
+        .iter()
+        .filter(|(_, site)| is_ota && site.mirror.is_some() && !site.is_current);
+    let waiting: Vec<&str> = waiting.map(|(node, _)| *node).collect();
+    // First, so that a node which sees the offer can read the manifest.
+    plan.actions.extend(
+        snapshot
+            .access
+            .into_iter()
+            .flat_map(|live| access::plan(stored, live, &waiting)),
+    );
+    plan.actions
+        .extend(sites.values().filter_map(|site| site.offer(is_ota, now)));
     if let Some(image) = snapshot.image.filter(|_| !is_ota && failures.is_empty()) {
         let limit = upgrade::max_unavailable(&upgrade_strategy["maxUnavailable"], sites.len()).unwrap_or(1);
         plan.actions.extend(

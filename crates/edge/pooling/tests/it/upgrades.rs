@@ -15,7 +15,8 @@ use machinery::json::items;
 use machinery::meta::{self, OwnerReference};
 use machinery::patch::merge_patch;
 use pooling::daemon_set::{self, preheat};
-use pooling::static_set::{self, Image};
+use pooling::platform::ROLE_BINDINGS;
+use pooling::static_set::{self, Image, ROLES};
 use proptest::prelude::*;
 use reconcile::{Action, Next, Plan};
 use serde_json::{Value, json};
@@ -128,6 +129,7 @@ impl Statics {
             let plan = static_set::plan(&static_set::Snapshot {
                 set: self.set(),
                 config_map: self.config_map(),
+                access: Some(&[ROLES, ROLE_BINDINGS].map(|it| self.0.list(&it).pop())),
                 pods: &projected(&self.0, static_set::project_pod),
                 is_node_ready: &is_node_ready,
                 image: Some(Image::Own("tombolo")),
@@ -147,6 +149,22 @@ impl Statics {
 
     fn counts(&self) -> [u64; 3] {
         ["totalNumber", "readyNumber", "upgradedNumber"].map(|it| self.set()["status"][it].as_u64().unwrap())
+    }
+}
+
+#[test]
+fn nodes_are_never_bound_to_somebody_elses_role() {
+    for resource in [ROLES, ROLE_BINDINGS] {
+        let mut statics = Statics::new(json!({"upgradeStrategy": {"type": "OTA"}}));
+        let foreign = json!({"metadata": {"name": "yurt-static-set-hub", "namespace": NAMESPACE}});
+        statics.0.insert(&resource, foreign);
+        let rbac = |statics: &Statics| [ROLES, ROLE_BINDINGS].map(|it| statics.0.list(&it));
+        let before = rbac(&statics);
+        for hash in ["old".to_owned(), statics.hash()] {
+            statics.mirror("a", &hash, true);
+            statics.converge();
+            assert_eq!(rbac(&statics), before);
+        }
     }
 }
 

@@ -5,7 +5,8 @@ use edge_api::{APPS_GROUP, Rule, YURT_STATIC_SETS};
 use kubeio::controller::Plan;
 use kubeio::{CacheOptions, ObjectKey};
 use machinery::meta;
-use pooling::static_set::{self, Image, Snapshot};
+use pooling::platform::ROLE_BINDINGS;
+use pooling::static_set::{self, Image, ROLES, Snapshot};
 use pooling::{node, project};
 
 use super::watches::{Watches, on_readiness};
@@ -19,7 +20,13 @@ pub(super) const REGISTRATION: Registration = Registration {
         Rule::new(APPS_GROUP, &["yurtstaticsets/status"], &["patch"]),
         Rule::new(APPS_GROUP, &["yurtstaticsets/finalizers"], &["update"]),
         Rule::new("", &["nodes"], &["list", "watch"]),
-        Rule::new("", &["configmaps"], &["list", "watch", "create", "patch"]),
+        // RBAC lets it grant `get` only if it has that itself.
+        Rule::new("", &["configmaps"], &["get", "list", "watch", "create", "patch"]),
+        Rule::new(
+            "rbac.authorization.k8s.io",
+            &["roles", "rolebindings"],
+            &["list", "watch", "create", "patch", "delete"],
+        ),
         Rule::new("", &["pods"], &["list", "watch", "create", "patch", "delete"]),
         Rule::new("", &["pods/status"], &["patch"]),
     ],
@@ -30,14 +37,17 @@ async fn run(host: Host) {
     let (sets, nodes) = (host.informer(YURT_STATIC_SETS), host.nodes());
     let controller = host.controller().reconciles(&sets);
     let watches = Watches::new(&host.context, controller.handle());
+    // Apart from the others: without the RBAC rules for these, only OTA upgrades are affected.
+    let access_watches = Watches::new(&host.context, controller.handle());
     let node_servant = host.config.node_servant_image.as_deref().map(Image::NodeServant);
     let plan = |key: &ObjectKey| {
         let Some(set) = sets.get_key(key).filter(|set| !meta::is_deleting(set)) else {
             watches.remove(key);
+            access_watches.remove(key);
             return None;
         };
         let name = static_set::config_map_name(&key.name);
-        let config_map = CacheOptions {
+        let named = || CacheOptions {
             field_selector: format!("metadata.name={name}"),
             project: project::object,
             ..CacheOptions::default()
@@ -46,10 +56,18 @@ async fn run(host: Host) {
             project: static_set::project_pod,
             ..CacheOptions::default()
         };
+        let access = access_watches.get(
+            &set,
+            [
+                (ROLES, named(), |_, _| true),
+                (ROLE_BINDINGS, named(), |_, _| true),
+            ],
+        );
+        let access = access.map(|informers| informers.map(|it| it.get(key.namespace(), &name)));
         let [config_maps, pods] = watches.get(
             &set,
             [
-                (CONFIG_MAPS, config_map, |_, _| true),
+                (CONFIG_MAPS, named(), |_, _| true),
                 (PODS, pods, |set, pod| {
                     static_set::set_of(pod).is_some_and(|name| name == set.name)
                 }),
@@ -58,6 +76,7 @@ async fn run(host: Host) {
         Some(static_set::plan(&Snapshot {
             set: &set,
             config_map: config_maps.get(key.namespace(), &name).as_deref(),
+            access: access.as_ref(),
             pods: &pods.list(),
             is_node_ready: &|name| nodes.get(None, name).is_some_and(|it| node::is_ready(&it)),
             image: node_servant.or(host.config.image.as_deref().map(Image::Own)),

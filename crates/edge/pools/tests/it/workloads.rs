@@ -278,6 +278,49 @@ async fn a_static_pod_is_upgraded_when_its_node_returns() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_nodes_that_are_offered_an_ota_upgrade_may_read_its_manifest() {
+    let world = World::start(&["yurtstaticset"]).await;
+    world
+        .create(&CONFIG_MAPS, NS, &json!({"metadata": {"name": "other"}}))
+        .await;
+    for node in ["n1", "n2"] {
+        let metadata =
+            json!({"name": format!("web-{node}"), "annotations": {"kubernetes.io/config.mirror": "x"}});
+        add_pod(&world, node, metadata).await;
+    }
+    let spec = json!({"staticPodManifest": "web", "upgradeStrategy": {"type": "OTA"}, "template": pod_template("web:2")});
+    world
+        .create(
+            &YURT_STATIC_SETS,
+            NS,
+            &json!({"metadata": {"name": "web"}, "spec": spec}),
+        )
+        .await;
+    let readers = async |name: &str| {
+        world.assert_quiet().await;
+        let mut readers = Vec::new();
+        for node in ["n1", "n2", "n3"] {
+            let user = rest::UserInfo::new(format!("system:node:{node}"), &["system:nodes"]);
+            let client = kubeio::Client::from_service(world.server.client_service(user));
+            readers.extend(client.get(&CONFIG_MAPS, NS, name).await.ok().map(|_| node));
+        }
+        readers.join(" ")
+    };
+    let manifest = "yurt-static-set-web";
+    assert_eq!(readers(manifest).await, "n1 n2");
+    assert_eq!(readers("other").await, "");
+
+    let hash = world.get(&CONFIG_MAPS, NS, manifest).await["metadata"]["annotations"].take();
+    world
+        .change(&PODS, NS, "web-n1", &json!({"metadata": {"annotations": hash}}))
+        .await;
+    assert_eq!(readers(manifest).await, "n2");
+    let rolling = json!({"spec": {"upgradeStrategy": {"type": "AdvancedRollingUpdate"}}});
+    world.change(&YURT_STATIC_SETS, NS, "web", &rolling).await;
+    assert_eq!(readers(manifest).await, "");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_daemon_set_is_preheated_over_the_air_and_then_rolled() {
     let world = World::start(&["daemonpodupdater", "imagepreheat"]).await;
     let strategy = |name: &str| json!({"name": "web", "annotations": {UPDATE_STRATEGY_ANNOTATION: name}});
