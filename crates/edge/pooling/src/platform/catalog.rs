@@ -13,6 +13,18 @@ pub(super) const OWN_IMAGE: &str = "tombolo";
 /// The ConfigMap from which every EdgeX component takes environment variables.
 pub(super) const VARIABLES: &str = "common-variables";
 
+/// The component that writes the common configuration into Consul.
+pub(super) const BOOTSTRAPPER: &str = "edgex-core-common-config-bootstrapper";
+/// Its image's own command in a loop, because a new Consul pod starts empty. It writes nothing if the configuration exists.
+pub(super) const BOOTSTRAPPER_ARGS: [&str; 6] = [
+    "sh",
+    "-c",
+    r#"while :; do "$@"; sleep 30; done"#,
+    "sh",
+    "/core-common-config-bootstrapper",
+    "-cp=consul.http://edgex-core-consul:8500",
+];
+
 const METADATA: &str = "edgex-core-metadata";
 const REDIS: &str = "edgex-redis";
 const CONSUL: &str = "edgex-core-consul";
@@ -74,11 +86,7 @@ pub(super) const STANDARD: &[Standard] = &[
             ("APP_SERVICES_CLIENTS_CORE_METADATA_HOST", METADATA),
             ("DEVICE_SERVICES_CLIENTS_CORE_METADATA_HOST", METADATA),
         ],
-        ..required(
-            "edgex-core-common-config-bootstrapper",
-            "edgexfoundry/core-common-config-bootstrapper",
-            0,
-        )
+        ..required(BOOTSTRAPPER, "edgexfoundry/core-common-config-bootstrapper", 0)
     },
     required(METADATA, "edgexfoundry/core-metadata", 59_881),
     required("edgex-core-command", "edgexfoundry/core-command", 59_882),

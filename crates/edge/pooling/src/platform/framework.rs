@@ -7,7 +7,7 @@ use machinery::{meta, names};
 use serde_json::{Value, json};
 use strategy::{default_field, items_mut};
 
-use super::catalog::{self, DOCK, OWN_IMAGE, STANDARD, Standard, VARIABLES};
+use super::catalog::{self, BOOTSTRAPPER, BOOTSTRAPPER_ARGS, DOCK, OWN_IMAGE, STANDARD, Standard, VARIABLES};
 
 /// The key of the ConfigMap.
 pub(super) const KEY: &str = "framework";
@@ -111,6 +111,10 @@ impl Framework {
             } else if let Some(image) = standard.and_then(|it| it.image(image, images.version)) {
                 let separator = if images.registry.is_empty() { "" } else { "/" };
                 container["image"] = json!(format!("{}{separator}{image}", images.registry));
+                // Here and not in the catalog, so that it also reaches the frameworks that are already stored.
+                if name == BOOTSTRAPPER && container["command"].is_null() {
+                    default_field(container, "args", json!(BOOTSTRAPPER_ARGS));
+                }
             }
         }
         // Without nulls, which the API server would drop.
@@ -118,5 +122,43 @@ impl Framework {
         merge_patch(&mut cleaned, &entry);
         default_field(&mut cleaned["deployment"], "replicas", 1);
         Ok(cleaned)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_standard_bootstrapper_writes_again_what_a_new_consul_pod_lacks() {
+        let images = Images {
+            version: 0,
+            registry: "",
+            own: None,
+        };
+        for (change, expected) in [
+            (json!({}), json!(BOOTSTRAPPER_ARGS)),
+            (
+                json!({"image": "openyurt/core-common-config-bootstrapper:3.1.1"}),
+                json!(BOOTSTRAPPER_ARGS),
+            ),
+            (json!({"image": "example.com/own:1"}), Value::Null),
+            (json!({"command": ["/own"]}), Value::Null),
+            (json!({"args": ["own"]}), json!(["own"])),
+        ] {
+            let mut entry = STANDARD
+                .iter()
+                .find(|it| it.name == BOOTSTRAPPER)
+                .unwrap()
+                .entry();
+            let container = "/deployment/template/spec/containers/0";
+            merge_patch(entry.pointer_mut(container).unwrap(), &change);
+            let component = Framework(json!({"components": [entry]})).component(BOOTSTRAPPER, images);
+            assert_eq!(
+                component.unwrap().pointer(container).unwrap()["args"],
+                expected,
+                "{change}"
+            );
+        }
     }
 }

@@ -324,3 +324,26 @@ async fn takes_over_what_yurt_manager_has_left() {
     world.delete(&PLATFORM_ADMINS, NS, "edgex").await;
     world.await_gone(&CONFIG_MAPS, NS, FRAMEWORK_CONFIG_MAP).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_bootstrapper_runs_again_and_again_also_after_it_has_failed() {
+    let world = start(None).await;
+    world.create(&PLATFORM_ADMINS, NS, &example()).await;
+    world.settled().await;
+    let container = world
+        .container("edgex-core-common-config-bootstrapper", "harbor")
+        .await;
+    let args = Vec::from_iter(items(&container["args"]).filter_map(Value::as_str));
+    let ["sh", "-c", script, name, _program, flag] = args[..] else {
+        panic!("{container}")
+    };
+    let stubs = r#"program() { echo "$1"; false; }; sleep() { [ $((runs += 1)) -lt 3 ] || exit; }"#;
+    let mut shell = std::process::Command::new("sh");
+    let output = shell
+        .args(["-c", &format!("{stubs}; {script}"), name, "program", flag])
+        .output();
+    assert_eq!(
+        String::from_utf8(output.unwrap().stdout).unwrap(),
+        "-cp=consul.http://edgex-core-consul:8500\n".repeat(3)
+    );
+}
