@@ -1,4 +1,7 @@
-//! The nftables table: two sets of subnets and a fixed number of rules.
+//! The nftables table: a fixed number of rules over sets of subnets.
+//!
+//! The sets are anonymous. A named set that nft 1.1.2 or later has written crashes every older `nft` on the host, such as
+//! kube-proxy's and Calico's (kubernetes/kubernetes#136786).
 
 use std::net::Ipv4Addr;
 
@@ -14,18 +17,21 @@ const MASQUERADE_MARK: &str = "0x4000";
 /// `accept` would not stop the CNI's masquerading, which is in another table. But only the first source NAT of a
 /// connection counts, so this chain runs earlier and translates the source to itself.
 pub(crate) fn table(local: &[Ipv4Net], remote: &[Ipv4Net], source: Option<Ipv4Addr>) -> String {
-    let (local, remote) = (set("local_subnets", local), set("remote_subnets", remote));
-    let unmarked = format!("meta mark & {MASQUERADE_MARK} == 0");
-    // A client of a NodePort, for example, has an address that the other region does not route back.
-    let others = source.map(|source| format!("ip daddr @remote_subnets snat to {source}"));
-    let others = others.unwrap_or_default();
+    let keep = format!("meta mark & {MASQUERADE_MARK} == 0 snat to ip saddr");
+    let mut rules = Vec::new();
+    if let Some(remote) = set(remote) {
+        if let Some(local) = set(local) {
+            rules.push(format!("ip saddr {local} ip daddr {remote} {keep}"));
+            rules.push(format!("ip saddr {remote} ip daddr {local} {keep}"));
+        }
+        // A client of a NodePort, for example, has an address that the other region does not route back.
+        rules.extend(source.map(|source| format!("ip daddr {remote} snat to {source}")));
+    }
+    let rules = rules.join("\n  ");
     format!(
-        "{local}{remote}\
-chain keep_source {{
+        "chain keep_source {{
   type nat hook postrouting priority 90; policy accept;
-  ip saddr @local_subnets ip daddr @remote_subnets {unmarked} snat to ip saddr
-  ip saddr @remote_subnets ip daddr @local_subnets {unmarked} snat to ip saddr
-  {others}
+  {rules}
 }}
 chain clamp_mss {{
   type filter hook forward priority -150; policy accept;
@@ -35,12 +41,26 @@ chain clamp_mss {{
     )
 }
 
-fn set(name: &str, subnets: &[Ipv4Net]) -> String {
+/// An anonymous set cannot be empty.
+fn set(subnets: &[Ipv4Net]) -> Option<String> {
     let elements: Vec<String> = subnets.iter().map(Ipv4Net::to_string).collect();
-    let elements = if elements.is_empty() {
-        String::new()
-    } else {
-        format!(" elements = {{ {} }};", elements.join(", "))
-    };
-    format!("set {name} {{ type ipv4_addr; flags interval;{elements} }}\n")
+    (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_set_is_named_or_empty() {
+        let (some, source) = (["10.0.0.0/24".parse().unwrap()], Some(Ipv4Addr::LOCALHOST));
+        for (local, remote, rules) in [(&some[..], &some[..], 3), (&[], &some, 1), (&some, &[], 0)] {
+            let table = table(local, remote, source);
+            assert_eq!(table.matches("snat").count(), rules, "{table}");
+            assert!(
+                !table.contains('@') && !table.lines().any(|line| line.starts_with("set")),
+                "{table}"
+            );
+        }
+    }
 }

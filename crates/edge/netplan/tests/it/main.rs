@@ -436,8 +436,8 @@ fn the_nftables_table_grows_linearly_also_on_the_relay() {
         let table = plan(&gateways, (1, 1)).network.nftables.unwrap();
         (table.lines().count(), table.matches('/').count())
     };
-    let (small, large) = (size(20), size(200));
-    assert_eq!(large, (small.0, 10 * small.1));
+    let [small, medium, large] = [20, 110, 200].map(size);
+    assert_eq!(large, (small.0, 2 * medium.1 - small.1));
 }
 
 #[test]

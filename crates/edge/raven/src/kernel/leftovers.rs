@@ -62,7 +62,7 @@ async fn remove_nft_chain(table: &str, chain: &str, callers: &[&str]) -> io::Res
         }
     }
     nft(format!(
-        "{script}flush chain ip {table} {chain}\ndelete chain ip {table} {chain}"
+        "{script}flush chain ip {table} {chain}\ndelete chain ip {table} {chain}\nlist table ip {table}"
     ))
     .await?;
     Ok(())
