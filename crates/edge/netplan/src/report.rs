@@ -43,6 +43,8 @@ pub struct Report {
     pub gateway: Option<String>,
     /// The elected node of that Gateway.
     pub endpoint: Option<String>,
+    /// Whether the node is one of several candidates, so that an election depends on its Lease.
+    pub is_contested: bool,
     /// Why the node takes no part in the network.
     pub idle: Option<String>,
     /// The NAT that the node has detected in front of itself.
@@ -138,6 +140,7 @@ impl Report {
             time: now,
             gateway: plan.gateway.clone(),
             endpoint,
+            is_contested: false,
             idle,
             nat_type: None,
             public_address: None,
@@ -154,10 +157,20 @@ impl Report {
         serde_json::from_str(lease["metadata"]["annotations"][ANNOTATION].as_str()?).ok()
     }
 
-    /// How often the node writes its report while nothing but its counters change.
+    /// How often the node at least writes its report while nothing but its counters change.
     pub fn interval(&self) -> Duration {
         let is_endpoint = self.endpoint.as_ref() == Some(&self.node);
         Duration::from_secs(if is_endpoint { 30 } else { 600 })
+    }
+
+    /// The time between two renewals of the node's Lease, and its duration. Short ones cost traffic, and gain something
+    /// only where another candidate can take over.
+    pub fn lease(&self) -> (Duration, Duration) {
+        if self.is_contested {
+            (Duration::from_secs(8), Duration::from_secs(20))
+        } else {
+            (self.interval(), 3 * self.interval())
+        }
     }
 
     /// Whether anything fails, is left out or is unknown.

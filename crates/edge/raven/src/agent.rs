@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clock::Env;
 use edge_api::gateway::{AgentReport, Gateway};
-use edge_api::raven::GATEWAYS;
+use edge_api::raven::{GATEWAYS, PROXY, TUNNEL};
 use gotatun::x25519;
 use kubeio::{Cache, CacheOptions, Client};
 use netplan::report::Report;
@@ -316,6 +316,12 @@ impl Agent {
                 ..Report::default()
             },
         };
+        report.is_contested = self.own_gateway().is_some_and(|own| {
+            [TUNNEL, PROXY].into_iter().any(|layer| {
+                let nodes = || own.candidates(layer).map(|it| &it.node_name);
+                nodes().any(|it| it == node) && nodes().any(|it| it != node)
+            })
+        });
         report.errors.extend(self.errors.iter().cloned());
         if let Some(tunnel) = &self.tunnel {
             let stun::Outcome { detected, error } = tunnel.stun.borrow().clone();

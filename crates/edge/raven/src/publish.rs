@@ -5,6 +5,7 @@ use std::time::Duration;
 use edge_api::builtin::LEASES;
 use edge_api::gateway::AgentReport;
 use edge_api::raven::GATEWAYS;
+use jiff::Timestamp;
 use kubeio::{Client, Patch};
 use netplan::report::{ANNOTATION, NAMESPACE, Report};
 use runtime::Chain;
@@ -41,7 +42,8 @@ pub(crate) async fn agent_status(
     }
 }
 
-/// Keeps this node's report in its Lease, which the Gateway of the given UID owns.
+/// Keeps this node's report in its Lease, which the Gateway of the given UID owns. The election takes an
+/// agent whose Lease has expired to be down.
 pub(crate) async fn report(client: Client, mut reports: watch::Receiver<(Report, Option<String>)>) {
     let mut log = FailureLog::default();
     loop {
@@ -55,6 +57,8 @@ pub(crate) async fn report(client: Client, mut reports: watch::Receiver<(Report,
         let owner = json!({
             "apiVersion": GATEWAYS.api_version(), "kind": "Gateway", "name": report.gateway, "uid": uid,
         });
+        let (renewal, duration) = report.lease();
+        let renewed = format!("{:.6}", Timestamp::from_second(report.time).unwrap_or_default());
         let lease = json!({
             "apiVersion": "coordination.k8s.io/v1",
             "kind": "Lease",
@@ -63,7 +67,7 @@ pub(crate) async fn report(client: Client, mut reports: watch::Receiver<(Report,
                 "annotations": {ANNOTATION: json!(report).to_string()},
                 "ownerReferences": [owner],
             },
-            "spec": {"holderIdentity": report.node},
+            "spec": {"holderIdentity": report.node, "renewTime": renewed, "leaseDurationSeconds": duration.as_secs()},
         });
         let apply = Patch::Apply {
             manager: "tombolo-raven".into(),
@@ -77,7 +81,7 @@ pub(crate) async fn report(client: Client, mut reports: watch::Receiver<(Report,
         if is_written {
             let essence = report.without_counters();
             let changed = reports.wait_for(|(new, _)| new.without_counters() != essence);
-            let _due = timeout(report.interval(), changed).await.is_ok();
+            let _due = timeout(renewal.saturating_sub(PAUSE), changed).await.is_ok();
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The status of a Gateway: its nodes with their subnets, its active endpoints, and its conditions.
 //!
-//! The election is sticky: an active endpoint stays for as long as it is a candidate and its node is ready.
+//! The election is sticky: an active endpoint stays for as long as it is a candidate, its node is ready, and its
+//! agent is not down while another candidate's runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,6 +22,7 @@ use machinery::{conditions, meta};
 use reconcile::{Action, Plan};
 use serde_json::{Value, json};
 
+use super::liveness::{Agents, Liveness};
 use super::services::load_balancer_address;
 use super::subnets::{Subnets, blocks_by_node};
 
@@ -32,6 +34,8 @@ const SHOWN_PROBLEMS: usize = 10;
 pub struct Snapshot<'a> {
     /// The Nodes with its label, [projected](super::subnets::project_member) and sorted by name.
     pub members: &'a [Arc<Value>],
+    /// Whether their agents run.
+    pub agents: &'a Agents,
     /// The ConfigMap `raven-cfg`.
     pub switches: Option<&'a Value>,
     /// Its Services of type LoadBalancer.
@@ -169,14 +173,30 @@ fn elect(
     if eligible.is_empty() {
         return nobody("NoCandidate", obstacles.join("; "));
     }
+    let liveness = |endpoint: &Endpoint| snapshot.agents.liveness(&endpoint.node_name);
     eligible.sort_by_key(|candidate| {
-        !gateway
+        let is_active = gateway
             .active(r#type)
-            .any(|it| it.node_name == candidate.node_name)
+            .any(|it| it.node_name == candidate.node_name);
+        match (is_active, liveness(candidate)) {
+            (true, Liveness::Alive | Liveness::Late | Liveness::Unknown) => 0,
+            (false, Liveness::Alive) => 1,
+            (false, Liveness::Unknown) => 2,
+            // If its standbys are silent too, the region may only have lost the API server, and would not learn of a change.
+            (true, Liveness::Down) => 3,
+            (false, Liveness::Late) => 4,
+            (false, Liveness::Down) => 5,
+        }
     });
     eligible.truncate(if r#type == TUNNEL { 1 } else { replicas });
     let names: BTreeSet<&str> = eligible.iter().map(|it| it.node_name.as_str()).collect();
     let message = format!("active on {}", Vec::from_iter(names).join(", "));
+    if eligible.iter().all(|it| liveness(it) == Liveness::Down) {
+        let message = format!(
+            "{message}, where the agent has stopped renewing its Lease; no other candidate's agent runs"
+        );
+        return (eligible, Err(("AgentDown", message)));
+    }
     (eligible, Ok(("Elected", message)))
 }
 

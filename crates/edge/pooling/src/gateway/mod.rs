@@ -3,6 +3,7 @@
 
 pub mod election;
 pub mod hosts;
+pub mod liveness;
 pub mod services;
 pub mod subnets;
 mod versions;

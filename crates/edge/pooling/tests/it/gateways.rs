@@ -1,6 +1,7 @@
 //! The election, the Services, the hosts file, the webhooks and the conversion of Gateways.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use edge_api::builtin::{CONFIG_MAPS, ENDPOINTS, SERVICES};
 use edge_api::raven::{EXTRA_CIDRS_ANNOTATION, GATEWAYS, INTERNAL_SERVICE};
@@ -9,6 +10,7 @@ use machinery::json::items;
 use machinery::meta;
 use pooling::admission::{Lookups, Operation, Request, WEBHOOKS};
 use pooling::conversion::convert;
+use pooling::gateway::liveness::Agents;
 use pooling::gateway::subnets::{Subnets, project_member};
 use pooling::gateway::{election, hosts, read, services};
 use proptest::prelude::*;
@@ -52,6 +54,7 @@ fn node(number: u8, ready: bool) -> Value {
 
 struct Cluster {
     nodes: Vec<Value>,
+    agents: Agents,
     switches: Option<Value>,
     services: Vec<Arc<Value>>,
     blocks: Option<Vec<Arc<Value>>>,
@@ -63,6 +66,7 @@ impl Cluster {
     fn ready(numbers: &[u8]) -> Self {
         Self {
             nodes: (1..=3).map(|it| node(it, numbers.contains(&it))).collect(),
+            agents: Agents::default(),
             switches: Some(switches("True")),
             services: Vec::new(),
             blocks: None,
@@ -79,6 +83,7 @@ impl Cluster {
             .collect();
         let snapshot = election::Snapshot {
             members: &members,
+            agents: &self.agents,
             switches: self.switches.as_ref(),
             services: &self.services,
             blocks: self.blocks.as_deref(),
@@ -121,6 +126,37 @@ fn condition(gateway: &Value, name: &str) -> String {
     ["status", "reason", "message"]
         .map(|it| found[it].as_str().unwrap())
         .join(" ")
+}
+
+#[test]
+fn an_endpoint_whose_agent_is_down_gives_way_only_to_an_agent_that_may_run() {
+    // For each node, the second of its agent's last renewal; none for an agent whose Lease has no duration.
+    for (renewals, after, reason) in [
+        ([Some(41), Some(60), Some(60)], "1p 1t", "True Elected"),
+        ([Some(40), Some(52), Some(60)], "2p 2t", "True Elected"),
+        ([Some(40), Some(0), Some(60)], "3p 3t", "True Elected"),
+        ([None, Some(60), Some(60)], "1p 1t", "True Elected"),
+        ([Some(40), None, Some(60)], "3p 3t", "True Elected"),
+        ([Some(40), None, Some(0)], "2p 2t", "True Elected"),
+        // The whole region lost the API server at second 48.
+        ([Some(40), Some(48), Some(44)], "1p 1t", "False AgentDown"),
+    ] {
+        let mut cluster = Cluster::ready(&[1, 2, 3]);
+        for second in 0..=60 {
+            let lease = |(number, last): (u8, Option<u64>)| {
+                let spec = json!({"renewTime": last.map(|it| it.min(second)), "leaseDurationSeconds": last.map(|_| 20)});
+                Arc::new(json!({"metadata": {"name": format!("node-{number}")}, "spec": spec}))
+            };
+            let leases: Vec<_> = (1..).zip(renewals).map(lease).collect();
+            cluster.agents.observe(Duration::from_secs(second), &leases);
+        }
+        let (gateway, _) = cluster.reconcile(gateway("1t 2t 3t 1p 2p 3p", "1p 1t"));
+        assert_eq!(active(&gateway), after, "{renewals:?}");
+        assert!(
+            condition(&gateway, "TunnelElected").starts_with(reason),
+            "{gateway}"
+        );
+    }
 }
 
 #[test]

@@ -1,20 +1,23 @@
 //! The four controllers of Gateways: the election, the hosts file, and the internal and the public Services.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use edge_api::Rule;
-use edge_api::builtin::{CONFIG_MAPS, ENDPOINTS, NODES, SERVICES};
+use edge_api::builtin::{CONFIG_MAPS, ENDPOINTS, LEASES, NODES, SERVICES};
 use edge_api::gateway::Gateway;
 use edge_api::raven::{
-    AGENT_CONFIG_MAP, GATEWAY_LABEL, GATEWAYS, GROUP, HOSTS_CONFIG_MAP, INTERNAL_SERVICE, SWITCHES_CONFIG_MAP,
+    AGENT_CONFIG_MAP, GATEWAY_LABEL, GATEWAYS, GROUP, HOSTS_CONFIG_MAP, INTERNAL_SERVICE, REPORT_NAMESPACE,
+    SWITCHES_CONFIG_MAP,
 };
-use kubeio::controller::{Index, Watch};
+use kubeio::controller::{Handle, Index, Watch};
 use kubeio::{Cache, CacheOptions, Change, ObjectKey};
 use machinery::{ApiResource, meta};
+use pooling::gateway::liveness::{self, Agents};
 use pooling::gateway::subnets::{BLOCK_AFFINITIES, Subnets, project_member};
 use pooling::gateway::{election, hosts, read, services};
 use pooling::project;
 use serde_json::Value;
+use tokio::time::Instant;
 
 use super::{Host, Registration};
 
@@ -41,6 +44,7 @@ pub(super) const ELECTION: Registration = Registration {
         WATCH_SERVICES,
         WATCH_SETTINGS,
         Rule::new(GROUP, &["gateways/status"], &["patch"]),
+        Rule::new("coordination.k8s.io", &["leases"], READ),
         Rule::new("crd.projectcalico.org", &["blockaffinities"], READ),
     ],
     run: |host| Box::pin(elect(host)),
@@ -167,27 +171,58 @@ async fn elect(host: Host) {
             node.map(|node| by_membership(&node)).unwrap_or_default()
         })
     };
-    controller
-        .run(|key| {
-            let members = members.find(&key);
-            let blocks = members.iter().any(|node| node["calico"] == true);
-            let blocks = blocks.then(|| calico.get_or_init(|| watch_blocks(&key)).informer());
-            let blocks = blocks.filter(|it| it.has_synced()).map(Cache::list);
-            let (switches, services, subnets) = (only(&switches), own_services.find(&key), subnets.find(&()));
-            let snapshot = election::Snapshot {
-                members: &members,
-                switches: switches.as_deref(),
-                services: &services,
-                blocks: blocks.as_deref(),
-                subnets: &subnets,
-                now: host.context.env().now(),
-            };
-            let plan = gateways
-                .get_key(&key)
-                .map(|gateway| election::plan(&gateway, &snapshot));
-            async { Ok(plan.unwrap_or_default()) }
-        })
-        .await;
+    let agents = Mutex::default();
+    let elections = controller.run(|key| {
+        let members = members.find(&key);
+        let blocks = members.iter().any(|node| node["calico"] == true);
+        let blocks = blocks.then(|| calico.get_or_init(|| watch_blocks(&key)).informer());
+        let blocks = blocks.filter(|it| it.has_synced()).map(Cache::list);
+        let (switches, services, subnets) = (only(&switches), own_services.find(&key), subnets.find(&()));
+        let snapshot = election::Snapshot {
+            members: &members,
+            agents: &agents.lock().expect("no holder panics"),
+            switches: switches.as_deref(),
+            services: &services,
+            blocks: blocks.as_deref(),
+            subnets: &subnets,
+            now: host.context.env().now(),
+        };
+        let plan = gateways
+            .get_key(&key)
+            .map(|gateway| election::plan(&gateway, &snapshot));
+        async { Ok(plan.unwrap_or_default()) }
+    });
+    tokio::select! {
+        biased;
+        () = elections => {}
+        () = monitor_agents(&host, &nodes, &agents, &handle) => {}
+    }
+}
+
+/// Queues the Gateway of each agent that comes or goes. Elections do not wait for the Leases.
+async fn monitor_agents(host: &Host, nodes: &Cache, agents: &Mutex<Agents>, queue: &Handle) {
+    let options = CacheOptions {
+        project: liveness::project,
+        ..CacheOptions::namespace(REPORT_NAMESPACE)
+    };
+    let (leases, started) = (host.context.informer(LEASES, options), Instant::now());
+    loop {
+        // While the informer is behind, silence says nothing about the agents.
+        let current = if leases.is_ready() {
+            leases.list()
+        } else {
+            Vec::new()
+        };
+        let changed = agents
+            .lock()
+            .expect("no holder panics")
+            .observe(started.elapsed(), &current);
+        let members = changed.iter().filter_map(|name| nodes.get(None, name));
+        members
+            .flat_map(|node| by_membership(&node))
+            .for_each(|key| queue.add(key));
+        tokio::time::sleep(liveness::PERIOD).await;
+    }
 }
 
 async fn hosts_file(host: Host) {

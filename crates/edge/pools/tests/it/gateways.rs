@@ -1,7 +1,9 @@
 //! The four controllers of Gateways together.
 
-use edge_api::builtin::{CONFIG_MAPS, ENDPOINTS, NODES, SERVICES};
-use edge_api::raven::{GATEWAY_LABEL, GATEWAYS, HOSTS_CONFIG_MAP, INTERNAL_SERVICE};
+use std::time::Duration;
+
+use edge_api::builtin::{CONFIG_MAPS, ENDPOINTS, LEASES, NODES, SERVICES};
+use edge_api::raven::{GATEWAY_LABEL, GATEWAYS, HOSTS_CONFIG_MAP, INTERNAL_SERVICE, REPORT_NAMESPACE};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -100,5 +102,44 @@ async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_bot
     world.assert_quiet().await;
     for resource in [SERVICES, ENDPOINTS] {
         assert_eq!(world.list(&resource, SYSTEM).await, [Value::Null; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_agent_is_replaced_within_30_seconds_and_one_of_an_older_release_never() {
+    let world = World::start(&["gatewaypickup"]).await;
+    let reports = Some(REPORT_NAMESPACE);
+    world.create_namespaces(&[REPORT_NAMESPACE]).await;
+    let switches = json!({"metadata": {"name": "raven-cfg"}, "data": {"enable-l3-tunnel": "true"}});
+    world.create(&CONFIG_MAPS, SYSTEM, &switches).await;
+    for (name, number) in [("a", 1), ("b", 2)] {
+        add_member(&world, name, "site", number).await;
+        let lease = json!({"metadata": {"name": name}, "spec": {"holderIdentity": name}});
+        world.create(&LEASES, reports, &lease).await;
+    }
+    let endpoints = ["a", "b"].map(|node| json!({"nodeName": node, "type": "tunnel"}));
+    let gateway = json!({"metadata": {"name": "site"}, "spec": {"tunnelConfig": {"Replicas": 1}, "endpoints": endpoints}});
+    world.create(&GATEWAYS, None, &gateway).await;
+    world.assert_quiet().await;
+    // The agents that renew, and for how many periods of 8 s.
+    for (running, periods, elected, reason) in [
+        (&["b"][..], 100, "a", "Elected"),
+        (&["a", "b"], 10, "a", "Elected"),
+        (&["b"], 2, "b", "Elected"),
+        (&["a", "b"], 10, "b", "Elected"),
+        (&[], 10, "b", "AgentDown"),
+        (&["b"], 1, "b", "Elected"),
+    ] {
+        for _ in 0..periods {
+            for name in running {
+                let spec =
+                    json!({"renewTime": format!("{:.6}", world.env.now()), "leaseDurationSeconds": 20});
+                world.change(&LEASES, reports, name, &json!({"spec": spec})).await;
+            }
+            tokio::time::sleep(Duration::from_secs(8)).await;
+        }
+        let status = world.get(&GATEWAYS, None, "site").await["status"].take();
+        assert_eq!(status["activeEndpoints"][0]["nodeName"], elected, "{running:?}");
+        assert_eq!(status["conditions"][1]["reason"], reason, "{running:?}");
     }
 }

@@ -1,0 +1,83 @@
+//! Whether Raven's agents still renew their Leases. The entry type is [`Agents`]. The clocks of nodes are not trusted:
+//! a Lease is as old as the time since it was seen to change.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use machinery::meta;
+use serde_json::{Value, json};
+
+/// How often [`Agents::observe`] is called.
+pub const PERIOD: Duration = Duration::from_secs(2);
+
+/// The state of one node's agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Liveness {
+    /// It has no Lease, or one without a duration, as older agents write it.
+    #[default]
+    Unknown,
+    /// Its Lease is renewed.
+    Alive,
+    /// Half of its Lease's duration has passed without a renewal.
+    Late,
+    /// Its Lease has expired.
+    Down,
+}
+
+#[derive(Debug)]
+struct Tracked {
+    renew_time: Value,
+    seen: Duration,
+    liveness: Liveness,
+}
+
+/// The agents of all nodes.
+#[derive(Debug, Default)]
+pub struct Agents(BTreeMap<String, Tracked>);
+
+/// What [`Agents::observe`] reads of a Lease.
+pub fn project(lease: Value) -> Value {
+    let spec = &lease["spec"];
+    json!({
+        "metadata": {"namespace": meta::namespace(&lease), "name": meta::name(&lease)},
+        "spec": {"renewTime": spec["renewTime"], "leaseDurationSeconds": spec["leaseDurationSeconds"]},
+    })
+}
+
+impl Agents {
+    /// The state of a node's agent at the last call of [`Agents::observe`].
+    pub fn liveness(&self, node: &str) -> Liveness {
+        self.0.get(node).map(|it| it.liveness).unwrap_or_default()
+    }
+
+    /// Takes in all Leases, and returns the nodes whose agent's state has changed. `now` is monotonic.
+    pub fn observe(&mut self, now: Duration, leases: &[Arc<Value>]) -> Vec<String> {
+        let (mut before, mut changed) = (std::mem::take(&mut self.0), Vec::new());
+        for lease in leases {
+            let Some(duration) = lease["spec"]["leaseDurationSeconds"].as_u64() else {
+                continue;
+            };
+            let (node, renew_time) = (meta::name(lease), lease["spec"]["renewTime"].clone());
+            let old = before.remove(node);
+            let unrenewed = old.as_ref().filter(|it| it.renew_time == renew_time);
+            let seen = unrenewed.map_or(now, |it| it.seen);
+            let liveness = match now.saturating_sub(seen).as_secs() {
+                age if age >= duration => Liveness::Down,
+                age if age > duration / 2 => Liveness::Late,
+                _ => Liveness::Alive,
+            };
+            if old.is_none_or(|it| it.liveness != liveness) {
+                changed.push(node.to_owned());
+            }
+            let tracked = Tracked {
+                renew_time,
+                seen,
+                liveness,
+            };
+            self.0.insert(node.to_owned(), tracked);
+        }
+        changed.extend(before.into_keys());
+        changed
+    }
+}
