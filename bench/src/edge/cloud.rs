@@ -16,6 +16,7 @@ use crate::servers::{Kind, Server};
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+pub(super) const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 pub(super) const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Begins an annotation's value, which continues with the microseconds since [`Cloud::began`] and a `;`.
 pub(super) const MARK: &str = "@sent:";
@@ -83,6 +84,29 @@ impl Cloud {
         let object =
             |index| json!({"metadata": {"name": format!("cm-{index}")}, "data": {"fill": "x".repeat(1_024)}});
         self.create(CONFIG_MAPS, indexes.map(object)).await
+    }
+
+    /// Pods on node 0, each with three Secrets of 1 KiB of its own. Returns the Secrets' names.
+    pub(super) async fn create_pods(&self, count: usize) -> anyhow::Result<Vec<String>> {
+        let names: Vec<_> = (0..3 * count).map(|index| format!("secret-{index}")).collect();
+        let secret = |name| json!({"metadata": {"name": name}, "stringData": {"fill": "x".repeat(1_024)}});
+        self.create(SECRETS, names.iter().map(secret)).await?;
+        let account = json!({"metadata": {"name": "app"}});
+        self.create("/api/v1/namespaces/default/serviceaccounts", [account])
+            .await?;
+        let pod = |(index, names): (usize, &[String])| {
+            json!({"metadata": {"name": format!("pod-{index}")}, "spec": {
+                "nodeName": node::name(0), "serviceAccountName": "app", "imagePullSecrets": [{"name": names[0]}],
+                "containers": [{"name": "app", "image": "app", "envFrom": [{"secretRef": {"name": names[1]}}]}],
+                "volumes": [{"name": "keys", "secret": {"secretName": names[2]}}],
+            }})
+        };
+        self.create(
+            "/api/v1/namespaces/default/pods",
+            names.chunks(3).enumerate().map(pod),
+        )
+        .await?;
+        Ok(names)
     }
 
     /// Services, each with one EndpointSlice like those that Kubernetes writes. All are marked as sent at 0.

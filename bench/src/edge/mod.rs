@@ -17,7 +17,7 @@ use memchr::memmem;
 use tokio::time::sleep;
 
 use self::clients::{Clients, USER_AGENTS};
-use self::cloud::{CONFIG_MAPS, Cloud};
+use self::cloud::{CONFIG_MAPS, Cloud, SECRETS};
 use self::link::Link;
 use self::node::{Node, Program};
 use crate::client::Target;
@@ -34,6 +34,8 @@ const READERS: usize = 8;
 struct Size {
     services: usize,
     nodes: usize,
+    /// Pods on one node.
+    pods: usize,
     /// How long a rate is measured.
     phase: Duration,
 }
@@ -41,12 +43,14 @@ struct Size {
 const FULL: Size = Size {
     services: 1_000,
     nodes: 20,
+    pods: 110,
     phase: Duration::from_secs(5),
 };
 /// For trying the benchmark itself.
 const SMALL: Size = Size {
     services: 100,
     nodes: 3,
+    pods: 11,
     phase: Duration::from_secs(1),
 };
 
@@ -54,14 +58,18 @@ const SMALL: Size = Size {
 #[expect(clippy::print_stdout, reason = "the figures are the output")]
 pub(crate) async fn run(arguments: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
     let size = match arguments {
-        [] => FULL,
+        [] | ["pods"] => FULL,
         ["small"] => SMALL,
-        _ => bail!("unknown arguments {arguments:?}: none, or \"small\""),
+        _ => bail!("unknown arguments {arguments:?}: none, \"small\" or \"pods\""),
     };
     let peer = std::env::var_os("TOMBOLO_YURTHUB").map(PathBuf::from);
     let cloud = Cloud::start(size.nodes, realkube, scratch).await?;
     let bench = Bench { cloud, size, scratch };
-    let text = bench.comparison(peer.as_deref()).await? + &bench.alone().await?;
+    let mut text = String::new();
+    if arguments != ["pods"] {
+        text = bench.comparison(peer.as_deref()).await? + &bench.alone().await?;
+    }
+    text += &bench.with_pods().await.context("a node with pods")?;
     print!("{text}");
     if arguments.is_empty() && peer.is_some() {
         crate::page::write(
@@ -258,6 +266,60 @@ impl Bench<'_> {
         let mut text = "\n| | Tombolo | goal | verdict |\n|---|--:|---|---|\n".to_owned();
         for (title, figure, goal) in rows {
             writeln!(text, "| {title} | {figure:.1} | {} |", judge(figure, goal))?;
+        }
+        Ok(text)
+    }
+
+    /// The memory of a node that is full of pods, whose kubelet reads each Secret once or watches it.
+    async fn with_pods(&self) -> anyhow::Result<String> {
+        let (count, secrets) = (self.size.pods, self.cloud.create_pods(self.size.pods).await?);
+        let mut text = format!(
+            "\n| resident with {count} pods that each use three Secrets, MB | Tombolo |\n|---|--:|\n"
+        );
+        for verb in ["gets", "watches"] {
+            let link = Link::to(self.cloud.address).await?;
+            let node = self.node(Program::Tombolo, 0, &link, verb).await?;
+            let mut watches = Vec::new();
+            let mut watch = async |target: String| {
+                let mut connection = node.connect("kubelet").await?;
+                connection.drain(&format!("{target}&resourceVersion=0")).await?;
+                watches.push((
+                    connection
+                        .get(&format!("{target}&watch=true"), node::PROTOBUF)
+                        .await?,
+                    connection,
+                ));
+                anyhow::Ok(())
+            };
+            watch(format!(
+                "/api/v1/pods?fieldSelector=spec.nodeName%3D{}",
+                node::name(0)
+            ))
+            .await?;
+            let mut kubelet = node.connect("kubelet").await?;
+            for name in &secrets {
+                // The node authorizer may not have seen the pod yet.
+                until(async || match verb {
+                    "gets" => kubelet.drain(&format!("{SECRETS}/{name}")).await.map(drop),
+                    _ => watch(format!("{SECRETS}?fieldSelector=metadata.name%3D{name}")).await,
+                })
+                .await?;
+            }
+            sleep(2 * SETTLE).await;
+            writeln!(
+                text,
+                "| the kubelet {verb} each Secret | {:.1} |",
+                node.memory_mb("VmRSS")?
+            )?;
+            link.cut();
+            node.until_offline().await?;
+            let mut kubelet = node.connect("kubelet").await?;
+            for name in &secrets {
+                kubelet
+                    .drain(&format!("{SECRETS}/{name}"))
+                    .await
+                    .context("offline")?;
+            }
         }
         Ok(text)
     }

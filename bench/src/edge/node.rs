@@ -44,7 +44,8 @@ impl Program<'_> {
     fn command(self) -> anyhow::Result<Command> {
         Ok(match self {
             Self::Tombolo => {
-                let mut command = Command::new(servers::tombolo_node()?);
+                let other = std::env::var_os("TOMBOLO_NODE").map(PathBuf::from);
+                let mut command = Command::new(other.map_or_else(servers::tombolo_node, Ok)?);
                 command.arg("edge");
                 command
             }

@@ -59,6 +59,10 @@ pub struct EdgeArgs {
     /// and EndpointSlices always are.
     #[arg(long, value_name = "RESOURCE", value_delimiter = ',', value_parser = pool_scope_resource)]
     pool_scope_resources: Vec<(String, String, String)>,
+    /// Leases that their holder on this node may renew offline, as NAMESPACE/NAME separated by commas. A candidate
+    /// on another node can then lead at the same time.
+    #[arg(long, value_name = "LEASE", value_delimiter = ',')]
+    offline_leases: Vec<String>,
     /// Its log.
     #[command(flatten)]
     pub log: LogArgs,
@@ -76,6 +80,11 @@ pub struct EdgeArgs {
 enum Action {
     /// Show whether the proxy on this machine is online, its streams, its queued writes and the pool leader.
     Status(edge_status::EdgeStatusArgs),
+    /// Check whether this node would survive a reboot offline now. Exits with 1 on a problem, and if something cannot
+    /// be checked.
+    Check(edge_status::EdgeStatusArgs),
+    /// Make the proxy on this machine read its whole mirror from the cloud again.
+    Resync(crate::edge_resync::EdgeResyncArgs),
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -152,6 +161,9 @@ struct CredentialArgs {
     /// tenant.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     hub_cert_organizations: Vec<String>,
+    /// The CA that signs the nodes' client certificates, where that is not the cluster CA, as in k3s.
+    #[arg(long, value_name = "FILE")]
+    client_ca_file: Option<PathBuf>,
     /// The cluster CA, with kubeletcertificate.
     #[arg(long, value_name = "FILE", default_value = "/etc/kubernetes/pki/ca.crt")]
     kubelet_ca_file: PathBuf,
@@ -217,6 +229,14 @@ pub async fn run(args: EdgeArgs, shutdown: CancellationToken) -> Result<(), Fail
         let printed = shutdown.run_until_cancelled(edge_status::print(args)).await;
         return Ok(printed.context("interrupted")??);
     }
+    if let Some(Action::Resync(args)) = &args.action {
+        let done = shutdown.run_until_cancelled(crate::edge_resync::run(args)).await;
+        return Ok(done.context("interrupted")??);
+    }
+    if let Some(Action::Check(args)) = &args.action {
+        let checked = shutdown.run_until_cancelled(edge_status::check(args)).await;
+        return Ok(checked.context("interrupted")??);
+    }
     let config = config(args).map_err(Failure::Usage)?;
     Ok(::edge::run(config, Env::system(), shutdown)
         .await
@@ -270,6 +290,8 @@ fn config(args: EdgeArgs) -> anyhow::Result<Config> {
             )?,
         },
         organizations: given(&credential.hub_cert_organizations).collect(),
+        client_ca_pem: credential.client_ca_file.as_deref().map(client_ca).transpose()?,
+        offline_leases: given(&args.offline_leases).collect(),
         bootstrap: bootstrap(credential),
         root_dir: args.root_dir,
         cache_dir: args.disk_cache_path,
@@ -299,6 +321,10 @@ fn config(args: EdgeArgs) -> anyhow::Result<Config> {
     };
     config.check().map_err(|problems| anyhow!(problems.join("; ")))?;
     Ok(config)
+}
+
+fn client_ca(path: &std::path::Path) -> anyhow::Result<String> {
+    std::fs::read_to_string(path).with_context(|| format!("--client-ca-file {}", path.display()))
 }
 
 fn bootstrap(args: CredentialArgs) -> Bootstrap {

@@ -5,6 +5,7 @@ pub mod agent;
 pub mod compat;
 pub mod conversion;
 pub mod edge;
+mod edge_resync;
 mod edge_status;
 pub mod flags;
 pub mod helm;

@@ -9,9 +9,11 @@ use aws_lc_rs::hmac;
 use bytes::Bytes;
 use clock::Env;
 use clock::disk::{Disk, SystemDisk};
+use jiff::Timestamp;
 use smol_str::SmolStr;
 use store::encryption::NamedKey;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::recover::{Recovered, recover};
 use crate::state::{Cursor, State, Table, sequence};
@@ -44,6 +46,8 @@ struct Shared {
     damaged_at_open: usize,
     secret: hmac::Key,
     env: Env,
+    /// When it was opened, and its running time then.
+    opened: (Instant, Timestamp),
 }
 
 /// A write that waits for the cloud.
@@ -123,7 +127,9 @@ impl Mirror {
     }
 
     fn new(state: State, writer: Option<Writer>, damaged_at_open: usize, secret: &[u8], env: &Env) -> Self {
+        let last_use = state.streams.values().map(|table| table.cursor.used).max();
         Self(Arc::new(Shared {
+            opened: (Instant::now(), last_use.unwrap_or_else(|| env.now())),
             state: Mutex::new(state),
             written: Mutex::new((writer.as_ref().map_or(0, Writer::log_bytes), None)),
             writer: writer.map(Mutex::new),
@@ -247,13 +253,20 @@ impl Mirror {
         Ok(Some(imported))
     }
 
+    /// The clock of [`StreamInfo::used`], in whole minutes. It goes on from the last use that is stored and advances
+    /// only while the mirror is open, so no step of the wall clock makes a stream old.
+    pub fn running_time(&self) -> Timestamp {
+        let (opened, then) = self.0.opened;
+        let elapsed = Duration::from_mins(opened.elapsed().as_secs() / 60);
+        then.checked_add(elapsed).unwrap_or(then)
+    }
+
     fn cursor(&self, resource_version: &str, integrity: Integrity) -> Cursor {
-        let now = self.0.env.now();
         Cursor {
             resource_version: resource_version.into(),
             integrity,
-            updated: now,
-            used: now,
+            updated: self.0.env.now(),
+            used: self.running_time(),
         }
     }
 }
@@ -280,7 +293,7 @@ impl Mirror {
 
     /// Notes that a client used a stream.
     pub fn touch(&self, key: &StreamKey) {
-        let now = self.0.env.now();
+        let now = self.running_time();
         if let Some(table) = self.state().streams.get_mut(key) {
             if now.as_second() / 3600 != table.cursor.used.as_second() / 3600 {
                 table.mark_cursor();

@@ -56,7 +56,7 @@ pub struct StreamInfo {
     pub objects: usize,
     /// When the last list, event or bookmark arrived.
     pub updated: Timestamp,
-    /// When it was created or last touched. Up to an hour too early after a restart.
+    /// When it was created or last touched, by [`crate::Mirror::running_time`]. Up to an hour too early after a restart.
     pub used: Timestamp,
 }
 

@@ -15,6 +15,7 @@ use rest::{Body, Peer, respond};
 use serde_json::{Value, json};
 
 use self::upgrade::failed;
+use crate::certs::{RECOVERY, client_validity};
 use crate::config::is_bootstrap_token;
 use crate::listen::OverLoopback;
 use crate::node::Node;
@@ -74,6 +75,7 @@ impl Admin {
                 let Node { metrics, proxy, .. } = &*self.node;
                 let storage_error = proxy.status().storage_error;
                 let text = metrics.to_text(&cloud.servers(), &proxy.pool_scope(), storage_error.as_deref())
+                    + &self.node.check_metrics()
                     + &rest::metrics::to_text(&self.registry);
                 let content_type = "text/plain; version=0.0.4; charset=utf-8";
                 return Ok(respond::bytes(StatusCode::OK, content_type, text.into()));
@@ -83,12 +85,16 @@ impl Admin {
                 return Err((StatusCode::FORBIDDEN, why.to_owned()));
             }
             ("GET", ["v1", "status"]) => return Ok(respond::json(StatusCode::OK, &json!(self.status()))),
+            ("GET", ["v1", "check"]) => {
+                return Ok(respond::json(StatusCode::OK, &json!(self.node.check().await)));
+            }
             ("GET", ["pods"]) => {
                 let node = &config.node_name;
                 let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}&resourceVersion=0");
                 let pods = self.node.local_client().get_path(&path).await.map_err(failed)?;
                 return Ok(respond::json(StatusCode::OK, &pods));
             }
+            ("POST", ["v1", "resync"]) => self.resync().await?,
             ("POST" | "PUT", ["v1", "token"]) => self.set_token(body).await?,
             (
                 "POST",
@@ -123,7 +129,19 @@ impl Admin {
     }
 
     fn ready(&self) -> Result<(), String> {
-        self.node.proxy.ready().and_then(|()| self.node.serving.ready())
+        let now = self.node.env.now();
+        self.node.proxy.ready()?;
+        let client = client_validity(&self.node.cloud.access());
+        let client = client
+            .filter(|it| it.not_after <= now)
+            .and_then(|it| it.check(now).err());
+        let client = client.map(|problem| format!("the client certificate {problem}: {RECOVERY}"));
+        let problems = Vec::from_iter(client.into_iter().chain(self.node.serving.ready(now).err()));
+        if problems.is_empty() {
+            Ok(())
+        } else {
+            Err(problems.join("; "))
+        }
     }
 
     fn status(&self) -> Status {
@@ -140,6 +158,19 @@ impl Admin {
             servers: cloud.servers(),
             proxy: proxy.status(),
         }
+    }
+
+    /// It goes on if the caller gives up.
+    async fn resync(&self) -> Result<String, Refusal> {
+        let proxy = Arc::clone(&self.node.proxy);
+        let task = tokio::spawn(async move {
+            let result = proxy.resync().await;
+            tracing::info!(error = result.as_ref().err(), "a resync has ended");
+            result
+        });
+        let result = task.await.unwrap_or_else(|error| Err(error.to_string()));
+        result.map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why))?;
+        Ok("OK".to_owned())
     }
 
     async fn set_token(&self, body: Body) -> Result<String, Refusal> {

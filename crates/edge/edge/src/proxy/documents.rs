@@ -10,6 +10,7 @@ use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderValue, Method, Response, StatusCode};
+use machinery::{ApiError, Reason};
 use rest::Body;
 use serde_json::Value;
 
@@ -26,7 +27,7 @@ const VARIANTS: [&str; 3] = ["v=v2;as=APIGroupDiscoveryList", "protobuf", "json"
 /// The variant that every client takes.
 const PLAIN: usize = 2;
 
-/// The value under this key is the content type, a newline and the body, deflated.
+/// The value under this key is the content type, a newline and the body, deflated; or empty after a 404.
 fn record_key(path: &str, variant: usize) -> String {
     format!("document/{variant}{}", path.trim_end_matches('/'))
 }
@@ -47,9 +48,20 @@ impl Proxy {
         let stored = accepted
             .filter_map(|variant| self.stored_document(path, variant))
             .next();
-        stored
-            .map(|response| response.map(Body::from))
-            .ok_or_else(|| self.not_stored(call, Some(failure)))
+        match stored {
+            Some(response) => Ok(response.map(Body::from)),
+            None if self
+                .mirror
+                .record(&record_key(path, PLAIN))
+                .is_some_and(|it| it.is_empty()) =>
+            {
+                Err(ApiError::new(
+                    Reason::NotFound,
+                    "the server could not find the requested resource",
+                ))
+            }
+            None => Err(self.not_stored(call, Some(failure))),
+        }
     }
 
     fn store_document(&self, path: &str, response: &Response<Bytes>) {
@@ -57,6 +69,7 @@ impl Proxy {
             for variant in 0..VARIANTS.len() {
                 self.mirror.remove_record(&record_key(path, variant));
             }
+            self.mirror.put_record(&record_key(path, PLAIN), b"");
         }
         let content_type = response
             .headers()

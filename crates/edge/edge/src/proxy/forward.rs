@@ -8,14 +8,18 @@ use http::header::{
 };
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper::upgrade::OnUpgrade;
-use machinery::{ApiError, Reason};
-use mirror::StreamKey;
+use machinery::json::items;
+use machinery::{ApiError, Reason, meta};
+use mirror::{Object, StreamKey};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use rest::decode::{self, BodyFormat};
 use rest::negotiate::Form;
 use rest::{Body, relay};
 use serde_json::Value;
 
 use super::identity::Credential;
+use super::leases::LEASE_PATIENCE;
+use super::sync::LIST_LIMIT;
 use super::wire::{self, Failure};
 use super::{Answer, Call, Proxy};
 use crate::cloud::Identity;
@@ -195,7 +199,8 @@ impl Proxy {
         let budget = (call.method == Method::GET && call.filters.is_empty()).then_some(&self.buffers);
         let exchange =
             async { wire::buffer_within(self.send(&call.credential, request).await?, limit, budget).await };
-        let mut response = match call.patience() {
+        let is_lease = self.is_offline_lease(call, &call.info.name);
+        let mut response = match is_lease.then_some(LEASE_PATIENCE).or_else(|| call.patience()) {
             Some(patience) => tokio::time::timeout(patience, exchange)
                 .await
                 .map_err(Failure::unreachable)??,
@@ -220,22 +225,67 @@ impl Proxy {
                 &info.name,
             ));
         }
-        self.relay(call, body, None).await
+        let body = rest::read_body(body, &call.collection.class).await?;
+        let is_dry_run = call.query.get("dryRun").is_some()
+            || call
+                .decode(&body)
+                .is_ok_and(|options| options["dryRun"][0].is_string());
+        if is_dry_run || !info.subresource.is_empty() || !info.rest.is_empty() || info.resource == "events" {
+            return self.relay(call, body.into(), None).await;
+        }
+        let response = self.fetch(call, call.outgoing(body), LIST_LIMIT).await?;
+        if response.status().is_success() {
+            self.learn_deletion(call, &response);
+        }
+        Ok(response.map(Body::from))
     }
 
-    /// The answer to a read that neither the cloud nor the mirror can answer.
+    /// Stores what the answer to a delete or deletecollection says.
+    fn learn_deletion(&self, call: &Call, response: &Response<Bytes>) {
+        let content_type = response
+            .headers()
+            .get(CONTENT_TYPE)
+            .and_then(|it| it.to_str().ok());
+        let format = BodyFormat::from_content_type(content_type.unwrap_or_default());
+        let Ok((answer, _)) = format.and_then(|format| decode::decode(format, response.body())) else {
+            return;
+        };
+        let (key, namespace) = (&call.collection, call.namespace());
+        // The items of a collection are as they were before the deletion.
+        let named = (!call.info.name.is_empty()).then_some((call.info.name.as_str(), &answer));
+        for (name, object) in named
+            .into_iter()
+            .chain(items(&answer["items"]).map(|it| (meta::name(it), it)))
+        {
+            let is_held = [&object["metadata"], &object["spec"]]
+                .iter()
+                .any(|it| it["finalizers"][0].is_string());
+            if !is_held
+                && object["metadata"]["deletionGracePeriodSeconds"]
+                    .as_i64()
+                    .unwrap_or(0)
+                    == 0
+            {
+                self.remember_absent(key, namespace, name);
+            } else if named.is_some()
+                && object["kind"] != "PartialObjectMetadata"
+                && let Ok(terminating) = Object::from_json(object.to_string().as_bytes())
+            {
+                self.remember(key, &terminating);
+            }
+        }
+    }
+
+    /// The answer to a read that neither the cloud nor the mirror can answer. Never 404: the object may exist.
     pub(super) fn not_stored(&self, call: &Call, failure: Option<Failure>) -> ApiError {
         let info = &call.info;
         match failure {
             Some(failure) if self.cloud.is_online() => failure.into(),
             None if self.cloud.is_online() => wire::unavailable("the API server has not answered yet"),
-            Some(_) | None => {
-                let message = format!(
-                    "edge proxy: the API server is unreachable, and {} is not stored on this node",
-                    info.path
-                );
-                ApiError::new(Reason::NotFound, message).about(&info.group, &info.resource, &info.name)
-            }
+            Some(_) | None => wire::unavailable(&format!(
+                "the API server is unreachable, and {} is not stored on this node",
+                info.path
+            )),
         }
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::forward::BUFFER_LIMIT;
 use super::present::View;
-use super::stream::{INEXACT, PartialList, Phase, Stream};
+use super::stream::{Contents, INEXACT, PartialList, Phase, Stream};
 use super::sync::LIST_LIMIT;
 use super::wire::{Failure, Page};
 use super::{Answer, Call, Proxy};
@@ -56,7 +56,7 @@ impl Proxy {
             .cloned()
             .unwrap_or_else(|| self.stream(&call.collection, &scope));
         if call.is_follower || options.token.starts_with(TOKEN_PREFIX) {
-            return page(view, &stream, &scope, &options)
+            return page(view, &stream, &scope, &options, |it| it)
                 .unwrap_or_else(|| Err(expired("the continue token has expired")));
         }
         let at_least = options.revision.parse::<u64>().ok();
@@ -72,7 +72,7 @@ impl Proxy {
                 }
             };
             if is_live && stream.cursor() >= at_least {
-                return page(view, &stream, &scope, &options)
+                return page(view, &stream, &scope, &options, |it| it)
                     .unwrap_or_else(|| Err(self.not_stored(call, None)));
             }
         }
@@ -100,12 +100,13 @@ impl Proxy {
                     if matches!(response.status().as_u16(), 403 | 404) {
                         self.revoke(&call.collection, &scope);
                     }
+                    self.learn_refusal(call, &response);
                     let Some(page) = page else {
                         return Ok(response.map(Body::from));
                     };
                     self.learn_kind(&call.collection, &page.kind);
                     let answer = forwarded(view, response, &page);
-                    store(&stream, before, &options, page, shared.is_none());
+                    self.store(&stream, before, &options, page, shared.is_none());
                     self.mirror.touch(&stream.key);
                     return answer;
                 }
@@ -124,7 +125,52 @@ impl Proxy {
             self.derive(&stream);
         }
         self.mirror.touch(&stream.key);
-        page(view, &stream, &scope, &options).unwrap_or_else(|| Err(self.not_stored(call, failure)))
+        let newest = |contents| match shared {
+            Some(_) => contents,
+            None => self.with_newer_records(&stream, contents),
+        };
+        page(view, &stream, &scope, &options, newest)
+            .unwrap_or_else(|| Err(self.refusal_or_not_stored(call, failure)))
+    }
+
+    /// Learns from a forwarded page. The contents are replaced when the last page has arrived, if `is_whole` says that the
+    /// list has the stream's scope and no watch keeps the stream current. `before` is the cursor before the request.
+    fn store(
+        &self,
+        stream: &Stream,
+        before: Option<u64>,
+        options: &ListOptions,
+        mut page: Page,
+        is_whole: bool,
+    ) {
+        let version = page.version();
+        let is_consistent = options.revision.is_empty() && options.token.is_empty();
+        if is_consistent && version > INEXACT && before > Some(version) {
+            stream.distrust();
+            if stream.phase() != Phase::Dormant {
+                stream.relist();
+            }
+            self.notice_restore(stream);
+        }
+        stream.confirm(version);
+        let mut state = stream.state();
+        state.listed = version;
+        if !is_whole || matches!(state.phase, Phase::Live | Phase::Starting) {
+            return;
+        }
+        let mut items: Vec<Object> = match state.partial.take_if(|partial| partial.next == options.token) {
+            Some(partial) => partial.items,
+            None if options.token.is_empty() => Vec::new(),
+            None => return,
+        };
+        items.append(&mut page.items);
+        if page.next().is_empty() {
+            drop(state);
+            self.install(stream, items, version, None);
+        } else if items.iter().map(|item| item.bytes.len()).sum::<usize>() <= LIST_LIMIT {
+            let (next, updated) = (page.next().to_owned(), Instant::now());
+            state.partial = Some(PartialList { next, items, updated });
+        }
     }
 }
 
@@ -148,40 +194,16 @@ fn forwarded(view: View, response: Response<Bytes>, page: &Page) -> Answer {
     Ok(answer)
 }
 
-/// Learns from a forwarded page. The contents are replaced when the last page has arrived, if `is_whole` says that the
-/// list has the stream's scope and no watch keeps the stream current. `before` is the cursor before the request.
-fn store(stream: &Stream, before: Option<u64>, options: &ListOptions, mut page: Page, is_whole: bool) {
-    let version = page.version();
-    let is_consistent = options.revision.is_empty() && options.token.is_empty();
-    if is_consistent && version > INEXACT && before > Some(version) {
-        // The cluster was restored from a backup.
-        stream.clear();
-        stream.restart.notify_one();
-    }
-    stream.confirm(version);
-    let mut state = stream.state();
-    if !is_whole || matches!(state.phase, Phase::Live | Phase::Starting) {
-        return;
-    }
-    let mut items: Vec<Object> = match state.partial.take_if(|partial| partial.next == options.token) {
-        Some(partial) => partial.items,
-        None if options.token.is_empty() => Vec::new(),
-        None => return,
-    };
-    items.append(&mut page.items);
-    if page.next().is_empty() {
-        drop(state);
-        stream.replace(items, version);
-    } else if items.iter().map(|item| item.bytes.len()).sum::<usize>() <= LIST_LIMIT {
-        let (next, updated) = (page.next().to_owned(), Instant::now());
-        state.partial = Some(PartialList { next, items, updated });
-    }
-}
-
 /// One page of a stream's contents; `None` if it has none.
-fn page(view: View, stream: &Stream, scope: &Scope, options: &ListOptions) -> Option<Answer> {
+fn page(
+    view: View,
+    stream: &Stream,
+    scope: &Scope,
+    options: &ListOptions,
+    adjust: impl FnOnce(Contents) -> Contents,
+) -> Option<Answer> {
     let (contents, after) = match options.token.strip_prefix(TOKEN_PREFIX) {
-        None => (Arc::new(stream.snapshot()?), Default::default()),
+        None => (Arc::new(adjust(stream.snapshot()?)), Default::default()),
         Some(token) => {
             let (version, namespace, name): Continuation =
                 serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token).ok()?).ok()?;

@@ -9,14 +9,19 @@ mod forward;
 mod history;
 mod identity;
 mod inputs;
+mod leases;
 mod lists;
 mod objects;
+mod peers;
 mod pool;
 mod present;
+mod references;
+mod reviews;
 mod stream;
 mod streams;
 mod sync;
 mod tokens;
+mod verify;
 mod watch;
 mod wire;
 mod writes;
@@ -60,8 +65,12 @@ pub struct Proxy {
     /// Signs the tokens that are issued offline.
     token_key: hmac::Key,
     inputs: inputs::Inputs,
+    exchange: peers::Exchange,
+    checks: verify::Checks,
     /// Held while a queued write is changed or replayed, so that the writes to an object stay in order.
     queue: tokio::sync::Mutex<()>,
+    /// Held while a Lease is updated offline. It is not `queue`, which a replay may hold for longer than a Lease lasts.
+    lease_updates: tokio::sync::Mutex<()>,
     /// The memory left for buffered responses, in bytes.
     buffers: Arc<tokio::sync::Semaphore>,
     metrics: Metrics,
@@ -181,12 +190,15 @@ impl Proxy {
         }
         let proxy = Arc::new(Self {
             inputs: inputs::Inputs::new(&config)?,
+            exchange: peers::Exchange::default(),
             streams: Mutex::new(streams::load(&mirror)),
             token_key: hmac::Key::new(hmac::HMAC_SHA256, &mirror.derive_key("service account tokens")),
             stop: supervisor.shutdown().clone(),
             identities: Mutex::default(),
+            checks: verify::Checks::default(),
             buffers: Arc::new(tokio::sync::Semaphore::new(forward::BUFFER_BUDGET)),
             queue: tokio::sync::Mutex::default(),
+            lease_updates: tokio::sync::Mutex::default(),
             config,
             cloud,
             mirror,
@@ -203,6 +215,9 @@ impl Proxy {
                 self.mirror.run(),
                 self.sweep(),
                 self.follow_inputs(),
+                self.exchange_pods(),
+                self.follow_references(),
+                self.repair(),
                 self.track_version(),
                 self.replay()
             )
@@ -257,6 +272,7 @@ impl Proxy {
             streams: self.stream_statuses(),
             queued_writes: stats.queued,
             leader: self.leader(),
+            peers: self.peer_states(),
             storage_error: stats.write_error,
         }
     }
@@ -283,6 +299,9 @@ impl Proxy {
             query,
             credential,
         };
+        if listener == Listener::Pool && call.method == Method::POST && call.uri.path() == peers::REPORT_PATH {
+            return self.receive_report(&call, body).await;
+        }
         let route = call.route();
         if matches!(route, Route::Get | Route::List | Route::Watch | Route::Write(_)) {
             self.inputs.configured.cancelled().await;
@@ -307,6 +326,7 @@ impl Proxy {
             Route::List => self.list(&call).await,
             Route::Watch => self.watch(&call).await,
             Route::Token => self.token_request(&call, body).await,
+            Route::Review => self.forward_review(&call, body).await,
             Route::Write(offline) => self.write(&call, body, offline).await,
             Route::Delete => self.delete(&call, body).await,
         }

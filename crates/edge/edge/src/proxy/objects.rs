@@ -1,20 +1,25 @@
 //! Reads of one object. What a forwarded read returns is kept as a record, unless a live stream has it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use edge_policy::scope::Scope;
-use http::StatusCode;
+use http::{Method, Response, StatusCode};
 use machinery::ApiError;
 use mirror::{NODE_CLASS, Object, StreamKey};
 use rest::Body;
 use rest::negotiate::Form;
 
-use super::forward::BUFFER_LIMIT;
-use super::stream::{INEXACT, Phase};
+use super::forward::{BUFFER_LIMIT, encode, json_request, path_of};
+use super::stream::{Contents, INEXACT, Phase, Stream};
 use super::streams::collection;
+use super::sync::Detail;
 use super::wire::{self, Failure, Page};
 use super::{Answer, Call, Proxy, pool};
+
+/// How long the proxy's own read of an object may take on a slow link.
+const GET_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// What the mirror knows about an object.
 pub(super) struct Stored {
@@ -26,12 +31,29 @@ pub(super) struct Stored {
     is_live: bool,
 }
 
+impl Stored {
+    fn of_record(record: &Bytes) -> Option<Self> {
+        let end = memchr::memchr(b'\n', record)?;
+        Some(Self {
+            as_of: wire::version(std::str::from_utf8(&record[..end]).ok()?),
+            json: record.slice(end + 1..),
+            is_live: false,
+        })
+    }
+}
+
 fn record_prefix(key: &StreamKey) -> String {
     // Of these parts only the class can hold a slash.
     format!(
         "object/{}/{}/{}/{:?}/",
         key.group, key.version, key.resource, key.class
     )
+}
+
+/// The key of the `Status` with which the cloud has refused a read.
+fn refusal_key(call: &Call) -> String {
+    let fields = call.query.get("fieldSelector").unwrap_or_default();
+    format!("refusal/{:?}{}?{fields}", call.collection.class, call.info.path)
 }
 
 /// The key of an object's record. Its value is a resourceVersion, a newline, and the JSON if the object exists.
@@ -72,6 +94,7 @@ impl Proxy {
                 }
                 Ok(response) => {
                     self.learn(call, response.status(), response.body());
+                    self.learn_refusal(call, &response);
                     return view.forwarded_object(response);
                 }
                 Err(Failure::TooLarge(_)) if call.filters.is_empty() => {
@@ -87,7 +110,7 @@ impl Proxy {
             .into_iter()
             .chain(shared.flatten());
         match known.max_by_key(|stored| stored.as_of) {
-            None => Err(self.not_stored(call, failure)),
+            None => Err(self.refusal_or_not_stored(call, failure)),
             Some(stored) if stored.json.is_empty() => {
                 Err(ApiError::not_found(&key.group, &key.resource, name))
             }
@@ -104,27 +127,141 @@ impl Proxy {
                     self.remember(key, &object);
                 }
             }
-            StatusCode::NOT_FOUND | StatusCode::FORBIDDEN if call.info.subresource.is_empty() => {
-                if status == StatusCode::FORBIDDEN {
-                    self.revoke(key, &Scope::object(namespace, name));
-                }
-                if let Some(stored) = self.stored_object(key, namespace, name) {
-                    let absent = format!("{}\n", stored.as_of + 1);
-                    self.mirror
-                        .put_record(&record_key(key, namespace, name), absent.as_bytes());
-                }
+            StatusCode::NOT_FOUND if call.info.subresource.is_empty() => {
+                self.remember_absent(key, namespace, name);
+            }
+            StatusCode::FORBIDDEN if call.info.subresource.is_empty() => {
+                self.revoke(key, &Scope::object(namespace, name));
+                self.forget(key, namespace, name);
             }
             _ => {}
         }
     }
 
+    /// Keeps the cloud's 403 to a read, or its 404 to a list: some clients go on after those, but not after 503.
+    pub(super) fn learn_refusal(&self, call: &Call, response: &Response<Bytes>) {
+        let (key, code) = (refusal_key(call), response.status().as_u16());
+        if code == 403 || (code == 404 && call.info.name.is_empty()) {
+            let status = ApiError::from_body(code, response.body()).to_value();
+            self.mirror.put_record(&key, status.to_string().as_bytes());
+        } else if response.status().is_success() && self.mirror.record(&key).is_some() {
+            self.mirror.remove_record(&key);
+        }
+    }
+
+    /// The answer to a read of which nothing is stored.
+    pub(super) fn refusal_or_not_stored(&self, call: &Call, failure: Option<Failure>) -> ApiError {
+        let refusal = self.mirror.record(&refusal_key(call)).and_then(|status| {
+            let code = serde_json::from_slice::<serde_json::Value>(&status).ok()?["code"].as_u64()?;
+            Some(ApiError::from_body(code.try_into().ok()?, &status))
+        });
+        refusal.unwrap_or_else(|| self.not_stored(call, failure))
+    }
+
+    /// Stores a state of an object that the cloud has just returned.
     pub(super) fn remember(&self, key: &StreamKey, object: &Object) {
-        let version = wire::version(&object.resource_version);
-        let known = self.stored_object(key, &object.namespace, &object.name);
-        if !known.is_some_and(|known| known.is_live && known.as_of >= version) {
-            let record = [format!("{version}\n").as_bytes(), &object.bytes].concat();
-            self.mirror
-                .put_record(&record_key(key, &object.namespace, &object.name), &record);
+        let mut version = wire::version(&object.resource_version);
+        match self.lookup(key, &object.namespace, &object.name) {
+            Some(known) if known.as_of < version => {}
+            Some(known) if known.is_live && !known.json.is_empty() => return,
+            // It is the present state even if its resourceVersion says otherwise, as after a restore.
+            Some(known) if !known.is_live => version = known.as_of + u64::from(known.json != object.bytes),
+            Some(_) | None => {}
+        }
+        let record = record_key(key, &object.namespace, &object.name);
+        self.put_object_record(&record, version, &object.bytes);
+    }
+
+    /// Stores that the cloud has just said that an object does not exist.
+    pub(super) fn remember_absent(&self, key: &StreamKey, namespace: &str, name: &str) {
+        let known = self.lookup(key, namespace, name);
+        if known.as_ref().is_none_or(|known| !known.json.is_empty()) {
+            let version = known.map_or(INEXACT, |known| known.as_of) + 1;
+            self.put_object_record(&record_key(key, namespace, name), version, b"");
+        }
+    }
+
+    pub(super) fn forget(&self, key: &StreamKey, namespace: &str, name: &str) {
+        self.mirror.remove_record(&record_key(key, namespace, name));
+    }
+
+    fn put_object_record(&self, record: &str, version: u64, json: &[u8]) {
+        self.mirror
+            .put_record(record, &[format!("{version}\n").as_bytes(), json].concat());
+    }
+
+    /// Makes every record older than whatever is read next.
+    pub(super) fn distrust_records(&self) {
+        for (key, record) in self.mirror.records("object/") {
+            if let Some(stored) = Stored::of_record(&record) {
+                self.put_object_record(&key, INEXACT, &stored.json);
+            }
+        }
+    }
+
+    /// The collection, namespace and name of each record that has not been read since it was distrusted.
+    pub(super) fn recorded_objects(&self) -> Vec<(StreamKey, String, String)> {
+        let parse = |key: &str| {
+            let [_, group, version, resource, rest] = key.splitn(5, '/').collect::<Vec<_>>()[..] else {
+                return None;
+            };
+            let [name, namespace, class] = rest.rsplitn(3, '/').collect::<Vec<_>>()[..] else {
+                return None;
+            };
+            let class: String = serde_json::from_str(class).ok()?;
+            let key = collection(&class, group, version, resource);
+            Some((key, namespace.to_owned(), name.to_owned()))
+        };
+        let records = self.mirror.records("object/").into_iter();
+        records
+            .filter(|(_, record)| Stored::of_record(record).is_some_and(|it| it.as_of == INEXACT))
+            .filter_map(|(key, _)| parse(&key))
+            .collect()
+    }
+
+    /// A stream's contents with what its class has read or written since.
+    pub(super) fn with_newer_records(&self, stream: &Stream, contents: Contents) -> Contents {
+        let (key, scope, version) = (&stream.key, &stream.scope, contents.version);
+        let prefix = record_prefix(key);
+        let named = |it: Arc<Object>| ((it.namespace.clone(), it.name.clone()), it);
+        let mut objects: BTreeMap<_, _> = contents.objects.into_iter().map(named).collect();
+        for (record_key, record) in self.mirror.records(&prefix) {
+            if let Some(stored) = Stored::of_record(&record).filter(|it| it.as_of > version)
+                && let Some((namespace, name)) = record_key[prefix.len()..].split_once('/')
+            {
+                let was_listed = objects.remove(&(namespace.into(), name.into())).is_some();
+                let is_selected = if scope.is_evaluable(&key.group, &key.resource) {
+                    scope.matches(namespace, name, &stored.json)
+                } else {
+                    was_listed
+                };
+                let object = Object::from_json(&stored.json).ok().filter(|_| is_selected);
+                objects.extend(object.map(Arc::new).map(named));
+            }
+        }
+        let objects = objects.into_values().collect();
+        Contents { version, objects }
+    }
+
+    /// Reads an object from the cloud with a class's credential; `None` if it does not exist.
+    pub(super) async fn get_as_class(
+        &self,
+        key: &StreamKey,
+        namespace: &str,
+        name: &str,
+        detail: Detail,
+    ) -> Result<Option<Object>, Failure> {
+        let target = format!("{}/{}", path_of(key, namespace), encode(name));
+        let request = || detail.ask(json_request(Method::GET, &target, Bytes::new()), "");
+        let get = async { wire::buffer(self.send_as_class(&key.class, request).await?, BUFFER_LIMIT).await };
+        match tokio::time::timeout(GET_TIMEOUT, get)
+            .await
+            .map_err(Failure::unreachable)?
+        {
+            Err(Failure::Status(error)) if error.code == 404 => Ok(None),
+            response => Object::from_json(response?.body())
+                .map(Some)
+                .map_err(Failure::unreachable),
         }
     }
 
@@ -134,18 +271,10 @@ impl Proxy {
             .filter(|stored| !stored.json.is_empty())
     }
 
-    fn lookup(&self, key: &StreamKey, namespace: &str, name: &str) -> Option<Stored> {
-        let record = self
-            .mirror
-            .record(&record_key(key, namespace, name))
-            .and_then(|record| {
-                let end = memchr::memchr(b'\n', &record)?;
-                Some(Stored {
-                    as_of: wire::version(std::str::from_utf8(&record[..end]).ok()?),
-                    json: record.slice(end + 1..),
-                    is_live: false,
-                })
-            });
+    /// The newest that a class knows about an object.
+    pub(super) fn lookup(&self, key: &StreamKey, namespace: &str, name: &str) -> Option<Stored> {
+        let record = self.mirror.record(&record_key(key, namespace, name));
+        let record = record.as_ref().and_then(Stored::of_record);
         let wanted = Scope::object(namespace, name);
         let streams = self.streams_of(key, |stream| {
             let scope = &stream.scope;
@@ -158,7 +287,7 @@ impl Proxy {
             let own_version = object
                 .as_ref()
                 .map(|object| wire::version(&object.resource_version));
-            let as_of = state.cursor.max(own_version)?;
+            let as_of = state.cursor.or(own_version)?;
             (object.is_some() || (as_of > INEXACT && stream.scope.covers(&wanted))).then(|| Stored {
                 json: object.map(|object| object.bytes.clone()).unwrap_or_default(),
                 as_of,
@@ -179,24 +308,15 @@ impl Proxy {
                 // Its own watch is refused too, unless only this verb is forbidden.
                 stream.restart.notify_one();
             } else {
-                stream.clear();
+                stream.refuse();
             }
         }
     }
 
-    /// Marks as used what the kubelet reads only when it or a pod starts, so that other records are evicted first.
+    /// Marks as used what the kubelet reads only when it starts, so that other records are evicted first.
     pub(super) fn retain_volume_records(&self) {
-        for (group, resource) in [
-            ("storage.k8s.io", "csinodes"),
-            ("", "persistentvolumes"),
-            ("", "persistentvolumeclaims"),
-        ] {
-            for (key, _) in self
-                .mirror
-                .records(&record_prefix(&collection(NODE_CLASS, group, "v1", resource)))
-            {
-                self.mirror.record(&key);
-            }
-        }
+        let csi_nodes = collection(NODE_CLASS, "storage.k8s.io", "v1", "csinodes");
+        self.mirror
+            .record(&record_key(&csi_nodes, "", &self.config.node_name));
     }
 }

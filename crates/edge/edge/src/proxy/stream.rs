@@ -14,15 +14,20 @@ use tokio::time::Instant;
 use super::history::{History, Kind};
 use super::identity::VERDICT_TIME;
 use super::objects::record_key;
+use super::verify::Trust;
 use super::wire::{self, WatchEvent};
 
-/// The cursor of contents that match no state of the cloud exactly: imported from YurtHub, or damaged on disk. They are
-/// served, but a watch on the cloud cannot resume from them.
+/// The cursor of contents that match no state of the cloud exactly: imported from YurtHub, damaged on disk, or older
+/// than a restore of the cloud. They are served, but a watch on the cloud cannot resume from them.
 pub(super) const INEXACT: u64 = 1;
 /// How long an unfinished paged list can be continued.
 const PAGING_TIME: Duration = Duration::from_secs(120);
 /// Unfinished paged lists for each stream.
 const PAGED_LISTS: usize = 8;
+/// How long clients may still come back with a resourceVersion from before a restore.
+const ABANDONED_TIME: Duration = Duration::from_mins(5);
+/// How long a leader may take to notice a restore. Its followers' doubt reaches back that far.
+const LEADER_LAG: Duration = Duration::from_mins(2);
 
 /// How a stream relates to its source.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -62,6 +67,8 @@ pub(super) struct State {
     pub cursor: Option<u64>,
     /// The highest resourceVersion that the cloud is known to have reached.
     pub confirmed: u64,
+    /// The resourceVersion of the last list that was forwarded to a client.
+    pub listed: u64,
     pub history: History,
     pub subscribers: usize,
     /// When the last subscriber left.
@@ -73,8 +80,38 @@ pub(super) struct State {
     /// The leader that it reads from.
     pub leader: Option<String>,
     pub partial: Option<PartialList>,
+    pub trust: Trust,
+    /// Its contents are wrong or suspect: the next attempt lists, on the cloud if that is reachable.
+    pub must_list: bool,
+    /// A pod of the node refers to its object.
+    pub is_pinned: bool,
+    /// When a restore of the cloud was noticed, and the cursor until then.
+    abandoned: Option<(Instant, u64)>,
     /// What clients are paging through.
     paged: VecDeque<(Instant, Arc<Contents>)>,
+}
+
+impl State {
+    /// Notes that the contents were just found equal to a list of the source.
+    pub(super) fn mark_listed(&mut self) {
+        let now = Some(Instant::now());
+        (self.trust.since, self.trust.audited, self.trust.doubt) = (now, now, None);
+    }
+
+    /// Whether a client's resourceVersion may be from the history that a restore has discarded.
+    pub(super) fn is_abandoned(&self, version: u64) -> bool {
+        let is_recent = |(time, last): (Instant, u64)| version <= last && time.elapsed() < ABANDONED_TIME;
+        self.abandoned.is_some_and(is_recent) && self.cursor != Some(version) && self.listed != version
+    }
+
+    /// Starts a new history. Open watches end with 410, so that their clients list again.
+    fn rewind(&mut self, version: u64) {
+        let last = self.cursor.replace(version).unwrap_or(0).max(self.confirmed);
+        let earlier = self.abandoned.map_or(0, |(_, last)| last);
+        (self.abandoned, self.confirmed) = (Some((Instant::now(), last.max(earlier))), 0);
+        self.history.reset(version);
+        self.paged.clear();
+    }
 }
 
 #[derive(Debug)]
@@ -83,6 +120,8 @@ pub(super) struct Stream {
     pub scope: Scope,
     /// Makes the task start a new attempt at once.
     pub restart: Notify,
+    /// Its [`Trust`] has changed.
+    pub recheck: Notify,
     mirror: Mirror,
     state: Mutex<State>,
     changed: watch::Sender<()>,
@@ -92,10 +131,17 @@ impl Stream {
     /// A dormant stream with whatever the mirror holds for its key.
     pub(super) fn new(key: StreamKey, scope: Scope, mirror: Mirror) -> Self {
         let cursor = mirror.stream(&key).and_then(|stored| match stored.integrity {
-            Integrity::Synced => Some(wire::version(&stored.resource_version).max(INEXACT)),
+            Integrity::Synced if wire::version(&stored.resource_version) > INEXACT => {
+                Some(wire::version(&stored.resource_version))
+            }
+            // Nobody knows that there are no objects.
+            Integrity::Incomplete if stored.objects == 0 => None,
+            _ if stored.objects == 0 && scope.fields.exact_name().is_some() => None,
             // The kubelet kills every pod that is missing from its list.
             Integrity::Incomplete if key.resource == "pods" => None,
-            Integrity::Stale | Integrity::Incomplete | Integrity::Imported => Some(INEXACT),
+            Integrity::Synced | Integrity::Stale | Integrity::Incomplete | Integrity::Imported => {
+                Some(INEXACT)
+            }
         });
         let mut state = State {
             cursor,
@@ -106,6 +152,7 @@ impl Stream {
             key,
             scope,
             restart: Notify::new(),
+            recheck: Notify::new(),
             mirror,
             state: Mutex::new(state),
             changed: watch::Sender::new(()),
@@ -118,6 +165,13 @@ impl Stream {
 
     pub(super) fn cursor(&self) -> Option<u64> {
         self.state().cursor
+    }
+
+    /// The cursor, if it is known to belong to the cloud's present history.
+    pub(super) fn verified_cursor(&self) -> Option<u64> {
+        let state = self.state();
+        let is_verified = state.trust.since.is_some() && state.trust.doubt.is_none();
+        state.cursor.filter(|cursor| is_verified && *cursor > INEXACT)
     }
 
     pub(super) fn phase(&self) -> Phase {
@@ -223,24 +277,84 @@ impl Stream {
         self.changed.send_replace(());
     }
 
-    /// Replaces the contents with a whole list, unless that is older. Watchers receive the difference.
+    /// Replaces the contents with a part of another stream or a record, unless that is older.
     pub(super) fn replace(&self, objects: Vec<Object>, version: u64) {
+        let mut state = self.state();
+        if state.cursor <= Some(version) {
+            state.trust.since = None;
+            self.set_contents(&mut state, objects, version);
+        }
+    }
+
+    /// Replaces the contents with a list of the source, unless that is older. Returns whether it shows that the cloud
+    /// was restored: it is older than `before`, or it changes what happened up to the cursor.
+    pub(super) fn store(&self, objects: Vec<Object>, version: u64, before: Option<u64>) -> bool {
         let version = version.max(INEXACT);
         let mut state = self.state();
-        if state.cursor.is_some_and(|cursor| cursor > version) {
-            return;
+        if state.cursor > Some(version) && before <= Some(version) {
+            return false;
         }
+        state.must_list = false;
+        state.mark_listed();
+        self.set_contents(&mut state, objects, version)
+    }
+
+    /// Watchers receive the difference, or 410 if the history was rewritten. Returns whether it was.
+    fn set_contents(&self, state: &mut State, objects: Vec<Object>, version: u64) -> bool {
         let events = self.mirror.replace(&self.key, objects, &version.to_string());
-        match state.cursor.replace(version) {
-            None => state.history.reset(version),
+        let cursor = state.cursor.unwrap_or(0);
+        let is_rewritten = cursor > INEXACT
+            && version > INEXACT
+            && (version < cursor || events.iter().any(|event| rewrites(event, cursor)));
+        if is_rewritten {
+            state.rewind(version);
+        } else if state.cursor.replace(version).is_none() || version == INEXACT {
             // Lists without a resourceVersion, such as those of metrics, cannot be watched.
-            Some(_) if version == INEXACT => state.history.reset(version),
-            Some(cursor) => {
-                self.record(&mut state.history, events, cursor);
-                state.history.skip(cursor, version);
-            }
+            state.history.reset(version);
+        } else {
+            self.record(&mut state.history, events, cursor);
+            state.history.skip(cursor, version);
         }
         self.changed.send_replace(());
+        is_rewritten
+    }
+
+    /// Notes that its watch broke or could not be renewed.
+    pub(super) fn interrupt(&self) {
+        let mut state = self.state();
+        let lag = LEADER_LAG * u32::from(state.trust.is_secondhand);
+        let Some(time) = Instant::now().checked_sub(lag) else {
+            return state.trust = Trust::default();
+        };
+        let doubt = (time, state.cursor.unwrap_or(0));
+        state.trust.doubt.get_or_insert(doubt);
+        state.trust.resumed = None;
+    }
+
+    /// Makes its task list again.
+    pub(super) fn relist(&self) {
+        self.state().must_list = true;
+        self.interrupt();
+        self.restart.notify_one();
+    }
+
+    /// A running stream gets an audit. A dormant one keeps its objects, but not its resourceVersion.
+    pub(super) fn distrust(&self) {
+        let mut state = self.state();
+        state.trust.since = None;
+        self.recheck.notify_one();
+        if state.phase == Phase::Dormant && state.cursor > Some(INEXACT) {
+            self.mirror.bookmark(&self.key, &INEXACT.to_string());
+            state.rewind(INEXACT);
+        }
+    }
+
+    /// Drops contents that the cloud no longer lets the class read. What a pod needs stays: the node authorizer of an
+    /// API server that has just started refuses everything for a moment.
+    pub(super) fn refuse(&self) {
+        if !self.state().is_pinned {
+            self.clear();
+        }
     }
 
     /// Drops the contents. Open watches end with 410.
@@ -293,6 +407,17 @@ impl Stream {
         self.mirror
             .remove_record(&record_key(&self.key, &object.namespace, &object.name));
         history.push(order, Kind::Deleted, Arc::new(object));
+    }
+}
+
+/// Whether a difference that a list has shown is one that a watch up to `cursor` would have delivered.
+fn rewrites(event: &Event, cursor: u64) -> bool {
+    let value = |object: &Object| serde_json::from_slice::<serde_json::Value>(&object.bytes).ok();
+    let is_past = |object: &Object| (1..=cursor).contains(&wire::version(&object.resource_version));
+    match event {
+        Event::Added(new) => is_past(new),
+        Event::Modified { old, new } => is_past(new) && value(old) != value(new),
+        Event::Deleted(_) => false,
     }
 }
 

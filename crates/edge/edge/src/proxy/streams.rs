@@ -11,12 +11,15 @@ use mirror::{Mirror, Object, StreamKey};
 use tokio::time::Instant;
 
 use super::stream::{INEXACT, Phase, Stream, Subscription};
+use super::verify::Trust;
 use super::{Proxy, lock, sync};
 use crate::status::StreamStatus;
 
 /// How often memory is freed.
 const SWEEP_PERIOD: Duration = Duration::from_secs(10);
-/// A dormant stream is removed when it has not been used for this long...
+/// A stream that was listed so recently starts without an audit.
+const FRESH: Duration = Duration::from_secs(10);
+/// A dormant stream that no pod needs is removed when it has not been used for this much running time...
 const RETENTION: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// ...or this long if it holds Secrets.
 const SECRET_RETENTION: SignedDuration = SignedDuration::from_hours(24);
@@ -96,6 +99,10 @@ impl Proxy {
         match state.phase {
             Phase::Dormant => {
                 state.phase = Phase::Starting;
+                state.trust.resumed = None;
+                if state.trust.audited.is_none_or(|last| last.elapsed() > FRESH) {
+                    state.trust = Trust::default();
+                }
                 tokio::spawn(sync::run(self.clone(), stream.clone(), start));
             }
             Phase::Live if !stream.needs_authorization(&state) => {}
@@ -125,8 +132,8 @@ impl Proxy {
                 .iter()
                 .filter(|it| scope.matches(&it.namespace, &it.name, &it.bytes));
             let objects: Vec<Object> = selected.map(|object| Object::clone(object)).collect();
-            // The kubelet kills every pod that is missing from its list, and inexact contents may lack them.
-            if !(objects.is_empty() && contents.version == INEXACT && key.resource == "pods") {
+            // Inexact contents may lack objects, and the kubelet kills every pod that is missing from its list.
+            if !(objects.is_empty() && contents.version == INEXACT) {
                 stream.replace(objects, contents.version);
             }
         }
@@ -134,10 +141,9 @@ impl Proxy {
             && *scope == Scope::object(&scope.namespace, name)
             && stream.cursor().is_none()
             && !self.cloud.is_online()
+            && let Some(known) = self.lookup(&all, &scope.namespace, name)
         {
-            let object = self.stored_object(&all, &scope.namespace, name);
-            let object = object.and_then(|found| Object::from_json(&found.json).ok());
-            stream.replace(object.into_iter().collect(), INEXACT);
+            stream.replace(Object::from_json(&known.json).into_iter().collect(), INEXACT);
         }
     }
 
@@ -205,6 +211,9 @@ impl Proxy {
                 self.mirror.remove_stream(&info.key);
                 continue;
             };
+            if stream.state().is_pinned {
+                continue;
+            }
             if stream.phase() != Phase::Dormant {
                 self.mirror.touch(&info.key);
                 continue;
@@ -214,7 +223,7 @@ impl Proxy {
             } else {
                 RETENTION
             };
-            if (self.cloud.is_online() && self.env.now().duration_since(info.used) > retention)
+            if (self.cloud.is_online() && self.mirror.running_time().duration_since(info.used) > retention)
                 || streams == DORMANT_STREAMS
                 || objects + info.objects > DORMANT_OBJECTS
             {

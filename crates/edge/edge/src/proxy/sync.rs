@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clock::Backoff;
-use http::header::{ACCEPT_ENCODING, USER_AGENT};
+use http::header::{ACCEPT, ACCEPT_ENCODING, USER_AGENT};
 use http::{HeaderValue, Method, Response};
 use http_body_util::BodyExt as _;
 use machinery::{ApiError, Reason};
-use mirror::NODE_CLASS;
+use mirror::{NODE_CLASS, StreamKey};
 use rest::Body;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -32,13 +32,34 @@ const CATCH_UP: Duration = Duration::from_secs(2);
 /// How long a leader may take to answer a watch, and a list.
 const LEADER_WATCH_TIMEOUT: Duration = Duration::from_secs(5);
 const LEADER_LIST_TIMEOUT: Duration = Duration::from_secs(20);
+/// A follower without the cloud takes a leader that stays behind it for this long as a sign of a restore.
+const BEHIND_TIME: Duration = Duration::from_secs(20);
 /// How long a page of a list may take on a slow link.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(600);
 const PAGE_SIZE: usize = 500;
 /// The largest list that is mirrored, in bytes.
 pub(super) const LIST_LIMIT: usize = 256 << 20;
 
-enum Source {
+/// How much of each object to read.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Detail {
+    Whole,
+    Metadata,
+}
+
+impl Detail {
+    /// `suffix` is `List` for a list.
+    pub(super) fn ask(self, mut request: http::Request<Bytes>, suffix: &str) -> http::Request<Bytes> {
+        let accept =
+            format!("application/json;as=PartialObjectMetadata{suffix};g=meta.k8s.io;v=v1,application/json");
+        if let (Self::Metadata, Ok(accept)) = (self, accept.try_into()) {
+            request.headers_mut().insert(ACCEPT, accept);
+        }
+        request
+    }
+}
+
+pub(super) enum Source {
     Cloud,
     Leader {
         node: String,
@@ -54,6 +75,8 @@ struct Task {
     start: Option<u64>,
     /// The cloud no longer has the cursor.
     expired: bool,
+    /// Since when the leaders' lists have been older than the cursor.
+    behind: Option<Instant>,
     backoff: Backoff,
     /// Leaders that failed, and when to try them again.
     avoided: BTreeMap<SocketAddr, (Instant, Backoff)>,
@@ -76,6 +99,7 @@ pub(super) async fn run(proxy: Arc<Proxy>, stream: Arc<Stream>, start: Option<u6
         stream: stream.clone(),
         start,
         expired: false,
+        behind: None,
         backoff: Backoff::new(Duration::from_millis(200), Duration::from_secs(10)),
         avoided: BTreeMap::new(),
     };
@@ -84,6 +108,7 @@ pub(super) async fn run(proxy: Arc<Proxy>, stream: Arc<Stream>, start: Option<u6
         () = proxy.stop.cancelled() => stream.set_phase(Phase::Disconnected),
         () = unused => proxy.mirror.touch(&stream.key),
         () = task.run() => {}
+        () = proxy.verify(&stream) => {}
     }
 }
 
@@ -113,10 +138,14 @@ impl Task {
     async fn attempt(&mut self, shareable: bool) -> Duration {
         let began = Instant::now();
         let Some(source) = self.choose(shareable) else {
+            self.stream.interrupt();
             self.stream.set_phase(Phase::Disconnected);
             return Duration::from_secs(if self.avoided.is_empty() { 60 } else { 1 });
         };
         let result = self.follow(&source).await;
+        if result.is_err() {
+            self.stream.interrupt();
+        }
         let lasted = began.elapsed() > CATCH_UP;
         if let Source::Leader { node, address, .. } = source {
             if lasted && self.stream.phase() == Phase::Live {
@@ -152,6 +181,14 @@ impl Task {
         tracing::debug!(resource = self.stream.key.resource, error = %failure, "a stream was interrupted");
         match ApiError::from(failure) {
             error if error.code == 410 => self.expired = true,
+            error
+                if error
+                    .causes
+                    .iter()
+                    .any(|it| it.reason == "ResourceVersionTooLarge") =>
+            {
+                self.expired = true
+            }
             error if matches!(error.code, 400..=499) && error.code != 429 => {
                 self.refuse(error).await;
                 return Duration::from_secs(30);
@@ -185,14 +222,12 @@ impl Task {
             {
                 continue;
             }
-            match proxy.cloud.peer(address) {
-                Ok(remote) => {
-                    return Some(Source::Leader {
-                        node,
-                        address,
-                        remote,
-                    });
-                }
+            if self.stream.state().must_list && proxy.cloud.is_online() {
+                self.avoid(address);
+                continue;
+            }
+            match proxy.leader_source(&node) {
+                Ok(source) => return Some(source),
                 Err(error) => tracing::warn!(leader = node, %error, "cannot connect to a pool leader"),
             }
             self.avoid(address);
@@ -222,13 +257,14 @@ impl Task {
             && is_final(error.code)
         {
             self.stream.set_phase(Phase::Refused(error));
-            self.stream.clear();
+            self.stream.refuse();
         }
         self.stream.set_phase(Phase::Refused(error));
     }
 
     async fn follow(&mut self, source: &Source) -> Result<(), Failure> {
-        let resumed = !self.expired && self.stream.cursor().is_some_and(|cursor| cursor > INEXACT);
+        let must_list = self.expired || self.stream.state().must_list;
+        let resumed = !must_list && self.stream.cursor().is_some_and(|cursor| cursor > INEXACT);
         if !resumed {
             let start = self.start.take().filter(|_| self.stream.cursor().is_none());
             match (start, source) {
@@ -243,37 +279,22 @@ impl Task {
         self.watch(source, resumed).await
     }
 
-    async fn list(&self, source: &Source, exact: Option<u64>) -> Result<(), Failure> {
-        let before = self.stream.cursor();
-        let mut from = exact.map_or_else(String::new, |at| {
-            format!("&resourceVersion={at}&resourceVersionMatch=Exact")
-        });
-        let (mut items, mut room) = (Vec::new(), LIST_LIMIT);
-        loop {
-            let query = format!("limit={PAGE_SIZE}{from}");
-            let response = self.request(source, &query, LEADER_LIST_TIMEOUT).await?;
-            let body = timeout(PAGE_TIMEOUT, wire::buffer(response, room)).await;
-            let body = body.map_err(Failure::unreachable)??.into_body();
-            room -= body.len();
-            self.count(source, body.len());
-            let mut page = Page::parse(&body).map_err(Failure::unreachable)?;
-            items.append(&mut page.items);
-            if !page.next().is_empty() {
-                from = format!("&continue={}", encode(page.next()));
-                continue;
-            }
-            if before > Some(page.version().max(INEXACT)) {
-                if let Source::Leader { .. } = source {
-                    return Err(Failure::unreachable("the leader is behind this node"));
-                }
-                // A consistent list went back in time: the cluster was restored from a backup.
-                self.stream.clear();
-            }
-            self.proxy.metrics.lists.inc();
-            self.proxy.learn_kind(&self.stream.key, &page.kind);
-            self.stream.replace(items, page.version());
-            return Ok(());
+    async fn list(&mut self, source: &Source, exact: Option<u64>) -> Result<(), Failure> {
+        let (proxy, key, before) = (&self.proxy, &self.stream.key, self.stream.cursor());
+        let list = Box::pin(proxy.list_all(key, source, exact, Detail::Whole)).await?;
+        let version = list.version();
+        if before > Some(version.max(INEXACT))
+            && matches!(source, Source::Leader { .. })
+            && (proxy.cloud.is_online()
+                || self.behind.get_or_insert_with(Instant::now).elapsed() < BEHIND_TIME)
+        {
+            return Err(Failure::unreachable("the leader is behind this node"));
         }
+        self.behind = None;
+        proxy.metrics.lists.inc();
+        proxy.learn_kind(key, &list.kind);
+        proxy.install(&self.stream, list.items, version, before);
+        Ok(())
     }
 
     async fn watch(&self, source: &Source, resumed: bool) -> Result<(), Failure> {
@@ -286,7 +307,10 @@ impl Task {
         let cursor = self.stream.cursor().unwrap_or(INEXACT);
         let query =
             format!("watch=true&allowWatchBookmarks=true&resourceVersion={cursor}&timeoutSeconds={seconds}");
-        let response = self.request(source, &query, LEADER_WATCH_TIMEOUT).await?;
+        let response = self
+            .proxy
+            .request(&self.stream.key, source, &query, Detail::Whole)
+            .await?;
         let heartbeat = response.headers().get(HEARTBEAT_HEADER);
         let heartbeat = heartbeat.and_then(|value| value.to_str().ok()?.parse::<u8>().ok());
         // YurtHub sends no heartbeats: only a new request shows whether such a leader is still there.
@@ -301,6 +325,9 @@ impl Task {
         {
             let mut state = self.stream.state();
             (state.heard, state.authorized) = (Some(began), Some(began));
+            state.trust.resumed.get_or_insert(began);
+            state.trust.is_secondhand |= matches!(source, Source::Leader { .. });
+            self.stream.recheck.notify_one();
             state.leader = match source {
                 Source::Cloud => None,
                 Source::Leader { node, .. } => Some(node.clone()),
@@ -314,7 +341,13 @@ impl Task {
             }
             let frame = match timeout(if catching_up { QUIET } else { silence }, body.frame()).await {
                 Ok(Some(frame)) => frame.map_err(Failure::unreachable)?,
-                Ok(None) => return Ok(()),
+                Ok(None) => {
+                    // A server that shuts down ends its watches early.
+                    if began.elapsed().as_secs() + 1 < seconds {
+                        self.stream.interrupt();
+                    }
+                    return Ok(());
+                }
                 Err(_) if catching_up => {
                     catching_up = false;
                     continue;
@@ -323,7 +356,7 @@ impl Task {
                 Err(_) => return Err(Failure::unreachable("the watch went silent")),
             };
             let Some(chunk) = frame.data_ref() else { continue };
-            self.count(source, chunk.len());
+            self.proxy.count(source, chunk.len());
             self.stream.state().heard = Some(Instant::now());
             decoder.push(chunk);
             while let Some(event) = decoder.next()? {
@@ -331,16 +364,70 @@ impl Task {
             }
         }
     }
+}
 
-    async fn request(
+impl Proxy {
+    /// The leader of this name as a source.
+    pub(super) fn leader_source(&self, node: &str) -> Result<Source, Failure> {
+        let leaders = self.inputs.leadership.borrow().leaders.clone();
+        let leader = leaders.into_iter().find(|leader| leader.node == node);
+        let leader = leader.ok_or_else(|| Failure::unreachable("the node no longer leads"))?;
+        let address = SocketAddr::new(leader.ip, self.config.multiplexer_port);
+        Ok(Source::Leader {
+            remote: self.cloud.peer(address).map_err(Failure::unreachable)?,
+            node: leader.node,
+            address,
+        })
+    }
+
+    /// All pages of a list as one: the newest state, or that at an exact resourceVersion.
+    pub(super) async fn list_all(
         &self,
+        key: &StreamKey,
+        source: &Source,
+        exact: Option<u64>,
+        detail: Detail,
+    ) -> Result<Page, Failure> {
+        let mut from = exact.map_or_else(String::new, |at| {
+            format!("&resourceVersion={at}&resourceVersionMatch=Exact")
+        });
+        let limit = match detail {
+            Detail::Whole => PAGE_SIZE,
+            Detail::Metadata => 4 * PAGE_SIZE,
+        };
+        let (mut items, mut room) = (Vec::new(), LIST_LIMIT);
+        loop {
+            let query = format!("limit={limit}{from}");
+            let read = async { wire::buffer(self.request(key, source, &query, detail).await?, room).await };
+            let body = timeout(PAGE_TIMEOUT, read).await;
+            let body = body.map_err(Failure::unreachable)??.into_body();
+            room -= body.len();
+            self.count(source, body.len());
+            let mut page = Page::parse(&body).map_err(Failure::unreachable)?;
+            items.append(&mut page.items);
+            if page.next().is_empty() {
+                return Ok(Page { items, ..page });
+            }
+            from = format!("&continue={}", encode(page.next()));
+        }
+    }
+
+    /// Sends a list or a watch of a stream's scope.
+    pub(super) async fn request(
+        &self,
+        key: &StreamKey,
         source: &Source,
         query: &str,
-        patience: Duration,
+        detail: Detail,
     ) -> Result<Response<Body>, Failure> {
-        let request = || self.proxy.stream_request(&self.stream, query);
+        let (suffix, patience) = if query.starts_with("watch") {
+            ("", LEADER_WATCH_TIMEOUT)
+        } else {
+            ("List", LEADER_LIST_TIMEOUT)
+        };
+        let request = || detail.ask(self.stream_request(key, query), suffix);
         match source {
-            Source::Cloud => self.proxy.send_as_class(&self.stream.key.class, request).await,
+            Source::Cloud => self.send_as_class(&key.class, request).await,
             Source::Leader { remote, .. } => {
                 let response = timeout(patience, remote.send(request()))
                     .await
@@ -352,16 +439,13 @@ impl Task {
 
     fn count(&self, source: &Source, bytes: usize) {
         let counter = match source {
-            Source::Cloud => &self.proxy.metrics.cloud_bytes,
-            Source::Leader { .. } => &self.proxy.metrics.leader_bytes,
+            Source::Cloud => &self.metrics.cloud_bytes,
+            Source::Leader { .. } => &self.metrics.leader_bytes,
         };
         counter.inc_by(bytes as u64);
     }
-}
 
-impl Proxy {
-    fn stream_request(&self, stream: &Stream, query: &str) -> http::Request<Bytes> {
-        let key = &stream.key;
+    fn stream_request(&self, key: &StreamKey, query: &str) -> http::Request<Bytes> {
         let mut target = format!("{}?{query}", path_of(key, &key.namespace));
         for (name, selector) in [
             ("labelSelector", &key.label_selector),
@@ -387,7 +471,7 @@ impl Proxy {
     /// The resourceVersion that the cloud has reached for a stream's resource.
     pub(super) async fn latest_version(&self, stream: &Stream) -> Result<u64, Failure> {
         let response = self
-            .send_as_class(&stream.key.class, || self.stream_request(stream, "limit=1"))
+            .send_as_class(&stream.key.class, || self.stream_request(&stream.key, "limit=1"))
             .await?;
         let body = wire::buffer(response, LIST_LIMIT).await?.into_body();
         Ok(Page::parse(&body).map_err(Failure::unreachable)?.version())

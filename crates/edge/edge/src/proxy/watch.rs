@@ -119,8 +119,9 @@ impl Proxy {
         };
         let encoding = view.accepted.encoding;
         if let Some(from) = from
-            && stream.cursor().is_some_and(|cursor| cursor < from)
-            && (with_objects || !self.has_reached(&stream, from).await)
+            && (stream.state().is_abandoned(from)
+                || stream.cursor().is_some_and(|cursor| cursor < from)
+                    && (with_objects || !self.has_reached(&stream, from).await))
         {
             let error = expired(&format!("resource version {from} is not known on this node"));
             return Ok(respond::watch(encoding, view.failure(&error).into()));

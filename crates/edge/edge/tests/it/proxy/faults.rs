@@ -79,7 +79,7 @@ impl Informer {
 }
 
 /// `EDGE_SEEDS=500` tries more.
-fn seeds(default: u64) -> std::ops::Range<u64> {
+pub(super) fn seeds(default: u64) -> std::ops::Range<u64> {
     0..std::env::var("EDGE_SEEDS").map_or(default, |count| count.parse().unwrap())
 }
 
@@ -323,7 +323,7 @@ async fn a_corrupt_byte_in_the_mirror_never_shortens_the_kubelets_pod_list() {
         let node = Node::start(world.clone(), config.clone(), disk, false).await;
         let reply = node.send(PODS).await;
         codes.insert(reply.code);
-        assert!(reply.code == 404 || reply.names() == ["p", "q", "r"]);
+        assert!(reply.code == 503 || reply.names() == ["p", "q", "r"]);
         node.set_online(true).await;
         assert_eq!(
             node.send(format!("{PODS}?resourceVersion=0")).await.names(),
@@ -331,7 +331,7 @@ async fn a_corrupt_byte_in_the_mirror_never_shortens_the_kubelets_pod_list() {
         );
         node.stop.cancel();
     }
-    assert_eq!(Vec::from_iter(codes), [200, 404]);
+    assert_eq!(Vec::from_iter(codes), [200, 503]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -371,7 +371,7 @@ async fn a_node_that_is_converted_offline_keeps_what_yurthub_had_cached() {
     assert_eq!(pods.names(), ["gone", "p"]);
     assert_eq!(
         node.send(on("edge-2")).await.code,
-        404,
+        503,
         "no pods is not known to be true"
     );
     assert_eq!(

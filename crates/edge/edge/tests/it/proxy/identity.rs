@@ -82,7 +82,8 @@ async fn offline_each_user_sees_only_what_the_cloud_let_it_read() {
         format!("{CONFIG_MAPS}/a"),
         "/api/v1/namespaces/default/services/s",
     );
-    for (path, denied) in [(CONFIG_MAPS, 404), (&map, 404), (SERVICES, 403), (service, 404)] {
+    for path in [CONFIG_MAPS, &map, SERVICES, service] {
+        let denied = if path == CONFIG_MAPS || path == SERVICES { 403 } else { 503 };
         for (token, code) in [("ann", 200), ("bob", denied), ("unseen", 503), ("forged", 503)] {
             assert_eq!(
                 node.send(ask(path).token(token)).await.code,
@@ -116,7 +117,7 @@ async fn without_self_subject_reviews_the_node_asks_whose_a_token_is() {
     }
     assert_eq!(node.link.count(&["/tokenreviews"]), 3);
     let node = node.restart_offline().await;
-    for (token, code) in [("ann", 200), ("ann-2", 200), ("bob", 404), ("forged", 503)] {
+    for (token, code) in [("ann", 200), ("ann-2", 200), ("bob", 503), ("forged", 503)] {
         assert_eq!(
             node.send(ask(CONFIG_MAPS).token(token)).await.code,
             code,
@@ -155,7 +156,7 @@ async fn what_is_revoked_online_stays_revoked_offline() {
     );
     let node = node.restart_offline().await;
     for (path, token, code) in [
-        (CONFIG_MAPS, "ann", 404),
+        (CONFIG_MAPS, "ann", 503),
         (SERVICES, "ann", 403),
         (CONFIG_MAPS, "bob", 503),
     ] {
@@ -259,7 +260,7 @@ async fn a_pod_that_starts_offline_gets_a_local_token_that_also_works_online() {
         assert_eq!(node.send(ask(CONFIG_MAPS).token(token)).await.names(), ["a"]);
         assert_eq!(
             node.send(ask(PODS).token(token)).await.code,
-            404,
+            503,
             "the node's data is not the pod's"
         );
     }
@@ -287,8 +288,41 @@ async fn a_pod_that_starts_offline_gets_a_local_token_that_also_works_online() {
     watch.expect("ADDED b").await;
     assert_eq!(node.send(ask(PODS).token(&local)).await.code, 403);
     node.set_online(false).await;
-    sleep(Duration::from_secs(3_601)).await;
-    assert_eq!(node.send(ask(CONFIG_MAPS).token(&local)).await.code, 401);
+    for seconds in [3_601, 400 * 86_400] {
+        world.set_skew("edge-1", seconds);
+        node.send(ask(CONFIG_MAPS).token(&local)).await.ok();
+    }
+    world.set_skew("edge-1", 0);
+    node.set_online(true).await;
+    world.delete(&format!("{PODS}/p")).await;
+    world.pod("p", "edge-1").await;
+    eventually(async || node.send(ask(CONFIG_MAPS).token(&local)).await.code == 401).await;
+    let node = node.restart_offline().await;
+    assert_eq!(
+        node.send(ask(CONFIG_MAPS).token(&local)).await.code,
+        401,
+        "its pod is gone"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_ca_takes_the_place_of_the_cluster_ca_for_followers() {
+    let (world, other) = (World::start().await, World::seeded(1).await);
+    let mut config = Config::for_node("edge-1", "site");
+    config.client_ca_pem = Some(other.authority.certificate_pem().to_owned());
+    let node = world.node_with(config).await;
+    for (issuer, code) in [(&other, 200), (&world, 401)] {
+        let peer = issuer.certificate("system:node:edge-2", "system:nodes");
+        assert_eq!(
+            node.send(Ask {
+                peer,
+                ..ask(SERVICES).on(Listener::Pool)
+            })
+            .await
+            .code,
+            code
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]

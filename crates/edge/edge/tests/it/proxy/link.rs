@@ -2,6 +2,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use edge::cloud::{Cloud, Identity};
 use edge::listen::Listener;
@@ -10,7 +12,7 @@ use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use machinery::{ApiError, Reason};
 use rest::negotiate::Encoding;
-use rest::{Body, BoxError, Caller, UserInfo, respond};
+use rest::{Body, BoxError, UserInfo, respond};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -35,6 +37,12 @@ pub(super) struct State {
     pub hides_heartbeat: bool,
     /// Connections are refused.
     pub is_down: bool,
+    /// Requests whose target contains this text fail.
+    pub refused: Option<&'static str>,
+    /// What the node shows its peers.
+    pub certificate: rest::Peer,
+    /// From then on the cloud rejects the node's credential.
+    pub expires: Option<jiff::Timestamp>,
     /// Each open response holds a clone.
     open: Arc<()>,
     reset: CancellationToken,
@@ -75,7 +83,11 @@ impl Link {
             .and_then(|text| text.parse::<u64>().ok());
         let (is_silent, is_compacted, held) = {
             let mut state = self.state();
-            if state.is_down {
+            if state.is_down
+                || state
+                    .refused
+                    .is_some_and(|text| request.uri().to_string().contains(text))
+            {
                 return Err("connection refused".into());
             }
             state
@@ -133,23 +145,21 @@ impl Link {
 /// The cloud and the leaders as one node reaches them.
 pub(super) fn cloud(world: &Arc<World>, node: &str, link: &Arc<Link>) -> Cloud {
     let user = UserInfo::new(format!("system:node:{node}"), &["system:nodes"]);
-    let (world, link, certificate) = (
-        world.clone(),
-        link.clone(),
-        world.certificate(&user.name, "system:nodes"),
-    );
+    let (world, link) = (world.clone(), link.clone());
+    link.state().certificate = world.certificate(&user.name, "system:nodes");
     let (env, ca) = (world.env.clone(), world.authority.certificate_pem().to_owned());
     Cloud::from_fn(env, ca, move |identity, request| {
         if let Some(host) = request.uri().host() {
+            let certificate = link.state().certificate.clone();
             let Some((leader, link)) = world.peers.lock().unwrap().get(host).cloned() else {
                 return Box::pin(async { Err("no route to host".into()) });
             };
-            let certificate = certificate.clone();
             return Box::pin(link.carry(request, move |request| {
                 leader.handle(request, certificate, Listener::Pool)
             }));
         }
         let user = match (identity, request.headers().get("authorization")) {
+            (Identity::Node, _) if link.state().expires.is_some_and(|time| time < world.env.now()) => None,
             (Identity::Node, _) => Some(user.clone()),
             (Identity::Caller, None) => Some(UserInfo::anonymous()),
             (Identity::Caller, Some(header)) => world
@@ -175,6 +185,8 @@ async fn serve(world: Arc<World>, user: Option<UserInfo>, request: Request<Body>
             Encoding::Json,
         );
     };
+    let (head, body) = request.into_parts();
+    let request = Request::from_parts(head, body.read(usize::MAX).await.unwrap());
     if let [
         "",
         "api",
@@ -186,22 +198,43 @@ async fn serve(world: Arc<World>, user: Option<UserInfo>, request: Request<Body>
         "token",
     ] = request.uri().path().split('/').collect::<Vec<_>>()[..]
     {
-        let token = world.env.suffix(20);
+        let attributes = json!({"verb": "create", "resource": "serviceaccounts", "subresource": "token"});
+        let review =
+            json!({"spec": {"user": user.name, "groups": user.groups, "resourceAttributes": attributes}});
+        let review = world
+            .create("/apis/authorization.k8s.io/v1/subjectaccessreviews", review)
+            .await;
+        if review["status"]["allowed"] != true {
+            return respond::error(&ApiError::new(Reason::Forbidden, "Forbidden"), Encoding::Json);
+        }
+        let asked: serde_json::Value = serde_json::from_slice(request.body()).unwrap_or_default();
+        let claims = json!({"kubernetes.io": {"pod": asked["spec"]["boundObjectRef"]}});
+        let token = format!(
+            "e30.{}.{}",
+            URL_SAFE_NO_PAD.encode(claims.to_string()),
+            world.env.suffix(20)
+        );
         world
             .tokens
             .lock()
             .unwrap()
             .insert(token.clone(), UserInfo::service_account(namespace, name));
-        let answer = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "status": {"token": token}});
+        let answer = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"audiences": ["api"]}, "status": {"token": token}});
         return respond::json(StatusCode::CREATED, &answer);
     }
     if request.uri().path().ends_with("/tokenreviews") && user.is_in("system:nodes") {
-        let body = request.into_body().read(usize::MAX).await.unwrap();
-        let mut review: serde_json::Value = serde_json::from_slice(&body).unwrap();
-        let owner = world.tokens.lock().unwrap()[review["spec"]["token"].as_str().unwrap()].clone();
-        review["status"] =
-            json!({"authenticated": true, "user": {"username": owner.name, "groups": owner.groups}});
+        let mut review: serde_json::Value = serde_json::from_slice(request.body()).unwrap();
+        let owner = world
+            .tokens
+            .lock()
+            .unwrap()
+            .get(review["spec"]["token"].as_str().unwrap())
+            .cloned();
+        review["status"] = owner.map_or(
+            json!({}),
+            |owner| json!({"authenticated": true, "user": {"username": owner.name, "groups": owner.groups}}),
+        );
         return respond::json(StatusCode::CREATED, &review);
     }
-    world.server.handle(request, Caller::User(user)).await
+    world.incarnation().handle(request.map(Body::from), user).await
 }

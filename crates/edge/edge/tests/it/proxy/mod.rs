@@ -1,11 +1,18 @@
 //! The data path in paused time: proxies in front of an in-process API server with RBAC, over a link that tests cut.
 
+mod convergence;
 mod faults;
 mod filters;
 mod identity;
+mod leases;
 mod link;
+mod peers;
 mod pool;
 mod reads;
+mod references;
+mod restore;
+mod simulation;
+mod tokens;
 mod watches;
 mod writes;
 
@@ -48,7 +55,9 @@ type Leader = (Arc<Proxy>, Arc<Link>);
 /// The cloud, and the network among the nodes.
 struct World {
     env: Env,
-    server: Arc<ApiServer>,
+    incarnation: Mutex<restore::Incarnation>,
+    /// How many seconds each node's clock is ahead.
+    skews: Arc<Mutex<BTreeMap<String, i64>>>,
     authority: Authority,
     /// Whose each bearer token is.
     tokens: Mutex<BTreeMap<String, UserInfo>>,
@@ -169,13 +178,9 @@ impl World {
             random: Arc::new(clock::SeededRandom::named(seed, "edge")),
             ..testplane::paused_env()
         };
-        let options = store::Options::new(env.clone());
-        let store = store::Store::open(Arc::new(SimDisk::new(1)), options, store::Mode::Inline).unwrap();
-        let rbac = Arc::new(apiserver::authz::Rbac::new(store.clone()));
         let world = Arc::new(Self {
-            server: ApiServer::start(apiserver::Config::new(store, env.clone(), rbac))
-                .await
-                .unwrap(),
+            incarnation: Mutex::new(restore::Incarnation::start(SimDisk::new(1), &env).await),
+            skews: Arc::default(),
             authority: Authority::create("ca", env.now(), &env).unwrap(),
             tokens: Mutex::default(),
             peers: Mutex::default(),
@@ -200,7 +205,8 @@ impl World {
     async fn send(&self, ask: impl Into<Ask>) -> Reply {
         let request = ask.into().request.map(Body::from);
         Reply::of(
-            self.server
+            self.incarnation()
+                .server
                 .handle(request, Caller::User(UserInfo::loopback()))
                 .await,
         )
@@ -292,7 +298,10 @@ impl World {
     }
 
     fn certificate(&self, user: &str, group: &str) -> Peer {
-        let lifetime = jiff::SignedDuration::from_hours(1_000);
+        self.certificate_for(user, group, jiff::SignedDuration::from_hours(1_000))
+    }
+
+    fn certificate_for(&self, user: &str, group: &str, lifetime: jiff::SignedDuration) -> Peer {
         let identity = self
             .authority
             .issue_client(user, &[group.to_owned()], lifetime, &self.env)
@@ -334,7 +343,7 @@ impl Node {
         let (link, pool_link) = (Arc::<Link>::default(), Arc::<Link>::default());
         let cloud = link::cloud(&world, &config.node_name, &link);
         cloud.set_online(online);
-        let (stop, env) = (CancellationToken::new(), world.env.clone());
+        let (stop, env) = (CancellationToken::new(), world.env_of(&config.node_name));
         let mirror = Mirror::open(Arc::new(disk.clone()), b"secret", &env).unwrap();
         let mut supervisor = runtime::Supervisor::new(stop.clone());
         let registry = &mut Default::default();

@@ -113,8 +113,8 @@ async fn a_follower_leaves_a_failing_leader_within_seconds_and_returns_without_a
         eventually(async || follower.proxy.status().leader.is_some()).await;
         world.service("third", json!({})).await;
         watch.expect("ADDED third").await;
-        assert_eq!(follower.link.count(&[SERVICES, "limit"]), 0, "{failure}");
-        assert_eq!(leader.pool_link.count(&["limit"]), 1, "{failure}");
+        assert_eq!(follower.link.count(&[SERVICES, "limit=500"]), 0, "{failure}");
+        assert_eq!(leader.pool_link.count(&["limit=500"]), 1, "{failure}");
     }
 }
 

@@ -112,7 +112,7 @@ async fn a_read_as_a_table_or_in_pages_is_stored_whole() {
         .await
         .ok();
     node.set_online(false).await;
-    assert_eq!(node.send(CONFIG_MAPS).await.code, 404, "half a list is no list");
+    assert_eq!(node.send(CONFIG_MAPS).await.code, 503, "half a list is no list");
     node.set_online(true).await;
     let token = first["metadata"]["continue"].as_str().unwrap();
     node.send(ask(format!("{CONFIG_MAPS}?limit=2&continue={token}")).header("accept", TABLE))
@@ -187,35 +187,54 @@ async fn an_offline_get_has_the_newest_state_that_was_read() {
     );
     assert_eq!(node.send(format!("{CONFIG_MAPS}/b")).await.code, 404);
     node.send(format!("{CONFIG_MAPS}/written")).await.ok();
+    let list = node.send(CONFIG_MAPS).await;
+    assert_eq!(list.value["items"][0]["data"]["k"], "new");
+    assert_eq!(list.names(), ["a", "c", "written"]);
     node.send("/api/v1/namespaces/default").await.ok();
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_never_read_is_not_found_but_a_list_by_name_is_empty() {
+async fn what_was_never_read_is_unavailable_and_only_what_the_cloud_lacked_is_not_found() {
     let (_world, node) = with_config_maps().await;
-    node.set_online(false).await;
+    let absent = [
+        format!("{CONFIG_MAPS}/absent"),
+        "/apis/sample.k8s.io/v1".to_owned(),
+    ];
+    for online in [true, false] {
+        node.set_online(online).await;
+        for path in &absent {
+            assert_eq!(node.send(path).await.code, 404, "{path}");
+        }
+    }
+    let by_name = |name: &str| format!("{CONFIG_MAPS}?fieldSelector=metadata.name%3D{name}");
+    assert!(node.send(by_name("absent")).await.names().is_empty());
     for path in [
-        "/api/v1/pods?fieldSelector=spec.nodeName%3Dedge-1",
+        "/api/v1/pods?fieldSelector=spec.nodeName%3Dedge-2",
         "/apis/sample.k8s.io/v1/abcs",
         "/apis/apps/v1",
         &format!("{PODS}/a"),
-    ] {
-        let reply = node.send(path).await;
-        assert_eq!((reply.code, &reply.value["code"]), (404, &json!(404)), "{path}");
-    }
-    assert!(
-        node.send(format!("{CONFIG_MAPS}?fieldSelector=metadata.name%3Da"))
-            .await
-            .names()
-            .is_empty()
-    );
-    for path in [
+        &by_name("a"),
         "/healthz",
         "/api/v1/namespaces/../secrets",
         "/api/v1/namespaces/a/secrets/..%2F..%2Fx",
         &format!("{PODS}/a/log"),
     ] {
         assert_eq!(node.send(path).await.code, 503, "{path}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_is_repeated_offline_until_the_cloud_has_allowed_the_read() {
+    let (world, node) = with_config_maps().await;
+    let requests = [CONFIG_MAPS, &format!("{CONFIG_MAPS}/a")].map(|path| ask(path).token("ann"));
+    for (resources, code) in [(&[][..], 403), (&["configmaps"], 200), (&[], 403)] {
+        world.user("ann", "ann", resources).await;
+        for online in [true, false] {
+            node.set_online(online).await;
+            for request in &requests {
+                assert_eq!(node.send(request.clone()).await.code, code);
+            }
+        }
     }
 }
 
@@ -348,9 +367,9 @@ async fn a_list_of_secrets_is_removed_a_day_after_its_last_use() {
     };
     assert_eq!(
         stored(),
-        ["configmaps", "configmaps", "secrets"],
+        ["configmaps", "configmaps", "pods", "secrets"],
         "nothing expires offline"
     );
     node.set_online(true).await;
-    eventually(async || stored() == ["configmaps", "configmaps"]).await;
+    eventually(async || stored() == ["configmaps", "configmaps", "pods"]).await;
 }

@@ -87,7 +87,7 @@ async fn a_streaming_list_works_after_an_offline_restart_and_goes_on_online() {
     let node = node.restart_offline().await;
     assert_eq!(
         node.send(format!("{PODS}?{STREAMING}")).await.code,
-        404,
+        503,
         "the client must not hang"
     );
     let narrower = ask(format!("{CONFIG_MAPS}?{STREAMING}&labelSelector=app%3Ddb"));

@@ -128,6 +128,10 @@ async fn other_offline_writes_get_the_answers_that_a_kubelet_needs() {
             ask("POST /api/v1/nodes").json(&json!({"metadata": {"name": "edge-1"}})),
             201,
         ),
+        (
+            ask("POST /api/v1/nodes").json(&json!({"metadata": {"name": "edge-2"}})),
+            503,
+        ),
         (ask(format!("POST {PODS}")).json(&mirror_pod), 201),
         (
             ask(format!("POST {PODS}")).json(&json!({"metadata": {"name": "q"}})),
@@ -142,7 +146,7 @@ async fn other_offline_writes_get_the_answers_that_a_kubelet_needs() {
         (ask(format!("DELETE {PODS}")), 403),
         (ask("DELETE /api/v1/nodes/edge-1"), 403),
         (ask("/api/v1/nodes/edge-1?resourceVersion=0&timeout=10s"), 200),
-        (ask(format!("PATCH {PODS}/unknown/status")).json(&json!({})), 404),
+        (ask(format!("PATCH {PODS}/unknown/status")).json(&json!({})), 503),
         (status(r#"{"metadata":{"uid":"another"}}"#), 409),
         (status(r#"{"metadata":7}"#), 400),
         (status(r#"{"status":{"conditions":7}}"#), 400),
@@ -162,12 +166,103 @@ async fn other_offline_writes_get_the_answers_that_a_kubelet_needs() {
         let reply = node.send(request).await;
         assert_eq!(reply.code, code, "{line}: {reply:?}");
     }
-    assert_eq!(node.proxy.status().queued_writes, 0);
+    assert_eq!(
+        node.proxy.status().queued_writes,
+        2,
+        "the Node and the mirror pod"
+    );
     let phase = ask("PATCH /api/v1/nodes/edge-1/status").json(&json!({"status": {"phase": "Running"}}));
     assert_eq!(node.send(phase).await.ok()["status"]["phase"], "Running");
     drain(&node).await;
     assert_eq!(
         world.send("/api/v1/nodes/edge-1").await.ok()["status"]["phase"],
         "Running"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_creates_that_the_kubelet_was_told_succeeded_reach_the_cloud() {
+    let (world, node) = offline_with_pod().await;
+    let metadata = json!({"name": "m", "annotations": {"kubernetes.io/config.mirror": "x"}});
+    let spec = json!({"nodeName": "edge-1", "containers": [{"name": "c", "image": "i"}]});
+    let objects = [
+        (
+            "/api/v1/nodes",
+            json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "edge-1"}}),
+        ),
+        (
+            PODS,
+            json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}),
+        ),
+    ];
+    for (path, object) in &objects {
+        let create = ask(format!("POST {path}")).body(PROTOBUF, codec::protobuf::encode(object).unwrap());
+        assert_eq!(node.send(create.header("accept", PROTOBUF)).await.code, 201);
+    }
+    drain(&node.crash_offline(1).await).await;
+    for (path, object) in &objects {
+        world.send(format!("{path}/{}", name(object))).await.ok();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn offline_a_client_reads_its_own_confirmed_writes() {
+    let world = World::start().await;
+    for name in ["patched", "deleted", "dry", "held", "replaced"] {
+        world.config_map(name, "old").await;
+    }
+    world.config_map("collected", "batch").await;
+    world
+        .patch(
+            &format!("{CONFIG_MAPS}/held"),
+            json!({"metadata": {"finalizers": ["example.com/hold"]}}),
+        )
+        .await;
+    world.user("ann", "ann", &[]).await;
+    world
+        .grant(
+            "User",
+            "ann",
+            json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["*"]}]),
+        )
+        .await;
+    let node = world.node(1).await;
+    let new = |name: &str| json!({"metadata": {"name": name, "labels": {"app": "new"}}});
+    for request in [
+        ask(CONFIG_MAPS),
+        ask(format!("{CONFIG_MAPS}/patched")),
+        ask(format!("PATCH {CONFIG_MAPS}/patched")).json(&new("patched")),
+        ask(format!("PUT {CONFIG_MAPS}/replaced"))
+            .json(&new("replaced"))
+            .header("accept", PROTOBUF),
+        ask(format!("POST {CONFIG_MAPS}")).json(&new("created")),
+        ask(format!("DELETE {CONFIG_MAPS}/deleted")).header("accept", PROTOBUF),
+        ask(format!("DELETE {CONFIG_MAPS}/dry")).json(&json!({"dryRun": ["All"]})),
+        ask(format!("DELETE {CONFIG_MAPS}/held")),
+        ask(format!("DELETE {CONFIG_MAPS}?labelSelector=app%3Dbatch")),
+    ] {
+        node.send(request.token("ann")).await.ok();
+    }
+    let node = node.restart_offline().await;
+    for name in [
+        "patched",
+        "replaced",
+        "created",
+        "deleted",
+        "dry",
+        "held",
+        "collected",
+    ] {
+        let path = format!("{CONFIG_MAPS}/{name}");
+        let (local, cloud) = (node.send(ask(&path).token("ann")).await, world.send(&path).await);
+        assert_eq!(
+            (local.code, &local.value["metadata"]),
+            (cloud.code, &cloud.value["metadata"]),
+            "{name}"
+        );
+    }
+    assert_eq!(
+        node.send(ask(CONFIG_MAPS).token("ann")).await.names(),
+        world.send(CONFIG_MAPS).await.names()
     );
 }

@@ -1,0 +1,302 @@
+//! The objects that a node reads to start a pod, found from the pod's spec. The entry point is [`of_pod`].
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde_json::Value;
+
+/// A resource that pods refer to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(missing_docs, reason = "Kubernetes' kinds")]
+pub enum Kind {
+    Secret,
+    ConfigMap,
+    PersistentVolumeClaim,
+    PersistentVolume,
+    RuntimeClass,
+    ResourceClaim,
+    CsiDriver,
+    VolumeAttachment,
+    ServiceAccount,
+}
+
+impl Kind {
+    /// The API group and the plural name.
+    #[must_use]
+    pub fn resource(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Secret => ("", "secrets"),
+            Self::ConfigMap => ("", "configmaps"),
+            Self::PersistentVolumeClaim => ("", "persistentvolumeclaims"),
+            Self::PersistentVolume => ("", "persistentvolumes"),
+            Self::RuntimeClass => ("node.k8s.io", "runtimeclasses"),
+            Self::ResourceClaim => ("resource.k8s.io", "resourceclaims"),
+            Self::CsiDriver => ("storage.k8s.io", "csidrivers"),
+            Self::VolumeAttachment => ("storage.k8s.io", "volumeattachments"),
+            Self::ServiceAccount => ("", "serviceaccounts"),
+        }
+    }
+
+    /// Whether a pod cannot start without an answer. The node authorizer refuses the other kinds where the kubelet does
+    /// not read them: a driver that attaches nothing, a Kubernetes without service account tokens for image pulls.
+    #[must_use]
+    pub fn is_required(self) -> bool {
+        !matches!(self, Self::VolumeAttachment | Self::ServiceAccount)
+    }
+}
+
+/// An object that a pod needs.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Reference {
+    /// Its kind.
+    pub kind: Kind,
+    /// Empty for a cluster-scoped object.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+}
+
+impl fmt::Display for Reference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let slash = if self.namespace.is_empty() { "" } else { "/" };
+        let (_, resource) = self.kind.resource();
+        write!(f, "{resource} {}{slash}{}", self.namespace, self.name)
+    }
+}
+
+/// Where a container names objects. `*` stands for every item of an array or value of an object.
+const IN_CONTAINER: [(Kind, &str); 4] = [
+    (Kind::Secret, "env.*.valueFrom.secretKeyRef.name"),
+    (Kind::Secret, "envFrom.*.secretRef.name"),
+    (Kind::ConfigMap, "env.*.valueFrom.configMapKeyRef.name"),
+    (Kind::ConfigMap, "envFrom.*.configMapRef.name"),
+];
+
+/// Where a pod names objects of its namespace.
+const IN_POD: [(Kind, &str); 12] = [
+    (Kind::Secret, "spec.imagePullSecrets.*.name"),
+    (Kind::Secret, "spec.volumes.*.*.secretName"),
+    (Kind::Secret, "spec.volumes.*.*.secretRef.name"),
+    (Kind::Secret, "spec.volumes.*.csi.nodePublishSecretRef.name"),
+    (Kind::Secret, "spec.volumes.*.projected.sources.*.secret.name"),
+    (Kind::ConfigMap, "spec.volumes.*.configMap.name"),
+    (
+        Kind::ConfigMap,
+        "spec.volumes.*.projected.sources.*.configMap.name",
+    ),
+    (
+        Kind::PersistentVolumeClaim,
+        "spec.volumes.*.persistentVolumeClaim.claimName",
+    ),
+    (Kind::ResourceClaim, "spec.resourceClaims.*.resourceClaimName"),
+    (
+        Kind::ResourceClaim,
+        "status.resourceClaimStatuses.*.resourceClaimName",
+    ),
+    (
+        Kind::ResourceClaim,
+        "status.extendedResourceClaimStatus.resourceClaimName",
+    ),
+    (Kind::ServiceAccount, "spec.serviceAccountName"),
+];
+
+/// The Secrets of a PersistentVolume's source that the kubelet reads; a CSI controller's are not among them.
+const VOLUME_SECRETS: [&str; 4] = [
+    "secretRef",
+    "nodePublishSecretRef",
+    "nodeStageSecretRef",
+    "nodeExpandSecretRef",
+];
+
+/// Everything that a pod refers to, directly or through its claims and their volumes.
+///
+/// `stored` returns a claim or a volume if it is known. `sha256` returns a text's hash in lower-case hex.
+pub fn of_pod(
+    pod: &Value,
+    stored: impl Fn(&Reference) -> Option<Value>,
+    sha256: impl Fn(&str) -> String,
+) -> BTreeSet<Reference> {
+    let (namespace, name) = (
+        text(&pod["metadata"]["namespace"]),
+        text(&pod["metadata"]["name"]),
+    );
+    let mut found = Found::default();
+    for (kind, path) in IN_POD {
+        found.add_all(kind, namespace, pod, path);
+    }
+    for list in ["initContainers", "containers", "ephemeralContainers"] {
+        for (kind, path) in IN_CONTAINER {
+            found.add_all(kind, namespace, &pod["spec"][list], &format!("*.{path}"));
+        }
+    }
+    found.add_all(Kind::RuntimeClass, "", pod, "spec.runtimeClassName");
+    found.add_all(Kind::CsiDriver, "", pod, "spec.volumes.*.csi.driver");
+    for volume in select(pod, "spec.volumes.*") {
+        if volume["ephemeral"].is_object() {
+            let claim = format!("{name}-{}", text(&volume["name"]));
+            found.add(Kind::PersistentVolumeClaim, namespace, &claim);
+        }
+    }
+    let objects = |found: &Found, kind| -> Vec<Value> {
+        let references = found.0.iter().filter(|it| it.kind == kind);
+        references.filter_map(&stored).collect()
+    };
+    for claim in objects(&found, Kind::PersistentVolumeClaim) {
+        found.add_all(Kind::PersistentVolume, "", &claim, "spec.volumeName");
+    }
+    for volume in objects(&found, Kind::PersistentVolume) {
+        for source in select(&volume, "spec.*") {
+            for secret in VOLUME_SECRETS.map(|field| &source[field]) {
+                let namespace = secret["namespace"].as_str().unwrap_or(namespace);
+                found.add(Kind::Secret, namespace, text(&secret["name"]));
+            }
+            let namespace = source["secretNamespace"].as_str().unwrap_or(namespace);
+            found.add(Kind::Secret, namespace, text(&source["secretName"]));
+        }
+        if let Some(csi) = volume["spec"].get("csi") {
+            found.add(Kind::CsiDriver, "", text(&csi["driver"]));
+            // The name that the attach-detach controller gives it.
+            let parts = [&csi["volumeHandle"], &csi["driver"], &pod["spec"]["nodeName"]];
+            let hash = sha256(&parts.map(text).concat());
+            found.add(Kind::VolumeAttachment, "", &format!("csi-{hash}"));
+        }
+    }
+    found.0
+}
+
+#[derive(Default)]
+struct Found(BTreeSet<Reference>);
+
+impl Found {
+    /// Some of these fields are not validated, and what is no path segment names no object.
+    fn add(&mut self, kind: Kind, namespace: &str, name: &str) {
+        let is_segment = |part| machinery::names::path_segment_problems(part).is_empty();
+        if !name.is_empty() && is_segment(name) && is_segment(namespace) {
+            self.0.insert(Reference {
+                kind,
+                namespace: namespace.to_owned(),
+                name: name.to_owned(),
+            });
+        }
+    }
+
+    fn add_all(&mut self, kind: Kind, namespace: &str, root: &Value, path: &str) {
+        for name in select(root, path) {
+            self.add(kind, namespace, text(name));
+        }
+    }
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn select<'a>(root: &'a Value, path: &str) -> Vec<&'a Value> {
+    path.split('.').fold(vec![root], |values, step| {
+        let children = |value: &'a Value| match (step, value) {
+            ("*", Value::Array(items)) => items.iter().collect(),
+            ("*", Value::Object(fields)) => fields.values().collect(),
+            _ => Vec::from_iter(value.get(step)),
+        };
+        values.into_iter().flat_map(children).collect()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The references of a pod `ns/p` on the node `n`, given the spec of each stored object by name.
+    fn check(mut pod: Value, specs: &Value, expected: &str) {
+        pod["metadata"] = json!({"namespace": "ns", "name": "p"});
+        pod["spec"]["nodeName"] = "n".into();
+        let stored = |it: &Reference| Some(json!({"spec": specs.get(&it.name)?}));
+        let found = of_pod(&pod, stored, |text| format!("({text})"));
+        let found: Vec<_> = found.iter().map(Reference::to_string).collect();
+        assert_eq!(found.join(", "), expected, "{pod}");
+    }
+
+    #[test]
+    fn finds_the_environment_of_every_kind_of_container() {
+        let env = json!([
+            {"valueFrom": {"secretKeyRef": {"name": "a"}}}, {"valueFrom": {"configMapKeyRef": {"name": "b"}}}, {"value": "x"},
+        ]);
+        let from = json!([{"secretRef": {"name": "c", "optional": true}}, {"configMapRef": {"name": "d"}}]);
+        for list in ["initContainers", "containers", "ephemeralContainers"] {
+            let pod = json!({"spec": {list: [{}, {"env": env, "envFrom": from}]}});
+            let expected = "secrets ns/a, secrets ns/c, configmaps ns/b, configmaps ns/d";
+            check(pod, &json!({}), expected);
+        }
+    }
+
+    #[test]
+    fn finds_what_each_kind_of_volume_names() {
+        let sources = json!([{"secret": {"name": "a"}}, {"configMap": {"name": "b"}}, {"downwardAPI": {}}]);
+        for (volume, expected) in [
+            (json!({"secret": {"secretName": "a"}}), "secrets ns/a"),
+            (json!({"azureFile": {"secretName": "a"}}), "secrets ns/a"),
+            (json!({"iscsi": {"secretRef": {"name": "a"}}}), "secrets ns/a"),
+            (json!({"configMap": {"name": "a"}}), "configmaps ns/a"),
+            (
+                json!({"projected": {"sources": sources}}),
+                "secrets ns/a, configmaps ns/b",
+            ),
+            (
+                json!({"csi": {"driver": "d", "nodePublishSecretRef": {"name": "a"}}}),
+                "secrets ns/a, csidrivers d",
+            ),
+            (
+                json!({"name": "v", "ephemeral": {}}),
+                "persistentvolumeclaims ns/p-v",
+            ),
+            (json!({"name": "v", "emptyDir": {}}), ""),
+        ] {
+            check(json!({"spec": {"volumes": [volume]}}), &json!({}), expected);
+        }
+    }
+
+    #[test]
+    fn follows_a_claim_to_its_volume_and_that_to_its_secrets() {
+        let pod = json!({"spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "c"}}]}});
+        let secret = |name| json!({"name": name, "namespace": "storage"});
+        let csi = json!({
+            "driver": "d", "volumeHandle": "h", "nodePublishSecretRef": secret("a"), "nodeStageSecretRef": secret("b"),
+            "nodeExpandSecretRef": secret("e"), "controllerPublishSecretRef": secret("not-for-nodes"),
+        });
+        let bound = "persistentvolumeclaims ns/c, persistentvolumes v";
+        check(pod.clone(), &json!({"c": {}}), "persistentvolumeclaims ns/c");
+        for (volume, before, after) in [
+            (json!({"local": {"path": "/x"}}), "", ""),
+            (json!({"rbd": {"secretRef": {"name": "a"}}}), "secrets ns/a, ", ""),
+            (
+                json!({"azureFile": {"secretName": "a", "secretNamespace": "storage"}}),
+                "secrets storage/a, ",
+                "",
+            ),
+            (
+                json!({"csi": csi}),
+                "secrets storage/a, secrets storage/b, secrets storage/e, ",
+                ", csidrivers d, volumeattachments csi-(hdn)",
+            ),
+        ] {
+            let specs = json!({"c": {"volumeName": "v"}, "v": volume});
+            check(pod.clone(), &specs, &format!("{before}{bound}{after}"));
+        }
+    }
+
+    #[test]
+    fn finds_the_rest_of_the_spec_and_skips_what_is_no_name() {
+        let pod = json!({
+            "spec": {
+                "imagePullSecrets": [{"name": "pull"}, {}, {"name": ""}, {"name": ".."}, {"name": "a/b"}],
+                "serviceAccountName": "app", "runtimeClassName": "kata",
+                "resourceClaims": [{"resourceClaimName": "gpu"}, {"resourceClaimTemplateName": "t"}],
+            },
+            "status": {"resourceClaimStatuses": [{"resourceClaimName": "made"}]},
+        });
+        let expected = "secrets ns/pull, runtimeclasses kata, resourceclaims ns/gpu, resourceclaims ns/made, serviceaccounts ns/app";
+        check(pod, &json!({}), expected);
+    }
+}

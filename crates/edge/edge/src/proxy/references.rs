@@ -1,0 +1,228 @@
+//! Keeps what the node's pods refer to stored and current, whether or not a client reads it.
+//!
+//! Each such object is pinned in the node's stream for its name, which is also the one that the kubelet lists and
+//! watches. A watch costs a TLS connection, so the proxy opens only a few itself, and otherwise polls metadata.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use clock::Backoff;
+use edge_policy::references::{self, Kind, Reference};
+use edge_policy::scope::Scope;
+use machinery::selector::FieldSelector;
+use mirror::{NODE_CLASS, Object, StreamKey};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::Proxy;
+use super::stream::{INEXACT, Phase, Stream, Subscription};
+use super::streams::collection;
+use super::sync::Detail;
+use super::verify::same_metadata;
+use super::wire::{self, Failure};
+use crate::config::Mode;
+
+/// Secrets and ConfigMaps are watched if the pods refer to at most so many.
+const WATCH_LIMIT: usize = 16;
+/// Between two polls of an object: so many seconds, or one for each reference if that is more.
+const POLL_SECONDS: u64 = 60;
+/// How long changes of the pods are collected before their references are read again.
+const DEBOUNCE: Duration = Duration::from_millis(200);
+
+/// Exempts a stream from garbage collection for as long as it is held.
+struct Pin {
+    stream: Arc<Stream>,
+    watch: Option<Subscription>,
+    /// When to poll it.
+    due: Instant,
+    backoff: Backoff,
+}
+
+impl Pin {
+    fn new(stream: Arc<Stream>) -> Self {
+        stream.state().is_pinned = true;
+        Self {
+            stream,
+            watch: None,
+            due: Instant::now(),
+            backoff: Backoff::new(Duration::from_secs(1), Duration::from_hours(1)),
+        }
+    }
+}
+
+impl Proxy {
+    /// The stream of the pods that are bound to this node.
+    pub(super) fn pod_stream(&self) -> Arc<Stream> {
+        let fields = FieldSelector::parse(&format!("spec.nodeName={}", self.config.node_name));
+        let scope = Scope {
+            fields: fields.expect("a node's name is a valid selector value"),
+            ..Scope::default()
+        };
+        self.stream(&collection(NODE_CLASS, "", "v1", "pods"), &scope)
+    }
+
+    /// The pods that are bound to this node; `None` if the mirror does not know them.
+    pub fn node_pods(&self) -> Option<Vec<Arc<Object>>> {
+        Some(self.pod_stream().snapshot()?.objects)
+    }
+
+    /// What a pod, given as `NAMESPACE/NAME`, needs and could not be answered offline. An object that is known not to
+    /// exist is not missing.
+    pub fn missing_references(&self) -> Vec<(String, Reference)> {
+        let is_missing = |it: &Reference| {
+            let stored = || self.lookup(&self.collection_of(it.kind), &it.namespace, &it.name);
+            it.kind.is_required() && stored().is_none()
+        };
+        let of_pod = |pod: &Arc<Object>| {
+            let name = format!("{}/{}", pod.namespace, pod.name);
+            let missing = self.references(pod).into_iter().filter(is_missing);
+            missing.map(move |reference| (name.clone(), reference))
+        };
+        self.node_pods().iter().flatten().flat_map(of_pod).collect()
+    }
+
+    fn collection_of(&self, kind: Kind) -> StreamKey {
+        let version = match (kind, self.inputs.cloud_minor.load(Ordering::Relaxed)) {
+            (Kind::ResourceClaim, 1..34) => "v1beta1",
+            _ => "v1",
+        };
+        let (group, resource) = kind.resource();
+        collection(NODE_CLASS, group, version, resource)
+    }
+
+    fn references(&self, pod: &Object) -> BTreeSet<Reference> {
+        let stored = |it: &Reference| {
+            let stored = self.stored_object(&self.collection_of(it.kind), &it.namespace, &it.name)?;
+            serde_json::from_slice(&stored.json).ok()
+        };
+        let sha256 = |text: &str| {
+            let hash = digest(&SHA256, text.as_bytes());
+            let digits: Vec<_> = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+            digits.concat()
+        };
+        let pod = serde_json::from_slice(&pod.bytes).unwrap_or_default();
+        references::of_pod(&pod, stored, sha256)
+    }
+
+    /// Follows the node's pods and polls their references, one request at a time, the unknown ones first.
+    pub(super) async fn follow_references(self: &Arc<Self>) {
+        if matches!(self.config.mode, Mode::Cloud) {
+            return;
+        }
+        let pods = self.pod_stream();
+        self.derive(&pods);
+        let pods = self.subscribe(&pods, None);
+        let (mut changes, mut link) = (pods.changes(), self.cloud.link());
+        let (mut pins, mut is_outdated) = (BTreeMap::new(), true);
+        loop {
+            if std::mem::take(&mut is_outdated) {
+                self.reconcile_pins(&mut pins);
+            }
+            let period = Duration::from_secs(POLL_SECONDS.max(pins.len() as u64));
+            let watched = |reference: &Reference| matches!(reference.kind, Kind::Secret | Kind::ConfigMap);
+            let may_watch = pins.keys().filter(|it| watched(it)).count() <= WATCH_LIMIT;
+            let (now, is_online) = (Instant::now(), link.borrow_and_update().online);
+            let next = pins
+                .iter_mut()
+                .min_by_key(|(_, pin)| (pin.due > now || pin.stream.cursor().is_some(), pin.due));
+            let due = next.as_ref().map(|(_, pin)| pin.due).filter(|_| is_online);
+            if let Some((reference, pin)) = next.filter(|_| due.is_some_and(|due| due <= now)) {
+                let result = self.poll(&pin.stream).await;
+                pin.due = Instant::now() + period;
+                match result {
+                    Ok(()) => pin.backoff.reset(),
+                    Err(error) => {
+                        tracing::debug!(%reference, %error, "cannot read what a pod refers to");
+                        // The node authorizer refuses an object until it has seen the pod.
+                        let delay = pin.backoff.next_delay(self.env.random_u64());
+                        let is_urgent = reference.kind.is_required();
+                        pin.due = Instant::now() + if is_urgent { delay.min(period) } else { delay };
+                    }
+                }
+                if !(may_watch && watched(reference) && pin.stream.cursor().is_some()) {
+                    pin.watch = None;
+                } else if pin.watch.is_none() {
+                    pin.watch = Some(self.subscribe(&pin.stream, None));
+                }
+                is_outdated = changes.has_changed().unwrap_or(false)
+                    || matches!(
+                        reference.kind,
+                        Kind::PersistentVolumeClaim | Kind::PersistentVolume
+                    );
+            } else {
+                tokio::select! {
+                    biased;
+                    _ = changes.changed() => {
+                        sleep(DEBOUNCE).await;
+                        is_outdated = true;
+                    }
+                    _ = link.changed() => {}
+                    () = sleep_until(due.unwrap_or(now)), if due.is_some() => {}
+                }
+            }
+            if is_outdated {
+                changes.mark_unchanged();
+            }
+        }
+    }
+
+    /// Pins what the pods need and releases the rest. While the pods are unknown, nothing is released.
+    fn reconcile_pins(&self, pins: &mut BTreeMap<Reference, Pin>) {
+        let Some(pods) = self.node_pods() else { return };
+        let mut before = std::mem::take(pins);
+        for reference in pods.iter().flat_map(|pod| self.references(pod)) {
+            let scope = Scope::object(&reference.namespace, &reference.name);
+            let stream = self.stream(&self.collection_of(reference.kind), &scope);
+            pins.entry(reference).or_insert_with_key(|reference| {
+                match before.get(reference) {
+                    // The API version of a kind can change with the cloud's.
+                    Some(pin) if Arc::ptr_eq(&pin.stream, &stream) => before.remove(reference),
+                    Some(_) | None => None,
+                }
+                .unwrap_or_else(|| Pin::new(stream))
+            });
+        }
+        for Pin { stream, .. } in before.into_values() {
+            stream.state().is_pinned = false;
+            self.mirror.touch(&stream.key);
+        }
+    }
+
+    /// Brings the stream of one name up to date with a get, which is all that a node may do with claims and volumes.
+    pub(super) async fn poll(&self, stream: &Stream) -> Result<(), Failure> {
+        let (key, name) = (&stream.key, stream.scope.fields.exact_name().unwrap_or_default());
+        if stream.phase() == Phase::Live {
+            return Ok(());
+        }
+        // What the get returns has not changed since this version, so a watch can start there.
+        let reached = self.pod_stream().verified_cursor().unwrap_or(INEXACT + 1);
+        let (before, held) = (stream.cursor(), self.mirror.get(key, &key.namespace, name));
+        let is_exact = before > Some(INEXACT);
+        let get = |detail| self.get_as_class(key, &key.namespace, name, detail);
+        let is_same = match held.as_ref().filter(|_| is_exact) {
+            Some(held) => get(Detail::Metadata)
+                .await?
+                .is_some_and(|it| same_metadata(&it, held)),
+            None => false,
+        };
+        let object = if is_same {
+            held.as_deref().cloned()
+        } else {
+            get(Detail::Whole).await?
+        };
+        if stream.phase() == Phase::Live || stream.cursor() != before {
+            return Ok(());
+        }
+        let own = object.as_ref().map(|it| wire::version(&it.resource_version));
+        let is_served = self.stored_object(key, &key.namespace, name).is_some();
+        if !is_exact || object.as_ref() != held.as_deref() || is_served != object.is_some() {
+            let version = own.or(before).unwrap_or(0).max(reached);
+            // A changed object is newer than the cursor, unless the cloud was restored.
+            self.install(stream, object.into_iter().collect(), version, before);
+            self.forget(key, &key.namespace, name);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,385 @@
+//! Finds out whether a stream still equals the cloud, and repairs the mirror after the cloud was restored from a backup.
+//!
+//! A resourceVersion does not say which history it belongs to: a restored kube-apiserver accepts a watch from any
+//! version beyond the backup's. So a stream that resumes after an interruption is in doubt until one of these holds:
+//!
+//! - A *probe*: the cloud can replay an event that the node saw before the interruption. A restored server cannot: either
+//!   the backup is older than the event, or its watch cache begins after it. One small request answers for all streams.
+//! - An *audit*: a list of metadata equals the contents. It follows a failed probe, and is repeated every hour.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clock::Backoff;
+use machinery::raw::Fields;
+use mirror::{NODE_CLASS, Object, StreamKey};
+use serde_json::Value;
+use tokio::sync::{Mutex, Notify, Semaphore};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::forward::CALL_TIMEOUT;
+use super::history::Kind;
+use super::stream::{INEXACT, Phase, Stream};
+use super::sync::{Detail, Source};
+use super::wire::{self, EventDecoder, Failure, Page, WatchEvent};
+use super::{Proxy, lock};
+
+/// Between two audits of a running stream.
+const AUDIT_PERIOD: Duration = Duration::from_hours(1);
+/// The pause before a check, in which the other streams resume, so that one probe serves them all.
+const GATHER: Duration = Duration::from_secs(1);
+/// An audit waits for a stream to catch up until its cursor has stood still this long.
+const STANDSTILL: Duration = Duration::from_secs(5);
+/// How many streams offer an event for a probe. The cloud may have dropped it from its watch cache.
+const WITNESSES: usize = 3;
+/// How long `resync` waits for a running stream's list.
+const RESYNC_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How far a stream is known to follow the cloud's present history.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Trust {
+    /// Since when; `None` if it needs an audit.
+    pub since: Option<Instant>,
+    /// The last list or audit.
+    pub audited: Option<Instant>,
+    /// When it was interrupted and at which cursor, until it has been checked.
+    pub doubt: Option<(Instant, u64)>,
+    /// When its watch was opened after the last interruption.
+    pub resumed: Option<Instant>,
+    /// It has read from a leader, which passes on two histories until it notices a restore.
+    pub is_secondhand: bool,
+}
+
+/// The outcome of a probe: whether the cloud is known not to have been restored between two moments.
+struct Proof {
+    from: Instant,
+    until: Instant,
+    holds: bool,
+}
+
+pub(super) struct Checks {
+    proof: Mutex<Option<Proof>>,
+    /// Limits concurrent audits, and so their connections.
+    audits: Semaphore,
+    /// A restore was noticed.
+    restored: Notify,
+}
+
+impl Default for Checks {
+    fn default() -> Self {
+        Self {
+            proof: Mutex::default(),
+            audits: Semaphore::new(2),
+            restored: Notify::new(),
+        }
+    }
+}
+
+/// Whether two objects are the same version. Two histories can give one resourceVersion to different states.
+pub(super) fn same_metadata(one: &Object, other: &Object) -> bool {
+    let [one, other] = [one, other].map(|it| Fields::of(&it.bytes).unwrap_or_default());
+    one.text("metadata") == other.text("metadata")
+        || one.parse::<Value>("metadata").ok() == other.parse::<Value>("metadata").ok()
+}
+
+impl Proxy {
+    /// Checks a running stream whenever that is due, and makes it list again if it differs. Never returns.
+    pub(super) async fn verify(&self, stream: &Stream) {
+        let mut backoff = Backoff::new(Duration::from_secs(2), Duration::from_mins(10));
+        loop {
+            let trust = stream.state().trust;
+            let due = trust
+                .audited
+                .map_or_else(Instant::now, |last| last + AUDIT_PERIOD);
+            if trust.resumed.is_none() {
+                stream.recheck.notified().await;
+            } else if trust.since.is_some() && trust.doubt.is_none() && due > Instant::now() {
+                drop(timeout_at(due, stream.recheck.notified()).await);
+            } else if let Err(error) = Box::pin(self.check(stream)).await {
+                tracing::debug!(resource = stream.key.resource, %error, "cannot check a stream");
+                let delay = backoff.next_delay(self.env.random_u64());
+                drop(timeout(delay, stream.recheck.notified()).await);
+            } else {
+                backoff.reset();
+            }
+        }
+    }
+
+    async fn check(&self, stream: &Stream) -> Result<(), Failure> {
+        sleep(GATHER).await;
+        let (trust, leader) = {
+            let state = stream.state();
+            (state.trust, state.leader.clone())
+        };
+        let Some(resumed) = trust.resumed else {
+            return Ok(());
+        };
+        let is_due = trust.audited.is_some_and(|last| last.elapsed() >= AUDIT_PERIOD);
+        // A leader of an older release, or a YurtHub, stays stale after a restore: only the cloud can show that.
+        let source = match leader.filter(|_| !(is_due && self.cloud.is_online())) {
+            Some(leader) => self.leader_source(&leader)?,
+            None => Source::Cloud,
+        };
+        let is_proven = match (trust.since, trust.doubt, &source) {
+            (Some(_), Some((interrupted, _)), Source::Cloud) if !is_due => {
+                self.prove(interrupted, resumed).await
+            }
+            _ => false,
+        };
+        let is_equal = is_proven || self.audit(stream, &source).await?;
+        let mut state = stream.state();
+        if state.trust.resumed != trust.resumed {
+            return Ok(());
+        }
+        if is_proven {
+            state.trust.doubt = None;
+        } else if is_equal {
+            state.mark_listed();
+        } else {
+            drop(state);
+            let (resource, namespace) = (&stream.key.resource, &stream.key.namespace);
+            tracing::warn!(
+                resource,
+                namespace,
+                "a stream differs from its source and lists again"
+            );
+            stream.relist();
+        }
+        Ok(())
+    }
+
+    /// Whether the cloud is known not to have been restored between two moments.
+    async fn prove(&self, from: Instant, until: Instant) -> bool {
+        let mut proof = self.checks.proof.lock().await;
+        if let Some(proof) = proof.as_ref().filter(|it| it.from <= from && it.until >= until) {
+            return proof.holds;
+        }
+        let streams: Vec<_> = lock(&self.streams).values().cloned().collect();
+        let mut witnesses: Vec<_> = streams.iter().filter_map(|it| witness(it, from)).collect();
+        witnesses.sort_by_key(|(_, object, _)| std::cmp::Reverse(wire::version(&object.resource_version)));
+        let mut outcome = Proof {
+            from,
+            until: Instant::now(),
+            holds: false,
+        };
+        for (key, object, since) in witnesses.into_iter().take(WITNESSES) {
+            outcome.from = since;
+            match timeout(CALL_TIMEOUT, self.probe(key, &object)).await {
+                Ok(Err(Failure::Status(error))) if error.code == 410 => continue,
+                result => outcome.holds = matches!(result, Ok(Ok(true))),
+            }
+            break;
+        }
+        proof.insert(outcome).holds
+    }
+
+    /// Whether the cloud replays the event that made an object what it is.
+    async fn probe(&self, key: &StreamKey, object: &Object) -> Result<bool, Failure> {
+        let key = StreamKey {
+            namespace: object.namespace.to_string(),
+            label_selector: String::new(),
+            field_selector: match key.field_selector.as_str() {
+                "" => format!("metadata.name={}", object.name),
+                own if own.contains("metadata.name=") => own.to_owned(),
+                own => format!("metadata.name={},{own}", object.name),
+            },
+            ..key.clone()
+        };
+        let before = wire::version(&object.resource_version) - 1;
+        let query = format!("watch=true&resourceVersion={before}&timeoutSeconds=1");
+        let response = self
+            .request(&key, &Source::Cloud, &query, Detail::Metadata)
+            .await?;
+        // Read to its end, the response leaves its connection usable.
+        let mut decoder = EventDecoder::default();
+        decoder.push(wire::buffer(response, 4 << 20).await?.body());
+        Ok(matches!(decoder.next()?, Some(WatchEvent::Put(first)) if same_metadata(&first, object)))
+    }
+
+    /// Whether a stream, once it has caught up, equals a list of metadata.
+    async fn audit(&self, stream: &Stream, source: &Source) -> Result<bool, Failure> {
+        let turn = self.checks.audits.acquire().await;
+        let before = stream.cursor().unwrap_or(INEXACT);
+        let list = self.list_all(&stream.key, source, None, Detail::Metadata).await?;
+        drop(turn);
+        if list.version() <= INEXACT {
+            return Ok(true);
+        }
+        if list.version() < before && matches!(source, Source::Cloud) {
+            return Ok(false);
+        }
+        loop {
+            let cursor = stream.cursor();
+            let is_equal = agrees(stream, &list, before);
+            if is_equal || cursor >= Some(list.version()) {
+                return Ok(is_equal);
+            }
+            sleep(STANDSTILL).await;
+            if stream.cursor() == cursor {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// Stores a list of the source. `before` is the cursor before the request, if the list cannot be older than that.
+    pub(super) fn install(&self, stream: &Stream, objects: Vec<Object>, version: u64, before: Option<u64>) {
+        if stream.store(objects, version, before) {
+            self.notice_restore(stream);
+        }
+    }
+
+    /// One stream has shown that the cloud's history was rewritten, so no other stored resourceVersion means anything.
+    pub(super) fn notice_restore(&self, evidence: &Stream) {
+        let resource = &evidence.key.resource;
+        tracing::warn!(
+            resource,
+            "the cloud was restored from a backup; the mirror is checked against it"
+        );
+        self.distrust(Some(&evidence.key));
+        self.checks.restored.notify_one();
+    }
+
+    /// Everything stays available offline, but gives way to whatever is read next.
+    fn distrust(&self, except: Option<&StreamKey>) {
+        let streams: Vec<_> = lock(&self.streams).values().cloned().collect();
+        for stream in streams.iter().filter(|it| Some(&it.key) != except) {
+            stream.distrust();
+        }
+        self.distrust_records();
+    }
+
+    /// Reads again, after each restore, what no watch keeps current.
+    pub(super) async fn repair(&self) {
+        loop {
+            self.checks.restored.notified().await;
+            // Several streams notice the same restore.
+            sleep(STANDSTILL).await;
+            self.cloud.online().await;
+            if !self.refresh_stored().await.is_empty() && !self.cloud.is_online() {
+                self.checks.restored.notify_one();
+            }
+        }
+    }
+
+    /// Reads the dormant streams and single objects from the cloud. Returns what failed.
+    async fn refresh_stored(&self) -> Vec<String> {
+        let mut streams: Vec<_> = lock(&self.streams).values().cloned().collect();
+        streams.sort_by_cached_key(|stream| !stream.state().is_pinned);
+        let mut failures = Vec::new();
+        for stream in streams {
+            let (before, is_pinned) = (stream.cursor(), stream.state().is_pinned);
+            let is_inexact = before.map_or(is_pinned, |cursor| cursor == INEXACT);
+            let result = if !is_inexact || stream.phase() != Phase::Dormant {
+                continue;
+            } else if is_pinned {
+                self.poll(&stream).await
+            } else {
+                let list = self.list_all(&stream.key, &Source::Cloud, None, Detail::Whole);
+                list.await.map(|list| {
+                    let version = list.version();
+                    self.install(&stream, list.items, version, None);
+                })
+            };
+            match result {
+                Err(Failure::Status(error)) if matches!(error.code, 403 | 404) => stream.refuse(),
+                result => failures.extend(describe(&stream.key, result)),
+            }
+        }
+        for (key, namespace, name) in self.recorded_objects() {
+            match self.get_as_class(&key, &namespace, &name, Detail::Whole).await {
+                Ok(Some(object)) => self.remember(&key, &object),
+                Ok(None) => self.remember_absent(&key, &namespace, &name),
+                Err(Failure::Status(error)) if error.code == 403 => self.forget(&key, &namespace, &name),
+                Err(failure) => failures.extend(describe(&key, Err(failure))),
+            }
+        }
+        failures
+    }
+
+    /// Reads the whole mirror from the cloud again, not from a leader. What is stored is served until it is replaced.
+    ///
+    /// # Errors
+    /// The cloud is unreachable, or what could not be read.
+    pub async fn resync(&self) -> Result<(), String> {
+        if !self.cloud.is_online() {
+            return Err("no API server is reachable; the mirror is unchanged".to_owned());
+        }
+        self.distrust(None);
+        let mut running: Vec<_> = lock(&self.streams).values().cloned().collect();
+        running.retain(|stream| !matches!(stream.phase(), Phase::Dormant | Phase::Refused(_)));
+        for stream in &running {
+            stream.relist();
+        }
+        let mut failures = self.refresh_stored().await;
+        let deadline = Instant::now() + RESYNC_TIMEOUT;
+        for stream in running {
+            let mut changes = stream.changes();
+            let is_done = || {
+                let state = stream.state();
+                !state.must_list || matches!(state.phase, Phase::Dormant | Phase::Refused(_))
+            };
+            let listed = timeout_at(deadline, async {
+                while !is_done() && changes.changed().await.is_ok() {}
+            });
+            failures.extend(describe(&stream.key, listed.await.map_err(Failure::unreachable)));
+        }
+        // A stream may have noticed a restore meanwhile.
+        if failures.is_empty() {
+            failures = self.refresh_stored().await;
+        }
+        match failures.len() {
+            0 => Ok(()),
+            count => Err(format!("{count} reads failed, the first of {}", failures[0])),
+        }
+    }
+}
+
+/// A failure as a line for the user. A user who has presented no valid token since the start has no reader either.
+fn describe(key: &StreamKey, result: Result<(), Failure>) -> Option<String> {
+    let failure = result.err();
+    let failure = failure.filter(|it| !matches!(it, Failure::Status(error) if error.code == 401))?;
+    Some(format!("{} as {}: {failure}", key.resource, key.class))
+}
+
+/// A stream's newest object of the history that it has followed since `moment` or longer, and since when it has.
+fn witness(stream: &Stream, moment: Instant) -> Option<(&StreamKey, Arc<Object>, Instant)> {
+    let state = stream.state();
+    let is_eligible =
+        stream.key.class == NODE_CLASS && state.phase != Phase::Dormant && !state.trust.is_secondhand;
+    let since = state
+        .trust
+        .since
+        .filter(|since| is_eligible && *since <= moment)?;
+    let limit = state.trust.doubt.map_or(u64::MAX, |(_, cursor)| cursor);
+    let version = |object: &Arc<Object>| wire::version(&object.resource_version);
+    let objects = stream.contents(&state)?.objects.into_iter();
+    let newest = objects
+        .filter(|it| (2..=limit).contains(&version(it)))
+        .max_by_key(version)?;
+    Some((&stream.key, newest, since))
+}
+
+/// Whether a stream differs from a list only by what happened after it. `before` is the cursor before the request.
+fn agrees(stream: &Stream, list: &Page, before: u64) -> bool {
+    let name = |object: &Object| (object.namespace.clone(), object.name.clone());
+    let (held, deleted): (_, BTreeSet<_>) = {
+        let state = stream.state();
+        let position = state.history.position(list.version());
+        let later = position
+            .and_then(|it| state.history.since(it))
+            .into_iter()
+            .flatten();
+        let deleted = later.filter(|change| matches!(change.kind, Kind::Deleted));
+        (
+            stream.contents(&state),
+            deleted.map(|it| name(&it.object)).collect(),
+        )
+    };
+    let mut listed: BTreeMap<_, _> = list.items.iter().map(|it| (name(it), it)).collect();
+    let newest = list.version().max(before);
+    held.iter().flat_map(|contents| &contents.objects).all(|held| {
+        let listed = listed.remove(&name(held));
+        wire::version(&held.resource_version) > newest || listed.is_some_and(|it| same_metadata(it, held))
+    }) && listed.keys().all(|name| deleted.contains(name))
+}

@@ -1,0 +1,238 @@
+//! After a restore of the cloud, the mirror and its clients equal the cloud again.
+
+use super::restore::{Reflector, objects};
+use super::*;
+
+/// The time that the docs state.
+const CONVERGENCE: Duration = Duration::from_secs(30);
+const IN_DEFAULT: &str = "/api/v1/namespaces/default/services";
+/// In the queries of a whole list and of an audit.
+const LIST: &str = "limit=500";
+const AUDIT: &str = "limit=2000";
+
+/// `+NAME` creates a Service, `-NAME` deletes it and `NAME=VALUE` labels it.
+async fn change(world: &World, changes: &str) {
+    for word in changes.split_whitespace() {
+        match (word.split_at(1), word.split_once('=')) {
+            (("+", name), _) => drop(world.service(name, json!({})).await),
+            (("-", name), _) => world.delete(&format!("{IN_DEFAULT}/{name}")).await,
+            (_, label) => {
+                let (name, value) = label.unwrap();
+                let patch = json!({"metadata": {"labels": {"v": value}}});
+                world.patch(&format!("{IN_DEFAULT}/{name}"), patch).await;
+            }
+        }
+    }
+}
+
+async fn client_of(node: &Node) -> Reflector {
+    let mut client = Reflector::new(SERVICES);
+    eventually(async || client.is_current(node).await).await;
+    client
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_is_noticed_whatever_was_lost_and_wherever_the_cloud_is_by_then() {
+    for (lost, new) in [
+        ("+c", ""),
+        ("-a", ""),
+        ("a=1", ""),
+        ("", "+d"),
+        ("", "-b"),
+        ("a=1", "a=2"),
+        ("+c -a b=1", "+c +d"),
+    ] {
+        for (has_passed, outage) in [
+            (false, "none"),
+            (true, "none"),
+            (true, "cut"),
+            (false, "reboot"),
+            (true, "reboot"),
+        ] {
+            let world = World::start().await;
+            change(&world, "+a +b").await;
+            let (backup, mut node) = (world.backup(), world.node(1).await);
+            let mut client = client_of(&node).await;
+            change(&world, lost).await;
+            world.pass(world.revision() + 5).await;
+            // A bookmark moves the cursor beyond the backup.
+            sleep(Duration::from_secs(70)).await;
+            assert!(client.is_current(&node).await);
+            match outage {
+                "cut" => node.set_online(false).await,
+                "reboot" => node = node.restart_offline().await,
+                _ => {}
+            }
+            client.poll(&node).await;
+            let (old, server) = (world.revision(), world.restore(&backup).await);
+            change(&world, new).await;
+            world.pass(if has_passed { old } else { 0 }).await;
+            drop(server);
+            node.set_online(true).await;
+            sleep(CONVERGENCE).await;
+            let case = format!("{lost:?}, then {new:?}; passed: {has_passed}; outage: {outage}");
+            assert!(client.is_current(&node).await, "{case}");
+            change(&world, "+later").await;
+            assert!(client.is_current(&node).await, "{case}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_was_away_during_a_restore_lists_again() {
+    let world = World::start().await;
+    let (backup, node) = (world.backup(), world.node(1).await);
+    change(&world, "+a +b +c").await;
+    let (mut away, mut present) = (client_of(&node).await, client_of(&node).await);
+    away.disconnect();
+    let old = world.revision();
+    world.restore(&backup).await;
+    change(&world, "+d").await;
+    eventually(async || present.is_current(&node).await).await;
+    world.pass(old).await;
+    assert!(away.is_current(&node).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_that_breaks_no_connection_is_found_by_the_hourly_audit() {
+    let world = World::start().await;
+    change(&world, "+a").await;
+    let (backup, node) = (world.backup(), world.node(1).await);
+    change(&world, "+b").await;
+    let mut client = client_of(&node).await;
+    let (old, _still_serving) = (world.revision(), world.restore(&backup).await);
+    change(&world, "+c").await;
+    world.pass(old).await;
+    sleep(Duration::from_mins(61)).await;
+    assert!(client.is_current(&node).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_does_not_keep_what_its_leader_had_before_a_restore() {
+    for has_passed in [false, true] {
+        for follower_has in ["both", "only the leader", "nothing at first"] {
+            let world = World::start().await;
+            world.elect_leader().await;
+            change(&world, "+a +b").await;
+            let (backup, leader, follower) = (world.backup(), world.node(1).await, world.node(2).await);
+            let mut client = client_of(&follower).await;
+            change(&world, "+c -a b=1 b=2").await;
+            assert!(client.is_current(&follower).await);
+            let _leaders_client = client_of(&leader).await;
+            follower.set_online(follower_has == "both").await;
+            if follower_has == "nothing at first" {
+                leader.pool_link.state().is_down = true;
+                leader.pool_link.reset();
+            }
+            let (old, server) = (world.revision(), world.restore(&backup).await);
+            change(&world, "+d").await;
+            drop(server);
+            sleep(CONVERGENCE).await;
+            world.pass(if has_passed { old } else { 0 }).await;
+            leader.pool_link.state().is_down = false;
+            sleep(CONVERGENCE).await;
+            let case = format!("{follower_has}, passed: {has_passed}");
+            assert!(client.is_current(&follower).await, "{case}");
+            eventually(async || follower.proxy.status().leader.is_some()).await;
+            change(&world, "+later").await;
+            assert!(client.is_current(&follower).await, "{case}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_audits_against_the_cloud_and_so_outlives_a_leader_that_stays_stale() {
+    let world = World::start().await;
+    world.elect_leader().await;
+    let (backup, leader, follower) = (world.backup(), world.node(1).await, world.node(2).await);
+    change(&world, "+lost").await;
+    let mut client = client_of(&follower).await;
+    leader.link.state().refused = Some(AUDIT);
+    let (old, server) = (world.revision(), world.restore(&backup).await);
+    world.pass(old).await;
+    drop(server);
+    sleep(CONVERGENCE).await;
+    assert!(!client.is_current(&follower).await, "the leader has not noticed");
+    sleep(Duration::from_mins(61)).await;
+    assert!(client.is_current(&follower).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_nobody_watches_is_read_again_after_a_restore_and_by_a_resync() {
+    for is_forced in [false, true] {
+        let world = World::start().await;
+        world.user("ann", "ann", &["configmaps"]).await;
+        world.config_map("a", "web").await;
+        let (backup, node) = (world.backup(), world.node(1).await);
+        let (a, b) = (format!("{CONFIG_MAPS}/a"), format!("{CONFIG_MAPS}/b"));
+        world.patch(&a, json!({"data": {"k": "lost"}})).await;
+        world.config_map("b", "web").await;
+        change(&world, "+lost").await;
+        let mut client = client_of(&node).await;
+        for request in [ask(CONFIG_MAPS), ask(&a).token("ann"), ask(&b).token("ann")] {
+            node.send(request).await.ok();
+        }
+        let server = world.restore(&backup).await;
+        if is_forced {
+            node.proxy.resync().await.unwrap();
+        } else {
+            drop(server);
+            sleep(CONVERGENCE).await;
+        }
+        node.set_online(false).await;
+        assert!(client.is_current(&node).await);
+        assert!(node.proxy.resync().await.unwrap_err().contains("no API server"));
+        let node = node.restart_offline().await;
+        assert_eq!(
+            objects(&node.send(CONFIG_MAPS).await.ok()),
+            objects(&world.send(CONFIG_MAPS).await.ok())
+        );
+        assert_eq!(
+            node.send(ask(&a).token("ann")).await.ok(),
+            world.send(&a).await.ok()
+        );
+        assert_eq!(node.send(ask(&b).token("ann")).await.code, 404);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resync_reads_past_the_leader_and_reports_what_it_cannot_read() {
+    let world = World::start().await;
+    world.elect_leader().await;
+    let (_leader, follower) = (world.node(1).await, world.node(2).await);
+    let _client = client_of(&follower).await;
+    follower.send(CONFIG_MAPS).await.ok();
+    follower.link.state().refused = Some(CONFIG_MAPS);
+    let error = follower.proxy.resync().await.unwrap_err();
+    assert!(error.contains("configmaps as node"), "{error}");
+    assert_eq!(follower.link.count(&[SERVICES, LIST]), 1);
+    eventually(async || follower.proxy.status().leader.is_some()).await;
+    follower.set_online(false).await;
+    follower.send(CONFIG_MAPS).await.ok();
+}
+
+#[tokio::test(start_paused = true)]
+async fn catching_up_costs_one_probe_for_all_streams_and_an_audit_only_if_that_fails() {
+    let world = World::start().await;
+    world.config_map("a", "web").await;
+    change(&world, "+a +b").await;
+    let node = world.node(1).await;
+    let (mut client, _watch) = (
+        client_of(&node).await,
+        node.watch(format!("{CONFIG_MAPS}?watch=true")).await,
+    );
+    let counts = || ["timeoutSeconds=1&", AUDIT, LIST].map(|text| node.link.count(&[text]));
+    sleep(Duration::from_mins(20)).await;
+    assert_eq!(counts()[..2], [0, 0], "a watch that is renewed needs no check");
+    for (is_compacted, expected) in [(false, [1, 0, 0]), (true, [2, 4, 0])] {
+        node.set_online(false).await;
+        node.link.state().compacted = if is_compacted { world.revision() } else { 0 };
+        change(&world, if is_compacted { "-a" } else { "a=1 +c" }).await;
+        node.link.state().requests.clear();
+        node.set_online(true).await;
+        sleep(CONVERGENCE).await;
+        assert!(client.is_current(&node).await);
+        assert_eq!(counts(), expected, "{:#?}", node.link.state().requests);
+        sleep(Duration::from_mins(2)).await;
+    }
+}

@@ -1,0 +1,169 @@
+//! What the node's pods refer to is stored and current, although no client reads it.
+
+use super::*;
+
+const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+const YEAR: i64 = 365 * 86_400;
+
+async fn secret(world: &World, name: &str) -> Value {
+    world
+        .create(
+            SECRETS,
+            json!({"metadata": {"name": name}, "data": {"p": "b25l"}}),
+        )
+        .await
+}
+
+async fn pod(world: &World, name: &str, node: &str, secrets: &[String], volumes: Value) {
+    let from = Vec::from_iter(secrets.iter().map(|name| json!({"secretRef": {"name": name}})));
+    let spec = json!({"nodeName": node, "containers": [{"name": "c", "image": "i", "envFrom": from}], "volumes": volumes});
+    world
+        .create(PODS, json!({"metadata": {"name": name}, "spec": spec}))
+        .await;
+}
+
+/// How the kubelet reads a Secret.
+fn by_name(name: &str) -> String {
+    format!("{SECRETS}?fieldSelector=metadata.name%3D{name}&resourceVersion=0")
+}
+
+async fn pass_days(days: u64) {
+    for _ in 0..days {
+        tokio::time::advance(Duration::from_hours(24)).await;
+        sleep(Duration::from_secs(30)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn references_are_kept_current_for_as_long_as_a_pod_needs_them_and_no_longer() {
+    // Few are watched, among them the ConfigMap with the cluster's CA; many are polled.
+    for (count, delay, connections) in [(2, 1, 3), (20, 61, 0)] {
+        let world = World::start().await;
+        let node = world.node(1).await;
+        sleep(Duration::from_secs(1)).await;
+        let idle = node.link.open_responses();
+        let names = Vec::from_iter((0..count).map(|number| format!("s{number}")));
+        for name in names.iter().map(String::as_str).chain(["foreign"]) {
+            secret(&world, name).await;
+        }
+        pod(&world, "a", "edge-1", &names[..1], json!([])).await;
+        pod(&world, "b", "edge-1", &names, json!([])).await;
+        pod(&world, "c", "edge-2", &["foreign".to_owned()], json!([])).await;
+        pass_days(3).await;
+        sleep(Duration::from_secs(150)).await;
+        assert_eq!(node.link.open_responses(), idle + connections);
+        let changed = world
+            .patch(&format!("{SECRETS}/s0"), json!({"data": {"p": "dHdv"}}))
+            .await;
+        sleep(Duration::from_secs(delay)).await;
+
+        let node = node.restart_offline().await;
+        assert_eq!(node.send(by_name("s0")).await.ok()["items"], json!([changed]));
+        node.send(format!("{SECRETS}/s1")).await.ok();
+        assert_eq!(node.send(by_name("foreign")).await.code, 503);
+
+        node.set_online(true).await;
+        world.delete(&format!("{PODS}/b")).await;
+        pass_days(4).await;
+        let node = node.restart_offline().await;
+        assert_eq!(node.send(by_name("s0")).await.names(), ["s0"]);
+        assert_eq!(node.send(by_name("s1")).await.code, 503);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_leads_to_its_volume_and_what_is_missing_is_reported_until_it_is_read() {
+    let world = World::start().await;
+    let node = world.node(1).await;
+    node.link.state().refused = Some("/secrets/");
+    let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+    pod(&world, "p", "edge-1", &["absent".to_owned()], volumes).await;
+    let missing = || {
+        let missing = node.proxy.missing_references().into_iter();
+        Vec::from_iter(missing.map(|(pod, reference)| format!("{pod}: {reference}")))
+    };
+    eventually(async || missing() == ["default/p: secrets default/absent"]).await;
+    let paths = world.bound_claim("data", "key").await;
+    secret(&world, "key").await;
+    eventually(async || missing().len() == 2).await;
+    node.link.state().refused = None;
+    eventually(async || missing().is_empty()).await;
+
+    let node = node.restart_offline().await;
+    for path in paths {
+        assert_eq!(node.send(&path).await.ok(), world.send(&path).await.ok());
+    }
+    assert!(node.send(by_name("absent")).await.names().is_empty());
+    assert_eq!(node.send(format!("{SECRETS}/absent")).await.code, 404);
+    assert_eq!(node.proxy.missing_references(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_by_the_cloud_does_not_drop_what_a_pod_needs() {
+    let world = World::start().await;
+    secret(&world, "s").await;
+    pod(&world, "p", "edge-1", &["s".to_owned()], json!([])).await;
+    let node = world.node(1).await;
+    sleep(Duration::from_secs(5)).await;
+    let rule = json!({"apiGroups": [""], "resources": ["pods", "configmaps"], "verbs": ["*"]});
+    world.grant("Group", "system:nodes", json!([rule])).await;
+    node.link.reset();
+    sleep(Duration::from_secs(70)).await;
+    assert_eq!(node.send(format!("{SECRETS}/s")).await.code, 403);
+    assert_eq!(
+        node.restart_offline().await.send(by_name("s")).await.names(),
+        ["s"]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_step_of_the_clock_drops_a_stored_list() {
+    for (at_boot, later) in [(-54 * YEAR, 0), (0, 54 * YEAR), (54 * YEAR, 0)] {
+        let world = World::start().await;
+        secret(&world, "s").await;
+        world.set_skew("edge-1", at_boot);
+        let node = world.node(1).await;
+        node.send(SECRETS).await.ok();
+        let node = node.restart_offline().await;
+        node.set_online(true).await;
+        world.set_skew("edge-1", later);
+        tokio::time::advance(Duration::from_hours(3)).await;
+        sleep(Duration::from_secs(30)).await;
+        let node = node.restart_offline().await;
+        assert_eq!(node.send(SECRETS).await.names(), ["s"]);
+        node.set_online(true).await;
+        pass_days(3).await;
+        node.set_online(false).await;
+        assert_eq!(node.send(SECRETS).await.code, 503, "it still expires");
+    }
+}
+
+impl World {
+    /// A claim that is bound to a CSI volume with a Secret. Returns the paths of all three.
+    pub(super) async fn bound_claim(&self, name: &str, secret: &str) -> [String; 3] {
+        let (claims, volumes) = (
+            "/api/v1/namespaces/default/persistentvolumeclaims",
+            "/api/v1/persistentvolumes",
+        );
+        let (modes, size) = (json!(["ReadWriteOnce"]), json!({"storage": "1Gi"}));
+        let csi = json!({"driver": "d", "volumeHandle": name, "nodeStageSecretRef": {"namespace": "default", "name": secret}});
+        for (path, spec) in [
+            (
+                volumes,
+                json!({"accessModes": modes, "capacity": size, "csi": csi}),
+            ),
+            (
+                claims,
+                json!({"accessModes": modes, "resources": {"requests": size}, "volumeName": name}),
+            ),
+        ] {
+            self.create(path, json!({"metadata": {"name": name}, "spec": spec}))
+                .await;
+        }
+        [
+            format!("{claims}/{name}"),
+            format!("{volumes}/{name}"),
+            format!("{SECRETS}/{secret}"),
+        ]
+    }
+}

@@ -1,0 +1,304 @@
+//! A pool lives through 90 days of cuts, power losses, clock steps, expiring certificates and restores of the cloud.
+//!
+//! Each round injects a fault, changes the cloud, lets the proxies run for the time in which they must converge, and
+//! checks them. The hours between two rounds pass in one step. The simulation itself plays the health probes and renews
+//! the certificates. `EDGE_SEEDS=50` tries more seeds.
+
+use clock::SplitMix;
+use jiff::SignedDuration;
+
+use super::faults::seeds;
+use super::restore::{Reflector, objects};
+use super::*;
+
+const DAYS: u64 = 90;
+/// The period of polls, and a little.
+const CONVERGENCE: Duration = Duration::from_secs(70);
+const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(72);
+const DEFAULT: &str = "/api/v1/namespaces/default";
+
+struct Member {
+    node: Node,
+    kubelet: Reflector,
+    kube_proxy: Reflector,
+    /// The cloud's pods of this node and, by path, what they refer to, when the node was last connected.
+    expected: (BTreeMap<String, Value>, BTreeMap<String, Option<Value>>),
+}
+
+impl Member {
+    fn new(node: Node) -> Self {
+        let name = &node.config.node_name;
+        Self {
+            kubelet: Reflector::new(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{name}")),
+            kube_proxy: Reflector::new(SERVICES),
+            expected: Default::default(),
+            node,
+        }
+    }
+
+    fn has_expired(&self) -> bool {
+        self.node
+            .link
+            .state()
+            .expires
+            .is_some_and(|time| time < self.node.world.env.now())
+    }
+}
+
+struct Simulation {
+    world: Arc<World>,
+    random: SplitMix,
+    /// The leader first.
+    members: Vec<Member>,
+    backup: SimDisk,
+    /// The paths that a pod with the claim needs.
+    claim: [String; 3],
+    /// How often each fault has happened.
+    faults: BTreeMap<&'static str, usize>,
+}
+
+/// An object, or `None` if it is known not to exist.
+fn found(reply: Reply) -> Result<Option<Value>, String> {
+    match reply.code {
+        200 => Ok(Some(reply.value)),
+        404 => Ok(None),
+        _ => Err(reply.value["message"].to_string()),
+    }
+}
+
+impl Simulation {
+    async fn start(seed: u64) -> Self {
+        let world = World::seeded(seed).await;
+        world.elect_leader().await;
+        let claim = world.bound_claim("data", "o0").await;
+        let mut members = Vec::new();
+        for number in 1..=3 {
+            members.push(Member::new(world.node(number).await));
+        }
+        Self {
+            backup: world.backup(),
+            random: SplitMix::new(seed),
+            faults: BTreeMap::new(),
+            world,
+            members,
+            claim,
+        }
+    }
+
+    /// Creates, changes or deletes a few objects. A pod's annotation lists the paths that it needs.
+    async fn change_cloud(&mut self) {
+        for _ in 0..self.random.below(8) {
+            let resource = ["pods", "secrets", "configmaps", "services"][self.random.below(4)];
+            let [name, secret, map] = [(); 3].map(|()| format!("o{}", self.random.below(5)));
+            let mut object =
+                json!({"metadata": {"name": name, "labels": {"n": self.random.below(1 << 30).to_string()}}});
+            let request = match self.random.below(4) {
+                0 => ask(format!("DELETE {DEFAULT}/{resource}/{name}?gracePeriodSeconds=0")),
+                1 => ask(format!("PATCH {DEFAULT}/{resource}/{name}")).json(&object),
+                _ => {
+                    if resource == "services" {
+                        object["spec"] = json!({"ports": [{"port": 80}]});
+                    } else if resource == "pods" {
+                        self.add_pod_spec(&mut object, &secret, &map);
+                    }
+                    ask(format!("POST {DEFAULT}/{resource}")).json(&object)
+                }
+            };
+            let reply = self.world.send(request).await;
+            assert!(matches!(reply.code, 200..300 | 404 | 409), "{reply:?}");
+        }
+    }
+
+    fn add_pod_spec(&mut self, pod: &mut Value, secret: &str, map: &str) {
+        let mut needs = vec![
+            format!("{DEFAULT}/secrets/{secret}"),
+            format!("{DEFAULT}/configmaps/{map}"),
+        ];
+        let mut volumes = vec![json!({"name": "m", "configMap": {"name": map}})];
+        if self.random.below(3) == 0 {
+            volumes.push(json!({"name": "c", "persistentVolumeClaim": {"claimName": "data"}}));
+            needs.extend(self.claim.clone());
+        }
+        let container = json!({"name": "c", "image": "i", "envFrom": [{"secretRef": {"name": secret}}]});
+        let node = format!("edge-{}", 1 + self.random.below(3));
+        pod["metadata"]["annotations"] = json!({"needs": needs.join(" ")});
+        pod["spec"] = json!({"nodeName": node, "containers": [container], "volumes": volumes});
+    }
+
+    async fn inject_fault(&mut self) -> &'static str {
+        let index = self.random.below(self.members.len());
+        let node = &self.members[index].node;
+        match self.random.below(12) {
+            0 | 1 => {
+                node.set_online(false).await;
+                "cut"
+            }
+            2..=5 => {
+                node.set_online(true).await;
+                node.link.state().cut_after = Some(self.random.below(2_000));
+                "reconnect"
+            }
+            6 | 7 => {
+                let Member { node, expected, .. } = self.members.remove(index);
+                let (is_online, old) = (node.cloud.is_online(), node.link.clone());
+                node.pool_link.reset();
+                let node = node.crash_offline(self.random.next()).await;
+                {
+                    let (old, mut new) = (old.state(), node.link.state());
+                    (new.certificate, new.expires) = (old.certificate.clone(), old.expires);
+                }
+                node.set_online(is_online).await;
+                self.members.insert(
+                    index,
+                    Member {
+                        expected,
+                        ..Member::new(node)
+                    },
+                );
+                "power loss"
+            }
+            8 => {
+                let days = [0, 0, -2, 40, -54 * 365, 20 * 365][self.random.below(6)];
+                self.world.set_skew(&node.config.node_name, days * 86_400);
+                "clock step"
+            }
+            9 => {
+                self.backup = self.world.backup();
+                "backup"
+            }
+            _ => {
+                let (old, _server) = (self.world.revision(), self.world.restore(&self.backup).await);
+                self.change_cloud().await;
+                if self.random.coin() {
+                    return "restore";
+                }
+                self.world.pass(old).await;
+                "restore that passes the old version"
+            }
+        }
+    }
+
+    /// Renews the certificate of each node that reaches the cloud. An expired one takes an operator, who may be late.
+    fn renew_certificates(&mut self) {
+        for member in &self.members {
+            let Node {
+                link, config, cloud, ..
+            } = &member.node;
+            if member.has_expired() {
+                *self.faults.entry("expired certificate").or_default() += 1;
+            }
+            if cloud.is_online() && (!member.has_expired() || self.random.coin()) {
+                let user = format!("system:node:{}", config.node_name);
+                let mut state = link.state();
+                state.certificate = self
+                    .world
+                    .certificate_for(&user, "system:nodes", CERTIFICATE_LIFETIME);
+                state.expires = Some(self.world.env.now() + CERTIFICATE_LIFETIME);
+            } else if member.has_expired() {
+                link.reset();
+            }
+        }
+    }
+
+    /// Checks what a node answers without the cloud.
+    async fn check(&mut self, index: usize) -> Result<(), String> {
+        let (world, member) = (&self.world, &mut self.members[index]);
+        let is_online = member.node.cloud.is_online();
+        if is_online && !member.has_expired() {
+            for client in [&mut member.kubelet, &mut member.kube_proxy] {
+                if !client.is_current(&member.node).await {
+                    return Err(format!("a client of {} differs from the cloud", client.target));
+                }
+            }
+            member.expected = (member.kubelet.objects.clone(), BTreeMap::new());
+            for pod in member.expected.0.values() {
+                for path in pod["metadata"]["annotations"]["needs"]
+                    .as_str()
+                    .unwrap()
+                    .split(' ')
+                {
+                    member
+                        .expected
+                        .1
+                        .insert(path.to_owned(), found(world.send(path).await)?);
+                }
+            }
+        }
+        let (node, (pods, references)) = (&member.node, &member.expected);
+        node.set_online(false).await;
+        if found(node.send(&member.kubelet.target).await)?
+            .as_ref()
+            .map(objects)
+            .as_ref()
+            != Some(pods)
+        {
+            return Err("its pods differ offline".to_owned());
+        }
+        for (path, expected) in references {
+            let served = found(node.send(path).await)?;
+            if served != *expected {
+                return Err(format!("{path} is {served:?} offline instead of {expected:?}"));
+            }
+        }
+        node.set_online(is_online).await;
+        Ok(())
+    }
+
+    /// Returns the first invariant that is broken. `refused` keeps the proxies from sending such requests.
+    async fn run(&mut self, refused: Option<&'static str>) -> Result<(), String> {
+        let (began, mut fault) = (tokio::time::Instant::now(), "start");
+        while began.elapsed().as_secs() < DAYS * 86_400 {
+            self.change_cloud().await;
+            for member in &mut self.members {
+                member.node.link.state().refused = refused;
+                member.kubelet.poll(&member.node).await;
+                member.kube_proxy.poll(&member.node).await;
+            }
+            // The last cut may come late and cost a back-off.
+            sleep(CONVERGENCE / 7).await;
+            for member in &self.members {
+                member.node.link.state().cut_after = None;
+            }
+            sleep(CONVERGENCE).await;
+            for index in 0..self.members.len() {
+                let day = began.elapsed().as_secs() / 86_400;
+                let checked = self.check(index).await;
+                checked.map_err(|why| format!("day {day}, after {fault}, edge-{}: {why}", index + 1))?;
+            }
+            tokio::time::advance(Duration::from_hours(self.random.below(40) as u64)).await;
+            self.renew_certificates();
+            // What became due meanwhile must not hide the fault.
+            sleep(Duration::from_secs(15)).await;
+            fault = self.inject_fault().await;
+            *self.faults.entry(fault).or_default() += 1;
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pool_serves_its_pods_offline_and_equals_the_cloud_online_for_90_days() {
+    for seed in seeds(1) {
+        let mut simulation = Simulation::start(seed).await;
+        assert_eq!(simulation.run(None).await, Ok(()), "seed {seed}");
+        assert_eq!(simulation.faults.len(), 8, "seed {seed}: {:?}", simulation.faults);
+        for member in simulation.members {
+            member.node.stop.cancel();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_simulation_fails_if_proxies_cannot_read_references_or_audit() {
+    for (refused, symptom) in [
+        ("/secrets/", "is not stored on this node"),
+        ("limit=2000", "differs from the cloud"),
+    ] {
+        let mut simulation = Simulation::start(0).await;
+        let broken = simulation.run(Some(refused)).await.unwrap_err();
+        assert!(broken.contains(symptom), "{broken}");
+        for member in simulation.members {
+            member.node.stop.cancel();
+        }
+    }
+}
