@@ -1,6 +1,7 @@
 //! `tombolo pools` on one real control plane with kwok's nodes, installed as the docs say, and inside `tombolo up`.
 
 mod devices;
+mod machine;
 mod node_pools;
 mod nodes;
 mod raven_proxy;
@@ -69,10 +70,10 @@ impl Site {
         );
         command
             .args([
-                "--image=tombolo",
                 "--leader-elect-lease-duration=150s",
                 "--leader-elect-renew-deadline=120s",
             ])
+            .arg(format!("--image={}", e2e::IMAGE))
             .arg(format!("--webhook-port={port}"))
             .arg(format!("--health-probe-addr=127.0.0.1:{}", port + 1))
             .arg(format!("--metrics-addr=127.0.0.1:{}", port + 2))

@@ -30,12 +30,6 @@ fn mistakes(site: &Site) {
         ),
         (
             "annotate",
-            "node.openyurt.io/autonomy-duration=2d",
-            "InvalidAutonomyDuration",
-            "2d",
-        ),
-        (
-            "annotate",
             "node.openyurt.io/autonomy-duration=48h",
             "NotAnEdgeNode",
             "is-edge-worker",
@@ -46,6 +40,9 @@ fn mistakes(site: &Site) {
         contains(&site.await_warning("stray", reason), &[why]);
     }
     site.kubectl.run("delete node stray");
+    let annotations = json!({"node.openyurt.io/autonomy-duration": "1w"});
+    site.apply(&pool("v1beta2", "far", json!({"annotations": annotations})));
+    contains(&site.await_warning("far-1", "InvalidAutonomyDuration"), &["1w"]);
 }
 
 pub(super) fn condition<'a>(object: &'a Value, r#type: &str) -> &'a Value {

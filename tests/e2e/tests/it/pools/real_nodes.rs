@@ -1,82 +1,46 @@
 //! `pools` and `edge` together on two real nodes. The host steps work on a temporary tree.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
 
 use e2e::{ControlPlane, RealNode, contains, wait_for};
 use serde_json::{Value, json};
 
+use super::machine::{API_FLAGS, Machine};
 use super::nodes::condition;
 use super::{LIMIT, Site, pool};
 
-const FLAGS: &str = "KUBELET_KUBEADM_ARGS=\"--node-labels=rack=1\"\n";
+const DURATION: &str = "node.openyurt.io/autonomy-duration";
 
-/// Does for the two services what systemd would. It is in the node's folder, beside `root`.
-const SYSTEMCTL: &str = r#"#!/bin/bash
-set -eu; cd "$(dirname "$0")"
-stop() { [ -e "/run/$1.pid" ] || return 0; pid=$(cat "/run/$1.pid"); kill "$pid"; while [ -e "/proc/$pid" ]; do sleep 0.1; done; }
-case $* in
-  "restart kubelet.service")
-    . root/var/lib/kubelet/kubeadm-flags.env; echo "$KUBELET_KUBEADM_ARGS" >kubelet.flags; stop kubelet ;;
-  "restart tombolo-edge.service")
-    $(sed -n 's/^ExecStart=//p' root/etc/systemd/system/tombolo-edge.service) >>edge.log 2>&1 </dev/null &
-    echo $! >/run/edge.pid ;;
-  "disable --now tombolo-edge.service") stop edge; rm /run/edge.pid ;;
-  "is-active kubelet.service") kill -0 "$(cat /run/kubelet.pid)" ;;
-  daemon-reload | "enable tombolo-edge.service") ;;
-  *) exit 1 ;;
-esac
-"#;
-
-struct Machine {
-    node: RealNode,
-    program: PathBuf,
+/// Changes the pool label of node `b`, and waits for the conversion Job.
+fn label(site: &Site, change: &str, reason: &str) {
+    site.kubectl
+        .run(&format!("label node b apps.openyurt.io/nodepool{change}"));
+    site.await_object("node b", |it| {
+        condition(it, "YurtNodeConversionFailed")["reason"] == reason && it["spec"]["unschedulable"].is_null()
+    });
 }
 
-impl Machine {
-    /// Lays out what `kubeadm join` leaves.
-    fn new(node: RealNode, program: PathBuf) -> Self {
-        let folder = node.folder();
-        let kubeconfig = fs::read_to_string(folder.join("kubelet.kubeconfig")).unwrap();
-        for (file, text) in [
-            ("root/var/lib/kubelet/kubeadm-flags.env", FLAGS),
-            ("root/etc/kubernetes/kubelet.conf", &kubeconfig),
-            ("systemctl", SYSTEMCTL),
-        ] {
-            fs::create_dir_all(folder.join(file).parent().unwrap()).unwrap();
-            fs::write(folder.join(file), text).unwrap();
-        }
-        fs::set_permissions(folder.join("systemctl"), fs::Permissions::from_mode(0o755)).unwrap();
-        Self { node, program }
-    }
-
-    fn tombolo(&self, line: &str) {
-        let (program, folder) = (self.program.display(), self.node.folder());
-        let host = format!(
-            "--edge --root={0}/root --systemctl={0}/systemctl --keep-containers --timeout=2m",
-            folder.display()
-        );
-        if let Err(complaint) = self.node.shell(&format!("{program} {line} {host}")) {
-            panic!(
-                "{complaint}\n{}",
-                fs::read_to_string(folder.join("edge.log")).unwrap_or_default()
-            );
-        }
-    }
-
-    fn files(&self) -> String {
-        let list = format!(
-            "cd {}/root && find . -type f | sort | xargs cksum",
-            self.node.folder().display()
-        );
-        self.node.shell(&list).unwrap()
-    }
-
-    fn status(&self) -> Result<String, String> {
-        self.node
-            .shell(&format!("{} edge status", self.program.display()))
-    }
+/// Upgrades a static pod outside the working namespace through the proxy of node `a`.
+fn upgrade_over_the_air(site: &Site, machine: &Machine) {
+    let spec = |seconds: &str| {
+        let container = json!({"name": "c", "image": "localhost/busybox:1", "command": ["sleep", seconds]});
+        json!({"containers": [container], "terminationGracePeriodSeconds": 1})
+    };
+    let object = |version, kind, spec| json!({"apiVersion": version, "kind": kind, "metadata": {"name": "sensor", "namespace": "default"}, "spec": spec});
+    let manifest = machine.node.folder().join("static-pods/sensor.yaml");
+    fs::write(manifest, object("v1", "Pod", spec("1000")).to_string()).unwrap();
+    let set = json!({"staticPodManifest": "sensor", "upgradeStrategy": {"type": "OTA"}, "template": {"spec": spec("2000")}});
+    site.apply(&object("apps.openyurt.io/v1alpha1", "YurtStaticSet", set));
+    let post = "curl -s -X POST 127.0.0.1:10267/openyurt.io/v1/namespaces/default/pods/sensor-a/upgrade";
+    wait_for("the upgrade starts", LIMIT, || {
+        let answer = machine.node.shell(post)?;
+        (answer.trim() == "Start updating pod default/sensor-a")
+            .then_some(())
+            .ok_or(answer)
+    });
+    site.await_object("pod sensor-a", |it| {
+        it["spec"]["containers"][0]["command"][1] == "2000"
+    });
 }
 
 /// Starts a Pod that is evicted a second after its node is tainted, unless the node is autonomous.
@@ -102,24 +66,24 @@ fn ready_container(site: &Site, pod: &str) -> Value {
 #[test]
 fn converted_nodes_keep_their_pods_through_an_outage_and_are_reverted() {
     let test = "pools::real_nodes::converted_nodes_keep_their_pods_through_an_outage_and_are_reverted";
-    let Some(network) = e2e::Site::enter(
-        test,
-        &[(
-            "KCM_FLAGS",
-            "--node-monitor-grace-period=30s --node-monitor-period=1s --node-eviction-rate=10",
-        )],
-    ) else {
+    let kcm = "--node-monitor-grace-period=30s --node-monitor-period=1s --node-eviction-rate=10";
+    let Some(network) = e2e::Site::enter_with_image(test, &[("KCM_FLAGS", kcm)]) else {
         return;
     };
-    let plane = ControlPlane::start(&network.bench, "pools", "api kcm kwok");
-    let nodes = [("a", 1), ("b", 2)]
-        .map(|(name, index)| RealNode::boot(&network, &plane, name, index, &[("PROXY_KUBECONFIG", "none")]));
-    let machines = nodes.map(|node| Machine::new(node, network.bench.binary.clone()));
+    let plane = ControlPlane::start_with(&network.bench, "pools", "api kcm kwok", API_FLAGS);
+    let boot = |name, index| RealNode::boot(&network, &plane, name, index, &[("PROXY_KUBECONFIG", "none")]);
+    // Only b is converted by label. Importing the image takes a while.
+    let b = boot("b", 2);
+    fs::remove_file(network.folder.join("images/tombolo.tar")).unwrap();
+    let nodes = [boot("a", 1), b];
     // While no node at all is ready, Kubernetes evicts nothing anyway.
     plane.add_nodes(1);
     let site = Site::install(network.bench.clone(), plane);
+    let machines = nodes.map(|node| Machine::new(node, &site));
+    // Before the controller runs, so that no Job can get this machine's `/`.
+    machines[1].confine_jobs(&site);
     let _pools = site.start("pools", &["--controllers=-nodelifecycle,*"]);
-    let annotations = json!({"node.openyurt.io/autonomy-duration": "0"});
+    let annotations = json!({DURATION: "1h"});
     site.apply(&pool(
         "v1beta2",
         "site",
@@ -127,16 +91,27 @@ fn converted_nodes_keep_their_pods_through_an_outage_and_are_reverted() {
     ));
     site.kubectl.run("create service clusterip till --tcp=80");
 
-    let before = machines[0].files();
-    for (machine, name) in machines.iter().zip(["a", "b"]) {
+    let before = machines.each_ref().map(Machine::files);
+    for name in ["a", "b"] {
         site.await_object(&format!("node {name}"), |it| {
             condition(it, "Ready")["status"] == "True"
         });
-        machine.tombolo("join --nodepool-name=site --edge-arg=--enable-dummy-if=false --edge-arg=--heartbeat-interval-seconds=2");
+    }
+    machines[0].tombolo("join --nodepool-name=site");
+    label(&site, "=site", "Converted");
+    for (machine, name) in machines.iter().zip(["a", "b"]) {
+        contains(
+            &machine
+                .node
+                .shell("cat /proc/$(cat /run/kubelet.pid)/cmdline")
+                .unwrap(),
+            &["/root/var/lib/openyurt/kubelet.conf"],
+        );
         site.await_object(&format!("node {name}"), |it| {
-            it["metadata"]["annotations"]["node.openyurt.io/autonomy-duration"] == "0"
+            it["metadata"]["annotations"][DURATION] == "1h"
         });
     }
+    upgrade_over_the_air(&site, &machines[0]);
     let containers = ["a", "b"].map(|name| run_pod(&site, name, name));
     let pool = site.await_object("np site", |it| it["status"]["leaderNum"] == 1);
     let leader = pool["status"]["leaderEndpoints"][0]["nodeName"].as_str().unwrap();
@@ -159,6 +134,12 @@ fn converted_nodes_keep_their_pods_through_an_outage_and_are_reverted() {
             condition(it, "Ready")["status"] == "False"
         });
     }
+    let raised = json!({"spec": {"annotations": {DURATION: "7d"}}});
+    site.kubectl
+        .run(&format!("patch np site --type=merge -p {raised}"));
+    site.await_object("events --field-selector=reason=TaintManagerEviction", |it| {
+        it.to_string().contains("Cancelling deletion of Pod default/b")
+    });
     // The new port shows that the slice was written after the Pods were marked.
     site.kubectl.run(r#"patch service till --type=json -p '[{"op":"replace","path":"/spec/ports/0/targetPort","value":81}]'"#);
     let slices = site.await_object("endpointslices -l kubernetes.io/service-name=till", |it| {
@@ -176,13 +157,21 @@ fn converted_nodes_keep_their_pods_through_an_outage_and_are_reverted() {
     machines.iter().for_each(|machine| machine.node.restore());
     assert_eq!(["a", "b"].map(|name| ready_container(&site, name)), containers);
 
-    site.await_object("node a", |it| {
-        !it["spec"]["taints"].to_string().contains("NoExecute")
+    for name in ["a", "b"] {
+        site.await_object(&format!("node {name}"), |it| {
+            !it["spec"]["taints"].to_string().contains("NoExecute")
+        });
+    }
+    site.await_object("pod b", |it| {
+        it["spec"]["tolerations"][0]["tolerationSeconds"] == 7 * 86_400
     });
     machines[0].tombolo("leave");
-    assert_eq!(machines[0].files(), before);
-    let labels = site.kubectl.json("node a").unwrap()["metadata"]["labels"].to_string();
-    assert!(!labels.contains("openyurt.io"), "{labels}");
+    label(&site, "-", "Reverted");
+    assert_eq!(machines.each_ref().map(Machine::files), before);
+    for name in ["a", "b"] {
+        let labels = site.kubectl.json(&format!("node {name}")).unwrap()["metadata"]["labels"].to_string();
+        assert!(!labels.contains("openyurt.io"), "{labels}");
+    }
     run_pod(&site, "afterwards", "a");
     assert_eq!(ready_container(&site, "a"), containers[0]);
 }

@@ -37,7 +37,7 @@ const LEFTOVERS: &str = "
     done";
 /// Everything of a node's network that an agent could touch.
 const STATE: &str = "ip -br link | cut -d' ' -f1; ip rule; ip -4 route show table all
-    { iptables-nft-save; iptables-legacy-save; } 2>/dev/null | grep -e ^-A -e RAVEN; nft list tables | grep tombolo || true";
+    { iptables-nft-save; iptables-legacy-save; } 2>/dev/null | grep -e ^-A -e RAVEN; nft list table ip tombolo-raven 2>/dev/null || true";
 
 struct World {
     agents: BTreeMap<&'static str, Process>,
@@ -109,13 +109,6 @@ impl World {
         self.site.folder.path().join(name)
     }
 
-    fn set_ready(&self, node: &str, status: &str) {
-        let patch = json!({"status": {"conditions": [{"type": "Ready", "status": status}]}});
-        self.site
-            .kubectl
-            .run(&format!("patch node {node} --subresource=status -p {patch}"));
-    }
-
     fn add_gateway(&self, name: &str, endpoint: &Value) {
         let members = NODES.iter().filter(|it| it.1 == name);
         let mut endpoints = Vec::new();
@@ -123,7 +116,10 @@ impl World {
             let mut object = super::node(node, json!({"raven.openyurt.io/gateway": name}), address);
             object["spec"] = json!({"podCIDR": format!("10.244.{}.0/24", index(node))});
             self.site.apply(&object);
-            self.set_ready(node, "True");
+            let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+            self.site
+                .kubectl
+                .run(&format!("patch node {node} --subresource=status -p {ready}"));
             let mut endpoint = endpoint.clone();
             (endpoint["nodeName"], endpoint["type"]) = (json!(node), json!("tunnel"));
             endpoints.push(endpoint);
@@ -217,7 +213,7 @@ impl World {
 #[expect(clippy::print_stderr, reason = "a skipped test must be seen")]
 fn pods_reach_each_other_across_regions() {
     let test = "pools::regions::pods_reach_each_other_across_regions";
-    let needs = "hash nft conntrack turnserver wireguard-go wg iperf3 && test -c /dev/net/tun";
+    let needs = "hash nft conntrack turnserver wireguard-go wg iperf3 python3 && test -c /dev/net/tun";
     if let Err(missing) = text(Command::new("bash").args(["-c", needs]).output()) {
         assert!(std::env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{missing}");
         return eprintln!("SKIPPED {test}: it needs /dev/net/tun and the packages that .ci/run installs");
@@ -262,6 +258,15 @@ fn pods_reach_each_other_across_regions() {
         "ip rule add priority 90 from 198.51.100.0/24 lookup 77; ip route add blackhole default table 77";
     let before = shell("p1", &format!("{foreign}; {STATE}")).unwrap();
     shell("p1", LEFTOVERS).unwrap();
+    shell(
+        "p1",
+        concat!(
+            "python3 ",
+            env!("CARGO_MANIFEST_DIR"),
+            "/../realkube/newer-nft-set.py"
+        ),
+    )
+    .unwrap();
 
     world.add_gateway("cloud", &json!({"publicIP": "10.77.0.10"}));
     for (gateway, port) in [("plant", 4500), ("shop", 4500), ("annex", 4501)] {
@@ -429,8 +434,10 @@ fn stock_peer_and_malformed_key(world: &World) {
 
 fn election_and_node_addresses(world: &mut World) {
     regions("nat r-plant cone");
-    world.set_ready("p1", "False");
+    // Its node stays ready.
+    world.agents.remove("p1");
     world.await_path("c1", "plant", &["p2", "direct"]);
+    world.start("p1", &[]);
     await_all_pairs(&AGENTS);
 
     // Without publicIP, the cloud is dialed at its node's address, which must stay out of the tunnel.
