@@ -20,7 +20,7 @@ const SYSTEMCTL: &str = r#"#!/bin/bash
 set -eu; cd "$(dirname "$0")"
 stop() { [ -e "/run/$1.pid" ] || return 0; pid=$(cat "/run/$1.pid"); kill "$pid"; while [ -e "/proc/$pid" ]; do sleep 0.1; done; }
 # Puts every absolute path into the tree, whether it was written with --root or with --chroot.
-in_tree() { sed -E "s,$PWD/root,,g; s,(^|=)/,\1$PWD/root/,g"; }
+in_tree() { local tree=$PWD/root; sed -E "s,$tree,,g; s,(^|=)/,\1$tree/,g"; }
 case $* in
   "restart kubelet.service")
     . root/var/lib/kubelet/kubeadm-flags.env; in_tree <<<"$KUBELET_KUBEADM_ARGS" >kubelet.flags; stop kubelet ;;
@@ -147,6 +147,12 @@ impl Machine {
             self.node.folder().display()
         );
         self.node.shell(&list).unwrap()
+    }
+
+    pub(super) fn kubelet_command(&self) -> String {
+        self.node
+            .shell("cat /proc/$(cat /run/kubelet.pid)/cmdline")
+            .unwrap()
     }
 
     pub(super) fn status(&self) -> Result<String, String> {

@@ -100,13 +100,7 @@ fn converted_nodes_keep_their_pods_through_an_outage_and_are_reverted() {
     machines[0].tombolo("join --nodepool-name=site");
     label(&site, "=site", "Converted");
     for (machine, name) in machines.iter().zip(["a", "b"]) {
-        contains(
-            &machine
-                .node
-                .shell("cat /proc/$(cat /run/kubelet.pid)/cmdline")
-                .unwrap(),
-            &["/root/var/lib/openyurt/kubelet.conf"],
-        );
+        contains(&machine.kubelet_command(), &["var/lib/openyurt/kubelet.conf"]);
         site.await_object(&format!("node {name}"), |it| {
             it["metadata"]["annotations"][DURATION] == "1h"
         });
