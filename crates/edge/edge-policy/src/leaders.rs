@@ -1,8 +1,26 @@
-//! The pool's leaders and pool-scope resources, as the ConfigMap `leader-hub-<pool>` states them.
+//! The pool's members, leaders and pool-scope resources, as the ConfigMap `leader-hub-<pool>` states them.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde_json::Value;
+
+/// The address of each node of a pool.
+pub type Members = BTreeMap<String, IpAddr>;
+
+/// The members in the ConfigMap's `data`. Yurt-Manager lists none.
+#[must_use]
+pub fn members(data: &Value) -> Members {
+    nodes(&data["members"]).collect()
+}
+
+/// Reads `NAME/IP,NAME/IP`, and skips malformed entries.
+fn nodes(list: &Value) -> impl Iterator<Item = (String, IpAddr)> {
+    list.as_str().unwrap_or_default().split(',').filter_map(|entry| {
+        let (node, ip) = entry.trim().split_once('/')?;
+        Some((node.to_owned(), ip.parse().ok()?))
+    })
+}
 
 /// A node that serves pool-scope resources to the others.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,13 +53,9 @@ impl Leadership {
                 _ => None,
             }
         });
-        let mut leaders: Vec<Leader> = entries("leaders")
+        let mut leaders: Vec<Leader> = nodes(&data["leaders"])
             .filter(|_| data["enable-leader-election"] == "true")
-            .filter_map(|entry| {
-                let (node, ip) = entry.split_once('/')?;
-                let (node, ip) = (node.to_owned(), ip.parse().ok()?);
-                Some(Leader { node, ip })
-            })
+            .map(|(node, ip)| Leader { node, ip })
             .collect();
         let leads = leaders.iter().any(|leader| leader.node == node);
         if leads {

@@ -3,7 +3,7 @@
 //! [`Selection`] says which filters a request gets, and [`FilterSet::apply`] runs them on one object's JSON. Objects
 //! are edited as untyped JSON, so fields newer than this release survive. Nothing here changes what is stored.
 
-mod addresses;
+mod reported;
 mod rules;
 mod selection;
 mod topology;
@@ -18,7 +18,8 @@ use machinery::raw::{self, Fields};
 use serde::Deserialize;
 use serde_json::Value;
 
-pub use addresses::PodAddresses;
+pub(crate) use reported::is_endpoint_address;
+pub use reported::{PodState, Pods, Reported};
 use rules::Effect;
 pub use selection::Selection;
 pub use topology::{Topology, service_of};
@@ -26,7 +27,7 @@ pub use topology::{Topology, service_of};
 /// One filter. They run in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Filter {
-    /// Keeps a Service's endpoints on this node or in its pool, and follows the addresses that pods get offline.
+    /// Keeps a Service's endpoints on this node or in its pool, and follows the pool's pods through an outage.
     ServiceTopology,
     /// Points the `kubernetes` Service at the proxy.
     MasterService,

@@ -3,7 +3,7 @@
 use memchr::memmem;
 use serde_json::{Value, json};
 
-use super::{Filter, Node, Topology};
+use super::{Filter, Node, Topology, reported};
 
 const KUBERNETES: (&str, &str) = ("default", "kubernetes");
 const KUBE_PROXY: (&str, &str) = ("kube-system", "kube-proxy");
@@ -32,7 +32,7 @@ pub(super) fn may_match(
     match filter {
         Filter::ServiceTopology => {
             (topology.has_services_in(namespace) && topology.affects(json))
-                || topology.pod_addresses.may_affect(namespace, json)
+                || reported::mentions(json, topology.reported.keys())
         }
         Filter::MasterService | Filter::ForwardKubeSvcTraffic => (namespace, name) == KUBERNETES,
         Filter::DiscardCloudService => (namespace, name) == TUNNEL_SERVICE || mentions(DISCARD_ANNOTATION),
@@ -45,10 +45,7 @@ pub(super) fn may_match(
 /// Runs a filter on an object for which [`may_match`] holds.
 pub(super) fn apply(filter: Filter, node: &Node, topology: &Topology, object: &mut Value) -> Effect {
     let (changed, hidden) = match filter {
-        Filter::ServiceTopology => (
-            topology.restrict(node, object) | topology.pod_addresses.replace(object),
-            false,
-        ),
+        Filter::ServiceTopology => (topology.apply(node, object), false),
         Filter::MasterService => (redirect_service(node, object), false),
         Filter::DiscardCloudService => (false, is_cloud_service(object)),
         Filter::InClusterConfig => (comment_out_kubeconfig(object), false),
@@ -102,13 +99,20 @@ fn redirect_slice(node: &Node, slice: &mut Value) -> bool {
 
 fn redirect_environment(node: &Node, pod: &mut Value) -> bool {
     let mut changed = false;
-    for variable in elements(pod, "/spec/containers").flat_map(|container| elements(container, "/env")) {
-        variable["value"] = match variable["name"].as_str() {
-            Some("KUBERNETES_SERVICE_HOST") => node.proxy_ip.to_string().into(),
-            Some("KUBERNETES_SERVICE_PORT") => node.proxy_port.to_string().into(),
-            _ => continue,
-        };
-        changed = true;
+    for containers in [
+        "/spec/initContainers",
+        "/spec/containers",
+        "/spec/ephemeralContainers",
+    ] {
+        for variable in elements(pod, containers).flat_map(|container| elements(container, "/env")) {
+            // The kubelet prefers `value` to `valueFrom`.
+            variable["value"] = match variable["name"].as_str() {
+                Some("KUBERNETES_SERVICE_HOST") => node.proxy_ip.to_string().into(),
+                Some("KUBERNETES_SERVICE_PORT") => node.proxy_port.to_string().into(),
+                _ => continue,
+            };
+            changed = true;
+        }
     }
     changed
 }

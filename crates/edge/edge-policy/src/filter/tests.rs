@@ -274,7 +274,7 @@ fn service_variables_are_replaced_but_never_added() {
     };
     let pod = |host, port| {
         json!({"metadata": {"name": "p"}, "spec": {
-            "initContainers": [{"env": env("some-host", "1234")}],
+            "initContainers": [{"env": env(host, port)}], "ephemeralContainers": [{"env": env(host, port)}],
             "containers": [{"name": "without"}, {"env": [{"name": "OTHER"}]}, {"env": env(host, port)}],
         }})
     };
@@ -389,36 +389,105 @@ fn topology_reports_the_changes_that_alter_endpoints() {
 }
 
 #[test]
-fn endpoints_follow_the_queued_addresses_of_their_pods() {
-    let objects = |uid: &str, ip: &str| {
-        let (metadata, target) = (
-            json!({"namespace": "default", "name": "web"}),
-            json!({"uid": uid}),
-        );
-        let addresses = json!([{"ip": ip, "targetRef": target}, {"ip": "10.0.0.9"}]);
-        [
-            json!({"metadata": metadata, "endpoints": [{"addresses": [ip], "targetRef": target}, {"addresses": []}]}),
-            json!({"metadata": metadata, "subsets": [{"addresses": addresses, "notReadyAddresses": addresses}]}),
-        ]
-    };
-    let both =
-        json!({"podIPs": [{"ip": "10.0.0.1", "$patch": "delete"}, {"ip": "10.0.0.2"}, {"ip": "fd00::2"}]});
-    let mut topology = Topology::default();
-    for (status, changes, uid, stored, expected) in [
-        (json!({"phase": "Running"}), false, "u", "10.0.0.1", "10.0.0.1"),
-        (json!({"podIP": "10.0.0.3"}), true, "u", "10.0.0.1", "10.0.0.3"),
-        (json!({"podIP": "10.0.0.3"}), false, "u", "fd00::1", "fd00::1"),
-        (both.clone(), true, "u", "10.0.0.1", "10.0.0.2"),
-        (both.clone(), false, "u", "fd00::1", "fd00::2"),
-        (both, false, "successor", "10.0.0.1", "10.0.0.1"),
-        (json!({"podIP": "nonsense"}), true, "u", "10.0.0.1", "10.0.0.1"),
+fn endpoints_follow_what_their_own_node_reports() {
+    // The endpoint is the pod `u` on the node `n`. `+` is ready, `s` only serving, `p` only published, `-` none of them.
+    for (stored, node_name, pod, flag, expected) in [
+        ("10.0.0.1 +", "n", "u ready 10.0.0.1", "", "10.0.0.1 +"),
+        ("10.0.0.1 +", "n", "u ready fd00::2 10.0.0.2", "", "10.0.0.2 +"),
+        ("fd00::1 +", "n", "u ready 10.0.0.2 fd00::2", "", "fd00::2 +"),
+        ("10.0.0.1 -", "n", "u ready 10.0.0.2", "", "10.0.0.2 +"),
+        ("10.0.0.1 +", "n", "u unready 10.0.0.2", "", "10.0.0.2 -"),
+        ("10.0.0.1 +", "n", "u unready 10.0.0.2", "published", "10.0.0.2 p"),
+        ("10.0.0.1 +", "n", "u ready", "published", "10.0.0.1 -"),
+        ("fd00::1 +", "n", "u ready 10.0.0.2", "", "fd00::1 -"),
+        ("10.0.0.1 +", "n", "successor ready 10.0.0.2", "", "10.0.0.1 -"),
+        ("10.0.0.1 +", "other", "u unready 10.0.0.2", "", "10.0.0.1 +"),
+        ("10.0.0.1 -", "n", "u ready 10.0.0.2", "terminating", "10.0.0.2 s"),
     ] {
-        let patch = json!({"metadata": {"uid": "u"}, "status": status});
-        assert_eq!(topology.pod_addresses.set("default", &patch), changes, "{patch}");
-        let seen = objects(uid, stored).map(|it| seen(&[ServiceTopology], &node("a"), &topology, &it));
-        assert_eq!(seen, objects(uid, expected), "{patch}");
+        let objects = |text: &str| {
+            let (ip, state) = text.split_once(' ').unwrap();
+            let metadata = json!({"namespace": "default", "name": "web", "labels": {"kubernetes.io/service-name": "web"}});
+            let (target, is_ready) = (json!({"kind": "Pod", "uid": "u"}), "+p".contains(state));
+            let conditions = json!({"ready": is_ready, "serving": "+s".contains(state), "terminating": flag == "terminating"});
+            let endpoints = json!([
+                {"addresses": [ip], "nodeName": "n", "targetRef": target, "conditions": conditions},
+                {"addresses": ["10.0.0.9"], "nodeName": "n"},
+            ]);
+            let mut subset = json!({"addresses": [], "notReadyAddresses": []});
+            subset[if is_ready {
+                "addresses"
+            } else {
+                "notReadyAddresses"
+            }] = json!([{"ip": ip, "nodeName": "n", "targetRef": target}]);
+            let mut objects =
+                vec![json!({"metadata": metadata, "addressType": "IP", "endpoints": endpoints})];
+            // Endpoints objects do not list terminating pods.
+            objects
+                .extend((flag != "terminating").then(|| json!({"metadata": metadata, "subsets": [subset]})));
+            objects
+        };
+        let words: Vec<&str> = pod.split(' ').collect();
+        let state = PodState {
+            ips: words[2..].iter().map(|ip| ip.parse().unwrap()).collect(),
+            ready: words[1] == "ready",
+        };
+        let mut topology = Topology::default();
+        let service = json!({"metadata": {}, "spec": {"publishNotReadyAddresses": flag == "published"}});
+        assert_eq!(
+            topology.set_service("default", "web", Some(&bytes(&service))),
+            flag == "published"
+        );
+        topology.reported = [
+            (
+                "n".to_owned(),
+                Pods::from([(
+                    "u".to_owned(),
+                    PodState {
+                        ips: vec![[10, 0, 0, 1].into()],
+                        ready: true,
+                    },
+                )])
+                .into(),
+            ),
+            (
+                node_name.to_owned(),
+                Pods::from([(words[0].to_owned(), state)]).into(),
+            ),
+        ]
+        .into();
+        let seen = Vec::from_iter(
+            objects(stored)
+                .iter()
+                .map(|it| seen(&[ServiceTopology], &node("a"), &topology, it)),
+        );
+        assert_eq!(seen, objects(expected), "{stored}, {node_name}: {pod} {flag}");
     }
-    assert_eq!(topology, Topology::default());
+}
+
+#[test]
+fn a_pod_is_ready_if_its_kubelet_says_so_and_its_gates_are_open() {
+    for (phase, gate, containers, ips, ready) in [
+        ("Running", "True", "True", 1, true),
+        ("Running", "False", "True", 1, false),
+        ("Running", "True", "False", 1, false),
+        ("Failed", "True", "False", 0, false),
+    ] {
+        let conditions = [
+            ("Ready", "False"),
+            ("gate", gate),
+            ("ContainersReady", containers),
+        ]
+        .map(|(name, status)| json!({"type": name, "status": status}));
+        let state = PodState::of(&json!({
+            "spec": {"readinessGates": [{"conditionType": "gate"}]},
+            "status": {"phase": phase, "podIPs": [{"ip": "10.0.0.1"}], "conditions": conditions},
+        }));
+        assert_eq!(
+            (state.ips.len(), state.ready),
+            (ips, ready),
+            "{phase} {gate} {containers}"
+        );
+    }
 }
 
 #[test]
@@ -468,8 +537,14 @@ fn malformed_objects_never_cause_a_panic_or_invalid_json() {
         }
         found.push(at);
     }
-    let topology = topology("kubernetes.io/hostname", &[]);
+    let mut topology = topology("kubernetes.io/hostname", &[]);
+    topology.reported.insert("node1".into(), Default::default());
     let mut objects = endpoint_objects(&[0, 1]).to_vec();
+    let endpoint = json!({
+        "addresses": ["10.0.0.1"], "ip": "10.0.0.1", "nodeName": "node1", "targetRef": {"kind": "Pod", "uid": "u"},
+        "conditions": {"ready": true},
+    });
+    objects.push(json!({"metadata": {}, "endpoints": [endpoint], "subsets": [{"addresses": [endpoint]}]}));
     objects.push(service(
         "default",
         "a",

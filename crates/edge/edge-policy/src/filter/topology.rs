@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::rules::elements;
-use super::{Head, Node, PodAddresses};
+use super::{Head, Node, Reported, reported};
 
 const TOPOLOGY_ANNOTATION: &str = "openyurt.io/topologyKeys";
 const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -23,8 +23,12 @@ pub struct Topology {
     services: BTreeMap<String, BTreeMap<String, Scope>>,
     /// `None` while the pool is unknown, which leaves endpoints as they are.
     pool_nodes: Option<BTreeSet<String>>,
-    /// What the cloud does not know yet.
-    pub pod_addresses: PodAddresses,
+    /// The Services with `publishNotReadyAddresses`, by namespace and name.
+    publishing: BTreeSet<(String, String)>,
+    /// What nodes report about their pods while the cloud's endpoints may be out of date.
+    pub reported: Reported,
+    /// Set for one client only: the nodes whose reports it may have seen in another state.
+    pub unsure: BTreeSet<String>,
 }
 
 impl Topology {
@@ -37,8 +41,14 @@ impl Topology {
                 _ => None,
             }
         });
+        let key = (namespace.to_owned(), name.to_owned());
+        let changed = if json.is_some_and(publishes_not_ready) {
+            self.publishing.insert(key)
+        } else {
+            self.publishing.remove(&key)
+        };
         if scope == self.scope(namespace, name) {
-            return false;
+            return changed;
         }
         let services = self.services.entry(namespace.to_owned()).or_default();
         match scope {
@@ -89,13 +99,26 @@ impl Topology {
         self.services.get(namespace)?.get(name).copied()
     }
 
-    /// Removes the endpoints that are out of scope or on no known node. Returns whether there were any.
-    pub(super) fn restrict(&self, node: &Node, object: &mut Value) -> bool {
+    /// Whether a client's copy of an object may differ from what this topology makes of it.
+    pub fn is_unsure_of(&self, json: &[u8]) -> bool {
+        reported::mentions(json, self.unsure.iter())
+    }
+
+    /// Filters an EndpointSlice or Endpoints object. Returns whether it changed.
+    pub(super) fn apply(&self, node: &Node, object: &mut Value) -> bool {
         let Ok(head) = <Head as serde::Deserialize>::deserialize(&*object) else {
             return false;
         };
+        let service = (head.metadata.namespace.clone(), service_name(&head).to_owned());
+        self.restrict(node, &head, object)
+            | (!self.reported.is_empty()
+                && reported::apply(&self.reported, self.publishing.contains(&service), object))
+    }
+
+    /// Removes the endpoints that are out of scope or on no known node. Returns whether there were any.
+    fn restrict(&self, node: &Node, head: &Head, object: &mut Value) -> bool {
         let pool = match (
-            self.scope(&head.metadata.namespace, service_name(&head)),
+            self.scope(&head.metadata.namespace, service_name(head)),
             &self.pool_nodes,
         ) {
             (Some(Scope::Node), _) => None,
@@ -122,6 +145,12 @@ impl Topology {
                 lists.iter().any(|list| !subset[list][0].is_null())
             })
     }
+}
+
+fn publishes_not_ready(service: &[u8]) -> bool {
+    const FIELD: &str = "publishNotReadyAddresses";
+    memchr::memmem::find(service, FIELD.as_bytes()).is_some()
+        && serde_json::from_slice::<Value>(service).is_ok_and(|service| service["spec"][FIELD] == true)
 }
 
 /// Returns whether an element was removed from the array field.

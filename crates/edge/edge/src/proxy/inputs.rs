@@ -9,7 +9,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use edge_policy::filter::{self, Filter, FilterSet, Selection, Topology};
-use edge_policy::leaders::Leadership;
+use edge_policy::leaders::{self, Leadership};
 use edge_policy::scope::Scope;
 use http::HeaderValue;
 use machinery::selector::{FieldSelector, LabelSelector};
@@ -111,7 +111,7 @@ impl Proxy {
     }
 
     /// The node's stream of `GROUP/VERSION/RESOURCE`, unless a name in the selectors is invalid.
-    fn input(
+    pub(super) fn input(
         &self,
         resource: [&str; 3],
         namespace: &str,
@@ -133,7 +133,7 @@ impl Proxy {
     }
 
     /// Calls `update` with a stream's objects whenever they may have changed.
-    async fn follow(
+    pub(super) async fn follow(
         self: &Arc<Self>,
         stream: Option<Arc<Stream>>,
         read: &Latch,
@@ -191,11 +191,15 @@ impl Proxy {
                     .map(|object| &object.bytes[..])
             };
             lock(&inputs.selection).configure(named(FILTER_CONFIG_MAP));
-            let leadership =
-                match named(&leader_map).and_then(|json| serde_json::from_slice::<Value>(json).ok()) {
-                    Some(map) => Leadership::parse(&map["data"], &config.node_name),
-                    None => default_leadership(config),
-                };
+            let map = named(&leader_map).and_then(|json| serde_json::from_slice::<Value>(json).ok());
+            let leadership = match &map {
+                Some(map) => Leadership::parse(&map["data"], &config.node_name),
+                None => default_leadership(config),
+            };
+            let members = leaders::members(&map.unwrap_or_default()["data"]);
+            if *self.exchange.members.borrow() != members {
+                self.exchange.members.send_replace(members);
+            }
             if *inputs.leadership.borrow() != leadership {
                 inputs.leadership.send_replace(leadership);
             }

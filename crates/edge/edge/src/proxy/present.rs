@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use edge_policy::filter::{FilterSet, Outcome, PodAddresses, Topology};
+use edge_policy::filter::{Filter, FilterSet, Outcome, Topology};
 use edge_policy::scope::Scope;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
@@ -88,13 +88,16 @@ impl Proxy {
         let table =
             table.map(|it| Presenter::new(it, Subject::Objects, accepted, &call.query, self.env.clone()));
         let mut topology = self.inputs.topology.borrow().clone();
-        // A watch that resumes may have missed queued addresses, which have no resourceVersion. It gets them as changes.
-        if !topology.pod_addresses.is_empty()
+        // Reports have no resourceVersion, so a watch that resumes may have missed one. It gets those endpoints again.
+        if call.filters.contains(Filter::ServiceTopology)
+            && (!topology.reported.is_empty() || self.exchange.changed_recently())
             && call.info.verb == "watch"
             && !matches!(call.query.get("resourceVersion"), None | Some("" | "0"))
             && !call.query.is_on("sendInitialEvents")
         {
-            Arc::make_mut(&mut topology).pod_addresses = PodAddresses::default();
+            let members = self.exchange.members.borrow();
+            let nodes = members.keys().chain([&self.config.node_name]);
+            Arc::make_mut(&mut topology).unsure = nodes.cloned().collect();
         }
         Ok(View {
             proxy: self.clone(),
@@ -157,10 +160,15 @@ impl Proxy {
 impl View {
     /// An object as the client may see it; `None` if a filter hides it.
     pub(super) fn filter(&self, object: &Object) -> Option<Bytes> {
-        self.filter_with(&self.topology, object)
+        self.apply_filters(&self.topology, object)
     }
 
+    /// What the client got under an earlier topology; `None` if nothing, or if that is not known.
     pub(super) fn filter_with(&self, topology: &Topology, object: &Object) -> Option<Bytes> {
+        (!topology.is_unsure_of(&object.bytes)).then(|| self.apply_filters(topology, object))?
+    }
+
+    fn apply_filters(&self, topology: &Topology, object: &Object) -> Option<Bytes> {
         let node = &self.proxy.inputs.node;
         match self
             .filters

@@ -1,4 +1,4 @@
-//! What edge proxies need of their pool's leaders: the ConfigMap `leader-hub-POOL`, and the leaders' ClusterRole.
+//! What edge proxies need of their pool's members and leaders: the ConfigMap `leader-hub-POOL`, and the leaders' ClusterRole.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,21 +12,33 @@ use reconcile::{Action, Plan};
 use serde_json::{Value, json};
 
 use super::{is_owned_by, owned_by};
+use crate::node;
 
 /// What the name of a pool's ConfigMap begins with.
 pub const CONFIG_MAP_PREFIX: &str = "leader-hub-";
 /// The ClusterRole that lets leaders list and watch the pool-scope resources.
 pub const MULTIPLEXER_ROLE: &str = "yurt-hub-multiplexer";
+/// The members of a larger pool are not listed: offline, each member reports its pods to every other.
+const MAX_MEMBERS: usize = 100;
 
-/// Keeps a pool's ConfigMap, which is `stored` in `namespace`, in step with the pool.
-pub fn config_map(pool: &Value, stored: Option<&Value>, namespace: &str) -> Plan {
+/// Whether two states of a member can give different ConfigMaps.
+pub fn differs(old: &Value, new: &Value) -> bool {
+    node::internal_ip(old) != node::internal_ip(new)
+}
+
+/// Keeps a pool's ConfigMap, which is `stored` in `namespace`, in step with the pool and its nodes.
+pub fn config_map(pool: &Value, nodes: &[Arc<Value>], stored: Option<&Value>, namespace: &str) -> Plan {
     if meta::is_deleting(pool) {
         return Plan::default();
     }
     let spec = &pool["spec"];
     let name = format!("{CONFIG_MAP_PREFIX}{}", meta::name(pool));
     let label = name[..name.floor_char_boundary(63)].trim_end_matches(['-', '.']);
+    let members = nodes.iter().filter(|_| nodes.len() <= MAX_MEMBERS);
+    let members =
+        members.filter_map(|it| Some(json!({"name": meta::name(it), "ip": node::internal_ip(it)?})));
     let data = json!({
+        "members": joined(&members.collect(), &["name", "ip"]),
         "leaders": joined(&pool["status"]["leaderEndpoints"], &["nodeName", "address"]),
         "pool-scoped-metadata": joined(&spec["poolScopeMetadata"], &["group", "version", "resource"]),
         "interconnectivity": (spec["interConnectivity"] == true).to_string(),

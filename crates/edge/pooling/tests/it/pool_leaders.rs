@@ -140,17 +140,18 @@ fn resource(group: &str, resource: &str) -> Value {
     json!({"group": group, "version": "v1", "resource": resource})
 }
 
-fn config_map(objects: &mut Objects, pool: &Value) -> Value {
+fn config_map(objects: &mut Objects, pool: &Value, nodes: &[Arc<Value>]) -> Value {
     let name = format!("leader-hub-{}", meta::name(pool));
-    let plan =
-        |objects: &Objects| leader_config::config_map(pool, objects.get(&CONFIG_MAPS, "edge", &name), "edge");
+    let plan = |objects: &Objects| {
+        leader_config::config_map(pool, nodes, objects.get(&CONFIG_MAPS, "edge", &name), "edge")
+    };
     objects.apply(plan(objects));
     assert_eq!(plan(objects), Plan::default());
     objects.get(&CONFIG_MAPS, "edge", &name).unwrap().clone()
 }
 
 #[test]
-fn the_config_map_has_what_yurthub_reads_and_nothing_else() {
+fn the_config_map_has_what_proxies_read_and_nothing_else() {
     let mut objects = Objects::default();
     let stale = json!({"metadata": {"namespace": "edge", "name": "leader-hub-p"}, "data": {"leaders": "x", "other": "y"}});
     objects.insert(&CONFIG_MAPS, stale);
@@ -159,10 +160,10 @@ fn the_config_map_has_what_yurthub_reads_and_nothing_else() {
         resource("discovery.k8s.io", "endpointslices"),
         resource("", "services")
     ]);
-    let map = config_map(&mut objects, &pool);
+    let map = config_map(&mut objects, &pool, &[]);
     let data = json!({
         "leaders": "1/10.0.0.1,2/10.0.0.2", "pool-scoped-metadata": "/v1/services,discovery.k8s.io/v1/endpointslices",
-        "interconnectivity": "false", "enable-leader-election": "true",
+        "interconnectivity": "false", "enable-leader-election": "true", "members": "",
     });
     assert_eq!(map["data"], data);
     assert_eq!(
@@ -173,10 +174,26 @@ fn the_config_map_has_what_yurthub_reads_and_nothing_else() {
 }
 
 #[test]
+fn the_config_map_lists_the_addresses_of_a_pool_of_up_to_a_hundred_nodes() {
+    let node = |number: u8| {
+        let address = json!({"type": if number == 2 { "ExternalIP" } else { "InternalIP" }, "address": format!("10.0.0.{number}")});
+        Arc::new(json!({"metadata": {"name": format!("n{number}")}, "status": {"addresses": [address]}}))
+    };
+    let (mut objects, pool) = (Objects::default(), pool(json!({})));
+    let mut members = |count: u8| {
+        let map = config_map(&mut objects, &pool, &Vec::from_iter((1..=count).rev().map(node)));
+        map["data"]["members"].as_str().unwrap().to_owned()
+    };
+    assert_eq!(members(3), "n1/10.0.0.1,n3/10.0.0.3");
+    assert_eq!(members(100).split(',').count(), 99);
+    assert_eq!(members(101), "");
+}
+
+#[test]
 fn a_pool_with_the_longest_name_and_no_leaders_has_a_valid_config_map() {
     let mut pool = pool(json!({}));
     pool["metadata"]["name"] = json!(format!("{}-{}", "a".repeat(51), "b".repeat(11)));
-    let map = config_map(&mut Objects::default(), &pool);
+    let map = config_map(&mut Objects::default(), &pool, &[]);
     assert_eq!(map["data"]["leaders"], "");
     assert_eq!(
         names::validate_label_value(meta::label(&map, "openyurt.io/configmap-name").unwrap()),

@@ -25,6 +25,7 @@ pub(super) const CONFIG: Registration = Registration {
     name: "hubleaderconfig-controller",
     rules: &[
         WATCH_POOLS,
+        WATCH_NODES,
         Rule::new("", &["configmaps"], &["list", "watch", "create", "patch"]).in_working_namespace(),
     ],
     run: |host| Box::pin(config_maps(host)),
@@ -71,8 +72,13 @@ async fn config_maps(host: Host) {
         ..CacheOptions::namespace(namespace)
     };
     let config_maps = host.context.informer(CONFIG_MAPS, options);
+    let nodes = host.nodes();
+    let members = Index::new(&nodes, pool_of);
     host.controller()
         .reconciles(&pools)
+        .watches_changes(&nodes, |change| {
+            affected_pools(&members, change, leader_config::differs)
+        })
         .watches(&config_maps, |map| {
             Vec::from_iter(
                 meta::name(map)
@@ -82,9 +88,9 @@ async fn config_maps(host: Host) {
         })
         .run(|key| {
             let stored = config_maps.get(Some(namespace), &format!("{CONFIG_MAP_PREFIX}{}", key.name));
-            let plan = pools
-                .get_key(&key)
-                .map(|pool| leader_config::config_map(&pool, stored.as_deref(), namespace));
+            let plan = pools.get_key(&key).map(|pool| {
+                leader_config::config_map(&pool, &members.find(&key), stored.as_deref(), namespace)
+            });
             async { Ok(plan.unwrap_or_default()) }
         })
         .await;

@@ -129,55 +129,6 @@ async fn the_pool_is_the_union_of_its_own_node_buckets() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn endpoints_have_a_pods_new_address_from_its_queued_status_until_the_cloud_takes_over() {
-    let world = World::start().await;
-    let target =
-        json!({"kind": "Pod", "name": "p", "uid": world.pod("p", "edge-1").await["metadata"]["uid"]});
-    let status = |ip: &str| {
-        ask(format!("PATCH {PODS}/p/status")).json(&json!({"status": {"podIP": ip, "podIPs": [{"ip": ip}]}}))
-    };
-    let slice = |ip: &str| json!({"metadata": {"name": "web-1"}, "addressType": "IPv4", "endpoints": [{"addresses": [ip], "targetRef": target}]});
-    world.send(status("10.1.0.1")).await.ok();
-    let from = version(&world.create(SLICES, slice("10.1.0.1")).await);
-    let node = world.node(1).await;
-    node.send(PODS).await.ok();
-    let mut watch = node.watch(by("kube-proxy", format!("{SLICES}?watch=true"))).await;
-    watch.expect("ADDED web-1").await;
-    node.set_online(false).await;
-    for ip in ["10.1.0.2", "10.1.0.1", "10.1.0.3"] {
-        node.send(status(ip)).await.ok();
-        assert_eq!(addresses(&watch.expect("MODIFIED web-1").await), [ip]);
-    }
-
-    let node = node.restart_offline().await;
-    sleep(Duration::from_hours(1)).await;
-    for (agent, ip) in [("coredns", "10.1.0.3"), ("kubectl", "10.1.0.1")] {
-        assert_eq!(
-            addresses(&node.send(by(agent, SLICES)).await.ok()["items"][0]),
-            [ip]
-        );
-    }
-    let mut watch = node
-        .watch(by(
-            "kube-proxy",
-            format!("{SLICES}?watch=true&resourceVersion={from}"),
-        ))
-        .await;
-    assert_eq!(
-        addresses(&watch.expect("MODIFIED web-1").await),
-        ["10.1.0.3"],
-        "it may have missed this"
-    );
-    node.set_online(true).await;
-    watch.expect_silence().await;
-    for ip in ["10.1.0.3", "10.1.0.4"] {
-        world.patch(&format!("{SLICES}/web-1"), slice(ip)).await;
-        assert_eq!(addresses(&watch.expect("MODIFIED web-1").await), [ip]);
-        watch.expect_silence().await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn the_config_map_adds_clients_and_a_hidden_object_is_deleted() {
     let world = World::start().await;
     world

@@ -1,0 +1,319 @@
+//! The exchange of pod addresses and readiness among the proxies of a pool, which keeps Services working while the
+//! cloud cannot update their endpoints. Each proxy posts its own pods to all others. `edge_policy::peers` has the rules.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use clock::Backoff;
+use edge_policy::filter::{PodState, Pods};
+use edge_policy::leaders::Members;
+use edge_policy::peers::{Peers, REPORT_PERIOD, Refusal, Report};
+use http::{Method, StatusCode};
+use machinery::{ApiError, Reason, meta, patch};
+use mirror::{NODE_CLASS, Object, QueuedWrite};
+use rest::{Body, respond};
+use serde_json::{Value, json};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::forward::json_request;
+use super::identity::Credential;
+use super::stream::Phase;
+use super::{Answer, Call, Proxy, lock};
+use crate::cloud::Remote;
+use crate::config::Mode;
+
+/// Where the pool's port takes reports.
+pub(super) const REPORT_PATH: &str = "/v1/pool/pods";
+/// The largest report, in bytes: about 2,500 pods.
+const REPORT_LIMIT: usize = 256 << 10;
+/// How long sending or reading a report may take.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
+/// How often reports are checked for their age.
+const TICK: Duration = Duration::from_secs(1);
+/// How long a replayed status may take to come back on a live stream.
+const REPLAY_LAG: Duration = Duration::from_secs(5);
+/// How long a client may need to resume a watch.
+const RESUME_TIME: Duration = Duration::from_secs(600);
+
+pub(super) struct Exchange {
+    /// The pool's nodes, this one included.
+    pub members: watch::Sender<Members>,
+    peers: Mutex<Peers>,
+    /// What is sent to the peers; `None` while nobody needs it.
+    report: watch::Sender<Option<Bytes>>,
+    wake: Notify,
+    started: Instant,
+    /// When the reports that apply last changed, or the proxy started.
+    changed: Mutex<Instant>,
+}
+
+impl Default for Exchange {
+    fn default() -> Self {
+        Self {
+            members: watch::Sender::default(),
+            peers: Mutex::default(),
+            report: watch::Sender::default(),
+            wake: Notify::new(),
+            started: Instant::now(),
+            changed: Mutex::new(Instant::now()),
+        }
+    }
+}
+
+impl Exchange {
+    fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// Whether a client that resumes a watch may have missed a change of the reports.
+    pub(super) fn changed_recently(&self) -> bool {
+        lock(&self.changed).elapsed() < RESUME_TIME
+    }
+}
+
+/// A pod of this node.
+struct OwnPod {
+    state: PodState,
+    /// What `state` was read from: the resourceVersion, and the sequence number of the queued status.
+    source: (String, Option<u64>),
+    /// When that was last current.
+    seen: Instant,
+}
+
+/// The record that says that a peer has been reached once.
+fn peer_key(node: &str, ip: IpAddr) -> String {
+    format!("peer/{node}/{ip}")
+}
+
+/// A stored pod with its queued status.
+fn pod_state(pod: &Object, write: Option<&QueuedWrite>) -> PodState {
+    let pod: Value = serde_json::from_slice(&pod.bytes).unwrap_or_default();
+    let patched = write.and_then(|write| {
+        let entry: Value = serde_json::from_slice(&write.value).ok()?;
+        let (change, schema) = (
+            &entry["change"]["status"],
+            machinery::builtin::schema(&meta::gvk(&pod))?,
+        );
+        (meta::uid(change) == meta::uid(&pod)).then(|| patch::strategic_merge(&pod, change, schema).ok())?
+    });
+    PodState::of(patched.as_ref().unwrap_or(&pod))
+}
+
+impl Proxy {
+    /// Makes endpoints follow a status that was just queued.
+    pub(super) fn status_queued(&self) {
+        self.exchange.wake.notify_one();
+    }
+
+    /// The address at which the pool's other nodes expect this one.
+    pub(crate) fn member_address(&self) -> Option<IpAddr> {
+        self.exchange
+            .members
+            .borrow()
+            .get(&self.config.node_name)
+            .copied()
+    }
+
+    pub(super) fn peer_states(&self) -> BTreeMap<String, String> {
+        let peers = lock(&self.exchange.peers);
+        let states = peers.states(self.exchange.now());
+        states
+            .map(|(node, state)| (node.clone(), state.name().to_owned()))
+            .collect()
+    }
+
+    /// Keeps this node's report current and sends it to the pool's members, for ever.
+    pub(super) async fn exchange_pods(&self) {
+        if self.config.mode == Mode::Cloud {
+            return;
+        }
+        let send = async {
+            let mut changes = self.exchange.members.subscribe();
+            loop {
+                let mut others = changes.borrow_and_update().clone();
+                others.remove(&self.config.node_name);
+                let reached = others
+                    .iter()
+                    .map(|(node, ip)| (node, self.was_reached(node, *ip)));
+                lock(&self.exchange.peers).set_members(reached, self.exchange.now());
+                self.exchange.wake.notify_one();
+                let senders = others.iter().map(|(node, ip)| self.report_to(node, *ip));
+                tokio::select! {
+                    biased;
+                    _ = changes.changed() => {}
+                    _ = futures::future::join_all(senders), if !others.is_empty() => {}
+                }
+            }
+        };
+        tokio::join!(send, self.follow_reports());
+    }
+
+    /// Passes the reports that apply to the topology filter, and this node's own to the senders.
+    async fn follow_reports(&self) {
+        let (exchange, mut link, mut own) = (&self.exchange, self.cloud.link(), BTreeMap::new());
+        loop {
+            let (is_online, now) = (link.borrow_and_update().online, exchange.now());
+            let is_needed =
+                !is_online || self.mirror.stats().queued > 0 || lock(&exchange.peers).is_reporting(now);
+            let pods = is_needed.then(|| self.own_pods(&mut own)).flatten();
+            if pods.is_none() {
+                own.clear();
+            }
+            let (detached, is_reporting, mut reported) = {
+                let mut peers = lock(&exchange.peers);
+                if is_online && own.values().all(|pod| pod.source.1.is_none()) {
+                    peers.attach(now);
+                } else {
+                    peers.detach(now);
+                }
+                (peers.is_detached(), peers.is_reporting(now), peers.reported(now))
+            };
+            if detached && let Some(pods) = &pods {
+                reported.insert(self.config.node_name.clone(), Arc::new(pods.clone()));
+            }
+            if self.inputs.topology.borrow().reported != reported {
+                *lock(&exchange.changed) = Instant::now();
+                self.change_topology(|topology| {
+                    topology.reported = reported;
+                    true
+                });
+            }
+            let report = is_reporting.then(|| Bytes::from(json!(Report { detached, pods }).to_string()));
+            if *exchange.report.borrow() != report {
+                exchange.report.send_replace(report);
+            }
+            let can_expire = is_reporting && (is_online || !exchange.members.borrow().is_empty());
+            tokio::select! {
+                biased;
+                () = exchange.wake.notified() => {}
+                _ = link.changed() => {}
+                () = sleep(TICK), if can_expire => {}
+            }
+        }
+    }
+
+    /// This node's pods as its kubelet last reported them, if they are known. `known` saves parsing them again.
+    fn own_pods(&self, known: &mut BTreeMap<String, OwnPod>) -> Option<Pods> {
+        let stream = self.pod_stream();
+        let (mut old, is_live) = (std::mem::take(known), stream.phase() == Phase::Live);
+        for pod in self.node_pods()? {
+            let key = format!("pods//{}/{}/{NODE_CLASS}", pod.namespace, pod.name);
+            let write = self.mirror.queued_write(&key);
+            let source = (
+                pod.resource_version.to_string(),
+                write.as_ref().map(|it| it.sequence),
+            );
+            let seen = Instant::now();
+            let current = match old.remove(pod.uid.as_str()) {
+                Some(old) if old.source == source => OwnPod { seen, ..old },
+                // The status has been replayed, and the stored pod may not show it yet.
+                Some(old)
+                    if old.source.1.is_some()
+                        && write.is_none()
+                        && (!is_live || seen < old.seen + REPLAY_LAG) =>
+                {
+                    old
+                }
+                Some(_) | None => {
+                    let state = pod_state(&pod, write.as_ref());
+                    OwnPod { state, source, seen }
+                }
+            };
+            known.insert(pod.uid.to_string(), current);
+        }
+        Some(
+            known
+                .iter()
+                .map(|(uid, pod)| (uid.clone(), pod.state.clone()))
+                .collect(),
+        )
+    }
+
+    fn was_reached(&self, node: &str, ip: IpAddr) -> bool {
+        self.mirror.record(&peer_key(node, ip)).is_some()
+    }
+
+    /// Sends reports to one peer while they are needed, and before that an empty one until the peer has answered once.
+    async fn report_to(&self, node: &str, ip: IpAddr) {
+        let (mut reports, mut remote) = (self.exchange.report.subscribe(), None);
+        let mut backoff = Backoff::new(REPORT_PERIOD, Duration::from_secs(120));
+        loop {
+            let report = reports.borrow_and_update().clone();
+            if report.is_none() && self.was_reached(node, ip) {
+                remote = None;
+                // The sender lives as long as `self`.
+                drop(reports.changed().await);
+                continue;
+            }
+            let pause = match report {
+                Some(_) => REPORT_PERIOD,
+                None => backoff.next_delay(self.env.random_u64()),
+            };
+            let body = report.unwrap_or(Bytes::from_static(b"{}"));
+            let address = SocketAddr::new(ip, self.config.multiplexer_port);
+            match self.post_report(&mut remote, address, body).await {
+                Ok(status) => {
+                    tracing::trace!(node, %status, "a peer answered a report");
+                    lock(&self.exchange.peers).answered(node, self.exchange.now());
+                    self.mirror.put_record(&peer_key(node, ip), b"reached");
+                }
+                Err(error) => tracing::debug!(node, error = %runtime::Chain(&*error), "cannot reach a peer"),
+            }
+            drop(timeout(pause, reports.changed()).await);
+        }
+    }
+
+    async fn post_report(
+        &self,
+        remote: &mut Option<Remote>,
+        address: SocketAddr,
+        body: Bytes,
+    ) -> Result<StatusCode, rest::BoxError> {
+        let peer = remote.take().map_or_else(|| self.cloud.peer(address), Ok)?;
+        let post = async {
+            let response = peer.send(json_request(Method::POST, REPORT_PATH, body)).await?;
+            let status = response.status();
+            // Only a connection whose response was read is used again.
+            drop(response.into_body().read(REPORT_LIMIT).await);
+            Ok::<_, rest::BoxError>(status)
+        };
+        let status = timeout(REPORT_TIMEOUT, post).await??;
+        *remote = Some(peer);
+        Ok(status)
+    }
+
+    /// Takes a peer's report. Whose pods it describes follows from the client certificate alone.
+    pub(super) async fn receive_report(&self, call: &Call, body: Body) -> Answer {
+        let forbidden = |why: &str| ApiError::new(Reason::Forbidden, format!("edge proxy: {why}"));
+        let node = match &call.credential {
+            Credential::Certificate(user) if user.is_in("system:nodes") => {
+                user.name.strip_prefix("system:node:")
+            }
+            Credential::Certificate(_)
+            | Credential::Node
+            | Credential::Token { .. }
+            | Credential::Local(_)
+            | Credential::Anonymous => None,
+        };
+        let node = node.ok_or_else(|| forbidden("a report needs the client certificate of another node"))?;
+        let unreadable = |why: &dyn std::fmt::Display| {
+            ApiError::bad_request(format!("cannot read the report of node {node:?}: {why}"))
+        };
+        let body = timeout(REPORT_TIMEOUT, body.read(REPORT_LIMIT)).await;
+        let body = body
+            .map_err(|it| unreadable(&it))?
+            .map_err(|it| unreadable(&it))?;
+        let report = serde_json::from_slice(&body).map_err(|it| unreadable(&it))?;
+        let received = lock(&self.exchange.peers).receive(node, report, self.exchange.now());
+        received.map_err(|refusal| match refusal {
+            Refusal::Stranger(_) => forbidden(&refusal.to_string()),
+            Refusal::Address(..) => unreadable(&refusal),
+        })?;
+        self.exchange.wake.notify_one();
+        Ok(respond::json(StatusCode::OK, &json!({})))
+    }
+}
