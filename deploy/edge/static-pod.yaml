@@ -6,6 +6,8 @@ metadata:
   namespace: kube-system
 spec:
   hostNetwork: true
+  # For `edge check`, which looks for processes that bypass the proxy.
+  hostPID: true
   priorityClassName: system-node-critical
   priority: 2000001000
   containers:

@@ -16,6 +16,7 @@ mod plane;
 mod pools;
 mod search;
 mod settings;
+mod signer;
 pub mod sim;
 mod up;
 

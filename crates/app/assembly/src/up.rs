@@ -349,6 +349,7 @@ async fn start_roles(
     let hub = parent::start_roles(parent, env, &config.without, &queues, &config.helm, roles);
     if has_pools {
         pools::start(parent, pools::config(), env, &queues, roles).await?;
+        crate::signer::start(parent, env, roles);
     }
     if has_search {
         search::start(

@@ -93,7 +93,8 @@ fn project(mut object: Value) -> Value {
     if meta::kind(&object) == "Node" {
         let ready = condition(&object, "Ready");
         let ready = json!({"type": "Ready", "status": ready["status"], "lastTransitionTime": ready["lastTransitionTime"]});
-        return json!({"metadata": object["metadata"], "status": {"conditions": [ready]}});
+        let check = json!({"type": "OfflineReady", "status": condition(&object, "OfflineReady")["status"]});
+        return json!({"metadata": object["metadata"], "status": {"conditions": [ready, check]}});
     }
     object
 }

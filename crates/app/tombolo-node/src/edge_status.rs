@@ -1,4 +1,4 @@
-//! `edge status`: asks the proxy on this machine, and prints what it says.
+//! `edge status` and `edge check`: ask the proxy on this machine, and print what it says.
 
 use std::io::{ErrorKind, Write as _};
 use std::net::{IpAddr, SocketAddr};
@@ -6,9 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
 use clock::Env;
-use edge::status::Status;
+use edge::status::{Report, Status, Verdict};
 use jiff::Timestamp;
 use kubeio::{Client, Connection, Trust};
+use serde::de::DeserializeOwned;
 
 #[derive(Debug, Args)]
 pub(crate) struct EdgeStatusArgs {
@@ -30,21 +31,55 @@ pub(crate) enum Format {
     Yaml,
 }
 
+impl EdgeStatusArgs {
+    /// Prints what the proxy answers at `/v1/WHAT`, and returns it.
+    async fn print<T: DeserializeOwned>(
+        &self,
+        what: &str,
+        table: impl Fn(&T) -> String,
+    ) -> anyhow::Result<T> {
+        let address = SocketAddr::new(self.bind_address, self.serve_port);
+        let client = Client::from_token(&Connection {
+            server: format!("http://{address}"),
+            trust: Trust::System,
+            token: String::new(),
+        })?;
+        let value = client.get_path(&format!("/v1/{what}")).await;
+        let value = value.with_context(|| format!("cannot get the {what} of the edge proxy at {address}"))?;
+        let answer = T::deserialize(&value)?;
+        write_stdout(&match self.output {
+            Format::Table => table(&answer),
+            Format::Json => format!("{value:#}\n"),
+            Format::Yaml => codec::yaml::to_string(&value),
+        })?;
+        Ok(answer)
+    }
+}
+
 pub(crate) async fn print(args: &EdgeStatusArgs) -> anyhow::Result<()> {
-    let address = SocketAddr::new(args.bind_address, args.serve_port);
-    let client = Client::from_token(&Connection {
-        server: format!("http://{address}"),
-        trust: Trust::System,
-        token: String::new(),
-    })?;
-    let status = client.get_path("/v1/status").await;
-    let status = status.with_context(|| format!("cannot get the status of the edge proxy at {address}"))?;
-    let text = match args.output {
-        Format::Table => describe(&serde_json::from_value(status)?, Env::system().now()),
-        Format::Json => format!("{status:#}\n"),
-        Format::Yaml => codec::yaml::to_string(&status),
+    args.print("status", |status| describe(status, Env::system().now()))
+        .await
+        .map(drop)
+}
+
+pub(crate) async fn check(args: &EdgeStatusArgs) -> anyhow::Result<()> {
+    let table = |report: &Report| {
+        let rows = report
+            .findings
+            .iter()
+            .map(|it| [it.check.clone(), format!("{:?}", it.verdict), it.message.clone()]);
+        columns(
+            [["CHECK", "RESULT", "DETAIL"].map(str::to_owned)]
+                .into_iter()
+                .chain(rows)
+                .collect(),
+        )
     };
-    write_stdout(&text)
+    match args.print("check", table).await?.verdict {
+        Verdict::Ok => Ok(()),
+        Verdict::Unknown => anyhow::bail!("not everything could be checked"),
+        Verdict::Problem => anyhow::bail!("this node is not ready for an outage"),
+    }
 }
 
 pub(crate) fn write_stdout(text: &str) -> anyhow::Result<()> {
@@ -91,6 +126,12 @@ fn describe(status: &Status, now: Timestamp) -> String {
         "Pool leader:",
         proxy.leader.as_deref().unwrap_or("none").to_owned(),
     ));
+    facts.extend(
+        proxy
+            .peers
+            .iter()
+            .map(|(name, state)| ("Peer:", format!("{name}: {state}"))),
+    );
     let facts = columns(
         facts
             .into_iter()
@@ -173,6 +214,7 @@ mod tests {
     fn shows_the_link_the_queue_the_leader_and_each_stream() {
         let status = serde_json::json!({
             "node": "n1", "pool": "a", "online": false, "since": "2026-01-01T00:00:00Z", "queuedWrites": 3, "leader": "n2",
+            "peers": {"n2": "reached"},
             "servers": [{"url": "https://api", "problem": "no response within 2s"}],
             "streams": [{"resource": "pods", "selector": "a=\u{1b}b", "user": "node", "source": "disk", "objects": 7, "ageSeconds": 59}],
         });
@@ -187,6 +229,7 @@ Server:         https://api: no response within 2s
 Ready:          yes
 Queued writes:  3
 Pool leader:    n2
+Peer:           n2: reached
 
 RESOURCE  NAMESPACE  SELECTOR  USER  SOURCE  OBJECTS  WATCHERS  AGE
 pods      -          a=b       node  disk    7        0         59s

@@ -53,6 +53,8 @@ pub enum Route {
     Watch,
     /// A TokenRequest: forwarded, or signed locally while offline.
     Token,
+    /// A TokenReview or an access review: forwarded and stored.
+    Review,
     /// A create, update or patch of an object or its status.
     Write(OfflineWrite),
     /// A deletion: forwarded, and forbidden while offline.
@@ -68,8 +70,10 @@ pub enum OfflineWrite {
     Event,
     /// The status of a Node or Pod: queued.
     Status,
-    /// The kubelet registering its Node or creating a mirror pod: echoed. The kubelet repeats both by itself.
+    /// The kubelet registering its Node or creating a mirror pod: queued.
     Registration,
+    /// An update of a Lease: queued if the Lease is one of `--offline-leases`.
+    Lease,
     /// Refused with a retriable error.
     Unavailable,
 }
@@ -104,12 +108,14 @@ impl Request<'_> {
 
     fn write(&self) -> Route {
         Route::Write(match (self.verb, self.group, self.resource, self.subresource) {
+            ("create", "authentication.k8s.io" | "authorization.k8s.io", _, "") => return Route::Review,
             (_, "authentication.k8s.io" | "authorization.k8s.io" | "certificates.k8s.io", _, _) => {
                 return Route::Relay;
             }
             (_, "" | "events.k8s.io", "events", "") => OfflineWrite::Event,
             ("update" | "patch", "", "nodes" | "pods", "status") => OfflineWrite::Status,
             ("create", "", "nodes" | "pods", "") => OfflineWrite::Registration,
+            ("update", "coordination.k8s.io", "leases", "") => OfflineWrite::Lease,
             _ => OfflineWrite::Unavailable,
         })
     }
@@ -153,7 +159,7 @@ mod tests {
 
     #[test]
     fn routes_resource_requests() {
-        use OfflineWrite::{Event, Registration, Status, Unavailable};
+        use OfflineWrite::{Event, Lease, Registration, Status, Unavailable};
         for (request, expected) in [
             ("get - pods a", Route::Get),
             ("get - pods/status a", Route::Get),
@@ -177,7 +183,12 @@ mod tests {
             ("create - nodes -", Route::Write(Registration)),
             ("create - pods/exec a", Route::Relay),
             ("create - serviceaccounts/token a", Route::Token),
-            ("create authorization.k8s.io subjectaccessreviews -", Route::Relay),
+            (
+                "create authorization.k8s.io subjectaccessreviews -",
+                Route::Review,
+            ),
+            ("create authentication.k8s.io tokenreviews -", Route::Review),
+            ("update coordination.k8s.io leases a", Route::Write(Lease)),
             (
                 "create certificates.k8s.io certificatesigningrequests -",
                 Route::Relay,

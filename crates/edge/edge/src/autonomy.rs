@@ -1,52 +1,88 @@
-//! The Node's condition `Autonomy`: whether its pods would survive a reboot without the cloud.
+//! The Node's conditions: `Autonomy`, whether the cloud keeps its pods through an outage, and `OfflineReady`, the verdict
+//! of the check.
 
 use std::time::Duration;
 
-use clock::Env;
-use kubeio::{Client, Patch};
-use machinery::{ApiResource, meta};
+use edge_api::autonomy::Autonomy;
+use edge_api::builtin::NODES;
+use edge_policy::check::{CONDITION, Report, Verdict};
+use kubeio::Patch;
+use machinery::json::items;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
-use crate::cloud::Cloud;
+use crate::node::Node;
 
-const NODES: ApiResource = ApiResource::cluster("", "v1", "nodes", "Node");
+/// The check runs once in so many probe intervals.
+const INTERVALS_PER_CHECK: u32 = 6;
+/// So many findings are spelled out in the condition.
+const SHOWN_FINDINGS: usize = 5;
 
-/// Keeps the condition current, for ever. `local` reads through the mirror, so a period costs the cloud nothing.
-pub(crate) async fn run(
-    name: &str,
-    period: Duration,
-    local: Client,
-    cloud: &Cloud,
-    storage_error: impl Fn() -> Option<String>,
-    env: &Env,
-) {
-    let path = format!("/api/v1/nodes?fieldSelector=metadata.name%3D{name}&resourceVersion=0");
-    loop {
-        tokio::time::sleep(period).await;
-        cloud.online().await;
-        let report = async {
-            let nodes = local.get_path(&path).await?;
-            let now = format!("{:.0}", env.now());
-            let node = nodes["items"].get(0);
-            if let Some(condition) = node.and_then(|node| plan(node, storage_error().as_deref(), &now)) {
-                let (client, patch) = (cloud.client(), json!({"status": {"conditions": [condition]}}));
-                client
-                    .patch(&NODES, None, name, Some("status"), Patch::Strategic, &patch)
-                    .await?;
+impl Node {
+    /// Keeps the conditions current, for ever. The Node is read from the mirror, so a period costs the cloud nothing.
+    pub(crate) async fn report_conditions(&self) {
+        let period: Duration = self.config.probing.interval;
+        let mut next_check = Instant::now();
+        loop {
+            tokio::time::sleep(period).await;
+            let node = self.own_node().await;
+            if let Some(node) = &node {
+                self.autonomy.send_replace(Autonomy::of(node));
             }
-            Ok::<_, kubeio::Error>(())
-        };
-        if let Err(error) = report.await {
-            tracing::debug!(error = %runtime::Chain(&error), "cannot report the Autonomy condition");
+            if Instant::now() >= next_check {
+                self.check().await;
+                next_check = Instant::now() + period * INTERVALS_PER_CHECK;
+            }
+            let Some(node) = node.filter(|_| self.cloud.is_online()) else {
+                continue;
+            };
+            let (now, status) = (format!("{:.0}", self.env.now()), self.proxy.status());
+            let report = self.checks.last();
+            let conditions = [
+                plan(&node, status.storage_error.as_deref(), &now),
+                report.and_then(|report| offline_ready(&node, &report, status.queued_writes, &now)),
+            ];
+            let conditions: Vec<Value> = conditions.into_iter().flatten().collect();
+            if conditions.is_empty() {
+                continue;
+            }
+            let (client, patch) = (self.cloud.client(), json!({"status": {"conditions": conditions}}));
+            let name = &self.config.node_name;
+            if let Err(error) = client
+                .patch(&NODES, None, name, Some("status"), Patch::Strategic, &patch)
+                .await
+            {
+                tracing::debug!(error = %runtime::Chain(&error), "cannot report the Node's conditions");
+            }
         }
     }
 }
 
-/// The condition to write, unless the Node has it.
+fn offline_ready(node: &Value, report: &Report, queued_writes: usize, now: &str) -> Option<Value> {
+    let (status, reason) = match report.verdict {
+        Verdict::Ok => ("True", "ChecksPassed"),
+        Verdict::Unknown => ("Unknown", "ChecksIncomplete"),
+        Verdict::Problem => ("False", "ChecksFailed"),
+    };
+    let mut parts = vec![format!(
+        "tombolo-edge {}, {queued_writes} queued writes",
+        env!("CARGO_PKG_VERSION")
+    )];
+    let mut faults: Vec<_> = report
+        .findings
+        .iter()
+        .filter(|it| it.verdict != Verdict::Ok)
+        .collect();
+    faults.sort_by_key(|it| std::cmp::Reverse(it.verdict));
+    parts.extend(faults.iter().take(SHOWN_FINDINGS).map(|it| it.message.clone()));
+    if let more @ 1.. = faults.len().saturating_sub(SHOWN_FINDINGS) {
+        parts.push(format!("{more} more in `tombolo edge check`"));
+    }
+    changed(node, CONDITION, [status, reason, &parts.join("; ")], now)
+}
+
 fn plan(node: &Value, storage_error: Option<&str>, now: &str) -> Option<Value> {
-    let is_asked = meta::annotation(node, "node.beta.openyurt.io/autonomy") == Some("true")
-        || meta::annotation(node, "node.openyurt.io/autonomy-duration").is_some();
-    let is_enabled = is_asked && meta::label(node, "openyurt.io/is-edge-worker") == Some("true");
+    let is_enabled = Autonomy::of(node).is_on();
     let (status, reason, message) = match storage_error {
         _ if !is_enabled => (
             "False",
@@ -60,13 +96,17 @@ fn plan(node: &Value, storage_error: Option<&str>, now: &str) -> Option<Value> {
             "The node's objects are stored on its disk.",
         ),
     };
-    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-    let old = conditions.find(|it| it["type"] == "Autonomy" && it["status"] == status);
+    changed(node, "Autonomy", [status, reason, message], now)
+}
+
+/// The condition to write, unless the Node has it.
+fn changed(node: &Value, kind: &str, [status, reason, message]: [&str; 3], now: &str) -> Option<Value> {
+    let old = items(&node["status"]["conditions"]).find(|it| it["type"] == kind && it["status"] == status);
     if old.is_some_and(|old| old["reason"] == reason && old["message"] == message) {
         return None;
     }
     Some(json!({
-        "type": "Autonomy", "status": status, "reason": reason, "message": message, "lastHeartbeatTime": now,
+        "type": kind, "status": status, "reason": reason, "message": message, "lastHeartbeatTime": now,
         "lastTransitionTime": old.and_then(|old| old["lastTransitionTime"].as_str()).unwrap_or(now),
     }))
 }

@@ -126,6 +126,10 @@ pub struct Config {
     pub bootstrap: Bootstrap,
     /// Further organizations of the client certificate.
     pub organizations: Vec<String>,
+    /// The CAs that sign client certificates, PEM, where they are not the cluster CA.
+    pub client_ca_pem: Option<String>,
+    /// The Leases that are renewed offline, as `NAMESPACE/NAME`.
+    pub offline_leases: Vec<String>,
     /// Certificates and keys.
     pub root_dir: PathBuf,
     /// The mirror, and YurtHub's cache if there is one.
@@ -172,6 +176,8 @@ impl Config {
             probing: Probing::default(),
             bootstrap: Bootstrap::Token(TokenBootstrap::default()),
             organizations: Vec::new(),
+            client_ca_pem: None,
+            offline_leases: Vec::new(),
             root_dir: "/var/lib/yurthub".into(),
             cache_dir: "/etc/kubernetes/cache".into(),
             static_pod_dir: "/etc/kubernetes/manifests".into(),
@@ -227,6 +233,18 @@ impl Config {
         }
         if let Err(error) = FilterSet::parse(self.disabled_filters.iter().map(String::as_str)) {
             problems.push(format!("--disabled-resource-filters: {error}"));
+        }
+        if let Some(Err(error)) = self.client_ca_pem.as_deref().map(rest::pki::roots) {
+            problems.push(format!("--client-ca-file: {error}"));
+        }
+        for lease in &self.offline_leases {
+            let is_name = |name| machinery::names::is_dns1123_subdomain(name).is_ok();
+            if !lease
+                .split_once('/')
+                .is_some_and(|(namespace, name)| is_name(namespace) && is_name(name))
+            {
+                problems.push(format!("--offline-leases {lease:?} is not NAMESPACE/NAME"));
+            }
         }
         problems.extend(self.dummy.iter().flat_map(Dummy::problems));
         for (flag, is_zero) in [

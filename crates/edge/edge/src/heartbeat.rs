@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use clock::Env;
+use edge_api::builtin::NODES;
 use http::{Method, Request, Response, StatusCode, header};
 use kubeio::{Client, Patch};
 use machinery::{ApiError, ApiResource, meta};
@@ -57,6 +58,14 @@ impl Heartbeat {
             cloud,
             written: watch::Sender::new(None),
         }
+    }
+
+    /// Whether the kubelet writes its Lease to the proxy.
+    pub(crate) fn has_kubelet(&self) -> bool {
+        self.written
+            .borrow()
+            .as_ref()
+            .is_some_and(|it| it.at.elapsed() <= self.grace)
     }
 
     /// Whether a request with the node's identity is answered by [`Heartbeat::answer`].
@@ -115,7 +124,7 @@ impl Heartbeat {
     /// Renews the Lease in the cloud, for ever.
     pub(crate) async fn run(&self, env: &Env) {
         let (client, mut written) = (self.cloud.client(), self.written.subscribe());
-        let complaint = rest::complaint::Complaint::default();
+        let (complaint, mut node_uid) = (rest::complaint::Complaint::default(), None);
         loop {
             self.cloud.online().await;
             let latest = written.borrow_and_update().clone();
@@ -131,7 +140,7 @@ impl Heartbeat {
                 .min(Duration::from_secs(seconds) / 4)
                 .max(RETRY_PERIOD);
             let (started, mut link) = (Instant::now(), self.cloud.link());
-            let next = match timeout(period, self.renew(&client, &lease, env)).await {
+            let next = match timeout(period, self.renew(&client, &lease, &mut node_uid, env)).await {
                 Ok(Ok(())) => started + period,
                 Ok(Err(error)) => {
                     complaint.about("cannot renew the node's Lease", &runtime::Chain(&error));
@@ -144,7 +153,16 @@ impl Heartbeat {
     }
 
     /// A patch, so that there is no resourceVersion to conflict.
-    async fn renew(&self, client: &Client, lease: &Value, env: &Env) -> Result<(), kubeio::Error> {
+    ///
+    /// The kubelet never updates the owner of its Lease, and a Lease whose Node was recreated would be garbage-collected
+    /// after each renewal. So the Node's UID is read again whenever the Lease is gone.
+    async fn renew(
+        &self,
+        client: &Client,
+        lease: &Value,
+        node_uid: &mut Option<Value>,
+        env: &Env,
+    ) -> Result<(), kubeio::Error> {
         let mut renewed = json!({
             "apiVersion": LEASES.api_version(),
             "kind": "Lease",
@@ -155,17 +173,31 @@ impl Heartbeat {
                 "renewTime": format!("{:.6}", env.now()),
             },
         });
-        if let Some(owners) = lease["metadata"].get("ownerReferences") {
-            renewed["metadata"]["ownerReferences"] = owners.clone();
-        }
+        let owner = lease["metadata"]["ownerReferences"]
+            .get(0)
+            .filter(|it| it["kind"] == "Node");
+        let owners = |uid: &Option<Value>| {
+            let mut owner = owner?.clone();
+            if let Some(uid) = uid {
+                owner["uid"] = uid.clone();
+            }
+            Some(json!([owner]))
+        };
         let mut patch = renewed.clone();
         patch["metadata"]["annotations"] = json!({DELEGATED: null});
+        if let Some(owners) = owners(node_uid) {
+            patch["metadata"]["ownerReferences"] = owners;
+        }
         let patched = client.patch(&LEASES, Some(NAMESPACE), &self.node, None, Patch::Merge, &patch);
         match patched.await {
-            Err(error) if error.is_not_found() => client.create(&LEASES, Some(NAMESPACE), &renewed).await,
-            outcome => outcome,
+            Err(error) if error.is_not_found() => {}
+            outcome => return outcome.map(drop),
         }
-        .map(drop)
+        if owner.is_some() {
+            *node_uid = Some(client.get(&NODES, None, &self.node).await?["metadata"]["uid"].take());
+            renewed["metadata"]["ownerReferences"] = owners(node_uid).into();
+        }
+        client.create(&LEASES, Some(NAMESPACE), &renewed).await.map(drop)
     }
 }
 
@@ -188,9 +220,13 @@ mod tests {
             let status = if log.is_empty() { 404 } else { 200 };
             log.push((
                 request.method().clone(),
-                serde_json::from_slice(request.body()).unwrap(),
+                serde_json::from_slice(request.body()).unwrap_or_default(),
             ));
-            Box::pin(async move { Ok(Response::builder().status(status).body("{}".into())?) })
+            Box::pin(async move {
+                Ok(Response::builder()
+                    .status(status)
+                    .body(r#"{"metadata":{"uid":"new"}}"#.into())?)
+            })
         });
         let heartbeat = Arc::new(Heartbeat::new(&Config::for_node("n1", "a"), cloud));
         let running = Arc::clone(&heartbeat);
@@ -220,6 +256,23 @@ mod tests {
         assert_eq!(methods, ["PATCH", "POST", "PATCH", "PATCH", "PATCH", "PATCH"]);
         assert_eq!(seen[1].1["spec"]["holderIdentity"], "n1");
         assert!(heartbeat.cloud.is_online());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_lease_of_a_recreated_node_gets_its_new_owner() {
+        let (heartbeat, seen) = start();
+        let lease = json!({"metadata": {"name": "n1", "ownerReferences": [{"kind": "Node", "uid": "old"}]}});
+        let request = Request::put(lease_path("n1")).body(lease.to_string().into());
+        heartbeat.answer(request.unwrap()).await;
+        sleep(Duration::from_secs(15)).await;
+        let owner = |(method, body): &(Method, Value)| {
+            format!("{method} {}", body["metadata"]["ownerReferences"][0]["uid"])
+        };
+        let owners: Vec<String> = seen.lock().unwrap().iter().map(owner).collect();
+        assert_eq!(
+            owners,
+            [r#"PATCH "old""#, "GET null", r#"POST "new""#, r#"PATCH "new""#]
+        );
     }
 
     #[tokio::test(start_paused = true)]

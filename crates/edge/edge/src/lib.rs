@@ -5,6 +5,7 @@
 mod admin;
 mod autonomy;
 mod certs;
+mod check;
 pub mod cloud;
 pub mod config;
 #[cfg(target_os = "linux")]
@@ -15,6 +16,7 @@ pub mod listen;
 mod metrics;
 mod node;
 pub mod proxy;
+mod sockets;
 pub mod status;
 
 pub use certs::csr;

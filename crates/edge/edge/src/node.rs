@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clock::Env;
+use edge_api::autonomy::Autonomy;
 use futures::future::BoxFuture;
 use http::{Request, Response, header};
 use http_body_util::Full;
@@ -18,9 +19,11 @@ use rest::listen::{Handle, Limits};
 use rest::{Body, BoxError, Peer};
 use runtime::{CancellationToken, Supervisor};
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 
 use crate::admin::{Admin, Bootstrapping};
 use crate::certs::{Credentials, Serving};
+use crate::check::Checks;
 use crate::cloud::Cloud;
 use crate::config::{Config, Mode};
 use crate::heartbeat::{Heartbeat, lease_path};
@@ -63,8 +66,11 @@ pub(crate) struct Node {
     pub(crate) serving: Serving,
     pub(crate) proxy: Arc<Proxy>,
     pub(crate) metrics: Metrics,
-    heartbeat: Heartbeat,
-    env: Env,
+    pub(crate) heartbeat: Heartbeat,
+    /// As the Node last said.
+    pub(crate) autonomy: watch::Sender<Autonomy>,
+    pub(crate) checks: Checks,
+    pub(crate) env: Env,
 }
 
 /// Runs the proxy until `shutdown`. `config` has passed [`Config::check`].
@@ -119,6 +125,8 @@ async fn start(config: Arc<Config>, env: Env, tasks: &mut Supervisor) -> Result<
         serving: Serving::open(Arc::clone(&config)),
         heartbeat: Heartbeat::new(&config, cloud.clone()),
         metrics: Metrics::default(),
+        autonomy: watch::Sender::new(Autonomy::Off),
+        checks: Checks::default(),
         config,
         cloud,
         credentials,
@@ -200,24 +208,27 @@ impl Node {
         Client::from_service(service).with_user_agent(crate::USER_AGENT)
     }
 
-    /// Certificates, the Lease and the Autonomy condition.
+    /// Certificates, the Lease and the Node's conditions.
     async fn upkeep(self: Arc<Self>) {
         let Self {
             config, cloud, env, ..
         } = &*self;
-        let serving = async { self.serving.run(self.address().await, cloud, env).await };
-        let autonomy = async {
+        let autonomy = self.autonomy.subscribe();
+        let serving = async {
+            self.serving
+                .run(self.address().await, cloud, &autonomy, env)
+                .await
+        };
+        let conditions = async {
             if config.mode == Mode::Edge {
-                let (name, period) = (&config.node_name, config.probing.interval);
-                let storage_error = || self.proxy.status().storage_error;
-                crate::autonomy::run(name, period, self.local_client(), cloud, storage_error, env).await;
+                self.report_conditions().await;
             }
         };
         tokio::join!(
-            self.credentials.run(cloud),
+            self.credentials.run(cloud, &autonomy),
             serving,
             self.heartbeat.run(env),
-            autonomy
+            conditions
         );
     }
 
@@ -236,7 +247,12 @@ impl Node {
                 Ok(_) = socket.accept() => {}
             }
         };
-        let tls = rest::pki::server_config(certificate, &[&self.cloud.ca_pem()])?;
+        let client_ca = self
+            .config
+            .client_ca_pem
+            .clone()
+            .unwrap_or_else(|| self.cloud.ca_pem());
+        let tls = rest::pki::server_config(certificate, &[&client_ca])?;
         rest::listen::serve(socket, tls, self.handler(listener), shared_limits(), shutdown).await;
         Ok(())
     }
@@ -264,18 +280,34 @@ impl Node {
         }
     }
 
-    /// `--node-ip`, else the address that leads to an API server, as soon as there is one.
+    /// `--node-ip`, else the address that leads to an API server, as soon as there is one. Offline there may be no
+    /// route or no DNS, and then it is the address that the pool has for this node.
     async fn address(&self) -> IpAddr {
         if let Some(address) = self.config.node_ip {
             return address;
         }
-        loop {
-            for server in self.cloud.servers() {
-                if let Some(address) = source_address(&server.url).await {
+        let routed = async {
+            loop {
+                for server in self.cloud.servers() {
+                    if let Some(address) = source_address(&server.url).await {
+                        return address;
+                    }
+                }
+                tokio::time::sleep(ADDRESS_PERIOD).await;
+            }
+        };
+        let listed = async {
+            loop {
+                tokio::time::sleep(ADDRESS_PERIOD).await;
+                if let Some(address) = self.proxy.member_address().filter(|_| !self.cloud.is_online()) {
                     return address;
                 }
             }
-            tokio::time::sleep(ADDRESS_PERIOD).await;
+        };
+        tokio::select! {
+            biased;
+            address = routed => address,
+            address = listed => address,
         }
     }
 }

@@ -1,5 +1,8 @@
 //! What the proxy reports about itself at `/v1/status`, and `tombolo edge status` prints.
 
+use std::collections::BTreeMap;
+
+pub use edge_policy::check::{Report, Verdict};
 use serde::{Deserialize, Serialize};
 
 /// The whole report.
@@ -43,6 +46,8 @@ pub struct ProxyStatus {
     pub queued_writes: usize,
     /// The pool leader in use; the node's own name if it leads.
     pub leader: Option<String>,
+    /// The pool's other nodes: `unreached`, `reached`, `reporting` or `silent`.
+    pub peers: BTreeMap<String, String>,
     /// Why the mirror cannot be written, if it cannot.
     pub storage_error: Option<String>,
 }

@@ -160,6 +160,18 @@ fn named(object: &Value, cluster: Option<&str>) -> Cell {
     }
 }
 
+/// The edge nodes of a pool whose proxy reports that they may not survive a reboot offline.
+fn at_risk(nodes: &[Arc<Value>], pool: &str) -> Vec<String> {
+    let nodes = nodes.iter().filter(|it| {
+        meta::label(it, NODE_POOL_LABEL) == Some(pool)
+            && matches!(
+                text(&condition(it, "OfflineReady")["status"]),
+                "False" | "Unknown"
+            )
+    });
+    nodes.map(|it| meta::name(it).to_owned()).collect()
+}
+
 fn pool_table(
     pools: &[Arc<Value>],
     nodes: &[Arc<Value>],
@@ -216,10 +228,24 @@ fn pool_table(
             } else {
                 health.says(format!("{unready} offline")).noting(names).into()
             },
+            match at_risk(nodes, meta::name(pool)) {
+                names if names.is_empty() => "".into(),
+                names => Health::Warning
+                    .says(format!("{} at risk", names.len()))
+                    .noting(examples(&names))
+                    .into(),
+            },
         ]
     });
     [Block::table(
-        ["Pool", "Type", "Nodes", "Leader", "Offline nodes"],
+        [
+            "Pool",
+            "Type",
+            "Nodes",
+            "Leader",
+            "Offline nodes",
+            "Offline check",
+        ],
         rows,
     )]
     .into_iter()
@@ -301,4 +327,20 @@ fn device_table(devices: &[Arc<Value>], cluster: Option<&str>, location: &Locati
         .into_iter()
         .chain(pager)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_node_is_at_risk_if_its_check_has_failed_or_is_incomplete() {
+        let nodes = [("a", "True"), ("a", "False"), ("a", "Unknown"), ("a", ""), ("b", "False")].map(|(pool, status)| {
+            let metadata = json!({"name": status, "labels": {NODE_POOL_LABEL: pool}});
+            Arc::new(json!({"metadata": metadata, "status": {"conditions": [{"type": "OfflineReady", "status": status}]}}))
+        });
+        assert_eq!(at_risk(&nodes, "a"), ["False", "Unknown"]);
+    }
 }

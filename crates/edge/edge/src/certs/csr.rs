@@ -120,7 +120,7 @@ impl Pending {
     /// Waits, for as long as it takes, until the request is approved and signed.
     ///
     /// # Errors
-    /// If it is denied, fails or is deleted.
+    /// If it is denied, fails or is deleted, or if the client's credential expires.
     pub async fn issued(&self, client: &Client, env: &Env) -> Result<rest::pki::Identity, BoxError> {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
         let mut seen = Instant::now();
@@ -137,7 +137,11 @@ impl Pending {
                         });
                     }
                 }
-                Err(error) if error.is_not_found() || seen.elapsed() > PATIENCE => return Err(error.into()),
+                Err(error)
+                    if error.is_not_found() || error.is_unauthorized() || seen.elapsed() > PATIENCE =>
+                {
+                    return Err(error.into());
+                }
                 Err(_) => {}
             }
         }

@@ -10,8 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clock::{Backoff, Env};
+use edge_api::autonomy::Autonomy;
+use edge_policy::validity::Validity;
 use kubeio::BoxError;
 use runtime::Chain;
+use tokio::sync::watch;
 
 pub(crate) use self::serving::Serving;
 use self::store::Certificate;
@@ -25,68 +28,122 @@ const RELOAD_PERIOD: Duration = Duration::from_secs(10);
 /// The least time between two rotations.
 const LEAST_ROTATION_PERIOD: Duration = Duration::from_secs(10);
 
+/// What to do when the client certificate has expired.
+pub(crate) const RECOVERY: &str = "post a new bootstrap token to /v1/token";
+
 fn retry_backoff() -> Backoff {
     Backoff::new(Duration::from_secs(1), Duration::from_mins(2))
+}
+
+/// The validity of a client certificate; `None` for any other credential.
+pub(crate) fn client_validity(access: &Access) -> Option<Validity> {
+    store::validities(&access.certificate_pem()).next()
+}
+
+/// The validity of the CA that lasts longest.
+pub(crate) fn ca_validity(access: &Access) -> Option<Validity> {
+    store::validities(access.ca_pem.as_bytes()).max_by_key(|it| it.not_after)
 }
 
 /// The source of the node's credential.
 #[derive(Debug)]
 pub(crate) struct Credentials {
     config: Arc<Config>,
+    own: OwnCertificate,
     /// In the mode `token`.
-    own: Option<(OwnCertificate, Certificate)>,
+    first: Option<Certificate>,
+    env: Env,
 }
 
 impl Credentials {
     /// Gets the credential, and makes a [`Cloud`] with it. Only a first start with a token needs the network.
     pub(crate) async fn connect(config: Arc<Config>, env: &Env) -> Result<(Self, Cloud), BoxError> {
-        let (mut servers, mut own) = (config.servers.clone(), None);
-        let access = if let Bootstrap::Token(bootstrap) = &config.bootstrap {
-            let manager = OwnCertificate::new(Arc::clone(&config), bootstrap.clone(), env.clone());
-            let (access, certificate) = manager.first().await;
-            own = Some((manager, certificate));
-            access
-        } else {
+        let (mut servers, mut given) = (config.servers.clone(), None);
+        if !matches!(config.bootstrap, Bootstrap::Token(_)) {
             let (access, server) = read(&config.bootstrap)?;
             if servers.is_empty() {
                 servers.push(server_url(&server).map_err(|problem| {
                     format!("--kubeconfig must name the API server, not this proxy: {problem}")
                 })?);
             }
-            access
+            given = Some(access);
+        }
+        let own = OwnCertificate::new(Arc::clone(&config), servers.clone(), given.clone(), env.clone());
+        let (access, first) = if let Some(access) = given {
+            (access, None)
+        } else {
+            let (access, certificate) = own.first().await;
+            (access, Some(certificate))
         };
         let cloud = Cloud::new(&servers, config.balance, access, env.clone())?;
-        Ok((Self { config, own }, cloud))
+        let env = env.clone();
+        Ok((
+            Self {
+                config,
+                own,
+                first,
+                env,
+            },
+            cloud,
+        ))
     }
 
     /// Keeps the credential of `cloud` current, for ever.
-    pub(crate) async fn run(&self, cloud: &Cloud) {
-        if let Some((manager, first)) = &self.own {
-            return manager.rotate(first.clone(), cloud).await;
+    pub(crate) async fn run(&self, cloud: &Cloud, autonomy: &watch::Receiver<Autonomy>) {
+        if self.first.is_some() {
+            return self.own.rotate(self.first.clone(), cloud, autonomy).await;
         }
-        let complaint = rest::complaint::Complaint::default();
         loop {
-            tokio::time::sleep(RELOAD_PERIOD).await;
-            let reloaded = read(&self.config.bootstrap).and_then(|(access, _)| {
-                if access != *cloud.access() {
-                    cloud.set_access(access)?;
-                    tracing::info!("the node's credential changed");
-                }
-                Ok(())
-            });
-            if let Err(error) = reloaded {
-                complaint.about(
-                    "cannot reload the node's credential; the last one stays in use",
-                    &Chain(&*error),
-                );
+            let given = cloud.access();
+            tokio::select! {
+                () = self.reload(&given, cloud) => tracing::info!("the node's credential changed"),
+                () = self.stand_in(&given, cloud, autonomy) => {}
             }
         }
     }
 
-    /// Saves another bootstrap token. Does nothing where none is used.
+    /// Returns when the files hold another credential than `given`, and `cloud` uses it.
+    async fn reload(&self, given: &Access, cloud: &Cloud) {
+        let complaint = rest::complaint::Complaint::default();
+        loop {
+            tokio::time::sleep(RELOAD_PERIOD).await;
+            let reloaded = read(&self.config.bootstrap)
+                .and_then(|(access, _)| (access != *given).then(|| cloud.set_access(access)).transpose());
+            match reloaded {
+                Ok(Some(())) => return,
+                Ok(None) => {}
+                Err(error) => complaint.about(
+                    "cannot reload the node's credential; the last one stays in use",
+                    &Chain(&*error),
+                ),
+            }
+        }
+    }
+
+    /// Once `given` has expired, uses and rotates a certificate of the proxy's own, for ever. The kubelet cannot renew
+    /// its certificate before that, because its request goes through the proxy.
+    async fn stand_in(&self, given: &Access, cloud: &Cloud, autonomy: &watch::Receiver<Autonomy>) {
+        let validity = client_validity(given);
+        let expired = async {
+            while validity.is_none_or(|it| it.not_after > self.env.now()) {
+                tokio::time::sleep(RELOAD_PERIOD).await;
+            }
+        };
+        let stored = tokio::select! {
+            biased;
+            () = expired => self.own.stored().filter(|it| it.validity.not_after > self.env.now()),
+            () = self.own.recovery_is_requested(cloud) => None,
+        };
+        let stored = stored.filter(|it| {
+            let user = Access::with_certificate("", it.pem.expose());
+            cloud.set_access(given.with_user_of(user)).is_ok()
+        });
+        self.own.rotate(stored, cloud, autonomy).await;
+    }
+
+    /// Saves a bootstrap token, which is used when the client certificate has expired or is rejected.
     pub(crate) fn set_token(&self, token: &str, cloud: &Cloud) -> std::io::Result<()> {
-        let manager = self.own.as_ref().map(|(manager, _)| manager);
-        manager.map_or(Ok(()), |manager| manager.set_token(token, cloud.ca_pem()))
+        self.own.set_token(token, cloud.ca_pem())
     }
 }
 

@@ -4,6 +4,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use clock::Env;
+use edge_api::autonomy::Autonomy;
+use edge_policy::validity::Validity;
+use jiff::Timestamp;
 use kubeio::BoxError;
 use rest::pki::ServingCertificate;
 use runtime::Chain;
@@ -22,8 +25,14 @@ const NAMES: [&str; 4] = [
     "kubernetes.default.svc.cluster.local",
 ];
 
-/// The certificate, or why there is none yet.
-type State = Result<Arc<ServingCertificate>, String>;
+#[derive(Debug)]
+struct State {
+    shown: Option<(Arc<ServingCertificate>, Validity)>,
+    /// What the next certificate waits for.
+    renewal: String,
+}
+
+const WAITS_FOR_CLOUD: &str = "a new one is requested when an API server is reachable";
 
 #[derive(Debug)]
 pub(crate) struct Serving {
@@ -40,25 +49,37 @@ impl Serving {
         let stored = store.load(&config.node_name);
         let shown = stored
             .as_ref()
-            .and_then(|it| ServingCertificate::new(&it.identity()).ok());
-        let state = shown.ok_or_else(|| "the serving certificate is not yet requested".to_owned());
+            .and_then(|it| Some((ServingCertificate::new(&it.identity()).ok()?, it.validity)));
+        let renewal = WAITS_FOR_CLOUD.to_owned();
         Self {
-            state: watch::Sender::new(state),
+            state: watch::Sender::new(State { shown, renewal }),
             config,
             store,
             stored,
         }
     }
 
-    pub(crate) fn ready(&self) -> Result<(), String> {
-        self.state.borrow().clone().map(drop)
+    pub(crate) fn validity(&self) -> Option<Validity> {
+        self.state.borrow().shown.as_ref().map(|(_, validity)| *validity)
+    }
+
+    pub(crate) fn ready(&self, now: Timestamp) -> Result<(), String> {
+        let checked = self
+            .validity()
+            .map_or(Err("is missing".to_owned()), |it| it.check(now));
+        checked.map_err(|problem| {
+            format!(
+                "the serving certificate {problem}: {}",
+                self.state.borrow().renewal
+            )
+        })
     }
 
     /// Waits for the first certificate. Its successors take its place inside the value.
     pub(crate) async fn certificate(&self) -> Arc<ServingCertificate> {
         let mut state = self.state.subscribe();
         loop {
-            if let Ok(certificate) = &*state.borrow_and_update() {
+            if let Some((certificate, _)) = &state.borrow_and_update().shown {
                 return Arc::clone(certificate);
             }
             // The sender lives as long as `self`.
@@ -67,7 +88,13 @@ impl Serving {
     }
 
     /// Requests and rotates the certificate, for ever.
-    pub(crate) async fn run(&self, node_ip: IpAddr, cloud: &Cloud, env: &Env) {
+    pub(crate) async fn run(
+        &self,
+        node_ip: IpAddr,
+        cloud: &Cloud,
+        autonomy: &watch::Receiver<Autonomy>,
+        env: &Env,
+    ) {
         let config = &self.config;
         let mut addresses = vec![
             config.advertised().ip(),
@@ -80,12 +107,12 @@ impl Serving {
         let mut backoff = retry_backoff();
         loop {
             if let Some(current) = &current {
-                current.rotation_is_due(env).await;
+                current.rotation_is_due(autonomy, env).await;
             }
             cloud.online().await;
             let pause = match self.request(addresses.clone(), cloud, env).await {
                 Ok(certificate) => {
-                    tracing::info!(expires = %certificate.not_after, "got a serving certificate");
+                    tracing::info!(expires = %certificate.validity.not_after, "got a serving certificate");
                     self.store.save(&certificate, env.now());
                     current = Some(certificate);
                     backoff.reset();
@@ -94,7 +121,7 @@ impl Serving {
                 Err(error) => {
                     let error = Chain(&*error);
                     tracing::warn!(%error, "cannot get a serving certificate");
-                    self.explain(format!("cannot get a serving certificate: {error}"));
+                    self.explain(format!("the request for a new one failed: {error}"));
                     backoff.next_delay(env.random_u64())
                 }
             };
@@ -132,27 +159,23 @@ impl Serving {
         };
         let pending = wanted.submit(&client).await?;
         self.explain(format!(
-            "the serving certificate waits for CertificateSigningRequest {} to be approved and signed",
+            "CertificateSigningRequest {} waits to be approved and signed",
             pending.name
         ));
         let certificate = Certificate::of(&pending.issued(&client, env).await?)?;
-        let shown = self.state.borrow().clone();
-        match shown {
-            Ok(shown) => shown.replace(&certificate.identity())?,
-            Err(_) => drop(
-                self.state
-                    .send_replace(Ok(ServingCertificate::new(&certificate.identity())?)),
-            ),
-        }
+        let shown = self.state.borrow().shown.clone();
+        let shown = match shown {
+            Some((shown, _)) => shown.replace(&certificate.identity()).map(|()| shown)?,
+            None => ServingCertificate::new(&certificate.identity())?,
+        };
+        self.state.send_replace(State {
+            shown: Some((shown, certificate.validity)),
+            renewal: WAITS_FOR_CLOUD.to_owned(),
+        });
         Ok(certificate)
     }
 
-    /// Says why there is no certificate, unless there is one.
     fn explain(&self, why: String) {
-        self.state.send_modify(|state| {
-            if let Err(old) = state {
-                *old = why;
-            }
-        });
+        self.state.send_modify(|state| state.renewal = why);
     }
 }

@@ -6,11 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clock::Env;
+use edge_api::autonomy::Autonomy;
+use edge_policy::validity::Validity;
 use jiff::Timestamp;
 use kubeio::BoxError;
 use rest::pki::{Identity, Secret, ServingCertificate};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
+use tokio::sync::watch;
 use x509_parser::prelude::GeneralName;
 
 use crate::files;
@@ -20,8 +23,7 @@ use crate::files;
 pub(super) struct Certificate {
     /// Both, in one PEM text.
     pub(super) pem: Secret,
-    pub(super) not_after: Timestamp,
-    not_before: Timestamp,
+    pub(super) validity: Validity,
     common_name: String,
     addresses: Vec<IpAddr>,
 }
@@ -55,9 +57,7 @@ impl Certificate {
             .iter_common_name()
             .find_map(|name| name.as_str().ok());
         let certificate = Self {
-            not_before: Timestamp::from_second(parsed.validity().not_before.timestamp())?,
-            not_after: Timestamp::from_second(parsed.validity().not_after.timestamp())
-                .unwrap_or(Timestamp::MAX),
+            validity: validity_of(&der).ok_or("the validity period cannot be read")?,
             common_name: common_name.unwrap_or_default().to_owned(),
             addresses: addresses.collect(),
             pem: Secret::new(pem),
@@ -78,16 +78,29 @@ impl Certificate {
         addresses.iter().all(|address| self.addresses.contains(address))
     }
 
-    /// Returns at a random point between 70 % and 90 % of its life.
-    pub(super) async fn rotation_is_due(&self, env: &Env) {
-        let life = self.not_after.as_second() - self.not_before.as_second();
-        let share = 700 + i64::from(env.random_u64() as u16 % 200);
-        let due = self.not_before.as_second() + life * share / 1_000;
-        // In steps, because the wall clock of a node may jump.
-        while let Ok(left @ 1..) = u64::try_from(due - env.now().as_second()) {
+    /// Returns when it is time to renew it.
+    pub(super) async fn rotation_is_due(&self, autonomy: &watch::Receiver<Autonomy>, env: &Env) {
+        let random = env.random_u64();
+        let due = || self.validity.renewal(*autonomy.borrow(), random);
+        // In steps, because the wall clock of a node may jump and its autonomy may change.
+        while let Ok(left @ 1..) = u64::try_from(due() - env.now().as_second()) {
             tokio::time::sleep(Duration::from_secs(left.min(60))).await;
         }
     }
+}
+
+fn validity_of(der: &[u8]) -> Option<Validity> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
+    let period = parsed.validity();
+    Some(Validity {
+        not_before: Timestamp::from_second(period.not_before.timestamp()).ok()?,
+        not_after: Timestamp::from_second(period.not_after.timestamp()).unwrap_or(Timestamp::MAX),
+    })
+}
+
+/// The validity of each certificate in a PEM text.
+pub(super) fn validities(pem: &[u8]) -> impl Iterator<Item = Validity> {
+    CertificateDer::pem_slice_iter(pem).filter_map(|der| validity_of(&der.ok()?))
 }
 
 /// `PREFIX-current.pem`, a link to `PREFIX-TIME.pem`.

@@ -62,6 +62,7 @@ async fn a_rotated_file_is_used_and_a_broken_one_changes_nothing() {
         let [first, second] = [(); 2].map(|()| cluster.issue("n1", 3_600).pem.expose().to_owned());
         files::write(&pem, first.as_bytes()).unwrap();
         let (credentials, cloud) = cluster.connect(bootstrap).await.unwrap();
+        let (_, autonomy) = watch::channel(Autonomy::Off);
         let expected = Access::with_certificate(cluster.ca.certificate_pem(), &second);
         for content in [Some(&*second), Some(&first[..first.len() / 2]), None] {
             match content {
@@ -69,7 +70,7 @@ async fn a_rotated_file_is_used_and_a_broken_one_changes_nothing() {
                 None => std::fs::remove_file(&pem).unwrap(),
             }
             tokio::select! {
-                () = credentials.run(&cloud) => unreachable!(),
+                () = credentials.run(&cloud, &autonomy) => unreachable!(),
                 () = sleep(RELOAD_PERIOD * 2) => assert_eq!(cloud.access().user["client-key-data"], expected.user["client-key-data"]),
             }
         }
@@ -105,4 +106,45 @@ fn only_the_newest_certificate_is_kept_and_only_a_whole_one_of_this_node_is_load
         std::fs::write(store.current(), &whole[..length]).unwrap();
         assert!(store.load("n1").is_none(), "{length}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_recovery_certificate_stands_in_until_the_kubelet_has_renewed_its_own() {
+    let cluster = Cluster::new();
+    let pem = cluster.root().join("kubelet.pem");
+    let [expired, recovery, renewed] = [-1, 500_000, 600_000].map(|seconds| cluster.issue("n1", seconds));
+    Store::new(cluster.root(), "recovery").save(&recovery, cluster.env.now());
+    files::write(&pem, expired.pem.expose().as_bytes()).unwrap();
+    let connecting = cluster.connect(Bootstrap::KubeletCertificate {
+        ca_file: cluster.root().join("pki/ca.crt"),
+        certificate_file: pem.clone(),
+    });
+    let (credentials, cloud) = connecting.await.unwrap();
+    let steps = async {
+        for expected in [&recovery, &renewed] {
+            sleep(RELOAD_PERIOD * 3).await;
+            assert_eq!(client_validity(&cloud.access()), Some(expected.validity));
+            files::write(&pem, renewed.pem.expose().as_bytes()).unwrap();
+        }
+    };
+    let (_, autonomy) = watch::channel(Autonomy::Off);
+    tokio::select! {
+        () = credentials.run(&cloud, &autonomy) => unreachable!(),
+        () = steps => {}
+    }
+}
+
+#[test]
+fn the_proxy_is_ready_only_while_its_serving_certificate_is_valid() {
+    let cluster = Cluster::new();
+    let mut config = Config::for_node("n1", "a");
+    config.root_dir = cluster.root().to_owned();
+    let ready = |hours| {
+        Serving::open(Arc::new(config.clone())).ready(cluster.env.now() + SignedDuration::from_hours(hours))
+    };
+    assert!(ready(0).unwrap_err().contains("is missing"));
+    Store::new(cluster.root(), "yurthub-server").save(&cluster.issue("n1", 3_600), cluster.env.now());
+    assert_eq!(ready(0), Ok(()));
+    assert!(ready(2).unwrap_err().contains("expired at"));
+    assert!(ready(-48).unwrap_err().contains("check the clock"));
 }

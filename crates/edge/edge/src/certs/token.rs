@@ -1,57 +1,94 @@
 //! The proxy's own client certificate: requested with a bootstrap token, and then with itself.
+//!
+//! Where the credential is in somebody else's files, this certificate stands in after that one has expired.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use clock::Env;
+use edge_api::autonomy::Autonomy;
 use kubeio::BoxError;
 use rest::pki::{Credential, Kubeconfig, Secret};
 use runtime::Chain;
 use serde_json::json;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::csr::Wanted;
 use super::store::{Certificate, Store};
 use super::{discovery, retry_backoff};
 use crate::cloud::{Access, Cloud};
-use crate::config::{Config, TokenBootstrap};
+use crate::config::{Bootstrap, Config, TokenBootstrap};
 use crate::files;
 
 #[derive(Debug)]
 pub(crate) struct OwnCertificate {
     config: Arc<Config>,
     bootstrap: TokenBootstrap,
+    servers: Vec<String>,
+    /// The credential that this one stands in for. It says how the servers are trusted and reached.
+    replaced: Option<Access>,
     store: Store,
     new_token: Notify,
     env: Env,
 }
 
 impl OwnCertificate {
-    pub(super) fn new(config: Arc<Config>, bootstrap: TokenBootstrap, env: Env) -> Self {
+    pub(super) fn new(config: Arc<Config>, servers: Vec<String>, replaced: Option<Access>, env: Env) -> Self {
+        let (bootstrap, prefix) = match &config.bootstrap {
+            Bootstrap::Token(bootstrap) => (bootstrap.clone(), "yurthub"),
+            Bootstrap::Kubeconfig(_) | Bootstrap::KubeletCertificate { .. } => {
+                (TokenBootstrap::default(), "recovery")
+            }
+        };
         Self {
-            store: Store::new(&config.root_dir, "yurthub"),
+            store: Store::new(&config.root_dir, prefix),
             new_token: Notify::new(),
             config,
             bootstrap,
+            servers,
+            replaced,
             env,
         }
     }
 
+    pub(super) fn stored(&self) -> Option<Certificate> {
+        self.store.load(&self.config.node_name)
+    }
+
     /// What is on disk, even if it has expired: the node must start offline. Without it, waits for a certificate.
     pub(super) async fn first(&self) -> (Access, Certificate) {
-        let stored = self.store.load(&self.config.node_name);
-        match (files::read(&self.ca_file()), stored) {
+        match (files::read(&self.ca_file()), self.stored()) {
             (Ok(ca), Some(stored)) => (Access::with_certificate(&ca, stored.pem.expose()), stored),
             _ => self.obtain(None).await,
         }
     }
 
-    /// Rotates the certificate, for ever.
-    pub(super) async fn rotate(&self, mut current: Certificate, cloud: &Cloud) {
+    /// Returns when a token is posted while the cloud rejects the node's credential, whatever the node's clock says.
+    pub(super) async fn recovery_is_requested(&self, cloud: &Cloud) {
         loop {
-            current.rotation_is_due(&self.env).await;
-            let access;
-            (access, current) = self.obtain(Some(&current)).await;
+            self.new_token.notified().await;
+            if cloud.rejects_credential() {
+                return;
+            }
+        }
+    }
+
+    /// Rotates the certificate, for ever. Without one, it requests one at once.
+    pub(super) async fn rotate(
+        &self,
+        mut current: Option<Certificate>,
+        cloud: &Cloud,
+        autonomy: &watch::Receiver<Autonomy>,
+    ) {
+        loop {
+            if let Some(current) = &current {
+                tokio::select! {
+                    () = current.rotation_is_due(autonomy, &self.env) => {}
+                    () = self.recovery_is_requested(cloud) => {}
+                }
+            }
+            let (access, certificate) = self.obtain(current.as_ref()).await;
+            current = Some(certificate);
             if let Err(error) = cloud.set_access(access) {
                 tracing::warn!(error = %Chain(&*error), "the new client certificate cannot be used");
             }
@@ -64,7 +101,7 @@ impl OwnCertificate {
     pub(super) fn set_token(&self, token: &str, ca_pem: String) -> std::io::Result<()> {
         let kubeconfig = Kubeconfig {
             cluster: "kubernetes".to_owned(),
-            server: self.config.servers.first().cloned().unwrap_or_default(),
+            server: self.servers.first().cloned().unwrap_or_default(),
             certificate_authority_pem: Some(ca_pem),
             user: "token-bootstrap-client".to_owned(),
             credential: Credential::Token(Secret::new(token)),
@@ -84,34 +121,45 @@ impl OwnCertificate {
         self.bootstrap.file.clone().unwrap_or_else(default)
     }
 
-    /// Tries every credential on every server until one brings a certificate.
+    /// Tries every credential on every server until one brings a certificate. A posted token starts it over.
     async fn obtain(&self, current: Option<&Certificate>) -> (Access, Certificate) {
-        let mut backoff = retry_backoff();
         loop {
-            for server in &self.config.servers {
-                for credential in self.credentials(current) {
-                    match self.request(server, credential).await {
-                        Ok(obtained) => return obtained,
-                        Err(error) => {
-                            tracing::warn!(server, error = %Chain(&*error), "cannot get a client certificate");
+            let attempts = async {
+                let mut backoff = retry_backoff();
+                loop {
+                    for server in &self.servers {
+                        for credential in self.credentials(current) {
+                            match self.request(server, credential).await {
+                                Ok(obtained) => return obtained,
+                                Err(error) => {
+                                    tracing::warn!(server, error = %Chain(&*error), "cannot get a client certificate");
+                                }
+                            }
                         }
                     }
+                    tokio::time::sleep(backoff.next_delay(self.env.random_u64())).await;
                 }
+            };
+            tokio::select! {
+                biased;
+                () = self.new_token.notified() => {}
+                obtained = attempts => return obtained,
             }
-            let pause = backoff.next_delay(self.env.random_u64());
-            let _pause_is_over = tokio::time::timeout(pause, self.new_token.notified()).await;
         }
     }
 
     /// What a request can be made with, the best first. The CA of each may be empty.
     fn credentials(&self, current: Option<&Certificate>) -> Vec<Result<Access, BoxError>> {
-        let valid = current.filter(|current| current.not_after > self.env.now());
+        let valid = current.filter(|current| current.validity.not_after > self.env.now());
         let own = valid.map(|valid| Access::with_certificate("", valid.pem.expose()));
         let joining = self.bootstrap.join_token.as_ref();
         let joining = joining.map(|token| Access::with_token("", token.expose()));
         let file = self.bootstrap_file();
-        let file = (file.exists() || (own.is_none() && joining.is_none()))
-            .then(|| Access::from_kubeconfig(&file).map(|(access, _)| access));
+        let file = if file.exists() || (self.bootstrap.file.is_some() && own.is_none() && joining.is_none()) {
+            Some(Access::from_kubeconfig(&file).map(|(access, _)| access))
+        } else {
+            (own.is_none() && joining.is_none()).then(|| Err(super::RECOVERY.into()))
+        };
         [own.map(Ok), file, joining.map(Ok)]
             .into_iter()
             .flatten()
@@ -124,20 +172,26 @@ impl OwnCertificate {
         credential: Result<Access, BoxError>,
     ) -> Result<(Access, Certificate), BoxError> {
         let mut access = credential?;
-        access.ca_pem = self.ca(server, &access).await?;
-        let client = access.client(server)?.with_user_agent(crate::USER_AGENT);
-        let mut organizations = vec!["openyurt:yurthub".to_owned(), "system:nodes".to_owned()];
-        for extra in &self.config.organizations {
-            if !organizations.contains(extra) {
-                organizations.push(extra.clone());
-            }
-        }
-        let wanted = Wanted {
+        let mut wanted = Wanted {
             node: self.config.node_name.clone(),
-            signer: "kubernetes.io/kube-apiserver-client",
-            organizations,
             ..Wanted::default()
         };
+        if let Some(replaced) = &self.replaced {
+            access = replaced.with_user_of(access);
+            // A kubelet's certificate, which a kubeadm cluster approves for a bootstrap token by itself.
+            wanted.signer = "kubernetes.io/kube-apiserver-client-kubelet";
+            wanted.organizations = vec!["system:nodes".to_owned()];
+        } else {
+            access.ca_pem = self.ca(server, &access).await?;
+            wanted.signer = "kubernetes.io/kube-apiserver-client";
+            wanted.organizations = vec!["openyurt:yurthub".to_owned(), "system:nodes".to_owned()];
+            for extra in &self.config.organizations {
+                if !wanted.organizations.contains(extra) {
+                    wanted.organizations.push(extra.clone());
+                }
+            }
+        }
+        let client = access.client(server)?.with_user_agent(crate::USER_AGENT);
         let pending = wanted.submit(&client).await?;
         tracing::warn!(
             request = pending.name,
@@ -145,14 +199,14 @@ impl OwnCertificate {
         );
         let certificate = Certificate::of(&pending.issued(&client, &self.env).await?)?;
         self.store.save(&certificate, self.env.now());
-        if let Err(error) = self.write_kubeconfig(server) {
+        if self.replaced.is_none()
+            && let Err(error) = self.write_kubeconfig(server)
+        {
             tracing::warn!(%error, "cannot save the kubeconfig");
         }
-        tracing::info!(expires = %certificate.not_after, "got a client certificate");
-        Ok((
-            Access::with_certificate(&access.ca_pem, certificate.pem.expose()),
-            certificate,
-        ))
+        tracing::info!(expires = %certificate.validity.not_after, "got a client certificate");
+        let user = Access::with_certificate("", certificate.pem.expose());
+        Ok((access.with_user_of(user), certificate))
     }
 
     /// The CA on disk. The first time it comes from the bootstrap file or from the cluster, and is saved.

@@ -93,6 +93,22 @@ impl Access {
         Ok(Client::from_config(config)?)
     }
 
+    /// The same with the credential of another.
+    pub(crate) fn with_user_of(&self, other: Self) -> Self {
+        Self {
+            user: other.user,
+            ..self.clone()
+        }
+    }
+
+    /// The client certificate; empty if there is none.
+    pub(crate) fn certificate_pem(&self) -> Vec<u8> {
+        let data = self.user["client-certificate-data"].as_str().unwrap_or_default();
+        STANDARD
+            .decode(data.replace(['\r', '\n'], ""))
+            .unwrap_or_default()
+    }
+
     /// The same without a credential.
     pub(super) fn anonymous(&self) -> Self {
         Self {

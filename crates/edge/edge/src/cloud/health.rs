@@ -16,8 +16,15 @@ use crate::config::Probing;
 const RECOVERY_PERIOD: Duration = Duration::from_secs(2);
 /// The least pause between two attempts, however many requests fail meanwhile.
 const PAUSE: Duration = Duration::from_millis(200);
+const UNAUTHORIZED: &str = "it rejects the node's credential (401)";
 
 impl Cloud {
+    /// Whether a server answered its last probe with 401.
+    pub(crate) fn rejects_credential(&self) -> bool {
+        let mut servers = self.0.servers.iter();
+        servers.any(|server| server.problem().as_deref() == Some(UNAUTHORIZED))
+    }
+
     /// Probes all servers side by side, for ever. `path` is the node's Lease.
     pub(crate) async fn probe(&self, path: &str, probing: Probing) {
         let servers = self.0.servers.iter();
@@ -81,7 +88,7 @@ async fn attempt(server: &Server, path: &str, limit: Duration) -> Result<(), Str
         Ok::<_, rest::BoxError>(parts.status)
     });
     match timeout(limit, async { reading.await? }).await {
-        Ok(Ok(StatusCode::UNAUTHORIZED)) => Err("it rejects the node's credential (401)".to_owned()),
+        Ok(Ok(StatusCode::UNAUTHORIZED)) => Err(UNAUTHORIZED.to_owned()),
         Ok(Ok(status)) if status.is_server_error() => Err(format!("it answers {status}")),
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(Chain(&*error).to_string()),

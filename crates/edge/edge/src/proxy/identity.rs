@@ -47,7 +47,7 @@ pub(super) enum Credential {
         header: HeaderValue,
         expires: Option<i64>,
     },
-    /// A token that this proxy issued offline.
+    /// A token that this proxy issued offline. It lasts as long as its pod.
     Local(Arc<Claims>),
     /// Another verified client certificate. The proxy cannot present it to the cloud.
     Certificate(Arc<UserInfo>),
@@ -57,15 +57,14 @@ pub(super) enum Credential {
 impl Credential {
     pub(super) fn token(mut header: HeaderValue) -> Self {
         header.set_sensitive(true);
-        let expires = tokens::unverified_expiry(header.to_str().unwrap_or_default());
+        let expires = tokens::unverified_claims(&header)["exp"].as_i64();
         Self::Token { header, expires }
     }
 
-    fn has_expired(&self, now: Timestamp) -> bool {
+    pub(super) fn has_expired(&self, now: Timestamp) -> bool {
         match self {
             Self::Token { expires, .. } => expires.is_some_and(|expires| expires <= now.as_second()),
-            Self::Local(claims) => claims.exp <= now.as_second(),
-            Self::Node | Self::Certificate(_) | Self::Anonymous => false,
+            Self::Node | Self::Local(_) | Self::Certificate(_) | Self::Anonymous => false,
         }
     }
 }
@@ -125,7 +124,7 @@ struct TokenRecord {
     day: i64,
 }
 
-fn fingerprint(bytes: &[u8]) -> String {
+pub(super) fn fingerprint(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(digest(&SHA256, bytes))
 }
 
@@ -198,10 +197,9 @@ impl Proxy {
         let now = self.env.now();
         let unauthorized = || ApiError::new(Reason::Unauthorized, "Unauthorized");
         if let Some(claims) = tokens::verify(&self.token_key, header.to_str().unwrap_or_default()) {
-            let (class, for_api) = (claims.sub.clone(), claims.aud.is_empty());
-            let claims = Arc::new(claims);
+            let (class, claims) = (claims.sub.clone(), Arc::new(claims));
             let credential = Credential::Local(claims.clone());
-            if credential.has_expired(now) || !for_api {
+            if !self.is_valid(&claims) {
                 return Err(unauthorized());
             }
             if let Ok(Err(Failure::Status(gone))) =
@@ -213,13 +211,7 @@ impl Proxy {
             return Ok((credential, Some(class)));
         }
         let (credential, key) = (Credential::token(header.clone()), token_key(header));
-        let stored = self
-            .mirror
-            .record(&key)
-            .and_then(|bytes| serde_json::from_slice::<TokenRecord>(&bytes).ok());
-        let mut class = stored
-            .map(|record| record.class)
-            .filter(|_| !credential.has_expired(now));
+        let mut class = self.stored_class(header).filter(|_| !credential.has_expired(now));
         let is_current = class.is_some() && lock(&self.identities).is_confirmed(&key);
         if !is_current && self.cloud.is_online() {
             let patience = if class.is_some() {
@@ -280,6 +272,12 @@ impl Proxy {
         }
     }
 
+    /// Whose a token was when the cloud last accepted or issued it.
+    pub(super) fn stored_class(&self, header: &HeaderValue) -> Option<String> {
+        let record = self.mirror.record(&token_key(header))?;
+        Some(serde_json::from_slice::<TokenRecord>(&record).ok()?.class)
+    }
+
     /// Stores whose a token is, under its hash.
     pub(super) fn remember_token(&self, header: &HeaderValue, class: &str) {
         let key = token_key(header);
@@ -314,7 +312,12 @@ impl Proxy {
     }
 
     fn verifier(&self) -> Result<Arc<CertificateVerifier>, ApiError> {
-        let (pem, mut identities) = (self.cloud.ca_pem(), lock(&self.identities));
+        let pem = self
+            .config
+            .client_ca_pem
+            .clone()
+            .unwrap_or_else(|| self.cloud.ca_pem());
+        let mut identities = lock(&self.identities);
         if let Some((_, verifier)) = identities.verifier.as_ref().filter(|(of, _)| *of == pem) {
             return Ok(verifier.clone());
         }

@@ -1,5 +1,7 @@
 //! Service account tokens. Offline, the proxy signs them with a local key that only it accepts, so that the kubelet can
 //! start pods. Online, it exchanges such a token for a real one until the kubelet has replaced it.
+//!
+//! Nobody else would accept a local token, so for another audience the cloud's last token is handed out again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +12,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
 use jiff::Timestamp;
+use machinery::json::items;
 use machinery::{ApiError, Reason};
 use mirror::NODE_CLASS;
 use rest::Body;
@@ -19,7 +22,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::forward::{BUFFER_LIMIT, encode};
-use super::identity::{Credential, SERVICE_ACCOUNT};
+use super::identity::{Credential, SERVICE_ACCOUNT, fingerprint};
 use super::streams::collection;
 use super::wire::{Failure, unavailable};
 use super::{Answer, Call, Proxy, lock};
@@ -28,25 +31,46 @@ use super::{Answer, Call, Proxy, lock};
 const HEADER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9";
 /// The issuer that YurtHub's offline tokens name.
 const ISSUER: &str = "openyurt";
-/// How long a local token is valid, in seconds.
-const LIFETIME: i64 = 3_600;
+/// The record of the audiences that the API server accepts.
+const API_AUDIENCES: &str = "api-audiences";
+/// Begins the keys of the stored answers to TokenRequests for other audiences.
+const PROJECTED: &str = "projected-token/";
 /// The lifetime that the kubelet is told, so that it asks again at its next pod sync and gets a real token early.
 const REPORTED_LIFETIME: i64 = 60;
 /// The shortest lifetime that kube-apiserver grants.
 const EXCHANGE_LIFETIME: Duration = Duration::from_secs(600);
 
-/// The claims of a local token.
+/// The claims of a local token. It has no expiry: a client may read it only once, and the clock may jump.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Claims {
     iss: String,
     pub sub: String,
-    /// Empty for the API server.
+    /// Only an earlier version named audiences, and such a token is not for the API server.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub aud: Vec<String>,
+    aud: Vec<String>,
     iat: i64,
-    pub exp: i64,
+    /// The pod that it is bound to.
     pod: String,
     pod_uid: String,
+    /// The pod's own service account, if the pod and not the kubelet requested the token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    requester: Option<String>,
+}
+
+/// The namespace and name of a service account's user name.
+pub(super) fn account_of(user: &str) -> Option<(&str, &str)> {
+    user.strip_prefix(SERVICE_ACCOUNT)?.split_once(':')
+}
+
+fn projected_key(namespace: &str, pod: &str, uid: &str, audiences: &Value) -> String {
+    format!(
+        "{PROJECTED}{namespace}/{pod}/{uid}/{}",
+        fingerprint(audiences.to_string().as_bytes())
+    )
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
 }
 
 /// The token in an `Authorization` header.
@@ -57,16 +81,12 @@ pub(super) fn bearer(header: &str) -> &str {
     }
 }
 
-/// The `exp` of a JWT, to be believed only if the cloud accepts the token.
-pub(super) fn unverified_expiry(header: &str) -> Option<i64> {
-    #[derive(Deserialize)]
-    struct Expiry {
-        exp: i64,
-    }
-    let payload = URL_SAFE_NO_PAD.decode(bearer(header).split('.').nth(1)?).ok()?;
-    serde_json::from_slice::<Expiry>(&payload)
-        .ok()
-        .map(|claims| claims.exp)
+/// The claims of a JWT, to be believed only if the cloud accepts the token. Null for any other token.
+pub(super) fn unverified_claims(header: &HeaderValue) -> Value {
+    let payload = bearer(header.to_str().unwrap_or_default()).split('.').nth(1);
+    let json = payload.and_then(|payload| URL_SAFE_NO_PAD.decode(payload).ok());
+    json.and_then(|json| serde_json::from_slice(&json).ok())
+        .unwrap_or_default()
 }
 
 fn sign(key: &hmac::Key, claims: &Claims) -> String {
@@ -85,9 +105,9 @@ pub(super) fn verify(key: &hmac::Key, header: &str) -> Option<Claims> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()
 }
 
-/// The `Authorization` header for the token in an answered TokenRequest.
-fn header_of(answer: &Value) -> Option<HeaderValue> {
-    let mut header = HeaderValue::try_from(format!("Bearer {}", answer["status"]["token"].as_str()?)).ok()?;
+/// The `Authorization` header for a token.
+pub(super) fn header_of(token: &Value) -> Option<HeaderValue> {
+    let mut header = HeaderValue::try_from(format!("Bearer {}", token.as_str()?)).ok()?;
     header.set_sensitive(true);
     Some(header)
 }
@@ -96,75 +116,167 @@ impl Proxy {
     pub(super) async fn token_request(self: &Arc<Self>, call: &Call, body: Body) -> Answer {
         let view = self.view(call, false)?;
         let body = rest::read_body(body, &call.collection.class).await?;
-        let request = call.decode(&body)?;
-        let subject = format!("{SERVICE_ACCOUNT}{}:{}", call.info.namespace, call.info.name);
-        let audiences: Vec<String> =
-            serde_json::from_value(request["spec"]["audiences"].clone()).unwrap_or_default();
+        let spec = call.decode(&body)?["spec"].take();
+        let (namespace, account) = (call.info.namespace.as_str(), call.info.name.as_str());
+        let subject = format!("{SERVICE_ACCOUNT}{namespace}:{account}");
         let failure = match self
             .fetch(call, call.outgoing_for_objects(body, Form::Object), BUFFER_LIMIT)
             .await
         {
             Ok(response) => {
-                // The pod may first use this token when the cloud is gone.
-                if audiences.is_empty()
-                    && let Some(header) =
-                        header_of(&serde_json::from_slice(response.body()).unwrap_or_default())
-                {
-                    self.remember_token(&header, &subject);
+                self.learn_permission(call, response.status());
+                if response.status().is_success() {
+                    self.learn_token(call, &spec, &subject, response.body());
                 }
                 return view.forwarded_object(response);
             }
             Err(failure) => failure,
         };
-        if call.collection.class != NODE_CLASS {
-            return Err(failure.into());
-        }
-        let answer = self.issue(call, request, subject, audiences)?;
-        view.object(StatusCode::CREATED, Bytes::from(answer.to_string()))
-    }
-
-    /// Answers a TokenRequest offline. As in the cloud, the node gets tokens only for the pods that are bound to it.
-    fn issue(&self, call: &Call, request: Value, sub: String, aud: Vec<String>) -> Result<Value, ApiError> {
-        let (namespace, account) = (call.info.namespace.as_str(), call.info.name.as_str());
-        let bound = &request["spec"]["boundObjectRef"];
-        let name = bound["name"].as_str().unwrap_or_default();
-        let stored = self.stored_object(&collection(NODE_CLASS, "", "v1", "pods"), namespace, name);
-        let pod: Value = stored
-            .and_then(|pod| serde_json::from_slice(&pod.json).ok())
-            .unwrap_or_default();
-        let uid = pod["metadata"]["uid"].as_str().unwrap_or_default();
-        if bound["kind"] != "Pod"
-            || bound["uid"]
-                .as_str()
-                .is_some_and(|bound| !bound.is_empty() && bound != uid)
-            || pod["spec"]["nodeName"] != self.config.node_name
-            || pod["spec"]["serviceAccountName"] != account
-        {
-            return Err(unavailable(&format!(
+        let (is_node, bound) = (call.collection.class == NODE_CLASS, &spec["boundObjectRef"]);
+        let is_for_api = self.is_for_api(&spec["audiences"]);
+        let (pod, pod_uid) = if is_node {
+            // As in the cloud, the node gets tokens only for the pods that are bound to it.
+            let name = text(&bound["name"]);
+            let uid = self
+                .pod_uid(&subject, name)
+                .filter(|uid| bound["kind"] == "Pod" && ["", uid].contains(&text(&bound["uid"])));
+            let uid = uid.ok_or_else(|| unavailable(&format!(
                 "the API server is unreachable, and spec.boundObjectRef names no pod on this node that uses the service account {account:?}"
-            )));
+            )))?;
+            (name.to_owned(), uid)
+        } else {
+            let may_ask = is_for_api && bound.is_null() && self.had_permission(call);
+            self.calling_pod(call).filter(|_| may_ask).ok_or(failure)?
+        };
+        if !is_for_api {
+            let stored = self
+                .mirror
+                .record(&projected_key(namespace, &pod, &pod_uid, &spec["audiences"]));
+            let stored = stored.ok_or_else(|| {
+                unavailable(&format!(
+                    "the API server is unreachable, and only it issues tokens for spec.audiences {}",
+                    spec["audiences"]
+                ))
+            })?;
+            return view.object(StatusCode::CREATED, stored);
         }
-        let iat = self.env.now().as_second();
         let claims = Claims {
             iss: ISSUER.to_owned(),
-            sub,
-            aud,
-            iat,
-            exp: iat + LIFETIME,
-            pod: name.to_owned(),
-            pod_uid: uid.to_owned(),
+            sub: subject,
+            aud: Vec::new(),
+            iat: self.env.now().as_second(),
+            pod,
+            pod_uid,
+            requester: (!is_node).then(|| call.collection.class.clone()),
         };
-        let expires = Timestamp::from_second(iat + REPORTED_LIFETIME).unwrap_or_default();
-        Ok(json!({
+        let expires = Timestamp::from_second(claims.iat + REPORTED_LIFETIME).unwrap_or_default();
+        let answer = json!({
             "apiVersion": "authentication.k8s.io/v1",
             "kind": "TokenRequest",
             "metadata": {"name": account, "namespace": namespace},
-            "spec": request["spec"],
+            "spec": spec,
             "status": {"token": sign(&self.token_key, &claims), "expirationTimestamp": expires.to_string()},
-        }))
+        });
+        view.object(StatusCode::CREATED, Bytes::from(answer.to_string()))
     }
 
-    /// A real token for the same pod as a local one.
+    /// Stores what is needed offline of a token that the cloud has issued.
+    fn learn_token(&self, call: &Call, spec: &Value, subject: &str, body: &[u8]) {
+        let answer: Value = serde_json::from_slice(body).unwrap_or_default();
+        let (audiences, bound) = (&spec["audiences"], &spec["boundObjectRef"]);
+        if items(audiences).next().is_none() && answer["spec"]["audiences"].is_array() {
+            self.mirror
+                .put_record(API_AUDIENCES, answer["spec"]["audiences"].to_string().as_bytes());
+        }
+        if self.is_for_api(audiences) {
+            // The pod may first use this token when the cloud is gone.
+            if let Some(header) = header_of(&answer["status"]["token"]) {
+                self.remember_token(&header, subject);
+            }
+        } else if call.collection.class == NODE_CLASS && bound["kind"] == "Pod" {
+            let (pod, uid) = (text(&bound["name"]), text(&bound["uid"]));
+            if let Some(pods) = self.node_pods() {
+                for (key, _) in self.mirror.records(PROJECTED) {
+                    if !pods.iter().any(|pod| key.split('/').nth(3) == Some(&pod.uid)) {
+                        self.mirror.remove_record(&key);
+                    }
+                }
+            }
+            self.mirror
+                .put_record(&projected_key(&call.info.namespace, pod, uid, audiences), body);
+        }
+    }
+
+    /// Whether a list of audiences names none but the API server's.
+    pub(super) fn is_for_api(&self, audiences: &Value) -> bool {
+        let known = self.mirror.record(API_AUDIENCES).unwrap_or_default();
+        let known: Vec<Value> = serde_json::from_slice(&known).unwrap_or_default();
+        items(audiences).all(|audience| known.contains(audience))
+    }
+
+    /// `NAMESPACE/POD`, and each token for another audience that the pod mounts and the mirror lacks.
+    pub fn missing_tokens(&self) -> Vec<(String, String)> {
+        let mut missing = Vec::new();
+        for pod in self.node_pods().unwrap_or_default() {
+            let object: Value = serde_json::from_slice(&pod.bytes).unwrap_or_default();
+            if matches!(text(&object["status"]["phase"]), "Succeeded" | "Failed") {
+                continue;
+            }
+            let sources = items(&object["spec"]["volumes"]).flat_map(|it| items(&it["projected"]["sources"]));
+            for audience in sources
+                .map(|it| text(&it["serviceAccountToken"]["audience"]))
+                .filter(|it| !it.is_empty())
+            {
+                let audiences = json!([audience]);
+                let key = projected_key(&pod.namespace, &pod.name, &pod.uid, &audiences);
+                if !self.is_for_api(&audiences) && self.mirror.record(&key).is_none() {
+                    missing.push((
+                        format!("{}/{}", pod.namespace, pod.name),
+                        format!("a token for the audience {audience:?}"),
+                    ));
+                }
+            }
+        }
+        missing
+    }
+
+    /// An object as the node's identity last read it; null if it is unknown.
+    pub(crate) fn node_object(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Value {
+        let stored = self.stored_object(&collection(NODE_CLASS, group, "v1", resource), namespace, name);
+        stored
+            .and_then(|it| serde_json::from_slice(&it.json).ok())
+            .unwrap_or_default()
+    }
+
+    /// The UID of a pod that is bound to this node and runs as `user`.
+    fn pod_uid(&self, user: &str, name: &str) -> Option<String> {
+        let (namespace, account) = account_of(user)?;
+        let pod = self.node_object("", "pods", namespace, name);
+        let fits =
+            pod["spec"]["nodeName"] == self.config.node_name && pod["spec"]["serviceAccountName"] == account;
+        fits.then(|| text(&pod["metadata"]["uid"]).to_owned())
+    }
+
+    /// The name and UID of the pod on this node that the caller's token is bound to.
+    fn calling_pod(&self, call: &Call) -> Option<(String, String)> {
+        let (name, uid) = match &call.credential {
+            Credential::Local(claims) => (claims.pod.clone(), claims.pod_uid.clone()),
+            Credential::Token { header, .. } => {
+                let pod = &unverified_claims(header)["kubernetes.io"]["pod"];
+                (text(&pod["name"]).to_owned(), text(&pod["uid"]).to_owned())
+            }
+            Credential::Node | Credential::Certificate(_) | Credential::Anonymous => return None,
+        };
+        (self.pod_uid(&call.collection.class, &name)? == uid).then_some((name, uid))
+    }
+
+    /// Whether a local token is for the API server, and its pod still exists.
+    pub(super) fn is_valid(&self, claims: &Claims) -> bool {
+        let user = claims.requester.as_ref().unwrap_or(&claims.sub);
+        claims.aud.is_empty() && self.pod_uid(user, &claims.pod).as_ref() == Some(&claims.pod_uid)
+    }
+
+    /// A real token in place of a local one. It is requested as the local one was, so the cloud's RBAC applies.
     pub(super) async fn exchange(&self, claims: &Arc<Claims>) -> Result<HeaderValue, Failure> {
         {
             let exchanged = &mut lock(&self.identities).exchanged;
@@ -173,19 +285,30 @@ impl Proxy {
                 return Ok(header.clone());
             }
         }
-        let account = claims.sub.trim_start_matches(SERVICE_ACCOUNT);
-        let (namespace, name) = account.split_once(':').unwrap_or_default();
+        let (namespace, name) = account_of(&claims.sub).unwrap_or_default();
         let path = format!(
             "/api/v1/namespaces/{}/serviceaccounts/{}/token",
             encode(namespace),
             encode(name)
         );
-        let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {
-            "expirationSeconds": EXCHANGE_LIFETIME.as_secs(),
-            "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": claims.pod, "uid": claims.pod_uid},
-        }});
-        let answer = match self.post(&Credential::Node, &path, &request).await {
-            Err(Failure::Status(error)) if matches!(error.code, 400 | 403 | 404 | 409) => {
+        let mut spec = json!({"expirationSeconds": EXCHANGE_LIFETIME.as_secs()});
+        let credential = if let Some(requester) = &claims.requester {
+            Credential::Local(Arc::new(Claims {
+                sub: requester.clone(),
+                requester: None,
+                ..Claims::clone(claims)
+            }))
+        } else {
+            spec["boundObjectRef"] =
+                json!({"apiVersion": "v1", "kind": "Pod", "name": claims.pod, "uid": claims.pod_uid});
+            Credential::Node
+        };
+        let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
+        let answer = match self.post(&credential, &path, &request).await {
+            Err(Failure::Status(error))
+                if matches!(error.code, 400 | 403 | 404 | 409)
+                    || (error.code == 401 && claims.requester.is_some()) =>
+            {
                 return Err(Failure::Status(ApiError::new(
                     Reason::Unauthorized,
                     "Unauthorized",
@@ -193,8 +316,8 @@ impl Proxy {
             }
             other => other.map_err(Failure::unreachable)?,
         };
-        let header =
-            header_of(&answer).ok_or_else(|| Failure::unreachable("the TokenRequest has no token"))?;
+        let header = header_of(&answer["status"]["token"])
+            .ok_or_else(|| Failure::unreachable("the TokenRequest has no token"))?;
         let entry = (header.clone(), Instant::now() + EXCHANGE_LIFETIME / 2);
         lock(&self.identities).exchanged.insert(claims.clone(), entry);
         Ok(header)

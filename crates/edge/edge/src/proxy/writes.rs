@@ -1,26 +1,25 @@
-//! Writes. Offline, Events and the status of Nodes and Pods are queued durably, one entry for each object, and replayed
-//! with the writer's credential when the cloud returns.
+//! Writes. What the cloud confirms is stored for the writer. A write that is answered offline is queued durably, one
+//! entry for each object, and replayed with the writer's credential when the cloud returns.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use edge_policy::filter::PodAddresses;
 use edge_policy::route::OfflineWrite;
 use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Method, Response, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use machinery::patch::{self, TypeInfo};
-use machinery::{ApiError, Gvk};
+use machinery::{ApiError, Gvk, meta};
 use mirror::{NODE_CLASS, Object, QueuedWrite};
 use rest::Body;
 use rest::decode::{self, BodyFormat};
 use rest::negotiate::Form;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 use super::forward::{BUFFER_LIMIT, CALL_TIMEOUT, JSON, encode, json_request, path_of};
+use super::leases::LEASE_PATIENCE;
 use super::wire::{self, Failure, unavailable};
 use super::{Answer, Call, Proxy};
 use crate::config::Mode;
@@ -28,11 +27,10 @@ use crate::config::Mode;
 const STRATEGIC_MERGE: &str = "application/strategic-merge-patch+json";
 const MERGE: &str = "application/merge-patch+json";
 const JSON_PATCH: &str = "application/json-patch+json";
+/// Begins the queue key of a create, which must not replace the status of the same object.
+const CREATE: &str = "create/";
 /// Between two passes over the queue while writes remain.
 const REPLAY_PERIOD: Duration = Duration::from_secs(2);
-/// How long endpoints keep a pod's queued address after the replay: the cloud has to rewrite the EndpointSlices, and
-/// their streams have to resume.
-const ADDRESS_GRACE: Duration = Duration::from_secs(30);
 /// A forbidden write is tried so often: the node authorizer of a restarted API server needs a moment.
 const FORBIDDEN_ATTEMPTS: u32 = 10;
 /// The fields of an Event that change when it recurs.
@@ -50,11 +48,15 @@ struct Entry {
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-enum Change {
+pub(super) enum Change {
     /// The whole Event.
     Event(Value),
     /// A strategic merge patch of the status subresource, with all changes since the cloud last saw the object.
     Status(Value),
+    /// The kubelet's Node or mirror pod.
+    Create(Value),
+    /// A whole Lease, with the resourceVersion that the cloud last had.
+    Update(Value),
 }
 
 impl Call {
@@ -132,18 +134,12 @@ fn is_event(write: &QueuedWrite) -> bool {
     write.key.starts_with("events/")
 }
 
-/// The namespace of a Pod whose status the node has queued.
-fn pod_namespace(key: &str) -> Option<&str> {
-    let (namespace, rest) = key.strip_prefix("pods//")?.split_once('/')?;
-    (rest.split_once('/')?.1 == NODE_CLASS).then_some(namespace)
-}
-
 impl Proxy {
     pub(super) async fn write(self: &Arc<Self>, call: &Call, body: Body, offline: OfflineWrite) -> Answer {
-        let (key, is_node) = (&call.collection, call.collection.class == NODE_CLASS);
-        // A restarted kubelet reads what it wrote, such as its CSINode. Events and Leases would only wear the disk.
-        let is_kept = is_node && offline != OfflineWrite::Event && key.resource != "leases";
-        if offline == OfflineWrite::Unavailable && !is_kept && call.filters.is_empty() {
+        let key = &call.collection;
+        // Events and Leases would only wear the disk.
+        let is_lease = key.group == "coordination.k8s.io" && key.resource == "leases";
+        if is_lease && self.config.offline_leases.is_empty() {
             return self.relay(call, body, None).await;
         }
         let (view, body) = (self.view(call, false)?, rest::read_body(body, &key.class).await?);
@@ -158,33 +154,34 @@ impl Proxy {
                 .await
             {
                 Ok(response) => {
-                    if is_kept
+                    if offline != OfflineWrite::Event
                         && response.status().is_success()
                         && let Ok(object) = Object::from_json(response.body())
+                        && (!is_lease || self.is_offline_lease(call, &object.name))
                     {
                         self.remember(key, &object);
+                        if is_lease {
+                            self.learn_holder(call, &object.name, &object.bytes);
+                        }
                     }
                     return view.forwarded_object(response);
                 }
                 Err(other) => failure = other,
             }
         }
-        let is_mirror_pod = || memchr::memmem::find(&body, b"kubernetes.io/config.mirror").is_some();
         let object = match offline {
             _ if matches!(self.config.mode, Mode::Cloud) => return Err(failure.into()),
             OfflineWrite::Event => self.queue_event(call, &body).await?,
             OfflineWrite::Status => self.queue_status(call, &body).await?,
-            OfflineWrite::Registration if is_node && (key.resource == "nodes" || is_mirror_pod()) => {
-                let mut echo = Response::new(Body::from(body));
-                *echo.status_mut() = StatusCode::CREATED;
-                let content_type = call.headers.get(CONTENT_TYPE).cloned();
-                echo.headers_mut().insert(
-                    CONTENT_TYPE,
-                    content_type.unwrap_or(HeaderValue::from_static(JSON)),
-                );
-                return Ok(echo);
+            OfflineWrite::Registration if key.class == NODE_CLASS => {
+                self.queue_create(call, &body).await?.ok_or(failure)?
             }
-            OfflineWrite::Registration | OfflineWrite::Unavailable => return Err(failure.into()),
+            OfflineWrite::Lease if self.is_offline_lease(call, &call.info.name) => {
+                self.queue_lease(call, &body).await?
+            }
+            OfflineWrite::Registration | OfflineWrite::Lease | OfflineWrite::Unavailable => {
+                return Err(failure.into());
+            }
         };
         let status = if call.method == Method::POST {
             StatusCode::CREATED
@@ -192,6 +189,26 @@ impl Proxy {
             StatusCode::OK
         };
         view.object(status, object.to_string().into())
+    }
+
+    /// Queues the create of this Node or of a mirror pod. The kubelet registers only once, so without the replay a Node
+    /// that was deleted meanwhile would never return.
+    async fn queue_create(&self, call: &Call, body: &[u8]) -> Result<Option<Value>, ApiError> {
+        let mut object = call.decode(body)?;
+        let name = meta::name(&object).to_owned();
+        let (kind, is_own) = match call.collection.resource.as_str() {
+            "nodes" => ("Node", name == self.config.node_name),
+            _ => (
+                "Pod",
+                meta::annotation(&object, "kubernetes.io/config.mirror").is_some(),
+            ),
+        };
+        if !is_own || machinery::names::is_dns1123_subdomain(&name).is_err() {
+            return Ok(None);
+        }
+        (object["apiVersion"], object["kind"]) = ("v1".into(), kind.into());
+        self.enqueue(call, &name, Change::Create(object.clone())).await?;
+        Ok(Some(object))
     }
 
     async fn queue_event(&self, call: &Call, body: &[u8]) -> Result<Value, ApiError> {
@@ -274,27 +291,28 @@ impl Proxy {
         let mut patch = patch::strategic_diff(&current, &desired, &current, schema(&current)?)?;
         // The UID keeps the patch from another object of the same name.
         patch["metadata"]["uid"] = uid.clone();
-        self.enqueue(call, name, Change::Status(patch.clone())).await?;
-        self.show_addresses(&call.queue_key(name), &patch);
+        self.enqueue(call, name, Change::Status(patch)).await?;
+        self.status_queued();
         Ok(desired)
     }
 
-    /// Tells the topology filter the addresses in a queued status.
-    fn show_addresses(&self, key: &str, patch: &Value) {
-        if let Some(namespace) = pod_namespace(key) {
-            self.change_topology(|topology| topology.pod_addresses.set(namespace, patch));
-        }
-    }
-
     /// Queues a write and waits until it is on disk. A full queue gives up its oldest Events.
-    async fn enqueue(&self, call: &Call, name: &str, change: Change) -> Result<(), ApiError> {
+    pub(super) async fn enqueue(&self, call: &Call, name: &str, change: Change) -> Result<(), ApiError> {
+        let prefix = if matches!(change, Change::Create(_)) {
+            CREATE
+        } else {
+            ""
+        };
         let entry = Entry {
             class: call.collection.class.clone(),
             collection: path_of(&call.collection, call.namespace()),
             name: name.to_owned(),
             change,
         };
-        let (key, value) = (call.queue_key(name), json!(entry).to_string());
+        let (key, value) = (
+            format!("{prefix}{}", call.queue_key(name)),
+            json!(entry).to_string(),
+        );
         while let Err(full) = self.mirror.enqueue(&key, value.as_bytes()) {
             let own = format!("/{}", entry.class);
             let mut events: Vec<_> = self.mirror.queued().into_iter().filter(is_event).collect();
@@ -306,15 +324,19 @@ impl Proxy {
         synced.map_err(|error| unavailable(&format!("cannot store the write: {}", runtime::Chain(&error))))
     }
 
-    /// An object with the status that the caller has queued for it.
+    /// An object with the status, or the update of a Lease, that the caller has queued for it.
     pub(super) fn with_queued_status(&self, call: &Call, json: Bytes) -> Bytes {
         let patched = || {
-            let Change::Status(patch) =
-                parse(&self.mirror.queued_write(&call.queue_key(&call.info.name))?)?.change
-            else {
-                return None;
-            };
+            let change = parse(&self.mirror.queued_write(&call.queue_key(&call.info.name))?)?.change;
             let object: Value = serde_json::from_slice(&json).ok()?;
+            let patch = match change {
+                Change::Status(patch) => patch,
+                Change::Update(mut lease) => {
+                    lease["metadata"] = object["metadata"].clone();
+                    return Some(lease);
+                }
+                Change::Event(_) | Change::Create(_) => return None,
+            };
             let is_same = object["metadata"]["uid"] == patch["metadata"]["uid"];
             is_same.then(|| patch::strategic_merge(&object, &patch, schema(&object).ok()?).ok())?
         };
@@ -324,30 +346,26 @@ impl Proxy {
     /// Replays the write that the caller has queued for the requested object. Returns whether none remains.
     pub(super) async fn flush(&self, call: &Call) -> bool {
         let key = call.queue_key(&call.info.name);
-        self.mirror.queued_write(&key).is_none() || self.replay_one(&key, true).await.is_ok()
+        if self.mirror.queued_write(&key).is_none() {
+            return true;
+        }
+        let is_lease = self.is_offline_lease(call, &call.info.name);
+        let patience = if is_lease { LEASE_PATIENCE } else { Duration::MAX };
+        matches!(
+            tokio::time::timeout(patience, self.replay_one(&key, true)).await,
+            Ok(Ok(()))
+        )
     }
 
-    /// Empties the queue whenever the cloud is reachable: statuses first, then Events, each in the order of writing.
+    /// Empties the queue whenever the cloud is reachable: creates first and Events last, each in the order of writing.
     pub(super) async fn replay(&self) {
-        for write in self.mirror.queued().iter().filter(|write| !is_event(write)) {
-            if let Some(Change::Status(patch)) = parse(write).map(|entry| entry.change) {
-                self.show_addresses(&write.key, &patch);
-            }
-        }
-        let (mut forbidden, mut pods_queued) = (BTreeMap::<String, u32>::new(), Instant::now());
+        let mut forbidden = BTreeMap::<String, u32>::new();
         loop {
             self.cloud.online().await;
             let mut writes = self.mirror.queued();
-            writes.sort_by_key(is_event);
+            writes.sort_by_key(|write| (is_event(write), !write.key.starts_with(CREATE)));
             if writes.is_empty() {
                 forbidden.clear();
-            }
-            if writes.iter().any(|write| pod_namespace(&write.key).is_some()) {
-                pods_queued = Instant::now();
-            } else if pods_queued.elapsed() >= ADDRESS_GRACE
-                && !self.inputs.topology.borrow().pod_addresses.is_empty()
-            {
-                self.change_topology(|it| std::mem::take(&mut it.pod_addresses) != PodAddresses::default());
             }
             for write in writes {
                 let attempts = forbidden.get(&*write.key).copied().unwrap_or(0);
@@ -407,6 +425,11 @@ impl Proxy {
             Change::Status(patch) => {
                 send(Method::PATCH, &format!("{path}/status"), STRATEGIC_MERGE, patch).await
             }
+            Change::Create(object) => match send(Method::POST, &entry.collection, JSON, object).await {
+                Err(Failure::Status(error)) if error.code == 409 => Ok(()),
+                result => result,
+            },
+            Change::Update(object) => send(Method::PUT, &path, JSON, object).await,
             Change::Event(event) => match send(Method::POST, &entry.collection, JSON, event).await {
                 Err(Failure::Status(error)) if error.code == 409 => {
                     let fields = RECURRING

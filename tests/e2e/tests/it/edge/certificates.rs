@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use e2e::{Bench, ControlPlane, Process, Site, contains, tombolo, wait_for};
+use e2e::{Bench, ControlPlane, Kubectl, Process, Site, contains, tombolo, wait_for};
 
 use super::{PATIENCE, approve, curl, wait_until};
 
@@ -44,11 +44,10 @@ fn prepare(plane: &ControlPlane) -> String {
 }
 
 #[test]
-fn a_token_brings_certificates_that_rotate_and_last_through_an_offline_start() {
+fn a_token_brings_certificates_that_rotate_and_brings_a_node_back_after_they_expire() {
     // Certificates are backdated by five minutes, so these are due for rotation at once.
     let short = [("KCM_FLAGS", "--cluster-signing-duration=30s")];
-    let test =
-        "edge::certificates::a_token_brings_certificates_that_rotate_and_last_through_an_offline_start";
+    let test = "edge::certificates::a_token_brings_certificates_that_rotate_and_brings_a_node_back_after_they_expire";
     let Some(Site { bench, folder }) = Site::enter(test, &short) else {
         return;
     };
@@ -146,12 +145,49 @@ fn a_token_brings_certificates_that_rotate_and_last_through_an_offline_start() {
 
     node_kubeconfig(&bench, &plane, &folder);
 
+    // Nobody approves, so both expire.
+    let readyz = || get(&["http://127.0.0.1:10267/v1/readyz"]).1;
+    for expired in [
+        "the client certificate expired",
+        "the serving certificate expired",
+    ] {
+        wait_until("it is not ready", expired, || Ok(readyz()));
+    }
+    std::fs::copy(
+        folder.join("root/pki/yurthub-current.pem"),
+        folder.join("kubelet.pem"),
+    )
+    .unwrap();
+    recover(&admin, "second");
     assert!(edge.stop(PATIENCE).unwrap().success());
     contains(&shell("ip link show hub-dummy0"), &["does not exist"]);
-    drop(plane);
-    let _edge = start(&hash);
-    wait_until("it is ready offline", "OK", || {
-        Ok(get(&["http://127.0.0.1:10267/v1/readyz"]).1)
+
+    // The same where the expired certificate is the kubelet's.
+    let line = format!(
+        "edge --node-name n1 --nodepool-name a --root-dir other --disk-cache-path other --server-addr {servers} \
+         --bootstrap-mode kubeletcertificate --kubelet-ca-file root/pki/ca.crt --kubelet-certificate-file kubelet.pem"
+    );
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let _edge = Process::start("edge", tombolo(&bench, &words).current_dir(&folder), &folder);
+    wait_until(
+        "it says what to do",
+        "post a new bootstrap token",
+        || Ok(readyz()),
+    );
+    recover(&admin, "third3");
+}
+
+/// Follows the documented way back with a new bootstrap token.
+fn recover(admin: &Kubectl, id: &str) {
+    admin.run(&format!(
+        "-n kube-system create secret generic bootstrap-token-{id} --type bootstrap.kubernetes.io/token \
+         --from-literal token-id={id} --from-literal token-secret=0123456789abcdef \
+         --from-literal usage-bootstrap-authentication=true"
+    ));
+    let body = format!(r#"{{"jointoken": "{id}.0123456789abcdef"}}"#);
+    assert_eq!(get(&["http://127.0.0.1:10267/v1/token", "-d", &body]).0, "200");
+    wait_until("it is ready again", "OK", || {
+        approve(admin).map(|()| get(&["http://127.0.0.1:10267/v1/readyz"]).1)
     });
 }
 

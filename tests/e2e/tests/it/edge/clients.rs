@@ -15,7 +15,9 @@ const OBJECTS: &str = r#"
 ---
 {apiVersion: v1, kind: ConfigMap, metadata: {name: settings, labels: {app: web}}, data: {k: v}}
 ---
-{apiVersion: v1, kind: Pod, metadata: {name: web}, spec: {nodeName: edge-2, containers: [{name: c, image: i}]}}
+{apiVersion: v1, kind: Pod, metadata: {name: web}, spec: {nodeName: edge-2, containers: [{name: c, image: i, envFrom: [{secretRef: {name: password}}]}]}}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: password}, immutable: true, stringData: {p: one}}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -264,6 +266,7 @@ fn kubectl_sees_the_same_through_the_proxy_online_offline_and_through_a_leader()
     let pod = node.as_pod("restarted-pod", &kubelet.run(&request_token));
     assert_eq!(read_all(&pod), direct);
     contains(&pod.run("get configmaps"), &["DATA", "settings"]);
+    assert_eq!(kubelet.run("get secret password -o jsonpath={.data.p}"), "b25l");
     contains(
         &kubelet.try_run("get mice").unwrap_err(),
         &["not stored on this node"],
@@ -285,6 +288,78 @@ fn kubectl_sees_the_same_through_the_proxy_online_offline_and_through_a_leader()
         &pod.run("auth whoami"),
         &["system:serviceaccount:default:default", "web"],
     );
+    restore_etcd(&plane, &node, &kubelet);
+}
+
+/// The mirror follows a restored cloud that has passed the node's resourceVersion before the node returns.
+fn restore_etcd(plane: &ControlPlane, node: &Node<'_>, kubelet: &Kubectl) {
+    let (admin, backup) = (plane.kubectl(), node.folder.join("etcd-backup"));
+    let create = |name: &str| {
+        admin.run(&format!(
+            "create service clusterip {name} --tcp 80 -o jsonpath={{..resourceVersion}}"
+        ))
+    };
+    let has = |wanted: &str| {
+        e2e::wait_for("the mirror has the cloud's Services", super::PATIENCE, || {
+            let list = kubelet.try_run("get --raw /api/v1/services?resourceVersion=0")?;
+            let list: Value = serde_json::from_str(&list).unwrap();
+            let items = list["items"].as_array().unwrap().iter();
+            let names = Vec::from_iter(items.filter_map(|it| it["metadata"]["name"].as_str())).join(" ");
+            (names == wanted).then_some(()).ok_or(names)
+        });
+    };
+    let etcd = plane.kubeconfig().with_file_name("etcd");
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .args([&etcd, &backup])
+            .status()
+            .unwrap()
+            .success()
+    );
+    create("lost");
+    has("kubernetes lost");
+    node.link.cut();
+    let old: u64 = create("unseen").parse().unwrap();
+    plane.restart(|etcd| {
+        std::fs::remove_dir_all(etcd).unwrap();
+        assert!(
+            Command::new("cp")
+                .arg("-a")
+                .arg(&backup)
+                .arg(etcd)
+                .status()
+                .unwrap()
+                .success()
+        );
+    });
+    create("new");
+    let write = |count| {
+        admin.run(&format!(
+            "label configmap settings --overwrite n={count} -o jsonpath={{..resourceVersion}}"
+        ))
+    };
+    assert!((0..1_000).any(|count| write(count).parse::<u64>().unwrap() > old));
+    node.link.restore();
+    has("kubernetes new");
+
+    let resync = || {
+        tombolo(
+            node.bench,
+            &["edge", "resync", "--serve-port", &(node.port + 1).to_string()],
+        )
+        .output()
+        .unwrap()
+    };
+    let output = resync();
+    assert!(output.status.success(), "{output:?}");
+    node.link.cut();
+    node.wait_for_status("offline since");
+    contains(
+        &String::from_utf8_lossy(&resync().stderr),
+        &["no API server is reachable"],
+    );
+    has("kubernetes new");
 }
 
 /// An upgraded connection passes through the proxy.

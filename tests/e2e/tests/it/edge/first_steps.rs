@@ -60,7 +60,7 @@ fn a_watch_and_lists_outlast_the_cloud_and_a_restart() {
     let list_offline = |wanted: &str| {
         contains(
             &wait_until("it is offline", "offline since", status),
-            &["services", "Queued writes"],
+            &["services", "Queued writes", " yes\n"],
         );
         let output = kubectl(&[]).output().unwrap();
         contains(
@@ -70,7 +70,9 @@ fn a_watch_and_lists_outlast_the_cloud_and_a_restart() {
     };
 
     let mut edge = start();
-    wait_until("it is online", "online since", status);
+    wait_until("it is ready", "Ready: yes", || {
+        Ok(Vec::from_iter(status()?.split_whitespace()).join(" "))
+    });
     let first = watch("first");
     create("before", &first);
     up.kill_and(|_| list_offline("before"));
@@ -86,6 +88,15 @@ fn a_watch_and_lists_outlast_the_cloud_and_a_restart() {
     create("after", &second.unwrap());
     contains(&status().unwrap(), &["online since"]);
     admin_routes(&own_port);
+
+    let check = tombolo(&bench, &["edge", "check", "--serve-port", &own_port])
+        .output()
+        .unwrap();
+    assert_eq!(check.status.code(), Some(1));
+    contains(
+        &String::from_utf8(check.stdout).unwrap(),
+        &["no kubelet renews", "the serving certificate expires at"],
+    );
 }
 
 fn admin_routes(own_port: &str) {
@@ -103,6 +114,9 @@ fn admin_routes(own_port: &str) {
             "client=\"kubectl\"",
             "node_yurthub_error_keys_count 0",
             "openyurt_version_info{",
+            "node_yurthub_offline_ready 0",
+            "node_yurthub_queued_writes 0",
+            "expiration_timestamp_seconds{certificate=\"serving\"}",
         ],
     );
     for (path, body, code) in [

@@ -1,0 +1,513 @@
+//! Whether the node would survive a reboot without the cloud. The entry point is [`check`].
+//!
+//! What the snapshot does not know is [`Verdict::Unknown`], never [`Verdict::Ok`].
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use edge_api::autonomy::Autonomy;
+use edge_api::keys::{AUTONOMY_DURATION_ANNOTATION, EDGE_WORKER_LABEL};
+use jiff::Timestamp;
+use machinery::json::items;
+use machinery::meta;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::validity::Validity;
+
+/// The type of the Node condition that holds the verdict.
+pub const CONDITION: &str = "OfflineReady";
+/// How long certificates must last on a node whose autonomy is unlimited, in seconds. A kubelet renews a one-year
+/// certificate at least 36 days before it expires.
+const UNLIMITED_HORIZON: i64 = 30 * 86_400;
+/// The kubelet's default `nodeStatusMaxImages`. A list of this length may be truncated.
+const MAX_IMAGES: usize = 50;
+
+/// What the check may look at.
+#[derive(Debug, Clone)]
+pub struct Snapshot<'a> {
+    /// The time.
+    pub now: Timestamp,
+    /// The Node, if the mirror has it.
+    pub node: Option<&'a Value>,
+    /// The JSON of the node's pods, if the mirror has them.
+    pub pods: Option<Vec<&'a [u8]>>,
+    /// `NAMESPACE/POD`, and something that it needs and the mirror lacks.
+    pub missing: Vec<(String, String)>,
+    /// Why the mirror does not reach the disk, if it does not.
+    pub storage_error: Option<String>,
+    /// The serving certificate, if there is one.
+    pub serving: Option<Validity>,
+    /// The client certificate; `None` for another kind of credential.
+    pub client: Option<Validity>,
+    /// The cluster CA.
+    pub ca: Option<Validity>,
+    /// Whether the kubelet writes its Lease to the proxy.
+    pub has_kubelet: bool,
+    /// Other processes' connections to the API server, or why they are unknown.
+    pub connections: Result<Vec<Connection>, String>,
+}
+
+/// A TCP connection to the API server that is not the proxy's.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Connection {
+    /// Its local address.
+    pub source: IpAddr,
+    /// The name of its process, if that can be read.
+    pub process: Option<String>,
+    /// It goes to the ClusterIP of the Service `kubernetes`, which may or may not lead to the proxy.
+    pub is_to_service: bool,
+}
+
+/// The outcome of a check, from best to worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Verdict {
+    /// It was checked, and is in order.
+    Ok,
+    /// It could not be checked.
+    Unknown,
+    /// It would fail offline.
+    Problem,
+}
+
+/// One thing that a check found.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    /// `mirror`, `images`, `certificates`, `clients` or `autonomy`.
+    pub check: String,
+    /// The outcome.
+    pub verdict: Verdict,
+    /// What was found. It changes only when the facts do.
+    pub message: String,
+}
+
+/// The answer of [`check`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// The worst of the findings.
+    pub verdict: Verdict,
+    /// At least one of each check.
+    pub findings: Vec<Finding>,
+}
+
+type Findings = Vec<(Verdict, String)>;
+
+/// Runs all checks.
+#[must_use]
+pub fn check(snapshot: &Snapshot<'_>) -> Report {
+    let mut findings = Vec::new();
+    for (check, mut found, passed) in [
+        (
+            "mirror",
+            mirror(snapshot),
+            "everything that the pods refer to is on disk",
+        ),
+        (
+            "images",
+            images(snapshot),
+            "every image is on the node, and none is always pulled",
+        ),
+        ("certificates", certificates(snapshot), ""),
+        (
+            "clients",
+            clients(snapshot),
+            "the kubelet uses the proxy, and no process bypasses it",
+        ),
+        ("autonomy", vec![autonomy(snapshot)], ""),
+    ] {
+        found.extend(found.is_empty().then(|| (Verdict::Ok, passed.to_owned())));
+        found.dedup();
+        findings.extend(found.into_iter().map(|(verdict, message)| Finding {
+            check: check.to_owned(),
+            verdict,
+            message,
+        }));
+    }
+    let verdict = findings
+        .iter()
+        .map(|it| it.verdict)
+        .max()
+        .unwrap_or(Verdict::Unknown);
+    Report { verdict, findings }
+}
+
+impl Snapshot<'_> {
+    /// Parsed one at a time, to keep the proxy's memory flat.
+    fn pods(&self) -> impl Iterator<Item = Value> {
+        let pods = self.pods.iter().flatten();
+        let pods = pods.map(|json| serde_json::from_slice::<Value>(json).unwrap_or_default());
+        pods.filter(|pod| !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed")))
+    }
+}
+
+fn pod_name(pod: &Value) -> String {
+    let namespace = pod["metadata"]["namespace"].as_str().unwrap_or_default();
+    format!("pod {namespace}/{}", meta::name(pod))
+}
+
+fn mirror(snapshot: &Snapshot<'_>) -> Findings {
+    let disk = snapshot
+        .storage_error
+        .iter()
+        .map(|error| format!("the mirror is not on disk: {error}"));
+    let lists = [
+        ("Node", snapshot.node.is_none()),
+        ("list of pods", snapshot.pods.is_none()),
+    ];
+    let lists = lists.iter().filter(|(_, is_missing)| *is_missing);
+    let lists = lists.map(|(what, _)| format!("the {what} is not in the mirror"));
+    let missing = snapshot.missing.iter();
+    let missing = missing.map(|(pod, what)| format!("pod {pod} needs {what}, which is not in the mirror"));
+    disk.chain(lists)
+        .chain(missing)
+        .map(|it| (Verdict::Problem, it))
+        .collect()
+}
+
+/// An image reference with its registry, and with either a tag or a digest.
+fn canonical(image: &str) -> String {
+    let (name, digest) = image.split_once('@').unwrap_or((image, ""));
+    let tagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
+    let (name, tag) = tagged.unwrap_or((name, "latest"));
+    let (registry, path) = match name.split_once('/') {
+        Some(("index.docker.io", path)) => ("docker.io", path),
+        Some((host, path)) if host == "localhost" || host.contains(['.', ':']) => (host, path),
+        _ => ("docker.io", name),
+    };
+    let library = if registry == "docker.io" && !path.contains('/') {
+        "library/"
+    } else {
+        ""
+    };
+    match digest {
+        "" => format!("{registry}/{library}{path}:{tag}"),
+        digest => format!("{registry}/{library}{path}@{digest}"),
+    }
+}
+
+fn images(snapshot: &Snapshot<'_>) -> Findings {
+    let (Some(node), Some(_)) = (snapshot.node, &snapshot.pods) else {
+        return vec![(
+            Verdict::Unknown,
+            "the images cannot be checked without the Node and its pods".to_owned(),
+        )];
+    };
+    let listed = || items(&node["status"]["images"]);
+    let names = listed().flat_map(|image| items(&image["names"]));
+    let local: BTreeSet<String> = names.filter_map(Value::as_str).map(canonical).collect();
+    let is_whole = ![0, MAX_IMAGES].contains(&listed().count());
+    let mut found = Vec::new();
+    for pod in snapshot.pods() {
+        let (name, spec) = (pod_name(&pod), &pod["spec"]);
+        let containers = items(&spec["initContainers"]).chain(items(&spec["containers"]));
+        let containers = containers.map(|it| (&it["image"], &it["imagePullPolicy"]));
+        let volumes =
+            items(&spec["volumes"]).map(|it| (&it["image"]["reference"], &it["image"]["pullPolicy"]));
+        for (image, policy) in containers.chain(volumes) {
+            let Some(image) = image.as_str() else { continue };
+            if policy == "Always" {
+                found.push((
+                    Verdict::Problem,
+                    format!("{name} pulls {image} with imagePullPolicy: Always"),
+                ));
+            }
+            if !local.contains(&canonical(image)) {
+                found.push(if is_whole {
+                    (
+                        Verdict::Problem,
+                        format!("{name} needs the image {image}, which is not on the node"),
+                    )
+                } else {
+                    let remedy = "set the kubelet's nodeStatusMaxImages to -1";
+                    (
+                        Verdict::Unknown,
+                        format!("{name} needs {image}, and the Node does not list all images: {remedy}"),
+                    )
+                });
+            }
+        }
+    }
+    found
+}
+
+fn certificates(snapshot: &Snapshot<'_>) -> Findings {
+    let horizon = snapshot.node.map(|node| match Autonomy::of(node) {
+        Autonomy::Off | Autonomy::NotEdge => (0, ""),
+        Autonomy::Seconds(seconds) => (seconds, "before an outage of the autonomy duration would end"),
+        Autonomy::Unlimited | Autonomy::Invalid => (UNLIMITED_HORIZON, "in less than 30 days"),
+    });
+    let judge = |validity: Validity| {
+        let expires = format!("expires at {}", validity.not_after);
+        let left = validity.not_after.as_second() - snapshot.now.as_second();
+        match (validity.check(snapshot.now), horizon) {
+            (Err(problem), _) => (Verdict::Problem, problem),
+            (Ok(()), None) => (
+                Verdict::Unknown,
+                format!("{expires}, and the autonomy is unknown"),
+            ),
+            (Ok(()), Some((needed, why))) if left < needed => (Verdict::Problem, format!("{expires}, {why}")),
+            (Ok(()), Some(_)) => (Verdict::Ok, expires),
+        }
+    };
+    let all = [
+        (
+            "serving certificate",
+            snapshot.serving,
+            Verdict::Problem,
+            "is missing",
+        ),
+        (
+            "client certificate",
+            snapshot.client,
+            Verdict::Unknown,
+            "is absent, and the expiry of other credentials is unknown",
+        ),
+        ("cluster CA", snapshot.ca, Verdict::Unknown, "cannot be read"),
+    ];
+    let found = all.into_iter().map(|(name, validity, verdict, absence)| {
+        let (verdict, text) = validity.map_or((verdict, absence.to_owned()), judge);
+        (verdict, format!("the {name} {text}"))
+    });
+    found.collect()
+}
+
+fn clients(snapshot: &Snapshot<'_>) -> Findings {
+    if !snapshot.has_kubelet {
+        return vec![(
+            Verdict::Problem,
+            "no kubelet renews its Lease through the proxy".to_owned(),
+        )];
+    }
+    let connections = match &snapshot.connections {
+        Ok(connections) => connections,
+        Err(why) => {
+            return vec![(
+                Verdict::Unknown,
+                format!("cannot look for clients that bypass the proxy: {why}"),
+            )];
+        }
+    };
+    let found = connections.iter().map(|connection| {
+        let source = connection.source.to_string();
+        let has_source = |pod: &Value| {
+            pod["spec"]["hostNetwork"] != true && items(&pod["status"]["podIPs"]).any(|it| it["ip"] == source)
+        };
+        let pod = snapshot.pods().find(has_source).map(|pod| pod_name(&pod));
+        let process = connection
+            .process
+            .as_ref()
+            .map(|name| format!("the process {name:?}"));
+        let who = pod
+            .or(process)
+            .unwrap_or_else(|| format!("a process at {source}"));
+        if connection.is_to_service {
+            (
+                Verdict::Unknown,
+                format!("{who} is connected to the Service kubernetes, perhaps past the proxy: restart it"),
+            )
+        } else {
+            (Verdict::Problem, format!("{who} bypasses the proxy"))
+        }
+    });
+    found.collect()
+}
+
+fn autonomy(snapshot: &Snapshot<'_>) -> (Verdict, String) {
+    let Some(node) = snapshot.node else {
+        return (
+            Verdict::Unknown,
+            "the autonomy cannot be checked without the Node".to_owned(),
+        );
+    };
+    let key = AUTONOMY_DURATION_ANNOTATION;
+    let duration = meta::annotation(node, key).unwrap_or_default();
+    match Autonomy::of(node) {
+        Autonomy::Off => (
+            Verdict::Problem,
+            format!("the cloud would evict the pods: annotate the Node with {key}"),
+        ),
+        Autonomy::NotEdge => (
+            Verdict::Problem,
+            format!("the cloud would evict the pods: label the Node with {EDGE_WORKER_LABEL}=true"),
+        ),
+        Autonomy::Invalid => (
+            Verdict::Problem,
+            format!("the annotation {key}: {duration:?} is not a duration"),
+        ),
+        Autonomy::Seconds(_) => (Verdict::Ok, format!("the node is autonomous for {duration}")),
+        Autonomy::Unlimited => (Verdict::Ok, "the node is autonomous without a limit".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn days(count: i64) -> Validity {
+        Validity {
+            not_before: Timestamp::from_second(-1_000_000).unwrap(),
+            not_after: Timestamp::from_second(count * 86_400).unwrap(),
+        }
+    }
+
+    /// Checks a sound node after a merge patch of `{node, pod}` and a change of the snapshot. Returns `VERDICT CHECK:
+    /// MESSAGE` of all that is not in order.
+    fn faults(patch: &Value, change: fn(&mut Snapshot<'_>)) -> String {
+        let metadata = json!({"labels": {EDGE_WORKER_LABEL: "true"}, "annotations": {AUTONOMY_DURATION_ANNOTATION: "168h"}});
+        let mut objects = json!({
+            "node": {"metadata": metadata, "status": {"images": [{"names": ["docker.io/library/web:1"]}]}},
+            "pod": {
+                "metadata": {"namespace": "shop", "name": "p"}, "spec": {"containers": [{"image": "web:1"}]},
+                "status": {"podIPs": [{"ip": "10.0.0.7"}]},
+            },
+        });
+        machinery::patch::merge_patch(&mut objects, patch);
+        let pod = objects["pod"].to_string();
+        let mut snapshot = Snapshot {
+            now: Timestamp::UNIX_EPOCH,
+            node: Some(&objects["node"]),
+            pods: Some(vec![pod.as_bytes()]),
+            missing: Vec::new(),
+            storage_error: None,
+            serving: Some(days(8)),
+            client: Some(days(300)),
+            ca: Some(days(3_000)),
+            has_kubelet: true,
+            connections: Ok(Vec::new()),
+        };
+        change(&mut snapshot);
+        let report = check(&snapshot);
+        let faults = report.findings.iter().filter(|it| it.verdict != Verdict::Ok);
+        let text: String = faults
+            .map(|it| format!("{:?} {}: {}\n", it.verdict, it.check, it.message))
+            .collect::<Vec<_>>()
+            .concat();
+        assert_eq!(report.verdict == Verdict::Ok, text.is_empty());
+        assert_eq!(report.verdict == Verdict::Problem, text.contains("Problem"));
+        text
+    }
+
+    #[test]
+    fn judges_the_images_and_the_autonomy() {
+        let duration = |value: Value| json!({"node": {"metadata": {"annotations": {AUTONOMY_DURATION_ANNOTATION: value}}}});
+        let listing =
+            |count| json!({"node": {"status": {"images": vec![json!({"names": ["other"]}); count]}}});
+        let always = json!([{"image": "web:1", "imagePullPolicy": "Always"}]);
+        for (patch, expected) in [
+            (json!({}), ""),
+            (
+                json!({"pod": {"spec": {"initContainers": always}}}),
+                "Problem images: pod shop/p pulls web:1",
+            ),
+            (
+                json!({"pod": {"spec": {"containers": always}, "status": {"phase": "Succeeded"}}}),
+                "",
+            ),
+            (
+                json!({"pod": {"spec": {"volumes": [{"image": {"reference": "web:2"}}]}}}),
+                "Problem images: pod shop/p needs the image web:2",
+            ),
+            (listing(51), "Problem images"),
+            (listing(50), "Unknown images"),
+            (listing(0), "Unknown images"),
+            (
+                duration(Value::Null),
+                "Problem autonomy: the cloud would evict the pods: annotate",
+            ),
+            (
+                json!({"node": {"metadata": {"labels": null}}}),
+                "Problem autonomy: the cloud would evict the pods: label",
+            ),
+            (
+                duration("240h".into()),
+                "Problem certificates: the serving certificate expires at 1970-01-09T00:00:00Z, before",
+            ),
+            (
+                duration("0".into()),
+                "Problem certificates: the serving certificate expires at 1970-01-09T00:00:00Z, in less",
+            ),
+        ] {
+            let found = faults(&patch, |_| {});
+            assert!(
+                found.starts_with(expected) && found.lines().count() == usize::from(!expected.is_empty()),
+                "{patch}: {found}"
+            );
+        }
+        assert!(faults(&duration("soon".into()), |_| {}).contains(r#""soon" is not a duration"#));
+    }
+
+    #[test]
+    fn names_each_fault_and_passes_nothing_that_it_could_not_check() {
+        fn connect(snapshot: &mut Snapshot<'_>, host: u8, is_to_service: bool) {
+            let (source, process) = ([10, 0, 0, host].into(), Some("agent".to_owned()));
+            snapshot.connections = Ok(vec![Connection {
+                source,
+                process,
+                is_to_service,
+            }]);
+        }
+        type Case = (fn(&mut Snapshot<'_>), &'static str);
+        let cases: [Case; 15] = [
+            (
+                |it| it.missing.push(("shop/p".into(), "secrets shop/s".into())),
+                "Problem mirror: pod shop/p needs secrets shop/s",
+            ),
+            (
+                |it| it.storage_error = Some("disk full".into()),
+                "Problem mirror: the mirror is not on disk: disk full",
+            ),
+            (
+                |it| it.pods = None,
+                "Problem mirror: the list of pods is not in the mirror\nUnknown images",
+            ),
+            (|it| it.node = None, "Unknown autonomy"),
+            (|it| it.node = None, "Unknown certificates"),
+            (
+                |it| it.serving = None,
+                "Problem certificates: the serving certificate is missing",
+            ),
+            (|it| it.client = None, "Unknown certificates: the client"),
+            (
+                |it| it.client = Some(days(0)),
+                "Problem certificates: the client certificate expired at",
+            ),
+            (
+                |it| it.ca = Some(days(6)),
+                "Problem certificates: the cluster CA expires",
+            ),
+            (|it| it.now = Timestamp::MIN, "check the clock"),
+            (|it| it.has_kubelet = false, "Problem clients: no kubelet"),
+            (|it| it.connections = Err("why".into()), "Unknown clients"),
+            (
+                |it| connect(it, 7, false),
+                "Problem clients: pod shop/p bypasses the proxy",
+            ),
+            (
+                |it| connect(it, 1, false),
+                r#"Problem clients: the process "agent" bypasses the proxy"#,
+            ),
+            (|it| connect(it, 7, true), "Unknown clients: pod shop/p"),
+        ];
+        for (change, expected) in cases {
+            let found = faults(&json!({}), change);
+            assert!(found.contains(expected), "{expected}: {found}");
+        }
+    }
+
+    #[test]
+    fn image_names_are_compared_as_the_runtime_spells_them() {
+        for (image, expected) in [
+            ("web", "docker.io/library/web:latest"),
+            ("index.docker.io/web:1", "docker.io/library/web:1"),
+            ("team/web:1", "docker.io/team/web:1"),
+            ("localhost/web:1", "localhost/web:1"),
+            ("host:5000/web", "host:5000/web:latest"),
+            ("example.com/web:1@sha256:ab", "example.com/web@sha256:ab"),
+        ] {
+            assert_eq!(canonical(image), expected);
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! When a certificate is valid, and when to renew it so that it outlasts the node's autonomy.
+
+use edge_api::autonomy::Autonomy;
+use jiff::Timestamp;
+
+/// How far kube-controller-manager backdates a certificate, in seconds.
+const BACKDATE: i64 = 300;
+
+/// The validity period of a certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Validity {
+    /// Its start.
+    pub not_before: Timestamp,
+    /// Its end.
+    pub not_after: Timestamp,
+}
+
+impl Validity {
+    /// Checks a time against the period.
+    ///
+    /// # Errors
+    /// The predicate of a sentence about the certificate.
+    pub fn check(self, now: Timestamp) -> Result<(), String> {
+        if now >= self.not_after {
+            Err(format!("expired at {}", self.not_after))
+        } else if now < self.not_before {
+            Err(format!(
+                "is not valid before {}; check the clock",
+                self.not_before
+            ))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// When to renew, in seconds since the epoch: at 70 to 90 % of the lifetime, or earlier if what remains would not
+    /// cover the autonomy, but not in the first tenth. `random` spreads the nodes.
+    pub fn renewal(self, autonomy: Autonomy, random: u64) -> i64 {
+        let (start, end) = (self.not_before.as_second(), self.not_after.as_second());
+        let share = 700 + i64::from(random as u16 % 200);
+        let usual = start + (end - start) * share / 1_000;
+        let issued = start + BACKDATE;
+        let step = (end - issued) * share / 7_000;
+        let needed = match autonomy {
+            Autonomy::Off | Autonomy::NotEdge => return usual,
+            Autonomy::Seconds(seconds) => (end - step).saturating_sub(seconds),
+            Autonomy::Unlimited | Autonomy::Invalid => issued,
+        };
+        usual.min(needed.max(issued + step))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: i64 = 86_400;
+
+    fn lasting(seconds: i64) -> Validity {
+        Validity {
+            not_before: Timestamp::from_second(-BACKDATE).unwrap(),
+            not_after: Timestamp::from_second(seconds).unwrap(),
+        }
+    }
+
+    #[test]
+    fn renewal_leaves_the_autonomy_and_never_comes_at_once() {
+        for (autonomy, days) in [
+            (Autonomy::Off, 69..90),
+            (Autonomy::NotEdge, 69..90),
+            (Autonomy::Seconds(DAY), 69..87),
+            (Autonomy::Seconds(50 * DAY), 37..41),
+            (Autonomy::Seconds(i64::MAX), 10..13),
+            (Autonomy::Unlimited, 10..13),
+            (Autonomy::Invalid, 10..13),
+        ] {
+            for random in 0..200 {
+                let day = lasting(100 * DAY).renewal(autonomy, random) / DAY;
+                assert!(days.contains(&day), "{autonomy:?} {random}: {day}");
+            }
+        }
+        assert_eq!(lasting(240).renewal(Autonomy::Unlimited, 0), 24);
+    }
+}

@@ -1,0 +1,155 @@
+//! Gathers the snapshot for [`edge_policy::check`], and keeps the last report for the Node's condition and the metrics.
+
+use std::fmt::Write as _;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use edge_policy::check::{self, Connection, Report, Snapshot, Verdict};
+use machinery::json::items;
+use serde_json::Value;
+use tokio::sync::watch;
+
+use crate::certs::{ca_validity, client_validity};
+use crate::config::Mode;
+use crate::node::Node;
+
+/// How long the name of an API server may take to resolve.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What earlier checks found.
+#[derive(Debug, Default)]
+pub(crate) struct Checks {
+    report: watch::Sender<Option<Report>>,
+    /// As of the last check online: offline, a client that bypasses the proxy has no connection to find.
+    connections: watch::Sender<Option<Result<Vec<Connection>, String>>>,
+}
+
+impl Checks {
+    pub(crate) fn last(&self) -> Option<Report> {
+        self.report.borrow().clone()
+    }
+}
+
+impl Node {
+    /// The Node, from a stream that stays open between calls.
+    pub(crate) async fn own_node(&self) -> Option<Value> {
+        let name = &self.config.node_name;
+        let path = format!("/api/v1/nodes?fieldSelector=metadata.name%3D{name}&resourceVersion=0");
+        let mut nodes = self.local_client().get_path(&path).await.ok()?;
+        nodes.get_mut("items")?.get_mut(0).map(Value::take)
+    }
+
+    /// Whether the node would survive a reboot offline now.
+    pub(crate) async fn check(&self) -> Report {
+        let has_kubelet = self.heartbeat.has_kubelet();
+        if has_kubelet && self.cloud.is_online() {
+            self.checks
+                .connections
+                .send_replace(Some(self.direct_connections().await));
+        }
+        // Unlike a list, a get shows the status that the kubelet has queued.
+        let path = format!("/api/v1/nodes/{}?resourceVersion=0", self.config.node_name);
+        let (node, pods) = (
+            self.local_client().get_path(&path).await.ok(),
+            self.proxy.node_pods(),
+        );
+        let access = self.cloud.access();
+        let missing = self.proxy.missing_references().into_iter();
+        let missing = missing.map(|(pod, reference)| (pod, reference.to_string()));
+        let connections = self.checks.connections.borrow().clone();
+        let report = check::check(&Snapshot {
+            now: self.env.now(),
+            node: node.as_ref(),
+            pods: pods
+                .as_ref()
+                .map(|pods| pods.iter().map(|pod| &pod.bytes[..]).collect()),
+            missing: missing.chain(self.proxy.missing_tokens()).collect(),
+            storage_error: match self.config.mode {
+                Mode::Edge => self.proxy.status().storage_error,
+                Mode::Cloud => Some("--working-mode cloud stores nothing".to_owned()),
+            },
+            serving: self.serving.validity(),
+            client: client_validity(&access),
+            ca: ca_validity(&access),
+            has_kubelet,
+            connections: connections
+                .unwrap_or_else(|| Err("the node has been offline since the proxy started".to_owned())),
+        });
+        self.checks.report.send_replace(Some(report.clone()));
+        report
+    }
+
+    async fn direct_connections(&self) -> Result<Vec<Connection>, String> {
+        let mut servers = Vec::new();
+        for server in self.cloud.servers() {
+            let resolve = async {
+                let url: http::Uri = server.url.parse().ok()?;
+                let host = url.host()?.trim_matches(['[', ']']).to_owned();
+                tokio::net::lookup_host((host, url.port_u16().unwrap_or(443)))
+                    .await
+                    .ok()
+            };
+            let addresses = tokio::time::timeout(LOOKUP_TIMEOUT, resolve).await.ok().flatten();
+            servers.extend(addresses.ok_or_else(|| format!("cannot resolve {}", server.url))?);
+        }
+        let socket = |ip: &Value, ports: &Value| {
+            let ip: IpAddr = ip.as_str()?.parse().ok()?;
+            Some(SocketAddr::new(ip, ports[0]["port"].as_u64()?.try_into().ok()?))
+        };
+        // Behind a load balancer, the API servers have further addresses.
+        let slice = self
+            .proxy
+            .node_object("discovery.k8s.io", "endpointslices", "default", "kubernetes");
+        servers
+            .extend(items(&slice["endpoints"]).filter_map(|it| socket(&it["addresses"][0], &slice["ports"])));
+        let spec = &self.proxy.node_object("", "services", "default", "kubernetes")["spec"];
+        let service = socket(&spec["clusterIP"], &spec["ports"]);
+        let scan =
+            move || crate::sockets::connections(Path::new("/proc"), std::process::id(), &servers, service);
+        tokio::task::spawn_blocking(scan)
+            .await
+            .map_err(|error| error.to_string())?
+    }
+
+    /// The last verdict, the queue and the certificates, in Prometheus' text format.
+    pub(crate) fn check_metrics(&self) -> String {
+        let report = self.checks.last();
+        let is_ready = report.as_ref().is_some_and(|it| it.verdict == Verdict::Ok);
+        let mut faults = std::collections::BTreeMap::new();
+        for finding in report.iter().flat_map(|it| &it.findings) {
+            *faults
+                .entry(format!("{{check={:?}}}", finding.check))
+                .or_default() += i64::from(finding.verdict != Verdict::Ok);
+        }
+        let access = self.cloud.access();
+        let certificates = [
+            ("serving", self.serving.validity()),
+            ("client", client_validity(&access)),
+            ("ca", ca_validity(&access)),
+        ];
+        let expiries = certificates.into_iter().filter_map(|(name, validity)| {
+            Some((
+                format!("{{certificate={name:?}}}"),
+                validity?.not_after.as_second(),
+            ))
+        });
+        let single = |value: i64| vec![(String::new(), value)];
+        let mut text = String::new();
+        for (name, samples) in [
+            ("offline_ready", single(is_ready.into())),
+            ("offline_check_findings", faults.into_iter().collect()),
+            (
+                "queued_writes",
+                single(self.proxy.status().queued_writes.try_into().unwrap_or(i64::MAX)),
+            ),
+            ("certificate_expiration_timestamp_seconds", expiries.collect()),
+        ] {
+            let _infallible = writeln!(text, "# TYPE node_yurthub_{name} gauge");
+            for (labels, value) in samples {
+                let _infallible = writeln!(text, "node_yurthub_{name}{labels} {value}");
+            }
+        }
+        text
+    }
+}

@@ -1,0 +1,75 @@
+//! The Leases of `--offline-leases`: a leader on this node keeps its Lease through an outage.
+//!
+//! Offline, a Lease has no new resourceVersions, so `leaseTransitions` decides between the candidates on this node.
+
+use std::time::Duration;
+
+use machinery::ApiError;
+use serde_json::Value;
+
+use super::wire::unavailable;
+use super::{Call, Proxy};
+
+/// How long a request for such a Lease waits for the cloud. A leader gives up sooner than a silent link is noticed.
+pub(super) const LEASE_PATIENCE: Duration = Duration::from_secs(2);
+
+/// The record of the holder that the caller's class last wrote to the cloud.
+fn holder_key(call: &Call, name: &str) -> String {
+    format!("holder/{}/{name}/{}", call.namespace(), call.collection.class)
+}
+
+fn holder(lease: &Value) -> &str {
+    lease["spec"]["holderIdentity"].as_str().unwrap_or_default()
+}
+
+/// Whether an update renews or releases the current term, or begins the next.
+fn follows(current: &Value, written: &Value) -> bool {
+    let term = |lease: &Value| lease["spec"]["leaseTransitions"].as_i64().unwrap_or(0);
+    let is_same_term = ["", holder(current)].contains(&holder(written));
+    term(written).checked_sub(term(current)) == Some((!is_same_term).into())
+}
+
+impl Proxy {
+    pub(super) fn is_offline_lease(&self, call: &Call, name: &str) -> bool {
+        let (key, mut named) = (&call.collection, self.config.offline_leases.iter());
+        (key.group == "coordination.k8s.io" && key.resource == "leases")
+            && named.any(|it| it.split_once('/') == Some((call.namespace(), name)))
+    }
+
+    /// Notes a write of a Lease that the cloud has confirmed.
+    pub(super) fn learn_holder(&self, call: &Call, name: &str, json: &[u8]) {
+        let lease = serde_json::from_slice(json).unwrap_or_default();
+        self.mirror
+            .put_record(&holder_key(call, name), holder(&lease).as_bytes());
+    }
+
+    /// Accepts an update offline, if the Lease was held on this node when the cloud was last heard.
+    pub(super) async fn queue_lease(&self, call: &Call, body: &[u8]) -> Result<Value, ApiError> {
+        let _in_order = self.lease_updates.lock().await;
+        let (key, name) = (&call.collection, call.info.name.as_str());
+        let stored = self.stored_object(key, call.namespace(), name);
+        let stored = stored.ok_or_else(|| self.not_stored(call, None))?.json;
+        let value = |json: &[u8]| serde_json::from_slice::<Value>(json).unwrap_or_default();
+        let (confirmed, mut lease) = (value(&stored), value(&self.with_queued_status(call, stored)));
+        if self
+            .mirror
+            .record(&holder_key(call, name))
+            .is_none_or(|own| own != holder(&confirmed))
+        {
+            return Err(unavailable(&format!(
+                "the API server is unreachable, and the Lease is held by {:?}, which is not on this node",
+                holder(&confirmed)
+            )));
+        }
+        let mut written = call.decode(body)?;
+        if !follows(&lease, &written) {
+            let why = format!("it is held by {:?}", holder(&lease));
+            return Err(ApiError::conflict(&key.group, &key.resource, name, &why));
+        }
+        lease["spec"] = written["spec"].take();
+        codec::protobuf::encode(&lease).map_err(|error| ApiError::bad_request(error.to_string()))?;
+        self.enqueue(call, name, super::writes::Change::Update(lease.clone()))
+            .await?;
+        Ok(lease)
+    }
+}

@@ -1,0 +1,161 @@
+//! TokenReviews and access reviews. The cloud's answers are stored, so that the kubelet and other servers on the node
+//! can still authenticate and authorize their callers offline.
+
+use std::sync::Arc;
+
+use http::{HeaderValue, StatusCode};
+use rest::negotiate::Form;
+use rest::{Body, UserInfo};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::forward::BUFFER_LIMIT;
+use super::identity::{Credential, fingerprint};
+use super::tokens::{self, Claims, account_of};
+use super::wire::Failure;
+use super::{Answer, Call, Proxy};
+
+const PREFIX: &str = "review/";
+/// So many reviews are answered offline.
+const STORED_REVIEWS: usize = 1_000;
+
+/// A stored answer.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    status: Value,
+    /// The day on which the cloud last gave it. A finer time would cost a disk write for each review.
+    day: i64,
+}
+
+fn permission_key(call: &Call) -> String {
+    format!("permission{}/{}", call.info.path, call.collection.class)
+}
+
+/// Equal for equal questions of one class. What identifies only the token of the reviewed user is left out.
+fn review_key(call: &Call, spec: &Value) -> String {
+    let mut spec = spec.clone();
+    if spec["user"].as_str().and_then(account_of).is_some() {
+        (spec["uid"], spec["extra"]) = (Value::Null, Value::Null);
+        if let Some(groups) = spec["groups"].as_array_mut() {
+            groups.sort_by_key(Value::to_string);
+        }
+    }
+    let mut question = json!([call.collection.class, call.info.path, spec]);
+    question.sort_all_objects();
+    format!("{PREFIX}{}", fingerprint(question.to_string().as_bytes()))
+}
+
+/// The status of a TokenReview of a service account's token.
+fn authenticated(user: &str, spec: &Value) -> Option<Value> {
+    let (namespace, name) = account_of(user)?;
+    let groups = UserInfo::service_account(namespace, name).groups;
+    Some(
+        json!({"authenticated": true, "user": {"username": user, "groups": groups}, "audiences": spec["audiences"]}),
+    )
+}
+
+impl Proxy {
+    /// Stores whether the cloud lets the caller's class post to the request's path.
+    pub(super) fn learn_permission(&self, call: &Call, status: StatusCode) {
+        if status.is_success() {
+            self.mirror.put_record(&permission_key(call), b"allowed");
+        } else if matches!(status, StatusCode::FORBIDDEN | StatusCode::NOT_FOUND) {
+            self.mirror.remove_record(&permission_key(call));
+        }
+    }
+
+    pub(super) fn had_permission(&self, call: &Call) -> bool {
+        self.mirror.record(&permission_key(call)).is_some()
+    }
+
+    pub(super) async fn forward_review(self: &Arc<Self>, call: &Call, body: Body) -> Answer {
+        let view = self.view(call, false)?;
+        let body = rest::read_body(body, &call.collection.class).await?;
+        let mut review = call.decode(&body)?;
+        let spec = review["spec"].clone();
+        let token = tokens::header_of(&spec["token"]).filter(|_| call.info.resource == "tokenreviews");
+        let local = token
+            .as_ref()
+            .and_then(|it| tokens::verify(&self.token_key, it.to_str().ok()?));
+        // The cloud rejects a local token, but it still says whether the caller may ask.
+        let failure = match self
+            .fetch(call, call.outgoing_for_objects(body, Form::Object), BUFFER_LIMIT)
+            .await
+        {
+            Ok(response) => {
+                self.learn_permission(call, response.status());
+                if !response.status().is_success() {
+                    return view.forwarded_object(response);
+                }
+                review = serde_json::from_slice(response.body()).map_err(Failure::unreachable)?;
+                if local.is_none() {
+                    self.learn_review(call, &spec, token.as_ref(), review["status"].take());
+                    return view.forwarded_object(response);
+                }
+                Failure::unreachable("the token is local")
+            }
+            Err(failure) if self.had_permission(call) => failure,
+            Err(failure) => return Err(failure.into()),
+        };
+        review["status"] = match local {
+            Some(claims) => {
+                let status = self.review_local(claims, &spec).await;
+                status.unwrap_or_else(|| json!({"authenticated": false}))
+            }
+            None => self.stored_review(call, &spec, token).ok_or(failure)?,
+        };
+        view.object(StatusCode::CREATED, review.to_string().into())
+    }
+
+    async fn review_local(&self, claims: Claims, spec: &Value) -> Option<Value> {
+        let claims = Arc::new(claims);
+        let is_valid = self.is_for_api(&spec["audiences"])
+            && self.is_valid(&claims)
+            && !matches!(self.exchange(&claims).await, Err(Failure::Status(_)));
+        authenticated(&claims.sub, spec).filter(|_| is_valid)
+    }
+
+    fn stored_review(&self, call: &Call, spec: &Value, token: Option<HeaderValue>) -> Option<Value> {
+        if token
+            .clone()
+            .is_some_and(|it| Credential::token(it).has_expired(self.env.now()))
+        {
+            return Some(json!({"authenticated": false, "error": "the token has expired"}));
+        }
+        match self.mirror.record(&review_key(call, spec)) {
+            Some(record) => Some(serde_json::from_slice::<Record>(&record).ok()?.status),
+            None if self.is_for_api(&spec["audiences"]) => authenticated(&self.stored_class(&token?)?, spec),
+            None => None,
+        }
+    }
+
+    fn learn_review(&self, call: &Call, spec: &Value, token: Option<&HeaderValue>, status: Value) {
+        let key = review_key(call, spec);
+        // Anybody can make up tokens, so a rejected one is only forgotten.
+        if let Some(token) = token.filter(|_| status["authenticated"] != true) {
+            self.mirror.remove_record(&key);
+            if self.is_for_api(&spec["audiences"])
+                && let Some(class) = self.stored_class(token)
+            {
+                self.discard(&class, &Credential::token(token.clone()));
+            }
+            return;
+        }
+        if self.mirror.record(&key).is_none() {
+            let stored = self.mirror.records(PREFIX);
+            // The oldest goes first, and among one day's a refusal.
+            let worth = |bytes: &[u8]| {
+                let Record { status, day } = serde_json::from_slice(bytes).ok()?;
+                Some((day, status["allowed"] == true, status["authenticated"] == true))
+            };
+            if stored.len() >= STORED_REVIEWS
+                && let Some((least, _)) = stored.iter().min_by_key(|(_, bytes)| worth(bytes))
+            {
+                self.mirror.remove_record(least);
+            }
+        }
+        let day = self.env.now().as_second() / 86_400;
+        self.mirror
+            .put_record(&key, json!(Record { status, day }).to_string().as_bytes());
+    }
+}

@@ -1,0 +1,108 @@
+//! Leader election through an outage, for the Leases of `--offline-leases`.
+
+use super::*;
+
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+
+/// A node whose operator holds `named` and `unnamed`, and has only read `foreign`.
+async fn start() -> (Arc<World>, Node) {
+    let world = World::start().await;
+    world.user("op", "op", &[]).await;
+    world.user("reader", "reader", &["leases"]).await;
+    world
+        .grant(
+            "User",
+            "op",
+            json!([{"apiGroups": ["*"], "resources": ["leases"], "verbs": ["get", "create", "update"]}]),
+        )
+        .await;
+    let mut config = Config::for_node("edge-1", "site");
+    config.offline_leases = vec!["default/named".to_owned(), "default/foreign".to_owned()];
+    let node = world.node_with(config).await;
+    for name in ["named", "unnamed", "foreign"] {
+        let lease = json!({"metadata": {"name": name}, "spec": {"holderIdentity": "a"}});
+        node.send(ask(format!("POST {LEASES}")).json(&lease).token("op"))
+            .await
+            .ok();
+    }
+    world
+        .patch(
+            &format!("{LEASES}/foreign"),
+            json!({"spec": {"holderIdentity": "far"}}),
+        )
+        .await;
+    for (name, token) in [("unnamed", "op"), ("foreign", "op"), ("named", "reader")] {
+        node.send(ask(format!("{LEASES}/{name}")).token(token)).await.ok();
+    }
+    (world, node)
+}
+
+/// Reads a Lease and updates it, as client-go does.
+async fn update(node: &Node, token: &str, name: &str, holder: &str, term: u32) -> u16 {
+    let path = format!("{LEASES}/{name}");
+    let mut lease = node.send(ask(&path).token(token)).await.ok();
+    lease["spec"] = json!({"holderIdentity": holder, "leaseTransitions": term});
+    node.send(ask(format!("PUT {path}")).json(&lease).token(token))
+        .await
+        .code
+}
+
+async fn holder(world: &World) -> Value {
+    world.send(format!("{LEASES}/named")).await.ok()["spec"]["holderIdentity"].take()
+}
+
+#[tokio::test(start_paused = true)]
+async fn offline_one_candidate_at_a_time_holds_a_named_lease_that_was_held_on_this_node() {
+    let (world, node) = start().await;
+    let node = node.restart_offline().await;
+    for (token, name, holder, term, code) in [
+        ("op", "named", "a", 0, 200),
+        ("op", "unnamed", "a", 0, 503),
+        ("op", "foreign", "a", 1, 503),
+        ("reader", "named", "a", 0, 503),
+        ("op", "named", "b", 1, 200),
+        ("op", "named", "c", 1, 409),
+        ("op", "named", "a", 0, 409),
+        ("op", "named", "", 1, 200),
+        ("op", "named", "c", 2, 200),
+    ] {
+        assert_eq!(
+            update(&node, token, name, holder, term).await,
+            code,
+            "{token} {name} {holder} {term}"
+        );
+    }
+    node.set_online(true).await;
+    eventually(async || holder(&world).await == "c").await;
+    assert_eq!(update(&node, "op", "named", "c", 2).await, 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_that_the_cloud_elected_meanwhile_wins() {
+    let (world, node) = start().await;
+    node.set_online(false).await;
+    assert_eq!(update(&node, "op", "named", "a", 0).await, 200);
+    world
+        .patch(
+            &format!("{LEASES}/named"),
+            json!({"spec": {"holderIdentity": "far"}}),
+        )
+        .await;
+    node.set_online(true).await;
+    let seen = node.send(ask(format!("{LEASES}/named")).token("op")).await.ok();
+    assert_eq!(
+        [&seen["spec"]["holderIdentity"], &holder(&world).await],
+        ["far", "far"]
+    );
+    assert_eq!(node.proxy.status().queued_writes, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_meet_their_deadline_before_a_silent_link_is_noticed() {
+    let (_world, node) = start().await;
+    node.link.state().is_silent = true;
+    for _ in 0..20 {
+        let renewal = timeout(Duration::from_secs(10), update(&node, "op", "named", "a", 0));
+        assert_eq!(renewal.await, Ok(200));
+    }
+}

@@ -1,0 +1,193 @@
+//! Tokens that pods request, tokens for other audiences, and reviews.
+
+use super::*;
+
+const APP: &str = "system:serviceaccount:default:app";
+const CNI: &str = "system:serviceaccount:default:cni";
+
+fn token_request(account: &str, spec: &Value) -> Ask {
+    let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
+    ask(format!(
+        "POST /api/v1/namespaces/default/serviceaccounts/{account}/token"
+    ))
+    .json(&body)
+}
+
+/// The kubelet's request for a pod's token.
+fn projected(pod: &Value, audiences: &[&str]) -> Ask {
+    let bound = json!({"kind": "Pod", "name": name(pod), "uid": pod["metadata"]["uid"]});
+    token_request("app", &json!({"boundObjectRef": bound, "audiences": audiences}))
+}
+
+async fn token(node: &Node, request: Ask) -> String {
+    node.send(request).await.ok()["status"]["token"]
+        .as_str()
+        .unwrap()
+        .to_owned()
+}
+
+async fn start() -> (Arc<World>, Node, Value) {
+    let world = World::start().await;
+    let pod = world.pod("p", "edge-1").await;
+    let node = world.node(1).await;
+    eventually(async || node.proxy.node_pods().is_some()).await;
+    (world, node, pod)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_gets_offline_the_tokens_that_the_cloud_let_it_request() {
+    let (world, node, pod) = start().await;
+    world.config_map("a", "web").await;
+    world.user("unused", CNI, &["configmaps"]).await;
+    let rule = json!({"apiGroups": [""], "resources": ["serviceaccounts/token"], "verbs": ["create"]});
+    world.grant("User", APP, json!([rule])).await;
+    // What Calico's install-cni sends.
+    let install = |account: &str, caller: &str| {
+        token_request(account, &json!({"audiences": [], "expirationSeconds": 86_400})).token(caller)
+    };
+    let real = token(&node, projected(&pod, &[])).await;
+    let cni = token(&node, install("cni", &real)).await;
+    node.send(ask(CONFIG_MAPS).token(&cni)).await.ok();
+
+    let node = node.restart_offline().await;
+    let local = token(&node, projected(&pod, &[])).await;
+    let mut issued = String::new();
+    for caller in [&real, &local] {
+        issued = token(&node, install("cni", caller)).await;
+        assert_eq!(node.send(ask(CONFIG_MAPS).token(&issued)).await.names(), ["a"]);
+    }
+    for refused in [
+        install("admin", &local),
+        install("cni", &issued),
+        token_request("cni", &json!({"audiences": ["vault"]})).token(&local),
+    ] {
+        assert_eq!(node.send(refused).await.code, 503);
+    }
+
+    node.set_online(true).await;
+    world.config_map("b", "web").await;
+    assert_eq!(
+        node.send(ask(CONFIG_MAPS).token(&issued)).await.names(),
+        ["a", "b"]
+    );
+    world.grant("User", APP, json!([])).await;
+    eventually(async || node.send(install("cni", &real)).await.code == 403).await;
+    sleep(Duration::from_secs(301)).await;
+    assert_eq!(node.send(ask(CONFIG_MAPS).token(&issued)).await.code, 401);
+    node.set_online(false).await;
+    assert_eq!(node.send(install("cni", &real)).await.code, 503);
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_audience_gets_the_clouds_last_token_and_never_a_local_one() {
+    let (world, node, plain) = start().await;
+    let mut spec = plain["spec"].clone();
+    let source = json!({"serviceAccountToken": {"audience": "vault", "path": "t"}});
+    spec["volumes"] = json!([{"name": "v", "projected": {"sources": [source]}}]);
+    spec["containers"][0]["volumeMounts"] = json!([]);
+    let pod = world
+        .create(PODS, json!({"metadata": {"name": "q"}, "spec": spec}))
+        .await;
+    eventually(async || node.proxy.missing_tokens().len() == 1).await;
+    token(&node, projected(&pod, &[])).await;
+    let real = token(&node, projected(&pod, &["vault"])).await;
+    assert_eq!(node.proxy.missing_tokens(), []);
+
+    let node = node.restart_offline().await;
+    assert_eq!(token(&node, projected(&pod, &["vault"])).await, real);
+    assert_eq!(
+        node.send(ask(PODS).token(&real)).await.code,
+        503,
+        "it is not for the API"
+    );
+    for refused in [
+        projected(&pod, &["other"]),
+        projected(&pod, &["api", "vault"]),
+        projected(&plain, &["vault"]),
+    ] {
+        assert_eq!(node.send(refused).await.code, 503);
+    }
+    token(&node, projected(&pod, &["api"])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_kubelet_authenticates_and_authorizes_a_scrape_after_an_offline_reboot() {
+    let (world, node, pod) = start().await;
+    world.user("ann", "ann", &[]).await;
+    world.user("revoked", "bob", &[]).await;
+    world.user("unseen", APP, &["nodes/metrics"]).await;
+    let authenticate = |token: &str| {
+        let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
+        ask("POST /apis/authentication.k8s.io/v1/tokenreviews")
+            .json(&review)
+            .header("accept", PROTOBUF)
+    };
+    // The status code of a scrape, with 503 for the kubelet's 401 or 500 on a failed review.
+    let scrape = async |node: &Node, token: &str, subresource: &str| {
+        let review = node.send(authenticate(token)).await;
+        let user = &review.value["status"]["user"];
+        if review.code != 201 || review.value["status"]["authenticated"] != true {
+            return review.code.max(401);
+        }
+        let attributes =
+            json!({"verb": "get", "resource": "nodes", "subresource": subresource, "name": "edge-1"});
+        let extra =
+            (user["username"] == APP).then(|| json!({"authentication.kubernetes.io/credential-id": [token]}));
+        let spec = json!({"user": user["username"], "groups": user["groups"], "extra": extra, "resourceAttributes": attributes});
+        let review = node
+            .send(ask("POST /apis/authorization.k8s.io/v1/subjectaccessreviews").json(&json!({"spec": spec})))
+            .await;
+        if review.value["status"]["allowed"] == true {
+            200
+        } else {
+            review.code.max(403)
+        }
+    };
+    let (used, unused) = (
+        token(&node, projected(&pod, &[])).await,
+        token(&node, projected(&pod, &[])).await,
+    );
+    assert_eq!(scrape(&node, "revoked", "metrics").await, 403);
+    world.tokens.lock().unwrap().remove("revoked");
+    for (token, subresource, code) in [
+        (&*used, "metrics", 200),
+        (&used, "proxy", 403),
+        ("ann", "metrics", 403),
+        ("revoked", "metrics", 401),
+    ] {
+        assert_eq!(
+            scrape(&node, token, subresource).await,
+            code,
+            "{token} {subresource}"
+        );
+    }
+    assert_eq!(node.send(authenticate(&used).token("ann")).await.code, 403);
+
+    let node = node.restart_offline().await;
+    let local = token(&node, projected(&pod, &[])).await;
+    for (token, subresource, code) in [
+        (&*used, "metrics", 200),
+        (&unused, "metrics", 200),
+        (&local, "metrics", 200),
+        (&local, "proxy", 403),
+        (&local, "log", 503),
+        ("ann", "metrics", 403),
+        ("revoked", "metrics", 503),
+        ("unseen", "metrics", 503),
+    ] {
+        assert_eq!(
+            scrape(&node, token, subresource).await,
+            code,
+            "{token} {subresource}"
+        );
+    }
+    assert_eq!(
+        node.send(authenticate(&used).token("ann")).await.code,
+        503,
+        "ann may not ask"
+    );
+    node.set_online(true).await;
+    assert_eq!(scrape(&node, &local, "metrics").await, 200);
+    world.delete(&format!("{PODS}/p")).await;
+    eventually(async || scrape(&node, &local, "metrics").await == 401).await;
+}
