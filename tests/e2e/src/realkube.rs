@@ -60,13 +60,27 @@ impl ControlPlane {
         plane
     }
 
+    /// Stops it, lets `change` work on etcd's data directory, and starts etcd and kube-apiserver again.
+    ///
+    /// # Panics
+    /// When it does not become ready.
+    pub fn restart(&self, change: impl FnOnce(&Path)) {
+        self.run_script("down", "api", "");
+        change(&self.kubeconfig().with_file_name("etcd"));
+        self.script("up", "api");
+    }
+
     fn script(&self, verb: &str, parts: &str) {
+        self.run_script(verb, parts, "1");
+    }
+
+    fn run_script(&self, verb: &str, parts: &str, purge: &str) {
         let status = Command::new("bash")
             .arg(scripts().join("control-plane.sh"))
             .args([verb, &self.name, &self.port.to_string()])
             .arg(&self.bench.realkube)
             .env("PARTS", parts)
-            .env("PURGE", "1")
+            .env("PURGE", purge)
             // Aggregated APIs are reached by the Service's name: the hub under test runs outside the cluster, behind a
             // Service of type ExternalName, which endpoint routing refuses.
             .env(

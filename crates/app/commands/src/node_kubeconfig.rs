@@ -16,8 +16,8 @@ const NODES: &str = "system:nodes";
 /// How long a cluster may take to sign.
 const SIGNING_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Prints a kubeconfig with a node's identity. `tombolo up` runs no signer, so the CA in its data folder signs; any
-/// other cluster is sent a CertificateSigningRequest, which the caller approves.
+/// Prints a kubeconfig with a node's identity. `tombolo up` signs no client CSRs, so the CA in its data folder signs;
+/// any other cluster is sent a CertificateSigningRequest, which the caller approves.
 ///
 /// # Errors
 /// [`Error::Usage`] for a name that no node can have, [`Error::Failed`] if no certificate is issued.
