@@ -310,10 +310,11 @@ async fn a_node_without_peers_follows_its_own_pods_and_a_resumed_watch_misses_no
 
     // The stream of pods delivers an older state before the replayed one.
     one.send(status(1, "10.1.1.3")).await.ok();
-    let mut watch = one.watch(kube_proxy("watch=true")).await;
     expect(&[&one], 1, "10.1.1.3 10.1.2.1 10.1.3.1").await;
+    let mut watch = one.watch(kube_proxy("watch=true")).await;
     watch.expect("ADDED web").await;
-    world.send(status(1, "!10.1.1.1")).await.ok();
+    let label = json!({"metadata": {"labels": {"changed": "offline"}}});
+    world.patch(&format!("{PODS}/p1"), label).await;
     one.set_online(true).await;
     watch.expect_silence().await;
     drop(watch);
