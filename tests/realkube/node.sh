@@ -4,6 +4,7 @@
 #   node.sh boot NAME IDX DIR CP_DIR   runs a node until it is killed, which is a power cut. Inside a site only.
 #                                      IDX 1..20: address 10.77.0.(100+IDX), pods 10.77.(100+IDX).0/24
 #   node.sh cut|restore NAME IDX DIR   packets to and from the node vanish, or pass again; this outlasts a reboot
+#   node.sh offline|online NAME IDX DIR  the same for the control plane alone: the node still reaches the other nodes
 #   node.sh clean NAME IDX DIR         removes its cgroups, after it was killed
 # DIR is the node's disk: its /var/lib is DIR/lib, its logs are DIR/*.log. It may not be below /var/lib or /run.
 #   env BIN, IMAGES         the folders of kubelet and kube-proxy, and of the image archives to import
@@ -11,6 +12,7 @@
 #   env KUBELET_YAML        further lines of its configuration
 #   env KUBELET_FLAGS       further flags; so is DIR/kubelet.flags, which is read whenever the kubelet starts
 #   env PROXY_KUBECONFIG    kube-proxy's (default: the administrator's), or "none" for no kube-proxy
+#   env CNI=none            no pod network: a DaemonSet brings the routes, and writes a configuration to /run/cni-conf
 set -euo pipefail
 GW=10.77.0.1
 if [ "${1:-}" = site ]; then
@@ -23,7 +25,7 @@ if [ "${1:-}" = site ]; then
     ip link add rk0 address 02:00:0a:4d:00:01 type bridge; ip addr add "$0/24" dev rk0; ip link set rk0 up
     ADVERTISE=$0 "$@"; exit' "$GW" "$@"
 fi
-[ $# -ge 4 ] || { sed -n 2,13p "$0"; exit 2; }
+[ $# -ge 4 ] || { sed -n 2,15p "$0"; exit 2; }
 CMD=$1 NAME=$2 IDX=$3 D=$4 C=${5:-}
 NS=rk-$NAME VETH=rkv$IDX CG=realkube-$(cksum <<<"$D" | cut -d' ' -f1)
 IP=10.77.0.$((100+IDX)) POD=10.77.$((100+IDX)).0/24
@@ -39,18 +41,18 @@ boot() {
   ip netns add "$NS"
   ip link add "$VETH" type veth peer name eth0 address "$(printf '02:00:0a:4d:01:%02x' "$IDX")" netns "$NS"
   plug; ip link set "$VETH" up
-  ip route replace "$POD" via "$IP" dev rk0
+  [ "${CNI:-}" = none ] || ip route replace "$POD" via "$IP" dev rk0
   { echo "link set lo up"; echo "addr add $IP/24 dev eth0"; echo "link set eth0 up"; echo "route add default via $GW"
     # A failing ARP would turn a silent link into "no route to host".
     echo "neigh add $GW lladdr 02:00:0a:4d:00:01 dev eth0 nud permanent"
-    for j in $(seq 20); do [ "$j" = "$IDX" ] || echo "route add 10.77.$((100+j)).0/24 via 10.77.0.$((100+j))"; done
+    [ "${CNI:-}" = none ] || for j in $(seq 20); do [ "$j" = "$IDX" ] || echo "route add 10.77.$((100+j)).0/24 via 10.77.0.$((100+j))"; done
   } | ip -n "$NS" -batch -
   # nsenter, because "ip netns exec" mounts a new /sys over the cgroups.
   exec nsenter --net="/run/netns/$NS" unshare --mount --pid --fork --mount-proc --kill-child bash "$0" init "$NAME" "$IDX" "$D" "$C"
 }
 
 configure() {
-  cat >"$D/cni/10-rk.conflist" <<K
+  [ "${CNI:-}" = none ] || cat >"$D/cni/10-rk.conflist" <<K
 {"cniVersion":"0.4.0","name":"rk","plugins":[
  {"type":"bridge","bridge":"cni0","isGateway":true,"ipMasq":false,"hairpinMode":true,
   "ipam":{"type":"host-local","ranges":[[{"subnet":"$POD"}]],"routes":[{"dst":"0.0.0.0/0"}]}},
@@ -129,6 +131,7 @@ init() {
   [ $$ = 1 ] || { echo "init is for boot alone" >&2; exit 2; }
   configure
   mount -t tmpfs tmpfs /run; mount --bind "$D/lib" /var/lib; mount --bind "$D/log" /var/log
+  ln -s "$D/cni" /run/cni-conf
   # The kubelet sets these, and they are the whole machine's.
   for key in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys kernel/keys/root_maxbytes; do
     [ ! -e "/proc/sys/$key" ] || { cat "/proc/sys/$key" >"/run/${key##*/}"; mount --bind "/run/${key##*/}" "/proc/sys/$key"; }
@@ -155,6 +158,8 @@ case $CMD in
   init) init ;;
   cut) touch "$D/cut"; plug ;;
   restore) rm -f "$D/cut"; plug ;;
+  offline) iptables -I INPUT -s "$IP" -j DROP; iptables -I OUTPUT -d "$IP" -j DROP ;;
+  online) iptables -D INPUT -s "$IP" -j DROP; iptables -D OUTPUT -d "$IP" -j DROP ;;
   clean) for g in $(cgroups); do [ ! -d "$g/$CG" ] || find "$g/$CG" -depth -type d -exec rmdir {} +; done ;;
   *) exit 2 ;;
 esac

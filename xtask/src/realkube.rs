@@ -29,7 +29,7 @@ pub(crate) const PROGRAMS: [&str; 6] = [
 ];
 
 /// What runs on a real node.
-pub(crate) const NODE: [&str; 3] = ["kubelet", "kube-proxy", "coredns"];
+pub(crate) const NODE: [&str; 4] = ["kubelet", "kube-proxy", "coredns", "flanneld"];
 
 /// The folder with `bin/`, which also holds the state of the tests.
 pub(crate) fn directory() -> PathBuf {

@@ -193,6 +193,16 @@ impl RealNode {
         run(&mut self.script("restore"));
     }
 
+    /// Like [`RealNode::cut`] for the control plane alone: it still reaches the other nodes.
+    pub fn go_offline(&self) {
+        run(&mut self.script("offline"));
+    }
+
+    /// Undoes [`RealNode::go_offline`].
+    pub fn go_online(&self) {
+        run(&mut self.script("online"));
+    }
+
     /// A program in its network, with the files of the test.
     pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("nsenter");
@@ -228,15 +238,13 @@ impl Drop for RealNode {
         reason = "the logs of a failed test are what a person needs"
     )]
     fn drop(&mut self) {
-        for name in ["kubelet.log", "kube-proxy.log"]
-            .iter()
-            .filter(|_| std::thread::panicking())
-        {
-            let tail = try_run(Command::new("tail").arg("-40").arg(self.folder().join(name)));
+        if std::thread::panicking() {
+            let tails = "tail -vn 40 kubelet.log kube-proxy.log; tail -vn 10 log/pods/*/*/*.log; true";
+            let tails = try_run(Command::new("sh").args(["-c", tails]).current_dir(self.folder()));
             eprintln!(
-                "--- the end of {name} of {}:\n{}",
+                "--- the end of the logs of {}:\n{}",
                 self.name,
-                tail.unwrap_or_default()
+                tails.unwrap_or_default()
             );
         }
         self.power_off();
