@@ -12,6 +12,7 @@ use machinery::patch::merge_diff;
 use serde_json::Value;
 
 use crate::applied::{self, qualified};
+use crate::dangling::Feeds;
 use crate::error::Failures;
 use crate::history::Recorder;
 use crate::hold::{self, Hold, Intent};
@@ -200,6 +201,17 @@ impl Checked {
         for wanted in known {
             let step = checked.try_step(hub, wanted, &options.tracking, trial).await;
             failures.take(step.map(|it| checked.steps.push(it)))?;
+        }
+        let after = checked.losses(subscriptions).after;
+        let in_files = checked.steps.iter().map(|it| applied::feed_of(&it.wanted.object));
+        let feeds = Feeds {
+            known: (after.iter().flat_map(Feed::all_of).chain(in_files))
+                .chain(checked.objects.iter().cloned())
+                .collect(),
+            is_application: options.subscribe.is_some(),
+        };
+        for step in &checked.steps {
+            failures.take(feeds.check(hub, step.live.as_ref(), &step.tried.object).await)?;
         }
         Ok(checked)
     }

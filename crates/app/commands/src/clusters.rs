@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::error::Failures;
 use crate::output::{print_objects, print_table};
 use crate::resolve::Named;
-use crate::{Error, Existing, Format, Hub, Lister, Words, words};
+use crate::{Confirm, Error, Existing, Format, Hub, Lister, Words, words};
 
 /// Which clusters are printed, and how.
 #[derive(Debug, Clone, Default)]
@@ -98,13 +98,14 @@ pub async fn clusters(
 /// Sets and removes labels of the named clusters, or of those that match a selector.
 ///
 /// # Errors
-/// [`Error`] before anything is changed if a name is unknown; else those of the clusters that refuse the change.
+/// [`Error`] before anything is changed if a name is unknown or the user declines; else those of the clusters that refuse the change.
 pub async fn label_clusters(
     hub: &Hub,
     names: &[String],
     selector: Option<&str>,
     changes: &Words,
     existing: Existing,
+    confirm: Confirm,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     if names.is_empty() == selector.is_none() {
@@ -123,6 +124,7 @@ pub async fn label_clusters(
             .map(|name| named(&all, name))
             .collect::<Result<_, _>>()?,
     };
+    changes.confirm_labels(hub, &chosen, existing, confirm).await?;
     let mut failures = Failures::default();
     for cluster in chosen {
         let object = Named {

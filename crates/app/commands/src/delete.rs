@@ -369,7 +369,6 @@ impl<'a> Doomed<'a> {
 
 /// Refuses to promise that objects stay where they would be deleted.
 async fn check_orphaning(hub: &Hub, subscription: &Value) -> Result<(), Error> {
-    let bound = list(&subscription["status"]["bindingClusters"]);
     let clusters = hub
         .client
         .list_all(&MANAGED_CLUSTERS, None, &ListOptions::default())
@@ -377,6 +376,11 @@ async fn check_orphaning(hub: &Hub, subscription: &Value) -> Result<(), Error> {
     let clusters = clusters
         .map_err(Error::hub("cannot check that the clusters' agents can orphan"))?
         .items;
+    can_orphan(subscription, &clusters)
+}
+
+fn can_orphan(subscription: &Value, clusters: &[Value]) -> Result<(), Error> {
+    let bound = list(&subscription["status"]["bindingClusters"]);
     let would_delete = |cluster: &&Value| {
         bound.contains(&json!(qualified(cluster)))
             && sync::deployer_of(cluster) != sync::Deployer::Parent
@@ -556,4 +560,41 @@ fn waits_for(object: &Named, live: &Value) -> String {
         }
     }
     reason
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn orphaning_is_refused_where_the_objects_would_be_deleted() {
+        let cluster = |name: &str, features: &[&str]| {
+            json!({"metadata": {"namespace": "n", "name": name}, "spec": {"syncMode": "Pull"},
+                "status": {"features": features}})
+        };
+        let clusters = [cluster("new", &[DEMAND_FEATURE]), cluster("old", &[])];
+        let (applied, deleting) = (json!([{"type": "Applied"}]), json!("2026-01-01T00:00:00Z"));
+        for (bound, conditions, deletion, refusal) in [
+            ("n/new", &applied, &Value::Null, ""),
+            (
+                "n/old",
+                &applied,
+                &Value::Null,
+                "the agent of cluster \"old\" would delete them",
+            ),
+            ("n/new", &Value::Null, &Value::Null, "no condition Applied"),
+            ("n/new", &applied, &deleting, "being deleted already"),
+        ] {
+            let subscription = json!({"metadata": {"deletionTimestamp": deletion},
+                "status": {"bindingClusters": [bound], "conditions": conditions}});
+            let found = can_orphan(&subscription, &clusters)
+                .err()
+                .map(|it| it.to_string())
+                .unwrap_or_default();
+            assert!(
+                found.contains(refusal) && found.is_empty() == refusal.is_empty(),
+                "{found}"
+            );
+        }
+    }
 }

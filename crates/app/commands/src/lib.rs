@@ -6,6 +6,7 @@ mod applied;
 mod apply;
 mod clusters;
 mod confirm;
+mod dangling;
 mod delete;
 mod diff;
 mod edit;

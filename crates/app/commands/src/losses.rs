@@ -26,6 +26,8 @@ pub(crate) struct Losses<'a> {
     pub(crate) after: Vec<Value>,
     /// Feeds whose objects are deleted, whichever Subscription has them.
     removed: Vec<Feed>,
+    /// The ManagedClusters whose labels change, as they will be.
+    relabeled: Vec<Value>,
 }
 
 impl<'a> Losses<'a> {
@@ -34,6 +36,7 @@ impl<'a> Losses<'a> {
             before,
             after: before.to_vec(),
             removed: Vec::new(),
+            relabeled: Vec::new(),
         }
     }
 
@@ -45,6 +48,10 @@ impl<'a> Losses<'a> {
             self.after.push(object.clone());
         } else if feed.is_chart() && live.is_some_and(|it| it["spec"]["targetNamespace"] != *home) {
             self.removed.push(feed);
+        } else if feed.kind == MANAGED_CLUSTERS.kind
+            && live.is_some_and(|it| meta::labels(it) != meta::labels(object))
+        {
+            self.relabeled.push(object.clone());
         }
     }
 
@@ -64,15 +71,9 @@ impl<'a> Losses<'a> {
         }
     }
 
-    /// The clusters that a Subscription will be in. It stays where it is if its new selectors match none.
+    /// The clusters that a Subscription will be in. It stays where it is if its selectors match none afterwards.
     fn clusters_after(&self, subscription: &Value, clusters: &[Value]) -> BTreeSet<String> {
         let subscribers = &subscription["spec"]["subscribers"];
-        let mut before = self.before.iter();
-        if before
-            .any(|it| qualified(it) == qualified(subscription) && it["spec"]["subscribers"] == *subscribers)
-        {
-            return bound(subscription).collect();
-        }
         let selectors: Vec<LabelSelector> = items(subscribers)
             .filter_map(|it| LabelSelector::from_value(&it["clusterAffinity"]).ok())
             .collect();
@@ -81,8 +82,20 @@ impl<'a> Losses<'a> {
                 .iter()
                 .any(|by| by.matches(|key| clusters::label(it, key)))
         };
-        let mut selected: BTreeSet<String> = clusters.iter().filter(is_selected).map(qualified).collect();
-        if selected.is_empty() && !clusters.is_empty() {
+        let is_same = |it: &Value| {
+            qualified(it) == qualified(subscription) && it["spec"]["subscribers"] == *subscribers
+        };
+        let is_unchanged = self.before.iter().any(is_same);
+        let mut selected: BTreeSet<String> = if is_unchanged {
+            bound(subscription).collect()
+        } else {
+            clusters.iter().filter(is_selected).map(qualified).collect()
+        };
+        for cluster in &self.relabeled {
+            selected.remove(&qualified(cluster));
+        }
+        selected.extend(self.relabeled.iter().filter(is_selected).map(qualified));
+        if selected.is_empty() && (is_unchanged || !clusters.is_empty()) {
             selected.extend(bound(subscription));
         }
         selected
@@ -219,6 +232,13 @@ mod tests {
             it.write(None, &subscription("new", all, json!({}), ""));
         };
         check(&renamed, "");
+        let relabeled = |it: &mut Losses<'_>| {
+            let mut moved = cluster("b");
+            moved["metadata"]["labels"]["zone"] = json!("a");
+            it.write(Some(&cluster("b")), &moved);
+            it.delete(&before[0]);
+        };
+        check(&relabeled, "HelmChart:ab StatefulSet:ab");
         let chart = |home: &str| object("HelmChart", "x", json!({"targetNamespace": home}));
         check(&|it| it.write(Some(&chart("a")), &chart("a")), "");
         check(&|it| it.write(Some(&chart("a")), &chart("b")), "HelmChart:ab");

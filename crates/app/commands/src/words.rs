@@ -3,12 +3,14 @@
 use std::io::Write;
 
 use kubeio::Patch;
+use machinery::patch::merge_patch;
 use serde_json::{Map, Value, json};
 
 use crate::error::Failures;
+use crate::losses::Losses;
 use crate::output::Results;
 use crate::resolve::Named;
-use crate::{Error, Format, Hub, Selection};
+use crate::{Confirm, Error, Format, Hub, Selection, applied};
 
 /// `KEY=VALUE` sets, `KEY-` removes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,6 +69,30 @@ impl Words {
             change.insert(key.clone(), json!(value));
         }
         Ok(change)
+    }
+
+    /// Asks, if the new labels of the ManagedClusters among `objects` would have data deleted in them.
+    pub(crate) async fn confirm_labels(
+        &self,
+        hub: &Hub,
+        objects: &[&Value],
+        existing: Existing,
+        confirm: Confirm,
+    ) -> Result<(), Error> {
+        if confirm == Confirm::Skip {
+            return Ok(());
+        }
+        let subscriptions = applied::subscriptions(hub, None).await?;
+        let mut losses = Losses::new(&subscriptions);
+        for live in objects {
+            let (mut after, change) = (Value::clone(live), self.change(live, "labels", existing));
+            merge_patch(
+                &mut after,
+                &json!({"metadata": {"labels": change.unwrap_or_default()}}),
+            );
+            losses.write(Some(live), &after);
+        }
+        losses.confirm(hub, confirm).await
     }
 }
 

@@ -44,6 +44,7 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
             words,
             selector,
             overwrite,
+            yes,
         }) => {
             let (changes, names): (Vec<String>, Vec<String>) = words
                 .into_iter()
@@ -54,7 +55,17 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
             } else {
                 Existing::Keep
             };
-            commands::label_clusters(&hub.await?, &names, selector.as_deref(), &changes, existing, out).await
+            let (hub, confirm) = (hub.await?, yes.confirm(&[]));
+            commands::label_clusters(
+                &hub,
+                &names,
+                selector.as_deref(),
+                &changes,
+                existing,
+                confirm,
+                out,
+            )
+            .await
         }
         Some(_) if args.selector.is_some() => Err(commands::Error::Usage(
             "--selector does not apply here: name the clusters".into(),

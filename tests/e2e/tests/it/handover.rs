@@ -117,6 +117,7 @@ impl Fleet {
         self.a_crd_with_foreign_objects_is_not_recreated();
         self.releases_that_existed_or_are_kept_survive();
         self.a_subscription_with_keep_releases_everything();
+        self.one_file_of_an_application_deletes_nothing_without_pruning();
         self.a_release_goes_before_its_namespace();
         self.a_custom_object_goes_before_the_release();
         self.another_subscription_takes_over_from_one_without_clusters();
@@ -349,6 +350,25 @@ impl Fleet {
             !objects.contains(&format!("\"{}\":", annotations::OWNED_BY_DESCRIPTION)),
             "{objects}"
         );
+    }
+
+    fn one_file_of_an_application_deletes_nothing_without_pruning(&self) {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let to = format!("--to={}=real", labels::CLUSTER_NAME);
+        let apply = |text: String, flag: &str| {
+            std::fs::write(&file, text).unwrap();
+            let path = file.path().to_str().unwrap();
+            self.member
+                .hub
+                .ours(&["apply", "-f", path, "--subscription=files", flag]);
+        };
+        apply(format!("{}\n---\n{}", namespace("files"), claim("files")), &to);
+        self.until_reported("files", &["\"Applied\"=True"]);
+        let before = self.claims("-n files");
+        let one = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "one", "namespace": "files"}});
+        apply(one.to_string(), "--prune=false");
+        until(&self.real, "get configmap one -n files -o name", "configmap/one");
+        assert_eq!(self.claims("-n files"), before);
     }
 
     /// A terminating namespace would refuse the pre-delete hook, and the ClusterRole would stay.

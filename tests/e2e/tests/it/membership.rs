@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use e2e::helm::{self, Charts};
 use e2e::{Bench, Process, Up, contains, free_ports, tombolo, wait_for};
 use serde_json::{Value, json};
 
@@ -127,6 +128,69 @@ fn a_removed_cluster_stays_out_in_push_mode() {
         "membership::a_removed_cluster_stays_out_in_push_mode",
         &["--cluster-sync-mode=Push", "--feature-gates=AppPusher=true"],
     );
+}
+
+#[test]
+fn leaving_deletes_nothing_while_an_agent_with_a_join_file_runs() {
+    let Some(bench) = Bench::find("membership::leaving_deletes_nothing_while_an_agent_with_a_join_file_runs")
+    else {
+        return;
+    };
+    let charts = Charts::start(&bench, "helm4");
+    charts.publish("journal", "1.0.0", None);
+    let (hub, member) = (Up::start(&bench, &[&charts.flag()]), Up::start(&bench, &[]));
+    let url = hub
+        .kubectl()
+        .run("config view -o jsonpath={.clusters[0].cluster.server}");
+    let join = hub.ours(&[
+        "join",
+        "--name",
+        "edge",
+        "--parent-url",
+        url.trim(),
+        "--allow-all",
+    ]);
+    std::fs::write(hub.folder.path().join("join.yaml"), join).unwrap();
+    let mut running = agent(
+        &hub,
+        &member,
+        &[&charts.flag(), "--cluster-status-update-frequency=2s"],
+    );
+    let spec = json!({"repo": charts.url, "chart": "journal", "version": "1.0.0", "targetNamespace": "shop"});
+    let [namespace, claim] = shop();
+    write(
+        &hub,
+        "shop.yaml",
+        &[
+            namespace,
+            claim,
+            helm::object("HelmChart", "default", "journal", &spec),
+        ],
+    );
+    expect(&hub, "apply -f shop.yaml --subscription shop --to-all", 0, &[]);
+    hub.kubectl()
+        .run("wait subscription shop --for=condition=Applied --timeout=2m");
+    let kubeconfig = member.data().join("kubeconfig");
+    let state = || {
+        let claims =
+            "get pvc -n shop -o 'jsonpath={.items[*].metadata.uid}{.items[*].metadata.deletionTimestamp}'";
+        (
+            member.kubectl().run(claims),
+            charts.helm(Some(&kubeconfig), "list --deployed --short -n shop"),
+        )
+    };
+    let before = state();
+    assert_eq!((before.0.split(' ').count(), before.1.trim()), (2, "journal"));
+
+    hub.ours(&[
+        "leave",
+        "--keep-objects",
+        "--child-kubeconfig",
+        kubeconfig.to_str().unwrap(),
+    ]);
+    eventually(&hub, "clusters", 0, &["No clusters yet"]);
+    running.stop(PATIENCE).unwrap();
+    assert_eq!(state(), before);
 }
 
 #[test]

@@ -140,6 +140,7 @@ fn members_never_get_part_of_an_apply() {
         &run(&up, 1, "plan -f - --subscription app", &version(4)),
         &["data.v: one -> \"4\""],
     );
+    overrides_are_not_lost_or_misplanned(&up);
 
     // What came with it goes with it, whatever the files have now, unless another Subscription feeds it.
     run(
@@ -154,6 +155,53 @@ fn members_never_get_part_of_an_apply() {
         "configmap/v1\n"
     );
     await_maps(&member, "v1=x");
+}
+
+/// The application is `version(4)` with `patch("one")`, before and after.
+fn overrides_are_not_lost_or_misplanned(up: &Up) {
+    let mistyped = patch("one").replace("name: main", "name: mian");
+    for (line, file) in [
+        (APPLY, version(4) + &mistyped),
+        ("apply -f -", mistyped.clone()),
+        (
+            APPLY,
+            version(4) + &patch("one").replace("kind: ConfigMap", "kind: Configmaps"),
+        ),
+        (APPLY, version(4) + &mistyped.replace("name: patch", "name: new")),
+    ] {
+        contains(
+            &run(up, 1, line, &file),
+            &["spec.feed names", "nothing was changed"],
+        );
+    }
+    let early = mistyped.replace("name: patch", "name: early");
+    contains(
+        &run(up, 0, "apply -f - --dry-run=server", &early),
+        &["neither in the files nor on the hub"],
+    );
+    let renamed = version(4).replace("name: main", "name: renamed") + &patch("one");
+    contains(
+        &run(up, 0, &format!("{APPLY} --dry-run=server"), &renamed),
+        &["has no effect"],
+    );
+
+    // An edit that is waiting is part of a plan only if the planned change releases it.
+    run(up, 0, "apply -f -", &patch("later"));
+    crate::status::eventually(up, "status", 0, &["Globalization patch"]);
+    let planned = run(up, 1, "plan -f -", &config_map("v4", "y"));
+    assert!(
+        planned.contains("x -> y") && !planned.contains("later"),
+        "{planned}"
+    );
+    contains(
+        &run(up, 1, "plan -f -", &config_map("main", "5")),
+        &["one -> later"],
+    );
+    contains(
+        &run(up, 1, "plan -f -", &patch("other")),
+        &["one -> other", "ApplyLater"],
+    );
+    run(up, 0, APPLY, &(version(4) + &patch("one")));
 }
 
 fn one_refused_object_stops_all(up: &Up) {
@@ -241,7 +289,7 @@ fn a_terminal_is_asked_before_data_is_deleted() {
     let up = Up::start(&bench, &["--members", "2"]);
     let (member, whole) = (up.member("member-1"), version(1) + CLAIM);
     run(&up, 0, APPLY, &version(1));
-    run(&up, 0, APPLY, &whole);
+    run(&up, 0, "apply -f - --subscription app --to !retired", &whole);
     let claim =
         || member.try_run("get pvc data -n shop -o jsonpath={.metadata.uid}{.metadata.deletionTimestamp}");
     let uid = wait_for("the claim", LIMIT, claim);
@@ -268,6 +316,11 @@ fn a_terminal_is_asked_before_data_is_deleted() {
         ("tombolo rollout undo app", &whole, both),
         ("tombolo delete -f app.yaml --subscription app", &whole, both),
         ("tombolo delete subscription app", &whole, both),
+        (
+            "tombolo clusters label member-2 retired=yes",
+            &whole,
+            "shop/data (in member-2)",
+        ),
     ] {
         let (succeeded, screen) = on_terminal(&up, line, file, "n");
         contains(&screen, &[listed, "[y/N]", "nothing was changed"]);
@@ -280,6 +333,7 @@ fn a_terminal_is_asked_before_data_is_deleted() {
             "{line}: {screen}"
         );
     };
+    passes("tombolo clusters label member-2 zone=b", &one, "n");
     passes(&format!("{apply} --prune=false"), &one, "n");
     await_maps(&member, "main=2 v1=x");
     contains(

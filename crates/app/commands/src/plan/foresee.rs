@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use api::entry::{self, Entry};
 use api::{annotations, apps, clusters, labels};
+use distribution::deferred::{self, InForce};
 use distribution::overrides::Overrides;
 use distribution::pack::Packing;
 use distribution::replicas::{OwnKind, OwnKinds};
@@ -53,9 +54,15 @@ pub(super) struct Live {
     pub(super) descriptions: Vec<Arc<Value>>,
     /// The Descriptions as [`Live::render`] makes them, if one has an encrypted object.
     pub(super) unedited: Vec<Arc<Value>>,
+    /// The Secrets that store the overrides in force, if an edit of one is waiting.
+    pub(super) stored_overrides: Vec<Arc<Value>>,
 }
 
 impl Live {
+    pub(super) fn has_waiting_overrides(&self) -> bool {
+        self.bases.iter().any(|it| has_waiting_overrides(it))
+    }
+
     pub(super) fn has_encrypted(&self) -> bool {
         let mut entries = self.descriptions.iter().flat_map(|it| entry::entries(it));
         entries.any(|it| matches!(it, Entry::Sealed(_)))
@@ -458,18 +465,25 @@ fn descriptions_after(
             .unwrap_or_default();
         let division = division::of(Some(after), inventory, namespace);
         let none = Vec::new();
+        let mut overrides = Overrides {
+            globalizations: &world.globalizations,
+            localizations: world.localizations.get(namespace).unwrap_or(&none),
+            clusters: members.get(namespace).unwrap_or(&none),
+            division: Some(&division),
+        };
+        let in_force =
+            has_waiting_overrides(object).then(|| in_force(object, after, &overrides, live, world));
+        if let Some(in_force) = &in_force {
+            overrides.globalizations = &in_force.globalizations;
+            overrides.localizations = &in_force.localizations;
+        }
         let plan = base::plan(&base::View {
             base: object,
             // What it comes to, whichever wave a cluster waits for.
             content: base::Content::Current,
             template: &|feed| world.templates.get(feed).cloned(),
             descriptions: &have,
-            overrides: &Overrides {
-                globalizations: &world.globalizations,
-                localizations: world.localizations.get(namespace).unwrap_or(&none),
-                clusters: members.get(namespace).unwrap_or(&none),
-                division: Some(&division),
-            },
+            overrides: &overrides,
             packing: &Packing::default(),
         });
         if let Next::Blocked(why) = plan.next {
@@ -478,6 +492,36 @@ fn descriptions_after(
         descriptions.extend(carried_out(have, &apps::DESCRIPTIONS, plan.actions));
     }
     (descriptions, held)
+}
+
+fn has_waiting_overrides(base: &Value) -> bool {
+    meta::annotation(base, annotations::WAITING_OVERRIDES).is_some()
+}
+
+/// The overrides that a Base would be rendered with: a waiting edit counts only if the planned one releases it.
+fn in_force(base: &Value, after: &Value, overrides: &Overrides<'_>, live: &Live, world: &World) -> InForce {
+    let feeds = Feed::all_of(base);
+    let templates = feeds
+        .iter()
+        .filter_map(|it| Some((it, &**world.templates.get(it)?)));
+    deferred::plan(&deferred::View {
+        base,
+        subscription: after,
+        rendered_generation: None,
+        templates: &templates.collect::<Vec<_>>(),
+        overrides,
+        is_versioned: meta::annotation(base, annotations::VERSION).is_some(),
+        // These two are for a feed that the Base has no record of, and then no edit of its overrides is waiting.
+        descriptions: &Vec::new,
+        changes: &|_| BTreeSet::new(),
+        secret: &|name| {
+            live.stored_overrides
+                .iter()
+                .find(|it| meta::name(it) == name)
+                .cloned()
+        },
+        reserved_namespace: api::names::RESERVED_NAMESPACE,
+    })
 }
 
 /// The feeds that are divided, and where their number of replicas is.

@@ -138,7 +138,7 @@ impl Fleet {
             inventory,
             bases,
             descriptions,
-            unedited: Vec::new(),
+            ..Live::default()
         };
     }
 

@@ -18,10 +18,10 @@ use api::apps::{
     SUBSCRIPTIONS,
 };
 use api::clusters::MANAGED_CLUSTERS;
-use api::{finalizers, labels, names};
+use api::{annotations, finalizers, kubernetes, labels, names};
 use distribution::protection::{self, InUse};
 use distribution::replicas::OwnKind;
-use distribution::{Feed, FeedIndex, Next};
+use distribution::{Feed, FeedIndex, Next, deferred};
 use kubeio::{DeleteOptions, DryRun, ListOptions};
 use machinery::{ApiResource, meta};
 use placement::Config;
@@ -317,7 +317,15 @@ impl Edits {
                     let before = before.find(|it| meta::uid(it) == meta::uid(subscription));
                     live.render(before.unwrap_or(subscription), unedited);
                 }
-                outlooks.push(foresee(subscription, &live, &world, &rules)?);
+                let mut subscription = Value::clone(subscription);
+                // The overrides that come with a Subscription release all that are waiting in it.
+                let owner = options.subscribe.as_ref().map(|it| &it.name);
+                if owner.is_some_and(|it| it.find(std::slice::from_ref(&subscription)).is_some())
+                    && self.0.iter().any(Edit::is_of_policy)
+                {
+                    meta::set_annotation(&mut subscription, annotations::OVERRIDES_REVISION, "planned");
+                }
+                outlooks.push(foresee(&subscription, &live, &world, &rules)?);
             }
         }
         Ok(Report {
@@ -461,7 +469,12 @@ impl Edits {
                 })
             };
             objects.retain(|object| !is_it(object));
-            objects.extend(edit.after.clone().map(Arc::new));
+            let mut after = edit.after.clone();
+            // A planned override is previewed whatever its policy; a note says when it takes effect.
+            if let Some(after) = after.as_mut().filter(|_| edit.is_of_policy()) {
+                after["spec"]["overridePolicy"] = json!("ApplyNow");
+            }
+            objects.extend(after.map(Arc::new));
         }
         objects
     }
@@ -530,12 +543,23 @@ async fn live(hub: &Hub, subscription: &Value) -> Result<Live, Error> {
         });
     }
     let selector = format!("{}={uid}", labels::SUBSCRIPTION_UID);
-    Ok(Live {
+    let mut live = Live {
         inventory,
         bases: listed(hub, &BASES, None, &selector).await?,
         descriptions: listed(hub, &DESCRIPTIONS, None, &selector).await?,
-        unedited: Vec::new(),
-    })
+        ..Live::default()
+    };
+    if live.has_waiting_overrides() {
+        let selector = format!("{selector},{}={}", labels::REVISION, deferred::PIECE);
+        match listed(hub, &kubernetes::SECRETS, None, &selector).await {
+            Ok(secrets) => live.stored_overrides = secrets,
+            Err(error) => hub.warn(&format!(
+                "the plan shows the waiting override edits of subscription \"{namespace}/{name}\" as applied: {}",
+                runtime::Chain(&error)
+            )),
+        }
+    }
+    Ok(live)
 }
 
 #[cfg(test)]

@@ -63,6 +63,8 @@ pub(crate) enum ClustersCommand {
         /// Replace existing values; without this flag, changing one is an error.
         #[arg(long)]
         overwrite: bool,
+        #[command(flatten)]
+        yes: super::write::YesArgs,
     },
     /// Remove a member cluster from the fleet, and delete what was delivered to it.
     ///
