@@ -25,15 +25,14 @@ pub fn selector() -> String {
 /// if the HelmRelease has claimed it and is older than its first revision.
 pub fn origin<'a>(release: &Value, stored: &'a Stored) -> &'a str {
     let time = |text: &str| text.parse::<Timestamp>().ok();
+    let created = |object: &Value| time(object["metadata"]["creationTimestamp"].as_str()?);
     let is_claimed =
         Target::claimed_by(release).is_some_and(|it| it.namespace == meta::namespace(&stored.secret));
-    let is_older = time(
-        release["metadata"]["creationTimestamp"]
-            .as_str()
-            .unwrap_or_default(),
-    )
-    .zip(time(&stored.info.first_deployed))
-    .is_some_and(|(created, installed)| created <= installed);
+    // Helm's time is that of whichever machine ran it; the Secret's is the member's.
+    let installed = [time(&stored.info.first_deployed), created(&stored.secret)];
+    let is_older = created(release)
+        .zip(installed.into_iter().flatten().min())
+        .is_some_and(|(created, installed)| created <= installed);
     meta::label(&stored.secret, ORIGIN).unwrap_or(if is_claimed && is_older { CREATED } else { ADOPTED })
 }
 
@@ -93,6 +92,15 @@ mod tests {
             }
             assert_eq!(origin(&release, &stored), expected, "{release} {label:?}");
         }
+    }
+
+    #[test]
+    fn a_wrong_clock_where_helm_ran_does_not_make_a_release_ours() {
+        let (mut release, mut stored) = (release(&json!({})), stored(1, "deployed"));
+        release["metadata"]["creationTimestamp"] = json!("2020-01-01T00:00:00Z");
+        release["status"] = json!({"namespace": "shop"});
+        stored.secret["metadata"]["creationTimestamp"] = json!("2019-12-31T23:00:00Z");
+        assert_eq!(origin(&release, &stored), ADOPTED);
     }
 
     #[test]
