@@ -179,7 +179,9 @@ impl Simulation {
     }
 
     /// Renews the certificate of each node that reaches the cloud. An expired one takes an operator, who may be late.
-    fn renew_certificates(&mut self) {
+    /// Returns whether that has brought a node back.
+    fn renew_certificates(&mut self) -> bool {
+        let mut is_back = false;
         for member in &self.members {
             let Node {
                 link, config, cloud, ..
@@ -188,6 +190,7 @@ impl Simulation {
                 *self.faults.entry("expired certificate").or_default() += 1;
             }
             if cloud.is_online() && (!member.has_expired() || self.random.coin()) {
+                is_back |= member.has_expired();
                 let user = format!("system:node:{}", config.node_name);
                 let mut state = link.state();
                 state.certificate = self
@@ -198,6 +201,7 @@ impl Simulation {
                 link.reset();
             }
         }
+        is_back
     }
 
     /// Checks what a node answers without the cloud.
@@ -226,13 +230,10 @@ impl Simulation {
         }
         let (node, (pods, references)) = (&member.node, &member.expected);
         node.set_online(false).await;
-        if found(node.send(&member.kubelet.target).await)?
-            .as_ref()
-            .map(objects)
-            .as_ref()
-            != Some(pods)
-        {
-            return Err("its pods differ offline".to_owned());
+        let served = found(node.send(&member.kubelet.target).await)?;
+        let served = served.as_ref().map(objects);
+        if served.as_ref() != Some(pods) {
+            return Err(format!("its pods are {served:?} offline instead of {pods:?}"));
         }
         for (path, expected) in references {
             let served = found(node.send(path).await)?;
@@ -241,6 +242,17 @@ impl Simulation {
             }
         }
         node.set_online(is_online).await;
+        Ok(())
+    }
+
+    /// Gives the proxies the time in which they must converge, and checks them.
+    async fn converge(&mut self, began: tokio::time::Instant, cause: &str) -> Result<(), String> {
+        sleep(CONVERGENCE).await;
+        for index in 0..self.members.len() {
+            let day = began.elapsed().as_secs() / 86_400;
+            let checked = self.check(index).await;
+            checked.map_err(|why| format!("day {day}, after {cause}, edge-{}: {why}", index + 1))?;
+        }
         Ok(())
     }
 
@@ -259,14 +271,11 @@ impl Simulation {
             for member in &self.members {
                 member.node.link.state().cut_after = None;
             }
-            sleep(CONVERGENCE).await;
-            for index in 0..self.members.len() {
-                let day = began.elapsed().as_secs() / 86_400;
-                let checked = self.check(index).await;
-                checked.map_err(|why| format!("day {day}, after {fault}, edge-{}: {why}", index + 1))?;
-            }
+            self.converge(began, fault).await?;
             tokio::time::advance(Duration::from_hours(self.random.below(40) as u64)).await;
-            self.renew_certificates();
+            if self.renew_certificates() {
+                self.converge(began, "a new certificate").await?;
+            }
             // What became due meanwhile must not hide the fault.
             sleep(Duration::from_secs(15)).await;
             fault = self.inject_fault().await;
