@@ -58,11 +58,12 @@ impl Node {
     }
 }
 
+/// Each verdict has a reason that no other condition has, because a search cannot tie a condition's status to its type.
 fn offline_ready(node: &Value, report: &Report, queued_writes: usize, now: &str) -> Option<Value> {
     let (status, reason) = match report.verdict {
-        Verdict::Ok => ("True", "ChecksPassed"),
-        Verdict::Unknown => ("Unknown", "ChecksIncomplete"),
-        Verdict::Problem => ("False", "ChecksFailed"),
+        Verdict::Ok => ("True", "OfflineCheckPassed"),
+        Verdict::Unknown => ("Unknown", "OfflineCheckIncomplete"),
+        Verdict::Problem => ("False", "OfflineCheckFailed"),
     };
     let mut parts = vec![format!(
         "tombolo-edge {}, {queued_writes} queued writes",
@@ -113,7 +114,48 @@ fn changed(node: &Value, kind: &str, [status, reason, message]: [&str; 3], now: 
 
 #[cfg(test)]
 mod tests {
+    use edge_policy::check::Finding;
+
     use super::*;
+
+    #[test]
+    fn the_verdict_is_published_with_the_version_the_queue_and_the_worst_findings() {
+        let report = |verdicts: &[Verdict]| Report {
+            verdict: *verdicts.iter().max().unwrap(),
+            findings: Vec::from_iter(verdicts.iter().map(|verdict| Finding {
+                check: "mirror".to_owned(),
+                verdict: *verdict,
+                message: format!("{verdict:?}"),
+            })),
+        };
+        let many = [[Verdict::Unknown; 6].as_slice(), &[Verdict::Problem]].concat();
+        let shown = "; Problem; Unknown; Unknown; Unknown; Unknown; 2 more in `tombolo edge check`";
+        for (verdicts, status, reason, findings) in [
+            (&[Verdict::Ok][..], "True", "OfflineCheckPassed", ""),
+            (
+                &[Verdict::Ok, Verdict::Unknown],
+                "Unknown",
+                "OfflineCheckIncomplete",
+                "; Unknown",
+            ),
+            (&many, "False", "OfflineCheckFailed", shown),
+        ] {
+            let report = report(verdicts);
+            let condition = offline_ready(&json!({}), &report, 3, "then").unwrap();
+            let message = format!(
+                "tombolo-edge {}, 3 queued writes{findings}",
+                env!("CARGO_PKG_VERSION")
+            );
+            assert_eq!(
+                ["status", "reason", "message"].map(|it| &condition[it]),
+                [status, reason, &message]
+            );
+            let node = json!({"status": {"conditions": [condition]}});
+            assert_eq!(offline_ready(&node, &report, 3, "now"), None);
+            let drained = offline_ready(&node, &report, 0, "now").unwrap();
+            assert_eq!(drained["lastTransitionTime"], "then");
+        }
+    }
 
     #[test]
     fn the_condition_follows_the_annotations_and_the_disk_and_is_written_once() {

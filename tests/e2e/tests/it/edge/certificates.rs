@@ -78,43 +78,7 @@ fn a_token_brings_certificates_that_rotate_and_brings_a_node_back_after_they_exp
     wait_until("it is ready", "OK", || {
         approve(&admin).map(|()| get(&["http://127.0.0.1:10267/v1/readyz"]).1)
     });
-    let whoami = |base: &str, more: &[&str]| {
-        let url = format!("{base}/apis/authentication.k8s.io/v1/selfsubjectreviews");
-        let ca = folder.join("root/pki/ca.crt").display().to_string();
-        let request = [
-            &url,
-            "--cacert",
-            &ca,
-            "-H",
-            "Content-Type: application/json",
-            "-d",
-            "{}",
-        ];
-        get(&[&request, more].concat())
-    };
-    contains(
-        &whoami("http://127.0.0.1:10261", &[]).1,
-        &["system:node:n1", "openyurt:yurthub", "site:a"],
-    );
-    let bearer = format!("Authorization: Bearer {TOKEN}");
-    for base in [
-        "http://169.254.2.1:10261",
-        "https://169.254.2.1:10268",
-        "https://10.77.0.1:10269",
-    ] {
-        let (code, body) = whoami(base, &[]);
-        assert!(
-            ["401", "403"].contains(&&*code) && !body.contains("system:node"),
-            "{base}: {code} {body}"
-        );
-    }
-    for name in ["169.254.2.1", "10.96.0.1", "kubernetes.default.svc"] {
-        let more = ["-H", &bearer, "--connect-to", "::169.254.2.1:10268"];
-        contains(
-            &whoami(&format!("https://{name}"), &more).1,
-            &["system:bootstrap:abcdef"],
-        );
-    }
+    each_listener_has_its_identity(&folder);
     only_health_and_metrics_are_public();
 
     // The proxy rotates with its own certificate, and both the cloud and its clients see the new ones.
@@ -123,7 +87,7 @@ fn a_token_brings_certificates_that_rotate_and_brings_a_node_back_after_they_exp
         let serving = shell(
             "openssl s_client -connect 169.254.2.1:10268 </dev/null 2>/dev/null | openssl x509 -noout -serial",
         );
-        let identity = whoami("http://127.0.0.1:10261", &[]).1;
+        let identity = whoami(&folder, "http://127.0.0.1:10261", &[]).1;
         let fingerprint = identity
             .split_once("X509SHA256=")
             .map(|(_, rest)| rest[..64].to_owned());
@@ -175,6 +139,47 @@ fn a_token_brings_certificates_that_rotate_and_brings_a_node_back_after_they_exp
         || Ok(readyz()),
     );
     recover(&admin, "third3");
+}
+
+fn whoami(folder: &Path, base: &str, more: &[&str]) -> (String, String) {
+    let url = format!("{base}/apis/authentication.k8s.io/v1/selfsubjectreviews");
+    let ca = folder.join("root/pki/ca.crt").display().to_string();
+    let request = [
+        &url,
+        "--cacert",
+        &ca,
+        "-H",
+        "Content-Type: application/json",
+        "-d",
+        "{}",
+    ];
+    get(&[&request, more].concat())
+}
+
+fn each_listener_has_its_identity(folder: &Path) {
+    contains(
+        &whoami(folder, "http://127.0.0.1:10261", &[]).1,
+        &["system:node:n1", "openyurt:yurthub", "site:a"],
+    );
+    let bearer = format!("Authorization: Bearer {TOKEN}");
+    for base in [
+        "http://169.254.2.1:10261",
+        "https://169.254.2.1:10268",
+        "https://10.77.0.1:10269",
+    ] {
+        let (code, body) = whoami(folder, base, &[]);
+        assert!(
+            ["401", "403"].contains(&&*code) && !body.contains("system:node"),
+            "{base}: {code} {body}"
+        );
+    }
+    for name in ["169.254.2.1", "10.96.0.1", "kubernetes.default.svc"] {
+        let more = ["-H", &bearer, "--connect-to", "::169.254.2.1:10268"];
+        contains(
+            &whoami(folder, &format!("https://{name}"), &more).1,
+            &["system:bootstrap:abcdef"],
+        );
+    }
 }
 
 /// Follows the documented way back with a new bootstrap token.

@@ -275,6 +275,16 @@ fn kubectl_sees_the_same_through_the_proxy_online_offline_and_through_a_leader()
         &pod.try_run("create configmap new").unwrap_err(),
         &["unreachable"],
     );
+    queue_and_replay(&admin, &node, &kubelet);
+    contains(
+        &pod.run("auth whoami"),
+        &["system:serviceaccount:default:default", "web"],
+    );
+    restore_etcd(&plane, &node, &kubelet);
+}
+
+/// A status and an Event are written offline, and reach the cloud when the link returns.
+fn queue_and_replay(admin: &Kubectl, node: &Node<'_>, kubelet: &Kubectl) {
     kubelet.run(r#"patch pod web --subresource status -p '{"status":{"message":"offline"}}'"#);
     let event = "{apiVersion: v1, kind: Event, metadata: {name: e}, involvedObject: {namespace: default}, reason: Queued}";
     kubelet.with_input("create --validate=false -f -", event);
@@ -284,11 +294,6 @@ fn kubectl_sees_the_same_through_the_proxy_online_offline_and_through_a_leader()
     node.wait_for_status("Queued writes: 0");
     assert_eq!(admin.run("get pod web -o jsonpath={.status.message}"), "offline");
     assert_eq!(admin.run("get event e -o jsonpath={.reason}"), "Queued");
-    contains(
-        &pod.run("auth whoami"),
-        &["system:serviceaccount:default:default", "web"],
-    );
-    restore_etcd(&plane, &node, &kubelet);
 }
 
 /// The mirror follows a restored cloud that has passed the node's resourceVersion before the node returns.

@@ -20,6 +20,11 @@ fn a_watch_and_lists_outlast_the_cloud_and_a_restart() {
     contains(&node.run("auth whoami"), &["system:node:edge-1", "system:nodes"]);
     contains(&node.try_run("get secrets -A").unwrap_err(), &["Forbidden"]);
 
+    admin.with_input(
+        "create -f -",
+        "---\n{apiVersion: v1, kind: Node, metadata: {name: edge-1}}",
+    );
+
     let port = free_ports();
     let own_port = (port + 1).to_string();
     let line = format!(
@@ -96,6 +101,18 @@ fn a_watch_and_lists_outlast_the_cloud_and_a_restart() {
     contains(
         &String::from_utf8(check.stdout).unwrap(),
         &["no kubelet renews", "the serving certificate expires at"],
+    );
+    let condition = wait_until("the verdict is published", "OfflineCheckFailed", || {
+        admin.try_run("get node edge-1 -o jsonpath={.status.conditions}")
+    });
+    contains(
+        &condition,
+        &[
+            "OfflineReady",
+            "tombolo-edge ",
+            "0 queued writes",
+            "no kubelet renews",
+        ],
     );
 }
 
