@@ -95,9 +95,10 @@ impl Desired {
         if let Some(live) = live {
             fields::carry_over(&mut object, live);
         }
-        self.mark(&mut object, live);
-        // Clusternet's agent computes its patches from this, and so does the client-side fallback.
+        // Clusternet's agent computes its patches from this, and so does the client-side fallback. It does not list the
+        // marks, which that agent would otherwise remove.
         let applied = redacted(&object).as_ref().unwrap_or(&object).to_string();
+        self.mark(&mut object, live);
         if applied.len() <= LAST_APPLIED_LIMIT {
             meta::set_annotation(&mut object, annotations::LAST_APPLIED, &applied);
         }
@@ -236,7 +237,11 @@ mod tests {
         );
         let applied = last_applied(&object);
         assert_eq!(applied["data"], object["data"]);
-        assert_eq!(meta::annotation(&applied, annotations::LAST_APPLIED), None);
+        assert!(
+            MARKS
+                .iter()
+                .all(|mark| meta::annotation(&applied, mark).is_none())
+        );
         assert_eq!(meta::annotation(&object, annotations::KUBECTL_LAST_APPLIED), None);
         assert_eq!((meta::uid(&object), meta::resource_version(&object)), ("", ""));
         assert!(object.get("status").is_none());

@@ -44,7 +44,12 @@ pub(crate) fn view(live: Value) -> Value {
     let managed = meta::ensure_metadata(&mut live).remove("managedFields");
     let managed = managed.unwrap_or_default();
     if let Some(ours) = items(&managed).find(|entry| fields::is_our_apply(entry)) {
-        live["metadata"][OWNED_FIELDS] = json!(hash_of(&ours["fieldsV1"]));
+        // Clusternet's agent rewrites the last applied configuration even when the hub pushes. That is no drift.
+        let mut owned = ours["fieldsV1"].clone();
+        if let Some(Value::Object(all)) = owned.pointer_mut("/f:metadata/f:annotations") {
+            all.remove(&format!("f:{}", annotations::LAST_APPLIED));
+        }
+        live["metadata"][OWNED_FIELDS] = json!(hash_of(&owned));
         live["metadata"][SERVER_SIDE_ONLY] = json!(!items(&managed).any(fields::is_client_side));
     }
     if let Some(all) = live["metadata"]
@@ -311,6 +316,19 @@ mod tests {
                 "{pointer} = {value}"
             );
         }
+    }
+
+    #[test]
+    fn another_writer_of_the_last_applied_configuration_causes_no_drift() {
+        let owning = |keys: Value| {
+            let mut live = live();
+            live["metadata"]["managedFields"][0]["fieldsV1"]["f:metadata"] = json!({"f:annotations": keys});
+            view(live)
+        };
+        let all = json!({"f:a": {}, format!("f:{}", annotations::LAST_APPLIED): {}});
+        let record = Record::new(&desired(), &owning(all), Vec::new(), at(0));
+        assert!(record.holds(&desired(), &owning(json!({"f:a": {}})), at(1)));
+        assert!(!record.holds(&desired(), &owning(json!({})), at(1)));
     }
 
     #[test]

@@ -58,7 +58,8 @@ pub(crate) fn step(
     match plan::owner(view) {
         Some(owner) if owner == desired.owner => {
             let holds = || record.map_or_else(is_as_written, |record| record.holds(desired, view, now));
-            let exposes_values = view["metadata"][drift::EXPOSES_VALUES] == true;
+            // Only once: while Clusternet's agent runs in the member, it writes the values back.
+            let exposes_values = record.is_none() && view["metadata"][drift::EXPOSES_VALUES] == true;
             if is_current && !exposes_values && (meta::is_deleting(view) || holds()) {
                 Step::Nothing
             } else {

@@ -165,6 +165,8 @@ fn swap(test: &str, swapped: &[Part], mode: &str) {
     reach(&fleet);
     say("reached through the hub");
     suite.drop_a_feed();
+    let events = fleet.admin().run("get events -A");
+    assert!(!events.contains("another writer"), "{events}");
     say("a feed is dropped");
     suite.withdraw();
     say("withdrawn");
