@@ -117,6 +117,29 @@ impl<'a> Machine<'a> {
         seconds.unwrap().trim().parse().unwrap()
     }
 
+    /// `edge check` finds no fault of the node. The proxy shares its PID namespace with the cloud and the other proxy,
+    /// so it reports their direct connections.
+    fn assert_check(&self) {
+        wait_for("the node passes its check", PATIENCE, || {
+            let text = get(&self.node, "http://127.0.0.1:10267/v1/check")?;
+            let report: Value = serde_json::from_str(&text).map_err(|_| text.clone())?;
+            let findings = report["findings"].as_array().unwrap().iter();
+            let mut faults = findings.filter(|it| it["verdict"] != "ok");
+            let outsiders = [
+                "kube-apiserver",
+                "kube-controller",
+                "kube-scheduler",
+                "tombolo",
+                "tombolo-node",
+            ];
+            let outsiders =
+                outsiders.map(|name| Value::from(format!("the process {name:?} bypasses the proxy")));
+            let is_right =
+                faults.all(|it| outsiders.contains(&it["message"])) && text.contains("kube-scheduler");
+            is_right.then_some(()).ok_or(text)
+        });
+    }
+
     /// The running containers and sandboxes.
     fn containers(&self) -> String {
         self.node
@@ -320,6 +343,7 @@ fn a_site_heals_after_offline_reboots_and_no_pod_is_recreated_afterwards() {
     assert_eq!(field("pods -A", "{.items[*].metadata.uid}").unwrap(), uids);
     assert_eq!(machines.each_ref().map(Machine::containers), running);
 
+    machines.iter().for_each(Machine::assert_check);
     upgrade(&admin, &machines[0].node);
 }
 
