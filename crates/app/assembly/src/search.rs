@@ -277,6 +277,19 @@ pub async fn serve_search(
         access: reviews,
         env,
     });
+    let (catalog, writes) = (
+        search.catalog.clone(),
+        !config.without.contains(&SearchPart::Sync),
+    );
+    server
+        .health()
+        .add("database", rest::health::Kind::Ready, move || {
+            let checked = match catalog.check() {
+                Err(catalog::Error::ReadOnly) if !writes => Ok(()),
+                checked => checked.map_err(|error| error.to_string()),
+            };
+            Box::pin(std::future::ready(checked))
+        });
     let queues = controller::Metrics::default();
     let served = queues.clone();
     server.metrics().hook(move |text| text.push_str(&served.render()));

@@ -15,6 +15,7 @@ use crate::{Error, Format, Hub};
 
 const API: &str = "/apis/clusterpedia.io/v1beta1";
 const CLUSTER_ANNOTATION: &str = "shadow.clusterpedia.io/cluster-name";
+const SEARCHED_ANNOTATION: &str = "search.tombolo.io/searched-clusters";
 const PAGE: &str = "500";
 /// How long one watch request lasts. Each brings the current warnings about stale clusters.
 const WATCH: Duration = Duration::from_secs(10);
@@ -32,15 +33,45 @@ pub struct Find {
     pub watch: bool,
 }
 
-/// Prints the objects that match.
+/// How many clusters an answer covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Searched {
+    /// Those of which nothing is missing.
+    pub complete: usize,
+    /// All that the query includes.
+    pub in_scope: usize,
+}
+
+impl Searched {
+    fn of(page: &Value) -> Option<Self> {
+        let (complete, in_scope) = meta::annotation(page, SEARCHED_ANNOTATION)?.split_once('/')?;
+        Some(Self {
+            complete: complete.parse().ok()?,
+            in_scope: in_scope.parse().ok()?,
+        })
+    }
+
+    /// How many clusters a warning names.
+    pub fn missing(&self) -> usize {
+        self.in_scope.saturating_sub(self.complete)
+    }
+}
+
+/// Prints the objects that match. Returns what the least complete page covered, which an older server does not report.
 ///
 /// # Errors
 /// [`Error::Usage`] for a query that the server refuses; [`Error`] if it does not answer.
-pub async fn find(hub: &Hub, asked: &Find, env: &Env, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-    while list_and_watch(hub, asked, env, out).await? == End::Expired {
+pub async fn find(
+    hub: &Hub,
+    asked: &Find,
+    env: &Env,
+    out: &mut (dyn Write + Send),
+) -> Result<Option<Searched>, Error> {
+    let mut searched = None;
+    while list_and_watch(hub, asked, env, &mut searched, out).await? == End::Expired {
         hub.warn("the watch fell too far behind, or the database was replaced; listing all objects again");
     }
-    Ok(())
+    Ok(searched)
 }
 
 #[derive(PartialEq)]
@@ -53,6 +84,7 @@ async fn list_and_watch(
     hub: &Hub,
     asked: &Find,
     env: &Env,
+    searched: &mut Option<Searched>,
     out: &mut (dyn Write + Send),
 ) -> Result<End, Error> {
     let query = query::find_query(&asked.words);
@@ -64,6 +96,11 @@ async fn list_and_watch(
             .get_path(&path(&[("limit", PAGE), ("continue", &token)]))
             .await
             .map_err(search_error)?;
+        *searched = searched
+            .iter()
+            .copied()
+            .chain(Searched::of(&page))
+            .max_by_key(Searched::missing);
         // A custom resource may be stored in several versions.
         let is_new = |object: &Value| {
             seen.insert([cluster_of(object), meta::uid(object), meta::name(object)].map(str::to_owned))
@@ -91,7 +128,7 @@ async fn list_and_watch(
     };
     if objects.is_empty() && !asked.watch && matches!(asked.format, Format::Table | Format::Wide) {
         writeln!(
-            out,
+            std::io::stderr(),
             "No objects found. `kubectl get pediaclusters` lists the clusters that are searched."
         )?;
         return Ok(End::Done);
@@ -182,36 +219,9 @@ pub fn cluster_of(object: &Value) -> &str {
     meta::annotation(object, CLUSTER_ANNOTATION).unwrap_or_default()
 }
 
-/// A phase, a waiting container's reason, ready replicas or the `Ready` condition, whichever an object has.
+/// The column STATUS.
 pub fn short_status(object: &Value) -> String {
-    use machinery::json::list;
-    let status = &object["status"];
-    let waiting = list(&status["containerStatuses"])
-        .iter()
-        .find_map(|it| it["state"]["waiting"]["reason"].as_str());
-    let ready = list(&status["conditions"])
-        .iter()
-        .find(|condition| condition["type"] == "Ready");
-    let count = |field: &str| status[field].as_i64().unwrap_or(0);
-    if meta::is_deleting(object) {
-        "Terminating".to_owned()
-    } else if let Some(phase) = waiting.or(status["phase"].as_str()) {
-        phase.to_owned()
-    } else if let Some(replicas) = object["spec"]["replicas"].as_i64() {
-        format!("{}/{replicas} ready", count("readyReplicas"))
-    } else if let Some(desired) = status["desiredNumberScheduled"].as_i64() {
-        format!("{}/{desired} ready", count("numberReady"))
-    } else {
-        ready
-            .map_or("-", |ready| {
-                if ready["status"] == "True" {
-                    "Ready"
-                } else {
-                    "NotReady"
-                }
-            })
-            .to_owned()
-    }
+    query::status(object).unwrap_or_else(|| "-".to_owned())
 }
 
 struct Printer<'a> {

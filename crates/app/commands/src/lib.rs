@@ -51,7 +51,9 @@ pub use diff::diff;
 pub use edit::edit;
 pub use error::Error;
 pub use explain::{Explanation, explain};
-pub use find::{Find, cluster_of, find, search_error, search_kubeconfig, search_path, short_status};
+pub use find::{
+    Find, Searched, cluster_of, find, search_error, search_kubeconfig, search_path, short_status,
+};
 pub use get::{Listing, api_resources, get};
 pub use history::{undo, undo_target};
 pub use hub::{Hub, Place};
@@ -73,5 +75,6 @@ pub use scale::scale;
 pub use scope::Namespaces;
 pub use status::{Causes, StatusOptions, Suspects, member_client, read_snapshot, status};
 pub use subscription::{ClusterSelector, Subscribe, SubscriptionName};
+pub use text::decode_text;
 pub use version::version;
 pub use words::{Existing, Words, annotate, label};

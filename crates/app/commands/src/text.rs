@@ -38,6 +38,14 @@ pub(crate) fn documents(bytes: &[u8], warn: &mut dyn FnMut(String)) -> Result<Ve
     Ok(documents)
 }
 
+/// The text of a file in UTF-8, or in UTF-16 with a byte order mark. Invalid bytes become U+FFFD.
+///
+/// # Errors
+/// For any other encoding.
+pub fn decode_text(bytes: &[u8]) -> Result<String, String> {
+    Ok(without_boms(&decode(bytes)?.0))
+}
+
 /// UTF-16 if a byte order mark says so, otherwise UTF-8; and whether invalid bytes were replaced.
 fn decode(bytes: &[u8]) -> Result<(String, bool), String> {
     let unit: fn([u8; 2]) -> u16 = match bytes {

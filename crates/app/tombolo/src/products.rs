@@ -8,17 +8,37 @@ use crate::cli::{Component, ComponentArgs, FindArgs, InstallArgs, KubeconfigArgs
 use crate::run::{Failure, hub};
 
 pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+    let mut words: Vec<String> = args
+        .terms
+        .iter()
+        .map(|term| term.trim_start().to_owned())
+        .collect();
+    if let Some(name) = &args.namespace {
+        // The flag applies to every alternative.
+        if words.iter().any(|word| word.contains("OR")) {
+            words.insert(0, "(".to_owned());
+            words.push(")".to_owned());
+        }
+        words.push(format!("ns:{name}"));
+    }
     let asked = commands::Find {
-        words: args
-            .terms
-            .iter()
-            .map(|term| term.trim_start().to_owned())
-            .chain(args.namespace.iter().map(|name| format!("ns:{name}")))
-            .collect(),
+        words,
         format: args.output.output,
         watch: args.watch,
     };
-    Ok(commands::find(&hub(&args.hub).await?, &asked, &Env::system(), out).await?)
+    let searched = commands::find(&hub(&args.hub).await?, &asked, &Env::system(), out).await?;
+    out.flush().map_err(commands::Error::from)?;
+    if let Some(commands::Searched { complete, in_scope }) = searched {
+        let _unheard = writeln!(std::io::stderr(), "searched {complete} of {in_scope} clusters");
+    }
+    match searched {
+        Some(searched) if args.strict && searched.missing() > 0 => Err(Failure { error: None, code: 3 }),
+        None if args.strict => Err(anyhow::anyhow!(
+            "--strict: the server does not report which clusters it searched; upgrade it"
+        )
+        .into()),
+        Some(_) | None => Ok(()),
+    }
 }
 
 pub(crate) async fn kubeconfig(args: KubeconfigArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {

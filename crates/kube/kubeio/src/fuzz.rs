@@ -17,7 +17,7 @@ pub fn fuzz_watch(bytes: &[u8]) {
     for chunk in stream.chunks(usize::from(*size).max(1)) {
         lines.push(chunk);
         while let Some(Ok(line)) = lines.next_line() {
-            if let Ok(event) = decode(&line) {
+            if let Ok((event, _)) = decode(&line) {
                 event.resource_version();
             }
         }

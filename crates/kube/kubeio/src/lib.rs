@@ -14,7 +14,7 @@ mod https;
 mod key;
 mod kubeconfig;
 mod mapper;
-mod nested;
+pub mod nested;
 mod options;
 mod queue;
 mod rate;

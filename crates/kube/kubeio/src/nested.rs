@@ -7,7 +7,7 @@ use machinery::raw::{self, Fields};
 use serde_json::{Value, json};
 
 use crate::key::ObjectKey;
-use crate::watch::WatchEvent;
+use crate::watch::{Decoded, WatchEvent};
 
 /// Parses a response. Of a list, the items that are too deep are left out.
 pub(crate) fn response(bytes: &[u8]) -> serde_json::Result<Value> {
@@ -26,7 +26,8 @@ fn list(bytes: &[u8]) -> Option<Value> {
     let mut fields = Fields::of(bytes).ok()?;
     let items = raw::items(fields.0.remove("items")?).ok()?;
     let mut list = parsable(fields);
-    if !meta::kind(&list).ends_with("List") {
+    // Search answers with a list whose kind is `CollectionResource`.
+    if !meta::kind(&list).ends_with("List") && meta::kind(&list) != "CollectionResource" {
         return None;
     }
     let items = items.into_iter().filter_map(|item| object(item).ok());
@@ -35,22 +36,30 @@ fn list(bytes: &[u8]) -> Option<Value> {
 }
 
 /// The event of a line that could not be parsed whole.
-pub(crate) fn event(line: &[u8]) -> Option<WatchEvent> {
+pub(crate) fn event(line: &[u8]) -> Option<Decoded> {
     let fields = Fields::of(line).ok()?;
     let kind: String = fields.parse("type").ok()?;
-    match (kind.as_str(), object(fields.0.get("object")?)) {
-        ("ADDED", Ok(object)) => Some(WatchEvent::Added(object)),
-        ("MODIFIED", Ok(object)) => Some(WatchEvent::Modified(object)),
-        ("ADDED", Err(stub)) => Some(WatchEvent::Bookmark(meta::resource_version(&stub).to_owned())),
-        ("MODIFIED", Err(object)) | ("DELETED", Ok(object) | Err(object)) => {
-            Some(WatchEvent::Deleted(object))
-        }
-        _ => None,
-    }
+    let object = object(fields.0.get("object")?);
+    let skipped = object
+        .as_ref()
+        .err()
+        .filter(|_| kind != "DELETED")
+        .map(ObjectKey::of);
+    let event = match (kind.as_str(), object) {
+        ("ADDED", Ok(object)) => WatchEvent::Added(object),
+        ("MODIFIED", Ok(object)) => WatchEvent::Modified(object),
+        ("ADDED", Err(stub)) => WatchEvent::Bookmark(meta::resource_version(&stub).to_owned()),
+        ("MODIFIED", Err(object)) | ("DELETED", Ok(object) | Err(object)) => WatchEvent::Deleted(object),
+        _ => return None,
+    };
+    Some((event, skipped))
 }
 
-/// An object; or, as the error, what identifies it.
-fn object(text: &str) -> Result<Value, Value> {
+/// Parses an object.
+///
+/// # Errors
+/// For one that nests too deep, its `apiVersion`, `kind` and `metadata`.
+pub fn object(text: &str) -> Result<Value, Value> {
     serde_json::from_str(text).map_err(|error| {
         let fields = |text| Fields::of(text).unwrap_or_default();
         let mut outer = fields(text);

@@ -10,6 +10,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::error::Error;
+use crate::key::ObjectKey;
 use crate::transport::Body;
 
 /// The longest line that is taken; an object of the largest size that servers store fits several times.
@@ -39,6 +40,9 @@ impl WatchEvent {
         }
     }
 }
+
+/// An event, and the object that it hides because that nests too deep.
+pub(crate) type Decoded = (WatchEvent, Option<ObjectKey>);
 
 /// Cuts a stream of bytes into lines of bounded length.
 #[derive(Debug, Default)]
@@ -89,13 +93,14 @@ pub(crate) enum LineError {
 }
 
 /// One line of a watch stream.
-pub(crate) fn decode(line: &[u8]) -> Result<WatchEvent, LineError> {
-    let mut event: Value = match serde_json::from_slice(line) {
-        Ok(event) => event,
-        Err(error) => {
-            return crate::nested::event(line).ok_or_else(|| LineError::Malformed(error.to_string()));
-        }
-    };
+pub(crate) fn decode(line: &[u8]) -> Result<Decoded, LineError> {
+    match serde_json::from_slice(line) {
+        Ok(event) => Ok((read(event)?, None)),
+        Err(error) => crate::nested::event(line).ok_or_else(|| LineError::Malformed(error.to_string())),
+    }
+}
+
+fn read(mut event: Value) -> Result<WatchEvent, LineError> {
     let object = event.get_mut("object").map(Value::take).unwrap_or_default();
     if !object.is_object() {
         return Err(LineError::Malformed("an event without an object".to_owned()));
@@ -131,7 +136,7 @@ pub struct WatchStream {
     request: String,
     body: Body,
     lines: Lines,
-    events: VecDeque<Result<WatchEvent, Error>>,
+    events: VecDeque<Result<Decoded, Error>>,
     deadline: Option<Instant>,
     ended: bool,
 }
@@ -159,6 +164,11 @@ impl WatchStream {
     /// The next event; `None` when the server (or the deadline) ended the stream in good order. After an error the
     /// stream is over. Dropping the future loses nothing.
     pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {
+        Some(self.next_with_skipped().await?.map(|(event, _)| event))
+    }
+
+    /// The same, with the object that exists but is skipped because it [nests too deep](crate::nested).
+    pub async fn next_with_skipped(&mut self) -> Option<Result<(WatchEvent, Option<ObjectKey>), Error>> {
         loop {
             if let Some(event) = self.events.pop_front() {
                 return Some(event);
@@ -254,11 +264,11 @@ mod tests {
     fn tells_events_from_errors() {
         assert!(matches!(
             decode(br#"{"type":"ADDED","object":{"kind":"Pod"}}"#),
-            Ok(WatchEvent::Added(_))
+            Ok((WatchEvent::Added(_), None))
         ));
         assert!(matches!(
             decode(br#"{"type":"BOOKMARK","object":{"metadata":{"resourceVersion":"7"}}}"#),
-            Ok(WatchEvent::Bookmark(version)) if version == "7"
+            Ok((WatchEvent::Bookmark(version), None)) if version == "7"
         ));
         let gone =
             br#"{"type":"ERROR","object":{"kind":"Status","code":410,"reason":"Expired","message":"old"}}"#;

@@ -14,6 +14,7 @@ pub mod meta;
 pub mod names;
 pub mod openapi;
 pub mod patch;
+pub mod printed;
 pub mod quantity;
 pub mod raw;
 pub mod resource;

@@ -96,6 +96,10 @@ impl StorageConfig {
         let documents = codec::yaml::parse(yaml)
             .map_err(|error| format!("malformed YAML at line {}, column {}", error.line, error.column))?;
         let file = documents.into_iter().next().unwrap_or_default();
+        let is_damaged = |value: &Value| value.to_string().contains(char::REPLACEMENT_CHARACTER);
+        if let Some((key, _)) = mapping(&file, "the file")?.find(|(_, value)| is_damaged(value)) {
+            return Err(format!("{key} is not valid UTF-8: save the file as UTF-8"));
+        }
         for key in mapping(&file, "the file")?.map(|(key, _)| key.as_str()) {
             let mut known = OTHER_KEYS.into_iter().chain(FIELDS.map(|(known, ..)| known));
             match known.find(|known| known.eq_ignore_ascii_case(key)) {
@@ -171,6 +175,17 @@ fn sqlite_path(dsn: Option<&str>) -> Result<PathBuf, String> {
     if path.is_empty() || path == ":memory:" || options.contains("mode=memory") {
         return Err(format!(
             "dsn {path:?} must name a file: in-memory SQLite is not supported"
+        ));
+    }
+    // It is not quoted, because it may hold a password.
+    if path.contains("://") || path.contains("password=") || path.starts_with("host=") {
+        return Err(
+            "dsn must be the path of the database file for type sqlite, not a connection string".into(),
+        );
+    }
+    if path.starts_with(['~', '$']) || path.contains("${") {
+        return Err(format!(
+            "dsn {path:?} must be a plain path: ~ and variables are not expanded"
         ));
     }
     Ok(path.into())

@@ -26,6 +26,12 @@ pub enum Error {
     /// An object or a stream cannot be stored: skip it.
     #[error("cannot store {0}")]
     Object(String),
+    /// The stored cursor is not the one that a batch continues from: list again.
+    #[error("the search database no longer holds the last write; it may have been restored or replaced")]
+    Diverged,
+    /// The database is a standby.
+    #[error("the search database is read-only")]
+    ReadOnly,
     /// The database failed: retry.
     #[error("the search database is unavailable: {0}")]
     Unavailable(String),

@@ -41,7 +41,7 @@ pub struct Stream {
     pub gvr: Gvr,
 }
 
-/// Where a stream's synchronization resumes. The catalog only stores it.
+/// Where a stream's synchronization resumes. The catalog only stores and compares it.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Cursor {
     /// The member's resourceVersion.
@@ -75,6 +75,8 @@ pub struct Batch {
     pub changes: Vec<Change>,
     /// The stream's new cursor; `None` keeps the stored one.
     pub cursor: Option<Cursor>,
+    /// The cursor that the changes continue from. If another is stored, the batch fails with [`Error::Diverged`].
+    pub after: Option<Cursor>,
 }
 
 /// How many of a batch's changes had an effect.
@@ -178,6 +180,12 @@ pub trait Catalog: Send + Sync + Debug {
 
     /// The newest sequence number, which is above 1. On PostgreSQL it also follows other processes' commits.
     fn sequence(&self) -> watch::Receiver<u64>;
+
+    /// Whether the database server answered when it was last polled, and accepts writes.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] or [`Error::ReadOnly`].
+    fn check(&self) -> Result<(), Error>;
 }
 
 /// Opens a database, and creates or migrates its schema.
@@ -214,6 +222,7 @@ async fn empty(catalog: &dyn Catalog, stream: &Stream) -> Result<(), Error> {
                 kind: String::new(),
                 changes,
                 cursor,
+                after: None,
             })
             .await?;
     }
@@ -238,6 +247,12 @@ fn pending(
 fn start_sequence(env: &clock::Env) -> String {
     let first = env.now().as_microsecond().max(2);
     format!("UPDATE search_state SET sequence = {first}, compacted = {first}")
+}
+
+/// The sequence number after a batch has [diverged](Error::Diverged). A database that went back in time reuses numbers
+/// that watches have seen, so the journal starts again beyond them, as that of a new database does.
+fn restart_sequence(sequence: i64, now: i64) -> i64 {
+    now.max(sequence + 1)
 }
 
 /// A count or a sequence number as the databases hold it.

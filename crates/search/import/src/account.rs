@@ -1,13 +1,15 @@
 //! `adminKubeConfig`: a read-only ServiceAccount in the member, and the credential that the PediaCluster gets for it.
 //! Pure; `shell::provision` talks to the member. No type here has `Debug`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kubeio::Discovery;
-use machinery::{ApiResource, conditions, meta};
+use machinery::json::list;
+use machinery::{ApiResource, builtin, conditions, meta};
+use query::Pattern;
 use search_api::{SyncResources, check_kubeconfig};
 use serde_json::{Map, Value, json};
 
@@ -48,9 +50,11 @@ pub(crate) struct Request {
     pub(crate) name: String,
     endpoint: Map<String, Value>,
     resources: Vec<SyncResources>,
+    all_custom_resources: bool,
 }
 
 /// A token of the account.
+#[derive(Clone)]
 pub(crate) struct Token {
     pub(crate) token: String,
     pub(crate) renew_at: Timestamp,
@@ -59,6 +63,49 @@ pub(crate) struct Token {
 /// When a PediaCluster's token is due.
 pub(crate) fn renew_at(cluster: &Value) -> Option<Timestamp> {
     meta::annotation(cluster, RENEW_AT)?.parse().ok()
+}
+
+/// Reduces a PediaCluster's status to the messages in which the member refuses its credential, and removes it if there
+/// is none. Any other write to the status then is no change to an informer.
+pub(crate) fn keep_only_refusals(cluster: &mut Value) {
+    let status = cluster
+        .as_object_mut()
+        .and_then(|it| it.remove("status"))
+        .unwrap_or_default();
+    let resources = list(&status["syncResources"])
+        .iter()
+        .flat_map(|it| list(&it["resources"]));
+    let all = resources
+        .flat_map(|it| list(&it["syncConditions"]))
+        .chain(list(&status["conditions"]));
+    let refusals: BTreeSet<&str> = all
+        .filter_map(|it| it["message"].as_str())
+        .filter(|it| it.contains("Unauthorized") || it.contains("forbidden"))
+        .collect();
+    if !refusals.is_empty() {
+        cluster["status"] = json!({"refusals": refusals});
+    }
+}
+
+/// After [`keep_only_refusals`]: whether the account may be gone, or lack a resource that is new.
+pub(crate) fn is_refused(cluster: &Value) -> bool {
+    cluster["status"]["refusals"].is_array()
+}
+
+/// Whether an entry of `syncResources` selects a resource, as the synchronization reads it.
+fn includes(entry: &SyncResources, resource: &ApiResource) -> bool {
+    let names = [
+        resource.plural.to_string(),
+        resource.kind.to_lowercase(),
+        policy::qualified(&resource.group, &resource.plural),
+    ];
+    let is_listed = |name: &String| name == "*" || names[..2].contains(&name.to_lowercase());
+    let is_excluded = |pattern: &String| {
+        let pattern = [Pattern::glob(&pattern.to_lowercase())];
+        names.iter().any(|name| Pattern::any(&pattern, name))
+    };
+    (entry.group == "*" || entry.group == resource.group && entry.resources.iter().any(is_listed))
+        && !entry.exclude_resources.iter().any(is_excluded)
 }
 
 impl Request {
@@ -82,18 +129,9 @@ impl Request {
         let items = lists
             .filter_map(|it| it["spec"]["syncResources"].as_array())
             .flatten();
-        let mut resources: Vec<SyncResources> = items
+        let resources: Vec<SyncResources> = items
             .filter_map(|it| serde_json::from_value(it.clone()).ok())
             .collect();
-        if cluster["spec"]["syncAllCustomResources"] == true {
-            // RBAC cannot say "every custom resource".
-            let all = "*".to_owned();
-            resources.push(SyncResources {
-                group: all.clone(),
-                resources: vec![all],
-                ..SyncResources::default()
-            });
-        }
         let name = format!("{NAMESPACE}-{}", meta::name(cluster));
         let name = if name.len() > 253 {
             suffixed(&name, &digest(&name))
@@ -105,6 +143,7 @@ impl Request {
             name,
             endpoint,
             resources,
+            all_custom_resources: cluster["spec"]["syncAllCustomResources"] == true,
         })
     }
 
@@ -131,54 +170,77 @@ impl Request {
         objects.into_iter().map(complete).collect()
     }
 
-    /// Reading what is synchronized, and what announces new resources.
+    /// Reading what is synchronized, and what announces new resources. Each resource is named, because RBAC's `*` has no
+    /// exclusions and includes subresources such as `pods/exec`.
     fn rules(&self, discovery: &Discovery) -> Vec<Value> {
-        let mut readable = BTreeSet::from([
-            ("apiextensions.k8s.io", "customresourcedefinitions".to_owned()),
-            ("apiregistration.k8s.io", "apiservices".to_owned()),
+        let mut readable = BTreeMap::from([
+            (
+                "apiextensions.k8s.io",
+                BTreeSet::from(["customresourcedefinitions"]),
+            ),
+            ("apiregistration.k8s.io", BTreeSet::from(["apiservices"])),
         ]);
-        for item in &self.resources {
-            for name in &item.resources {
-                let served = policy::negotiate(discovery, &item.group, name, &[]);
-                readable.insert((
-                    &item.group,
-                    served.map_or_else(|| name.to_lowercase(), |it| it.plural.into_owned()),
-                ));
-            }
-            if !item.events_involved_resources.is_empty() {
-                readable.insert(("", "events".to_owned()));
+        if self
+            .resources
+            .iter()
+            .any(|it| !it.events_involved_resources.is_empty())
+        {
+            readable.entry("").or_default().insert("events");
+        }
+        for served in &discovery.resources {
+            let resource = &served.resource;
+            let is_custom = || !builtin::resources().iter().any(|it| it.group == resource.group);
+            let is_selected = self.resources.iter().any(|entry| includes(entry, resource))
+                || self.all_custom_resources && is_custom();
+            if is_selected && served.verbs.iter().any(|verb| verb == "watch") {
+                readable
+                    .entry(&resource.group)
+                    .or_default()
+                    .insert(&resource.plural);
             }
         }
-        let rule = |(group, resource): (&str, String)| json!({"apiGroups": [group], "resources": [resource], "verbs": ["get", "list", "watch"]});
+        let rule = |(group, resources)| json!({"apiGroups": [group], "resources": resources, "verbs": ["get", "list", "watch"]});
         readable.into_iter().map(rule).collect()
     }
 
-    /// The patch that gives a PediaCluster a token. It is a kubeconfig, as the other fields cannot hold all TLS settings.
-    pub(crate) fn credential(&self, token: &Token) -> Value {
-        let kubeconfig = json!({
+    /// The account's kubeconfig.
+    pub(crate) fn account_kubeconfig(&self, token: &Token) -> Value {
+        json!({
             "apiVersion": "v1", "kind": "Config", "current-context": "search",
             "clusters": [{"name": "search", "cluster": self.endpoint}],
             "users": [{"name": "search", "user": {"token": token.token}}],
             "contexts": [{"name": "search", "context": {"cluster": "search", "user": "search"}}],
-        });
-        self.patch(&STANDARD.encode(kubeconfig.to_string()), token.renew_at)
+        })
     }
 
-    /// The same patch from what a PediaCluster has, unless that is due, was edited, or was made for another request.
-    pub(crate) fn current_credential(&self, cluster: &Value, now: Timestamp) -> Option<Value> {
-        let renew_at = renew_at(cluster).filter(|due| now < *due)?;
-        let kubeconfig = cluster["spec"]["kubeconfig"].as_str()?;
-        (meta::annotation(cluster, ACCOUNT_HASH)? == self.hash(kubeconfig))
-            .then(|| self.patch(kubeconfig, renew_at))
-    }
-
-    fn patch(&self, kubeconfig: &str, renew_at: Timestamp) -> Value {
-        let annotations = json!({RENEW_AT: conditions::time(renew_at), ACCOUNT_HASH: self.hash(kubeconfig)});
+    /// The patch that gives a PediaCluster a token. It is a kubeconfig, as the other fields cannot hold all TLS settings.
+    pub(crate) fn credential(&self, token: &Token) -> Value {
+        let kubeconfig = STANDARD.encode(self.account_kubeconfig(token).to_string());
+        let annotations =
+            json!({RENEW_AT: conditions::time(token.renew_at), ACCOUNT_HASH: self.hash(&kubeconfig)});
         json!({"metadata": {"annotations": annotations}, "spec": {"kubeconfig": kubeconfig}})
     }
 
+    /// The token that a PediaCluster has, unless that is due, was edited, or was made for another request.
+    pub(crate) fn current_token(&self, cluster: &Value, now: Timestamp) -> Option<Token> {
+        let renew_at = renew_at(cluster).filter(|due| now < *due)?;
+        let encoded = cluster["spec"]["kubeconfig"].as_str();
+        let encoded = encoded.filter(|it| meta::annotation(cluster, ACCOUNT_HASH) == Some(&self.hash(it)))?;
+        let kubeconfig: Value = serde_json::from_slice(&STANDARD.decode(encoded).ok()?).ok()?;
+        let token = kubeconfig["users"][0]["user"]["token"].as_str()?.to_owned();
+        Some(Token { token, renew_at })
+    }
+
     fn hash(&self, kubeconfig: &str) -> String {
-        digest(&json!([self.endpoint, self.resources, kubeconfig]).to_string())
+        digest(
+            &json!([
+                self.endpoint,
+                self.resources,
+                self.all_custom_resources,
+                kubeconfig
+            ])
+            .to_string(),
+        )
     }
 }
 

@@ -198,7 +198,7 @@ impl Explanation {
             Step::Wait(problem) => self.say(&format!("  Not imported: {}", describe(&problem))),
             Step::Stop(problem) => self.fail(&format!("  Failed: {}", describe(&problem))),
             // Not without a PediaCluster and with a token.
-            Step::Update(_) | Step::Delete | Step::NeedsToken(_) => {}
+            Step::Update(_) | Step::Delete | Step::NeedsToken(..) => {}
         }
     }
 }

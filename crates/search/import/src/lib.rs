@@ -7,6 +7,7 @@
 mod account;
 mod decode;
 mod explain;
+mod follow;
 mod lifecycle;
 mod members;
 mod policy;

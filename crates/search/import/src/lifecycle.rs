@@ -8,16 +8,17 @@ use kubeio::controller::Action;
 use machinery::meta::{self, OwnerReference};
 use machinery::names;
 use machinery::patch::merge_diff;
-use search_api::{ClusterRules, LIFECYCLES, LifecycleSpec, ObjectRef, PEDIA_CLUSTERS};
+use search_api::{ClusterRules, LIFECYCLES, LifecycleSpec, ObjectRef, PEDIA_CLUSTERS, RenderedField};
 use serde_json::{Value, json};
 
 use crate::account::{self, Token};
 use crate::decode::{cluster_patch, dropped_fields, merged};
+use crate::follow;
 use crate::policy::qualified;
 use crate::problem::{Problem, status_patch};
 use crate::render::{Scope, is_true, render, why_not_true};
 
-/// The fields of a PediaCluster's spec that hold credentials. With `apiserver`, they are what an update changes by default.
+/// The fields of a PediaCluster's spec that hold credentials. With `apiserver`, they are kept applied by default.
 pub(crate) const CREDENTIALS: [&str; 5] = ["kubeconfig", "caData", "tokenData", "certData", "keyData"];
 
 const WAITING: &str = "WaitCreationCondition";
@@ -46,8 +47,8 @@ pub(crate) enum Step {
     /// A merge patch, empty if it is current.
     Update(Value),
     Delete,
-    /// Get a token from the member, then plan again with it.
-    NeedsToken(Box<account::Request>),
+    /// Apply the account in the member and get a token, unless this one still works; then plan again with the token.
+    NeedsToken(Box<account::Request>, Option<Token>),
     /// It is left alone until a condition or a reference changes.
     Wait(Problem),
     /// It is left alone because something failed.
@@ -60,25 +61,47 @@ pub(crate) struct LifecyclePlan {
     pub(crate) references: Vec<ObjectRef>,
     /// A failure of `deletionCondition`. It does not hold up the step.
     pub(crate) warning: Option<Problem>,
+    /// What `template` renders, if the step applies it.
+    rendered: Option<Vec<RenderedField>>,
+}
+
+/// The source and the references of a lifecycle.
+struct Resolved<'a> {
+    scope: Scope,
+    /// The keys of the references that `scope` lacks.
+    missing: Vec<&'a str>,
+    /// Why the first of them is missing.
+    problem: Option<Problem>,
 }
 
 pub(crate) fn plan(snapshot: &Snapshot<'_>) -> LifecyclePlan {
-    let (mut references, mut warning) = (Vec::new(), None);
-    let step = resolve(snapshot, &mut references).and_then(|scope| {
-        let rules = &snapshot.spec.rules;
-        let deletion = render("deletionCondition", &rules.deletion_condition, &scope);
-        warning = deletion.clone().err().map(Problem::of("FailedDeletionCondition"));
-        match (snapshot.cluster, deletion.is_ok_and(|it| is_true(&it))) {
-            (Some(cluster), _) if meta::is_deleting(cluster) => Ok(Step::Wait(Problem::new(
+    let (mut references, mut warning, mut rendered) = (Vec::new(), None, None);
+    let step = resolve(snapshot, &mut references).and_then(|resolved| {
+        let (rules, scope) = (&snapshot.spec.rules, &resolved.scope);
+        let (path, condition) = ("deletionCondition", &rules.deletion_condition);
+        let deletion = if resolved.missing.is_empty() {
+            let deletion = render(path, condition, scope);
+            warning = deletion.clone().err().map(Problem::of("FailedDeletionCondition"));
+            deletion.ok()
+        } else {
+            scope.render_without(&resolved.missing, path, condition)
+        };
+        match (
+            snapshot.cluster,
+            deletion.is_some_and(|it| is_true(&it)),
+            resolved.problem,
+        ) {
+            (Some(cluster), ..) if meta::is_deleting(cluster) => Ok(Step::Wait(Problem::new(
                 WAITING,
                 "the PediaCluster is being deleted",
             ))),
-            (Some(cluster), true) if rules.delete_unowned || owns(snapshot.lifecycle, cluster) => {
+            (Some(cluster), true, _) if rules.delete_unowned || owns(snapshot.lifecycle, cluster) => {
                 Ok(Step::Delete)
             }
-            (Some(cluster), _) => update(snapshot, cluster, &scope),
-            (None, true) => Ok(Step::Wait(deletion_condition_met())),
-            (None, false) => create(snapshot, &scope),
+            (None, true, _) => Ok(Step::Wait(deletion_condition_met())),
+            (_, _, Some(problem)) => Err(problem),
+            (Some(cluster), _, None) => update(snapshot, cluster, scope, &mut rendered),
+            (None, false, None) => create(snapshot, scope, &mut rendered),
         }
     });
     let step = match step {
@@ -90,6 +113,7 @@ pub(crate) fn plan(snapshot: &Snapshot<'_>) -> LifecyclePlan {
         step,
         references,
         warning,
+        rendered,
     }
 }
 
@@ -109,18 +133,26 @@ pub(crate) fn title(object: &ObjectRef) -> String {
     format!("{} {key}", qualified(&object.group, &object.resource))
 }
 
-/// Finds the source and the references.
-fn resolve(snapshot: &Snapshot<'_>, resolved: &mut Vec<ObjectRef>) -> Result<Scope, Problem> {
+/// Finds the source and the references, and adds to `named` those that it looks for. It goes on after a missing one
+/// only for a `deletionCondition`, which may need a later one.
+fn resolve<'a>(snapshot: &Snapshot<'a>, named: &mut Vec<ObjectRef>) -> Result<Resolved<'a>, Problem> {
     let find = |object: &ObjectRef, reason| {
         (snapshot.find)(object).ok_or_else(|| Problem::new(reason, format!("{} is not found", title(object))))
     };
     let source = find(&snapshot.spec.source, "SourceResourceNotFound")?;
     let mut scope = Scope::new(&source, snapshot.now);
+    let (mut missing, mut problem) = (Vec::new(), None);
     for (index, reference) in snapshot.spec.references.iter().enumerate() {
-        let (target, failed) = (&reference.target, Problem::of("FailedReferenceResourceParse"));
+        let target = &reference.target;
         let part = |field: &str, text: &str| {
             let path = format!("references[{index}].{field}");
-            let name = render(&path, text, &scope)?.trim().to_owned();
+            let rendered = if missing.is_empty() {
+                render(&path, text, &scope)?
+            } else {
+                let rendered = scope.render_without(&missing, &path, text);
+                rendered.ok_or_else(|| format!("spec.{path} needs a reference that is missing"))?
+            };
+            let name = rendered.trim().to_owned();
             if name.is_empty() && field == "nameTemplate" {
                 return Err(format!("spec.{path}: the resource name is empty"));
             }
@@ -130,23 +162,42 @@ fn resolve(snapshot: &Snapshot<'_>, resolved: &mut Vec<ObjectRef>) -> Result<Sco
             }
             Ok(name)
         };
-        let object = ObjectRef {
-            group: target.group.clone(),
-            version: reference.version.clone(),
-            resource: target.resource.clone(),
-            namespace: part("namespaceTemplate", &target.namespace_template).map_err(&failed)?,
-            name: part("nameTemplate", &target.name_template).map_err(&failed)?,
-        };
-        resolved.push(object.clone());
-        scope.add_reference(&target.key, &*find(&object, REFERENCE_NOT_FOUND)?);
+        let object = part("namespaceTemplate", &target.namespace_template).and_then(|namespace| {
+            Ok(ObjectRef {
+                group: target.group.clone(),
+                version: reference.version.clone(),
+                resource: target.resource.clone(),
+                namespace,
+                name: part("nameTemplate", &target.name_template)?,
+            })
+        });
+        // `named` is read by position, so it has no gaps.
+        if named.len() == index {
+            named.extend(object.clone());
+        }
+        let object = object.map_err(Problem::of("FailedReferenceResourceParse"));
+        match object.and_then(|it| find(&it, REFERENCE_NOT_FOUND)) {
+            Ok(found) => scope.add_reference(&target.key, &found),
+            Err(why) if snapshot.spec.rules.deletion_condition.is_empty() => return Err(why),
+            Err(why) => {
+                missing.push(target.key.as_str());
+                problem.get_or_insert(why);
+            }
+        }
     }
-    Ok(scope)
+    Ok(Resolved {
+        scope,
+        missing,
+        problem,
+    })
 }
 
 /// The fields that `template` renders and a PediaCluster does not have. They are dropped, as in Clusterpedia.
 pub(crate) fn ignored_fields(snapshot: &Snapshot<'_>) -> Vec<String> {
-    let scope = resolve(snapshot, &mut Vec::new()).ok();
-    let text = scope.and_then(|scope| render("template", &snapshot.spec.rules.template, &scope).ok());
+    let resolved = resolve(snapshot, &mut Vec::new())
+        .ok()
+        .filter(|it| it.missing.is_empty());
+    let text = resolved.and_then(|it| render("template", &snapshot.spec.rules.template, &it.scope).ok());
     dropped_fields(&text.unwrap_or_default())
 }
 
@@ -171,11 +222,15 @@ fn render_template(rules: &ClusterRules, scope: &Scope) -> Result<Value, Problem
     Ok(patch)
 }
 
-fn connection_fields() -> impl Iterator<Item = &'static str> {
+pub(crate) fn connection_fields() -> impl Iterator<Item = &'static str> {
     CREDENTIALS.into_iter().chain(["apiserver"])
 }
 
-fn create(snapshot: &Snapshot<'_>, scope: &Scope) -> Result<Step, Problem> {
+fn create(
+    snapshot: &Snapshot<'_>,
+    scope: &Scope,
+    rendered: &mut Option<Vec<RenderedField>>,
+) -> Result<Step, Problem> {
     let rules = &snapshot.spec.rules;
     let condition =
         render("creationCondition", &rules.creation_condition, scope).map_err(Problem::of(WAITING))?;
@@ -195,24 +250,38 @@ fn create(snapshot: &Snapshot<'_>, scope: &Scope) -> Result<Step, Problem> {
         "metadata": {"name": meta::name(snapshot.lifecycle), "ownerReferences": [owner.to_value()]},
         "spec": {"syncResources": []},
     });
-    let cluster = merged(&empty, &render_template(rules, scope)?);
+    let template = render_template(rules, scope)?;
+    *rendered = Some(follow::hashes(&template));
+    let cluster = merged(&empty, &template);
     // Otherwise it would be created only to be patched at once.
     let updation = render_patch("updationTemplate", &rules.updation_template, scope)?;
     with_account(snapshot, scope, merged(&cluster, &updation), Step::Create)
 }
 
-fn update(snapshot: &Snapshot<'_>, cluster: &Value, scope: &Scope) -> Result<Step, Problem> {
+fn update(
+    snapshot: &Snapshot<'_>,
+    cluster: &Value,
+    scope: &Scope,
+    rendered: &mut Option<Vec<RenderedField>>,
+) -> Result<Step, Problem> {
     let rules = &snapshot.spec.rules;
-    let patch = if !rules.updation_template.is_empty() {
-        render_patch("updationTemplate", &rules.updation_template, scope)?
-    } else if rules.update_with_template {
-        render_template(rules, scope)?
-    } else {
+    let wanted = if rules.updation_template.is_empty() {
         let template = render_template(rules, scope)?;
-        let fields = connection_fields().map(|field| (field, template["spec"][field].clone()));
-        json!({"spec": fields.collect::<Value>()})
+        *rendered = Some(follow::hashes(&template));
+        let followed = follow::apply_changes(snapshot.lifecycle, cluster, &template);
+        if rules.update_with_template {
+            merged(&followed, &template)
+        } else {
+            let fields = connection_fields().map(|field| (field, template["spec"][field].clone()));
+            merged(&followed, &json!({"spec": fields.collect::<Value>()}))
+        }
+    } else {
+        merged(
+            cluster,
+            &render_patch("updationTemplate", &rules.updation_template, scope)?,
+        )
     };
-    with_account(snapshot, scope, merged(cluster, &patch), |mut wanted| {
+    with_account(snapshot, scope, wanted, |mut wanted| {
         // The API server does not store empty maps.
         meta::ensure_metadata(&mut wanted).retain(|_, value| *value != json!({}));
         Step::Update(merge_diff(cluster, &wanted))
@@ -236,14 +305,15 @@ fn with_account(
     let request = render("adminKubeConfig", template, scope)
         .and_then(|text| account::Request::new(&text, &wanted, shared.as_deref(), snapshot.config))
         .map_err(Problem::of("InvalidAdminKubeConfig"))?;
-    let credential = match snapshot.token {
-        Some(token) => Some(request.credential(token)),
-        None => snapshot
-            .cluster
-            .and_then(|cluster| request.current_credential(cluster, snapshot.now)),
-    };
-    let Some(credential) = credential else {
-        return Ok(Step::NeedsToken(Box::new(request)));
+    let current = snapshot
+        .cluster
+        .and_then(|it| request.current_token(it, snapshot.now));
+    let credential = match (snapshot.token, &current) {
+        (Some(token), _) => request.credential(token),
+        (None, Some(token)) if !snapshot.cluster.is_some_and(account::is_refused) => {
+            request.credential(token)
+        }
+        (None, _) => return Ok(Step::NeedsToken(Box::new(request), current)),
     };
     meta::ensure_map(&mut wanted, "spec").retain(|name, _| !connection_fields().any(|field| name == field));
     Ok(step(merged(&wanted, &credential)))
@@ -255,6 +325,7 @@ impl LifecyclePlan {
             step: Step::Stop(problem),
             references: Vec::new(),
             warning: None,
+            rendered: None,
         }
     }
 
@@ -269,7 +340,7 @@ impl LifecyclePlan {
                 Some(Action::patch(&PEDIA_CLUSTERS, cluster?, patch.clone()))
             }
             Step::Delete => Some(Action::delete(&PEDIA_CLUSTERS, cluster?)),
-            Step::Update(_) | Step::NeedsToken(_) | Step::Wait(_) | Step::Stop(_) => None,
+            Step::Update(_) | Step::NeedsToken(..) | Step::Wait(_) | Step::Stop(_) => None,
         }
     }
 
@@ -300,14 +371,12 @@ impl LifecyclePlan {
                 let updating = self.warning.clone().map_or(Ok("PediaClusterUpdated"), Err);
                 vec![("Created", Ok(origin)), ("Updating", updating)]
             }
-            (Step::Update(_), None) | (Step::NeedsToken(_), _) => return None,
+            (Step::Update(_), None) | (Step::NeedsToken(..), _) => return None,
         };
-        status_patch(
-            &LIFECYCLES,
-            lifecycle,
-            conditions,
-            json!({"references": self.references}),
-            now,
-        )
+        let mut status = json!({"references": self.references});
+        if let (Step::Create(_) | Step::Update(_), Some(rendered)) = (&self.step, &self.rendered) {
+            status["renderedFields"] = json!(rendered);
+        }
+        status_patch(&LIFECYCLES, lifecycle, conditions, status, now)
     }
 }

@@ -7,6 +7,7 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 /// What templates see.
+#[derive(Clone)]
 pub(crate) struct Scope {
     data: Value,
     now: Timestamp,
@@ -24,6 +25,19 @@ impl Scope {
 
     pub(crate) fn add_reference(&mut self, key: &str, object: &Value) {
         self.data["references"][key] = object.clone();
+    }
+
+    /// Renders a field although some references are missing; `None` if it fails or depends on one of them.
+    ///
+    /// A missing key renders as nothing, which a condition could take for an answer. So the field is rendered again with
+    /// a scalar for each missing reference: reading below it then fails, and testing for it gives another result.
+    pub(crate) fn render_without(&self, missing: &[&str], path: &str, text: &str) -> Option<String> {
+        let mut probe = self.clone();
+        for key in missing {
+            probe.add_reference(key, &json!(1));
+        }
+        let rendered = render(path, text, self).ok()?;
+        (render(path, text, &probe).ok()? == rendered).then_some(rendered)
     }
 }
 

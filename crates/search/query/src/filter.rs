@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use serde_json::Value;
 
 use crate::path::{FieldPath, Step, elements, select};
-use crate::{Gvr, ResourceFilter, timestamp_micros};
+use crate::status::status_words;
+use crate::{Comparison, Gvr, Images, ResourceFilter, images, is_unhealthy, status, timestamp_micros};
 
 /// A glob: literal parts with any text between them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,9 +18,22 @@ impl Pattern {
         Self(vec![text.to_owned()])
     }
 
+    /// Reads each `*` as any text.
+    pub fn glob(text: &str) -> Self {
+        Self(text.split('*').map(str::to_owned).collect())
+    }
+
     /// The same with any text before and after it.
     pub(crate) fn anywhere(&self) -> Self {
         Self([&[String::new()], self.parts(), &[String::new()]].concat())
+    }
+
+    /// The same, followed by a text and then by any text.
+    pub(crate) fn followed_by(&self, text: &str) -> Self {
+        let mut parts = self.0.clone();
+        parts.last_mut().into_iter().for_each(|last| last.push_str(text));
+        parts.push(String::new());
+        Self(parts)
     }
 
     /// The literal parts; there is at least one.
@@ -43,7 +57,7 @@ impl Pattern {
         patterns.iter().any(|pattern| pattern.matches(text))
     }
 
-    fn matches(&self, text: &str) -> bool {
+    pub(crate) fn matches(&self, text: &str) -> bool {
         let [first, middle @ .., last] = self.parts() else {
             return self.as_exact() == Some(text);
         };
@@ -70,6 +84,41 @@ pub enum Condition {
     Greater(f64),
     /// Likewise, whose text is a smaller [`number`].
     Less(f64),
+    /// Likewise, whose text matches none of the patterns.
+    Other(Vec<Pattern>),
+    /// Likewise, whose text passes one of the comparisons.
+    Compare(Vec<Comparison>),
+    /// A value, or a list with an element, for which all of these hold.
+    Element(Vec<Clause>),
+}
+
+/// A condition on a field of a list element, or its opposite.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Clause {
+    /// The condition must fail.
+    pub negated: bool,
+    /// From the element; it may be empty.
+    pub path: FieldPath,
+    /// The condition.
+    pub condition: Condition,
+}
+
+impl Clause {
+    pub(crate) fn new(path: FieldPath, condition: Condition) -> Self {
+        Self {
+            negated: false,
+            path,
+            condition,
+        }
+    }
+
+    /// The same, seen from where some steps start.
+    pub(crate) fn below(self, steps: &[Step]) -> Self {
+        Self {
+            path: self.path.below(steps),
+            ..self
+        }
+    }
 }
 
 impl Condition {
@@ -85,6 +134,26 @@ impl Condition {
             Self::OneOf(patterns) => texts.any(|text| Pattern::any(patterns, &text)),
             Self::Greater(bound) => texts.any(|text| number(&text).is_some_and(|number| number > *bound)),
             Self::Less(bound) => texts.any(|text| number(&text).is_some_and(|number| number < *bound)),
+            Self::Other(patterns) => texts.any(|text| !Pattern::any(patterns, &text)),
+            Self::Compare(all) => texts.any(|text| all.iter().any(|comparison| comparison.holds(&text))),
+            Self::Element(clauses) => values.iter().flat_map(|value| elements(value)).any(|element| {
+                clauses
+                    .iter()
+                    .all(|it| it.condition.holds(it.path.steps(), element) != it.negated)
+            }),
+        }
+    }
+
+    /// How many conditions and how many values it consists of.
+    pub(crate) fn size(&self) -> (usize, usize) {
+        match self {
+            Self::Exists | Self::Greater(_) | Self::Less(_) => (1, 0),
+            Self::OneOf(patterns) | Self::Other(patterns) => (1, patterns.len()),
+            Self::Compare(all) => (all.len(), 0),
+            Self::Element(clauses) => clauses
+                .iter()
+                .map(|it| it.condition.size())
+                .fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1)),
         }
     }
 }
@@ -107,12 +176,55 @@ pub enum Test {
     /// The label of this key has one of these values. Other tests of labels are tests of fields.
     Label(String, Vec<String>),
     /// One of its [`images`].
-    Image(Vec<Pattern>),
+    Image(Images),
     /// Any field.
     Field(FieldPath, Condition),
+    /// Its [`status`], or a part of that.
+    Status(Vec<Pattern>),
+    /// It [`is_unhealthy`].
+    Unhealthy,
+    /// One of these holds.
+    Any(Vec<Filter>),
+    /// All of these hold.
+    All(Vec<Filter>),
 }
 
 impl Test {
+    /// Whether an object passes. Without `gvr` it is of no resource.
+    pub fn holds(&self, cluster: &str, gvr: Option<&Gvr>, object: &Value) -> bool {
+        let metadata = &object["metadata"];
+        let text = |field: &str| metadata[field].as_str().unwrap_or_default();
+        let created = || timestamp_micros(&metadata["creationTimestamp"]);
+        let passes = |filter: &Filter| filter.test.holds(cluster, gvr, object) != filter.negated;
+        match self {
+            Self::Cluster(patterns) => Pattern::any(patterns, cluster),
+            Self::Resource(resources) => gvr.is_some_and(|gvr| ResourceFilter::any(resources, gvr)),
+            Self::Namespace(patterns) => Pattern::any(patterns, text("namespace")),
+            Self::Name(patterns) => Pattern::any(patterns, text("name")),
+            Self::Since(bound) => created().is_some_and(|created| created >= *bound),
+            Self::Before(bound) => created().is_some_and(|created| created < *bound),
+            Self::Label(key, values) => metadata["labels"][key]
+                .as_str()
+                .is_some_and(|value| values.iter().any(|one| one == value)),
+            Self::Image(wanted) => images(object).iter().any(|image| wanted.matches(image)),
+            Self::Field(path, condition) => condition.holds(path.steps(), object),
+            Self::Status(patterns) => status(object).is_some_and(|status| {
+                status_words(&without_nul(&status)).any(|word| Pattern::any(patterns, word))
+            }),
+            Self::Unhealthy => is_unhealthy(object),
+            Self::Any(filters) => filters.iter().any(passes),
+            Self::All(filters) => filters.iter().all(passes),
+        }
+    }
+
+    /// The tests that it consists of; itself unless it is a group.
+    pub fn leaves(&self) -> Vec<&Self> {
+        if let Self::Any(filters) | Self::All(filters) = self {
+            return filters.iter().flat_map(|filter| filter.test.leaves()).collect();
+        }
+        vec![self]
+    }
+
     /// A test of a label, in the form that an index can answer where there is one.
     pub(crate) fn label(key: &str, condition: Condition) -> Self {
         if let Condition::OneOf(patterns) = &condition
@@ -157,25 +269,46 @@ impl From<Test> for Filter {
     }
 }
 
+impl std::ops::Not for Filter {
+    type Output = Self;
+
+    fn not(self) -> Self {
+        Self {
+            negated: !self.negated,
+            ..self
+        }
+    }
+}
+
 impl Filter {
-    pub(crate) fn matches(&self, cluster: &str, gvr: &Gvr, object: &Value) -> bool {
-        let metadata = &object["metadata"];
-        let text = |field: &str| metadata[field].as_str().unwrap_or_default();
-        let created = || timestamp_micros(&metadata["creationTimestamp"]);
-        let holds = match &self.test {
-            Test::Cluster(patterns) => Pattern::any(patterns, cluster),
-            Test::Resource(resources) => ResourceFilter::any(resources, gvr),
-            Test::Namespace(patterns) => Pattern::any(patterns, text("namespace")),
-            Test::Name(patterns) => Pattern::any(patterns, text("name")),
-            Test::Since(bound) => created().is_some_and(|created| created >= *bound),
-            Test::Before(bound) => created().is_some_and(|created| created < *bound),
-            Test::Label(key, values) => metadata["labels"][key]
-                .as_str()
-                .is_some_and(|value| values.iter().any(|one| one == value)),
-            Test::Image(patterns) => images(object).iter().any(|image| Pattern::any(patterns, image)),
-            Test::Field(path, condition) => condition.holds(path.steps(), object),
+    /// Whether an object passes.
+    pub fn matches(&self, cluster: &str, gvr: &Gvr, object: &Value) -> bool {
+        self.test.holds(cluster, Some(gvr), object) != self.negated
+    }
+
+    pub(crate) fn all(filters: Vec<Self>) -> Self {
+        <[Self; 1]>::try_from(filters).map_or_else(|all| Test::All(all).into(), |[one]| one)
+    }
+
+    /// The test, unless it is negated.
+    pub(crate) fn required(&self) -> Option<&Test> {
+        (!self.negated).then_some(&self.test)
+    }
+
+    /// The result, if it follows from the tests whose results are `known`.
+    pub(crate) fn decide(&self, known: &dyn Fn(&Test) -> Option<bool>) -> Option<bool> {
+        let holds = if let Test::Any(filters) | Test::All(filters) = &self.test {
+            let decisive = matches!(self.test, Test::Any(_));
+            let results: Vec<_> = filters.iter().map(|filter| filter.decide(known)).collect();
+            let otherwise = (!results.contains(&None)).then_some(!decisive);
+            results
+                .contains(&Some(decisive))
+                .then_some(decisive)
+                .or(otherwise)
+        } else {
+            known(&self.test)
         };
-        holds != self.negated
+        holds.map(|holds| holds != self.negated)
     }
 }
 
@@ -215,26 +348,4 @@ pub fn number(text: &str) -> Option<f64> {
     let unsigned = text.strip_prefix('-').unwrap_or(text);
     let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, "0"));
     (digits(whole) && digits(fraction)).then(|| text.parse().ok())?
-}
-
-/// The container images of a pod, a pod template or a CronJob: sorted, distinct, not empty, without control characters.
-pub fn images(object: &Value) -> Vec<&str> {
-    let spec = &object["spec"];
-    let pods = [
-        spec,
-        &object["template"]["spec"],
-        &spec["template"]["spec"],
-        &spec["jobTemplate"]["spec"]["template"]["spec"],
-    ];
-    let lists = pods
-        .into_iter()
-        .flat_map(|pod| ["containers", "initContainers", "ephemeralContainers"].map(|list| &pod[list]));
-    let mut images: Vec<&str> = lists
-        .flat_map(elements)
-        .filter_map(|container| container["image"].as_str())
-        .filter(|image| !image.is_empty() && !image.contains(char::is_control))
-        .collect();
-    images.sort_unstable();
-    images.dedup();
-    images
 }

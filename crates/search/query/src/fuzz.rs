@@ -19,6 +19,7 @@ pub fn parse_lines(bytes: &[u8]) -> Option<Query> {
         parameterized_sql: true,
         remaining_count_by_default: false,
         kinds: &|word| vec![ResourceFilter::of("", "", word)],
+        cluster_labels: &[("a".into(), json!({"env": "prod"}))],
     };
     let check = |error: &machinery::ApiError| assert!(matches!(error.code, 400 | 422), "{error:?}");
     any_collection(&parameters).err().iter().for_each(check);
@@ -33,8 +34,12 @@ pub fn fuzz_query(bytes: &[u8]) {
         resource: "pods".into(),
     };
     let pod = json!({"metadata": {"name": "web", "labels": {"app": "web"}}, "spec": {"containers": [{"image": "nginx"}]}});
-    if let Some(query) = parse_lines(bytes).filter(|query| query.matches("a", &gvr, &pod)) {
+    let Some(query) = parse_lines(bytes) else { return };
+    if query.matches("a", &gvr, &pod) {
         assert!(query.includes_cluster("a") && query.includes_resource(&gvr));
+    }
+    for doubt in query.doubts(&[machinery::builtin::schema(&machinery::Gvk::new("v1", "Pod"))]) {
+        assert_eq!(doubt.refusal(&[], std::slice::from_ref(&pod)).code, 400);
     }
 }
 

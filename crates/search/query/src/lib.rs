@@ -1,30 +1,39 @@
 //! A search over the fleet as a value: [`Query`], parsed from Clusterpedia's URL parameters and search labels and from
 //! the syntax of `tombolo find`, and evaluated against one object. It knows neither HTTP nor any database.
 
+mod check;
+mod compare;
 mod expression;
 mod filter;
 mod find;
 pub mod fuzz;
+mod image;
 mod order;
 mod page;
 mod parameters;
 mod path;
 mod resource;
+mod selectable;
 mod selector;
+mod status;
 mod time;
 mod where_sql;
 
 use machinery::ApiError;
 use serde_json::Value;
 
+pub use check::Doubt;
+pub use compare::{Comparison, QUANTITY, TIMESTAMP, VERSION};
 pub use expression::{Column, Operand, Predicate};
-pub use filter::{Condition, Filter, Pattern, Test, images, number, text_of, without_nul};
-pub use find::find_query;
+pub use filter::{Clause, Condition, Filter, Pattern, Test, number, text_of, without_nul};
+pub use find::{find_query, needs_cluster_labels};
+pub use image::{ImagePattern, Images, images, normalized_image};
 pub use order::Order;
 pub use page::{Key, Position};
 pub use parameters::Context;
 pub use path::{FieldPath, Step, select};
 pub use resource::{Grant, Gvr, ResourceFilter, any_collection};
+pub use status::{is_unhealthy, status};
 pub use time::timestamp_micros;
 
 /// Which objects are asked for, in which order, and from where on.
@@ -47,6 +56,8 @@ pub struct Query {
     pub limit: Option<usize>,
     /// All of these must hold.
     pub filters: Vec<Filter>,
+    /// The fields that `q` names, for [`Query::doubts`]; empty where a request continues an earlier one.
+    pub fields: Vec<Clause>,
     /// A search along controller owner references.
     pub owner: Option<OwnerSearch>,
     /// `whereSQL`, parsed and type-checked.
@@ -125,25 +136,25 @@ impl Query {
 
     /// Whether an object of this cluster could be in the answer.
     pub fn includes_cluster(&self, name: &str) -> bool {
-        let passes = |filter: &Filter| {
-            let Test::Cluster(patterns) = &filter.test else {
-                return true;
+        let known = |test: &Test| {
+            let Test::Cluster(patterns) = test else {
+                return None;
             };
-            Pattern::any(patterns, name) != filter.negated
+            Some(Pattern::any(patterns, name))
         };
-        self.filters.iter().all(passes) && self.is_granted(|grant| grant.clusters.iter().any(|c| c == name))
+        self.is_possible(&known) && self.is_granted(|grant| grant.clusters.iter().any(|c| c == name))
     }
 
     /// Whether an object of this resource could be in the answer.
     pub fn includes_resource(&self, gvr: &Gvr) -> bool {
-        let passes = |filter: &Filter| {
-            let Test::Resource(resources) = &filter.test else {
-                return true;
+        let known = |test: &Test| {
+            let Test::Resource(resources) = test else {
+                return None;
             };
-            ResourceFilter::any(resources, gvr) != filter.negated
+            Some(ResourceFilter::any(resources, gvr))
         };
         ResourceFilter::any(&self.resources, gvr)
-            && self.filters.iter().all(passes)
+            && self.is_possible(&known)
             && self.is_granted(|grant| ResourceFilter::any(&grant.resources, gvr))
     }
 
@@ -180,8 +191,13 @@ impl Query {
     }
 
     fn required(&self) -> impl Iterator<Item = &Test> {
-        let positive = self.filters.iter().filter(|filter| !filter.negated);
-        positive.map(|filter| &filter.test)
+        self.filters.iter().filter_map(Filter::required)
+    }
+
+    fn is_possible(&self, known: &dyn Fn(&Test) -> Option<bool>) -> bool {
+        self.filters
+            .iter()
+            .all(|filter| filter.decide(known) != Some(false))
     }
 
     fn cluster_lists(&self) -> impl Iterator<Item = &[Pattern]> {

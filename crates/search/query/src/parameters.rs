@@ -5,8 +5,8 @@ use machinery::selector::{LabelOp, LabelRequirement};
 
 use crate::selector::{self, Requirement};
 use crate::{
-    Condition, Direction, FieldPath, Filter, Order, OwnerSearch, OwnerStart, Pattern, Query, ResourceFilter,
-    Test, bad, find, order, time, where_sql,
+    Direction, Filter, Order, OwnerSearch, OwnerStart, Pattern, Query, ResourceFilter, Test, bad, find,
+    order, time, where_sql,
 };
 
 const SEARCH_LABEL: &str = "search.clusterpedia.io/";
@@ -35,6 +35,8 @@ pub struct Context<'a> {
     pub remaining_count_by_default: bool,
     /// The resources that the word after `kind:` stands for; none for an unknown word.
     pub kinds: &'a dyn Fn(&str) -> Vec<ResourceFilter>,
+    /// The names and labels of the clusters, if the request [`crate::needs_cluster_labels`].
+    pub cluster_labels: &'a [(String, serde_json::Value)],
 }
 
 /// The first value of a parameter; later ones are ignored.
@@ -67,13 +69,20 @@ impl Query {
             labels,
         };
         let remaining_count = options.flag("withRemainingCount", "with-remaining-count")?;
+        let (terms, fields) = find::parse(first(parameters, "q").unwrap_or_default(), context)?;
+        let is_resumed = options.parameter("continue").is_some()
+            || options
+                .parameter("watch")
+                .and(options.parameter("resourceVersion"))
+                .is_some_and(|it| it.value != "0");
         let mut query = Self {
             only_metadata: first(parameters, "onlyMetadata").is_some_and(is_true),
             with_continue: options.flag("withContinue", "with-continue")?.unwrap_or(false),
             with_remaining_count: remaining_count.unwrap_or(context.remaining_count_by_default),
             inject_events: options.flag("injectEvents", "inject-events")?.unwrap_or(false),
             limit: options.limit()?,
-            filters: options.filters(context)?,
+            filters: options.filters(context, terms)?,
+            fields: if is_resumed { Vec::new() } else { fields },
             where_sql: where_sql::parse(parameters, context)?,
             order: options.order()?,
             ..Self::default()
@@ -219,7 +228,7 @@ impl<'a> Options<'a> {
         order::parse(&entries).map_err(|problem| bad("labelSelector", self.selector, problem))
     }
 
-    fn filters(&self, context: &Context<'_>) -> Result<Vec<Filter>, ApiError> {
+    fn filters(&self, context: &Context<'_>, terms: Vec<Filter>) -> Result<Vec<Filter>, ApiError> {
         let mut filters = self.names("clusters", context.cluster, Test::Cluster)?;
         filters.extend(self.names("namespaces", context.namespace, Test::Namespace)?);
         filters.extend(self.names("names", None, Test::Name)?);
@@ -242,10 +251,7 @@ impl<'a> Options<'a> {
         if let Some(given) = self.parameter("fieldSelector") {
             filters.extend(field_filters(given.value).map_err(|problem| given.bad(problem))?);
         }
-        filters.extend(find::parse(
-            first(self.parameters, "q").unwrap_or_default(),
-            context,
-        )?);
+        filters.extend(terms);
         check_size(&filters).map_err(|problem| {
             ApiError::bad_request(format!("labelSelector, fieldSelector and q {problem}"))
         })?;
@@ -363,7 +369,7 @@ fn label_filter(label: &Requirement<'_>) -> Result<Filter, String> {
 
 fn field_filters(text: &str) -> Result<Vec<Filter>, String> {
     let filter = |field: &Requirement<'_>| {
-        let test = Test::field(FieldPath::read(field.key)?, field.condition()?);
+        let test = crate::selectable::test(field.key, field.condition()?)?;
         Ok(Filter {
             negated: field.is_negated(),
             test,
@@ -374,14 +380,17 @@ fn field_filters(text: &str) -> Result<Vec<Filter>, String> {
 
 /// Keeps a query within what one SQL statement can hold.
 fn check_size(filters: &[Filter]) -> Result<(), String> {
-    let values = |filter: &Filter| {
-        if let Test::Field(_, Condition::OneOf(all)) = &filter.test {
-            all.len()
+    let size = |test: &Test| {
+        if let Test::Field(_, condition) = test {
+            condition.size()
+        } else if let Test::Image(images) = test {
+            (1, images.patterns.len())
         } else {
-            0
+            (1, 0)
         }
     };
-    match (filters.len(), filters.iter().map(values).sum::<usize>()) {
+    let sizes = filters.iter().flat_map(|filter| filter.test.leaves()).map(size);
+    match sizes.fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1)) {
         (count, _) if count > MAX_FILTERS => {
             Err(format!("hold {count} conditions, the limit is {MAX_FILTERS}"))
         }

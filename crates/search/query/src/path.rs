@@ -35,7 +35,10 @@ impl FieldPath {
     }
 
     pub(crate) fn read(text: &str) -> Result<Self, String> {
-        let steps = steps(text)?;
+        Self::checked(steps(text)?)
+    }
+
+    pub(crate) fn checked(steps: Vec<Step>) -> Result<Self, String> {
         for step in &steps {
             if let Step::Key(key) = step {
                 machinery::names::is_qualified_name(key)
@@ -56,6 +59,16 @@ impl FieldPath {
             ));
         }
         Ok(Self(steps))
+    }
+
+    /// The path that leads to where it starts.
+    pub(crate) fn root() -> Self {
+        Self(Vec::new())
+    }
+
+    /// Some steps, then this path.
+    pub(crate) fn below(self, steps: &[Step]) -> Self {
+        Self([steps, &self.0].concat())
     }
 
     pub(crate) fn label(key: &str) -> Self {

@@ -140,10 +140,13 @@ pub struct SyncResources {
     /// Resources whose Events are stored with their objects, or `*`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub events_involved_resources: Vec<String>,
-    /// Resources that are left out although a wildcard matches them.
+    /// Resources that are left out although a wildcard matches them. In a name, `*` stands for any text.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exclude_resources: Vec<String>,
-    /// Namespaces whose objects are left out.
+    /// The only namespaces that are read, each by itself, so that a Role in each is enough. By default, all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub include_namespaces: Vec<String>,
+    /// Namespaces whose objects are left out. In a name, `*` stands for any text.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exclude_namespaces: Vec<String>,
     /// Only objects that match this label selector are synchronized.
@@ -176,6 +179,12 @@ pub struct PediaClusterStatus {
     /// The state of each resource, by API group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sync_resources: Vec<GroupStatus>,
+    /// The entries of `syncResources` that match nothing in the cluster.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub unmatched: String,
+    /// What the cluster serves and is not synchronized, as `resource.group`, separated by spaces. `*` stands for any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsynchronized_resources: Option<String>,
 }
 
 /// The synchronized resources of one API group.
@@ -233,7 +242,40 @@ pub struct SyncCondition {
     /// True while the first list is being stored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub initial_list_phase: bool,
+    /// What the stored objects cover.
+    #[serde(flatten)]
+    pub extent: Extent,
 }
+
+/// What the stored objects of one version of a resource cover.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Extent {
+    /// For a custom resource without a conversion webhook, all versions of its CRD that are served.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub served_versions: Vec<String>,
+    /// The short names of a custom resource.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub short_names: Vec<String>,
+    /// The categories of a custom resource.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub categories: Vec<String>,
+    /// The only namespaces that are synchronized.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub include_namespaces: Vec<String>,
+    /// Patterns of the namespaces that are left out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exclude_namespaces: Vec<String>,
+    /// How many objects cannot be stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unstored_count: Option<i64>,
+    /// The first of them, as `namespace/name` or `name`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unstored_objects: Vec<String>,
+}
+
+/// The ClusterSyncResources that applies to every member of the fleet.
+pub const FLEET_RESOURCES: &str = "fleet-members";
 
 crd::kind! {
     /// A list of resources that several PediaClusters share.

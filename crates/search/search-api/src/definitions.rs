@@ -34,6 +34,7 @@ const CLUSTER_COLUMNS: &[Column] = &[
     wide("ClusterHealthy", condition!("ClusterHealthy", "reason")),
     wide("ShardingName", ".status.shardingName"),
     Column::age("Age"),
+    Column::text("Unmatched", ".status.unmatched"),
 ];
 
 const MESSAGE: Column = wide("Message", ".status.conditions[?(@.status == 'False')].message");

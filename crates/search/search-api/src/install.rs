@@ -81,7 +81,7 @@ pub fn roles() -> Vec<Value> {
             &["get", "patch"],
         ),
         // Members of the fleet are reached through the hub's proxy, with the token that their agents publish.
-        rule(&MANAGED_CLUSTERS.group, &["managedclusters"], &["get"]),
+        rule(&MANAGED_CLUSTERS.group, &["managedclusters"], &["get", "list"]),
         rule("", &["namespaces"], &["get"]),
         named("", "secrets", "child-cluster-deployer", &["get"]),
         named("", "users", "clusternet", &["impersonate"]),

@@ -87,8 +87,8 @@ pub struct ClusterRules {
     pub template: String,
     /// The PediaCluster is created once this template renders `true`.
     pub creation_condition: String,
-    /// Renders a merge patch that is kept applied to the PediaCluster. By default only the endpoint and the
-    /// credentials are updated, from `template`.
+    /// Renders a merge patch that is kept applied to the PediaCluster. By default the endpoint and the credentials
+    /// are kept applied from `template`, and any other field is applied when its rendering changes.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub updation_template: String,
     /// Use all of `template` as the `updationTemplate`.
@@ -180,7 +180,20 @@ pub struct LifecycleStatus {
     /// `Created` and `Updating`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
-    /// The references as far as they are resolved, including the first one that is missing.
+    /// The references as far as they are resolved, including the first one that is missing. With a `deletionCondition`,
+    /// also those after it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub references: Vec<ObjectRef>,
+    /// What `template` rendered when it was last applied, without the endpoint and the credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rendered_fields: Option<Vec<RenderedField>>,
+}
+
+/// A field of the PediaCluster that `template` sets.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct RenderedField {
+    /// Such as `spec.syncResources` or `metadata.labels.KEY`.
+    pub path: String,
+    /// A hash of its value.
+    pub hash: String,
 }

@@ -27,6 +27,37 @@ fn await_rows(kubectl: &Kubectl, line: &str, expected: &[&str]) {
     });
 }
 
+fn finds_the_demos_pods(up: &Up) {
+    let mut found = columns(
+        &up.ours(&["find", "kind:pod", "image:nginx*", "-cluster:member-2"]),
+        3,
+    );
+    found.dedup();
+    assert_eq!(
+        found,
+        [
+            "CLUSTER NAMESPACE KIND",
+            "member-1 web Pod",
+            "member-3 default Pod",
+            "member-3 web Pod"
+        ]
+    );
+    contains(&up.try_ours(&["find", "kind:pood"]).unwrap_err(), &["pood"]);
+    assert_eq!(up.ours(&["find", "kind:pod", "no-such-pod"]), "");
+    let by_label = "cluster:clusters.clusternet.io/cluster-name=member-3";
+    let running = up.ours(&[
+        "find",
+        "-n",
+        "web",
+        &format!("(kind:pod {by_label})"),
+        "OR",
+        "no-such-pod",
+    ]);
+    let mut found = columns(&running, 3);
+    found.dedup();
+    assert_eq!(found, ["CLUSTER NAMESPACE KIND", "member-3 web Pod"]);
+}
+
 #[test]
 fn the_demo_is_searchable_at_once_with_a_read_only_account() {
     let Some(bench) = Bench::find("the_demo_is_searchable_at_once_with_a_read_only_account") else {
@@ -45,21 +76,7 @@ fn the_demo_is_searchable_at_once_with_a_read_only_account() {
         let said = up.process.output();
         said.contains("tombolo find").then_some(()).ok_or(said)
     });
-    let mut found = columns(
-        &up.ours(&["find", "kind:pod", "image:nginx*", "-cluster:member-2"]),
-        3,
-    );
-    found.dedup();
-    assert_eq!(
-        found,
-        [
-            "CLUSTER NAMESPACE KIND",
-            "member-1 web Pod",
-            "member-3 default Pod",
-            "member-3 web Pod"
-        ]
-    );
-    contains(&up.try_ours(&["find", "kind:pood"]).unwrap_err(), &["pood"]);
+    finds_the_demos_pods(&up);
 
     let file = up.folder.path().join("search.kubeconfig");
     std::fs::write(&file, up.ours(&["kubeconfig", "--search"])).unwrap();
@@ -71,6 +88,9 @@ fn the_demo_is_searchable_at_once_with_a_read_only_account() {
         "web member-3 nginx",
     ];
     assert_eq!(columns(&search.run("get deployments -A -l app=nginx"), 3), rows);
+    contains(&search.run("auth can-i list deployments -A"), &["yes"]);
+    contains(&search.run("auth can-i --list"), &["deployments.apps"]);
+    contains(&search.run("explain deployment.spec.replicas"), &["<integer>"]);
 
     let mut watch = search.start("get deployments -A --watch-only -o jsonpath={.spec.replicas}{\"\\n\"}");
     let mut replicas = 3..;
@@ -100,6 +120,34 @@ fn the_demo_is_searchable_at_once_with_a_read_only_account() {
             .then_some(())
             .ok_or(status)
     });
+
+    let strict = |term: &str, code: i32, expected: &[&str]| {
+        wait_for(term, LIMIT, || {
+            let mut command = tombolo(&bench, &["find", "--strict", term, "--data-dir"]);
+            let output = command.arg(up.data()).output().unwrap();
+            let said = String::from_utf8(output.stderr).unwrap();
+            (output.status.code() == Some(code) && expected.iter().all(|part| said.contains(part)))
+                .then_some(())
+                .ok_or(said)
+        });
+    };
+    strict(
+        "kind:deployment",
+        3,
+        &[
+            "member-1 does not synchronize deployments.apps",
+            "\nsearched 2 of 3 clusters\n",
+        ],
+    );
+    strict("kind:ingress", 2, &["ClusterSyncResources fleet-members"]);
+    // One setting is enough, although the account that search uses may not read these.
+    let entries = json!([{"group": "", "resources": ["configmaps"]}, {"group": "networking.k8s.io", "resources": ["ingresses"]}]);
+    let setting = json!({
+        "apiVersion": "cluster.clusterpedia.io/v1alpha2", "kind": "ClusterSyncResources",
+        "metadata": {"name": "fleet-members"}, "spec": {"syncResources": entries},
+    });
+    up.kubectl().with_input("create -f -", &setting.to_string());
+    strict("kind:ingress,configmap", 0, &["searched 3 of 3 clusters\n"]);
 }
 
 #[test]
@@ -285,7 +333,7 @@ fn real_clusters_are_searched_through_a_real_host_on_both_databases() {
     let account =
         planes[0].service_account_kubeconfig("clusterpedia-system", "tombolo-search", folder.path());
     let database = tempfile::tempdir().unwrap();
-    let postgres = Postgres::start(database.path());
+    let mut postgres = Postgres::start(database.path());
     let storage = postgres.as_ref().map(|(_, dsn)| {
         let file = folder.path().join("storage.yaml");
         std::fs::write(&file, json!({"type": "postgres", "dsn": dsn}).to_string()).unwrap();
@@ -367,6 +415,17 @@ fn real_clusters_are_searched_through_a_real_host_on_both_databases() {
             process.kill();
             process = start();
         });
+
+        let readyz =
+            format!("get --raw /readyz --server https://127.0.0.1:{port} --insecure-skip-tls-verify");
+        assert_eq!(search.run(&readyz).trim(), "ok");
+        if flag == "--storage-config" {
+            drop(postgres.take());
+            wait_for("/readyz to fail without the database", LIMIT, || {
+                let said = search.try_run(&readyz).unwrap_or_else(|error| error);
+                said.contains("[-]database failed").then_some(()).ok_or(said)
+            });
+        }
     }
 }
 

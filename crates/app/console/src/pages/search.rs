@@ -28,14 +28,29 @@ pub(super) fn status(object: &Value) -> Option<Status> {
         ("-", _) => return None,
         (_, Some((ready, all))) => Health::Warning.ok_or(ready == all),
         ("Running", _) => Health::Warning.ok_or(overview::condition(object, "Ready")["status"] != "False"),
-        ("Ready" | "Active" | "Bound" | "Succeeded" | "Available", _) => Health::Ok,
+        ("Ready" | "Active" | "Bound" | "Succeeded" | "Available" | "Complete" | "Completed", _) => {
+            Health::Ok
+        }
         ("Pending" | "ContainerCreating" | "PodInitializing" | "Terminating", _) => Health::Busy,
-        _ if ["Err", "BackOff", "Fail", "NotReady", "Invalid", "Lost"]
-            .iter()
-            .any(|it| text.contains(it)) =>
+        _ if [
+            "Err",
+            "BackOff",
+            "Fail",
+            "NotReady",
+            "Invalid",
+            "Lost",
+            "OOMKilled",
+            "Evicted",
+            "ExitCode",
+            "Signal",
+            "Exceeded",
+        ]
+        .iter()
+        .any(|it| text.contains(it)) =>
         {
             Health::Error
         }
+        _ if text.starts_with("Init:") => Health::Busy,
         _ => Health::Neutral,
     };
     let is_unready = text == "Running" && health == Health::Warning;
@@ -143,6 +158,8 @@ fn help() -> Section {
         ),
         ("label:app=web", "by a label"),
         ("image:nginx:1.27", "by a container image"),
+        ("status:CrashLoopBackOff", "by the column Status"),
+        ("is:unhealthy", "what is broken, of any kind"),
         ("spec.replicas:>3", "by any field"),
         ("-status.phase:Running", "a minus negates a term"),
     ];

@@ -37,6 +37,8 @@ tombolo get deployments -A
 tombolo get subscription web -o yaml"),
     ("find", "# Find the nginx pods that are not running, in all clusters
 tombolo find kind:pod 'image:nginx*' -status.phase:Running
+# Find what is broken in the production clusters
+tombolo find is:unhealthy cluster:env=prod
 # Watch the Deployments of one namespace
 tombolo find kind:deployment -n shop -w"),
     ("edit", "# Edit a template; the change reaches every cluster that it is delivered to

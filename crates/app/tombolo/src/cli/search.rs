@@ -13,8 +13,9 @@ use super::roles::RoleArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct FindArgs {
-    /// Terms that must all match: kind:pod, image:nginx*, cluster:edge-*, ns:web, name:api-*, label:app=web, age:<1d,
-    /// any field such as status.phase:Running, or a part of a name. A leading - negates a term.
+    /// Terms that must all match: kind:pod, is:unhealthy, status:CrashLoopBackOff, image:nginx*, cluster:edge-*,
+    /// cluster:env=prod, ns:web, name:api-*, label:app=web, age:<1d, any field such as spec.replicas:>3, or a part of a
+    /// name. A leading - negates a term; OR and parentheses combine terms.
     #[arg(required = true, value_name = "TERM")]
     pub(crate) terms: Vec<String>,
     /// The same as the term ns:NAME.
@@ -23,6 +24,9 @@ pub(crate) struct FindArgs {
     /// Keep running and print changes.
     #[arg(short, long)]
     pub(crate) watch: bool,
+    /// Exit with 3 if a cluster could not be searched completely.
+    #[arg(long, conflicts_with = "watch")]
+    pub(crate) strict: bool,
     #[command(flatten)]
     pub(crate) output: OutputArgs,
     #[command(flatten)]
@@ -65,10 +69,10 @@ impl SearchArgs {
     pub(crate) fn config(&self) -> anyhow::Result<SearchConfig> {
         let read = |path: &PathBuf| {
             let storage = || {
-                Ok::<_, anyhow::Error>(catalog::StorageConfig::parse(
-                    &std::fs::read_to_string(path)?,
-                    &|name| std::env::var(name).ok(),
-                )?)
+                let text = commands::decode_text(&std::fs::read(path)?).map_err(anyhow::Error::msg)?;
+                Ok::<_, anyhow::Error>(catalog::StorageConfig::parse(&text, &|name| {
+                    std::env::var(name).ok()
+                })?)
             };
             storage().with_context(|| format!("--storage-config {}", path.display()))
         };
@@ -180,10 +184,11 @@ pub(super) fn protect_terms(words: &mut [std::ffi::OsString]) {
         }
     }
     for word in rest {
-        let key = word
-            .to_str()
-            .and_then(|word| word.strip_prefix('-')?.split_once(':'));
-        if key.is_some_and(|(key, _)| !key.starts_with('-') && !key.contains('=')) {
+        let term = word.to_str().and_then(|word| word.strip_prefix('-'));
+        let is_key = |key: &str| !key.starts_with('-') && !key.split('[').next().unwrap_or(key).contains('=');
+        if term.is_some_and(|term| {
+            term.starts_with('(') || term.split_once(':').is_some_and(|(key, _)| is_key(key))
+        }) {
             *word = format!(" {}", word.display()).into();
         }
     }
@@ -196,13 +201,43 @@ mod tests {
     use crate::cli::{Cli, Command, PersonCommand, read};
 
     #[test]
+    fn a_storage_configuration_is_read_as_windows_saves_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let flags = <super::SearchArgs as clap::Args>::augment_args(clap::Command::new("search"));
+        let flags = flags.get_matches_from(["search", "--storage-config", file.path().to_str().unwrap()]);
+        let args = <super::SearchArgs as clap::FromArgMatches>::from_arg_matches(&flags).unwrap();
+        let text = "\u{feff}type: sqlite\r\ndsn: é.db\r\n";
+        for bytes in [
+            text.as_bytes().to_vec(),
+            text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        ] {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(
+                format!("{:?}", args.config().unwrap().storage),
+                "Some(SQLite é.db)"
+            );
+        }
+    }
+
+    #[test]
     fn negated_terms_and_flags_mix_in_any_order() {
-        let line = "tombolo --log info find -ns:a -w kind:pod -status.phase:Running -ocustom-columns=N:.metadata.name";
+        let line = "tombolo --log info find -ns:a -w kind:pod -status.phase:Running -( -a[b=c].d:e ) -ocustom-columns=N:.metadata.name";
         let (words, _) = read(line.split(' ').map(Into::into).collect());
         let Command::Person(PersonCommand::Find(args)) = Cli::parse_from(words).command else {
             panic!("another command");
         };
         assert!(args.watch);
-        assert_eq!(args.terms, [" -ns:a", "kind:pod", " -status.phase:Running"]);
+        assert_eq!(
+            args.terms,
+            [
+                " -ns:a",
+                "kind:pod",
+                " -status.phase:Running",
+                " -(",
+                " -a[b=c].d:e",
+                ")"
+            ]
+        );
     }
 }

@@ -217,6 +217,12 @@ fn search_reader() -> [Value; 3] {
             READ,
         ),
         rule(&["batch"], &["cronjobs", "jobs"], READ),
+        // Tells whether the versions of a synchronized custom resource have one shape.
+        rule(
+            &["apiextensions.k8s.io"],
+            &["customresourcedefinitions"],
+            &["get"],
+        ),
     ];
     [
         service_account(SEARCH_READER),

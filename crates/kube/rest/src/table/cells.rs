@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use machinery::json::list;
+use machinery::printed::{condition, job_status, node_status, pod_status};
 use machinery::selector::LabelSelector;
 use serde_json::{Map, Value};
 
@@ -20,20 +21,13 @@ fn joined<'a>(items: impl IntoIterator<Item = &'a Value>, separator: &str) -> St
     items.into_iter().map(text).collect::<Vec<_>>().join(separator)
 }
 
-/// The condition of a type.
-pub(super) fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
-    list(&object["status"]["conditions"])
-        .iter()
-        .find(|condition| condition["type"] == kind)
-}
-
 /// The cell of a named function.
 pub(super) fn cell(name: &str, object: &Value, now: Timestamp) -> Value {
     let spec = &object["spec"];
     let status = &object["status"];
     Value::from(match name {
         "pod-ready" => pods::ready(object),
-        "pod-status" => pods::status(object),
+        "pod-status" => pod_status(object),
         "pod-restarts" => pods::restarts(object, now),
         "pod-gates" => pods::gates(object),
         "containers" => joined(containers(object).iter().map(|container| &container["name"]), ","),
@@ -338,18 +332,7 @@ fn node(name: &str, object: &Value) -> String {
             roles.sort_unstable();
             or(roles.join(","), "<none>")
         }
-        _ => {
-            let ready = match condition(object, "Ready").map(|condition| text(&condition["status"])) {
-                Some("True") => "Ready",
-                Some(_) => "NotReady",
-                None => "Unknown",
-            };
-            if object["spec"]["unschedulable"] == true {
-                format!("{ready},SchedulingDisabled")
-            } else {
-                ready.to_owned()
-            }
-        }
+        _ => node_status(object),
     }
 }
 
@@ -438,7 +421,6 @@ fn event(name: &str, object: &Value, now: Timestamp) -> String {
 
 fn job(name: &str, object: &Value, now: Timestamp) -> String {
     let (spec, status) = (&object["spec"], &object["status"]);
-    let is = |kind: &str| condition(object, kind).is_some_and(|condition| condition["status"] == "True");
     match name {
         "job-completions" => {
             let done = status["succeeded"].as_i64().unwrap_or(0);
@@ -455,13 +437,7 @@ fn job(name: &str, object: &Value, now: Timestamp) -> String {
                 .parse()
                 .map_or_else(|_| String::new(), |end| since(start, end)),
         },
-        _ if is("Complete") => "Complete".to_owned(),
-        _ if is("Failed") => "Failed".to_owned(),
-        _ if !object["metadata"]["deletionTimestamp"].is_null() => "Terminating".to_owned(),
-        _ if is("Suspended") => "Suspended".to_owned(),
-        _ if is("FailureTarget") => "FailureTarget".to_owned(),
-        _ if is("SuccessCriteriaMet") => "SuccessCriteriaMet".to_owned(),
-        _ => "Running".to_owned(),
+        _ => job_status(object).to_owned(),
     }
 }
 

@@ -2,20 +2,13 @@
 
 use jiff::Timestamp;
 use machinery::json::list;
+use machinery::printed::{condition, initializing, is_sidecar};
 use serde_json::Value;
 
 use super::age::since;
-use super::cells::condition;
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
-}
-
-/// Whether an init container runs beside the others.
-fn is_sidecar(pod: &Value, name: &Value) -> bool {
-    list(&pod["spec"]["initContainers"])
-        .iter()
-        .any(|container| container["name"] == *name && container["restartPolicy"] == "Always")
 }
 
 /// `READY`: ready containers of all.
@@ -34,88 +27,6 @@ pub(super) fn ready(pod: &Value) -> String {
         .filter(|status| status["ready"] == true && is_sidecar(pod, &status["name"]))
         .count();
     format!("{}/{total}", main + side)
-}
-
-/// `STATUS`.
-pub(super) fn status(pod: &Value) -> String {
-    let status = &pod["status"];
-    let phase = text(&status["phase"]);
-    let mut reason = match text(&status["reason"]) {
-        "" => phase.to_owned(),
-        reason => reason.to_owned(),
-    };
-    let gated =
-        condition(pod, "PodScheduled").is_some_and(|condition| condition["reason"] == "SchedulingGated");
-    if gated {
-        reason = "SchedulingGated".to_owned();
-    }
-    match initializing(pod) {
-        Some(word) => reason = word,
-        None => main_reason(pod, &mut reason),
-    }
-    if pod["metadata"]["deletionTimestamp"].is_null() {
-        reason
-    } else if status["reason"] == "NodeLost" {
-        "Unknown".to_owned()
-    } else if matches!(phase, "Succeeded" | "Failed") {
-        reason
-    } else {
-        "Terminating".to_owned()
-    }
-}
-
-fn ended(terminated: &Value) -> String {
-    match (
-        text(&terminated["reason"]),
-        terminated["signal"].as_i64().unwrap_or(0),
-    ) {
-        ("", 0) => format!("ExitCode:{}", terminated["exitCode"].as_i64().unwrap_or(0)),
-        ("", signal) => format!("Signal:{signal}"),
-        (reason, _) => reason.to_owned(),
-    }
-}
-
-/// What the first init container that is not done is up to.
-fn initializing(pod: &Value) -> Option<String> {
-    let total = list(&pod["spec"]["initContainers"]).len();
-    for (index, status) in list(&pod["status"]["initContainerStatuses"]).iter().enumerate() {
-        let state = &status["state"];
-        let terminated = &state["terminated"];
-        if terminated["exitCode"] == 0 {
-            continue;
-        }
-        if is_sidecar(pod, &status["name"]) && status["started"] == true {
-            continue;
-        }
-        let waiting = text(&state["waiting"]["reason"]);
-        return Some(if terminated.is_object() {
-            format!("Init:{}", ended(terminated))
-        } else if !waiting.is_empty() && waiting != "PodInitializing" {
-            format!("Init:{waiting}")
-        } else {
-            format!("Init:{index}/{total}")
-        });
-    }
-    None
-}
-
-fn main_reason(pod: &Value, reason: &mut String) {
-    let mut running = false;
-    for status in list(&pod["status"]["containerStatuses"]).iter().rev() {
-        let state = &status["state"];
-        let waiting = text(&state["waiting"]["reason"]);
-        if !waiting.is_empty() {
-            waiting.clone_into(reason);
-        } else if state["terminated"].is_object() {
-            *reason = ended(&state["terminated"]);
-        } else if status["ready"] == true && state["running"].is_object() {
-            running = true;
-        }
-    }
-    if reason == "Completed" && running {
-        let ready = condition(pod, "Ready").is_some_and(|condition| condition["status"] == "True");
-        *reason = if ready { "Running" } else { "NotReady" }.to_owned();
-    }
 }
 
 /// `RESTARTS`, with the time since the last one.
@@ -167,7 +78,7 @@ mod tests {
             let got = format!(
                 "{} {} {}",
                 ready(&pod),
-                status(&pod),
+                machinery::printed::pod_status(&pod),
                 restarts(&pod, Timestamp::UNIX_EPOCH)
             );
             assert_eq!(got, want);

@@ -3,6 +3,7 @@
 
 mod read;
 mod server;
+mod session;
 mod tls;
 mod write;
 
@@ -10,16 +11,16 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use deadpool_postgres::{Manager, Object, Pool, PoolError};
+use deadpool_postgres::PoolError;
 use futures::future::BoxFuture;
 use query::{Query, ResourceFilter};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, IsolationLevel};
 
 pub(crate) use server::Server;
+use session::{Client, Pool};
 
 use crate::error::chain;
 use crate::{
@@ -30,6 +31,8 @@ use crate::{
 const MIGRATIONS: [&str; SCHEMA_VERSION] = [include_str!("schema-1.sql")];
 /// How often other processes' commits are looked for.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Polls of a standby between two attempts to reach a primary.
+const STANDBY_POLLS: u64 = 20;
 /// How long a write, or a poll, waits for a server that does not answer.
 const SILENCE: Duration = Duration::from_secs(60);
 /// Names the advisory lock that migrations take.
@@ -40,6 +43,9 @@ type Params<'a> = Vec<(&'a (dyn ToSql + Sync), Type)>;
 
 impl From<tokio_postgres::Error> for Error {
     fn from(error: tokio_postgres::Error) -> Self {
+        if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
+            return Self::ReadOnly;
+        }
         // The details of a server's error may quote a row.
         let text = error
             .as_db_error()
@@ -63,6 +69,7 @@ pub(crate) struct Postgres {
     timeout: Duration,
     writes: mpsc::UnboundedSender<write::Job>,
     sequence: watch::Receiver<u64>,
+    health: watch::Receiver<Result<(), Error>>,
     /// The writer and the poller, which end with the catalog.
     _tasks: JoinSet<()>,
 }
@@ -79,10 +86,7 @@ impl fmt::Debug for Postgres {
 impl Postgres {
     pub(crate) async fn open(server: &Server, timeout: Duration, env: clock::Env) -> Result<Self, Error> {
         let tls = server.tls.connector().map_err(Error::Config)?;
-        let new_pool = |size: usize| {
-            let builder = Pool::builder(Manager::new(server.config.clone(), tls.clone())).max_size(size);
-            builder.build().map_err(|error| Error::Config(error.to_string()))
-        };
+        let new_pool = |size| Pool::new(server, tls.clone(), size).map_err(Error::Config);
         // The writer and the poller have connections of their own, so that slow queries delay neither.
         let (own, pool) = (
             new_pool(2)?,
@@ -101,13 +105,15 @@ impl Postgres {
         let (sender, sequence) = watch::channel(migrate(&mut client, &env).await?);
         let (writes, queue) = mpsc::unbounded_channel();
         let mut tasks = JoinSet::new();
-        tasks.spawn(write::run(own.clone(), queue, sender.clone(), env));
-        tasks.spawn(poll(own, sender));
+        tasks.spawn(write::run(own.clone(), queue, sender.clone(), env.clone()));
+        let (polled, health) = watch::channel(Ok(()));
+        tasks.spawn(poll(own, pool.clone(), sender, polled, env));
         Ok(Self {
             pool,
             timeout,
             writes,
             sequence,
+            health,
             _tasks: tasks,
         })
     }
@@ -145,10 +151,12 @@ async fn with_client<T>(
         .await
         .map_err(|_| silent(limit))??;
     let finished = tokio::time::timeout(limit, work(&mut client)).await;
-    finished.unwrap_or_else(|_| {
-        drop(Object::take(client));
-        Err(silent(limit))
-    })
+    let finished = finished.unwrap_or_else(|_| Err(silent(limit)));
+    // After a switchover the address may lead to another server.
+    if matches!(finished, Err(Error::Unavailable(_) | Error::ReadOnly)) {
+        client.close();
+    }
+    finished
 }
 
 /// Tells what waiting does not cure: a refused login, a missing database or schema, a missing privilege.
@@ -160,6 +168,8 @@ fn at_start(error: tokio_postgres::Error) -> Error {
         SqlState::INVALID_SCHEMA_NAME,
         SqlState::INSUFFICIENT_PRIVILEGE,
         SqlState::UNDEFINED_OBJECT,
+        SqlState::INVALID_PARAMETER_VALUE,
+        SqlState::CANT_CHANGE_RUNTIME_PARAM,
     ];
     match error.as_db_error() {
         Some(refusal) if permanent.contains(refusal.code()) => {
@@ -171,11 +181,7 @@ fn at_start(error: tokio_postgres::Error) -> Error {
 
 /// Creates or migrates the schema, one process at a time; gives the newest sequence number.
 async fn migrate(client: &mut Client, env: &clock::Env) -> Result<u64, Error> {
-    let transaction = client
-        .build_transaction()
-        .isolation_level(IsolationLevel::ReadCommitted)
-        .start()
-        .await?;
+    let transaction = client.begin_write().await.map_err(at_start)?;
     transaction
         .batch_execute(&format!("SELECT pg_advisory_xact_lock({MIGRATION_LOCK})"))
         .await?;
@@ -207,18 +213,54 @@ async fn migrate(client: &mut Client, env: &clock::Env) -> Result<u64, Error> {
     Ok(sequence.cast_unsigned())
 }
 
-async fn poll(pool: Pool, sequence: watch::Sender<u64>) {
-    loop {
+/// The newest sequence number, and whether the server is read-only.
+async fn state(client: &Client) -> Result<(u64, bool), Error> {
+    let text = "SELECT sequence, current_setting('transaction_read_only')::boolean FROM search_state";
+    let row = client.query_typed_one(text, &[]).await?;
+    Ok((row.try_get::<_, i64>(0)?.cast_unsigned(), row.try_get(1)?))
+}
+
+/// Follows the sequence number and the server's health, and creates the schema again if it is gone.
+async fn poll(
+    own: Pool,
+    readers: Pool,
+    sequence: watch::Sender<u64>,
+    health: watch::Sender<Result<(), Error>>,
+    env: clock::Env,
+) {
+    for round in 1_u64.. {
         tokio::time::sleep(POLL_INTERVAL).await;
         let before = *sequence.borrow();
-        match with_client(&pool, SILENCE, |client| Box::pin(read::sequence(client))).await {
-            // A number below one that was known before the poll means that the database was restored from a backup.
-            Ok(newest) => drop(sequence.send_if_modified(|known| {
-                (newest > *known || newest < before) && std::mem::replace(known, newest) != newest
-            })),
+        match with_client(&own, SILENCE, |client| Box::pin(state(client))).await {
+            Ok((newest, is_read_only)) => {
+                // A number below one that was known before the poll means that the database was restored from a backup.
+                sequence.send_if_modified(|known| {
+                    (newest > *known || newest < before) && std::mem::replace(known, newest) != newest
+                });
+                let found = if is_read_only {
+                    Err(Error::ReadOnly)
+                } else {
+                    Ok(())
+                };
+                if *health.borrow() != found {
+                    readers.disconnect();
+                    health.send_modify(|health| *health = found);
+                }
+                if is_read_only && round.is_multiple_of(STANDBY_POLLS) {
+                    own.disconnect();
+                }
+            }
             Err(error) => {
                 tracing::debug!(%error, "cannot poll the search database");
+                health.send_modify(|health| *health = Err(error));
                 tokio::time::sleep(POLL_INTERVAL * 4).await;
+                let env = env.clone();
+                let migrated = with_client(&own, SILENCE, |client| {
+                    Box::pin(async move { migrate(client, &env).await })
+                });
+                if let Err(error) = migrated.await {
+                    tracing::debug!(%error, "cannot check the schema of the search database");
+                }
             }
         }
     }
@@ -300,5 +342,9 @@ impl Catalog for Postgres {
 
     fn sequence(&self) -> watch::Receiver<u64> {
         self.sequence.clone()
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        self.health.borrow().clone()
     }
 }

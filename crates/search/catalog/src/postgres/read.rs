@@ -5,24 +5,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use query::{Gvr, Query, ResourceFilter, Test};
+use query::{Filter, Gvr, Query, ResourceFilter, Test};
+use tokio_postgres::Transaction;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
-use tokio_postgres::{Client, IsolationLevel, Transaction};
 
-use super::{Params, stream_params};
+use super::{Client, Params, stream_params};
 use crate::journal::{EventsBuilder, Version};
-use crate::page::{PageBuilder, Snapshot, Stored};
+use crate::page::{self, PageBuilder, Snapshot, Stored};
 use crate::sql::{self, Dialect, Param, Statement};
 use crate::{Cursor, Error, Events, Page, Row, Stream, signed};
-
-pub(super) async fn sequence(client: &Client) -> Result<u64, Error> {
-    Ok(client
-        .query_typed_one(sql::STATE, &[])
-        .await?
-        .try_get::<_, i64>(0)?
-        .cast_unsigned())
-}
 
 pub(super) async fn streams(
     client: &Client,
@@ -123,20 +115,32 @@ pub(super) async fn list(client: &mut Client, query: Query, timeout: Duration) -
     };
     let (reader, snapshot) = Reader::begin(client, timeout, settings).await?;
     let mut page = PageBuilder::new(&query, &snapshot);
-    let push = |row: &tokio_postgres::Row| {
-        page.push(&Stored {
-            cluster: row.try_get(0)?,
-            namespace: row.try_get(1)?,
-            name: row.try_get(2)?,
-            type_id: row.try_get(3)?,
-            kind: row.try_get(4)?,
-            sequence: row.try_get(5)?,
-            json: row.try_get::<_, &str>(6)?.as_bytes(),
-        })
-    };
-    reader
-        .each_row(sql::select(Dialect::Postgres, &snapshot, &query, None), push)
-        .await?;
+    let statement = sql::select(Dialect::Postgres, &snapshot, &query, None);
+    let undecided: Vec<&Filter> = query
+        .filters
+        .iter()
+        .filter(|it| !Dialect::Postgres.decides(it))
+        .collect();
+    if !undecided.is_empty() {
+        let mut count = 0;
+        let take = |row: &tokio_postgres::Row| {
+            let stored = stored(row)?;
+            let stream = snapshot.stream(None, stored.cluster, stored.type_id)?;
+            let passes = |object| {
+                undecided
+                    .iter()
+                    .all(|it| it.matches(stored.cluster, &stream.gvr, &object))
+            };
+            if !serde_json::from_slice(stored.json).is_ok_and(passes) {
+                return Ok(true);
+            }
+            count += 1;
+            Ok(count <= page::skipped(&query) || page.push(&stored)? || query.with_remaining_count)
+        };
+        reader.scan(statement, take).await?;
+        return Ok(page.finish(Some(count)));
+    }
+    reader.each_row(statement, |row| page.push(&stored(row)?)).await?;
     let mut count = None;
     if page.needs_count() {
         let take = |row: &tokio_postgres::Row| {
@@ -148,6 +152,18 @@ pub(super) async fn list(client: &mut Client, query: Query, timeout: Duration) -
             .await?;
     }
     Ok(page.finish(count))
+}
+
+fn stored(row: &tokio_postgres::Row) -> Result<Stored<'_>, Error> {
+    Ok(Stored {
+        cluster: row.try_get(0)?,
+        namespace: row.try_get(1)?,
+        name: row.try_get(2)?,
+        type_id: row.try_get(3)?,
+        kind: row.try_get(4)?,
+        sequence: row.try_get(5)?,
+        json: row.try_get::<_, &str>(6)?.as_bytes(),
+    })
 }
 
 pub(super) async fn events(
@@ -185,12 +201,7 @@ impl<'a> Reader<'a> {
         timeout: Duration,
         settings: &str,
     ) -> Result<(Self, Snapshot), Error> {
-        let transaction = client
-            .build_transaction()
-            .isolation_level(IsolationLevel::RepeatableRead)
-            .read_only(true)
-            .start()
-            .await?;
+        let transaction = client.begin_read().await?;
         // Compiling a query, or starting workers for it, takes longer than a page does.
         let limits = format!(
             "SET LOCAL statement_timeout = {}; SET LOCAL jit = off; SET LOCAL max_parallel_workers_per_gather = 0; {settings}",
@@ -212,6 +223,31 @@ impl<'a> Reader<'a> {
             types,
         };
         Ok((Self { transaction, timeout }, snapshot))
+    }
+
+    /// [`Self::each_row`] for a statement without a limit: through a cursor, so that the server stops when `take` does.
+    async fn scan(
+        &self,
+        mut statement: Statement,
+        mut take: impl FnMut(&tokio_postgres::Row) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        let work = async {
+            statement.text.insert_str(0, "DECLARE scan NO SCROLL CURSOR FOR ");
+            self.each_row(statement, |_| Ok(true)).await?;
+            let mut wants_more = true;
+            while std::mem::take(&mut wants_more) {
+                let fetch = Statement {
+                    text: "FETCH 200 FROM scan".into(),
+                    params: Vec::new(),
+                    callbacks: Vec::new(),
+                };
+                self.each_row(fetch, |row| take(row).inspect(|more| wants_more = *more))
+                    .await?;
+            }
+            Ok(())
+        };
+        let finished = tokio::time::timeout(self.timeout, work).await;
+        finished.unwrap_or(Err(Error::Timeout(self.timeout)))
     }
 
     /// Hands over rows until `take` answers false.

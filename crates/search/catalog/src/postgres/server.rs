@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::tls::{Tls, Verify};
@@ -28,6 +29,43 @@ const DRIVER_KEYS: [&str; 19] = [
     "channel_binding",
     "load_balance_hosts",
 ];
+/// Parameters of libpq and pgx that cannot matter here.
+const WITHOUT_EFFECT: [&str; 17] = [
+    "client_encoding",
+    "default_query_exec_mode",
+    "description_cache_capacity",
+    "gssdelegation",
+    "gssencmode",
+    "gsslib",
+    "krbspn",
+    "krbsrvname",
+    "max_protocol_version",
+    "min_protocol_version",
+    "prefer_simple_protocol",
+    "replication",
+    "servicefile",
+    "ssl_max_protocol_version",
+    "sslcompression",
+    "statement_cache_capacity",
+    "statement_cache_mode",
+];
+/// Parameters that are ignored with a warning, because they ask for a check or a credential.
+const UNSUPPORTED: [&str; 14] = [
+    "oauth_client_id",
+    "oauth_client_secret",
+    "oauth_issuer",
+    "oauth_scope",
+    "require_auth",
+    "requirepeer",
+    "scram_client_key",
+    "scram_server_key",
+    "service",
+    "sslcertmode",
+    "sslcrl",
+    "sslcrldir",
+    "sslkeylogfile",
+    "sslpassword",
+];
 const MALFORMED: &str = "dsn is neither a postgres:// URL nor a list of key=value";
 
 type Fields = BTreeMap<String, String>;
@@ -36,6 +74,8 @@ type Fields = BTreeMap<String, String>;
 pub(crate) struct Server {
     pub(super) config: tokio_postgres::Config,
     pub(super) tls: Tls,
+    /// The statements that start each transaction.
+    pub(super) settings: Arc<str>,
     pub(super) max_connections: usize,
 }
 
@@ -76,7 +116,11 @@ impl Server {
                     .ok_or(MALFORMED)?,
             );
         }
+        translate(&mut fields)?;
         let mut take = |key: &str| fields.remove(key);
+        let sends_name = take("sslsni").is_none_or(|value| value != "0");
+        let needs_tls13 =
+            take("ssl_min_protocol_version").is_some_and(|it| it.eq_ignore_ascii_case("TLSv1.3"));
         let (root, certificate, key) = (take("sslrootcert"), take("sslcert"), take("sslkey"));
         let (mode, verify) = match take("sslmode").as_deref().unwrap_or("prefer") {
             "disable" | "false" => ("disable", Verify::Nothing),
@@ -101,26 +145,109 @@ impl Server {
             verify,
             root,
             identity: certificate.zip(key),
+            sends_name,
+            needs_tls13,
         };
+        let (known, settings) = fields
+            .into_iter()
+            .partition(|(key, _)| DRIVER_KEYS.contains(&key.as_str()));
         Ok(Self {
-            config: driver_config(fields)?,
+            config: driver_config(&known)?,
+            settings: super::session::statements(&settings),
             tls,
             max_connections,
         })
     }
 }
 
-fn driver_config(fields: Fields) -> Result<tokio_postgres::Config, String> {
-    let (mut known, settings): (Fields, Fields) = fields
-        .into_iter()
-        .partition(|(key, _)| DRIVER_KEYS.contains(&key.as_str()));
-    for (key, value) in settings {
-        let setting = format!("{key}={value}").replace('\\', "\\\\").replace(' ', "\\ ");
-        known
-            .entry("options".into())
-            .or_default()
-            .push_str(&format!(" -c {setting}"));
+/// Rewrites libpq's parameters into those that the driver has, and removes those that it has no counterpart for.
+fn translate(fields: &mut Fields) -> Result<(), String> {
+    if fields.get("gssencmode").is_some_and(|mode| mode == "require") {
+        return Err("gssencmode \"require\" is not supported: use sslmode=verify-full".into());
     }
+    if let Some(service) = fields.get("service")
+        && !fields.contains_key("host")
+        && !fields.contains_key("hostaddr")
+    {
+        return Err(format!(
+            "service {service:?} cannot be looked up, as service files are not read: give host, user and dbname"
+        ));
+    }
+    fields.retain(|key, _| !WITHOUT_EFFECT.contains(&key.as_str()) && !key.starts_with("pool_"));
+    for key in UNSUPPORTED {
+        if fields.remove(key).is_some() {
+            tracing::warn!(
+                key,
+                "a PostgreSQL connection parameter is not supported and is ignored"
+            );
+        }
+    }
+    for (from, to) in [
+        ("keepalives_count", "keepalives_retries"),
+        ("fallback_application_name", "application_name"),
+    ] {
+        if let Some(value) = fields.remove(from) {
+            fields.entry(to.into()).or_insert(value);
+        }
+    }
+    // To libpq 0 means the system's default, and the kernel refuses it.
+    for key in ["keepalives_retries", "keepalives_idle", "keepalives_interval"] {
+        fields.retain(|name, value| name != key || value != "0");
+    }
+    if fields.remove("requiressl").is_some_and(|value| value == "1") {
+        fields.entry("sslmode".into()).or_insert_with(|| "require".into());
+    }
+    if let Some(wanted) = fields.get_mut("target_session_attrs") {
+        match wanted.as_str() {
+            "primary" => "read-write".clone_into(wanted),
+            "standby" => "read-only".clone_into(wanted),
+            "prefer-standby" => "any".clone_into(wanted),
+            _ => {}
+        }
+    }
+    if let Some(file) = fields.remove("passfile")
+        && !fields.contains_key("password")
+    {
+        match std::fs::read_to_string(&file) {
+            Ok(text) => fields.extend(password(&text, fields).map(|it| ("password".to_owned(), it))),
+            Err(error) => tracing::warn!(file, %error, "the passfile cannot be read and is ignored"),
+        }
+    }
+    Ok(())
+}
+
+/// The password of the first line `host:port:database:user:password` that matches the first host.
+fn password(passfile: &str, fields: &Fields) -> Option<String> {
+    let get = |key: &str| fields.get(key).map(String::as_str);
+    let first = |key: &str| get(key)?.split(',').next();
+    let host = first("host")
+        .or(first("hostaddr"))
+        .filter(|host| !host.starts_with('/'));
+    let wanted = [
+        Some(host.unwrap_or("localhost")),
+        Some(first("port").unwrap_or("5432")),
+        get("dbname").or(get("user")),
+        get("user"),
+    ];
+    passfile.lines().find_map(|line| {
+        let (mut parts, mut part, mut chars) = (Vec::new(), String::new(), line.chars());
+        while let Some(next) = chars.next() {
+            match next {
+                ':' => parts.push(std::mem::take(&mut part)),
+                '\\' => part.push(chars.next().unwrap_or('\\')),
+                other => part.push(other),
+            }
+        }
+        parts.push(part);
+        let matches = wanted
+            .iter()
+            .zip(&parts)
+            .all(|(wanted, part)| part == "*" || *wanted == Some(part));
+        parts.into_iter().nth(4).filter(|_| matches)
+    })
+}
+
+fn driver_config(known: &Fields) -> Result<tokio_postgres::Config, String> {
     let quoted = |(key, value): (&String, &String)| {
         format!("{key}='{}' ", value.replace('\\', "\\\\").replace('\'', "\\'"))
     };

@@ -4,12 +4,17 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature_with_raw_key,
+};
 use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, OtherError, RootCertStore, SignatureScheme,
+};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_postgres_rustls::MakeRustlsConnect;
+use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verify {
@@ -25,6 +30,9 @@ pub(super) struct Tls {
     pub(super) root: Option<String>,
     /// The files of the client's certificate and key.
     pub(super) identity: Option<(String, String)>,
+    /// Whether the handshake names the host (SNI).
+    pub(super) sends_name: bool,
+    pub(super) needs_tls13: bool,
 }
 
 impl Tls {
@@ -42,21 +50,48 @@ impl Tls {
             roots,
             algorithms: provider.signature_verification_algorithms,
         };
+        let versions: &[_] = if self.needs_tls13 {
+            &[&rustls::version::TLS13]
+        } else {
+            rustls::DEFAULT_VERSIONS
+        };
         let builder = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
+            .with_protocol_versions(versions)
             .map_err(|error| error.to_string())?;
         let builder = builder
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
-        let Some((certificate, file)) = &self.identity else {
-            return Ok(MakeRustlsConnect::new(builder.with_no_client_auth()));
+        let mut config = match &self.identity {
+            None => builder.with_no_client_auth(),
+            Some((certificate, file)) => {
+                let key = PrivateKeyDer::from_pem_file(file).map_err(|_| {
+                    format!("sslKeyFile {file:?} is not a readable, unencrypted PEM private key")
+                })?;
+                let config = builder.with_client_auth_cert(certificates("sslCertFile", certificate)?, key);
+                config.map_err(|error| format!("sslKeyFile {file:?}: {error}"))?
+            }
         };
-        let key = PrivateKeyDer::from_pem_file(file)
-            .map_err(|_| format!("sslKeyFile {file:?} is not a readable PEM private key"))?;
-        let config = builder.with_client_auth_cert(certificates("sslCertFile", certificate)?, key);
-        config
-            .map(MakeRustlsConnect::new)
-            .map_err(|error| format!("sslKeyFile {file:?}: {error}"))
+        config.enable_sni = self.sends_name;
+        Ok(MakeRustlsConnect::new(config))
+    }
+}
+
+/// Unlike rustls, this also reads X.509 version 1.
+fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, rustls::Error> {
+    let parsed = X509Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    Ok(parsed.1)
+}
+
+/// Why a certificate that OpenSSL accepts cannot be verified, as those of the recipes in PostgreSQL's manual.
+fn defect(certificate: &X509Certificate<'_>, verify: Verify) -> Option<&'static str> {
+    if certificate.version() == X509Version::V1 {
+        Some("is X.509 version 1")
+    } else if certificate.is_ca() {
+        Some("is a CA certificate")
+    } else if verify == Verify::ChainAndName && matches!(certificate.subject_alternative_name(), Ok(None)) {
+        Some("has no subjectAltName, and the common name is not used")
+    } else {
+        None
     }
 }
 
@@ -84,6 +119,13 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         if self.verify != Verify::Nothing {
+            if let Some(defect) = defect(&parse(certificate)?, self.verify) {
+                let advice = format!(
+                    "the server's certificate {defect}: issue one with the extensions basicConstraints=CA:FALSE and \
+                     subjectAltName=DNS:HOST, or use sslMode require without sslRootCertFile, which does not verify it"
+                );
+                return Err(OtherError(Arc::new(std::io::Error::other(advice))).into());
+            }
             let parsed = ParsedCertificate::try_from(certificate)?;
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,
@@ -105,7 +147,22 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        let parsed = parse(certificate)?;
+        if parsed.version() != X509Version::V1 {
+            return verify_tls12_signature(message, certificate, signature, &self.algorithms);
+        }
+        // rustls has no function for a raw key in TLS 1.2.
+        let key = &parsed.public_key().subject_public_key.data;
+        let schemes = self
+            .algorithms
+            .mapping
+            .iter()
+            .filter(|(scheme, _)| *scheme == signature.scheme);
+        let mut algorithms = schemes.flat_map(|(_, algorithms)| *algorithms);
+        algorithms
+            .any(|it| it.verify_signature(key, message, signature.signature()).is_ok())
+            .then(HandshakeSignatureValid::assertion)
+            .ok_or(CertificateError::BadSignature.into())
     }
 
     fn verify_tls13_signature(
@@ -114,7 +171,9 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        let parsed = parse(certificate)?;
+        let key = parsed.public_key().raw.into();
+        verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -3,15 +3,14 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use deadpool_postgres::Pool;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio_postgres::Transaction;
 use tokio_postgres::binary_copy::BinaryCopyInWriter;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, IsolationLevel, Transaction};
 
-use super::{Params, SILENCE, read, stream_params, with_client};
+use super::{Client, Params, Pool, SILENCE, read, stream_params, with_client};
 use crate::record::Columns;
-use crate::{Batch, Change, Error, SCHEMA_VERSION, Stream, TRANSACTION_ROWS, Written, signed, sql};
+use crate::{Batch, Change, Cursor, Error, SCHEMA_VERSION, Stream, TRANSACTION_ROWS, Written, signed, sql};
 
 pub(super) type Job = (Batch, oneshot::Sender<Result<Written, Error>>);
 
@@ -44,14 +43,8 @@ pub(super) async fn run(
         }
         for (at, reply) in replies.into_iter().enumerate() {
             // The caller may no longer wait.
-            drop(
-                reply.send(
-                    result
-                        .as_ref()
-                        .map(|(written, _)| written[at])
-                        .map_err(Clone::clone),
-                ),
-            );
+            let outcome = result.as_ref().map_err(Clone::clone);
+            drop(reply.send(outcome.and_then(|(written, _)| written[at].ok_or(Error::Diverged))));
         }
     }
 }
@@ -59,11 +52,7 @@ pub(super) async fn run(
 /// Starts a transaction that holds the writers' lock; gives the newest sequence number. Each later statement sees all
 /// earlier writers' commits.
 async fn lock(client: &mut Client) -> Result<(Transaction<'_>, i64), Error> {
-    let transaction = client
-        .build_transaction()
-        .isolation_level(IsolationLevel::ReadCommitted)
-        .start()
-        .await?;
+    let transaction = client.begin_write().await?;
     // A process that hangs loses the lock. Without statistics the planner would scan a table that has just grown.
     let settings =
         "SET LOCAL idle_in_transaction_session_timeout = '30s'; SET LOCAL statement_timeout = '50s';
@@ -87,19 +76,40 @@ pub(super) async fn delete_stream(client: &mut Client, stream: Stream) -> Result
     Ok(transaction.commit().await?)
 }
 
-async fn commit(client: &mut Client, batches: Vec<Batch>, now: i64) -> Result<(Vec<Written>, u64), Error> {
+/// A batch that has diverged gives `None`.
+async fn commit(
+    client: &mut Client,
+    batches: Vec<Batch>,
+    now: i64,
+) -> Result<(Vec<Option<Written>>, u64), Error> {
     let (transaction, sequence) = lock(client).await?;
+    let continues = continuing(&transaction, &batches).await?;
+    let batches = batches
+        .into_iter()
+        .zip(&continues)
+        .filter(|(_, continues)| **continues);
+    let batches: Vec<Batch> = batches.map(|(batch, _)| batch).collect();
     let types = write_streams(&transaction, &batches).await?;
     let mut plan = Plan {
         sequence,
         current: stored(&transaction, &batches, &types).await?,
         replaced: Vec::new(),
     };
-    let written = batches
+    let mut added = batches
         .iter()
         .zip(types)
-        .map(|(batch, type_id)| plan.add(batch, type_id))
+        .map(|(batch, type_id)| plan.add(batch, type_id));
+    let written: Vec<_> = continues
+        .iter()
+        .map(|continues| continues.then(|| added.next())?)
         .collect();
+    if written.contains(&None) {
+        plan.sequence = crate::restart_sequence(plan.sequence, now);
+        let restart = "UPDATE search_state SET compacted = $1";
+        transaction
+            .execute_typed(restart, &[(&plan.sequence, Type::INT8)])
+            .await?;
+    }
     if plan.sequence != sequence {
         archive(&transaction, &plan).await?;
         insert(&transaction, &plan, now).await?;
@@ -112,6 +122,46 @@ async fn commit(client: &mut Client, batches: Vec<Batch>, now: i64) -> Result<(V
     }
     transaction.commit().await?;
     Ok((written, plan.sequence.cast_unsigned()))
+}
+
+/// Whether each batch continues from its stream's cursor, as stored or as the batches before it leave it.
+async fn continuing(transaction: &Transaction<'_>, batches: &[Batch]) -> Result<Vec<bool>, Error> {
+    let clusters: Vec<&str> = batches
+        .iter()
+        .map(|batch| batch.stream.cluster.as_str())
+        .collect();
+    let text = format!("{} WHERE s.cluster = ANY($1)", sql::STREAMS);
+    let rows = transaction
+        .query_typed(&text, &[(&clusters, Type::TEXT_ARRAY)])
+        .await?;
+    let mut cursors = BTreeMap::new();
+    for row in &rows {
+        let cursor: (&[u8], &[u8]) = (row.try_get(4)?, row.try_get(5)?);
+        cursors.insert(
+            Stream {
+                cluster: row.try_get(0)?,
+                gvr: read::gvr(row)?,
+            },
+            cursor,
+        );
+    }
+    let mut all = Vec::new();
+    for batch in batches {
+        let stored = cursors.get(&batch.stream);
+        let continues = batch
+            .after
+            .as_ref()
+            .is_none_or(|after| stored == Some(&bytes_of(after)));
+        if let Some(cursor) = batch.cursor.as_ref().filter(|_| continues) {
+            cursors.insert(batch.stream.clone(), bytes_of(cursor));
+        }
+        all.push(continues);
+    }
+    Ok(all)
+}
+
+fn bytes_of(cursor: &Cursor) -> (&[u8], &[u8]) {
+    (cursor.resource_version.as_bytes(), cursor.fingerprint.as_bytes())
 }
 
 /// Creates types and streams, and stores cursors; gives each batch's type.

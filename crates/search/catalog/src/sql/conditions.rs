@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use query::{Condition, FieldPath, Filter, Grant, Pattern, ResourceFilter, Step, Test};
+use query::{Condition, FieldPath, Filter, Grant, Images, Pattern, ResourceFilter, Step, Test};
 use serde_json::{Value, json};
 
 use super::{Builder, Callback, Dialect, Grants, Param, Rule, all, any};
@@ -35,7 +35,13 @@ impl Builder<'_> {
             Test::Label(key, values) => {
                 self.label(values.iter().map(|value| label_term(key, value)).collect())
             }
-            Test::Image(patterns) => self.image(patterns),
+            Test::Image(images) => self.image(images),
+            Test::Status(_) | Test::Unhealthy => match self.dialect {
+                Dialect::Sqlite => self.callback(Callback::Object(filter.test.clone()), DOCUMENT),
+                Dialect::Postgres => unreachable!("Dialect::decides keeps these out of statements"),
+            },
+            Test::Any(filters) => any(&filters.iter().map(|it| self.filter(it, key)).collect::<Vec<_>>()),
+            Test::All(filters) => all(&filters.iter().map(|it| self.filter(it, key)).collect::<Vec<_>>()),
             Test::Field(path, condition) => self.field(path, condition),
         };
         if filter.negated {
@@ -45,7 +51,7 @@ impl Builder<'_> {
         }
     }
 
-    fn glob(&mut self, text: &str, patterns: &[Pattern]) -> String {
+    pub(super) fn glob(&mut self, text: &str, patterns: &[Pattern]) -> String {
         match (Pattern::all_exact(patterns), self.dialect) {
             (Some(values), _) => self.text_in(text, &values),
             (None, Dialect::Sqlite) => self.callback(Callback::Glob(patterns.to_vec()), text),
@@ -69,28 +75,22 @@ impl Builder<'_> {
         }
     }
 
-    fn image(&mut self, patterns: &[Pattern]) -> String {
+    fn image(&mut self, images: &Images) -> String {
         match self.dialect {
-            Dialect::Sqlite => self.callback(Callback::AnyLine(patterns.to_vec()), "o.images"),
-            Dialect::Postgres => {
-                let matches = self.glob("image", patterns);
-                format!(
-                    "o.images IS NOT NULL AND EXISTS (SELECT FROM unnest(string_to_array(o.images, chr(10))) image WHERE {matches})"
-                )
-            }
+            Dialect::Sqlite => self.callback(Callback::Images(images.clone()), "o.images"),
+            Dialect::Postgres => self.postgres_images(images),
         }
     }
 
     fn field(&mut self, path: &FieldPath, condition: &Condition) -> String {
         let exact = match self.dialect {
             Dialect::Sqlite => self.callback(Callback::Field(path.clone(), condition.clone()), DOCUMENT),
-            Dialect::Postgres => self.jsonb_field(path, condition),
+            Dialect::Postgres => self.jsonb_field(&format!("{DOCUMENT}::jsonb"), path, condition, 0),
         };
         // Looking for a piece of text is much cheaper than parsing the JSON.
-        let function = if self.dialect == Dialect::Sqlite {
-            "instr"
-        } else {
-            "strpos"
+        let function = match self.dialect {
+            Dialect::Sqlite => "instr",
+            Dialect::Postgres => "strpos",
         };
         let holds = |piece: &String| format!("{function}({DOCUMENT}, {}) > 0", self.text(piece));
         let pieces: Vec<String> = required_pieces(path, condition).iter().map(holds).collect();
@@ -99,32 +99,6 @@ impl Builder<'_> {
         } else {
             format!("CASE WHEN {} THEN {exact} ELSE false END", any(&pieces))
         }
-    }
-
-    fn jsonb_field(&mut self, path: &FieldPath, condition: &Condition) -> String {
-        const TEXT: &str = "(v #>> '{}')";
-        let scalar = |test: String| {
-            (
-                "[*]",
-                format!("jsonb_typeof(v) NOT IN ('object', 'array') AND {test}"),
-            )
-        };
-        let (suffix, test) = match condition {
-            Condition::Exists => ("", "jsonb_typeof(v) <> 'null'".to_owned()),
-            Condition::OneOf(patterns) => scalar(self.glob(TEXT, patterns)),
-            Condition::Greater(bound) => scalar(format!(
-                "{} > {}",
-                self.number(TEXT),
-                self.bind(Param::Real(*bound))
-            )),
-            Condition::Less(bound) => scalar(format!(
-                "{} < {}",
-                self.number(TEXT),
-                self.bind(Param::Real(*bound))
-            )),
-        };
-        let path = self.text(&(json_path(path) + suffix));
-        format!("EXISTS (SELECT FROM jsonb_path_query({DOCUMENT}::jsonb, {path}::jsonpath) v WHERE {test})")
     }
 
     /// [`query::number`] of a text.
@@ -139,12 +113,16 @@ impl Builder<'_> {
 
     pub(super) fn grants(&mut self, grants: &[Grant], key: &str) -> String {
         let grants = self.arrange(grants);
-        if self.dialect == Dialect::Sqlite {
-            return self.callback(
+        match self.dialect {
+            Dialect::Sqlite => self.callback(
                 Callback::Granted(grants),
                 &format!("{key}.cluster, {key}.type, {key}.namespace"),
-            );
+            ),
+            Dialect::Postgres => self.postgres_grants(&grants, key),
         }
+    }
+
+    fn postgres_grants(&mut self, grants: &Grants, key: &str) -> String {
         let clusters: Vec<&str> = grants.clusters.keys().map(String::as_str).collect();
         let mut conditions = vec![self.text_in(&format!("{key}.cluster"), &clusters)];
         if grants
@@ -205,15 +183,6 @@ impl Builder<'_> {
     }
 }
 
-/// A path in SQL/JSON's language, whose default mode is lax.
-pub(super) fn json_path(path: &FieldPath) -> String {
-    path.steps().iter().fold("$".to_owned(), |text, step| match step {
-        Step::Key(key) => format!("{text}.{}", json!(key)),
-        Step::Index(index) => format!("{text}[{index}]"),
-        Step::Each => format!("{text}[*]"),
-    })
-}
-
 /// Pieces of JSON text of which every matching object holds at least one; none if nothing is known.
 fn required_pieces(path: &FieldPath, condition: &Condition) -> Vec<String> {
     // Digits may be spelt otherwise in a number with an exponent.
@@ -230,6 +199,13 @@ fn required_pieces(path: &FieldPath, condition: &Condition) -> Vec<String> {
         && let Some(pieces) = patterns.iter().map(piece).collect()
     {
         return pieces;
+    }
+    if let Condition::Element(clauses) = condition {
+        let required = clauses.iter().filter(|clause| !clause.negated);
+        let pieces = required.map(|clause| required_pieces(&clause.path, &clause.condition));
+        // The longest piece is likely the rarest.
+        let best = pieces.max_by_key(|pieces| pieces.iter().map(String::len).min());
+        return best.unwrap_or_default();
     }
     if let Some(Step::Key(key)) = path.steps().last() {
         vec![json!(key).to_string()]

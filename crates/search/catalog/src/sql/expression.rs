@@ -2,7 +2,8 @@
 
 use query::{Column, Operand, Predicate};
 
-use super::conditions::{DOCUMENT, json_path};
+use super::conditions::DOCUMENT;
+use super::postgres::json_path;
 use super::{Builder, Callback, Dialect, Param, all, any};
 
 impl Builder<'_> {
@@ -16,10 +17,9 @@ impl Builder<'_> {
             }
             Predicate::In(left, values) => format!("{} IN ({})", self.operand(left), self.operands(values)),
             Predicate::Like(text, pattern) => {
-                let escape = if self.dialect == Dialect::Sqlite {
-                    " ESCAPE '\\'"
-                } else {
-                    ""
+                let escape = match self.dialect {
+                    Dialect::Sqlite => " ESCAPE '\\'",
+                    Dialect::Postgres => "",
                 };
                 format!("{} LIKE {}{escape}", self.operand(text), self.text(pattern))
             }
@@ -29,22 +29,21 @@ impl Builder<'_> {
 
     pub(super) fn operand(&mut self, operand: &Operand) -> String {
         // Texts compare by their bytes, whatever the database's locale.
-        let bytewise = if self.dialect == Dialect::Postgres {
-            " COLLATE \"C\""
-        } else {
-            ""
+        let bytewise = match self.dialect {
+            Dialect::Sqlite => "",
+            Dialect::Postgres => " COLLATE \"C\"",
         };
         match operand {
             Operand::Column(name) => column(*name),
-            Operand::Field(path) if self.dialect == Dialect::Sqlite => {
-                self.callback(Callback::FieldText(path.clone()), DOCUMENT)
-            }
-            Operand::Field(path) => {
-                let path = self.text(&json_path(path));
-                format!(
-                    "((jsonb_path_query_first({DOCUMENT}::jsonb, {path}::jsonpath) #>> '{{}}'){bytewise})"
-                )
-            }
+            Operand::Field(path) => match self.dialect {
+                Dialect::Sqlite => self.callback(Callback::FieldText(path.clone()), DOCUMENT),
+                Dialect::Postgres => {
+                    let path = self.text(&json_path(path));
+                    format!(
+                        "((jsonb_path_query_first({DOCUMENT}::jsonb, {path}::jsonpath) #>> '{{}}'){bytewise})"
+                    )
+                }
+            },
             Operand::Text(text) => format!("({}{bytewise})", self.text(text)),
             Operand::Number(number) => self.bind(Param::Real(*number)),
             Operand::Time(micros) => self.bind(Param::Integer(*micros)),

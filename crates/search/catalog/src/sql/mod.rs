@@ -2,11 +2,12 @@
 
 mod conditions;
 mod expression;
+mod postgres;
 mod select;
 
 use std::collections::BTreeMap;
 
-use query::{Condition, FieldPath, Pattern};
+use query::{Condition, FieldPath, Filter, Images, Pattern, Test};
 
 pub(crate) use select::{Driver, count, select};
 
@@ -58,6 +59,17 @@ pub(crate) enum Dialect {
     Postgres,
 }
 
+impl Dialect {
+    /// Whether SQL decides a filter. Statements leave the others, and then also the page's bounds, to the reader.
+    pub(crate) fn decides(self, filter: &Filter) -> bool {
+        let is_computed = |test: &&Test| matches!(test, Test::Status(_) | Test::Unhealthy);
+        match self {
+            Self::Sqlite => true,
+            Self::Postgres => !filter.test.leaves().iter().any(is_computed),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum Param {
     Text(String),
@@ -88,8 +100,10 @@ pub(crate) struct Grants {
 pub(crate) enum Callback {
     /// Whether a text matches.
     Glob(Vec<Pattern>),
-    /// Whether a line of a text matches.
-    AnyLine(Vec<Pattern>),
+    /// Whether one of the lines of the column `images` passes.
+    Images(Images),
+    /// Whether a JSON text passes a test of the object alone.
+    Object(Test),
     /// Whether the column `labels` holds one of these terms.
     Labels(Vec<i64>),
     /// Whether a condition holds in a JSON text.

@@ -37,8 +37,14 @@ pub(crate) fn select(
             if key.descending { "DESC" } else { "ASC" }
         );
     }
-    let limit = sql.bind(Param::Integer(signed(page::rows_to_select(query))));
-    let offset = sql.bind(Param::Integer(page::skipped(query)));
+    let mut bounds = String::new();
+    if query.filters.iter().all(|filter| dialect.decides(filter)) {
+        let limit = sql.bind(Param::Integer(signed(page::rows_to_select(query))));
+        bounds = format!(
+            "LIMIT {limit} OFFSET {}",
+            sql.bind(Param::Integer(page::skipped(query)))
+        );
+    }
     let default = format!("{key}.cluster, {key}.namespace, {key}.name");
     // With one type the key is total without it, and SQLite then sees that the index has this order.
     let has_one_type = driver.is_none() && snapshot.type_ids(|gvr| query.includes_resource(gvr)).len() == 1;
@@ -48,7 +54,7 @@ pub(crate) fn select(
         format!(", {key}.type")
     };
     sql.finish(format!(
-        "SELECT {columns} {source} ORDER BY {order}{default}{last} LIMIT {limit} OFFSET {offset}"
+        "SELECT {columns} {source} ORDER BY {order}{default}{last} {bounds}"
     ))
 }
 
@@ -71,7 +77,8 @@ impl Builder<'_> {
         let mut on_key = self.key_conditions(query, key);
         let mut on_row = Vec::new();
         for (position, filter) in query.filters.iter().enumerate() {
-            if !is_on_key(&filter.test) && driver.is_none_or(|driver| driver.filter != position) {
+            let is_driver = driver.is_some_and(|driver| driver.filter == position);
+            if !is_on_key(&filter.test) && !is_driver && self.dialect.decides(filter) {
                 on_row.push(self.filter(filter, key));
             }
         }
@@ -128,19 +135,22 @@ impl Builder<'_> {
             usize::from(cluster) + usize::from(cluster && is_only(&namespaces, &after.namespace))
         });
         conditions.extend(after.map(|after| self.after(after, fixed, key)));
+        let needs_hints = match self.dialect {
+            Dialect::Sqlite => true,
+            Dialect::Postgres => false,
+        };
         for filter in &query.filters {
             // SQLite seeks by a list or by the position, not by both; a unary plus takes the list out of the choice.
             let position = [
                 matches!(filter.test, Test::Cluster(_)),
                 matches!(filter.test, Test::Namespace(_)),
             ];
-            let is_hidden =
-                self.dialect == Dialect::Sqlite && after.is_some() && !position[..fixed].contains(&true);
+            let is_hidden = needs_hints && after.is_some() && !position[..fixed].contains(&true);
             if is_on_key(&filter.test) && !matches!(filter.test, Test::Resource(_)) {
                 conditions.push(self.filter(filter, &format!("{}{key}", if is_hidden { "+" } else { "" })));
             }
         }
-        if self.dialect == Dialect::Sqlite {
+        if needs_hints {
             match (clusters.as_deref(), after) {
                 (Some([.., last]), Some(_)) if fixed == 0 => {
                     conditions.push(format!("{key}.cluster <= {}", self.text(last)))

@@ -28,8 +28,11 @@ fn call(callback: &Callback, context: &Context<'_>) -> rusqlite::Result<Sql> {
     let text = || argument.as_str_or_null();
     Ok(match callback {
         Callback::Glob(patterns) => text()?.map(|text| Pattern::any(patterns, text)).into(),
-        Callback::AnyLine(patterns) => text()?
-            .map(|text| text.lines().any(|line| Pattern::any(patterns, line)))
+        Callback::Images(images) => text()?
+            .map(|text| text.lines().any(|line| images.matches(line)))
+            .into(),
+        Callback::Object(test) => serde_json::from_str(argument.as_str()?)
+            .is_ok_and(|object| test.holds("", None, &object))
             .into(),
         Callback::Labels(wanted) => terms_of(argument.as_blob()?)
             .any(|term| wanted.contains(&term))

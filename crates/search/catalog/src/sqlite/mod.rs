@@ -263,4 +263,9 @@ impl Catalog for Sqlite {
     fn sequence(&self) -> watch::Receiver<u64> {
         self.sequence.clone()
     }
+
+    /// There is no server to lose.
+    fn check(&self) -> Result<(), Error> {
+        Ok(())
+    }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use query::{Gvr, Pattern, Query, ResourceFilter, Test};
+use query::{Gvr, Images, Query, ResourceFilter, Test};
 use rusqlite::types::Value;
 use rusqlite::{Connection, OptionalExtension as _, params_from_iter};
 use serde_json::json;
@@ -168,10 +168,10 @@ fn driver(connection: &Connection, query: &Query) -> Result<Option<Driver>, Erro
                 filter: position,
                 terms: values.iter().map(|value| label_term(key, value)).collect(),
             });
-        } else if let Test::Image(patterns) = &filter.test {
+        } else if let Test::Image(images) = &filter.test {
             drivers.push(Driver {
                 filter: position,
-                terms: image_terms(connection, patterns)?,
+                terms: image_terms(connection, images)?,
             });
         }
     }
@@ -189,7 +189,7 @@ fn driver(connection: &Connection, query: &Query) -> Result<Option<Driver>, Erro
     Ok(best)
 }
 
-fn image_terms(connection: &Connection, patterns: &[Pattern]) -> Result<Vec<i64>, Error> {
+fn image_terms(connection: &Connection, images: &Images) -> Result<Vec<i64>, Error> {
     let mut statement = connection.prepare("SELECT term, images FROM search_images")?;
     let (mut rows, mut terms) = (statement.query([])?, Vec::new());
     while let Some(row) = rows.next()? {
@@ -197,7 +197,7 @@ fn image_terms(connection: &Connection, patterns: &[Pattern]) -> Result<Vec<i64>
             .get_ref(1)?
             .as_str()?
             .lines()
-            .any(|image| Pattern::any(patterns, image))
+            .any(|image| images.matches(image))
         {
             terms.push(row.get(0)?);
         }

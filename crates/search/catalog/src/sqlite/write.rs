@@ -10,7 +10,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::callbacks::terms_of;
 use crate::record::{Columns, hash};
-use crate::{Batch, Change, Error, TRANSACTION_ROWS, Written, sql};
+use crate::{Batch, Change, Cursor, Error, TRANSACTION_ROWS, Written, sql};
 
 type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
@@ -60,27 +60,30 @@ pub(super) fn run(
             sequence.send_if_modified(|known| std::mem::replace(known, newest) != newest);
         }
         for (at, reply) in replies.into_iter().enumerate() {
-            drop(
-                reply.send(
-                    result
-                        .as_ref()
-                        .map(|(written, _)| written[at])
-                        .map_err(Clone::clone),
-                ),
-            );
+            let outcome = result.as_ref().map_err(Clone::clone);
+            drop(reply.send(outcome.and_then(|(written, _)| written[at].ok_or(Error::Diverged))));
         }
     }
 }
 
-fn commit(connection: &mut Connection, batches: &[Batch], now: i64) -> rusqlite::Result<(Vec<Written>, u64)> {
+/// A batch that has diverged gives `None`.
+fn commit(
+    connection: &mut Connection,
+    batches: &[Batch],
+    now: i64,
+) -> rusqlite::Result<(Vec<Option<Written>>, u64)> {
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
     let mut writer = Writer::new(&transaction, now)?;
-    let written = batches
+    let written: Vec<_> = batches
         .iter()
         .map(|batch| writer.batch(batch))
         .collect::<Result<_, _>>()?;
-    let sequence = writer.sequence;
+    let mut sequence = writer.sequence;
     drop(writer);
+    if written.contains(&None) {
+        sequence = crate::restart_sequence(sequence, now);
+        transaction.execute("UPDATE search_state SET compacted = ?1", [sequence])?;
+    }
     transaction.execute(
         "UPDATE search_state SET sequence = ?1 WHERE sequence <> ?1",
         [sequence],
@@ -105,6 +108,7 @@ struct Writer<'a> {
     find_type: Statement<'a>,
     add_type: Statement<'a>,
     add_stream: Statement<'a>,
+    find_cursor: Statement<'a>,
     set_cursor: Statement<'a>,
     find: Statement<'a>,
     archive: Statement<'a>,
@@ -129,6 +133,9 @@ impl<'a> Writer<'a> {
             find_type: prepare(&format!("SELECT {}", sql::TYPE_ID))?,
             add_type: prepare(r#"INSERT INTO search_types ("group", version, resource) VALUES (?, ?, ?)"#)?,
             add_stream: prepare("INSERT OR IGNORE INTO search_streams (cluster, type) VALUES (?, ?)")?,
+            find_cursor: prepare(
+                "SELECT resource_version, fingerprint FROM search_streams WHERE cluster = ? AND type = ?",
+            )?,
             set_cursor: prepare("INSERT OR REPLACE INTO search_streams VALUES (?, ?, ?, ?)")?,
             find: prepare(&format!(
                 "SELECT id, digest, labels, images FROM search_objects WHERE {KEY}"
@@ -154,10 +161,21 @@ impl<'a> Writer<'a> {
         })
     }
 
-    fn batch(&mut self, batch: &Batch) -> rusqlite::Result<Written> {
+    fn batch(&mut self, batch: &Batch) -> rusqlite::Result<Option<Written>> {
         let (cluster, gvr) = (batch.stream.cluster.as_str(), &batch.stream.gvr);
         let resource = [&gvr.group, &gvr.version, &gvr.resource];
         let known: Option<i64> = self.find_type.query_row(resource, |row| row.get(0))?;
+        if batch.after.is_some() {
+            let read = |row: &rusqlite::Row<'_>| {
+                Ok(Cursor {
+                    resource_version: row.get(0)?,
+                    fingerprint: row.get(1)?,
+                })
+            };
+            if self.find_cursor.query_row((cluster, known), read).optional()? != batch.after {
+                return Ok(None);
+            }
+        }
         let type_id = known.map_or_else(|| self.add_type.insert(resource), Ok)?;
         match &batch.cursor {
             Some(cursor) => {
@@ -181,7 +199,7 @@ impl<'a> Writer<'a> {
             *counter += 1;
             self.change(key, &batch.kind, existing.as_ref(), new)?;
         }
-        Ok(written)
+        Ok(Some(written))
     }
 
     fn existing(&mut self, key: Key<'_>) -> rusqlite::Result<Option<Existing>> {

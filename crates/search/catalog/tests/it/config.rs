@@ -1,6 +1,14 @@
-//! `--storage-config`.
+//! `--storage-config`, and connecting to PostgreSQL as libpq does.
+
+use std::path::Path;
+use std::process::Command;
 
 use catalog::{Error, StorageConfig};
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::harness::{Server, batch, object, open, put, stream, table};
 
 fn parse(yaml: &str, variables: &[(&str, &str)]) -> Result<StorageConfig, Error> {
     StorageConfig::parse(yaml, &|name| {
@@ -57,6 +65,24 @@ fn names_the_key_at_fault() {
         ("type: sqlite", "dsn (or DB_DSN) is required"),
         ("{type: sqlite, dsn: ':memory:'}", "in-memory"),
         (
+            "{type: sqlite, dsn: ~/s.db}",
+            "dsn \"~/s.db\" must be a plain path",
+        ),
+        ("{type: sqlite, dsn: 'file:$HOME/s.db'}", "not expanded"),
+        (
+            "{type: sqlite, dsn: 'postgres://u:hunter2@db/d'}",
+            "not a connection string",
+        ),
+        (
+            "{type: postgres, dsn: 'host=db gssencmode=require'}",
+            "gssencmode \"require\" is not supported",
+        ),
+        ("{type: postgres, dsn: service=fleet}", "service \"fleet\""),
+        (
+            "{type: postgres, database: d, password: hunter2\u{fffd}}",
+            "password is not valid UTF-8",
+        ),
+        (
             "{type: sqlite, dsn: a, queryTimeout: soon}",
             "queryTimeout \"soon\"",
         ),
@@ -95,5 +121,209 @@ fn any_file_is_read_or_refused() {
                 Ok(_) | Err(Error::Config(_))
             ));
         },
+    );
+}
+
+async fn outcome(server: &Server, more: &Value) -> String {
+    let opened = catalog::open(&server.config("postgres", more), clock::Env::system()).await;
+    opened.map_or_else(|error| error.to_string(), |_| "connected".to_owned())
+}
+
+fn openssl(folder: &Path, arguments: &str) -> String {
+    let mut command = Command::new("openssl");
+    let output = command
+        .args(arguments.split(' '))
+        .current_dir(folder)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{arguments}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[tokio::test]
+async fn certificates_without_extensions_connect_unless_they_are_to_be_verified() {
+    let files = tempfile::tempdir().unwrap();
+    let file = |name: &str| files.path().join(name);
+    let mut folder = None;
+    let Some(server) = Server::start(|data| {
+        for command in [
+            "req -new -x509 -nodes -subj /CN=localhost -keyout server.key -out self-signed.crt",
+            "req -new -x509 -nodes -subj /CN=root -keyout root.key -out root.crt",
+            "req -new -subj /CN=localhost -key server.key -out server.csr",
+            "x509 -req -in server.csr -CA root.crt -CAkey root.key -set_serial 1 -out server.crt",
+        ] {
+            openssl(files.path(), command);
+        }
+        for name in ["server.key", "server.crt"] {
+            std::fs::copy(file(name), data.join(name)).unwrap();
+        }
+        folder = Some(data.to_owned());
+    }) else {
+        return;
+    };
+    std::fs::write(file("v3.cnf"), "basicConstraints=CA:FALSE").unwrap();
+    openssl(
+        files.path(),
+        "x509 -req -in server.csr -CA root.crt -CAkey root.key -set_serial 2 -extfile v3.cnf -out no-san.crt",
+    );
+    // OpenSSL 3.2 and later no longer write version 1.
+    let is_v1 = openssl(files.path(), "x509 -in server.crt -text").contains("Version: 1");
+    let plain = if is_v1 {
+        ["X.509 version 1"; 2]
+    } else {
+        ["connected", "no subjectAltName"]
+    };
+    let installed = folder.unwrap().join("server.crt");
+    for (certificate, root, protocol, verified) in [
+        ("server.crt", "root.crt", "TLSv1.3", plain),
+        ("server.crt", "root.crt", "TLSv1.2", plain),
+        (
+            "self-signed.crt",
+            "self-signed.crt",
+            "TLSv1.3",
+            ["is a CA certificate"; 2],
+        ),
+        (
+            "no-san.crt",
+            "root.crt",
+            "TLSv1.3",
+            ["connected", "no subjectAltName"],
+        ),
+    ] {
+        std::fs::write(&installed, std::fs::read(file(certificate)).unwrap()).unwrap();
+        let setting = format!("ALTER SYSTEM SET ssl_max_protocol_version = '{protocol}'");
+        server
+            .client("postgres")
+            .await
+            .batch_execute(&setting)
+            .await
+            .unwrap();
+        assert!(server.run("down").status.success() && server.run("up").status.success());
+        let verifying =
+            |mode: &str| json!({"sslMode": mode, "sslRootCertFile": file(root), "host": "localhost"});
+        let newest = if protocol == "TLSv1.3" {
+            "connected"
+        } else {
+            "TLS handshake"
+        };
+        for (more, expected) in [
+            (json!({"sslMode": "prefer"}), "connected"),
+            (
+                json!({"sslMode": "require", "params": {"channel_binding": "require"}}),
+                "connected",
+            ),
+            (
+                json!({"sslMode": "require", "params": {"ssl_min_protocol_version": "TLSv1.3"}}),
+                newest,
+            ),
+            (verifying("verify-ca"), verified[0]),
+            (verifying("verify-full"), verified[1]),
+        ] {
+            let found = outcome(&server, &more).await;
+            assert!(
+                found.contains(expected),
+                "{certificate} {protocol} {more}: {found}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn libpqs_parameters_are_honoured_or_ignored() {
+    let Some(server) = Server::shared() else { return };
+    server.database("libpq").await;
+    let (port, passfile) = (server.port, tempfile::NamedTempFile::new().unwrap());
+    let lines = format!(
+        "# comment\nother:*:*:*:wrong\n*:{port}:other:*:wrong\r\n127.0.0.1:{port}:*:postgres:post\\gres\r\n*:*:*:*:wrong"
+    );
+    std::fs::write(&passfile, lines).unwrap();
+    let passfile = passfile.path().display();
+    for (parameters, expected) in [
+        (&*format!("passfile={passfile}"), "connected"),
+        (
+            &format!("passfile={passfile} password=wrong"),
+            "password authentication failed",
+        ),
+        (
+            "password=postgres passfile=/absent gssencmode=disable sslsni=0 keepalives_count=3 target_session_attrs=primary",
+            "connected",
+        ),
+        (
+            "password=postgres gssencmode=prefer krbsrvname=x sslcompression=0 sslcrl=x sslpassword=x service=x",
+            "connected",
+        ),
+        (
+            "password=postgres client_encoding=LATIN1 keepalives_count=0 fallback_application_name=x pool_max_conns=4",
+            "connected",
+        ),
+        (
+            "password=postgres target_session_attrs=prefer-standby TimeZone=UTC",
+            "connected",
+        ),
+        ("password=postgres target_session_attrs=standby", "not read only"),
+        ("password=postgres requiressl=1", "does not support TLS"),
+        (
+            "password=postgres serch_path=x",
+            "invalid storage configuration: PostgreSQL answers: unrecognized configuration parameter \"serch_path\"",
+        ),
+    ] {
+        let dsn = format!("host=127.0.0.1 port={port} user=postgres dbname=libpq {parameters}");
+        let found = outcome(&server, &json!({"dsn": dsn, "password": null})).await;
+        assert!(found.contains(expected), "{parameters}: {found}");
+    }
+}
+
+/// The port of a proxy that, like PgBouncer, refuses settings at the start of a connection.
+async fn pooler(server: u16) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let relay = move |mut client: TcpStream| async move {
+        let length = client.read_u32().await?;
+        let mut startup = vec![0; length as usize - 4];
+        client.read_exact(&mut startup).await?;
+        let text = String::from_utf8_lossy(&startup);
+        if text.contains("options") || text.contains("search_path") {
+            return Ok((0, 0));
+        }
+        let mut backend = TcpStream::connect(("127.0.0.1", server)).await?;
+        backend.set_nodelay(true)?;
+        client.set_nodelay(true)?;
+        backend
+            .write_all(&[&length.to_be_bytes()[..], &startup].concat())
+            .await?;
+        tokio::io::copy_bidirectional(&mut client, &mut backend).await
+    };
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(relay(client));
+        }
+    });
+    port
+}
+
+#[tokio::test]
+async fn settings_hold_for_every_statement_behind_a_pooler() {
+    let Some(server) = Server::shared() else { return };
+    server.database("pooled").await;
+    let direct = server.client("pooled").await;
+    direct.batch_execute(r#"CREATE SCHEMA "it's\odd""#).await.unwrap();
+    let params = json!({"search_path": r#""it's\odd", absent"#, "TimeZone": "Asia/Shanghai"});
+    let more = json!({"port": pooler(server.port).await, "sslMode": "disable", "params": params});
+    let catalog = open(&server.config("pooled", &more)).await;
+    let nodes = stream("a", "nodes");
+    catalog
+        .write(batch("a", "nodes", [put(&object("", "n", json!({})))]))
+        .await
+        .unwrap();
+    assert_eq!(table(&*catalog).await.len(), 1);
+    assert_eq!(catalog.keys(&nodes, None, 9).await.unwrap().len(), 1);
+    assert!(catalog.get(&nodes, "", "n").await.unwrap().is_some());
+    catalog.compact(0).await.unwrap();
+    catalog.remove(&nodes).await.unwrap();
+    assert!(catalog.streams(None).await.unwrap().is_empty());
+    let schemas = "SELECT schemaname::text FROM pg_tables WHERE tablename = 'search_state'";
+    assert_eq!(
+        direct.query_one(schemas, &[]).await.unwrap().get::<_, &str>(0),
+        r"it's\odd"
     );
 }

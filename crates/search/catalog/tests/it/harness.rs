@@ -153,6 +153,7 @@ pub(crate) fn batch(cluster: &str, resource: &str, changes: impl IntoIterator<It
         kind,
         changes: changes.into_iter().collect(),
         cursor: None,
+        after: None,
     }
 }
 
@@ -170,6 +171,7 @@ pub(crate) fn query(url: &str) -> Query {
         parameterized_sql: true,
         remaining_count_by_default: false,
         kinds: &|word| vec![ResourceFilter::from(&gvr(word))],
+        cluster_labels: &[],
     };
     Query::parse(&parameters, &context).unwrap_or_else(|error| panic!("{url}: {}", error.message))
 }

@@ -5,9 +5,11 @@
 mod config;
 mod harness;
 mod lists;
+mod model;
 mod paging;
 mod postgres;
 mod properties;
+mod queries;
 mod sqlite;
 mod writes;
 
@@ -41,15 +43,19 @@ conformance!(
     lists::searches_owners,
     lists::evaluates_where_sql,
     lists::grants_bind_everything,
+    model::agrees_with_a_naive_evaluation,
     paging::pages_by_offset,
     paging::pages_through_concurrent_writes,
     paging::ends_a_large_page_early,
     properties::sql_agrees_with_matches,
     properties::runs_whatever_parses,
+    queries::answers_or_refuses,
+    queries::pages_and_counts_by_health,
     writes::writes_gets_and_deletes,
     writes::stores_any_string,
     writes::replaying_the_journal_gives_the_table,
     writes::compacts_the_journal,
     writes::removes_a_stream,
+    writes::refuses_a_batch_that_continues_from_another_cursor,
     writes::expires_the_versions_of_an_earlier_database,
 );

@@ -1,5 +1,7 @@
 //! What only a database server has: several writers, logins, TLS, outages.
 
+use std::time::Duration;
+
 use catalog::{Batch, Error, SCHEMA_VERSION};
 use clock::SplitMix;
 use serde_json::{Value, json};
@@ -86,6 +88,56 @@ async fn a_crash_in_mid_batch_leaves_nothing_behind_and_the_catalog_recovers() {
     assert_eq!(retried.unwrap().updated, 2);
     replay(&*catalog, &mut before, start, start + 2).await;
     assert_eq!(before, table(&*catalog).await);
+}
+
+#[tokio::test]
+async fn recovers_from_a_read_only_server_and_from_a_database_that_was_created_again() {
+    let Some(server) = Server::shared() else { return };
+    let catalog = open(&server.database("replaced").await).await;
+    let admin = server.client("postgres").await;
+    let run = async |text: &str| admin.batch_execute(text).await.unwrap();
+    let await_health = async |holds: fn(&Result<(), Error>) -> bool| {
+        let polling = async {
+            while !holds(&catalog.check()) {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_mins(1), polling)
+            .await
+            .unwrap();
+    };
+    let first = Batch {
+        cursor: Some(cursor("1")),
+        ..batch("a", "pods", [])
+    };
+    // Each of the writer's two connections may be an old one.
+    let write = async |batch: &Batch| {
+        for _ in 0..2 {
+            drop(catalog.write(batch.clone()).await);
+        }
+        catalog.write(batch.clone()).await
+    };
+
+    // A connection keeps this setting, as one to the old primary stays with that server.
+    run("ALTER DATABASE replaced SET default_transaction_read_only = on").await;
+    run("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = 'replaced'").await;
+    await_health(|health| *health == Err(Error::ReadOnly)).await;
+    assert_eq!(write(&first).await, Err(Error::ReadOnly));
+    run("ALTER DATABASE replaced RESET default_transaction_read_only").await;
+    write(&first).await.unwrap();
+    await_health(Result::is_ok).await;
+
+    run("DROP DATABASE replaced WITH (FORCE)").await;
+    await_health(|health| matches!(health, Err(Error::Unavailable(_)))).await;
+    server.database("replaced").await;
+    await_health(Result::is_ok).await;
+    let next = Batch {
+        after: Some(cursor("1")),
+        ..first.clone()
+    };
+    assert_eq!(write(&next).await, Err(Error::Diverged));
+    write(&first).await.unwrap();
+    assert_eq!(catalog.streams(None).await.unwrap().len(), 1);
 }
 
 #[tokio::test]

@@ -49,6 +49,10 @@ fn value(random: &mut SplitMix, depth: usize) -> Value {
                 json!(1e21),
                 json!("x\0"),
                 json!(""),
+                json!("1500m"),
+                json!("1E"),
+                json!("v1.2-x"),
+                json!("2022-02-31T00:00:00.123456789+14:59"),
             ],
         ),
         2 => (0..random.below(3)).map(|_| value(random, depth - 1)).collect(),
@@ -101,14 +105,41 @@ fn term(random: &mut SplitMix) -> String {
             pick(random, &["cluster", "ns"]),
             pick(random, &["a", "a,b", "a,B"])
         ),
-        2 | 3 => format!("image:{patterns}"),
+        2 => format!("image:{patterns}"),
+        3 => format!(
+            "image:{}",
+            pick(
+                random,
+                &["!a", "*:latest", "docker.io/a", "docker.io/r/*", "*:>=1"]
+            )
+        ),
         4 | 5 => format!(
             "label:{}{}",
             pick(random, &["a", "b"]),
             pick(random, &["", "=a", "=", "=a,ab,1", "=a*", ">0", "!=1"])
         ),
         6 => format!("age:{}1d", pick(random, &["<", ">"])),
-        7 | 8 => format!("status{steps}.a:{}", pick(random, &["*", ">1", "<1", ">-3"])),
+        7 | 8 => format!(
+            "status{steps}.a:{}",
+            pick(
+                random,
+                &[
+                    "*",
+                    ">1",
+                    "<1",
+                    ">-3",
+                    "<=1.5",
+                    "<1Ki",
+                    ">=v1",
+                    ">2022-03-01",
+                    "!a*"
+                ]
+            )
+        ),
+        9 => format!(
+            "status{steps}[a{}].b:*",
+            pick(random, &["=a*", "!=1", ">0", "=*"])
+        ),
         _ => format!("status{steps}.b:{patterns}"),
     };
     format!("{}{term}", pick(random, &["", "", "-"]))
@@ -148,6 +179,9 @@ pub(crate) async fn sql_agrees_with_matches(catalog: &dyn Catalog) {
     let mut answered = 0;
     for round in 0..400 {
         let terms: Vec<String> = (0..=random.below(3)).map(|_| term(&mut random)).collect();
+        if crate::queries::parse(&terms.join(" ")).is_err_and(|error| error.contains("an object has one")) {
+            continue;
+        }
         let query = Query {
             resources: resource(&mut random),
             grants: (random.below(4) == 0).then(|| vec![grant(&mut random), grant(&mut random)]),

@@ -273,3 +273,38 @@ pub(crate) async fn expires_the_versions_of_an_earlier_database(catalog: &dyn Ca
         assert!(matches!(answer, Err(Error::Expired { .. })), "{answer:?}");
     }
 }
+
+pub(crate) async fn refuses_a_batch_that_continues_from_another_cursor(catalog: &dyn Catalog) {
+    let write = |cluster: &str, after: Option<&str>, version: &str| {
+        catalog.write(Batch {
+            after: after.map(cursor),
+            cursor: Some(cursor(version)),
+            ..batch(cluster, "pods", [put(&object("ns", version, json!({})))])
+        })
+    };
+    assert_eq!(write("a", Some("1"), "2").await, Err(Error::Diverged));
+    write("a", None, "1").await.unwrap();
+    let seen = *catalog.sequence().borrow();
+    // These may share a commit.
+    let outcomes = futures::future::join_all([
+        write("a", Some("1"), "2"),
+        write("a", Some("1"), "lost"),
+        write("b", Some("2"), "lost"),
+        write("a", Some("2"), "3"),
+    ]);
+    let errors: Vec<_> = outcomes.await.into_iter().map(Result::err).collect();
+    assert_eq!(errors, [None, Some(Error::Diverged), Some(Error::Diverged), None]);
+    assert_eq!(
+        catalog.streams(None).await.unwrap(),
+        [(stream("a", "pods"), cursor("3"))]
+    );
+    let stored = table(catalog).await;
+    assert_eq!(
+        Vec::from_iter(stored.keys().map(|(_, (_, name))| name)),
+        ["1", "2", "3"]
+    );
+    assert!(matches!(
+        catalog.events(&[], seen, 10).await,
+        Err(Error::Expired { .. })
+    ));
+}

@@ -182,8 +182,8 @@ impl Lifecycles<'_> {
             })
         };
         let mut planned = plan(None);
-        if let Step::NeedsToken(request) = &planned.step {
-            match provision::token(request, now).await {
+        if let Step::NeedsToken(request, current) = &planned.step {
+            match provision::token(request, current.as_ref(), now).await {
                 Ok(token) => planned = plan(Some(&token)),
                 Err(why) => {
                     return self
@@ -271,7 +271,7 @@ impl Lifecycles<'_> {
             let (done, failed) = match plan.step {
                 Step::Create(_) => ("PediaClusterCreated", "CreationFailure"),
                 Step::Delete => ("PediaClusterDeleted", "FailedDeletePediaCluster"),
-                Step::Update(_) | Step::NeedsToken(_) | Step::Wait(_) | Step::Stop(_) => {
+                Step::Update(_) | Step::NeedsToken(..) | Step::Wait(_) | Step::Stop(_) => {
                     ("PediaClusterUpdated", "FailedPatchPediaCluster")
                 }
             };

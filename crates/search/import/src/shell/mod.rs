@@ -14,7 +14,7 @@ use search_api::{IMPORT_POLICIES, LIFECYCLES, MANAGED_CLUSTERS, PEDIA_CLUSTERS};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::{Config, members, policy};
+use crate::{Config, account, members, policy};
 
 /// Objects that each controller reconciles at a time.
 const WORKERS: usize = 5;
@@ -48,7 +48,7 @@ pub(crate) async fn run(config: Config, context: Context) {
         context: context.clone(),
         policies: informer(IMPORT_POLICIES, without_managed_fields),
         lifecycles: informer(LIFECYCLES, without_managed_fields),
-        clusters: informer(PEDIA_CLUSTERS, without_status),
+        clusters: informer(PEDIA_CLUSTERS, project_cluster),
         discovery: tokio::sync::Mutex::default(),
     };
     let members = async {
@@ -101,12 +101,10 @@ fn without_managed_fields(mut object: Value) -> Value {
     object
 }
 
-/// A write to the status then is no change to the informer.
-fn without_status(mut object: Value) -> Value {
+/// Without what changes at each write to the status.
+fn project_cluster(mut object: Value) -> Value {
     meta::ensure_metadata(&mut object).remove("resourceVersion");
-    if let Some(fields) = object.as_object_mut() {
-        fields.remove("status");
-    }
+    account::keep_only_refusals(&mut object);
     without_managed_fields(object)
 }
 

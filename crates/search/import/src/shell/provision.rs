@@ -17,13 +17,18 @@ const MAX_ANSWER: usize = 16 << 20;
 /// Whatever expiry the member states, its token is not renewed sooner than this.
 const MIN_RENEWAL_SECONDS: i64 = 60;
 
-/// The error is fit for a condition: it quotes neither the kubeconfig nor the member's answers.
-pub(super) async fn token(request: &Request, now: Timestamp) -> Result<Token, String> {
-    let provisioned = tokio::time::timeout(TIMEOUT, provision(request, now)).await;
+/// Applies the account. `current` is kept if the member still accepts it, so that a repair that does not help changes
+/// nothing. The error is fit for a condition: it quotes neither the kubeconfig nor the member's answers.
+pub(super) async fn token(
+    request: &Request,
+    current: Option<&Token>,
+    now: Timestamp,
+) -> Result<Token, String> {
+    let provisioned = tokio::time::timeout(TIMEOUT, provision(request, current, now)).await;
     provisioned.map_err(|_| format!("the cluster did not answer within {TIMEOUT:?}"))?
 }
 
-async fn provision(request: &Request, now: Timestamp) -> Result<Token, String> {
+async fn provision(request: &Request, current: Option<&Token>, now: Timestamp) -> Result<Token, String> {
     // The errors of a credential plugin hold its output.
     let has_plugin = check_kubeconfig(&request.kubeconfig).is_err();
     let failed = |doing: &str, error: Error| {
@@ -46,10 +51,11 @@ async fn provision(request: &Request, now: Timestamp) -> Result<Token, String> {
         .choose(&Choice::default())
         .await
         .map_err(|it| failed("connect", it))?;
-    let client = target.client.bounded(Bounds {
+    let bounds = || Bounds {
         answer: MAX_ANSWER,
         ..Bounds::default()
-    });
+    };
+    let client = target.client.bounded(bounds());
     let discovery = client
         .discover()
         .await
@@ -64,6 +70,16 @@ async fn provision(request: &Request, now: Timestamp) -> Result<Token, String> {
             .patch(&resource, key.namespace(), &key.name, None, apply, &object)
             .await;
         applied.map_err(|it| failed(&format!("apply {} {key}", resource.kind), it))?;
+    }
+    if let Some(current) = current {
+        let probe = async {
+            let kubeconfig = Kubeconfig::from_value(request.account_kubeconfig(current))?;
+            let client = kubeconfig.choose(&Choice::default()).await?.client;
+            client.bounded(bounds()).get_path("/version").await
+        };
+        if !probe.await.is_err_and(|error| error.is_unauthorized()) {
+            return Ok(current.clone());
+        }
     }
     let body = json!({
         "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": TOKEN_SECONDS},

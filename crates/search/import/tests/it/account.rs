@@ -5,21 +5,21 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clock::Env;
-use kubeio::{CancellationToken, Choice, Client, Kubeconfig, ListOptions};
+use kubeio::{CancellationToken, Choice, Client, Kubeconfig, ListOptions, Patch};
 use machinery::ApiResource;
 use rest::pki::{Pki, ServingCertificate, server_config};
 use search_api::{CLUSTER_SYNC_RESOURCES, PEDIA_CLUSTERS};
 use serde_json::{Value, json};
-use testplane::StandingClock;
+use testplane::{Plane, StandingClock};
 
-use crate::world::{SECRETS, World, base64, grant, plane, policy};
+use crate::world::{ROLES, SECRETS, World, base64, define, grant, plane, policy};
 
 const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
 const NODES: ApiResource = ApiResource::cluster("", "v1", "nodes", "Node");
 const ACCOUNTS: ApiResource = ApiResource::namespaced("", "v1", "serviceaccounts", "ServiceAccount");
 
-/// Starts a member, and returns its administrator's kubeconfig.
-async fn member(env: &Env) -> Value {
+/// Starts a member, and returns it with its administrator's kubeconfig.
+async fn member(env: &Env) -> (Plane, Value) {
     let member = plane(env).await;
     member
         .create(
@@ -47,12 +47,18 @@ async fn member(env: &Env) -> Value {
     let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[ca]).unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let server = format!("https://{}", listener.local_addr().unwrap());
-    tokio::spawn(member.server.serve(listener, tls, CancellationToken::new()));
-    json!({
+    tokio::spawn(
+        member
+            .server
+            .clone()
+            .serve(listener, tls, CancellationToken::new()),
+    );
+    let kubeconfig = json!({
         "current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}],
         "clusters": [{"name": "c", "cluster": {"server": server, "certificate-authority-data": base64(ca)}}],
         "users": [{"name": "u", "user": {"token": answer["status"]["token"]}}],
-    })
+    });
+    (member, kubeconfig)
 }
 
 fn kubeconfig_of(cluster: &Value) -> Value {
@@ -84,7 +90,7 @@ async fn an_admin_kubeconfig_yields_a_read_only_token_that_is_renewed() {
         clock: clock.clone(),
         ..Env::system()
     };
-    let admin = member(&env).await;
+    let (_, admin) = member(&env).await;
     let admin_token = admin["users"][0]["user"]["token"].as_str().unwrap();
     let mut world = World::new(env).await;
     world.allow(&SECRETS).await;
@@ -151,4 +157,91 @@ async fn an_admin_kubeconfig_yields_a_read_only_token_that_is_renewed() {
     let third = changed(&second).await;
     clock.advance(12 * 3_600 - 60);
     assert!(may_list(&third, &PODS).await && !may_list(&second, &PODS).await);
+}
+
+#[tokio::test]
+async fn the_role_names_what_is_synchronized_and_the_account_is_repaired() {
+    const NAME: &str = "tombolo-search-p-a";
+    const WIDGETS: ApiResource = ApiResource::cluster("example.io", "v1", "widgets", "Widget");
+    let (member, admin) = member(&Env::system()).await;
+    let mut world = World::new(Env::system()).await;
+    world.allow(&SECRETS).await;
+    world.run(import::Config::default());
+    world
+        .add_secret("a", json!({"token": "-", "config": admin.to_string()}))
+        .await;
+    let spec = json!({"spec": {"syncAllCustomResources": true, "syncResources": [
+        {"resources": ["*"], "excludeResources": ["secrets", "ConfigMap", "persistent*"]},
+        {"resources": ["pods/exec", "nodes/proxy"]},
+        {"group": "apps", "resources": ["*"], "excludeResources": ["*sets.apps"]},
+    ]}});
+    let changes = json!({"template": spec.to_string(), "adminKubeConfig": "{{ .source.data.config }}"});
+    world.add_policy(&policy("p", changes)).await;
+    let first = world.cluster("p-a").await;
+    let rules = member.get(&ROLES, None, NAME).await["rules"].to_string();
+    for granted in ["pods", "nodes", "deployments"] {
+        assert!(rules.contains(granted), "{granted}: {rules}");
+    }
+    for withheld in [
+        "*",
+        "/",
+        "secrets",
+        "configmaps",
+        "persistent",
+        "replicasets",
+        "bindings",
+        "jobs",
+    ] {
+        assert!(!rules.contains(withheld), "{withheld}: {rules}");
+    }
+
+    // As the synchronization reports it.
+    let report = async |message: &str| {
+        let condition = json!({
+            "type": "Ready", "status": "False", "reason": "Failed", "message": message, "lastTransitionTime": "2026-01-01T00:00:00Z",
+        });
+        let status = json!({"status": {"conditions": [condition]}});
+        world
+            .client
+            .patch(
+                &PEDIA_CLUSTERS,
+                None,
+                "p-a",
+                Some("status"),
+                Patch::Merge,
+                &status,
+            )
+            .await
+            .unwrap();
+    };
+    let refusal = async |resource: &ApiResource| {
+        let client = client_of(&first).await;
+        client
+            .list(resource, None, &ListOptions::default())
+            .await
+            .unwrap_err()
+            .to_string()
+    };
+    define(&member, &WIDGETS).await;
+    member
+        .create(&WIDGETS, None, &json!({"metadata": {"name": "w"}}))
+        .await;
+    report(&refusal(&WIDGETS).await).await;
+    member
+        .await_object(&ROLES, None, NAME, |it| {
+            it["rules"].to_string().contains("widgets")
+        })
+        .await;
+    world
+        .lifecycle_says("p-a", "Updating=True/PediaClusterUpdated")
+        .await;
+    assert_eq!(world.cluster("p-a").await["spec"], first["spec"]);
+
+    member.delete(&ACCOUNTS, Some("tombolo-search"), NAME).await;
+    report("Unauthorized").await;
+    let repaired = world
+        .await_object(&PEDIA_CLUSTERS, None, "p-a", |it| it["spec"] != first["spec"])
+        .await;
+    assert!(may_list(&repaired, &WIDGETS).await);
+    assert_eq!(refusal(&PODS).await, "Unauthorized");
 }

@@ -1,6 +1,6 @@
 //! Policies and lifecycles on a control plane.
 
-use kubeio::{DeleteOptions, Propagation};
+use kubeio::{DeleteOptions, Patch, Propagation};
 use machinery::{ApiResource, meta};
 use search_api::{IMPORT_POLICIES, LIFECYCLES, PEDIA_CLUSTERS};
 use serde_json::{Value, json};
@@ -23,24 +23,142 @@ fn labels(labels: Value) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn updates_change_only_the_endpoint_and_the_credentials() {
-    let world = world_with(json!({})).await;
-    world.cluster("p-a").await;
+async fn a_cluster_follows_the_fields_whose_rendering_changes() {
+    let template = |spec: &str, labels: &str| json!({"template": format!("{TEMPLATE}  {spec}\nmetadata: {{labels: {labels}}}")});
+    let tier = "a.io/tier: 't{{ .source.metadata.labels.tier }}'";
+    let first = template(
+        "syncResourcesRefName: old",
+        &format!("{{{tier}, kept: a, dropped: a}}"),
+    );
+    let world = world_with(first).await;
+    world.everything().await;
     let own = json!([{"group": "apps", "resources": ["deployments"]}]);
-    let edit =
-        json!({"spec": {"syncResources": own, "tokenData": base64("mine"), "keyData": base64("mine")}});
+    let edit = json!({
+        "metadata": {"labels": {"kept": "mine", "added": "mine"}},
+        "spec": {"syncResources": own, "tokenData": base64("mine"), "keyData": base64("mine")},
+    });
     world.change(&PEDIA_CLUSTERS, None, "p-a", &edit).await;
     world.cluster_has("p-a", "tokenData", &base64("one")).await;
-    let template = TEMPLATE.replace("https://a", "https://b") + "  shardingName: east";
-    world.edit_policy("p", json!({"template": template})).await;
-    let cluster = world.cluster_has("p-a", "apiserver", "https://b").await;
+
+    world.edit_secret("a", labels(json!({"tier": "1"}))).await;
+    world
+        .edit_policy(
+            "p",
+            template("shardingName: east", &format!("{{{tier}, kept: a}}")),
+        )
+        .await;
+    let cluster = world.everything().await.pop().unwrap();
     assert_eq!(
         cluster["spec"],
-        json!({"apiserver": "https://b", "tokenData": base64("one"), "syncResources": own})
+        json!({"apiserver": "https://a", "tokenData": base64("one"), "syncResources": own, "shardingName": "east"})
+    );
+    assert_eq!(
+        cluster["metadata"]["labels"],
+        json!({"a.io/tier": "t1", "kept": "mine", "added": "mine"})
     );
 
+    for (template, resources) in [
+        (
+            TEMPLATE.replace("pods", "nodes"),
+            json!([{"group": "", "resources": ["nodes"]}]),
+        ),
+        ("spec: {apiserver: 'https://b'}".to_owned(), json!([])),
+    ] {
+        world.edit_policy("p", json!({"template": template})).await;
+        let cluster = world.everything().await.pop().unwrap();
+        assert_eq!(cluster["spec"]["syncResources"], resources);
+        assert_eq!(cluster["metadata"]["labels"], json!({"added": "mine"}));
+    }
     world.delete(&PEDIA_CLUSTERS, None, "p-a").await;
-    world.cluster_has("p-a", "shardingName", "east").await;
+    world.cluster_has("p-a", "apiserver", "https://b").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upgrade_alone_changes_no_cluster() {
+    let mut world = world_with(json!({})).await;
+    world.everything().await;
+    world.stop().await;
+    let as_released = json!({"status": {"renderedFields": null}});
+    world
+        .client
+        .patch(
+            &LIFECYCLES,
+            None,
+            "p-a",
+            Some("status"),
+            Patch::Merge,
+            &as_released,
+        )
+        .await
+        .unwrap();
+    world
+        .change(
+            &PEDIA_CLUSTERS,
+            None,
+            "p-a",
+            &json!({"spec": {"syncResources": []}}),
+        )
+        .await;
+    let before = world.cluster("p-a").await;
+    world.run(import::Config::default());
+    assert_eq!(world.everything().await.last(), Some(&before));
+
+    world
+        .edit_policy(
+            "p",
+            json!({"template": TEMPLATE.to_owned() + "  shardingName: east"}),
+        )
+        .await;
+    let cluster = world.cluster_has("p-a", "shardingName", "east").await;
+    assert_eq!(cluster["spec"]["syncResources"], json!([]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_condition_holds_without_the_references_that_it_does_not_read() {
+    let reference = |key: &str, name: &str| json!({"key": key, "group": "", "resource": "secrets", "namespaceTemplate": "default", "nameTemplate": name});
+    let references = json!([
+        reference("lost", "lost"),
+        reference("kept", "kept"),
+        reference(
+            "chained",
+            "{{ .references.lost.metadata.name | default \"kept\" }}"
+        ),
+    ]);
+    let world = World::start().await;
+    world.add_secret("a", json!({"token": "one"})).await;
+    world.add_secret("lost", json!({"state": "live"})).await;
+    world.add_secret("kept", json!({})).await;
+    let cases = [
+        (".source.metadata.labels.gone", true),
+        (".references.kept.metadata.labels.gone", true),
+        ("or .source.metadata.labels.gone .references.lost.data.gone", true),
+        ("not .references.lost.data.state", false),
+        ("not .references.lost", false),
+        ("not (hasKey .references \"lost\")", false),
+        ("not (index .references \"lost\")", false),
+        ("not .references.chained.data.state", false),
+    ];
+    for (index, (condition, _)) in cases.iter().enumerate() {
+        let changes =
+            json!({"references": references, "deletionCondition": format!("{{{{ {condition} }}}}")});
+        world.add_policy(&policy(&format!("p{index}"), changes)).await;
+    }
+    assert_eq!(world.names(&PEDIA_CLUSTERS).await.len(), cases.len());
+    world.delete(&SECRETS, Some("default"), "lost").await;
+    assert_eq!(world.names(&PEDIA_CLUSTERS).await.len(), cases.len());
+    for name in ["a", "kept"] {
+        world.edit_secret(name, labels(json!({"gone": "true"}))).await;
+    }
+    let left = world.names(&PEDIA_CLUSTERS).await;
+    for (index, (condition, is_deleted)) in cases.into_iter().enumerate() {
+        assert_eq!(!left.contains(&format!("p{index}-a")), is_deleted, "{condition}");
+    }
+    world
+        .lifecycle_says("p0-a", "Created=False/DeletionConditionMet")
+        .await;
+    world
+        .lifecycle_says("p3-a", "Updating=False/ReferenceResourceNotFound")
+        .await;
 }
 
 #[tokio::test(start_paused = true)]

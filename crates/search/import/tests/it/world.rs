@@ -27,7 +27,7 @@ const CRDS: ApiResource = ApiResource::cluster(
     "customresourcedefinitions",
     "CustomResourceDefinition",
 );
-const ROLES: ApiResource = ApiResource::cluster(RBAC, "v1", "clusterroles", "ClusterRole");
+pub(crate) const ROLES: ApiResource = ApiResource::cluster(RBAC, "v1", "clusterroles", "ClusterRole");
 const BINDINGS: ApiResource = ApiResource::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding");
 pub(crate) const SECRETS: ApiResource = ApiResource::namespaced("", "v1", "secrets", "Secret");
 pub(crate) const USER: &str = "system:serviceaccount:search:import";
@@ -64,6 +64,23 @@ pub(crate) async fn grant(plane: &Plane, user: &str, role: &str, rules: Value) {
         "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": role},
     });
     plane.create(&BINDINGS, None, &binding).await;
+}
+
+/// Installs a CRD that keeps any field, without a status subresource.
+pub(crate) async fn define(plane: &Plane, resource: &ApiResource) {
+    let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let crd = json!({
+        "metadata": {
+            "name": format!("{}.{}", resource.plural, resource.group),
+            "annotations": {"api-approved.kubernetes.io": "unapproved"},
+        },
+        "spec": {
+            "group": resource.group, "scope": if resource.namespaced { "Namespaced" } else { "Cluster" },
+            "names": {"kind": resource.kind, "plural": resource.plural},
+            "versions": [{"name": resource.version, "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],
+        },
+    });
+    plane.create(&CRDS, None, &crd).await;
 }
 
 pub(crate) struct World {
@@ -129,21 +146,8 @@ impl World {
         grant(self, USER, &format!("read-{}", resource.plural), rules).await;
     }
 
-    /// Installs a CRD that keeps any field, without a status subresource.
     pub(crate) async fn define(&self, resource: &ApiResource) {
-        let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
-        let crd = json!({
-            "metadata": {
-                "name": format!("{}.{}", resource.plural, resource.group),
-                "annotations": {"api-approved.kubernetes.io": "unapproved"},
-            },
-            "spec": {
-                "group": resource.group, "scope": if resource.namespaced { "Namespaced" } else { "Cluster" },
-                "names": {"kind": resource.kind, "plural": resource.plural},
-                "versions": [{"name": resource.version, "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],
-            },
-        });
-        self.create(&CRDS, None, &crd).await;
+        define(self, resource).await;
     }
 
     pub(crate) async fn add_policy(&self, policy: &Value) {

@@ -18,6 +18,7 @@ const OPEN: Context<'static> = Context {
                 .then(|| ResourceFilter::from(&gvr("", "v1", word))),
         )
     },
+    cluster_labels: &[],
 };
 
 fn gvr(group: &str, version: &str, resource: &str) -> Gvr {
@@ -96,22 +97,23 @@ fn different_spellings_give_the_same_query() {
         ),
         ("ownerGR=pods&ownerSeniority=1", ""),
         (
-            "labelSelector=a=b,c!=d,e,!f,g>1",
-            "q=label:a=b label:c!=d label:e -label:f label:g>1",
+            "labelSelector=a=b,c!=d,e,!f",
+            "q=label:a=b label:c!=d label:e -label:f",
         ),
         (
             "labelSelector=internalstorage.clusterpedia.io/fuzzy-name in (a,b)",
             "q=a b",
         ),
         (
-            "fieldSelector=spec.a in (x,y),spec.b<2,spec.c,type=",
-            "q=spec.a:x,'y' spec.b:<2 spec.c:* type:\"\"",
+            "fieldSelector=spec.a in (x,y),spec.c,type=a",
+            "q=spec.a:x,'y' spec.c:* type:\"a\"",
         ),
         ("q=age:>1d", "q=age:>23h60m"),
     ] {
         let meaning = |url| {
             let mut query = parse(url).unwrap();
             query.ignored.clear();
+            query.fields.clear();
             format!("{query:?}")
         };
         assert_eq!(meaning(one), meaning(other), "{one}");
@@ -156,7 +158,7 @@ fn a_bad_query_names_its_parameter_and_its_fault() {
         ("q=namespaces:a", "did you mean namespace:"),
         ("q=Kind:pods", "did you mean kind:"),
         ("q=nginx:1.27", "unknown keyword"),
-        ("q=status:Running", "status.phase"),
+        ("q=spec:Running", "name a field"),
         ("q=staus.phase:Running", "did you mean status"),
         ("q=app=web", "label:KEY=VALUE"),
         ("q=label:a=1,b=2", "two labels"),
@@ -311,6 +313,27 @@ fn tells_which_clusters_and_resources_may_contribute() {
 }
 
 #[test]
+fn alternatives_narrow_the_clusters_and_resources() {
+    let included = |terms: &str| {
+        let query = parse(&format!("q={terms}")).unwrap();
+        let has = |resource| query.includes_resource(&gvr("", "v1", resource));
+        [
+            query.includes_cluster("a"),
+            query.includes_cluster("b"),
+            has("pods"),
+            has("services"),
+        ]
+    };
+    assert_eq!(
+        included("(kind:pods cluster:a) OR (kind:nodes cluster:c x)"),
+        [true, false, true, false]
+    );
+    assert_eq!(included("kind:pods OR cluster:a"), [true; 4]);
+    assert_eq!(included("-(kind:pods OR cluster:a)"), [false, true, false, true]);
+    assert_eq!(included("-(kind:pods cluster:a)"), [true; 4]);
+}
+
+#[test]
 fn a_token_belongs_to_its_order() {
     let last = Key {
         cluster: "a".into(),
@@ -346,6 +369,13 @@ fn command_line_words_keep_their_meaning() {
         (&["name:'w*'"], false),
         (&["kind:pods name:web"], true),
         (&["w b"], false),
+        (&["(", "db", "OR", "web", ")"], true),
+        (&["(db", "OR", "name:web)"], true),
+        (&["db OR web"], true),
+        (&["-(kind:pods web)"], false),
+        (&["(", "-status.message:failed (exit 1)", ")"], true),
+        (&["-status.message:f(x)"], true),
+        (&["status[message=*:*].message:a b"], false),
     ] {
         let q = find_query(&words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>());
         assert_eq!(
@@ -419,9 +449,6 @@ fn what_has_no_effect_or_looks_mistyped_is_named() {
     let known =
         "whereSQL=name = 'a'&labelSelector=@clusters=a,@with-remaining-count=true,@inject-events=1,a=b";
     assert_eq!(parse(known).unwrap().ignored, [""; 0]);
-    let error = parse("q=-status.phse:Running").unwrap_err();
-    assert!(error.message.contains("did you mean status.phase"), "{error}");
-    assert!(parse("q=.status.phases:a").is_ok());
 }
 
 #[test]

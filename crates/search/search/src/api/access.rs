@@ -48,7 +48,7 @@ impl Access {
         read(&mut decisions.1)
     }
 
-    async fn allows(&self, user: &UserInfo, attributes: Attributes) -> Result<bool, ApiError> {
+    pub(super) async fn allows(&self, user: &UserInfo, attributes: Attributes) -> Result<bool, ApiError> {
         if user.is_in(rest::user::MASTERS) {
             return Ok(true);
         }

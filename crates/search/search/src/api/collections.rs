@@ -11,9 +11,12 @@ use rest::negotiate::{Accepted, Form};
 use rest::resource::builtin;
 use serde_json::{Value, json};
 
+use super::coverage::Coverage;
 use super::list::{Items, list_metadata, whole};
 use super::{API_VERSION, Call, GROUP};
 
+/// How many clusters an answer covers in full, and how many are in its scope, as `48/50`.
+const SEARCHED_ANNOTATION: &str = "search.tombolo.io/searched-clusters";
 const NAMES: [&str; 3] = ["any", "workloads", "kuberesources"];
 
 /// The resources of a collection; `any` has none of its own.
@@ -87,7 +90,7 @@ pub(super) fn index(accepted: Accepted) -> Value {
     table(&["Name", "Resources"], rows.collect(), &json!({}))
 }
 
-pub(super) async fn get(call: &Call, name: &str) -> Result<Response<Body>, ApiError> {
+pub(super) async fn get(call: &Call, name: &str, coverage: &Coverage) -> Result<Response<Body>, ApiError> {
     let page = whole(call).await?;
     let items = Items::of(&call.query).values(&page.rows)?;
     let metadata = list_metadata(&page);
@@ -122,7 +125,10 @@ pub(super) async fn get(call: &Call, name: &str) -> Result<Response<Body>, ApiEr
     let types = types.into_iter().map(|(gvr, kind)| json!({"group": gvr.group, "version": gvr.version, "kind": kind, "resource": gvr.resource}));
     let mut collection = json!({
         "kind": "CollectionResource", "apiVersion": API_VERSION,
-        "metadata": {"name": name, "resourceVersion": metadata["resourceVersion"]},
+        "metadata": {
+            "name": name, "resourceVersion": metadata["resourceVersion"],
+            "annotations": {SEARCHED_ANNOTATION: format!("{}/{}", coverage.searched, coverage.in_scope)},
+        },
         "resourceTypes": Some(types.collect::<Vec<_>>()).filter(|types| !types.is_empty()),
     });
     for field in ["continue", "remainingItemCount"]

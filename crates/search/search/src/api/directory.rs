@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use machinery::{ApiResource, meta};
-use query::{Gvr, Query, ResourceFilter};
+use query::{Grant, Gvr, Query, ResourceFilter};
 use rest::kinds::Kind;
 use rest::resource::builtin;
+use search_api::Extent;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
+use super::convert::is_convertible;
 use crate::sync::report::entries;
 use crate::sync::select::qualified;
-
-/// Stale clusters that the warnings of one answer name.
-const WARNINGS: usize = 10;
 
 /// A PediaCluster without its credentials.
 #[derive(Debug, PartialEq)]
@@ -21,18 +21,27 @@ pub(super) struct Cluster {
     pub(super) name: String,
     /// For a member of the fleet, its id; empty until that is known.
     pub(super) member_id: Option<String>,
+    /// Its `spec.managedCluster`.
+    pub(super) member: Value,
+    pub(super) labels: Value,
     /// The reason of `ClusterHealthy`, unless that is true.
-    unhealthy: Option<String>,
+    pub(super) unhealthy: Option<String>,
+    /// What is stored.
     pub(super) resources: Vec<Synced>,
+    /// The other versions of custom resources that need no conversion.
+    aliases: Vec<Synced>,
+    /// What it serves besides, separated by spaces; `None` if that is not known.
+    unsynchronized: Option<String>,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) struct Synced {
     pub(super) gvr: Gvr,
     pub(super) kind: String,
     pub(super) namespaced: bool,
     /// Why its objects may be out of date.
-    stale: Option<String>,
+    pub(super) stale: Option<String>,
+    pub(super) extent: Extent,
 }
 
 impl Cluster {
@@ -49,16 +58,51 @@ impl Cluster {
             namespaced: resource["namespaced"] == true,
             stale: (condition["status"] != "Syncing" || condition["initialListPhase"] == true)
                 .then(|| condition["reason"].as_str().unwrap_or("Listing").to_owned()),
+            extent: Extent::deserialize(condition).unwrap_or_default(),
         });
+        let resources: Vec<Synced> = resources.collect();
+        let mut aliases: Vec<Synced> = Vec::new();
+        for synced in &resources {
+            for version in &synced.extent.served_versions {
+                let gvr = Gvr {
+                    version: version.clone(),
+                    ..synced.gvr.clone()
+                };
+                if !resources.iter().chain(&aliases).any(|it| it.gvr == gvr) {
+                    aliases.push(Synced {
+                        gvr,
+                        ..synced.clone()
+                    });
+                }
+            }
+        }
         Self {
             name: meta::name(object).to_owned(),
             member_id: object["spec"]["managedCluster"]
                 .is_object()
                 .then(|| text(&status["clusterId"])),
+            member: object["spec"]["managedCluster"].clone(),
+            labels: object["metadata"]["labels"].clone(),
             unhealthy: (healthy["status"] != "True")
                 .then(|| healthy["reason"].as_str().unwrap_or("MonitorStop").to_owned()),
-            resources: resources.collect(),
+            resources,
+            aliases,
+            unsynchronized: status["unsynchronizedResources"].as_str().map(str::to_owned),
         }
+    }
+
+    /// Whether it may have objects of a resource that it does not synchronize.
+    pub(super) fn may_serve(&self, group: &str, resource: &str) -> bool {
+        let names = [qualified(resource, group), qualified("*", group), "*".to_owned()];
+        let served = self.unsynchronized.as_ref();
+        served.is_none_or(|served| served.split(' ').any(|it| names.iter().any(|name| name == it)))
+    }
+
+    /// The stored versions of a resource.
+    fn versions<'a>(&'a self, gvr: &Gvr) -> impl Iterator<Item = &'a Synced> {
+        self.resources
+            .iter()
+            .filter(move |it| it.gvr.resource == gvr.resource && it.gvr.group == gvr.group)
     }
 }
 
@@ -91,7 +135,7 @@ impl Directory {
     pub(super) fn resources(&self) -> BTreeMap<&Gvr, &Synced> {
         self.0
             .iter()
-            .flat_map(|cluster| &cluster.resources)
+            .flat_map(|cluster| cluster.resources.iter().chain(&cluster.aliases))
             .map(|synced| (&synced.gvr, synced))
             .collect()
     }
@@ -99,7 +143,7 @@ impl Directory {
     pub(super) fn find(&self, gvr: &Gvr) -> Option<&Synced> {
         self.0
             .iter()
-            .flat_map(|cluster| &cluster.resources)
+            .flat_map(|cluster| cluster.resources.iter().chain(&cluster.aliases))
             .find(|synced| synced.gvr == *gvr)
     }
 
@@ -118,6 +162,7 @@ impl Directory {
             let known = builtin::find(group, version, resource);
             name == resource
                 || name.eq_ignore_ascii_case(&synced.kind)
+                || synced.extent.short_names.iter().any(|short| short == name)
                 || known.is_some_and(|it| it.short_names.iter().any(|short| short == name))
         };
         let found = self
@@ -128,60 +173,77 @@ impl Directory {
         found.map(|synced| ResourceFilter::from(&synced.gvr)).collect()
     }
 
-    /// Names each cluster that a query includes and is granted, and whose objects may be out of date.
-    pub(super) fn warnings(&self, query: &Query) -> Vec<String> {
-        let granted: Option<BTreeSet<&String>> = query
-            .grants
-            .as_ref()
-            .map(|grants| grants.iter().flat_map(|grant| &grant.clusters).collect());
-        let included = self
+    /// The stored version from which a cluster's objects are served as `gvr`. A webhook in any cluster shows that the
+    /// versions of a custom resource differ.
+    pub(super) fn source<'a>(&self, cluster: &'a Cluster, gvr: &Gvr) -> Option<&'a Synced> {
+        let converts = |stored: &&Synced| {
+            let mut everywhere = self.0.iter().flat_map(|it| it.versions(gvr));
+            is_convertible(gvr)
+                || stored.extent.served_versions.contains(&gvr.version)
+                || everywhere.all(|it| !it.extent.served_versions.is_empty())
+        };
+        let exact = cluster.versions(gvr).find(|it| it.gvr == *gvr);
+        // A version that the cluster no longer serves stays for a while.
+        exact.or_else(|| {
+            cluster
+                .versions(gvr)
+                .min_by_key(|it| it.stale.is_some())
+                .filter(converts)
+        })
+    }
+
+    /// Makes a query for `gvr` read one [source](Self::source) in each of its clusters.
+    pub(super) fn read_sources(&self, query: &mut Query, gvr: &Gvr) {
+        let clusters: Vec<_> = self
             .0
             .iter()
-            .filter(|cluster| query.includes_cluster(&cluster.name))
-            .filter(|cluster| granted.as_ref().is_none_or(|names| names.contains(&cluster.name)));
-        let mut warnings: Vec<String> = included.filter_map(|cluster| warning(cluster, query)).collect();
-        if warnings.len() > WARNINGS {
-            let more = warnings.split_off(WARNINGS).len();
-            warnings.push(format!(
-                "{more} more clusters may be inaccurate; see kubectl get pediaclusters"
-            ));
+            .filter(|it| query.includes_cluster(&it.name))
+            .collect();
+        let mut sources: BTreeMap<&Gvr, BTreeSet<&String>> = BTreeMap::new();
+        for cluster in &clusters {
+            if let Some(source) = self.source(cluster, gvr) {
+                sources.entry(&source.gvr).or_default().insert(&cluster.name);
+            }
         }
-        warnings
-    }
-}
-
-fn warning(cluster: &Cluster, query: &Query) -> Option<String> {
-    let name = &cluster.name;
-    if let Some(reason) = &cluster.unhealthy {
-        return Some(format!(
-            "{name} is not ready and the resources obtained may be inaccurate, reason: {reason}"
-        ));
-    }
-    let mut asked = cluster
-        .resources
-        .iter()
-        .filter(|synced| query.includes_resource(&synced.gvr));
-    let (gvr, reason) = asked.find_map(|synced| Some((&synced.gvr, synced.stale.as_ref()?)))?;
-    let resource = qualified(&gvr.resource, &gvr.group);
-    Some(format!(
-        "{name} has not synchronized {resource} and the resources obtained may be inaccurate, reason: {reason}"
-    ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn warnings_name_only_granted_clusters() {
-        let down = |name| Arc::new(Cluster::of(&json!({"metadata": {"name": name}})));
-        let directory = Directory(vec![down("mine"), down("other")]);
-        let mut query = Query::default();
-        assert_eq!(directory.warnings(&query).len(), 2);
-        query.grants = Some(vec![query::Grant {
-            clusters: vec!["mine".into()],
-            ..query::Grant::default()
-        }]);
-        assert!(matches!(&directory.warnings(&query)[..], [only] if only.starts_with("mine ")));
+        if sources.is_empty() {
+            return;
+        }
+        query.resources = sources.keys().copied().map(ResourceFilter::from).collect();
+        let has_duplicates = clusters.iter().any(|cluster| {
+            cluster.versions(gvr).any(|it| {
+                sources
+                    .get(&it.gvr)
+                    .is_some_and(|names| !names.contains(&cluster.name))
+            })
+        });
+        if !has_duplicates {
+            return;
+        }
+        // Only grants can pair clusters with versions.
+        let everything = || {
+            vec![Grant {
+                clusters: clusters.iter().map(|it| it.name.clone()).collect(),
+                ..Grant::default()
+            }]
+        };
+        let mut narrowed = Vec::new();
+        for grant in query.grants.take().unwrap_or_else(everything) {
+            for (source, names) in sources
+                .iter()
+                .filter(|(it, _)| ResourceFilter::any(&grant.resources, it))
+            {
+                narrowed.push(Grant {
+                    clusters: grant
+                        .clusters
+                        .iter()
+                        .filter(|it| names.contains(it))
+                        .cloned()
+                        .collect(),
+                    resources: vec![ResourceFilter::from(*source)],
+                    namespaces: grant.namespaces.clone(),
+                });
+            }
+        }
+        query.grants = Some(narrowed);
     }
 }

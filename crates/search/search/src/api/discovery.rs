@@ -1,23 +1,46 @@
-//! Discovery below `/resources`: the resources that are synchronized, all read-only.
+//! Discovery and OpenAPI below `/resources`: the resources that are synchronized, all read-only.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures::{StreamExt as _, stream};
 use http::{HeaderMap, Response, StatusCode};
 use machinery::ApiError;
+use machinery::openapi::path_of;
 use rest::discovery::{AGGREGATED, Discovery, wants_aggregated};
 use rest::error::no_such_path;
 use rest::resource::Descriptor;
-use rest::{Body, document, respond};
+use rest::{Body, document, kinds, openapi, respond};
+use serde_json::Value;
 
+use super::Server;
 use super::directory::Directory;
 
-pub(super) fn answer(
+/// CRDs that one request reads at a time.
+const CONCURRENCY: usize = 16;
+
+pub(super) async fn answer(
+    api: &Server,
     directory: &Directory,
     path: &str,
     headers: &HeaderMap,
 ) -> Result<Response<Body>, ApiError> {
+    if let Some(rest) = path.strip_prefix("/openapi/v3") {
+        let found = schemas(api, directory, rest.trim_matches('/')).await;
+        return Ok(document::tagged(
+            headers,
+            "application/json",
+            &found.ok_or_else(no_such_path)?,
+        ));
+    }
     let described = directory.resources().into_values().map(|synced| {
-        let descriptor = Descriptor::clone(synced.described().descriptor());
+        let mut descriptor = Descriptor::clone(synced.described().descriptor());
+        descriptor
+            .short_names
+            .extend(synced.extent.short_names.iter().map(Into::into));
+        descriptor
+            .categories
+            .extend(synced.extent.categories.iter().map(Into::into));
         Arc::new(Descriptor {
             verbs: &["get", "list", "watch"],
             subresources: Vec::new(),
@@ -45,4 +68,24 @@ pub(super) fn answer(
         _ => None,
     };
     Ok(respond::json(StatusCode::OK, &found.ok_or_else(no_such_path)?))
+}
+
+/// The OpenAPI v3 document of a group version, such as `apis/apps/v1`, or without one their index.
+async fn schemas(api: &Server, directory: &Directory, path: &str) -> Option<Value> {
+    let mut resources = directory.resources();
+    if path.is_empty() {
+        // No answer is marked immutable, so clients revalidate by ETag whatever the hash is.
+        let paths = resources
+            .keys()
+            .map(|gvr| (path_of(&gvr.group, &gvr.version), "0".to_owned()));
+        return Some(openapi::listed(&Vec::from_iter(paths.collect::<BTreeSet<_>>())));
+    }
+    resources.retain(|gvr, _| path_of(&gvr.group, &gvr.version) == path);
+    let first = resources.keys().next()?;
+    let reads: Vec<_> = resources
+        .values()
+        .map(|synced| api.defined(directory, synced))
+        .collect();
+    let defined: Vec<_> = stream::iter(reads).buffered(CONCURRENCY).collect().await;
+    Some(kinds::openapi(&first.group, &first.version, &defined))
 }

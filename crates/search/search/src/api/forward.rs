@@ -188,7 +188,7 @@ impl Server {
     }
 
     /// A client of a cluster with a kubeconfig's `user`, or without one with the PediaCluster's credential.
-    async fn client_of(
+    pub(super) async fn client_of(
         &self,
         name: &str,
         user: Option<Value>,

@@ -1,10 +1,9 @@
 //! Gets and lists of one resource.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use catalog::{Catalog, Page, Row, Stream};
+use catalog::{Page, Row, Stream};
 use futures::{Stream as AsyncStream, StreamExt as _, TryStreamExt as _, stream};
 use http::{Response, StatusCode};
 use machinery::{ApiError, meta};
@@ -14,6 +13,7 @@ use rest::present::Presenter;
 use rest::{Body, BoxError, respond};
 use serde_json::{Value, json};
 
+use super::convert::in_version;
 use super::{Call, item, storage_error};
 
 /// Objects read at once for a request without a limit.
@@ -24,8 +24,7 @@ const EVENTS_ANNOTATION: &str = "shadow.clusterpedia.io/events";
 
 /// The first page of a query, and those after it if the request has no limit.
 pub(super) async fn pages(
-    catalog: Arc<dyn Catalog>,
-    mut query: Query,
+    call: &Call,
 ) -> Result<
     (
         Page,
@@ -33,10 +32,19 @@ pub(super) async fn pages(
     ),
     ApiError,
 > {
+    let (catalog, mut query) = (call.api.catalog.clone(), call.query.clone());
+    let version = call.version().map(str::to_owned);
+    let convert = move |mut rows: Vec<Row>| {
+        for row in &mut rows {
+            row.json = in_version(&row.json, &row.stream.gvr, version.as_deref());
+        }
+        rows
+    };
     let is_unlimited = query.limit.is_none();
     query.with_continue &= !is_unlimited;
     query.limit.get_or_insert(PAGE);
     let mut first = catalog.list(&query).await.map_err(storage_error)?;
+    first.rows = convert(first.rows);
     if !is_unlimited {
         return Ok((first, None));
     }
@@ -55,13 +63,14 @@ pub(super) async fn pages(
                 Ok(Some((page.rows, (catalog, query, page.continue_token))))
             },
         )
+        .map_ok(convert)
     });
     Ok((first, rest))
 }
 
 /// All that a request asks for, in memory.
 pub(super) async fn whole(call: &Call) -> Result<Page, ApiError> {
-    let (mut page, rest) = pages(call.api.catalog.clone(), call.query.clone()).await?;
+    let (mut page, rest) = pages(call).await?;
     let mut rest = std::pin::pin!(stream::iter(rest).flatten());
     let mut bytes = 0;
     while let Some(rows) = rest.try_next().await? {
@@ -148,14 +157,15 @@ pub(super) async fn get(
     let row = row
         .filter(|_| is_granted)
         .ok_or_else(|| ApiError::not_found(group, resource, name))?;
+    let json = in_version(&row.json, &stream.gvr, call.version());
     if (call.accepted.form, call.accepted.encoding) == (Form::Object, Encoding::Json) {
         return Ok(respond::bytes(
             StatusCode::OK,
             Encoding::Json.content_type(),
-            row.json,
+            json,
         ));
     }
-    Ok(call.respond(&presenter.object(item::parse(&row.json)?)))
+    Ok(call.respond(&presenter.object(item::parse(&json)?)))
 }
 
 pub(super) async fn list(call: &Call, presenter: &Presenter) -> Result<Response<Body>, ApiError> {
@@ -170,7 +180,7 @@ pub(super) async fn list(call: &Call, presenter: &Presenter) -> Result<Response<
         }
         return Ok(call.respond(&presenter.list(values, list_metadata(&page))));
     }
-    let (page, rest) = pages(call.api.catalog.clone(), call.query.clone()).await?;
+    let (page, rest) = pages(call).await?;
     let empty = presenter.list(Vec::new(), list_metadata(&page));
     let head = format!(
         r#"{{"kind":{},"apiVersion":{},"metadata":{},"items":["#,
@@ -212,13 +222,13 @@ async fn inject_events(call: &Call, rows: &[Row], values: &mut [Value]) -> Resul
             "fieldSelector".to_owned(),
             format!("involvedObject.uid in ({})", uids.join(",")),
         )];
-        let mut query = call.api.parse(&parameters, &call.directory, None, None)?;
+        let mut query = call.api.parse(&parameters, &call.directory, None, None).await?;
         query.resources = vec![ResourceFilter {
             group: Some(String::new()),
             version: None,
             resource: Some("events".to_owned()),
         }];
-        query.grants.clone_from(&call.query.grants);
+        query.grants.clone_from(&call.granted);
         query.limit = Some(10 * PAGE);
         let mut events: BTreeMap<(String, String), Vec<Value>> = BTreeMap::new();
         for row in call.api.catalog.list(&query).await.map_err(storage_error)?.rows {

@@ -1,12 +1,17 @@
 //! `clusterpedia.io/v1beta1`: Kubernetes' read API across all clusters below `/resources`, and `collectionresources`.
 
 mod access;
+mod check;
 mod collections;
+mod convert;
+mod coverage;
+mod crds;
 mod directory;
 mod discovery;
 mod forward;
 mod item;
 mod list;
+mod review;
 mod watch;
 
 use std::fmt;
@@ -32,7 +37,9 @@ use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 
 use self::access::Access;
+use self::coverage::Coverage;
 use self::directory::{Cluster, Directory};
+use crate::sync::select::qualified;
 use crate::{CLUSTER_ANNOTATION, Config};
 
 const GROUP: &str = "clusterpedia.io";
@@ -55,6 +62,7 @@ struct Server {
     clusters: Cache<Cluster>,
     host: Client,
     access: Access,
+    crds: crds::Crds,
     env: Env,
     shutdown: CancellationToken,
 }
@@ -71,6 +79,10 @@ struct Call {
     user: UserInfo,
     directory: Directory,
     query: Query,
+    /// The resource of the request's path, to whose version objects are converted.
+    served: Option<Gvr>,
+    /// What the user may read; the query's grants may be narrower.
+    granted: Option<Vec<Grant>>,
     accepted: Accepted,
     headers: HeaderMap,
 }
@@ -95,6 +107,7 @@ impl Api {
             clusters,
             host,
             access: Access::new(reviewer),
+            crds: crds::Crds::default(),
             env,
             shutdown,
         }))
@@ -253,6 +266,11 @@ impl Server {
         {
             return self.forward(cluster, &target, &user, request, body).await;
         }
+        if let Some((cluster, path)) = route(&info.path).filter(|_| info.resource == "resources")
+            && let Some(review) = review::Review::of(&request.method, path)
+        {
+            return self.review(review, cluster, &user, &request, body).await;
+        }
         if request.method != Method::GET {
             return Err(no_such_verb());
         }
@@ -289,7 +307,7 @@ impl Server {
         }
         let info = RequestInfo::parse(&Method::GET, path, parameters);
         if !info.is_resource_request {
-            return discovery::answer(&directory, path, &headers);
+            return discovery::answer(self, &directory, path, &headers).await;
         }
         let gvr = Gvr {
             group: info.group.to_string(),
@@ -301,10 +319,23 @@ impl Server {
         let synced = directory
             .find(&gvr)
             .filter(|it| info.subresource.is_empty() && (it.namespaced || namespace.is_none()));
-        let kind = synced.ok_or_else(no_such_path)?.described();
-        let mut query = self.parse(parameters.pairs(), &directory, cluster, namespace)?;
+        let not_found = || {
+            let mut error = no_such_path();
+            if directory.kinds(&qualified(&gvr.resource, &gvr.group)).is_empty() {
+                error.message += &format!("; to search it, {}", coverage::advice(&gvr.group, &gvr.resource));
+            }
+            error
+        };
+        let synced = synced.ok_or_else(not_found)?;
+        let mut kind = synced.described();
+        let mut query = self
+            .parse(parameters.pairs(), &directory, cluster, namespace)
+            .await?;
         query.resources = vec![ResourceFilter::from(&gvr)];
         let accepted = accepted(&headers, kind.has_protobuf())?;
+        if accepted.form == Form::Table {
+            kind = self.defined(&directory, synced).await;
+        }
         let presenter = Presenter::new(
             kind.descriptor().clone(),
             Subject::Objects,
@@ -313,11 +344,13 @@ impl Server {
             self.env.clone(),
         )?;
         let presenter = presenter.with_first_column("Cluster", cluster_of);
-        let (call, warnings) = Call {
+        let (call, coverage) = Call {
             api: self.clone(),
             user,
             directory,
             query,
+            served: Some(gvr.clone()),
+            granted: None,
             accepted,
             headers,
         }
@@ -332,14 +365,19 @@ impl Server {
                 ));
             }
             (name, Some(cluster)) => {
+                let source = call
+                    .directory
+                    .0
+                    .first()
+                    .and_then(|it| call.directory.source(it, &gvr));
                 let stream = Stream {
                     cluster: cluster.to_owned(),
-                    gvr,
+                    gvr: source.map_or(gvr, |source| source.gvr.clone()),
                 };
                 list::get(&call, &presenter, &stream, namespace.unwrap_or_default(), name).await?
             }
         };
-        respond::add_warnings(&mut response, &warnings);
+        respond::add_warnings(&mut response, &coverage.warnings);
         Ok(response)
     }
 
@@ -352,15 +390,17 @@ impl Server {
     ) -> Result<Response<Body>, ApiError> {
         let resources = collections::resources(name, parameters.pairs())?;
         let (directory, sees_all) = self.access.visible(&user, self.clusters.list()).await?;
-        let mut query = self.parse(parameters.pairs(), &directory, None, None)?;
+        let mut query = self.parse(parameters.pairs(), &directory, None, None).await?;
         let accepted = accepted(&headers, false)?;
         query.resources = resources;
         query.only_metadata |= accepted.form != Form::Object;
-        let (mut call, warnings) = Call {
+        let (mut call, coverage) = Call {
             api: self.clone(),
             user,
             directory,
             query,
+            served: None,
+            granted: None,
             accepted,
             headers,
         }
@@ -378,20 +418,29 @@ impl Server {
             )?;
             watch::watch(call, presenter, parameters).await?
         } else {
-            collections::get(&call, name).await?
+            collections::get(&call, name, &coverage).await?
         };
-        respond::add_warnings(&mut response, &warnings);
+        respond::add_warnings(&mut response, &coverage.warnings);
         Ok(response)
     }
 
-    fn parse(
+    async fn parse(
         &self,
         parameters: &[(String, String)],
         directory: &Directory,
         cluster: Option<&str>,
         namespace: Option<&str>,
     ) -> Result<Query, ApiError> {
+        let cluster_labels = self.cluster_labels(parameters, directory).await?;
         let gates = self.config.gates;
+        let unknown = std::cell::OnceCell::new();
+        let kinds = |word: &str| {
+            let found = directory.kinds(word);
+            if found.is_empty() {
+                unknown.get_or_init(|| coverage::advice_for_kind(word));
+            }
+            found
+        };
         let context = query::Context {
             now: self.env.now(),
             cluster,
@@ -399,15 +448,21 @@ impl Server {
             raw_sql: gates.allow_raw_sql_query,
             parameterized_sql: gates.allow_parameterized_sql_query,
             remaining_count_by_default: gates.remaining_item_count,
-            kinds: &|word| directory.kinds(word),
+            kinds: &kinds,
+            cluster_labels: &cluster_labels,
         };
-        Query::parse(parameters, &context)
+        Query::parse(parameters, &context).map_err(|mut error| {
+            error
+                .message
+                .extend(unknown.get().map(|advice| format!("; to search it, {advice}")));
+            error
+        })
     }
 }
 
 impl Call {
-    /// Confines the query to what the user may see; returns the warnings for its answer.
-    async fn authorize(mut self, sees_all: bool) -> Result<(Self, Vec<String>), ApiError> {
+    /// Confines the query to what the user may see; returns what its answer covers.
+    async fn authorize(mut self, sees_all: bool) -> Result<(Self, Coverage), ApiError> {
         let named = self.query.named_clusters();
         let unknown: Vec<&str> = named
             .iter()
@@ -422,9 +477,16 @@ impl Call {
             .map(|name| unknown_cluster(name).message)
             .collect();
         self.query.grants = self.grants(&self.directory, sees_all).await?;
+        self.check_fields().await?;
+        self.granted.clone_from(&self.query.grants);
+        let mut coverage = coverage::of(&self.directory, &self.query, self.served.as_ref());
+        coverage.in_scope += warnings.len();
         warnings.append(&mut self.query.ignored);
-        warnings.extend(self.directory.warnings(&self.query));
-        Ok((self, warnings))
+        coverage.warnings.splice(..0, warnings);
+        if let Some(gvr) = &self.served {
+            self.directory.read_sources(&mut self.query, gvr);
+        }
+        Ok((self, coverage))
     }
 
     async fn grants(&self, directory: &Directory, sees_all: bool) -> Result<Option<Vec<Grant>>, ApiError> {
@@ -448,14 +510,24 @@ impl Call {
         }))
     }
 
-    /// What the user would be granted now.
-    async fn current_grants(&self) -> Result<Option<Vec<Grant>>, ApiError> {
+    /// Whether the user would be granted something else now, or other versions would be read.
+    async fn is_outdated(&self) -> Result<bool, ApiError> {
         let (directory, sees_all) = self
             .api
             .access
             .visible(&self.user, self.api.clusters.list())
             .await?;
-        self.grants(&directory, sees_all).await
+        let mut query = self.query.clone();
+        query.grants = self.grants(&directory, sees_all).await?;
+        if let Some(gvr) = &self.served {
+            directory.read_sources(&mut query, gvr);
+        }
+        Ok(query.grants != self.query.grants || query.resources != self.query.resources)
+    }
+
+    /// The version that objects are converted to.
+    fn version(&self) -> Option<&str> {
+        self.served.as_ref().map(|gvr| gvr.version.as_str())
     }
 
     fn respond(&self, value: &Value) -> Response<Body> {

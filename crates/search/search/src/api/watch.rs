@@ -16,6 +16,7 @@ use tokio::sync::watch::Receiver;
 use tokio::time::Instant;
 
 use super::access::CACHE_PERIOD;
+use super::convert::in_version;
 use super::list::pages;
 use super::{Call, item, storage_error};
 
@@ -70,7 +71,7 @@ pub(super) async fn watch(
     let newest = catalog.sequence();
     let (mut head, mut after) = (stream::empty().boxed(), after);
     if initial.unwrap_or(after.is_none()) {
-        let (page, rest) = pages(catalog, watch.call.query.clone()).await?;
+        let (page, rest) = pages(&watch.call).await?;
         let (sequence, framer) = (page.sequence, watch.clone());
         // These come in no order of time. From "0" a client that is cut off among them gets all of them again.
         let added = move |rows: Vec<Row>| {
@@ -129,10 +130,10 @@ impl Feed {
         self.is_over = now >= self.deadline || call.api.shutdown.is_cancelled();
         if self.is_over || now >= self.tick {
             self.tick = now + CACHE_PERIOD;
-            if !self.is_over && call.current_grants().await? != call.query.grants {
+            if !self.is_over && call.is_outdated().await? {
                 return Err(ApiError::new(
                     Reason::Expired,
-                    "the clusters that this user may search have changed",
+                    "the clusters that this user may search, or their versions, have changed",
                 ));
             }
             return Ok(if watch.bookmarks {
@@ -158,7 +159,8 @@ impl Feed {
         self.after = read.sequence;
         let frames = read.events.iter().filter_map(|event| {
             let (event_type, json) = classify(&call.query, event)?;
-            Some(watch.frame(event_type, json, event.sequence))
+            let json = in_version(json, &event.stream.gvr, call.version());
+            Some(watch.frame(event_type, &json, event.sequence))
         });
         Ok(frames.collect::<Vec<_>>().concat().into())
     }

@@ -6,16 +6,17 @@ use std::time::Duration;
 
 use catalog::{Cursor, Stream};
 use clock::Backoff;
-use kubeio::{CancellationToken, Client, Discovery};
+use kubeio::{CancellationToken, Client, Discovery, ListOptions, ObjectKey};
 use machinery::resource::split_api_version;
-use query::Gvr;
+use machinery::{ApiResource, meta};
+use query::{Gvr, Pattern};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::endpoint::{self, Endpoint};
 use super::report::{Report, Resource, State};
-use super::select::{Selection, Wanted, gvr};
+use super::select::{Selected, Selection, gvr, is_built_in_group, qualified};
 use super::stream::{Syncer, fetch};
 use super::{Shared, describe, member};
 
@@ -25,9 +26,21 @@ const CHECKS_A_DISCOVERY: (u32, u32) = (5, 100);
 const RELIST_PERIOD: Duration = Duration::from_hours(24);
 /// Lists of one cluster at a time.
 const LISTS: usize = 2;
+/// The status names so many objects of a resource that cannot be stored.
+const UNSTORED_NAMES: usize = 5;
+/// The status keeps so many short names of a resource, and as many categories.
+const ALIASES: usize = 8;
+pub(crate) const CRDS: ApiResource = ApiResource::cluster(
+    "apiextensions.k8s.io",
+    "v1",
+    "customresourcedefinitions",
+    "CustomResourceDefinition",
+);
 
 pub(crate) struct Connection {
     pub(crate) client: Client,
+    /// For a member of the fleet, the deployer's account.
+    pub(super) fallback: Option<Client>,
     /// Its id in the fleet; empty for other clusters.
     pub(super) cluster_id: String,
     /// When its token must be replaced.
@@ -56,6 +69,23 @@ impl Reporter {
                 .is_some()
         });
     }
+
+    pub(super) fn set_unstored(&self, gvr: &Gvr, objects: &BTreeSet<ObjectKey>) {
+        let count = i64::try_from(objects.len()).ok().filter(|count| *count > 0);
+        let names: Vec<String> = objects
+            .iter()
+            .take(UNSTORED_NAMES)
+            .map(ToString::to_string)
+            .collect();
+        self.0.send_if_modified(|report| {
+            let resource = report.resources.as_mut().and_then(|all| all.get_mut(gvr));
+            resource
+                .map(|resource| &mut resource.extent)
+                .filter(|it| it.unstored_count != count || it.unstored_objects != names)
+                .map(|it| (it.unstored_count, it.unstored_objects) = (count, names))
+                .is_some()
+        });
+    }
 }
 
 pub(super) struct Cluster {
@@ -75,9 +105,33 @@ struct Session {
     syncers: BTreeMap<Gvr, (CancellationToken, JoinHandle<()>)>,
     /// Stored resources that the last discovery did not have.
     vanished: BTreeSet<Gvr>,
+    /// Whether the CRD of this name has no conversion webhook, as read when it served these versions.
+    has_one_shape: BTreeMap<(String, Vec<String>), bool>,
 }
 
 impl Session {
+    /// All versions of a custom resource, if its CRD can be read and has no conversion webhook.
+    async fn served_versions(&mut self, client: &Client, discovery: &Discovery, gvr: &Gvr) -> Vec<String> {
+        let served = discovery.resources.iter().map(|found| &found.resource);
+        let versions = served
+            .filter(|it| it.group == gvr.group && it.plural == gvr.resource)
+            .map(|it| it.version.to_string());
+        let key = (qualified(&gvr.resource, &gvr.group), Vec::from_iter(versions));
+        if !self.has_one_shape.contains_key(&key) {
+            let has_one_shape = match client.get(&CRDS, None, &key.0).await {
+                Ok(crd) => crd["spec"]["conversion"]["strategy"] != "Webhook",
+                Err(error) if error.is_forbidden() || error.is_not_found() => false,
+                Err(_) => return Vec::new(),
+            };
+            self.has_one_shape.insert(key.clone(), has_one_shape);
+        }
+        if self.has_one_shape[&key] {
+            key.1
+        } else {
+            Vec::new()
+        }
+    }
+
     async fn stop(&mut self, keep: impl Fn(&Gvr) -> bool) {
         let stopped: Vec<_> = self.syncers.extract_if(.., |gvr, _| !keep(gvr)).collect();
         stopped.iter().for_each(|(_, (stop, _))| stop.cancel());
@@ -198,17 +252,21 @@ impl Cluster {
     }
 
     async fn connect(&self) -> Result<Connection, String> {
-        let connection = match &self.endpoint {
+        let mut connection = match &self.endpoint {
             Endpoint::Member(member) => member::connect(&self.shared.host, member, None).await?,
             Endpoint::Kubeconfig(kubeconfig) => {
                 let client = endpoint::client(kubeconfig).await.map_err(describe)?;
                 Connection {
                     client,
+                    fallback: None,
                     cluster_id: String::new(),
                     renew_after: None,
                 }
             }
         };
+        if connection.fallback.is_some() && self.selection.has_fleet_wide() {
+            connection.renew_after = Some(member::PUBLISHED_RENEWAL);
+        }
         self.reporter.update(|report| {
             connection.client.server().clone_into(&mut report.apiserver);
             report.cluster_id.clone_from(&connection.cluster_id);
@@ -227,6 +285,102 @@ impl Cluster {
             .collect();
         self.reporter.update(|report| report.version = version);
         Ok(discovery)
+    }
+
+    /// The names and patterns of namespaces that match none. Without the permission to list them nothing is known.
+    async fn unmatched_namespaces(&self, client: &Client) -> Vec<String> {
+        let mut named = self.selection.namespaces();
+        if named.is_empty() {
+            return Vec::new();
+        }
+        let Ok(listed) = client
+            .list_all(&member::NAMESPACES, None, &ListOptions::default())
+            .await
+        else {
+            return Vec::new();
+        };
+        named.retain(|(_, name)| {
+            let pattern = [Pattern::glob(name)];
+            !listed
+                .items
+                .iter()
+                .any(|it| Pattern::any(&pattern, meta::name(it)))
+        });
+        named
+            .iter()
+            .map(|(field, name)| format!("{field}={name}"))
+            .collect()
+    }
+
+    /// Reports what is selected, and keeps the entries of `kept`.
+    async fn report(
+        &self,
+        session: &mut Session,
+        client: &Client,
+        discovery: &Discovery,
+        selected: &Selected,
+        kept: &BTreeSet<Gvr>,
+    ) {
+        let mut served_versions = BTreeMap::new();
+        for gvr in selected
+            .wanted
+            .keys()
+            .filter(|gvr| !is_built_in_group(&gvr.group))
+        {
+            served_versions.insert(gvr, session.served_versions(client, discovery, gvr).await);
+        }
+        let unmatched = [
+            selected.unmatched.clone(),
+            self.unmatched_namespaces(client).await,
+        ]
+        .concat();
+        // A group whose discovery failed may have any resource.
+        let failed = discovery
+            .failed
+            .iter()
+            .map(|it| qualified("*", split_api_version(it).0));
+        self.reporter.update(|report| {
+            let mut resources = report.resources.take().unwrap_or_else(|| self.inherited.clone());
+            resources.retain(|gvr, _| kept.contains(gvr) || selected.wanted.contains_key(gvr));
+            for (gvr, wanted) in &selected.wanted {
+                let pending = || Resource {
+                    kind: wanted.resource.kind.to_string(),
+                    namespaced: wanted.resource.namespaced,
+                    state: State::Pending,
+                    extent: search_api::Extent::default(),
+                };
+                let extent = &mut resources.entry(gvr.clone()).or_insert_with(pending).extent;
+                extent.served_versions = served_versions.remove(gvr).unwrap_or_default();
+                if !is_built_in_group(&gvr.group)
+                    && let Some(found) = discovery
+                        .resources
+                        .iter()
+                        .find(|it| it.resource == wanted.resource)
+                {
+                    let bounded = |names: &[String]| {
+                        names
+                            .iter()
+                            .filter(|it| it.len() < 64)
+                            .take(ALIASES)
+                            .cloned()
+                            .collect()
+                    };
+                    (extent.short_names, extent.categories) =
+                        (bounded(&found.short_names), bounded(&found.categories));
+                }
+                if wanted.resource.namespaced {
+                    extent
+                        .include_namespaces
+                        .clone_from(&wanted.filter.include_namespaces);
+                    extent
+                        .exclude_namespaces
+                        .clone_from(&wanted.filter.exclude_namespaces);
+                }
+            }
+            (report.resources, report.health) = (Some(resources), Some(Ok(())));
+            (report.missing, report.unmatched) = (selected.missing.clone(), unmatched);
+            report.unsynchronized = selected.unsynchronized.iter().cloned().chain(failed).collect();
+        });
     }
 
     /// Starts, stops and purges resources as a discovery asks. A group whose discovery failed stays as it is, and a
@@ -267,20 +421,10 @@ impl Cluster {
             .cloned()
             .partition(|gvr| !is_unknown(gvr) && (served.contains(gvr) || session.vanished.contains(gvr)));
         session.stop(|gvr| !purged.contains(gvr)).await;
-        self.reporter.update(|report| {
-            let mut resources = report.resources.take().unwrap_or_else(|| self.inherited.clone());
-            resources.retain(|gvr, _| kept.contains(gvr) || selected.wanted.contains_key(gvr));
-            for (gvr, Wanted { resource, .. }) in &selected.wanted {
-                let pending = || Resource {
-                    kind: resource.kind.to_string(),
-                    namespaced: resource.namespaced,
-                    state: State::Pending,
-                };
-                resources.entry(gvr.clone()).or_insert_with(pending);
-            }
-            (report.resources, report.missing, report.health) =
-                (Some(resources), selected.missing, Some(Ok(())));
-        });
+        let reporting = self.report(session, &connection.client, discovery, &selected, &kept);
+        if self.stop.run_until_cancelled(reporting).await.is_none() {
+            return;
+        }
         session.vanished = kept.into_iter().filter(|gvr| !is_unknown(gvr)).collect();
         for (gvr, wanted) in selected.wanted {
             if session.syncers.contains_key(&gvr) {
@@ -291,7 +435,7 @@ impl Cluster {
             } else {
                 &connection.cluster_id
             };
-            let fingerprint = rest::document::etag(&format!("{place} {:?}", wanted.filter));
+            let fingerprint = wanted.filter.fingerprint(place);
             let cursor = cursors
                 .remove(&gvr)
                 .filter(|cursor| !relist && cursor.fingerprint == fingerprint);
@@ -304,11 +448,16 @@ impl Cluster {
                     cluster: self.name.clone(),
                     gvr: gvr.clone(),
                 },
+                fallback: connection.fallback.clone().filter(|_| wanted.is_fleet_wide),
                 wanted,
-                cursor: cursor.unwrap_or(Cursor {
-                    resource_version: String::new(),
-                    fingerprint,
-                }),
+                fingerprint,
+                versions: cursor
+                    .iter()
+                    .flat_map(|it| it.resource_version.split(','))
+                    .map(str::to_owned)
+                    .collect(),
+                stored: cursor,
+                unstored: BTreeSet::new(),
                 page_size: self.shared.config.page_size,
                 lists: lists.clone(),
                 stop: stop.clone(),

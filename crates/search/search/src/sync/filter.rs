@@ -1,8 +1,10 @@
 //! Which objects of a resource are stored, and what is removed from them first. Pure.
 
+use std::collections::BTreeSet;
+
 use machinery::meta;
 use machinery::selector::LabelSelector;
-use query::FieldPath;
+use query::{FieldPath, Pattern, Step};
 use search_api::SyncResources;
 use serde_json::Value;
 
@@ -15,7 +17,10 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 pub(super) struct Filter {
     /// The member evaluates it.
     pub(super) label_selector: String,
-    exclude_namespaces: Vec<String>,
+    /// Empty for all.
+    pub(super) include_namespaces: Vec<String>,
+    pub(super) exclude_namespaces: Vec<String>,
+    excluded: Vec<Pattern>,
     prune_fields: Vec<FieldPath>,
     prune_managed_fields: bool,
     prune_last_applied: bool,
@@ -38,8 +43,18 @@ impl Filter {
                 .then_some(path)
                 .ok_or_else(|| format!("pruneFields {text:?}: it identifies the object"))
         };
+        for name in &entry.include_namespaces {
+            machinery::names::is_dns1123_label(name)
+                .map_err(|problem| format!("includeNamespaces {name:?}: {problem}"))?;
+        }
         Ok(Self {
             label_selector: selector.clone(),
+            include_namespaces: Vec::from_iter(BTreeSet::from_iter(entry.include_namespaces.clone())),
+            excluded: entry
+                .exclude_namespaces
+                .iter()
+                .map(|name| Pattern::glob(name))
+                .collect(),
             exclude_namespaces: entry.exclude_namespaces.clone(),
             prune_fields: entry.prune_fields.iter().map(path).collect::<Result<_, _>>()?,
             prune_managed_fields: gates.prune_managed_fields,
@@ -48,13 +63,63 @@ impl Filter {
         })
     }
 
+    /// Identifies these rules at one cluster. It is stored with each cursor, and a change causes a relist, so the text
+    /// that is hashed is a stored format: a new rule adds to it only where it is used.
+    pub(super) fn fingerprint(&self, cluster: &str) -> String {
+        let list = |items: Vec<String>| format!("[{}]", items.join(", "));
+        let names = |names: &[String]| {
+            list(
+                names
+                    .iter()
+                    .map(|name| format!("\"{}\"", name.escape_debug()))
+                    .collect(),
+            )
+        };
+        let step = |path: &FieldPath, step: &Step| {
+            if let Step::Key(key) = step {
+                format!("Key(\"{key}\")")
+            } else if let Step::Index(index) = step {
+                format!("Index({index})")
+            } else if *step == Step::Each {
+                "Each".to_owned()
+            } else {
+                path.to_string()
+            }
+        };
+        let path = |path: &FieldPath| {
+            format!(
+                "FieldPath({})",
+                list(path.steps().iter().map(|it| step(path, it)).collect())
+            )
+        };
+        let mut text = format!(
+            "{cluster} Filter {{ label_selector: \"{}\", exclude_namespaces: {}, prune_fields: {}, \
+             prune_managed_fields: {}, prune_last_applied: {}, secret_values: {} }}",
+            self.label_selector.escape_debug(),
+            names(&self.exclude_namespaces),
+            list(self.prune_fields.iter().map(path).collect()),
+            self.prune_managed_fields,
+            self.prune_last_applied,
+            self.secret_values,
+        );
+        // A pattern once was a name that no namespace has.
+        if Pattern::all_exact(&self.excluded).is_none() {
+            text += " patterns";
+        }
+        if !self.include_namespaces.is_empty() {
+            text += &format!(" include {}", names(&self.include_namespaces));
+        }
+        rest::document::etag(&text)
+    }
+
+    /// No pattern excludes the cluster-scoped objects.
+    pub(super) fn excludes(&self, namespace: &str) -> bool {
+        !namespace.is_empty() && Pattern::any(&self.excluded, namespace)
+    }
+
     /// The object as it is stored; `None` if it is excluded.
     pub(super) fn apply(&self, cluster: &str, mut object: Value) -> Option<Value> {
-        if self
-            .exclude_namespaces
-            .iter()
-            .any(|name| name == meta::namespace(&object))
-        {
+        if self.excludes(meta::namespace(&object)) {
             return None;
         }
         let hides_values = !self.secret_values && object["kind"] == "Secret" && object["apiVersion"] == "v1";
@@ -100,7 +165,7 @@ mod tests {
     #[test]
     fn prunes_and_names_the_cluster() {
         let filter = filter(
-            json!({"excludeNamespaces": ["kube-system"], "pruneFields": ["status.images"]}),
+            json!({"excludeNamespaces": ["kube-*"], "pruneFields": ["status.images"]}),
             false,
             "",
         )
@@ -115,6 +180,32 @@ mod tests {
         assert_eq!(
             filter.apply("c", json!({"metadata": {"namespace": "kube-system"}})),
             None
+        );
+    }
+
+    #[test]
+    fn the_fingerprint_of_unchanged_rules_is_that_of_earlier_releases() {
+        let fingerprint = |entry| filter(entry, false, "").unwrap().fingerprint("id");
+        let earlier = |rules: &str| {
+            rest::document::etag(&format!(
+                "id Filter {{ {rules}, prune_managed_fields: true, prune_last_applied: true, secret_values: false }}"
+            ))
+        };
+        let plain = earlier(r#"label_selector: "", exclude_namespaces: [], prune_fields: []"#);
+        assert_eq!(fingerprint(json!({})), plain);
+        assert_eq!(
+            fingerprint(
+                json!({"labelSelector": "a in (b)", "excludeNamespaces": ["x", "y"], "pruneFields": ["a[].b[1].c", "d"]})
+            ),
+            earlier(concat!(
+                r#"label_selector: "a in (b)", exclude_namespaces: ["x", "y"], prune_fields: "#,
+                r#"[FieldPath([Key("a"), Each, Key("b"), Index(1), Key("c")]), FieldPath([Key("d")])]"#
+            ))
+        );
+        assert_ne!(fingerprint(json!({"includeNamespaces": ["x"]})), plain);
+        assert_ne!(
+            fingerprint(json!({"excludeNamespaces": ["x*"]})),
+            earlier(r#"label_selector: "", exclude_namespaces: ["x*"], prune_fields: []"#)
         );
     }
 
@@ -136,6 +227,7 @@ mod tests {
     fn invalid_rules_name_field_and_value() {
         for (entry, start) in [
             (json!({"labelSelector": "a in ("}), r#"labelSelector "a in (""#),
+            (json!({"includeNamespaces": ["a*"]}), r#"includeNamespaces "a*""#),
             (json!({"pruneFields": ["[]"]}), r#"pruneFields "[]""#),
             (
                 json!({"pruneFields": ["metadata"]}),

@@ -1,7 +1,8 @@
 //! Connects to a member of the fleet, through the hub where it keeps a tunnel.
 //!
 //! The token that its agent publishes may write. It is exchanged for one of the read-only account that `join` adds; a
-//! member without that account is read with the published token.
+//! member without that account is read with the published token. So is a resource that is selected for all members and
+//! that the account may not read: the hub cannot change a member's RBAC.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use serde_json::json;
 use super::cluster::Connection;
 use super::{SECRETS, describe, endpoint};
 
-const NAMESPACES: ApiResource = ApiResource::cluster("", "v1", "namespaces", "Namespace");
+pub(super) const NAMESPACES: ApiResource = ApiResource::cluster("", "v1", "namespaces", "Namespace");
 const SERVICE_ACCOUNTS: ApiResource = ApiResource::namespaced("", "v1", "serviceaccounts", "ServiceAccount");
 const CLUSTER_ID_LABEL: &str = "clusters.clusternet.io/cluster-id";
 const PUBLISHED_SECRET: &str = "child-cluster-deployer";
@@ -24,7 +25,7 @@ const READER_NAMESPACE: &str = "clusternet-system";
 const READER: &str = "tombolo-search-reader";
 const TOKEN_SECONDS: u64 = 3_600;
 /// The agent replaces its published token, and the read-only account may be added.
-const PUBLISHED_RENEWAL: Duration = Duration::from_mins(10);
+pub(super) const PUBLISHED_RENEWAL: Duration = Duration::from_mins(10);
 
 /// Connects with `token` if there is one; an empty one is anonymous.
 pub(crate) async fn connect(
@@ -66,13 +67,14 @@ pub(crate) async fn connect(
         })?;
         endpoint::client(&kubeconfig).await.map_err(describe)
     };
-    let connection = |client, renew_after| Connection {
+    let connection = |client, fallback, renew_after| Connection {
         client,
+        fallback,
         cluster_id: id.to_owned(),
         renew_after,
     };
     if let Some(token) = token {
-        return Ok(connection(client(token).await?, None));
+        return Ok(connection(client(token).await?, None, None));
     }
     let published = client(endpoint::decode("token", data("token")?)?.trim()).await?;
     let request = json!({
@@ -87,15 +89,19 @@ pub(crate) async fn connect(
             &request,
         )
         .await;
-    let (client, renew_after) = match issued {
+    let (client, fallback, renew_after) = match issued {
         Ok(issued) => {
             let token = issued["status"]["token"].as_str().unwrap_or_default();
-            (client(token).await?, Duration::from_secs(TOKEN_SECONDS * 3 / 4))
+            (
+                client(token).await?,
+                Some(published),
+                Duration::from_secs(TOKEN_SECONDS * 3 / 4),
+            )
         }
-        Err(error) if error.is_forbidden() || error.is_not_found() => (published, PUBLISHED_RENEWAL),
+        Err(error) if error.is_forbidden() || error.is_not_found() => (published, None, PUBLISHED_RENEWAL),
         Err(error) => return Err(describe(error)),
     };
-    Ok(connection(client, Some(renew_after)))
+    Ok(connection(client, fallback, Some(renew_after)))
 }
 
 fn through_hub(host: &Client, id: &str, token: &str) -> Result<Client, String> {

@@ -14,13 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use catalog::Catalog;
+use catalog::{Catalog, Cursor, Stream};
 use clock::Env;
 use futures::future::BoxFuture;
 use kubeio::controller::{Action, Context, Controller, Handle, Index, Next, Plan};
 use kubeio::{Cache, CacheOptions, CancellationToken, Client, ObjectKey};
 use machinery::{ApiResource, meta};
-use search_api::{CLUSTER_SYNC_RESOURCES, PEDIA_CLUSTERS, PediaClusterSpec, SyncResources};
+use search_api::{CLUSTER_SYNC_RESOURCES, FLEET_RESOURCES, PEDIA_CLUSTERS, PediaClusterSpec, SyncResources};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
@@ -32,6 +32,7 @@ use self::report::{Report, Validation};
 use self::select::Selection;
 use crate::Config;
 
+pub(crate) use cluster::CRDS;
 pub use metrics::Metrics;
 
 const FINALIZER: &str = "clusterpedia.io/cluster-synchro-controller";
@@ -54,6 +55,8 @@ struct Shared {
     metrics: Metrics,
     lists: Semaphore,
     writing: Semaphore,
+    /// The stored cursors as last read, by which an idle stream notices that the database went back in time.
+    cursors: watch::Sender<BTreeMap<Stream, Cursor>>,
 }
 
 pub(crate) fn describe(error: impl std::error::Error + 'static) -> String {
@@ -110,6 +113,7 @@ pub fn run(
                 metrics,
                 lists: Semaphore::new(LISTS),
                 writing: Semaphore::new(WRITING_BYTES as usize),
+                cursors: watch::Sender::default(),
             }),
             clusters: clusters.clone(),
             references: references.clone(),
@@ -123,6 +127,7 @@ pub fn run(
         tokio::join!(
             controller.run(|key| async move { Ok(manager.reconcile(&key.name).await) }),
             manager.stop.run_until_cancelled(manager.upkeep()),
+            manager.stop.run_until_cancelled(manager.read_cursors()),
         );
         let names: Vec<String> = manager.running().keys().cloned().collect();
         for name in names {
@@ -132,11 +137,13 @@ pub fn run(
 }
 
 fn reference_of(cluster: &Value) -> Vec<String> {
-    Vec::from_iter(
-        cluster["spec"]["syncResourcesRefName"]
-            .as_str()
-            .map(str::to_owned),
-    )
+    let spec = &cluster["spec"];
+    let fleet_wide = spec["managedCluster"].is_object().then_some(FLEET_RESOURCES);
+    let names = spec["syncResourcesRefName"]
+        .as_str()
+        .into_iter()
+        .chain(fleet_wide);
+    names.map(str::to_owned).collect()
 }
 
 pub(crate) fn secrets_of(cluster: &Value) -> Vec<String> {
@@ -236,11 +243,13 @@ impl Manager {
                 .map_err(|error| invalid(describe(error)))?;
         }
         let name = &spec.sync_resources_ref_name;
-        let (referred, mut warning) = match self.references.get(None, name) {
-            Some(found) => (
-                Vec::<SyncResources>::deserialize(&found["spec"]["syncResources"]).unwrap_or_default(),
-                String::new(),
-            ),
+        let entries = |name: &str| {
+            let found = self.references.get(None, name)?;
+            Some(Vec::<SyncResources>::deserialize(&found["spec"]["syncResources"]).unwrap_or_default())
+        };
+        let fleet_wide = entries(FLEET_RESOURCES).filter(|_| spec.managed_cluster.is_some());
+        let (referred, mut warning) = match entries(name) {
+            Some(found) => (found, String::new()),
             None if name.is_empty() => (Vec::new(), String::new()),
             None => (
                 Vec::new(),
@@ -251,7 +260,7 @@ impl Manager {
             "Warning: spec.syncAllCustomResources needs the feature gate AllowSyncAllCustomResources"
                 .clone_into(&mut warning);
         }
-        let selection = Selection::new(&spec, &referred, config.gates)
+        let selection = Selection::new(&spec, &referred, &fleet_wide.unwrap_or_default(), config.gates)
             .map_err(|problem| ("InvalidSyncResources", problem))?;
         Ok(((endpoint, selection), warning))
     }
@@ -315,6 +324,19 @@ impl Manager {
             self.shared.catalog.remove(&stream).await?;
         }
         Ok(())
+    }
+
+    async fn read_cursors(&self) {
+        loop {
+            tokio::time::sleep(self.shared.config.health_period).await;
+            match self.shared.catalog.streams(None).await {
+                Ok(stored) => self
+                    .shared
+                    .cursors
+                    .send_modify(|all| *all = BTreeMap::from_iter(stored)),
+                Err(error) => tracing::debug!(error = describe(error), "the stored cursors cannot be read"),
+            }
+        }
     }
 
     async fn upkeep(&self) {

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use machinery::conditions;
 use query::Gvr;
+use search_api::Extent;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::select::{is_mistyped, qualified};
@@ -13,6 +15,8 @@ use super::select::{is_mistyped, qualified};
 const MESSAGE_LIMIT: usize = 512;
 /// `ResourcesSynced` names so many resources.
 const NAMED_LIMIT: usize = 10;
+/// A longer list of the resources that are not synchronized is reported as `*`.
+const UNSYNCHRONIZED_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Report {
@@ -24,6 +28,9 @@ pub(super) struct Report {
     /// `None` before the first discovery.
     pub(super) resources: Option<BTreeMap<Gvr, Resource>>,
     pub(super) missing: Vec<String>,
+    /// The names and patterns in filters that match nothing.
+    pub(super) unmatched: Vec<String>,
+    pub(super) unsynchronized: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +38,7 @@ pub(super) struct Resource {
     pub(super) kind: String,
     pub(super) namespaced: bool,
     pub(super) state: State,
+    pub(super) extent: Extent,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,6 +89,15 @@ pub(super) fn status(
         if !value.is_empty() {
             status[field] = json!(value);
         }
+    }
+    if found.resources.is_some() {
+        status["unmatched"] = json!(cut(&[&found.missing[..], &found.unmatched].concat().join(",")));
+        let names = found.unsynchronized.join(" ");
+        status["unsynchronizedResources"] = json!(if names.len() > UNSYNCHRONIZED_BYTES {
+            "*"
+        } else {
+            &names
+        });
     }
     // What is stored stays searchable while the cluster is unreachable.
     let resources = found.resources.clone().unwrap_or_else(|| paused(old));
@@ -161,6 +178,11 @@ fn synced(resources: &BTreeMap<Gvr, Resource>, missing: &[String]) -> Verdict {
         .map(|(gvr, _)| qualified(&gvr.resource, &gvr.group))
         .collect();
     let unknown: Vec<String> = missing.iter().filter(|name| is_mistyped(name)).cloned().collect();
+    let unstored = resources.iter().flat_map(|(gvr, it)| {
+        let name = |object| format!("{} {object}", qualified(&gvr.resource, &gvr.group));
+        it.extent.unstored_objects.iter().map(name)
+    });
+    let unstored: Vec<String> = unstored.collect();
     let (holds, reason, message) = match failed.map(|(_, it)| it.state.words()).next() {
         Some((_, reason, message)) => (
             "False",
@@ -170,11 +192,19 @@ fn synced(resources: &BTreeMap<Gvr, Resource>, missing: &[String]) -> Verdict {
         None if resources.values().any(|it| it.state != State::Watching) => {
             ("False", "Listing", String::new())
         }
+        None if !unstored.is_empty() => (
+            "False",
+            "ObjectsNotStored",
+            format!(
+                "nested deeper than 128 levels, or with an invalid name or UID: {}",
+                named(&unstored)
+            ),
+        ),
         None if !unknown.is_empty() => (
             "False",
             "UnknownResource",
             format!(
-                "not a resource of Kubernetes: {}; the core group is \"\"",
+                "not a resource of Kubernetes: {}; the core group is \"\", and a group has no version",
                 named(&unknown)
             ),
         ),
@@ -207,13 +237,14 @@ pub(crate) fn entries(status: &Value) -> impl Iterator<Item = (Gvr, &Value, &Val
 }
 
 pub(super) fn paused(status: &Value) -> BTreeMap<Gvr, Resource> {
-    let paused = |resource: &Value| Resource {
+    let paused = |resource: &Value, condition: &Value| Resource {
         kind: resource["kind"].as_str().unwrap_or_default().to_owned(),
         namespaced: resource["namespaced"] == true,
         state: State::Paused,
+        extent: Extent::deserialize(condition).unwrap_or_default(),
     };
     entries(status)
-        .map(|(gvr, resource, _)| (gvr, paused(resource)))
+        .map(|(gvr, resource, condition)| (gvr, paused(resource, condition)))
         .collect()
 }
 
@@ -230,6 +261,9 @@ fn groups(resources: &BTreeMap<Gvr, Resource>, old: &Value, now: Timestamp) -> V
             "version": gvr.version, "storageVersion": gvr.version, "status": status,
             "lastTransitionTime": since.unwrap_or_else(|| conditions::time(now).into()),
         });
+        for (field, value) in json!(resource.extent).as_object().into_iter().flatten() {
+            condition[field] = value.clone();
+        }
         if !reason.is_empty() {
             (condition["reason"], condition["message"]) = (json!(reason), json!(cut(message)));
         }
@@ -261,6 +295,7 @@ mod tests {
             kind: "Pod".into(),
             namespaced: true,
             state,
+            extent: Extent::default(),
         };
         let resources = state.map(|state| [(pods, resource(state))].into());
         Report {
@@ -340,6 +375,7 @@ mod tests {
             ("Warning: not found", "", "Incomplete"),
             ("", "deploymnets.apps", "UnknownResource"),
             ("", "pods.core", "UnknownResource"),
+            ("", "deployments.apps/v1", "UnknownResource"),
             ("", "pod", "Synced"),
             ("", "cronjobs.batch", "Synced"),
             ("", "widgets.example.com", "Synced"),

@@ -1,12 +1,12 @@
 //! Which resources of a cluster are synchronized, in which versions. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kubeio::Discovered;
 use machinery::ApiResource;
-use query::Gvr;
+use query::{Gvr, Pattern};
 use rest::resource::builtin;
-use search_api::{PediaClusterSpec, SyncResources};
+use search_api::{FLEET_RESOURCES, PediaClusterSpec, SyncResources};
 
 use super::filter::Filter;
 use crate::Gates;
@@ -18,6 +18,8 @@ const DEFAULT_VERSIONS: usize = 3;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Selection {
     entries: Vec<(SyncResources, Filter)>,
+    /// The entries that are for all members of the fleet.
+    fleet_wide: Vec<SyncResources>,
     /// The rules for every custom resource that no entry names.
     custom: Option<Filter>,
     ignore_leases: bool,
@@ -28,6 +30,19 @@ pub(super) struct Selection {
 pub(super) struct Wanted {
     pub(super) resource: ApiResource,
     pub(super) filter: Filter,
+    /// Whether it is selected for all members of the fleet.
+    pub(super) is_fleet_wide: bool,
+}
+
+impl Wanted {
+    /// The namespaces that are listed and watched; `None` stands for all.
+    pub(super) fn namespaces(&self) -> Vec<Option<String>> {
+        let names = &self.filter.include_namespaces;
+        if names.is_empty() || !self.resource.namespaced {
+            return vec![None];
+        }
+        names.iter().cloned().map(Some).collect()
+    }
 }
 
 /// What a selection means in one cluster.
@@ -36,6 +51,10 @@ pub(super) struct Selected {
     pub(super) wanted: BTreeMap<Gvr, Wanted>,
     /// What is named and not served, as `resource.group`.
     pub(super) missing: Vec<String>,
+    /// The entries of `excludeResources` that exclude nothing.
+    pub(super) unmatched: Vec<String>,
+    /// What is served and not wanted, as `resource.group`.
+    pub(super) unsynchronized: BTreeSet<String>,
 }
 
 impl Selection {
@@ -43,12 +62,15 @@ impl Selection {
     pub(super) fn new(
         spec: &PediaClusterSpec,
         referred: &[SyncResources],
+        fleet_wide: &[SyncResources],
         gates: Gates,
     ) -> Result<Self, String> {
         let mut entries = Vec::new();
+        let fleet_path = format!("ClusterSyncResources {FLEET_RESOURCES} spec.syncResources");
         for (list, path) in [
             (&spec.sync_resources[..], "spec.syncResources"),
             (referred, "ClusterSyncResources spec.syncResources"),
+            (fleet_wide, &fleet_path),
         ] {
             for (index, entry) in list.iter().enumerate() {
                 if entry.group == "*" && !gates.allow_sync_all_resources {
@@ -76,6 +98,7 @@ impl Selection {
         }
         Ok(Self {
             entries,
+            fleet_wide: fleet_wide.to_vec(),
             custom: (spec.sync_all_custom_resources && gates.allow_sync_all_custom_resources)
                 .then_some(plain),
             ignore_leases: gates.ignore_sync_lease,
@@ -88,6 +111,30 @@ impl Selection {
             entry.group == "*" || entry.resources.iter().any(|name| name == "*")
         };
         self.custom.is_some() || self.entries.iter().any(is_open)
+    }
+
+    pub(super) fn has_fleet_wide(&self) -> bool {
+        !self.fleet_wide.is_empty()
+    }
+
+    /// The names and patterns of namespaces in all entries, each with its field.
+    pub(super) fn namespaces(&self) -> BTreeSet<(&'static str, &str)> {
+        let mut all = BTreeSet::new();
+        for (entry, _) in &self.entries {
+            all.extend(
+                entry
+                    .include_namespaces
+                    .iter()
+                    .map(|name| ("includeNamespaces", &**name)),
+            );
+            all.extend(
+                entry
+                    .exclude_namespaces
+                    .iter()
+                    .map(|name| ("excludeNamespaces", &**name)),
+            );
+        }
+        all
     }
 
     /// Selects among what a cluster serves, preferred versions first. The first entry that matches a resource decides.
@@ -133,6 +180,7 @@ impl Selection {
                 let wanted = || Wanted {
                     resource: resource.clone(),
                     filter: filter.clone(),
+                    is_fleet_wide: self.fleet_wide.iter().any(|entry| includes(entry, resource)),
                 };
                 selected.wanted.entry(gvr(resource)).or_insert_with(wanted);
             }
@@ -145,6 +193,30 @@ impl Selection {
             let missing = entry.resources.iter().filter(|name| !is_found(name));
             let missing: Vec<String> = missing.map(|name| qualified(name, &entry.group)).collect();
             selected.missing.extend(missing);
+        }
+        for (entry, _) in &self.entries {
+            let listed = || {
+                resources
+                    .values()
+                    .map(|offered| offered[0])
+                    .filter(|it| is_listed(entry, it))
+            };
+            let idle = entry
+                .exclude_resources
+                .iter()
+                .filter(|name| !listed().any(|it| is_excluded(it, name)));
+            selected
+                .unmatched
+                .extend(idle.map(|name| format!("excludeResources={name}")));
+        }
+        selected.unsynchronized = served
+            .iter()
+            .map(|it| qualified(&it.resource.plural, &it.resource.group))
+            .collect();
+        for gvr in selected.wanted.keys() {
+            selected
+                .unsynchronized
+                .remove(&qualified(&gvr.resource, &gvr.group));
         }
         selected
     }
@@ -167,11 +239,11 @@ pub(crate) fn qualified(resource: &str, group: &str) -> String {
     }
 }
 
-/// Whether no cluster could serve this [`qualified`] name: its group is built in, or is `core`, and has no such resource.
+/// Whether no cluster could serve this [`qualified`] name: its group is built in, is `core` or has a version, and has no such resource.
 pub(super) fn is_mistyped(name: &str) -> bool {
     let (name, group) = name.split_once('.').unwrap_or((name, ""));
     let mut known = builtin::all().iter().filter(|known| known.group == group);
-    (group == "core" || is_built_in_group(group))
+    (group == "core" || group.contains('/') || is_built_in_group(group))
         && !known.any(|it| {
             name == "*" || name.eq_ignore_ascii_case(&it.plural) || name.eq_ignore_ascii_case(&it.kind)
         })
@@ -181,15 +253,30 @@ fn is_named(resource: &ApiResource, name: &str) -> bool {
     name == "*" || name.eq_ignore_ascii_case(&resource.plural) || name.eq_ignore_ascii_case(&resource.kind)
 }
 
-fn includes(entry: &SyncResources, resource: &ApiResource) -> bool {
-    let is_excluded =
-        |name: &String| is_named(resource, name) || *name == qualified(&resource.plural, &resource.group);
-    let is_listed =
-        || entry.group == resource.group && entry.resources.iter().any(|name| is_named(resource, name));
-    (entry.group == "*" || is_listed()) && !entry.exclude_resources.iter().any(is_excluded)
+fn is_listed(entry: &SyncResources, resource: &ApiResource) -> bool {
+    entry.group == "*"
+        || entry.group == resource.group && entry.resources.iter().any(|name| is_named(resource, name))
 }
 
-fn is_built_in_group(group: &str) -> bool {
+fn is_excluded(resource: &ApiResource, pattern: &str) -> bool {
+    let pattern = [Pattern::glob(&pattern.to_ascii_lowercase())];
+    let names = [
+        resource.plural.to_string(),
+        resource.kind.to_ascii_lowercase(),
+        qualified(&resource.plural, &resource.group),
+    ];
+    names.iter().any(|name| Pattern::any(&pattern, name))
+}
+
+fn includes(entry: &SyncResources, resource: &ApiResource) -> bool {
+    is_listed(entry, resource)
+        && !entry
+            .exclude_resources
+            .iter()
+            .any(|name| is_excluded(resource, name))
+}
+
+pub(crate) fn is_built_in_group(group: &str) -> bool {
     builtin::all().iter().any(|known| known.group == group)
 }
 
@@ -242,6 +329,7 @@ mod tests {
     fn select(spec: Value, gates: &str, served: &[Discovered]) -> Result<Selected, String> {
         let selection = Selection::new(
             &serde_json::from_value(spec).unwrap(),
+            &[],
             &[],
             Gates::parse(gates).unwrap(),
         )?;
@@ -307,6 +395,11 @@ mod tests {
                 everything.clone(),
                 "AllowSyncAllResources=true,IgnoreSyncLease=true",
                 "events pods widgets",
+            ),
+            (
+                json!({"syncResources": [{"group": "*", "resources": ["*"], "excludeResources": ["*.test.io", "Ev*"]}]}),
+                "AllowSyncAllResources=true",
+                "pods leases",
             ),
             (custom.clone(), "", ""),
             (custom, "AllowSyncAllCustomResources=true", "widgets"),

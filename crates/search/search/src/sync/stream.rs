@@ -1,19 +1,20 @@
 //! Copies one resource of one cluster into the catalog: list, sweep, watch. No object stays in memory.
 //!
 //! The cursor is committed with the changes that it covers, so a restart resumes the watch. After any failure of the
-//! member it lists again: that member may have come back from a backup.
+//! member it lists again: that member may have come back from a backup. So may the database: each write checks that the
+//! stored cursor is the last one written.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
 use catalog::{Batch, Change, Cursor, Record, Stream};
 use clock::Backoff;
-use futures::FutureExt as _;
-use kubeio::{CancellationToken, Client, ListOptions, WatchEvent, WatchOptions};
+use futures::{FutureExt as _, StreamExt as _, stream};
+use kubeio::{CancellationToken, Client, ListOptions, ObjectKey, WatchEvent, WatchOptions};
+use machinery::ApiError;
 use machinery::raw::{self, Fields};
-use machinery::{ApiError, meta};
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -52,10 +53,19 @@ pub(super) struct Syncer {
     pub(super) shared: Arc<Shared>,
     pub(super) reporter: Reporter,
     pub(super) client: Client,
+    /// Changes places with `client` when that is forbidden.
+    pub(super) fallback: Option<Client>,
     pub(super) stream: Stream,
     pub(super) wanted: Wanted,
-    /// Where the stored objects are complete up to; an empty resourceVersion asks for a list.
-    pub(super) cursor: Cursor,
+    /// That of the filter.
+    pub(super) fingerprint: String,
+    /// For each of [`Wanted::namespaces`], the resourceVersion that the stored objects are complete up to. Anything
+    /// else asks for a list.
+    pub(super) versions: Vec<String>,
+    /// The cursor that the next write continues from.
+    pub(super) stored: Option<Cursor>,
+    /// The objects that exist and cannot be stored.
+    pub(super) unstored: BTreeSet<ObjectKey>,
     pub(super) page_size: u32,
     /// Bounds the lists of its cluster.
     pub(super) lists: Arc<Semaphore>,
@@ -67,18 +77,34 @@ impl Syncer {
     pub(super) async fn run(mut self) {
         let period = self.shared.config.health_period;
         let mut backoff = Backoff::new(period / 6, period * 6);
+        let mut has_switched = false;
         loop {
             let began = Instant::now();
-            match self.synchronize().await {
+            let ended = self.synchronize().await;
+            let is_forbidden = matches!(&ended, Err(Failure::Member(error)) if error.is_forbidden());
+            has_switched &= is_forbidden;
+            if let Some(other) = self.fallback.as_mut().filter(|_| is_forbidden) {
+                std::mem::swap(&mut self.client, other);
+                has_switched = !has_switched;
+                if has_switched {
+                    continue;
+                }
+            }
+            match ended {
                 Ok(()) if began.elapsed() > period / 5 => continue,
                 Ok(()) => {}
                 Err(Failure::Stopped) => return,
+                Err(Failure::Storage(error @ catalog::Error::Diverged)) => {
+                    tracing::warn!(cluster = self.stream.cluster, resource = self.stream.gvr.resource, %error, "listing again");
+                    self.versions.clear();
+                    self.set(State::Listing);
+                }
                 Err(Failure::Storage(error)) => {
                     self.shared.metrics.failed.inc();
                     self.set(State::StorageFailed(describe(error)));
                 }
                 Err(Failure::Member(error)) => {
-                    self.cursor.resource_version.clear();
+                    self.versions.clear();
                     if error.is_too_large() {
                         self.page_size = (self.page_size / 4).max(1);
                     }
@@ -112,43 +138,76 @@ impl Syncer {
     }
 
     async fn synchronize(&mut self) -> Result<(), Failure> {
-        if self.cursor.resource_version.is_empty() || self.is_rolled_back().await? {
-            self.list().await?;
+        let namespaces = self.wanted.namespaces();
+        if self.versions.len() != namespaces.len()
+            || self.versions.iter().any(String::is_empty)
+            || self.is_rolled_back(namespaces[0].as_deref()).await?
+        {
+            self.list(&namespaces).await?;
         }
-        self.watch().await
+        self.watch(&namespaces).await
     }
 
     /// kube-apiserver accepts a watch from a resourceVersion that it has not reached, and skips the changes before it.
-    async fn is_rolled_back(&self) -> Result<bool, Failure> {
+    async fn is_rolled_back(&self, namespace: Option<&str>) -> Result<bool, Failure> {
         let options = ListOptions {
             limit: 1,
             ..ListOptions::default()
         };
         let newest = self
-            .member(self.client.list(&self.wanted.resource, None, &options))
+            .member(self.client.list(&self.wanted.resource, namespace, &options))
             .await?
             .resource_version;
-        let numbers = newest
-            .parse::<u64>()
-            .ok()
-            .zip(self.cursor.resource_version.parse::<u64>().ok());
+        let stored = self.versions.iter().filter_map(|it| it.parse::<u64>().ok()).max();
+        let numbers = newest.parse::<u64>().ok().zip(stored);
         Ok(numbers.is_some_and(|(newest, stored)| newest < stored))
     }
 
-    async fn list(&mut self) -> Result<(), Failure> {
+    async fn list(&mut self, namespaces: &[Option<String>]) -> Result<(), Failure> {
         let (lists, shared) = (self.lists.clone(), self.shared.clone());
         let permits = async { Ok((lists.acquire().await, shared.lists.acquire().await)) };
         let _permits = self.member(permits).await?;
-        self.cursor.resource_version.clear();
-        let (limit, mut token) = (self.page_size.to_string(), String::new());
-        let (mut seen, hasher) = (HashSet::new(), RandomState::new());
-        let resource_version = loop {
+        (self.versions, self.stored, self.unstored) = Default::default();
+        let (mut seen, hasher, mut versions) = (HashSet::new(), RandomState::new(), Vec::new());
+        for namespace in namespaces {
+            let see = |key: &ObjectKey| seen.extend([hasher.hash_one((&key.namespace, &key.name))]);
+            versions.push(self.list_pages(namespace.as_deref(), see).await?);
+        }
+        let mut after = None;
+        loop {
+            let mut keys = self
+                .shared
+                .catalog
+                .keys(&self.stream, after.as_ref(), SWEEP)
+                .await?;
+            after = keys.last().cloned().filter(|_| keys.len() == SWEEP);
+            keys.retain(|(namespace, name)| !seen.contains(&hasher.hash_one((namespace, name))));
+            let deletes = keys
+                .into_iter()
+                .map(|(namespace, name)| Change::Delete { namespace, name })
+                .collect();
+            if after.is_none() {
+                return self.write(deletes, versions).await;
+            }
+            self.write(deletes, Vec::new()).await?;
+        }
+    }
+
+    /// Stores the objects of one namespace or of all, and shows `see` each; gives the list's resourceVersion.
+    async fn list_pages(
+        &mut self,
+        namespace: Option<&str>,
+        mut see: impl FnMut(&ObjectKey),
+    ) -> Result<String, Failure> {
+        let (shared, limit, mut token) = (self.shared.clone(), self.page_size.to_string(), String::new());
+        loop {
             let parameters = [
                 ("labelSelector", &*self.wanted.filter.label_selector),
                 ("limit", &limit),
                 ("continue", &token),
             ];
-            let path = self.wanted.resource.path(None, None) + kubeio::query_string(&parameters).as_str();
+            let path =
+                self.wanted.resource.path(namespace, None) + kubeio::query_string(&parameters).as_str();
             let body = self.member(fetch(&self.client, &path)).await?;
             let bytes = body.len().min(WRITING_BYTES as usize) as u32;
             let _writing = shared.writing.acquire_many(bytes).await;
@@ -158,65 +217,66 @@ impl Syncer {
             self.set(State::Listing);
             let mut changes = Vec::new();
             for item in items {
-                let Ok(object) = serde_json::from_str::<Value>(item).inspect_err(|error| self.dropped(error))
-                else {
-                    continue;
-                };
-                let key = hasher.hash_one((meta::namespace(&object), meta::name(&object)));
-                if let Some(record) = self.record(object) {
-                    seen.insert(key);
-                    changes.push(Change::Put(record));
+                match kubeio::nested::object(item) {
+                    Ok(object) => {
+                        let key = ObjectKey::of(&object);
+                        if let Some(record) = self.record(&key, object) {
+                            see(&key);
+                            changes.push(Change::Put(record));
+                        }
+                    }
+                    Err(stub) => self.skip(&ObjectKey::of(&stub)),
                 }
             }
             drop(body);
-            self.write(changes, "").await?;
+            self.write(changes, Vec::new()).await?;
             let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
             token = text("continue");
             if token.is_empty() {
-                break text("resourceVersion");
+                return Ok(text("resourceVersion"));
             }
-        };
-        let mut after = None;
-        loop {
-            let mut keys = self
-                .shared
-                .catalog
-                .keys(&self.stream, after.as_ref(), SWEEP)
-                .await?;
-            after = keys.last().cloned().filter(|_| keys.len() == SWEEP);
-            keys.retain(|(namespace, name)| {
-                !seen.contains(&hasher.hash_one((namespace.as_str(), name.as_str())))
-            });
-            let deletes = keys
-                .into_iter()
-                .map(|(namespace, name)| Change::Delete { namespace, name })
-                .collect();
-            if after.is_none() {
-                return self.write(deletes, &resource_version).await;
-            }
-            self.write(deletes, "").await?;
         }
     }
 
-    async fn watch(&mut self) -> Result<(), Failure> {
-        let options = WatchOptions {
-            label_selector: self.wanted.filter.label_selector.clone(),
-            resource_version: self.cursor.resource_version.clone(),
-            timeout: Duration::from_secs(WATCH_SECONDS + self.shared.env.random_u64() % WATCH_SECONDS),
-            ..WatchOptions::default()
-        };
-        let mut events = self
-            .member(self.client.watch(&self.wanted.resource, None, &options))
-            .await?;
+    /// Returns when the watch of any namespace ends.
+    async fn watch(&mut self, namespaces: &[Option<String>]) -> Result<(), Failure> {
+        let timeout = Duration::from_secs(WATCH_SECONDS + self.shared.env.random_u64() % WATCH_SECONDS);
+        let mut events = stream::SelectAll::new();
+        for (at, namespace) in namespaces.iter().enumerate() {
+            let options = WatchOptions {
+                label_selector: self.wanted.filter.label_selector.clone(),
+                resource_version: self.versions[at].clone(),
+                timeout,
+                ..WatchOptions::default()
+            };
+            let watch = self
+                .client
+                .watch(&self.wanted.resource, namespace.as_deref(), &options);
+            let next = move |mut watch: kubeio::WatchStream| async move {
+                Some(((at, watch.next_with_skipped().await), watch))
+            };
+            events.push(stream::unfold(self.member(watch).await?, next).boxed());
+        }
+        self.reporter.set_unstored(&self.stream.gvr, &self.unstored);
         self.set(State::Watching);
-        let mut written = Instant::now();
-        while let Some(first) = self.member(events.next().map(Option::transpose)).await? {
-            let (mut changes, mut bytes, mut next) = (Vec::new(), 0, Some(Ok(first)));
-            let mut resource_version = String::new();
-            while let Some(event) = next.take() {
-                let event = event.map_err(Failure::Member)?;
-                event.resource_version().clone_into(&mut resource_version);
-                let change = self.change(event);
+        let (mut cursors, mut written, mut has_ended) =
+            (self.shared.cursors.subscribe(), Instant::now(), false);
+        while !has_ended {
+            let mut next = tokio::select! {
+                () = self.stop.cancelled() => return Err(Failure::Stopped),
+                event = events.next() => event,
+                _ = cursors.changed() => None,
+            };
+            // What was read may be older than the last write, so only a write can tell.
+            let is_doubtful = next.is_none() && cursors.borrow().get(&self.stream) != self.stored.as_ref();
+            let (mut changes, mut bytes, mut versions) = (Vec::new(), 0, self.versions.clone());
+            while let Some((at, event)) = next.take() {
+                let Some((event, skipped)) = event.transpose().map_err(Failure::Member)? else {
+                    has_ended = true;
+                    break;
+                };
+                event.resource_version().clone_into(&mut versions[at]);
+                let change = self.change(event, skipped);
                 if let Some(Change::Put(record)) = &change {
                     bytes += record.len();
                 }
@@ -225,57 +285,97 @@ impl Syncer {
                     next = events.next().now_or_never().flatten();
                 }
             }
-            if !changes.is_empty() || written.elapsed() > BOOKMARK_PERIOD {
-                self.write(changes, &resource_version).await?;
+            let is_due = versions != self.versions && written.elapsed() > BOOKMARK_PERIOD;
+            if !changes.is_empty() || is_doubtful || is_due {
+                self.write(changes, versions).await?;
                 written = Instant::now();
+            } else {
+                self.versions = versions;
             }
-            self.cursor.resource_version = resource_version;
         }
         Ok(())
     }
 
-    fn change(&self, event: WatchEvent) -> Option<Change> {
-        match event {
-            WatchEvent::Added(object) | WatchEvent::Modified(object) => self.record(object).map(Change::Put),
-            WatchEvent::Deleted(object) => Some(Change::Delete {
-                namespace: meta::namespace(&object).to_owned(),
-                name: meta::name(&object).to_owned(),
-            }),
-            WatchEvent::Bookmark(_) => None,
-        }
+    /// An object that cannot be stored is deleted, so that no outdated version of it stays.
+    fn change(&mut self, event: WatchEvent, skipped: Option<ObjectKey>) -> Option<Change> {
+        let key = match (skipped, event) {
+            (Some(key), _) => {
+                self.skip(&key);
+                key
+            }
+            (None, WatchEvent::Added(object) | WatchEvent::Modified(object)) => {
+                let key = ObjectKey::of(&object);
+                if let Some(record) = self.record(&key, object) {
+                    return Some(Change::Put(record));
+                }
+                key
+            }
+            (None, WatchEvent::Deleted(object)) => {
+                let key = ObjectKey::of(&object);
+                self.unstored.remove(&shortened(&key));
+                key
+            }
+            (None, WatchEvent::Bookmark(_)) => return None,
+        };
+        let ObjectKey { namespace, name } = key;
+        (!self.wanted.filter.excludes(&namespace)).then_some(Change::Delete { namespace, name })
     }
 
-    fn record(&self, mut object: Value) -> Option<Record> {
+    fn record(&mut self, key: &ObjectKey, mut object: Value) -> Option<Record> {
         let (fields, resource) = (object.as_object_mut()?, &self.wanted.resource);
         fields.insert("apiVersion".to_owned(), resource.api_version().into());
         fields.insert("kind".to_owned(), resource.kind.as_ref().into());
-        let object = self.wanted.filter.apply(&self.stream.cluster, object)?;
-        Record::new(&object).inspect_err(|error| self.dropped(error)).ok()
+        let record = Record::new(&self.wanted.filter.apply(&self.stream.cluster, object)?);
+        if let Err(error) = &record {
+            tracing::debug!(cluster = self.stream.cluster, resource = self.stream.gvr.resource, %error, "an object is not stored");
+            self.skip(key);
+        } else if !self.unstored.is_empty() {
+            self.unstored.remove(&shortened(key));
+        }
+        record.ok()
     }
 
-    fn dropped(&self, error: &dyn std::error::Error) {
-        self.shared.metrics.dropped.inc();
-        tracing::debug!(cluster = self.stream.cluster, resource = self.stream.gvr.resource, %error, "an object is not stored");
+    fn skip(&mut self, key: &ObjectKey) {
+        if !self.wanted.filter.excludes(&key.namespace) && self.unstored.insert(shortened(key)) {
+            self.shared.metrics.dropped.inc();
+        }
     }
 
-    async fn write(&mut self, changes: Vec<Change>, resource_version: &str) -> Result<(), Failure> {
-        let cursor = Cursor {
-            resource_version: resource_version.to_owned(),
-            fingerprint: self.cursor.fingerprint.clone(),
+    /// Without `versions`, a list is in progress.
+    async fn write(&mut self, changes: Vec<Change>, versions: Vec<String>) -> Result<(), Failure> {
+        // Only the filter's own fingerprint is resumed from. A list in progress has no resourceVersion that would tell
+        // its writes apart, and only a list finds the objects again that cannot be stored.
+        let fingerprint = if versions.is_empty() {
+            format!("listing {}", self.shared.env.random_u64())
+        } else if self.unstored.is_empty() {
+            self.fingerprint.clone()
+        } else {
+            "incomplete".to_owned()
         };
-        let kind = self.wanted.resource.kind.to_string();
+        let cursor = Cursor {
+            resource_version: versions.join(","),
+            fingerprint,
+        };
         let batch = Batch {
             stream: self.stream.clone(),
-            kind,
+            kind: self.wanted.resource.kind.to_string(),
             changes,
-            cursor: Some(cursor),
+            cursor: Some(cursor.clone()),
+            after: self.stored.clone(),
         };
         let began = Instant::now();
         let written = self.shared.catalog.write(batch).await?;
         self.shared.metrics.count(&written, began.elapsed());
-        resource_version.clone_into(&mut self.cursor.resource_version);
+        self.reporter.set_unstored(&self.stream.gvr, &self.unstored);
+        (self.versions, self.stored) = (versions, Some(cursor));
         Ok(())
     }
+}
+
+/// A key that fits a status: its length may be why the object cannot be stored.
+fn shortened(key: &ObjectKey) -> ObjectKey {
+    let cut = |text: &str| text[..text.floor_char_boundary(253)].to_owned();
+    ObjectKey::new(cut(&key.namespace), cut(&key.name))
 }
 
 fn unusable(path: &str, problem: String) -> Failure {

@@ -34,6 +34,9 @@ pub(crate) const CRDS: ApiResource = ApiResource::cluster(
 );
 pub(crate) const API: &str = "/apis/clusterpedia.io/v1beta1";
 
+/// In a member's answers this string becomes a list that nests 200 levels deep.
+pub(crate) const TOO_DEEP: &str = "too deep";
+
 /// Polls until `ask` gives `Ok`; panics with its last error after a minute.
 pub(crate) async fn eventually<T>(mut ask: impl AsyncFnMut() -> Result<T, String>) -> T {
     let deadline = tokio::time::Instant::now() + Duration::from_mins(1);
@@ -126,6 +129,16 @@ pub(crate) async fn empty_plane() -> Plane {
     plane
 }
 
+fn deepen(chunk: bytes::Bytes) -> bytes::Bytes {
+    match std::str::from_utf8(&chunk) {
+        Ok(text) if text.contains(TOO_DEEP) => {
+            let deep = "[".repeat(200) + &"]".repeat(200);
+            text.replace(&format!("{TOO_DEEP:?}"), &deep).into()
+        }
+        Ok(_) | Err(_) => chunk,
+    }
+}
+
 impl rest::listen::Handle for Member {
     fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
         self.requests.lock().unwrap().push(request.uri().to_string());
@@ -166,6 +179,7 @@ impl rest::listen::Handle for Member {
             response.map(|body| {
                 Body::from_stream(
                     body.into_data_stream()
+                        .map(|chunk| chunk.map(deepen))
                         .take_until(cut.cancelled_owned())
                         .chain(broken),
                 )

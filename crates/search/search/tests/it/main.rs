@@ -4,7 +4,10 @@
 
 mod access;
 mod api;
+mod clients;
+mod coverage;
 mod fleet;
 mod forward;
+mod queries;
 mod sync;
 mod watch;

@@ -1,0 +1,130 @@
+//! What `kubectl get` prints as STATUS for the kinds where that is more than a field.
+
+use serde_json::Value;
+
+use crate::json::list;
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// The condition of a type.
+pub fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
+    list(&object["status"]["conditions"])
+        .iter()
+        .find(|condition| condition["type"] == kind)
+}
+
+/// A node's STATUS.
+pub fn node_status(object: &Value) -> String {
+    let ready = match condition(object, "Ready").map(|condition| text(&condition["status"])) {
+        Some("True") => "Ready",
+        Some(_) => "NotReady",
+        None => "Unknown",
+    };
+    if object["spec"]["unschedulable"] == true {
+        format!("{ready},SchedulingDisabled")
+    } else {
+        ready.to_owned()
+    }
+}
+
+/// A Job's STATUS.
+pub fn job_status(job: &Value) -> &'static str {
+    let is = |kind: &&str| condition(job, kind).is_some_and(|condition| condition["status"] == "True");
+    let deleting = (!job["metadata"]["deletionTimestamp"].is_null()).then_some("Terminating");
+    let ended = ["Complete", "Failed"].into_iter().find(is);
+    let held = ["Suspended", "FailureTarget", "SuccessCriteriaMet"]
+        .into_iter()
+        .find(is);
+    ended.or(deleting).or(held).unwrap_or("Running")
+}
+
+/// Whether an init container runs beside the others.
+pub fn is_sidecar(pod: &Value, name: &Value) -> bool {
+    list(&pod["spec"]["initContainers"])
+        .iter()
+        .any(|container| container["name"] == *name && container["restartPolicy"] == "Always")
+}
+
+/// A pod's STATUS.
+pub fn pod_status(pod: &Value) -> String {
+    let status = &pod["status"];
+    let phase = text(&status["phase"]);
+    let mut reason = match text(&status["reason"]) {
+        "" => phase.to_owned(),
+        reason => reason.to_owned(),
+    };
+    let gated =
+        condition(pod, "PodScheduled").is_some_and(|condition| condition["reason"] == "SchedulingGated");
+    if gated {
+        reason = "SchedulingGated".to_owned();
+    }
+    match initializing(pod) {
+        Some(word) => reason = word,
+        None => main_reason(pod, &mut reason),
+    }
+    if pod["metadata"]["deletionTimestamp"].is_null() {
+        reason
+    } else if status["reason"] == "NodeLost" {
+        "Unknown".to_owned()
+    } else if matches!(phase, "Succeeded" | "Failed") {
+        reason
+    } else {
+        "Terminating".to_owned()
+    }
+}
+
+fn ended(terminated: &Value) -> String {
+    match (
+        text(&terminated["reason"]),
+        terminated["signal"].as_i64().unwrap_or(0),
+    ) {
+        ("", 0) => format!("ExitCode:{}", terminated["exitCode"].as_i64().unwrap_or(0)),
+        ("", signal) => format!("Signal:{signal}"),
+        (reason, _) => reason.to_owned(),
+    }
+}
+
+/// The state of the first init container that has not completed.
+pub fn initializing(pod: &Value) -> Option<String> {
+    let total = list(&pod["spec"]["initContainers"]).len();
+    for (index, status) in list(&pod["status"]["initContainerStatuses"]).iter().enumerate() {
+        let state = &status["state"];
+        let terminated = &state["terminated"];
+        if terminated["exitCode"] == 0 {
+            continue;
+        }
+        if is_sidecar(pod, &status["name"]) && status["started"] == true {
+            continue;
+        }
+        let waiting = text(&state["waiting"]["reason"]);
+        return Some(if terminated.is_object() {
+            format!("Init:{}", ended(terminated))
+        } else if !waiting.is_empty() && waiting != "PodInitializing" {
+            format!("Init:{waiting}")
+        } else {
+            format!("Init:{index}/{total}")
+        });
+    }
+    None
+}
+
+fn main_reason(pod: &Value, reason: &mut String) {
+    let mut running = false;
+    for status in list(&pod["status"]["containerStatuses"]).iter().rev() {
+        let state = &status["state"];
+        let waiting = text(&state["waiting"]["reason"]);
+        if !waiting.is_empty() {
+            waiting.clone_into(reason);
+        } else if state["terminated"].is_object() {
+            *reason = ended(&state["terminated"]);
+        } else if status["ready"] == true && state["running"].is_object() {
+            running = true;
+        }
+    }
+    if reason == "Completed" && running {
+        let ready = condition(pod, "Ready").is_some_and(|condition| condition["status"] == "True");
+        *reason = if ready { "Running" } else { "NotReady" }.to_owned();
+    }
+}

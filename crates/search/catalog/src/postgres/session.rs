@@ -1,0 +1,125 @@
+//! Connections whose session settings, such as `search_path`, are set in each transaction. PgBouncer refuses them at
+//! the start of a connection, and may run each transaction on another one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use deadpool_postgres::{Manager, Object, PoolError, Status};
+use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{Error, IsolationLevel, Row, Transaction};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use super::Server;
+
+type Params<'a> = &'a [(&'a (dyn ToSql + Sync), Type)];
+
+/// The statements that make these settings until the end of a transaction.
+pub(super) fn statements(settings: &BTreeMap<String, String>) -> Arc<str> {
+    let literal = |text: &str| format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''"));
+    let set = |(name, value): (&String, &String)| {
+        format!("SELECT set_config({}, {}, true);", literal(name), literal(value))
+    };
+    settings.iter().map(set).collect::<String>().into()
+}
+
+#[derive(Clone)]
+pub(super) struct Pool {
+    connections: deadpool_postgres::Pool,
+    settings: Arc<str>,
+}
+
+impl Pool {
+    pub(super) fn new(server: &Server, tls: MakeRustlsConnect, size: usize) -> Result<Self, String> {
+        let builder = deadpool_postgres::Pool::builder(Manager::new(server.config.clone(), tls));
+        Ok(Self {
+            connections: builder
+                .max_size(size)
+                .build()
+                .map_err(|error| error.to_string())?,
+            settings: server.settings.clone(),
+        })
+    }
+
+    pub(super) async fn get(&self) -> Result<Client, PoolError> {
+        Ok(Client {
+            connection: self.connections.get().await?,
+            settings: self.settings.clone(),
+        })
+    }
+
+    pub(super) fn status(&self) -> Status {
+        self.connections.status()
+    }
+
+    /// Closes the idle connections.
+    pub(super) fn disconnect(&self) {
+        self.connections.retain(|_, _| false);
+    }
+}
+
+/// A pooled connection. It does not expose the driver's client, so that no statement runs without the settings.
+pub(super) struct Client {
+    connection: Object,
+    settings: Arc<str>,
+}
+
+impl Client {
+    /// Closes it instead of returning it to its pool.
+    pub(super) fn close(self) {
+        drop(Object::take(self.connection));
+    }
+
+    /// A transaction that reads one snapshot.
+    pub(super) async fn begin_read(&mut self) -> Result<Transaction<'_>, Error> {
+        let builder = (**self.connection)
+            .build_transaction()
+            .isolation_level(IsolationLevel::RepeatableRead);
+        configure(builder.read_only(true).start().await?, &self.settings).await
+    }
+
+    /// A transaction in which each statement sees all earlier commits.
+    pub(super) async fn begin_write(&mut self) -> Result<Transaction<'_>, Error> {
+        let builder = (**self.connection)
+            .build_transaction()
+            .isolation_level(IsolationLevel::ReadCommitted);
+        configure(builder.start().await?, &self.settings).await
+    }
+
+    pub(super) async fn query_typed(&self, text: &str, params: Params<'_>) -> Result<Vec<Row>, Error> {
+        self.run(self.connection.query_typed(text, params)).await
+    }
+
+    pub(super) async fn query_typed_one(&self, text: &str, params: Params<'_>) -> Result<Row, Error> {
+        self.run(self.connection.query_typed_one(text, params)).await
+    }
+
+    pub(super) async fn query_typed_opt(&self, text: &str, params: Params<'_>) -> Result<Option<Row>, Error> {
+        self.run(self.connection.query_typed_opt(text, params)).await
+    }
+
+    pub(super) async fn execute_typed(&self, text: &str, params: Params<'_>) -> Result<u64, Error> {
+        self.run(self.connection.execute_typed(text, params)).await
+    }
+
+    /// The three requests are sent together, so a caller that stops waiting leaves no transaction open.
+    async fn run<T>(&self, statement: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        if self.settings.is_empty() {
+            return statement.await;
+        }
+        let begin = format!("BEGIN; {}", self.settings);
+        let (begun, result, committed) = futures::future::join3(
+            self.connection.batch_execute(&begin),
+            statement,
+            self.connection.batch_execute("COMMIT"),
+        )
+        .await;
+        begun.and(result).and_then(|value| committed.map(|()| value))
+    }
+}
+
+async fn configure<'a>(transaction: Transaction<'a>, settings: &str) -> Result<Transaction<'a>, Error> {
+    if !settings.is_empty() {
+        transaction.batch_execute(settings).await?;
+    }
+    Ok(transaction)
+}

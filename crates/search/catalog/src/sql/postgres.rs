@@ -1,0 +1,126 @@
+//! What SQLite leaves to callbacks, as PostgreSQL's SQL: conditions on fields and images, and comparisons.
+
+use query::{Comparison, Condition, FieldPath, Images, QUANTITY, Step, TIMESTAMP, VERSION};
+use serde_json::json;
+
+use super::{Builder, Param, all, any};
+
+/// [`query::normalized_image`] of `image`.
+const NORMALIZED: &str = "(SELECT CASE WHEN strpos(path, '/') = 0 THEN 'docker.io/library/'
+    WHEN path ~ '^([^/]*[.:][^/]*|localhost)/' THEN '' ELSE 'docker.io/' END
+    || path || CASE WHEN path ~ '[:@][^/]*$' THEN '' ELSE ':latest' END
+    FROM regexp_replace(image, '^(index[.]|registry-1[.])?docker[.]io/', '') path)";
+const TAG: &str = "substring(split_part(image, '@', 1) from ':([^:/]*)$')";
+
+impl Builder<'_> {
+    pub(super) fn postgres_images(&mut self, images: &Images) -> String {
+        let mut alternatives = Vec::new();
+        for pattern in &images.patterns {
+            let mut tests = vec![self.glob(
+                if pattern.is_normalized {
+                    NORMALIZED
+                } else {
+                    "image"
+                },
+                &pattern.forms,
+            )];
+            tests.extend(pattern.tag.as_ref().map(|tag| self.comparison(TAG, tag)));
+            alternatives.push(all(&tests));
+        }
+        let (matches, not) = (any(&alternatives), if images.is_other { "NOT" } else { "" });
+        format!(
+            "o.images IS NOT NULL AND EXISTS (SELECT FROM unnest(string_to_array(o.images, chr(10))) image WHERE {matches} IS {not} TRUE)"
+        )
+    }
+
+    /// [`Condition::holds`] in the jsonb `root`, inside `depth` list elements.
+    pub(super) fn jsonb_field(
+        &mut self,
+        root: &str,
+        path: &FieldPath,
+        condition: &Condition,
+        depth: usize,
+    ) -> String {
+        let value = format!("v{depth}");
+        let text = format!("({value} #>> '{{}}')");
+        let scalar = |test: String| format!("jsonb_typeof({value}) NOT IN ('object', 'array') AND {test}");
+        let test = match condition {
+            Condition::Exists => format!("jsonb_typeof({value}) <> 'null'"),
+            Condition::OneOf(patterns) => scalar(self.glob(&text, patterns)),
+            Condition::Other(patterns) => scalar(format!("NOT ({})", self.glob(&text, patterns))),
+            Condition::Greater(bound) => scalar(format!(
+                "{} > {}",
+                self.number(&text),
+                self.bind(Param::Real(*bound))
+            )),
+            Condition::Less(bound) => scalar(format!(
+                "{} < {}",
+                self.number(&text),
+                self.bind(Param::Real(*bound))
+            )),
+            Condition::Compare(each) => scalar(any(&each
+                .iter()
+                .map(|it| self.comparison(&text, it))
+                .collect::<Vec<_>>())),
+            Condition::Element(clauses) => {
+                let tests = clauses.iter().map(|clause| {
+                    let test = self.jsonb_field(&value, &clause.path, &clause.condition, depth + 1);
+                    format!("{} {test}", if clause.negated { "NOT" } else { "" })
+                });
+                all(&tests.collect::<Vec<_>>())
+            }
+        };
+        let suffix = if *condition == Condition::Exists {
+            ""
+        } else {
+            "[*]"
+        };
+        let path = self.text(&(json_path(path) + suffix));
+        format!("EXISTS (SELECT FROM jsonb_path_query({root}, {path}::jsonpath) {value} WHERE {test})")
+    }
+
+    /// NULL for a text that has none of the bound's forms.
+    fn comparison(&mut self, text: &str, comparison: &Comparison) -> String {
+        let Comparison {
+            operator,
+            quantity,
+            version,
+            time,
+        } = comparison;
+        let mut forms = Vec::new();
+        let mut form = |pattern: &str, value: &str, bound: Param| {
+            let (pattern, bound) = (self.text(pattern), self.bind(bound));
+            forms.push(format!(
+                "(SELECT {value} {operator} {bound} FROM regexp_match({text} COLLATE \"C\", {pattern}) m WHERE m IS NOT NULL)"
+            ));
+        };
+        if let Some(bound) = quantity {
+            let value = "(m[1] || coalesce(m[2], 'e' || 3 * (strpos('num_kMGTPE', m[3]) - 4), ''))::float8
+                * 1024::float8 ^ coalesce(strpos('KMGTPE', m[4]), 0)";
+            form(QUANTITY, value, Param::Real(*bound));
+        }
+        if let Some(bound) = version {
+            let value = "string_to_array(coalesce(m[1], m[2]) || '.0.0.0', '.')::bigint[]";
+            form(
+                VERSION,
+                &format!("({value})[1:{}]", bound.len()),
+                Param::Integers(bound.clone()),
+            );
+        }
+        if let Some(bound) = time {
+            let value = "(extract(epoch FROM (m[1] || '-01' || m[3] || m[4])::timestamptz) * 1000000)::bigint
+                + (m[2]::bigint - 1) * 86400000000";
+            form(TIMESTAMP, value, Param::Integer(*bound));
+        }
+        format!("coalesce({})", forms.join(", "))
+    }
+}
+
+/// A path in SQL/JSON's language, whose default mode is lax.
+pub(super) fn json_path(path: &FieldPath) -> String {
+    path.steps().iter().fold("$".to_owned(), |text, step| match step {
+        Step::Key(key) => format!("{text}.{}", json!(key)),
+        Step::Index(index) => format!("{text}[{index}]"),
+        Step::Each => format!("{text}[*]"),
+    })
+}

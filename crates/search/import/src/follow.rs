@@ -1,0 +1,75 @@
+//! How a PediaCluster follows `template`: a field is applied when its rendering changes, so hand edits of other fields
+//! survive. The lifecycle's status remembers a hash of each rendering. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use machinery::meta;
+use search_api::RenderedField;
+use serde::Deserialize as _;
+use serde_json::{Map, Value, json};
+
+use crate::decode::merged;
+use crate::lifecycle::connection_fields;
+use crate::members::digest;
+
+const LABELS: &str = "metadata.labels.";
+const ANNOTATIONS: &str = "metadata.annotations.";
+const SPEC: &str = "spec.";
+
+/// The labels, annotations and fields of the spec that a rendered template sets, by path. The endpoint and the
+/// credentials are left out, because they are always applied.
+fn fields(template: &Value) -> BTreeMap<String, Value> {
+    let mut set = merged(&json!({}), template);
+    meta::ensure_map(&mut set, "spec").retain(|name, _| !connection_fields().any(|field| name == field));
+    let maps = [
+        (LABELS, &set["metadata"]["labels"]),
+        (ANNOTATIONS, &set["metadata"]["annotations"]),
+        (SPEC, &set["spec"]),
+    ];
+    let entries = maps.into_iter().flat_map(|(prefix, map)| {
+        let entries = map.as_object().into_iter().flatten();
+        entries.map(move |(key, value)| (format!("{prefix}{key}"), value.clone()))
+    });
+    entries.collect()
+}
+
+/// What the lifecycle's status remembers of a rendered template.
+pub(crate) fn hashes(template: &Value) -> Vec<RenderedField> {
+    let hash = |(path, mut value): (String, Value)| {
+        value.sort_all_objects();
+        let hash = digest(&value.to_string());
+        RenderedField { path, hash }
+    };
+    fields(template).into_iter().map(hash).collect()
+}
+
+/// The PediaCluster with the fields set or removed whose rendering has changed. None has changed for a lifecycle that
+/// remembers nothing, as after an upgrade.
+pub(crate) fn apply_changes(lifecycle: &Value, cluster: &Value, template: &Value) -> Value {
+    let mut cluster = cluster.clone();
+    let Ok(before) = BTreeSet::<RenderedField>::deserialize(&lifecycle["status"]["renderedFields"]) else {
+        return cluster;
+    };
+    let (now, fields) = (BTreeSet::from_iter(hashes(template)), fields(template));
+    for RenderedField { path, .. } in before.symmetric_difference(&now) {
+        let Some((map, key)) = place(&mut cluster, path) else {
+            continue;
+        };
+        match fields.get(path) {
+            Some(value) => map.insert(key.to_owned(), value.clone()),
+            // The CRD requires it.
+            None if path == "spec.syncResources" => map.insert(key.to_owned(), json!([])),
+            None => map.remove(key),
+        };
+    }
+    cluster
+}
+
+/// The map and the key that a path names.
+fn place<'a>(cluster: &'a mut Value, path: &'a str) -> Option<(&'a mut Map<String, Value>, &'a str)> {
+    if let Some(key) = path.strip_prefix(SPEC) {
+        return Some((meta::ensure_map(cluster, "spec"), key));
+    }
+    let (map, key) = path.strip_prefix("metadata.")?.split_once('.')?;
+    Some((meta::ensure_map(&mut cluster["metadata"], map), key))
+}

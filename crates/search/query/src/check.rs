@@ -1,0 +1,314 @@
+//! Finds the fields and values of a query that look mistaken, and what was probably meant. Stored objects have the last
+//! word, because a cluster may be newer than the schemas: the server looks for one with [`Doubt::evidence`].
+
+use std::collections::BTreeSet;
+
+use machinery::ApiError;
+use machinery::schema::{Additional, Kind, Schema};
+use serde_json::Value;
+
+use crate::{Clause, Condition, FieldPath, Filter, Pattern, Query, Step, Test, bad};
+
+/// Values of STATUS, and of reasons, that Kubernetes sets.
+const STATUSES: &str = "Active Available Bound Complete Completed ContainerCannotRun ContainerCreating \
+    ContainerStatusUnknown CrashLoopBackOff CreateContainerConfigError CreateContainerError DeadlineExceeded ErrImagePull \
+    Error Evicted Failed FailureTarget ImagePullBackOff InvalidImageName Lost NotReady OOMKilled Pending PodInitializing \
+    Ready Released RunContainerError Running SchedulingDisabled SchedulingGated Succeeded Suspended Terminating Unknown \
+    Unschedulable";
+const CONDITIONS: &str = "Available Complete ContainersReady DiskPressure Failed Initialized MemoryPressure \
+    NetworkUnavailable PIDPressure PodScheduled Progressing Ready ReplicaFailure";
+/// Stands for any key of a map.
+const ANY_KEY: &str = "*";
+/// How deep suggestions look. A CronJob's containers are at 6.
+const MAX_DEPTH: usize = 10;
+
+/// A part of a query that is refused unless a stored object shows that it is right.
+#[derive(Debug)]
+pub struct Doubt {
+    /// What such an object passes.
+    pub evidence: Filter,
+    path: FieldPath,
+    /// What is wrong with the value; `None` if the path is unknown.
+    problem: Option<String>,
+}
+
+impl Query {
+    /// What the schemas of the query's kinds do not have. `None` stands for a kind without a known schema.
+    pub fn doubts(&self, schemas: &[Option<&Schema>]) -> Vec<Doubt> {
+        let mut doubts = Vec::new();
+        for Clause { path, condition, .. } in &self.fields {
+            let any_element = |step: &Step| {
+                if matches!(step, Step::Index(_)) {
+                    Step::Each
+                } else {
+                    step.clone()
+                }
+            };
+            let path = FieldPath::root().below(&path.steps().iter().map(any_element).collect::<Vec<_>>());
+            let keys = keys(&path);
+            let nodes: Vec<&Schema> = schemas
+                .iter()
+                .flatten()
+                .filter_map(|schema| node(schema, &keys))
+                .collect();
+            let mut doubt = |test: Test, problem| {
+                doubts.push(Doubt {
+                    evidence: test.into(),
+                    path: path.clone(),
+                    problem,
+                })
+            };
+            let field = |condition| Test::Field(path.clone(), condition);
+            let is_closed = !keys.is_empty() && !nodes.is_empty() && schemas.iter().all(Option::is_some);
+            if nodes.is_empty() && !keys.is_empty() {
+                doubt(field(Condition::Exists), None);
+            } else if let Some(problem) = wrong_type(&nodes, condition).filter(|_| is_closed) {
+                doubt(field(condition.clone()), Some(problem));
+            }
+            let (Condition::OneOf(patterns) | Condition::Other(patterns)) = condition else {
+                continue;
+            };
+            for pattern in patterns {
+                let Some(problem) = wrong_value(&keys, &nodes, pattern, is_closed) else {
+                    continue;
+                };
+                let patterns = vec![pattern.clone()];
+                doubt(
+                    if keys.is_empty() {
+                        Test::Status(patterns)
+                    } else {
+                        field(Condition::OneOf(patterns))
+                    },
+                    Some(problem),
+                );
+            }
+        }
+        doubts
+    }
+}
+
+impl Doubt {
+    /// The error, with a suggestion from the schemas and from some stored objects.
+    pub fn refusal(&self, schemas: &[Option<&Schema>], samples: &[Value]) -> ApiError {
+        let path = self.path.to_string();
+        let problem = match &self.problem {
+            Some(problem) if path.is_empty() => return bad("q term", "status", problem),
+            Some(problem) => problem.clone(),
+            None => {
+                let mut known = BTreeSet::new();
+                for schema in schemas.iter().flatten() {
+                    schema_paths(schema, &mut Vec::new(), &mut Vec::new(), &mut known);
+                }
+                samples
+                    .iter()
+                    .for_each(|object| object_paths(object, &mut Vec::new(), &mut known));
+                let hint = match suggestion(&keys(&self.path), &known) {
+                    Some(meant) => format!("; did you mean {meant}?"),
+                    None => format!("; for a label write label:{}=VALUE.", keys(&self.path).join(".")),
+                };
+                format!("neither the schema nor any stored object of the searched kinds has this field{hint}")
+            }
+        };
+        bad(
+            "q term",
+            &path,
+            format!("{problem} Write .{path} to search for it anyway"),
+        )
+    }
+}
+
+fn keys(path: &FieldPath) -> Vec<&str> {
+    let steps = path.steps().iter();
+    steps
+        .filter_map(|step| {
+            if let Step::Key(key) = step {
+                Some(key.as_str())
+            } else {
+                None
+            }
+        })
+        .collect()
+}
+
+fn element(schema: &Schema) -> &Schema {
+    schema.item().map_or(schema, element)
+}
+
+/// The schema of a field, or of the free-form object that it is in.
+fn node<'a>(schema: &'a Schema, keys: &[&str]) -> Option<&'a Schema> {
+    let schema = element(schema);
+    let Some((key, rest)) = keys.split_first() else {
+        return Some(schema);
+    };
+    match schema.property(key) {
+        Some(inner) => node(inner, rest),
+        None => is_free(schema).then_some(schema),
+    }
+}
+
+fn is_free(schema: &Schema) -> bool {
+    schema.preserve_unknown || matches!(schema.additional, Additional::Any)
+}
+
+fn wrong_type(nodes: &[&Schema], condition: &Condition) -> Option<String> {
+    let is_time = |node: &&Schema| {
+        node.rules
+            .as_ref()
+            .is_some_and(|rules| rules.format == "date-time")
+    };
+    if *condition != Condition::Exists && nodes.iter().all(|node| node.is_object() && !is_free(node)) {
+        let fields: Vec<&str> = nodes[0]
+            .properties
+            .keys()
+            .take(12)
+            .map(|key| key.as_str())
+            .collect();
+        let examples = if fields.is_empty() {
+            String::new()
+        } else {
+            format!(", such as {}", fields.join(", "))
+        };
+        Some(format!("it is not a single value; name a field in it{examples}."))
+    } else if matches!(condition, Condition::Compare(all) if all.iter().any(|it| it.time.is_none()))
+        && nodes.iter().all(is_time)
+    {
+        Some("it is a time; compare it with one such as 2026-01-31T12:00:00Z, or use age:.".into())
+    } else {
+        None
+    }
+}
+
+/// `is_closed` says that `nodes` describe the field in every searched kind that has it.
+fn wrong_value(keys: &[&str], nodes: &[&Schema], pattern: &Pattern, is_closed: bool) -> Option<String> {
+    let allowed = |node: &&Schema| match (
+        node.kind,
+        node.rules.as_ref().and_then(|rules| rules.allowed.as_ref()),
+    ) {
+        (Kind::Boolean, _) => Some(vec!["false".to_owned(), "true".to_owned()]),
+        (_, values) => Some(
+            values?
+                .iter()
+                .filter_map(crate::text_of)
+                .map(Into::into)
+                .collect(),
+        ),
+    };
+    let enums: Vec<Vec<String>> = nodes.iter().filter_map(allowed).collect();
+    let usual = match keys {
+        [] | [.., "reason" | "phase"] if enums.is_empty() => STATUSES,
+        [.., "conditions", "type"] => CONDITIONS,
+        [.., "conditions", "status"] => "True False Unknown",
+        _ => "",
+    };
+    let values = enums.iter().flatten().map(String::as_str);
+    let values: BTreeSet<&str> = values.chain(usual.split_whitespace()).collect();
+    if values.iter().any(|value| pattern.matches(value)) {
+        return None;
+    }
+    let text = pattern.parts().join("*");
+    let lower = Pattern(pattern.parts().iter().map(|part| part.to_lowercase()).collect());
+    let is_near = |value: &str| {
+        keys.is_empty() && text.len() > 3 && (is_similar(&text, value) || value.starts_with(&text))
+    };
+    if let Some(value) = values
+        .iter()
+        .find(|value| lower.matches(&value.to_lowercase()) || is_near(value))
+    {
+        return Some(format!("no object has the value {text:?}; did you mean {value}?"));
+    }
+    let hint = STATUSES.split_whitespace().find(|status| pattern.matches(status));
+    let hint = hint.map_or(".".to_owned(), |status| {
+        format!("; did you mean status:{status}?")
+    });
+    (is_closed && enums.len() == nodes.len()).then(|| {
+        format!(
+            "{text:?} is not one of {}{hint}",
+            Vec::from_iter(values).join(", ")
+        )
+    })
+}
+
+/// `types` are the named types on the way, which may be recursive.
+fn schema_paths<'a>(
+    schema: &'a Schema,
+    path: &mut Vec<&'a str>,
+    types: &mut Vec<&'a str>,
+    all: &mut BTreeSet<Vec<&'a str>>,
+) {
+    let schema = element(schema);
+    if path.len() == MAX_DEPTH || !schema.name.is_empty() && types.contains(&schema.name.as_str()) {
+        return;
+    }
+    types.push(&schema.name);
+    let free = schema.property(ANY_KEY).map(|values| (ANY_KEY, values));
+    for (key, inner) in schema
+        .properties
+        .iter()
+        .map(|(key, link)| (key.as_str(), &**link))
+        .chain(free)
+    {
+        path.push(key);
+        all.insert(path.clone());
+        schema_paths(inner, path, types, all);
+        path.pop();
+    }
+    types.pop();
+}
+
+fn object_paths<'a>(value: &'a Value, path: &mut Vec<&'a str>, all: &mut BTreeSet<Vec<&'a str>>) {
+    let objects = crate::path::elements(value).iter().filter_map(Value::as_object);
+    for (key, inner) in objects.flatten() {
+        path.push(key);
+        all.insert(path.clone());
+        if path.len() < MAX_DEPTH {
+            object_paths(inner, path, all);
+        }
+        path.pop();
+    }
+}
+
+/// The known path that ends like the written one and lacks the fewest of its other keys; of those the shortest.
+fn suggestion(written: &[&str], known: &BTreeSet<Vec<&str>>) -> Option<FieldPath> {
+    let candidates = known.iter().filter_map(|path| {
+        let (last, parents) = path.split_last()?;
+        let (key, before) = if *last == ANY_KEY {
+            // Whatever follows the name of a map is one key, whose dots were not quoted.
+            let map = written
+                .iter()
+                .position(|key| parents.last().is_some_and(|map| is_similar(key, map)))?;
+            (written[map + 1..].join("."), &written[..map])
+        } else {
+            let (key, before) = written.split_last()?;
+            (is_similar(key, last).then(|| (*last).to_owned())?, before)
+        };
+        let lacks = before
+            .iter()
+            .filter(|key| !parents.iter().any(|it| is_similar(key, it)))
+            .count();
+        let steps = parents
+            .iter()
+            .map(|key| (*key).to_owned())
+            .chain([key.clone()])
+            .map(Step::Key);
+        let is_related =
+            !key.is_empty() && (before.is_empty() || lacks < before.len() || *written.last()? == key);
+        is_related.then(|| {
+            (
+                (lacks, path.len(), written.last() != Some(last)),
+                steps.collect::<Vec<_>>(),
+            )
+        })
+    });
+    Some(FieldPath::root().below(&candidates.min_by_key(|(rank, _)| *rank)?.1))
+}
+
+/// Whether two words differ, apart from case, by at most one added, missing or wrong letter, or by two swapped ones.
+pub(crate) fn is_similar(a: &str, b: &str) -> bool {
+    let (a, b) = (a.to_lowercase(), b.to_lowercase());
+    let same = a.bytes().zip(b.bytes()).take_while(|(a, b)| a == b).count();
+    match (&a.as_bytes()[same..], &b.as_bytes()[same..]) {
+        ([], rest) | (rest, []) => rest.len() <= 1,
+        ([a0, a1, a @ ..], [b0, b1, b @ ..]) if (a0, a1, a) == (b1, b0, b) => true,
+        (a, b) => a[1..] == b[1..] || a[1..] == *b || *a == b[1..],
+    }
+}

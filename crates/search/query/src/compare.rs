@@ -1,0 +1,111 @@
+//! Comparisons of quantities, versions and timestamps. The regular expressions here define those forms for the
+//! databases too, so they use only syntax that every engine reads alike.
+
+use std::cmp::Ordering;
+use std::sync::LazyLock;
+
+use regex::Regex;
+
+use crate::time;
+
+/// A quantity. Groups: the number, then an exponent, a decimal suffix or the letter of a binary suffix.
+pub const QUANTITY: &str =
+    "^(-?[0-9]{1,30}(?:[.][0-9]{1,30})?)(?:([eE][-+]?[0-9]{1,2})|([numkMGTPE])|([KMGTPE])i)?$";
+/// A version such as `v1.28.3-eks-1`, `16-alpine` or `containerd://1.7.2`. One of the two groups has its numbers.
+pub const VERSION: &str = "^(?:[a-z-]+://)?v?(?:([0-9]{1,9}(?:[.][0-9]{1,9}){1,3})(?:[-+_][!-~]*)?|([0-9]{1,9})(?:-[a-zA-Z][!-~]*)?)$";
+/// RFC 3339. Groups: year and month, day, time down to microseconds, offset.
+pub const TIMESTAMP: &str = "^((?:[1-9][0-9]{3}|0001)-(?:0[1-9]|1[0-2]))-([0-3][0-9])\
+    (T(?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](?:[.][0-9]{1,6})?)[0-9]{0,3}(Z|[-+](?:0[0-9]|1[0-4]):[0-5][0-9])$";
+
+/// A bound in each form that its text has. A value is compared in the first form that both have.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Comparison {
+    /// `<`, `<=`, `=`, `>=` or `>`.
+    pub operator: &'static str,
+    /// A number or a quantity.
+    pub quantity: Option<f64>,
+    /// A version is compared in as many numbers as this has, so `1.26.3` equals `1.26`.
+    pub version: Option<Vec<i64>>,
+    /// Microseconds since the epoch.
+    pub time: Option<i64>,
+}
+
+impl Comparison {
+    /// Reads an operator and a bound; `None` if the text starts with neither `<` nor `>`.
+    pub(crate) fn read(text: &str) -> Option<Result<Self, String>> {
+        let operator = ["<=", ">=", "<", ">"]
+            .into_iter()
+            .find(|it| text.starts_with(it))?;
+        Some(Self::new(operator, &text[operator.len()..]).ok_or_else(|| {
+            format!("expected a number, a quantity (500m, 2Gi), a version (v1.26) or a time (2026-01-31) after {operator}")
+        }))
+    }
+
+    /// `None` if the bound has none of the forms.
+    pub(crate) fn new(operator: &'static str, bound: &str) -> Option<Self> {
+        // A suffix would be ignored, which is not what somebody who writes one means.
+        let is_bare = bound
+            .trim_start_matches('v')
+            .chars()
+            .all(|c| c.is_ascii_digit() || c == '.');
+        let comparison = Self {
+            operator,
+            quantity: quantity(bound),
+            version: version(bound).filter(|_| is_bare),
+            time: time::instant(bound).ok(),
+        };
+        (comparison.quantity.is_some() || comparison.version.is_some() || comparison.time.is_some())
+            .then_some(comparison)
+    }
+
+    pub(crate) fn holds(&self, text: &str) -> bool {
+        let as_version = |bound: &Vec<i64>| {
+            let mut found = version(text)?;
+            found.resize(bound.len(), 0);
+            Some(found.cmp(bound))
+        };
+        let ordering = (self
+            .quantity
+            .and_then(|bound| quantity(text)?.partial_cmp(&bound)))
+        .or_else(|| self.version.as_ref().and_then(as_version))
+        .or_else(|| self.time.and_then(|bound| Some(timestamp(text)?.cmp(&bound))));
+        ordering.is_some_and(|ordering| {
+            self.operator.contains(match ordering {
+                Ordering::Less => '<',
+                Ordering::Equal => '=',
+                Ordering::Greater => '>',
+            })
+        })
+    }
+}
+
+fn compiled(pattern: &str) -> Regex {
+    Regex::new(pattern).expect("the patterns above are valid")
+}
+
+/// Rounds once, so that equal amounts give equal floats however they are written.
+fn quantity(text: &str) -> Option<f64> {
+    static FORM: LazyLock<Regex> = LazyLock::new(|| compiled(QUANTITY));
+    let found = FORM.captures(text)?;
+    let position = |group, letters: &str| i32::try_from(letters.find(found.get(group)?.as_str())?).ok();
+    let number = match (found.get(2), position(3, "num_kMGTPE")) {
+        (None, Some(position)) => format!("{}e{}", &found[1], 3 * (position - 3)),
+        (exponent, _) => format!("{}{}", &found[1], exponent.map_or("", |it| it.as_str())),
+    };
+    Some(number.parse::<f64>().ok()? * 1024_f64.powi(position(4, "_KMGTPE").unwrap_or(0)))
+}
+
+fn version(text: &str) -> Option<Vec<i64>> {
+    static FORM: LazyLock<Regex> = LazyLock::new(|| compiled(VERSION));
+    let found = FORM.captures(text)?;
+    let numbers = found.get(1).or(found.get(2))?.as_str();
+    numbers.split('.').map(|number| number.parse().ok()).collect()
+}
+
+/// Days are added to the first of the month: in SQL, casting a date that does not exist would fail the whole query.
+fn timestamp(text: &str) -> Option<i64> {
+    static FORM: LazyLock<Regex> = LazyLock::new(|| compiled(TIMESTAMP));
+    let (_, [month, day, clock, offset]) = FORM.captures(text)?.extract();
+    let first: jiff::Timestamp = format!("{month}-01{clock}{offset}").parse().ok()?;
+    Some(first.as_microsecond() + (day.parse::<i64>().ok()? - 1) * 86_400_000_000)
+}

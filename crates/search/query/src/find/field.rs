@@ -1,0 +1,274 @@
+//! Terms about fields: selectors of list elements, which terms are about the same element, and what the type of a field
+//! adds to a condition.
+
+use super::term::{SECTIONS, condition};
+use super::words::{Symbol, plain, symbols};
+use crate::path::steps;
+use crate::{Clause, Comparison, Condition, FieldPath, Filter, Pattern, ResourceFilter, Step, Test};
+
+/// The counters in `status` that Kubernetes omits at zero, by group and resource.
+const COUNTERS: [(&str, &str, &str); 7] = [
+    (
+        "",
+        "replicationcontrollers",
+        "readyReplicas availableReplicas fullyLabeledReplicas",
+    ),
+    (
+        "apps",
+        "replicasets",
+        "readyReplicas availableReplicas fullyLabeledReplicas",
+    ),
+    (
+        "apps",
+        "deployments",
+        "replicas readyReplicas availableReplicas unavailableReplicas updatedReplicas",
+    ),
+    (
+        "apps",
+        "statefulsets",
+        "readyReplicas availableReplicas currentReplicas updatedReplicas",
+    ),
+    (
+        "apps",
+        "daemonsets",
+        "numberAvailable numberUnavailable updatedNumberScheduled",
+    ),
+    ("batch", "jobs", "active succeeded failed"),
+    ("autoscaling", "horizontalpodautoscalers", "currentReplicas"),
+];
+/// Maps whose values are quantities.
+const RESOURCE_LISTS: [&str; 7] = [
+    "limits",
+    "requests",
+    "capacity",
+    "allocatable",
+    "hard",
+    "used",
+    "overhead",
+];
+
+#[derive(Clone, PartialEq)]
+enum Part {
+    Step(Step),
+    /// `[type=Ready]`
+    Selector(Vec<Clause>),
+}
+
+/// `PATH:VALUE`
+pub(super) struct Field {
+    parts: Vec<Part>,
+    condition: Condition,
+}
+
+impl Field {
+    pub(super) fn read(path: &str, value: &[Symbol]) -> Result<Self, String> {
+        let (mut parts, mut start) = (Vec::new(), 0);
+        let mut bracket: Option<(usize, Vec<Symbol>)> = None;
+        for symbol in symbols(path) {
+            match (symbol?, &mut bracket) {
+                ((at, ('[', false)), None) => bracket = Some((at, Vec::new())),
+                ((end, (']', false)), Some((at, inner))) => {
+                    if inner.iter().any(is_operator) {
+                        parts.extend(steps(&path[start..*at])?.into_iter().map(Part::Step));
+                        let clauses = inner.split(|symbol| *symbol == (',', false)).map(selector);
+                        parts.push(Part::Selector(clauses.collect::<Result<_, _>>()?));
+                        start = end + 1;
+                    }
+                    bracket = None;
+                }
+                ((_, symbol), Some((_, inner))) => inner.push(symbol),
+                (_, None) => {}
+            }
+        }
+        parts.extend(steps(&path[start..])?.into_iter().map(Part::Step));
+        let condition = typed(&FieldPath::checked(plain_steps(&parts))?, condition(value)?);
+        if parts.len() > 32 {
+            return Err("the path has more than 32 parts".into());
+        } else if start == path.len() && condition != Condition::Exists {
+            return Err("name a field of the element, as in conditions[type=Ready].status:False".into());
+        }
+        Ok(Self { parts, condition })
+    }
+
+    /// Each field that the term names, by its whole path.
+    pub(super) fn named(&self) -> Vec<Clause> {
+        let mut named = Vec::new();
+        for (at, part) in self.parts.iter().enumerate() {
+            if let Part::Selector(clauses) = part {
+                named.extend(
+                    clauses
+                        .iter()
+                        .map(|it| it.clone().below(&plain_steps(&self.parts[..at]))),
+                );
+            }
+        }
+        named.push(Clause::new(FieldPath::root(), self.condition.clone()).below(&plain_steps(&self.parts)));
+        named
+    }
+
+    pub(super) fn is_condition_type(&self) -> bool {
+        self.parts == ["status", "conditions", "type"].map(|key| Part::Step(Step::Key(key.into())))
+    }
+
+    /// How many parts lead to the first value: a key, and the brackets after it.
+    fn head_length(&self) -> usize {
+        let rest = self.parts.iter().skip(1);
+        1 + rest
+            .take_while(|part| !matches!(part, Part::Step(Step::Key(_))))
+            .count()
+    }
+
+    fn into_clause(self) -> Clause {
+        inside(&self.parts, vec![Clause::new(FieldPath::root(), self.condition)])
+    }
+}
+
+fn is_operator(symbol: &Symbol) -> bool {
+    matches!(symbol, ('=' | '!' | '<' | '>', false))
+}
+
+fn plain_steps(parts: &[Part]) -> Vec<Step> {
+    let step = |part: &Part| match part {
+        Part::Step(step) => Some(step.clone()),
+        Part::Selector(_) => None,
+    };
+    parts.iter().filter_map(step).collect()
+}
+
+fn selector(text: &[Symbol]) -> Result<Clause, String> {
+    let (key, rest) = text.split_at(text.iter().position(is_operator).unwrap_or(text.len()));
+    let (negated, value) = match rest {
+        [('!', _), ('=', _), value @ ..] => (true, value),
+        [('=', _), ('=', false), value @ ..] | [('=', _), value @ ..] => (false, value),
+        [('<' | '>', _), ..] => (false, rest),
+        _ => {
+            return Err(
+                "expected FIELD=VALUE in brackets; commas separate fields that must all match".into(),
+            );
+        }
+    };
+    let path = FieldPath::read(&plain(key))?;
+    let condition = typed(&path, condition(value)?);
+    Ok(Clause {
+        negated,
+        path,
+        condition,
+    })
+}
+
+/// Equality by value instead of by text, where the path shows that a field is a quantity, a version or a time.
+fn typed(path: &FieldPath, condition: Condition) -> Condition {
+    let ([.., Step::Key(parent), Step::Key(key)], Condition::OneOf(patterns)) = (path.steps(), &condition)
+    else {
+        return condition;
+    };
+    let is_time = key.ends_with("Time") || key.ends_with("Timestamp");
+    let is_day = |pattern: &Pattern| {
+        pattern
+            .as_exact()
+            .is_some_and(|it| it.len() == 10 && it.parse::<jiff::civil::Date>().is_ok())
+    };
+    if is_time && patterns.iter().all(is_day) {
+        return Condition::OneOf(patterns.iter().map(|day| day.followed_by("")).collect());
+    }
+    let equal = |pattern: &Pattern| {
+        let it = Comparison::new("=", pattern.as_exact()?)?;
+        if RESOURCE_LISTS.contains(&parent.as_str()) {
+            it.quantity
+                .is_some()
+                .then_some(Comparison { version: None, ..it })
+        } else if parent == "nodeInfo" && key.ends_with("Version") {
+            it.version.is_some().then_some(it)
+        } else {
+            (is_time && it.time.is_some()).then_some(it)
+        }
+    };
+    patterns
+        .iter()
+        .map(equal)
+        .collect::<Option<_>>()
+        .map_or(condition, Condition::Compare)
+}
+
+/// The clause that some clauses hold for one element of what the parts lead to.
+fn inside(parts: &[Part], mut clauses: Vec<Clause>) -> Clause {
+    let end = parts.iter().position(|part| matches!(part, Part::Selector(_)));
+    let (path, rest) = parts.split_at(end.unwrap_or(parts.len()));
+    if let [Part::Selector(selector), rest @ ..] = rest {
+        clauses = [selector.clone(), vec![inside(rest, clauses)]].concat();
+    }
+    let clause = match clauses.len() {
+        1 => clauses.remove(0),
+        _ => Clause::new(FieldPath::root(), Condition::Element(clauses)),
+    };
+    clause.below(&plain_steps(path))
+}
+
+/// The filters for terms that must all hold.
+pub(super) fn filters(fields: Vec<Field>) -> Result<Vec<Filter>, String> {
+    Ok(bind(fields, &SECTIONS)?.into_iter().map(filter).collect())
+}
+
+/// Terms whose paths start alike are about the same element of each list on the way, unless they say `[]`. That needs no
+/// schema, because what is no list counts as a list of one. `maps` are keys that are known not to hold a list.
+fn bind(fields: Vec<Field>, maps: &[&str]) -> Result<Vec<Clause>, String> {
+    let mut groups: Vec<(Vec<Part>, Vec<Field>)> = Vec::new();
+    for mut field in fields {
+        let length = field.head_length();
+        let is_alone = length == field.parts.len() || field.parts[..length].contains(&Part::Step(Step::Each));
+        let head: Vec<Part> = field.parts.drain(..if is_alone { 0 } else { length }).collect();
+        match groups.iter_mut().find(|(other, _)| !is_alone && *other == head) {
+            Some((_, group)) => group.push(field),
+            None => groups.push((head, vec![field])),
+        }
+    }
+    let mut clauses = Vec::new();
+    for (head, group) in groups {
+        let is_map = matches!(&head[..], [Part::Step(Step::Key(key))] if maps.contains(&key.as_str()));
+        let repeats = |field: &Field| {
+            let is_equality =
+                |it: &&Field| it.parts == field.parts && matches!(it.condition, Condition::OneOf(_));
+            group.iter().filter(is_equality).count()
+        };
+        let inner = if group.len() == 1 || repeats(&group[0]) == group.len() {
+            group.into_iter().map(Field::into_clause).collect()
+        } else if is_map {
+            bind(group, &["labels", "annotations"])?
+        } else if group
+            .iter()
+            .any(|field| field.head_length() == field.parts.len() && repeats(field) > 1)
+        {
+            return Err(
+                "it is not clear which terms are about the same list element: select one as in \
+                conditions[type=Ready].status:False, or write [] for any, as in conditions[].type:Ready"
+                    .into(),
+            );
+        } else {
+            clauses.push(inside(&head, bind(group, &[])?));
+            continue;
+        };
+        clauses.extend(inner.into_iter().map(|clause| inside(&head, vec![clause])));
+    }
+    Ok(clauses)
+}
+
+/// A counter that is omitted at zero counts as 0 in the kinds that have it.
+fn filter(Clause { path, condition, .. }: Clause) -> Filter {
+    let mut resources = Vec::new();
+    if let [Step::Key(section), Step::Key(key)] = path.steps()
+        && section == "status"
+        && condition != Condition::Exists
+        && condition.holds(&[], &0.into())
+    {
+        let kinds = COUNTERS
+            .iter()
+            .filter(|(.., keys)| keys.split(' ').any(|it| it == key));
+        resources.extend(kinds.map(|(group, resource, _)| ResourceFilter::of(group, "", resource)));
+    }
+    if resources.is_empty() {
+        return Test::field(path, condition).into();
+    }
+    let is_absent = !Filter::from(Test::Field(path.clone(), Condition::Exists));
+    let is_zero = Filter::all(vec![Test::Resource(resources).into(), is_absent]);
+    Test::Any(vec![Test::Field(path, condition).into(), is_zero]).into()
+}

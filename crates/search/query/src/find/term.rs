@@ -1,0 +1,369 @@
+//! What one term of a query selects.
+
+use std::net::IpAddr;
+
+use serde_json::json;
+
+use super::Item;
+use super::field::Field;
+use super::words::{Symbol, Term, plain};
+use crate::check::is_similar;
+use crate::parameters::Context;
+use crate::{Clause, Comparison, Condition, FieldPath, Filter, ImagePattern, Images, Pattern, Test, time};
+
+const KEYWORDS: [&str; 10] = [
+    "kind",
+    "cluster",
+    "namespace",
+    "ns",
+    "name",
+    "label",
+    "image",
+    "age",
+    "status",
+    "is",
+];
+pub(super) const SECTIONS: [&str; 3] = ["metadata", "spec", "status"];
+/// Top-level scalars of built-in kinds. Any other word without a dot is more likely a mistyped keyword than a field.
+const TOP_LEVEL_FIELDS: [&str; 19] = [
+    "action",
+    "addressType",
+    "allowVolumeExpansion",
+    "apiVersion",
+    "automountServiceAccountToken",
+    "count",
+    "globalDefault",
+    "handler",
+    "immutable",
+    "message",
+    "note",
+    "preemptionPolicy",
+    "provisioner",
+    "reason",
+    "reclaimPolicy",
+    "revision",
+    "type",
+    "value",
+    "volumeBindingMode",
+];
+/// Where pods, Services, Ingresses and nodes have their own addresses.
+const ADDRESSES: [&str; 6] = [
+    "status.podIP",
+    "status.podIPs.ip",
+    "spec.clusterIP",
+    "spec.clusterIPs",
+    "status.loadBalancer.ingress.ip",
+    "status.addresses.address",
+];
+/// Where a pod has the digests of the images that it runs.
+const IMAGE_IDS: [&str; 3] = [
+    "status.containerStatuses.imageID",
+    "status.initContainerStatuses.imageID",
+    "status.ephemeralContainerStatuses.imageID",
+];
+
+impl Term<'_> {
+    pub(super) fn selects_clusters_by_label(&self) -> bool {
+        let mut rest = self
+            .value
+            .iter()
+            .skip_while(|symbol| matches!(symbol, ('=' | '!', false)));
+        self.key == Some("cluster") && rest.any(|symbol| matches!(symbol, ('=' | '<' | '>', false)))
+    }
+
+    /// Adds the fields that it names to `fields`.
+    pub(super) fn item(&self, context: &Context<'_>, fields: &mut Vec<Clause>) -> Result<Item, String> {
+        let done = |negated, filter: Filter| Ok(Item::Filters(vec![if negated { !filter } else { filter }]));
+        if let Ok(address) = self.text[usize::from(self.negated)..].parse::<IpAddr>() {
+            let address = Pattern::exact(&address.to_string());
+            let name = Test::Name(vec![address.anywhere()]);
+            return done(self.negated, any_field(name, &ADDRESSES, &address)?);
+        }
+        let is_quoted_empty = self.key.is_some() && self.text.ends_with(['\'', '"']);
+        let (negated, value) = match &self.value[..] {
+            [('!', false), ('=', false), rest @ ..] if self.key.is_some() => (!self.negated, rest),
+            [('=', false), ('=', false), rest @ ..] | [('=', false), rest @ ..] if self.key.is_some() => {
+                (self.negated, rest)
+            }
+            // These have one value, so that "another" is the same as "not this".
+            [('!', false), rest @ ..]
+                if self
+                    .key
+                    .is_none_or(|key| key != "image" && KEYWORDS.contains(&key)) =>
+            {
+                (!self.negated, rest)
+            }
+            value => (self.negated, value),
+        };
+        if matches!(value, [] | [('!', false)]) && !is_quoted_empty {
+            return Err("the value is missing; write \"\" for an empty one".into());
+        }
+        let filter = match self.key {
+            None => word(value)?,
+            Some("cluster") if self.selects_clusters_by_label() => clusters(value, negated, context)?,
+            Some(key @ ("cluster" | "ns" | "namespace" | "name" | "status"))
+                if matches!(value, [('<' | '>', false), ..]) =>
+            {
+                return Err(format!("{key}: takes neither < nor >"));
+            }
+            Some("kind") => kinds(value, context)?.into(),
+            Some("cluster") => Test::Cluster(patterns(value)).into(),
+            Some("ns" | "namespace") => Test::Namespace(patterns(value)).into(),
+            Some("name") => Test::Name(patterns(value)).into(),
+            Some("image") => images(value)?,
+            Some("age") => age(&plain(value), context)?.into(),
+            Some("label") => label(value)?,
+            Some("status") => {
+                // No path stands for STATUS.
+                fields.push(Clause::new(FieldPath::root(), Condition::OneOf(patterns(value))));
+                Test::Status(patterns(value)).into()
+            }
+            Some("is") => match &*plain(value) {
+                "unhealthy" => Test::Unhealthy.into(),
+                "healthy" => !Filter::from(Test::Unhealthy),
+                _ => return Err("expected is:unhealthy or is:healthy".into()),
+            },
+            Some(path) => {
+                check_keyword(path)?;
+                let field = Field::read(path, value)?;
+                if !path.starts_with('.') {
+                    fields.extend(field.named());
+                }
+                if !negated {
+                    return Ok(Item::Field(field));
+                }
+                Filter::all(super::field::filters(vec![field])?)
+            }
+        };
+        done(negated, filter)
+    }
+}
+
+fn patterns(value: &[Symbol]) -> Vec<Pattern> {
+    alternatives(value).map(pattern).collect()
+}
+
+fn alternatives(value: &[Symbol]) -> impl Iterator<Item = &[Symbol]> {
+    value.split(|symbol| *symbol == (',', false))
+}
+
+fn pattern(value: &[Symbol]) -> Pattern {
+    Pattern(value.split(|symbol| *symbol == ('*', false)).map(plain).collect())
+}
+
+fn comparison(value: &[Symbol]) -> Result<Option<Comparison>, String> {
+    let is_operator = matches!(value, [(_, false), ..]);
+    Comparison::read(&plain(value))
+        .filter(|_| is_operator)
+        .transpose()
+}
+
+pub(super) fn condition(value: &[Symbol]) -> Result<Condition, String> {
+    Ok(match (value, comparison(value)?) {
+        (_, Some(comparison)) => Condition::Compare(vec![comparison]),
+        ([('*', false)], _) => Condition::Exists,
+        ([('!', false), ('<' | '>' | '!', false), ..], _) => {
+            return Err("! goes before values, not before an operator".into());
+        }
+        ([('!', false), rest @ ..], _) => Condition::Other(patterns(rest)),
+        _ => Condition::OneOf(patterns(value)),
+    })
+}
+
+/// A test, or one of some fields matching a pattern.
+fn any_field(test: Test, paths: &[&str], pattern: &Pattern) -> Result<Filter, String> {
+    let mut any = vec![test.into()];
+    for path in paths {
+        any.push(Test::Field(FieldPath::read(path)?, Condition::OneOf(vec![pattern.clone()])).into());
+    }
+    Ok(Test::Any(any).into())
+}
+
+/// A term without a key: a part of a name. Few names have capitals, so a word that starts with one is also a STATUS.
+fn word(value: &[Symbol]) -> Result<Filter, String> {
+    if value
+        .iter()
+        .any(|symbol| matches!(symbol, ('=' | '<' | '>', false)))
+    {
+        return Err("write label:KEY=VALUE for a label, or PATH:VALUE or PATH:>NUMBER for a field".into());
+    } else if value
+        .iter()
+        .any(|symbol| matches!(symbol, ('(' | ')' | '[', false)))
+    {
+        return Err("a parenthesis or a bracket is not matched; quote it to find it in names".into());
+    }
+    let name = Filter::from(Test::Name(
+        patterns(value).iter().map(Pattern::anywhere).collect(),
+    ));
+    Ok(if value.first().is_some_and(|(c, _)| c.is_ascii_uppercase()) {
+        Test::Any(vec![name, Test::Status(patterns(value)).into()]).into()
+    } else {
+        name
+    })
+}
+
+fn kinds(value: &[Symbol], context: &Context<'_>) -> Result<Test, String> {
+    let mut resources = Vec::new();
+    for word in plain(value).split(',') {
+        let found = (context.kinds)(word);
+        if found.is_empty() {
+            return Err(format!("no synchronized resource is called {word:?}"));
+        }
+        resources.extend(found);
+    }
+    Ok(Test::Resource(resources))
+}
+
+fn age(text: &str, context: &Context<'_>) -> Result<Test, String> {
+    let ago = |sign| {
+        Some(
+            context
+                .now
+                .as_microsecond()
+                .saturating_sub(time::duration(text.strip_prefix(sign)?)?),
+        )
+    };
+    let test = ago('<').map(Test::Since).or_else(|| ago('>').map(Test::Before));
+    test.ok_or_else(|| {
+        "expected < or > and a duration in s, m, h, d, w or y, such as age:<1d or age:>2h30m".into()
+    })
+}
+
+fn label(value: &[Symbol]) -> Result<Filter, String> {
+    let end = value
+        .iter()
+        .position(|symbol| matches!(symbol, ('=' | '!' | '<' | '>', false)));
+    let (key, rest) = value.split_at(end.unwrap_or(value.len()));
+    let key = plain(key);
+    machinery::names::validate_label_key(&key).map_err(|problem| format!("label key {key:?}: {problem}"))?;
+    let (negated, values) = match rest {
+        [] => return Ok(Test::label(&key, Condition::Exists).into()),
+        [('!', _), ('=', _), values @ ..] => (true, values),
+        [('=', _), ('=', false), values @ ..] | [('=', _), values @ ..] => (false, values),
+        [('!', _), ..] => return Err("expected != after the label key".into()),
+        comparison => (false, comparison),
+    };
+    let compares = matches!(values, [('<' | '>', false), ..]);
+    if !compares && values.contains(&('=', false)) {
+        return Err("commas separate values of one label: write label:a=1 label:b=2 for two labels".into());
+    }
+    Ok(Filter {
+        negated,
+        test: Test::label(&key, condition(values)?),
+    })
+}
+
+/// The clusters whose labels match, by name.
+fn clusters(value: &[Symbol], negated: bool, context: &Context<'_>) -> Result<Filter, String> {
+    let selector = label(value)?;
+    let matching = |test: &Test| -> Vec<Pattern> {
+        let all = context.cluster_labels.iter();
+        all.filter(|(_, labels)| test.holds("", None, &json!({"metadata": {"labels": labels}})))
+            .map(|(name, _)| Pattern::exact(name))
+            .collect()
+    };
+    let names = matching(&selector.test);
+    if names.is_empty() && negated == selector.negated {
+        return Err("no cluster has such a label".into());
+    }
+    let key = value
+        .split(|symbol| matches!(symbol, ('=' | '!' | '<' | '>', false)))
+        .next();
+    let key = plain(key.unwrap_or_default());
+    if matching(&Test::label(&key, Condition::Exists)).is_empty() {
+        return Err(format!("no cluster has the label {key:?}"));
+    }
+    Ok(Filter {
+        negated: selector.negated,
+        test: Test::Cluster(names),
+    })
+}
+
+/// Whether `sha256:...` has the first digits of a digest, so that it is more than a glob for any pinned image.
+fn is_digest(text: &str) -> bool {
+    let digits = text
+        .trim_end_matches('*')
+        .split_once(':')
+        .map_or("", |(_, digits)| digits);
+    !digits.is_empty() && !digits.contains('*')
+}
+
+fn images(value: &[Symbol]) -> Result<Filter, String> {
+    let rest = value.strip_prefix(&[('!', false)]);
+    let (is_other, value) = (rest.is_some(), rest.unwrap_or(value));
+    let test = |patterns| Test::Image(Images { patterns, is_other });
+    let (mut named, mut running) = (Vec::new(), Vec::new());
+    for one in alternatives(value) {
+        let text = plain(one);
+        let operator = one.iter().position(|symbol| matches!(symbol, ('<' | '>', false)));
+        let digest = ["sha256:", "sha512:"]
+            .iter()
+            .find_map(|algorithm| text.find(algorithm));
+        if let Some(at) = operator {
+            let tag = comparison(&one[at..])?.filter(|tag| tag.version.is_some());
+            let (Some(tag), [name @ .., (':', _)]) = (tag, &one[..at]) else {
+                return Err("expected an image, a colon and a version, such as image:nginx:<1.26".into());
+            };
+            let tag = Comparison {
+                quantity: None,
+                time: None,
+                ..tag
+            };
+            named.push(ImagePattern::new(&pattern(name), Some(tag)));
+        } else if let Some((name, digest)) = digest
+            .map(|at| text.split_at(at))
+            .filter(|(_, digest)| is_digest(digest))
+        {
+            let (name, digest) = (name.trim_end_matches('@'), digest.trim_end_matches('*'));
+            let name = if name.is_empty() {
+                &[('*', false)]
+            } else {
+                &one[..name.chars().count()]
+            };
+            let image = ImagePattern::new(&pattern(name), None);
+            named.extend([
+                image.clone().with_digest(digest),
+                ImagePattern::new(&pattern(one), None),
+            ]);
+            let runs = any_field(
+                Test::Any(Vec::new()),
+                &IMAGE_IDS,
+                &Pattern::exact(digest).anywhere(),
+            )?;
+            running.push(Filter::all(vec![test(vec![image]).into(), runs]));
+        } else {
+            named.push(ImagePattern::new(&pattern(one), None));
+        }
+    }
+    if running.is_empty() {
+        return Ok(test(named).into());
+    } else if is_other {
+        return Err("! cannot go before a digest; write -image: for objects without it".into());
+    }
+    running.insert(0, test(named).into());
+    Ok(Test::Any(running).into())
+}
+
+/// Refuses a field path that looks like a mistyped keyword or section. A leading dot turns that check off.
+fn check_keyword(text: &str) -> Result<(), String> {
+    let head = text.split(['.', '[']).next().unwrap_or_default();
+    let similar = |words: &[&'static str]| words.iter().copied().find(|word| is_similar(head, word));
+    if head == text && !TOP_LEVEL_FIELDS.contains(&text) {
+        let keywords = KEYWORDS.join(", ");
+        return Err(match similar(&KEYWORDS) {
+            Some(keyword) => format!("unknown keyword {text:?}: did you mean {keyword}:?"),
+            None if SECTIONS.contains(&text) => {
+                format!("{text} is not a single value: name a field in it, such as spec.replicas")
+            }
+            None => format!(
+                "unknown keyword {text:?}: use {keywords} or a field path; write .{text} for a top-level field"
+            ),
+        });
+    }
+    match similar(&SECTIONS) {
+        Some(section) if section != head => Err(format!(
+            "unknown field {head:?}: did you mean {section}? If not, write .{text}"
+        )),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,140 @@
+//! The container images of an object, and what `image:` selects among them.
+
+use serde_json::Value;
+
+use crate::path::elements;
+use crate::{Comparison, Pattern};
+
+/// Other names of `docker.io`, and that one.
+const DOCKER_HUB: [&str; 3] = ["docker.io/", "index.docker.io/", "registry-1.docker.io/"];
+
+/// A test of one image.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Images {
+    /// Alternatives.
+    pub patterns: Vec<ImagePattern>,
+    /// The image must match none of them.
+    pub is_other: bool,
+}
+
+/// One alternative of `image:`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ImagePattern {
+    /// One of these must match.
+    pub forms: Vec<Pattern>,
+    /// They are matched against the [`normalized_image`]. That is so only if they spell out a default, or `*test*`
+    /// would find every image without a tag.
+    pub is_normalized: bool,
+    /// What the tag must be, as a version.
+    pub tag: Option<Comparison>,
+}
+
+impl Images {
+    /// Whether an image passes.
+    pub fn matches(&self, image: &str) -> bool {
+        self.patterns.iter().any(|pattern| pattern.matches(image)) != self.is_other
+    }
+}
+
+impl ImagePattern {
+    /// An image written this way: with any tag or digest, and in any registry, unless it names them.
+    pub(crate) fn new(written: &Pattern, tag: Option<Comparison>) -> Self {
+        let mut name = written.clone();
+        let mut names = Vec::new();
+        let hub_path = DOCKER_HUB.iter().find_map(|hub| written.0[0].strip_prefix(hub));
+        if let Some(path) = hub_path {
+            name.0[0] = format!("docker.io/library/{path}");
+            names.push(name.clone());
+            name.0[0] = format!("docker.io/{path}");
+        } else if !has_registry(&name.0[0]) {
+            let mut elsewhere = name.0.clone();
+            elsewhere[0].insert(0, '/');
+            elsewhere.insert(0, String::new());
+            names.push(Pattern(elsewhere));
+        }
+        let is_normalized = hub_path.is_some()
+            || name.0[0].starts_with("library/")
+            || name.0.last().is_some_and(|last| last.ends_with(":latest"));
+        names.push(name);
+        let mut forms = Vec::new();
+        for name in names {
+            if name.0.last().is_some_and(|last| !last.is_empty()) {
+                forms.extend([":", "@"].map(|separator| name.followed_by(separator)));
+            }
+            forms.push(name);
+        }
+        Self {
+            forms,
+            is_normalized,
+            tag,
+        }
+    }
+
+    /// The same image with a digest that starts this way.
+    pub(crate) fn with_digest(mut self, digest: &str) -> Self {
+        let suffix = format!("@{digest}");
+        self.forms = self.forms.iter().map(|form| form.followed_by(&suffix)).collect();
+        self
+    }
+
+    fn matches(&self, image: &str) -> bool {
+        let is_named = if self.is_normalized {
+            Pattern::any(&self.forms, &normalized_image(image))
+        } else {
+            Pattern::any(&self.forms, image)
+        };
+        let tag = || Some(image.split('@').next()?.rsplit('/').next()?.rsplit_once(':')?.1);
+        is_named
+            && self
+                .tag
+                .as_slice()
+                .iter()
+                .all(|bound| tag().is_some_and(|tag| bound.holds(tag)))
+    }
+}
+
+fn has_registry(image: &str) -> bool {
+    image
+        .split_once('/')
+        .is_some_and(|(host, _)| host.contains(['.', ':']) || host == "localhost")
+}
+
+/// An image as container runtimes read it: `nginx` is `docker.io/library/nginx:latest`.
+pub fn normalized_image(image: &str) -> String {
+    let path = DOCKER_HUB
+        .iter()
+        .find_map(|hub| image.strip_prefix(hub))
+        .unwrap_or(image);
+    let prefix = match (path.contains('/'), has_registry(path)) {
+        (false, _) => "docker.io/library/",
+        (true, false) => "docker.io/",
+        (true, true) => "",
+    };
+    let has_tag = path
+        .rsplit('/')
+        .next()
+        .is_some_and(|name| name.contains([':', '@']));
+    format!("{prefix}{path}{}", if has_tag { "" } else { ":latest" })
+}
+
+/// The container images of a pod, a pod template or a CronJob: sorted, distinct, not empty, without control characters.
+pub fn images(object: &Value) -> Vec<&str> {
+    let spec = &object["spec"];
+    let pods = [
+        spec,
+        &object["template"]["spec"],
+        &spec["template"]["spec"],
+        &spec["jobTemplate"]["spec"]["template"]["spec"],
+    ];
+    let lists = pods
+        .into_iter()
+        .flat_map(|pod| ["containers", "initContainers", "ephemeralContainers"].map(|list| &pod[list]));
+    let mut images: Vec<&str> = lists
+        .flat_map(elements)
+        .filter_map(|container| container["image"].as_str())
+        .filter(|image| !image.is_empty() && !image.contains(char::is_control))
+        .collect();
+    images.sort_unstable();
+    images.dedup();
+    images
+}

@@ -1,0 +1,44 @@
+//! A requirement of a field selector as a test. The selectable fields of built-in kinds mean what they mean to
+//! kube-apiserver: an absent one has its zero value, and some are not the path that they seem to be.
+
+use crate::{Condition, FieldPath, Filter, Pattern, Test};
+
+/// The selectable fields by their zero values.
+const ZERO_VALUES: [(&str, &str); 3] = [
+    ("false", "spec.hostNetwork spec.unschedulable"),
+    ("0", "status.replicas status.successful"),
+    (
+        "",
+        "involvedObject.apiVersion involvedObject.fieldPath involvedObject.kind involvedObject.name \
+         involvedObject.namespace involvedObject.resourceVersion involvedObject.uid reason reportingComponent source \
+         spec.clusterIP spec.driver spec.host spec.nodeName spec.restartPolicy spec.schedulerName \
+         spec.serviceAccountName spec.signerName spec.type status.nominatedNodeName status.phase status.podIP type",
+    ),
+];
+
+pub(crate) fn test(key: &str, condition: Condition) -> Result<Test, String> {
+    let zero = ZERO_VALUES
+        .iter()
+        .find(|(_, keys)| keys.split(' ').any(|it| it == key));
+    let (Some((zero, _)), Condition::OneOf(values)) = (zero, &condition) else {
+        return Ok(Test::field(FieldPath::read(key)?, condition));
+    };
+    // The first of these that an object has is compared.
+    let paths: &[&str] = match key {
+        "source" => &["source.component", "reportingComponent", key],
+        "spec.host" => &[key, "spec.nodeName"],
+        "status.successful" => &[key, "status.succeeded"],
+        _ => &[key],
+    };
+    let (mut absent, mut any) = (Vec::new(), Vec::new());
+    for path in paths {
+        let path = FieldPath::read(path)?;
+        let matches = Test::Field(path.clone(), condition.clone()).into();
+        any.push(Filter::all([&absent[..], &[matches]].concat()));
+        absent.push(!Filter::from(Test::Field(path, Condition::Exists)));
+    }
+    if Pattern::any(values, zero) {
+        any.push(Filter::all(absent));
+    }
+    Ok(<[Filter; 1]>::try_from(any).map_or_else(Test::Any, |[only]| only.test))
+}

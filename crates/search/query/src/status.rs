@@ -1,0 +1,92 @@
+//! The STATUS and the health of an object of any kind. Both depend on the object alone, never on the time, so that they
+//! can be stored with it.
+
+use machinery::json::list;
+use machinery::meta;
+use machinery::printed::{condition, job_status, node_status, pod_status};
+use serde_json::Value;
+
+/// What a pod shows while nothing is wrong, besides `Init:1/2`.
+const NORMAL: &str =
+    "Running Completed Succeeded Pending ContainerCreating PodInitializing SchedulingGated Terminating";
+/// Conditions that are false when something is wrong.
+const GOOD: &str = "Ready Available Healthy Synced Established AbleToScale PodScheduled";
+/// Conditions that are true when something is wrong.
+const BAD: &str =
+    "Failed Degraded Stalled ReplicaFailure MemoryPressure DiskPressure PIDPressure NetworkUnavailable";
+
+fn is_among(words: &str, word: &str) -> bool {
+    words.split(' ').any(|one| one == word)
+}
+
+/// The kind, unless it is of another group, which may use the same name.
+fn built_in_kind(object: &Value) -> &str {
+    match object["apiVersion"].as_str() {
+        Some("v1" | "apps/v1" | "batch/v1") => meta::kind(object),
+        _ => "",
+    }
+}
+
+/// Ready and desired replicas, of a kind that counts them.
+fn replicas(object: &Value) -> Option<(i64, i64)> {
+    let status = &object["status"];
+    if let Some(desired) = status["desiredNumberScheduled"].as_i64() {
+        return Some((status["numberReady"].as_i64().unwrap_or(0), desired));
+    }
+    let omitted = (!built_in_kind(object).is_empty()).then_some(0);
+    status["readyReplicas"]
+        .as_i64()
+        .or(omitted)
+        .zip(object["spec"]["replicas"].as_i64())
+}
+
+/// What kubectl prints as STATUS. For a kind without that column: its phase, its ready replicas or its `Ready` condition.
+pub fn status(object: &Value) -> Option<String> {
+    let status = match built_in_kind(object) {
+        "Pod" => pod_status(object),
+        "Node" => node_status(object),
+        "Job" => job_status(object).into(),
+        _ if meta::is_deleting(object) => "Terminating".into(),
+        _ => match (object["status"]["phase"].as_str(), replicas(object)) {
+            (Some(phase), _) => phase.into(),
+            (None, Some((ready, desired))) => format!("{ready}/{desired} ready"),
+            (None, None) if condition(object, "Ready")?["status"] == "True" => "Ready".into(),
+            (None, None) => "NotReady".into(),
+        },
+    };
+    Some(status).filter(|status| !status.is_empty())
+}
+
+/// The values by which `status:` finds a STATUS: itself, its parts between commas, and an init container's reason.
+pub(crate) fn status_words(status: &str) -> impl Iterator<Item = &str> {
+    [status]
+        .into_iter()
+        .chain(status.split(','))
+        .chain(status.strip_prefix("Init:"))
+}
+
+/// Whether an object reports a failure, or has fewer ready replicas than it should.
+pub fn is_unhealthy(object: &Value) -> bool {
+    let phase = object["status"]["phase"].as_str().unwrap_or_default();
+    let is_pod = built_in_kind(object) == "Pod";
+    if is_pod {
+        let status = pod_status(object);
+        let is_starting = status.starts_with("Init:") && status.contains('/');
+        if phase == "Succeeded" || ["Terminating", "SchedulingGated"].contains(&&*status) {
+            return false;
+        } else if !(status.is_empty() || is_starting || is_among(NORMAL, &status)) {
+            return true;
+        }
+    }
+    let is_wrong = |condition: &Value| match (condition["type"].as_str(), condition["status"].as_str()) {
+        (Some("Ready"), _) if is_pod && phase == "Pending" => false,
+        (Some("Ready"), Some("Unknown")) => true,
+        (Some("Progressing"), Some("False")) => condition["reason"] == "ProgressDeadlineExceeded",
+        (Some(kind), Some("False")) => is_among(GOOD, kind),
+        (Some(kind), Some("True")) => is_among(BAD, kind),
+        _ => false,
+    };
+    is_among("Failed Error Lost Degraded", phase)
+        || replicas(object).is_some_and(|(ready, desired)| ready < desired)
+        || list(&object["status"]["conditions"]).iter().any(is_wrong)
+}

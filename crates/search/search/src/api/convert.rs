@@ -1,0 +1,406 @@
+//! Converts objects between the versions of their resource, as kube-apiserver does. Pure.
+
+use bytes::Bytes;
+use query::Gvr;
+use serde_json::{Value, json};
+
+const HPA_ANNOTATION: &str = "autoscaling.alpha.kubernetes.io";
+const EMPTY_SELECTOR_KEY: &str = "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match";
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum To {
+    Old,
+    New,
+}
+
+/// A built-in resource that has another shape in one old version.
+pub(super) struct Reshaped {
+    group: &'static str,
+    resource: &'static str,
+    pub(super) old_version: &'static str,
+    /// The names of the fields that only one of the shapes has.
+    pub(super) fields: &'static str,
+    convert: fn(&mut Value, To),
+}
+
+static RESHAPED: [Reshaped; 4] = [
+    Reshaped {
+        group: "autoscaling",
+        resource: "horizontalpodautoscalers",
+        old_version: "v1",
+        fields: "metrics currentMetrics behavior conditions targetCPUUtilizationPercentage currentCPUUtilizationPercentage",
+        convert: autoscaler,
+    },
+    Reshaped {
+        group: "discovery.k8s.io",
+        resource: "endpointslices",
+        old_version: "v1beta1",
+        fields: "topology deprecatedTopology zone",
+        convert: endpoint_slice,
+    },
+    Reshaped {
+        group: "networking.k8s.io",
+        resource: "ingresses",
+        old_version: "v1beta1",
+        fields: "backend defaultBackend",
+        convert: ingress,
+    },
+    Reshaped {
+        group: "policy",
+        resource: "poddisruptionbudgets",
+        old_version: "v1beta1",
+        fields: "",
+        convert: disruption_budget,
+    },
+];
+
+pub(super) fn reshaped(gvr: &Gvr) -> Option<&'static Reshaped> {
+    RESHAPED
+        .iter()
+        .find(|it| it.group == gvr.group && it.resource == gvr.resource)
+}
+
+/// Whether this is a built-in resource whose versions have one shape, or are converted here.
+pub(super) fn is_convertible(gvr: &Gvr) -> bool {
+    const NOT_CONVERTED: [&str; 3] = [
+        "apiextensions.k8s.io",
+        "flowcontrol.apiserver.k8s.io",
+        "resource.k8s.io",
+    ];
+    crate::sync::select::is_built_in_group(&gvr.group) && !NOT_CONVERTED.contains(&gvr.group.as_str())
+}
+
+/// A stored object in the version that is asked for, if one is.
+pub(super) fn in_version(json: &Bytes, stored: &Gvr, version: Option<&str>) -> Bytes {
+    let Some(version) = version.filter(|version| *version != stored.version) else {
+        return json.clone();
+    };
+    let Ok(mut object) = serde_json::from_slice::<Value>(json) else {
+        return json.clone();
+    };
+    put(
+        &mut object,
+        &["apiVersion"],
+        json!(format!("{}/{version}", stored.group)),
+    );
+    match reshaped(stored) {
+        Some(kind) if kind.old_version == version => (kind.convert)(&mut object, To::Old),
+        Some(kind) if kind.old_version == stored.version => (kind.convert)(&mut object, To::New),
+        Some(_) | None => {}
+    }
+    object.to_string().into()
+}
+
+/// Removes a field; null if there is none.
+fn take(value: &mut Value, path: &[&str]) -> Value {
+    let taken = path.split_last().and_then(|(last, parents)| {
+        let parent = parents.iter().try_fold(value, |value, key| value.get_mut(key))?;
+        parent.as_object_mut()?.remove(*last)
+    });
+    taken.unwrap_or_default()
+}
+
+/// Sets a field and its parents, unless the new value is null.
+fn put(value: &mut Value, path: &[&str], new: Value) {
+    match path.split_first() {
+        _ if new.is_null() => {}
+        None => *value = new,
+        Some((key, rest)) if value.is_object() || value.is_null() => put(&mut value[key], rest, new),
+        Some(_) => {}
+    }
+}
+
+/// Moves a field between its old path and its new one.
+fn rename(value: &mut Value, to: To, old: &[&str], new: &[&str]) {
+    let (source, target) = if to == To::New { (old, new) } else { (new, old) };
+    let moved = take(value, source);
+    put(value, target, moved);
+}
+
+fn items_at<'a>(value: &'a mut Value, pointer: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
+    value
+        .pointer_mut(pointer)
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+}
+
+fn ingress(object: &mut Value, to: To) {
+    let convert = |backend: Option<&mut Value>| {
+        let Some(backend) = backend else { return };
+        let is_named = backend["servicePort"].is_string() || backend["service"]["port"]["name"].is_string();
+        let port = if is_named { "name" } else { "number" };
+        rename(backend, to, &["serviceName"], &["service", "name"]);
+        rename(backend, to, &["servicePort"], &["service", "port", port]);
+        if to == To::Old {
+            take(backend, &["service"]);
+        }
+    };
+    rename(object, to, &["spec", "backend"], &["spec", "defaultBackend"]);
+    for pointer in ["/spec/backend", "/spec/defaultBackend"] {
+        convert(object.pointer_mut(pointer));
+    }
+    for path in items_at(object, "/spec/rules").flat_map(|rule| items_at(rule, "/http/paths")) {
+        convert(path.get_mut("backend"));
+    }
+}
+
+fn endpoint_slice(object: &mut Value, to: To) {
+    for endpoint in items_at(object, "/endpoints") {
+        let node = endpoint["nodeName"].clone();
+        rename(endpoint, To::Old, &["topology"], &["deprecatedTopology"]);
+        rename(endpoint, to, &["topology", ZONE_LABEL], &["zone"]);
+        let hostname = take(endpoint, &["topology", HOSTNAME_LABEL]);
+        let hostname = match to {
+            To::Old if hostname.is_null() => node,
+            To::New if hostname == node => Value::Null,
+            To::Old | To::New => hostname,
+        };
+        put(endpoint, &["topology", HOSTNAME_LABEL], hostname);
+        let topology = take(endpoint, &["topology"]);
+        if topology != json!({}) {
+            put(
+                endpoint,
+                &[if to == To::Old {
+                    "topology"
+                } else {
+                    "deprecatedTopology"
+                }],
+                topology,
+            );
+        }
+    }
+}
+
+/// An empty selector selects no pod in `v1beta1`, and every pod in `v1`.
+fn disruption_budget(object: &mut Value, to: To) {
+    let marker = |operator| json!({"matchExpressions": [{"key": EMPTY_SELECTOR_KEY, "operator": operator}]});
+    let (none, all) = (marker("Exists"), marker("DoesNotExist"));
+    let (empty_before, empty_after) = if to == To::New { (none, all) } else { (all, none) };
+    match object.pointer_mut("/spec/selector") {
+        Some(selector) if *selector == json!({}) => *selector = empty_before,
+        Some(selector) if *selector == empty_after => *selector = json!({}),
+        Some(_) | None => {}
+    }
+}
+
+/// `v1` has a field for the CPU utilization, and keeps the rest in annotations.
+fn autoscaler(object: &mut Value, to: To) {
+    for (part, field, name, side) in [
+        ("spec", "metrics", "metrics", "target"),
+        ("status", "currentMetrics", "current-metrics", "current"),
+        ("spec", "behavior", "behavior", ""),
+        ("status", "conditions", "conditions", ""),
+    ] {
+        let (name, cpu_field) = (
+            format!("{HPA_ANNOTATION}/{name}"),
+            format!("{side}CPUUtilizationPercentage"),
+        );
+        let annotation = ["metadata", "annotations", &name];
+        let cpu_of = |metric: &Value| {
+            let utilization = &metric["resource"][side]["averageUtilization"];
+            (metric["resource"]["name"] == "cpu" && !utilization.is_null()).then(|| utilization.clone())
+        };
+        let mut value = match to {
+            To::Old => take(object, &[part, field]),
+            To::New => serde_json::from_str(take(object, &annotation).as_str().unwrap_or_default())
+                .unwrap_or_default(),
+        };
+        if field == "behavior" {
+            value = recased(&value, to);
+        } else if !side.is_empty() {
+            let mut metrics = machinery::json::list(&value).to_vec();
+            if to == To::Old {
+                put(
+                    object,
+                    &[part, &cpu_field],
+                    metrics.iter().find_map(cpu_of).unwrap_or_default(),
+                );
+                metrics.retain(|metric| side == "current" || cpu_of(metric).is_none());
+            }
+            metrics.iter_mut().for_each(|it| metric(it, side, to));
+            if to == To::New {
+                let cpu = take(object, &[part, &cpu_field]);
+                if !cpu.is_null() && metrics.iter().all(|metric| cpu_of(metric).is_none()) {
+                    let mut added = json!({"type": "Resource", "resource": {"name": "cpu", format!("{side}AverageUtilization"): cpu}});
+                    metric(&mut added, side, to);
+                    metrics.push(added);
+                }
+            }
+            value = json!(Some(metrics).filter(|metrics| !metrics.is_empty()));
+        }
+        match to {
+            To::Old if value.is_null() => {}
+            To::Old => put(object, &annotation, json!(value.to_string())),
+            To::New => put(object, &[part, field], value),
+        }
+    }
+}
+
+/// One metric of an autoscaler, whose `side` is `target` or `current`.
+fn metric(metric: &mut Value, side: &str, to: To) {
+    let sources = metric.as_object_mut().into_iter().flatten();
+    for (kind, source) in sources.filter(|(_, source)| source.is_object()) {
+        let is_object = kind == "object";
+        let selector = if kind == "external" {
+            "metricSelector"
+        } else {
+            "selector"
+        };
+        let average = if is_object {
+            "averageValue".to_owned()
+        } else {
+            format!("{side}AverageValue")
+        };
+        if is_object && to == To::New {
+            rename(source, to, &["target"], &["describedObject"]);
+        }
+        rename(source, to, &["metricName"], &["metric", "name"]);
+        rename(source, to, &[selector], &["metric", "selector"]);
+        let mut target_type = "";
+        for (old, new, name) in [
+            (format!("{side}Value"), "value", "Value"),
+            (average, "averageValue", "AverageValue"),
+            (
+                format!("{side}AverageUtilization"),
+                "averageUtilization",
+                "Utilization",
+            ),
+        ] {
+            rename(source, to, &[&old], &[side, new]);
+            if !source[side][new].is_null() {
+                target_type = name;
+            }
+        }
+        if to == To::Old {
+            take(source, &["metric"]);
+            take(source, &[side]);
+            rename(source, to, &["target"], &["describedObject"]);
+        } else if side == "target" {
+            put(source, &[side, "type"], json!(target_type));
+        }
+    }
+}
+
+/// The annotation of an autoscaler's behavior has Go's field names, which start with a capital, and nulls.
+fn recased(value: &Value, to: To) -> Value {
+    if let Some(items) = value.as_array() {
+        return items.iter().map(|item| recased(item, to)).collect();
+    }
+    let Some(fields) = value.as_object() else {
+        return value.clone();
+    };
+    let field = |(name, value): (&String, &Value)| {
+        let (first, rest) = name.split_at(name.ceil_char_boundary(1));
+        let first = if to == To::New {
+            first.to_lowercase()
+        } else {
+            first.to_uppercase()
+        };
+        (first + rest, recased(value, to))
+    };
+    fields
+        .iter()
+        .filter(|(_, value)| !value.is_null())
+        .map(field)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks both directions between two forms of an object.
+    fn check(resource: &str, [old_version, new_version]: [&str; 2], old: Value, new: Value) {
+        let (resource, group) = resource.split_once('.').unwrap();
+        let forms = [(old_version, old), (new_version, new)].map(|(version, mut object)| {
+            object["apiVersion"] = json!(format!("{group}/{version}"));
+            (version, object)
+        });
+        for ((stored, object), (version, expected)) in forms.iter().zip(forms.iter().rev()) {
+            let stored = Gvr {
+                group: group.into(),
+                version: (*stored).into(),
+                resource: resource.into(),
+            };
+            let converted = in_version(&object.to_string().into(), &stored, Some(version));
+            assert_eq!(
+                serde_json::from_slice::<Value>(&converted).unwrap(),
+                *expected,
+                "to {version}"
+            );
+        }
+    }
+
+    #[test]
+    fn converts_between_beta_and_stable_versions() {
+        let marker = |operator| json!({"spec": {"selector": {"matchExpressions": [{"key": EMPTY_SELECTOR_KEY, "operator": operator}]}}});
+        let (empty, schedule) = (
+            json!({"spec": {"selector": {}}}),
+            json!({"spec": {"schedule": "@daily"}}),
+        );
+        let rules = |backend| json!([{"host": "a"}, {"http": {"paths": [{"backend": backend}, {"backend": {"resource": {}}}]}}]);
+        for (resource, old, new) in [
+            ("cronjobs.batch", schedule.clone(), schedule),
+            ("poddisruptionbudgets.policy", empty.clone(), marker("Exists")),
+            ("poddisruptionbudgets.policy", marker("DoesNotExist"), empty),
+            (
+                "ingresses.networking.k8s.io",
+                json!({"spec": {"backend": {"serviceName": "a", "servicePort": 80}, "rules": rules(json!({"serviceName": "b", "servicePort": "http"}))}}),
+                json!({"spec": {
+                    "defaultBackend": {"service": {"name": "a", "port": {"number": 80}}},
+                    "rules": rules(json!({"service": {"name": "b", "port": {"name": "http"}}})),
+                }}),
+            ),
+            (
+                "endpointslices.discovery.k8s.io",
+                json!({"endpoints": [{"nodeName": "n", "topology": {ZONE_LABEL: "z", HOSTNAME_LABEL: "n"}}, {"topology": {HOSTNAME_LABEL: "m"}}, {}]}),
+                json!({"endpoints": [{"nodeName": "n", "zone": "z"}, {"deprecatedTopology": {HOSTNAME_LABEL: "m"}}, {}]}),
+            ),
+        ] {
+            check(resource, ["v1beta1", "v1"], old, new);
+        }
+    }
+
+    #[test]
+    fn converts_autoscalers_with_what_their_annotations_hold() {
+        let annotations = [
+            (
+                "metrics",
+                json!([
+                    {"type": "Object", "object": {"target": {"name": "main"}, "metricName": "hits", "targetValue": "2k"}},
+                    {"type": "External", "external": {"metricName": "queue", "metricSelector": {}, "targetAverageValue": "30"}},
+                ]),
+            ),
+            (
+                "current-metrics",
+                json!([{"type": "Resource", "resource": {"name": "cpu", "currentAverageUtilization": 7, "currentAverageValue": "1m"}}]),
+            ),
+            ("behavior", json!({"ScaleUp": {"Policies": [{"Type": "Pods"}]}})),
+            ("conditions", json!([{"type": "AbleToScale"}])),
+        ];
+        let annotations: Value = annotations
+            .iter()
+            .map(|(name, value)| (format!("{HPA_ANNOTATION}/{name}"), value.to_string()))
+            .collect();
+        let old = json!({
+            "metadata": {"annotations": annotations},
+            "spec": {"targetCPUUtilizationPercentage": 60}, "status": {"currentCPUUtilizationPercentage": 7},
+        });
+        let new = json!({
+            "metadata": {"annotations": {}},
+            "spec": {"behavior": {"scaleUp": {"policies": [{"type": "Pods"}]}}, "metrics": [
+                {"type": "Object", "object": {"describedObject": {"name": "main"}, "metric": {"name": "hits"}, "target": {"type": "Value", "value": "2k"}}},
+                {"type": "External", "external": {"metric": {"name": "queue", "selector": {}}, "target": {"type": "AverageValue", "averageValue": "30"}}},
+                {"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 60}}},
+            ]},
+            "status": {
+                "conditions": [{"type": "AbleToScale"}],
+                "currentMetrics": [{"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": 7, "averageValue": "1m"}}}],
+            },
+        });
+        check("horizontalpodautoscalers.autoscaling", ["v1", "v2"], old, new);
+    }
+}

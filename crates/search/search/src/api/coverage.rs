@@ -1,0 +1,465 @@
+//! Which clusters in a query's scope its answer covers in full, and what is missing of the others. Pure.
+
+use std::collections::BTreeSet;
+
+use machinery::resource::split_api_version;
+use query::{Direction, Gvr, OwnerStart, Pattern, Query, ResourceFilter, Test};
+use rest::resource::builtin;
+use search_api::FLEET_RESOURCES;
+
+use super::convert::reshaped;
+use super::directory::{Cluster, Directory, Synced};
+use crate::sync::select::qualified;
+
+/// Clusters that get a warning of their own.
+const WARNINGS: usize = 8;
+/// Bytes of one warning, so that all of them fit the 4 KiB of an answer.
+const WARNING_BYTES: usize = 400;
+/// The built-in controllers, each after what it owns.
+const OWNER_CHAINS: [&[&str]; 4] = [
+    &["v1/pods", "apps/v1/replicasets", "apps/v1/deployments"],
+    &["v1/pods", "batch/v1/jobs", "batch/v1/cronjobs"],
+    &["v1/pods", "apps/v1/statefulsets"],
+    &["v1/pods", "apps/v1/daemonsets"],
+];
+
+/// What an answer says about the clusters in its scope.
+#[derive(Debug, Default)]
+pub(super) struct Coverage {
+    pub(super) in_scope: usize,
+    /// Those of which nothing is missing.
+    pub(super) searched: usize,
+    pub(super) warnings: Vec<String>,
+}
+
+/// How a resource is added, given as a group and a plural name or as whatever a user typed.
+pub(super) fn advice(group: &str, resource: &str) -> String {
+    format!(
+        "add {{group: {group:?}, resources: [{resource}]}} to spec.syncResources of the ClusterSyncResources \
+         {FLEET_RESOURCES} (for all members of the fleet) or of a PediaCluster"
+    )
+}
+
+/// The [`advice`] for a word such as `ingress`, `cm` or `widgets.example.io`.
+pub(super) fn advice_for_kind(word: &str) -> String {
+    let word = word.to_ascii_lowercase();
+    let (name, group) = word.split_once('.').unwrap_or((&word, "GROUP"));
+    let known = builtin::all().iter().find(|it| {
+        (group == "GROUP" || it.group == group)
+            && (it.plural == name || it.singular == name || it.short_names.iter().any(|short| short == name))
+    });
+    known.map_or_else(|| advice(group, name), |it| advice(&it.group, &it.plural))
+}
+
+fn gvr(group: &str, version: &str, resource: &str) -> Gvr {
+    Gvr {
+        group: group.to_owned(),
+        version: version.to_owned(),
+        resource: resource.to_owned(),
+    }
+}
+
+fn parse(path: &str) -> Gvr {
+    let (api_version, resource) = path.rsplit_once('/').unwrap_or_default();
+    let (group, version) = split_api_version(api_version);
+    gvr(group, version, resource)
+}
+
+/// The resource, if a filter names one.
+fn named(filter: &ResourceFilter) -> Option<Gvr> {
+    let version = filter.version.as_deref().unwrap_or_default();
+    Some(gvr(filter.group.as_ref()?, version, filter.resource.as_ref()?))
+}
+
+/// The resources that an owner search starts from or passes through.
+fn owner_resources(query: &Query) -> Vec<Gvr> {
+    let Some(owner) = &query.owner else {
+        return Vec::new();
+    };
+    let start = match &owner.start {
+        OwnerStart::Uid(_) => None,
+        OwnerStart::Name { resource, .. } => Some(resource),
+    };
+    let mut all = Vec::from_iter(start.and_then(named));
+    for chain in OWNER_CHAINS
+        .iter()
+        .flat_map(|chain| chain.windows(usize::from(owner.seniority) + 2))
+    {
+        let mut chain: Vec<Gvr> = chain.iter().copied().map(parse).collect();
+        if owner.direction == Direction::Down {
+            chain.reverse();
+        }
+        if start.is_none_or(|start| start.matches(&chain[0]))
+            && query.includes_resource(&chain[chain.len() - 1])
+        {
+            // Children are found by their owner's UID alone.
+            let skipped = usize::from(start.is_none() && owner.direction == Direction::Down);
+            all.extend(chain.into_iter().skip(skipped));
+        }
+    }
+    all
+}
+
+/// The names in the paths of the fields that a query tests.
+fn tested_fields(query: &Query) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for test in query.filters.iter().flat_map(|filter| filter.test.leaves()) {
+        if let Test::Field(path, _) = test {
+            names.extend(path.to_string().split(['.', '[']).map(str::to_owned));
+        }
+    }
+    names
+}
+
+/// What one query needs of each cluster.
+struct Needs<'a> {
+    directory: &'a Directory,
+    query: &'a Query,
+    /// The resource and version that all objects are converted to.
+    served: Option<&'a Gvr>,
+    /// What can be in the answer, in any version.
+    included: BTreeSet<(String, String)>,
+    /// What each cluster that serves it must synchronize.
+    required: BTreeSet<(String, String)>,
+    fields: BTreeSet<String>,
+}
+
+fn key(gvr: &Gvr) -> (String, String) {
+    (gvr.group.clone(), gvr.resource.clone())
+}
+
+/// Accounts for each cluster that a query includes and is granted.
+pub(super) fn of(directory: &Directory, query: &Query, served: Option<&Gvr>) -> Coverage {
+    let known = builtin::all()
+        .iter()
+        .map(|it| gvr(&it.group, &it.version, &it.plural));
+    let included: Vec<Gvr> = (directory.resources().into_keys().cloned())
+        .chain(known)
+        .chain(query.resources.iter().filter_map(named))
+        .filter(|gvr| query.includes_resource(gvr))
+        .collect();
+    let ungranted = Query {
+        grants: None,
+        ..query.clone()
+    };
+    let tests: Vec<&Test> = query
+        .filters
+        .iter()
+        .flat_map(|filter| filter.test.leaves())
+        .collect();
+    // Pods are required, and what is asked for by name: after `kind:`, or so that no other resource of its group would do.
+    let is_required = |it: &&Gvr| {
+        tests
+            .iter()
+            .any(|test| matches!(test, Test::Resource(kinds) if ResourceFilter::any(kinds, it)))
+            || !ungranted.includes_resource(&gvr(&it.group, &it.version, ""))
+            || it.group.is_empty() && it.resource == "pods"
+    };
+    let needs = Needs {
+        directory,
+        query,
+        served,
+        included: included.iter().map(key).collect(),
+        required: included
+            .iter()
+            .filter(is_required)
+            .chain(&owner_resources(query))
+            .map(key)
+            .collect(),
+        fields: tested_fields(query),
+    };
+    let in_scope: Vec<_> = directory
+        .0
+        .iter()
+        .filter(|it| query.includes_cluster(&it.name))
+        .collect();
+    let mut gaps: Vec<(&str, String)> = in_scope
+        .iter()
+        .filter_map(|it| Some((&*it.name, needs.gap(it)?)))
+        .collect();
+    let searched = in_scope.len() - gaps.len();
+    let more: Vec<&str> = gaps
+        .drain(gaps.len().min(WARNINGS)..)
+        .map(|(name, _)| name)
+        .collect();
+    let more = (!more.is_empty()).then(|| {
+        format!(
+            "{} more clusters may be incomplete (see kubectl get pediaclusters): {}",
+            more.len(),
+            more.join(", ")
+        )
+    });
+    let cut = |text: String| match text.floor_char_boundary(WARNING_BYTES) {
+        end if end < text.len() => format!("{}...", &text[..end]),
+        _ => text,
+    };
+    let warnings = gaps
+        .into_iter()
+        .map(|(name, gap)| format!("{name} {gap}"))
+        .chain(more);
+    Coverage {
+        in_scope: in_scope.len(),
+        searched,
+        warnings: warnings.map(cut).collect(),
+    }
+}
+
+impl Needs<'_> {
+    /// The first thing that is missing of a cluster.
+    fn gap(&self, cluster: &Cluster) -> Option<String> {
+        if let Some(reason) = &cluster.unhealthy {
+            return Some(format!(
+                "is not ready and the resources obtained may be inaccurate, reason: {reason}"
+            ));
+        }
+        let stored: BTreeSet<_> = cluster.resources.iter().map(|it| key(&it.gvr)).collect();
+        let mut absent = self
+            .required
+            .difference(&stored)
+            .filter(|(group, resource)| cluster.may_serve(group, resource));
+        if let Some((group, resource)) = absent.next() {
+            let others: String = absent
+                .map(|(group, resource)| format!(", {}", qualified(resource, group)))
+                .collect();
+            return Some(format!(
+                "does not synchronize {}{others}: {}",
+                qualified(resource, group),
+                advice(group, resource)
+            ));
+        }
+        let mut needed = stored
+            .iter()
+            .filter(|it| self.included.contains(it) || self.required.contains(it));
+        needed.find_map(|name| {
+            let stored = cluster
+                .resources
+                .iter()
+                .filter(|it| it.gvr.group == name.0 && it.gvr.resource == name.1);
+            let read: Vec<&Synced> = match self.served.filter(|served| key(served) == *name) {
+                Some(served) => Vec::from_iter(self.directory.source(cluster, served)),
+                None if !self.included.contains(name) => stored.clone().collect(),
+                None => stored
+                    .clone()
+                    .filter(|it| self.query.includes_resource(&it.gvr))
+                    .collect(),
+            };
+            let resource = qualified(&name.1, &name.0);
+            if read.is_empty() {
+                let versions: Vec<&str> = stored.map(|it| it.gvr.version.as_str()).collect();
+                return Some(format!(
+                    "has {resource} only in {}: ask for that version",
+                    versions.join(", ")
+                ));
+            }
+            read.iter()
+                .find_map(|synced| self.resource_gap(cluster, synced, &resource))
+        })
+    }
+
+    fn resource_gap(&self, cluster: &Cluster, synced: &Synced, resource: &str) -> Option<String> {
+        if let Some(reason) = &synced.stale {
+            return Some(format!(
+                "has not synchronized {resource} and the resources obtained may be inaccurate, reason: {reason}"
+            ));
+        }
+        let (extent, namespaces) = (&synced.extent, self.query.named_namespaces());
+        let excluded: Vec<Pattern> = extent
+            .exclude_namespaces
+            .iter()
+            .map(|it| Pattern::glob(it))
+            .collect();
+        let is_left_out = |name: &&&str| {
+            Pattern::any(&excluded, name)
+                || !extent.include_namespaces.is_empty()
+                    && !extent.include_namespaces.iter().any(|it| it == **name)
+        };
+        if let Some(name) = namespaces.iter().flatten().find(is_left_out) {
+            return Some(format!(
+                "does not synchronize {resource} in the namespace {name}: see includeNamespaces and excludeNamespaces of its PediaCluster"
+            ));
+        }
+        if let Some(count) = extent.unstored_count {
+            let may_see = |object: &&String| {
+                let namespace = object.split_once('/').unwrap_or_default().0;
+                let grants = self.query.grants.as_ref();
+                grants.is_none_or(|grants| {
+                    grants
+                        .iter()
+                        .any(|it| it.allows(&cluster.name, &synced.gvr, namespace))
+                })
+            };
+            let names: String = extent
+                .unstored_objects
+                .iter()
+                .filter(may_see)
+                .map(|it| format!(" {it}"))
+                .collect();
+            return Some(format!(
+                "has {resource} that cannot be stored ({count}){}{names}",
+                if names.is_empty() { "" } else { ":" }
+            ));
+        }
+        // Conditions apply to objects as they are stored.
+        let kind = reshaped(&synced.gvr)?;
+        let field = kind
+            .fields
+            .split_whitespace()
+            .find(|field| self.fields.contains(*field))?;
+        let is_old = |gvr: &Gvr| gvr.version == kind.old_version;
+        let mut all = self.directory.0.iter().flat_map(|it| &it.resources);
+        let expects_old = self.served.map_or_else(
+            || all.all(|it| it.gvr.resource != synced.gvr.resource || is_old(&it.gvr)),
+            is_old,
+        );
+        (is_old(&synced.gvr) != expects_old).then(|| {
+            format!(
+                "has {resource} in {}, where the field {field} differs: search it by that version's fields",
+                synced.gvr.version
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use query::{Context, Grant};
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// A healthy cluster that stores `resources`, each with the same `extent`, and also serves `others`.
+    fn cluster(name: &str, resources: &str, others: &str, extent: &Value) -> Arc<Cluster> {
+        let group = |path| {
+            let (gvr, mut condition) = (parse(path), extent.clone());
+            (condition["version"], condition["status"]) = (json!(gvr.version), json!("Syncing"));
+            json!({"group": gvr.group, "resources": [{"name": gvr.resource, "syncConditions": [condition]}]})
+        };
+        let status = json!({
+            "conditions": [{"type": "ClusterHealthy", "status": "True"}], "unsynchronizedResources": others,
+            "syncResources": resources.split(' ').map(group).collect::<Value>(),
+        });
+        Arc::new(Cluster::of(
+            &json!({"metadata": {"name": name}, "status": status}),
+        ))
+    }
+
+    fn query(directory: &Directory, served: Option<&Gvr>, url: &str) -> Query {
+        let pairs = url.split('&').filter_map(|pair| pair.split_once('='));
+        let parameters: Vec<_> = pairs
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect();
+        let context = Context {
+            now: jiff::Timestamp::UNIX_EPOCH,
+            cluster: None,
+            cluster_labels: &[],
+            namespace: None,
+            raw_sql: false,
+            parameterized_sql: false,
+            remaining_count_by_default: false,
+            kinds: &|word| directory.kinds(word),
+        };
+        let resources = Vec::from_iter(served.map(ResourceFilter::from));
+        Query {
+            resources,
+            ..Query::parse(&parameters, &context).unwrap()
+        }
+    }
+
+    /// What cluster `b` stores | what else it serves | its extent | the request's resource | its parameters | the warning.
+    const GAPS: &str = r#"
+        v1/pods | ingresses.networking.k8s.io | | | q=kind:ingresses | does not synchronize ingresses.networking.k8s.io: add {group: "networking.k8s.io", resources: [ingresses]} to
+        v1/pods | ingresses.networking.k8s.io | | | q=web OR kind:ingresses | does not synchronize ingresses
+        v1/pods | ingresses.networking.k8s.io | | | q=web |
+        v1/services | pods | | | q=image:nginx | does not synchronize pods
+        v1/pods | widgets.x.io | | x.io/v1/widgets | | does not synchronize widgets.x.io
+        v1/pods | *.x.io | | x.io/v1/widgets | | does not synchronize widgets.x.io
+        v1/pods | secrets | | x.io/v1/widgets | |
+        v1/pods apps/v1/deployments | jobs.batch replicasets.apps | | v1/pods | clusters=b&ownerSeniority=1&ownerName=web&ownerGR=deployments.apps | does not synchronize replicasets.apps:
+        v1/pods apps/v1/replicasets | deployments.apps | | v1/pods | clusters=b&ownerSeniority=1&ownerName=web&ownerGR=deployments.apps | does not synchronize deployments.apps:
+        v1/pods | replicasets.apps | | v1/pods | clusters=b&ownerUID=u |
+        v1/pods | replicasets.apps | | v1/pods | clusters=b&ownerUID=u&ownerSeniority=1 | does not synchronize replicasets.apps:
+        apps/v1/replicasets | pods | | apps/v1/replicasets | clusters=b&ownerOfUID=u | does not synchronize pods:
+        batch/v1beta1/cronjobs | | | batch/v1/cronjobs | |
+        x.io/v2/widgets | | | x.io/v1/widgets | | has widgets.x.io only in v2
+        x.io/v2/widgets | | "servedVersions": ["v2", "v1"] | x.io/v1/widgets | |
+        x.io/v2/widgets | | "servedVersions": ["v2"] | x.io/v1/widgets | | has widgets.x.io only in v2
+        networking.k8s.io/v1beta1/ingresses | | | networking.k8s.io/v1/ingresses | fieldSelector=spec.defaultBackend.service.name=a | has ingresses.networking.k8s.io in v1beta1, where the field defaultBackend
+        networking.k8s.io/v1beta1/ingresses | | | | q=spec.rules.http.paths.backend.service.name:a | has ingresses.networking.k8s.io in v1beta1
+        networking.k8s.io/v1beta1/ingresses | | | | q=spec.rules.host:a |
+        v1/pods | | "includeNamespaces": ["web"], "excludeNamespaces": ["kube-*"] | v1/pods | namespaces=web |
+        v1/pods | | "includeNamespaces": ["web"] | v1/pods | namespaces=db | does not synchronize pods in the namespace db
+        v1/pods | | "excludeNamespaces": ["kube-*"] | | q=ns:kube-system | does not synchronize pods in the namespace kube-system
+        v1/pods | | "unstoredCount": 2, "unstoredObjects": ["db/x", "web/y"] | | q=web | has pods that cannot be stored (2): db/x web/y"#;
+
+    #[test]
+    fn every_gap_is_named_and_nothing_else() {
+        const ALL: &str = "v1/pods apps/v1/replicasets apps/v1/deployments networking.k8s.io/v1/ingresses batch/v1/cronjobs x.io/v1/widgets";
+        for line in GAPS.lines().skip(1) {
+            let cells: Vec<&str> = line.split('|').map(str::trim).collect();
+            let [resources, others, extent, path, url, expected] = cells.try_into().unwrap();
+            let extent = serde_json::from_str(&format!("{{{extent}}}")).unwrap();
+            let directory = Directory(vec![
+                cluster("a", ALL, "", &json!({})),
+                cluster("b", resources, others, &extent),
+            ]);
+            let served = Some(path).filter(|path| !path.is_empty()).map(parse);
+            let coverage = of(
+                &directory,
+                &query(&directory, served.as_ref(), url),
+                served.as_ref(),
+            );
+            let gaps = usize::from(!expected.is_empty());
+            assert!(
+                (coverage.in_scope - coverage.searched, coverage.warnings.len()) == (gaps, gaps)
+                    && coverage
+                        .warnings
+                        .iter()
+                        .all(|it| it.starts_with(&format!("b {expected}"))),
+                "{line}: {coverage:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn warnings_name_only_granted_clusters_and_objects() {
+        let unstored = json!({"unstoredCount": 2, "unstoredObjects": ["db/x", "web/y"]});
+        let directory = Directory(
+            ["mine", "other"]
+                .map(|name| cluster(name, "v1/pods", "", &unstored))
+                .into(),
+        );
+        let grant = Grant {
+            clusters: vec!["mine".into()],
+            namespaces: Some(vec!["web".into()]),
+            ..Grant::default()
+        };
+        let coverage = of(
+            &directory,
+            &Query {
+                grants: Some(vec![grant]),
+                ..Query::default()
+            },
+            None,
+        );
+        assert_eq!(coverage.in_scope, 1);
+        assert_eq!(
+            coverage.warnings,
+            ["mine has pods that cannot be stored (2): web/y"]
+        );
+    }
+
+    #[test]
+    fn many_gaps_are_counted_and_fit_an_answer() {
+        let down = |number| {
+            Arc::new(Cluster::of(
+                &json!({"metadata": {"name": format!("{number:0>250}")}}),
+            ))
+        };
+        let coverage = of(&Directory((0..50).map(down).collect()), &Query::default(), None);
+        assert_eq!((coverage.searched, coverage.in_scope), (0, 50));
+        assert!(coverage.warnings[WARNINGS].starts_with("42 more clusters"));
+        assert!(coverage.warnings.concat().len() < 4_096);
+    }
+}

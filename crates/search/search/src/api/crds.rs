@@ -1,0 +1,76 @@
+//! The schemas and printer columns of custom resources. They are too large for the status of a PediaCluster, so a CRD is
+//! read from a cluster when a client needs it.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use query::Gvr;
+use rest::kinds::Kind;
+use tokio::time::Instant;
+
+use super::Server;
+use super::directory::{Directory, Synced};
+use crate::sync::select::{is_built_in_group, qualified};
+use crate::sync::{CRDS, describe};
+
+/// Before a CRD is read again.
+const REFRESH: Duration = Duration::from_mins(1);
+/// How long a request waits for a cluster.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// By cluster and resource: when its CRD was last asked for, and the last that was read.
+type Entries = BTreeMap<(String, Gvr), (Instant, Option<Kind>)>;
+
+#[derive(Default)]
+pub(super) struct Crds(Mutex<Entries>);
+
+impl Crds {
+    fn entries(&self) -> MutexGuard<'_, Entries> {
+        self.0.lock().expect("no holder panics")
+    }
+}
+
+impl Server {
+    /// A resource as the first healthy cluster that synchronizes it defines it, or defined it last. Without a CRD that
+    /// can be read, as [`Synced::described`].
+    pub(super) async fn defined(&self, directory: &Directory, synced: &Synced) -> Kind {
+        let gvr = &synced.gvr;
+        let serves = |it: &Synced| {
+            (&it.gvr.group, &it.gvr.resource) == (&gvr.group, &gvr.resource)
+                && (it.gvr.version == gvr.version || it.extent.served_versions.contains(&gvr.version))
+        };
+        let holders = directory.0.iter().filter(|it| it.resources.iter().any(serves));
+        let cluster = holders.min_by_key(|it| (it.unhealthy.is_some(), &it.name));
+        let Some(cluster) = cluster.filter(|_| !is_built_in_group(&gvr.group)) else {
+            return synced.described();
+        };
+        let key = (cluster.name.clone(), gvr.clone());
+        let (asked_at, mut kind) = self.crds.entries().get(&key).cloned().unzip();
+        if cluster.unhealthy.is_none() && asked_at.is_none_or(|at| at.elapsed() >= REFRESH) {
+            let read = async {
+                let client = self.client_of(&cluster.name, None, None).await?;
+                let crd = client
+                    .get(&CRDS, None, &qualified(&gvr.resource, &gvr.group))
+                    .await;
+                Ok(Kind::custom(&crd.map_err(describe)?, &gvr.version))
+            };
+            match tokio::time::timeout(TIMEOUT, read)
+                .await
+                .unwrap_or_else(|late| Err(describe(late)))
+            {
+                Ok(read) => kind = Some(read),
+                Err(error) => tracing::debug!(
+                    cluster = cluster.name,
+                    resource = gvr.resource,
+                    error,
+                    "cannot read a CRD"
+                ),
+            }
+            let mut entries = self.crds.entries();
+            entries.retain(|(name, _), _| self.clusters.get(None, name).is_some());
+            entries.insert(key, (Instant::now(), kind.clone().flatten()));
+        }
+        kind.flatten().unwrap_or_else(|| synced.described())
+    }
+}

@@ -1,0 +1,196 @@
+//! `kubectl auth can-i` below `/resources`: what search would let the caller do, whatever the clusters would.
+
+use std::collections::BTreeSet;
+
+use http::request::Parts;
+use http::{Method, Response, StatusCode, header};
+use machinery::{ApiError, Reason};
+use query::{Gvr, Query, ResourceFilter};
+use rest::authz::Attributes;
+use rest::decode::{BodyFormat, decode};
+use rest::{Body, RequestInfo, UserInfo, respond};
+use serde_json::{Value, json};
+
+use super::directory::Directory;
+use super::{API_VERSION, Server, unknown_cluster};
+use crate::sync::select::qualified;
+
+const READ_VERBS: [&str; 3] = ["get", "list", "watch"];
+
+/// What a client asks about itself.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Review {
+    Access,
+    Rules,
+}
+
+impl Review {
+    /// The review that a request creates, if any. `path` follows the cluster's name.
+    pub(super) fn of(method: &Method, path: &str) -> Option<Self> {
+        match path
+            .strip_prefix("/apis/authorization.k8s.io/v1/")
+            .filter(|_| method == Method::POST)?
+        {
+            "selfsubjectaccessreviews" => Some(Self::Access),
+            "selfsubjectrulesreviews" => Some(Self::Rules),
+            _ => None,
+        }
+    }
+}
+
+/// A caller, and the clusters that its path and its permissions leave.
+struct Reviewer<'a> {
+    api: &'a Server,
+    user: &'a UserInfo,
+    cluster: Option<&'a str>,
+    directory: Directory,
+}
+
+impl Server {
+    pub(super) async fn review(
+        &self,
+        review: Review,
+        cluster: Option<&str>,
+        user: &UserInfo,
+        request: &Parts,
+        body: Body,
+    ) -> Result<Response<Body>, ApiError> {
+        let content_type = request
+            .headers
+            .get(header::CONTENT_TYPE)
+            .and_then(|it| it.to_str().ok());
+        let format = BodyFormat::from_content_type(content_type.unwrap_or_default())?;
+        let (asked, _) = decode(format, &rest::read_body(body, &user.name).await?)?;
+        let (mut directory, _) = self.access.visible(user, self.clusters.list()).await?;
+        if let Some(name) = cluster {
+            directory.0.retain(|cluster| cluster.name == name);
+            directory.0.first().ok_or_else(|| unknown_cluster(name))?;
+        }
+        let reviewer = Reviewer {
+            api: self,
+            user,
+            cluster,
+            directory,
+        };
+        let spec = &asked["spec"];
+        let (kind, status) = match review {
+            Review::Access => ("SelfSubjectAccessReview", reviewer.access(spec).await?),
+            Review::Rules => (
+                "SelfSubjectRulesReview",
+                reviewer.rules(text(&spec["namespace"])).await?,
+            ),
+        };
+        let answer = json!({"apiVersion": "authorization.k8s.io/v1", "kind": kind, "metadata": {}, "spec": spec, "status": status});
+        Ok(respond::json(StatusCode::CREATED, &answer))
+    }
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+impl Reviewer<'_> {
+    async fn access(&self, spec: &Value) -> Result<Value, ApiError> {
+        let denial = match (&spec["resourceAttributes"], &spec["nonResourceAttributes"]) {
+            (asked @ Value::Object(_), Value::Null) => self.resource_denial(asked).await?,
+            (Value::Null, asked @ Value::Object(_)) => {
+                let root = text(&asked["path"]).split('/').nth(1);
+                let is_served =
+                    asked["verb"] == "get" && matches!(root, Some("api" | "apis" | "openapi" | "version"));
+                (!is_served).then(|| "search serves only discovery, OpenAPI and /version".to_owned())
+            }
+            _ => {
+                return Err(ApiError::bad_request(
+                    "spec must have exactly one of resourceAttributes and nonResourceAttributes",
+                ));
+            }
+        };
+        Ok(denial.map_or(
+            json!({"allowed": true}),
+            |reason| json!({"allowed": false, "reason": reason}),
+        ))
+    }
+
+    /// Why a request with these `resourceAttributes` would be refused.
+    async fn resource_denial(&self, asked: &Value) -> Result<Option<String>, ApiError> {
+        let [verb, group, resource, subresource] =
+            ["verb", "group", "resource", "subresource"].map(|field| text(&asked[field]));
+        if !subresource.is_empty() {
+            let forwarding = &self.api.config.forwarding;
+            let name = format!("{resource}/{subresource}");
+            if self.cluster.is_none() || !group.is_empty() || !forwarding.subresources.contains(&&*name) {
+                return Ok(Some(format!("search does not forward {name}")));
+            }
+        } else if !READ_VERBS.contains(&verb) {
+            return Ok(Some("search is read-only".to_owned()));
+        }
+        let mut served = self.directory.resources().into_iter();
+        let Some((gvr, synced)) = served.find(|(it, _)| it.group == group && it.resource == resource) else {
+            return Ok(Some(format!(
+                "{} is not synchronized",
+                qualified(resource, group)
+            )));
+        };
+        let namespace = if synced.namespaced {
+            text(&asked["namespace"])
+        } else {
+            ""
+        };
+        let outer_verb = if READ_VERBS.contains(&verb) { "get" } else { verb };
+        self.denial(outer_verb, gvr, namespace).await
+    }
+
+    /// Why RBAC refuses a resource: on `clusterpedia.io`, or with `--authorize-objects`.
+    async fn denial(&self, verb: &str, gvr: &Gvr, namespace: &str) -> Result<Option<String>, ApiError> {
+        let cluster = self
+            .cluster
+            .map(|name| format!("/clusters/{name}"))
+            .unwrap_or_default();
+        let group = if gvr.group.is_empty() {
+            "api".to_owned()
+        } else {
+            format!("apis/{}", gvr.group)
+        };
+        let path = format!(
+            "/apis/{API_VERSION}/resources{cluster}/{group}/{}/{}",
+            gvr.version, gvr.resource
+        );
+        let mut outer = RequestInfo::parse(&Method::GET, &path, &rest::query::Query::default());
+        outer.verb = verb.into();
+        let attributes = Attributes::of_request(&outer);
+        if !self.api.access.allows(self.user, attributes.clone()).await? {
+            return Ok(Some(attributes.forbidden(self.user, "").message));
+        }
+        if !self.api.config.authorize_objects {
+            return Ok(None);
+        }
+        let namespace = Some(namespace).filter(|it| !it.is_empty());
+        let query = Query {
+            resources: vec![ResourceFilter::from(gvr)],
+            ..self
+                .api
+                .parse(&[], &self.directory, self.cluster, namespace)
+                .await?
+        };
+        match self.api.access.grants(self.user, &self.directory, &query).await {
+            Ok(_) => Ok(None),
+            Err(error) if error.reason == Reason::Forbidden => Ok(Some(error.message)),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn rules(&self, namespace: &str) -> Result<Value, ApiError> {
+        let mut readable = BTreeSet::new();
+        for (gvr, synced) in self.directory.resources() {
+            let namespace = if synced.namespaced { namespace } else { "" };
+            if self.denial("get", gvr, namespace).await?.is_none() {
+                readable.insert((&gvr.group, &gvr.resource));
+            }
+        }
+        let rule =
+            |(group, resource)| json!({"apiGroups": [group], "resources": [resource], "verbs": READ_VERBS});
+        Ok(
+            json!({"resourceRules": Vec::from_iter(readable.into_iter().map(rule)), "nonResourceRules": [], "incomplete": false}),
+        )
+    }
+}

@@ -1,0 +1,284 @@
+//! An answer is complete, or says what is missing.
+
+use catalog::{Batch, Change, Cursor};
+use kubeio::{Form, WatchEvent};
+use machinery::{ApiResource, meta};
+use search_api::PEDIA_CLUSTERS;
+use serde_json::{Value, json};
+
+use crate::fleet::{API, CONFIG_MAPS, CRDS, Host, Member, eventually, key, two_members};
+
+const ALL: &str = "resources/api/v1/configmaps";
+
+async fn select(host: &Host, cluster: &str, entries: Value) {
+    let patch = json!({"spec": {"syncResources": entries}});
+    host.plane.change(&PEDIA_CLUSTERS, None, cluster, &patch).await;
+}
+
+fn widgets(version: &'static str) -> ApiResource {
+    ApiResource::cluster("example.io", version, "widgets", "Widget")
+}
+
+/// Defines Widgets, of which the first version is stored.
+async fn define(member: &Member, versions: &[&str]) {
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let version = |name: &&str| json!({"name": name, "served": true, "storage": *name == versions[0], "schema": schema});
+    let versions: Value = versions.iter().map(version).collect();
+    let spec = json!({"group": "example.io", "scope": "Cluster", "names": {"plural": "widgets", "kind": "Widget"}, "versions": versions});
+    let crd = json!({"metadata": {"name": "widgets.example.io"}, "spec": spec});
+    member.plane().create(&CRDS, None, &crd).await;
+}
+
+async fn add_widget(member: &Member, version: &'static str, name: &str) {
+    let widget =
+        json!({"apiVersion": format!("example.io/{version}"), "kind": "Widget", "metadata": {"name": name}});
+    member.plane().create(&widgets(version), None, &widget).await;
+}
+
+#[tokio::test]
+async fn a_cluster_that_does_not_synchronize_a_kind_is_named_and_counted() {
+    let (host, ..) = two_members().await;
+    select(&host, "b", json!([{"group": "", "resources": ["namespaces"]}])).await;
+    let advice = |entry: &str| {
+        format!(
+            "add {entry} to spec.syncResources of the ClusterSyncResources fleet-members (for all members of the fleet) or of a PediaCluster"
+        )
+    };
+    let warning = format!(
+        "b does not synchronize configmaps: {}",
+        advice(r#"{group: "", resources: [configmaps]}"#)
+    );
+    host.await_warnings(ALL, &[&warning]).await;
+    for (terms, searched) in [
+        ("kind:cm", "1/2"),
+        ("kind:ns", "2/2"),
+        ("kind:cm+cluster:a,ghost", "1/2"),
+    ] {
+        let answer = host
+            .get(&format!("collectionresources/any?groups=*&q={terms}"))
+            .await;
+        assert_eq!(
+            meta::annotation(&answer.body, "search.tombolo.io/searched-clusters"),
+            Some(searched),
+            "{answer:?}"
+        );
+    }
+    for path in [
+        "collectionresources/any?groups=*&q=kind:ing",
+        "resources/apis/networking.k8s.io/v1/ingresses",
+    ] {
+        let message = host.get(path).await.body["message"].take();
+        let advice = advice(r#"{group: "networking.k8s.io", resources: [ingresses]}"#);
+        assert!(message.as_str().unwrap().ends_with(&advice), "{message}");
+    }
+}
+
+#[tokio::test]
+async fn a_custom_kind_without_a_webhook_is_served_once_in_each_version() {
+    let (host, a, b) = two_members().await;
+    define(&a, &["v1", "v1beta1", "v1alpha1"]).await;
+    define(&b, &["v1beta1"]).await;
+    add_widget(&a, "v1", "new").await;
+    add_widget(&b, "v1beta1", "old").await;
+    for cluster in ["a", "b"] {
+        let entry = json!({"group": "example.io", "resources": ["widgets"], "versions": ["v1", "v1beta1"]});
+        select(&host, cluster, json!([entry])).await;
+    }
+    for version in ["v1", "v1beta1", "v1alpha1"] {
+        let path = format!("resources/apis/example.io/{version}/widgets");
+        host.await_names(&path, "a//new b//old").await;
+        host.await_warnings(&path, &[]).await;
+        let items = host.get(&path).await.body["items"].take();
+        let expected = format!("example.io/{version}");
+        assert_eq!(
+            [&items[0]["apiVersion"], &items[1]["apiVersion"]],
+            [&expected, &expected]
+        );
+    }
+    let got = host
+        .get("resources/clusters/a/apis/example.io/v1alpha1/widgets/new")
+        .await;
+    assert_eq!(got.body["apiVersion"], "example.io/v1alpha1");
+
+    let path = format!("{API}/resources/apis/example.io/v1/widgets?watch=1&sendInitialEvents=false");
+    let watch = host
+        .plane
+        .client
+        .watch_path(&path, Form::Objects, std::time::Duration::from_mins(1));
+    let mut events = watch.await.unwrap();
+    add_widget(&b, "v1beta1", "later").await;
+    let Some(Ok(WatchEvent::Added(added))) = events.next().await else {
+        panic!("another event");
+    };
+    assert_eq!(
+        (key(&added).as_str(), &added["apiVersion"]),
+        ("b//later", &json!("example.io/v1"))
+    );
+}
+
+#[tokio::test]
+async fn an_object_that_cannot_be_stored_is_named_until_it_can_or_is_gone() {
+    const WIDGETS: &str = "resources/apis/example.io/v1/widgets";
+    let (mut host, member) = (Host::start().await, Member::start().await);
+    define(&member, &["v1"]).await;
+    add_widget(&member, "v1", "w").await;
+    host.import("a", &member).await;
+    select(
+        &host,
+        "a",
+        json!([{"group": "example.io", "resources": ["widgets"]}]),
+    )
+    .await;
+    host.await_names(WIDGETS, "a//w").await;
+    let mark = async |name: &str, mark: &str| {
+        member
+            .plane()
+            .change(&widgets("v1"), None, name, &json!({"spec": mark}))
+            .await
+    };
+    mark("w", crate::fleet::TOO_DEEP).await;
+    let warning = ["a has widgets.example.io that cannot be stored (1): w"];
+    host.await_warnings(WIDGETS, &warning).await;
+    assert_eq!(host.get(WIDGETS).await.names(), "");
+
+    // After a restart, a list finds it.
+    host.stop_sync().await;
+    add_widget(&member, "v1", "x").await;
+    mark("x", crate::fleet::TOO_DEEP).await;
+    host.start_sync();
+    host.await_warnings(
+        WIDGETS,
+        &["a has widgets.example.io that cannot be stored (2): w x"],
+    )
+    .await;
+    host.await_reason("a", "ResourcesSynced", "ObjectsNotStored")
+        .await;
+    member.plane().delete(&widgets("v1"), None, "x").await;
+    host.await_warnings(WIDGETS, &warning).await;
+    mark("w", "flat").await;
+    host.await_warnings(WIDGETS, &[]).await;
+    host.await_names(WIDGETS, "a//w").await;
+}
+
+#[tokio::test]
+async fn what_the_database_has_lost_is_listed_again_even_if_the_member_is_idle() {
+    let (host, ..) = two_members().await;
+    let (stream, cursor) = host.catalog.streams(Some("a")).await.unwrap().remove(0);
+    let restored = Batch {
+        stream,
+        kind: "ConfigMap".into(),
+        changes: vec![
+            Change::Delete {
+                namespace: "db".into(),
+                name: "only".into(),
+            },
+            Change::Put(
+                catalog::Record::new(&json!({"metadata": {"namespace": "db", "name": "deleted"}})).unwrap(),
+            ),
+        ],
+        cursor: Some(Cursor {
+            resource_version: "1".into(),
+            ..cursor
+        }),
+        after: None,
+    };
+    assert_eq!(host.catalog.write(restored).await.unwrap().deleted, 1);
+    host.await_names(ALL, "a/db/only a/web/same b/web/same").await;
+}
+
+#[tokio::test]
+async fn included_namespaces_are_read_one_by_one_and_idle_entries_are_reported() {
+    let (mut host, a, _) = two_members().await;
+    a.plane().create_namespaces(&["other"]).await;
+    a.put("other", "left-out", "back").await;
+    host.await_names(&format!("{ALL}?namespaces=other"), "a/other/left-out")
+        .await;
+    let entries = json!([
+        {"group": "", "resources": ["configmaps"], "includeNamespaces": ["web", "db", "wbe"], "excludeNamespaces": ["kube-.*", "oth*"], "excludeResources": ["secrets"]},
+        {"group": "apps/v1", "resources": ["deployments"]},
+    ]);
+    select(&host, "a", entries).await;
+    let status = host.await_reason("a", "ResourcesSynced", "UnknownResource").await["status"].take();
+    assert_eq!(
+        status["unmatched"],
+        "deployments.apps/v1,excludeResources=secrets,excludeNamespaces=kube-.*,includeNamespaces=wbe"
+    );
+    a.put("db", "later", "back").await;
+    host.await_names(ALL, "a/db/later a/db/only a/web/same b/web/same")
+        .await;
+
+    host.stop_sync().await;
+    a.requests.lock().unwrap().clear();
+    a.plane().delete(&CONFIG_MAPS, Some("web"), "same").await;
+    host.start_sync();
+    host.await_names(ALL, "a/db/later a/db/only b/web/same").await;
+    let is_list_or_wide = |uri: &&String| uri.contains("limit=3") || uri.contains("/v1/configmaps");
+    assert_eq!(a.requests.lock().unwrap().iter().find(is_list_or_wide), None);
+    eventually(async || {
+        let warnings = host
+            .get(&format!("{ALL}?namespaces=other"))
+            .await
+            .warnings
+            .concat();
+        warnings
+            .starts_with("a does not synchronize configmaps in the namespace other")
+            .then_some(())
+            .ok_or(warnings)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn selectable_fields_select_what_they_select_in_the_member() {
+    let (host, member) = (Host::start().await, Member::start().await);
+    let pod = json!({"containers": [{"name": "c", "image": "i"}], "restartPolicy": "Never"});
+    let mut placed = pod.clone();
+    (placed["nodeName"], placed["hostNetwork"]) = (json!("x"), json!(true));
+    let about = json!({"namespace": "web"});
+    let kinds = [
+        (
+            ApiResource::namespaced("", "v1", "pods", "Pod"),
+            json!([{"spec": pod}, {"spec": placed}]),
+        ),
+        (
+            ApiResource::cluster("", "v1", "nodes", "Node"),
+            json!([{}, {"spec": {"unschedulable": true}}]),
+        ),
+        (
+            ApiResource::namespaced("batch", "v1", "jobs", "Job"),
+            json!([{"spec": {"template": {"spec": pod}}}]),
+        ),
+        (
+            ApiResource::namespaced("", "v1", "events", "Event"),
+            json!([{"involvedObject": about, "source": {"component": "x"}, "reportingComponent": "y"}, {"involvedObject": about, "reportingComponent": "x"}]),
+        ),
+    ];
+    for (resource, objects) in &kinds {
+        for (number, mut object) in machinery::json::items(objects).cloned().enumerate() {
+            object["metadata"] = json!({"name": format!("o{number}")});
+            member
+                .plane()
+                .create(resource, resource.namespaced.then_some("web"), &object)
+                .await;
+        }
+    }
+    host.import("a", &member).await;
+    let entries = kinds
+        .iter()
+        .map(|(it, _)| json!({"group": it.group, "resources": [it.plural]}));
+    select(&host, "a", entries.collect()).await;
+    for (resource, _) in &kinds {
+        let described = rest::resource::builtin::find(&resource.group, "v1", &resource.plural).unwrap();
+        for field in &described.selectable {
+            for test in ["=", "!=", "=x", "=false", "!=false", "=0"] {
+                let path = resource.path(None, None)
+                    + &kubeio::query_string(&[("fieldSelector", &format!("{field}{test}"))]);
+                let live = member.plane().client.get_path(&path).await.unwrap();
+                let name = |it| format!("a/{}/{}", meta::namespace(it), meta::name(it));
+                let names: Vec<String> = machinery::json::items(&live["items"]).map(name).collect();
+                host.await_names(&format!("resources{path}"), &names.join(" "))
+                    .await;
+            }
+        }
+    }
+}
