@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use machinery::resource::split_api_version;
-use query::{Direction, Gvr, OwnerStart, Pattern, Query, ResourceFilter, Test};
+use query::{Condition, Direction, FieldPath, Gvr, OwnerStart, Pattern, Query, ResourceFilter, Test};
 use rest::resource::builtin;
 use search_api::FLEET_RESOURCES;
 
@@ -102,10 +102,20 @@ fn owner_resources(query: &Query) -> Vec<Gvr> {
 
 /// The names in the paths of the fields that a query tests.
 fn tested_fields(query: &Query) -> BTreeSet<String> {
+    fn collect(path: &FieldPath, condition: &Condition, names: &mut BTreeSet<String>) {
+        names.extend(path.to_string().split(['.', '[']).map(str::to_owned));
+        if let Condition::Element(clauses) = condition {
+            clauses
+                .iter()
+                .for_each(|it| collect(&it.path, &it.condition, names));
+        }
+    }
     let mut names = BTreeSet::new();
     for test in query.filters.iter().flat_map(|filter| filter.test.leaves()) {
-        if let Test::Field(path, _) = test {
-            names.extend(path.to_string().split(['.', '[']).map(str::to_owned));
+        if let Test::Field(path, condition) = test {
+            collect(path, condition, &mut names);
+        } else if matches!(test, Test::Status(_) | Test::Unhealthy) {
+            names.insert("conditions".to_owned());
         }
     }
     names
@@ -387,7 +397,9 @@ mod tests {
         x.io/v2/widgets | | "servedVersions": ["v2"] | x.io/v1/widgets | | has widgets.x.io only in v2
         networking.k8s.io/v1beta1/ingresses | | | networking.k8s.io/v1/ingresses | fieldSelector=spec.defaultBackend.service.name=a | has ingresses.networking.k8s.io in v1beta1, where the field defaultBackend
         networking.k8s.io/v1beta1/ingresses | | | | q=spec.rules.http.paths.backend.service.name:a | has ingresses.networking.k8s.io in v1beta1
+        networking.k8s.io/v1beta1/ingresses | | | | q=spec.rules[host=a].http.paths.backend.service.name:a | has ingresses.networking.k8s.io in v1beta1
         networking.k8s.io/v1beta1/ingresses | | | | q=spec.rules.host:a |
+        autoscaling/v1/horizontalpodautoscalers | | | | q=is:unhealthy | has horizontalpodautoscalers.autoscaling in v1, where the field conditions
         v1/pods | | "includeNamespaces": ["web"], "excludeNamespaces": ["kube-*"] | v1/pods | namespaces=web |
         v1/pods | | "includeNamespaces": ["web"] | v1/pods | namespaces=db | does not synchronize pods in the namespace db
         v1/pods | | "excludeNamespaces": ["kube-*"] | | q=ns:kube-system | does not synchronize pods in the namespace kube-system
@@ -395,7 +407,8 @@ mod tests {
 
     #[test]
     fn every_gap_is_named_and_nothing_else() {
-        const ALL: &str = "v1/pods apps/v1/replicasets apps/v1/deployments networking.k8s.io/v1/ingresses batch/v1/cronjobs x.io/v1/widgets";
+        const ALL: &str = "v1/pods apps/v1/replicasets apps/v1/deployments networking.k8s.io/v1/ingresses \
+            batch/v1/cronjobs x.io/v1/widgets autoscaling/v2/horizontalpodautoscalers";
         for line in GAPS.lines().skip(1) {
             let cells: Vec<&str> = line.split('|').map(str::trim).collect();
             let [resources, others, extent, path, url, expected] = cells.try_into().unwrap();
