@@ -214,9 +214,10 @@ async fn migrate(client: &mut Client, env: &clock::Env) -> Result<u64, Error> {
 }
 
 /// The newest sequence number, and whether the server is read-only.
-async fn state(client: &Client) -> Result<(u64, bool), Error> {
+async fn state(client: &mut Client) -> Result<(u64, bool), Error> {
     let text = "SELECT sequence, current_setting('transaction_read_only')::boolean FROM search_state";
-    let row = client.query_typed_one(text, &[]).await?;
+    let row = client.query_typed(text, &[]).await?.pop();
+    let row = row.ok_or_else(|| Error::Unavailable("the table search_state is empty".into()))?;
     Ok((row.try_get::<_, i64>(0)?.cast_unsigned(), row.try_get(1)?))
 }
 

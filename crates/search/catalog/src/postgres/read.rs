@@ -17,7 +17,7 @@ use crate::sql::{self, Dialect, Param, Statement};
 use crate::{Cursor, Error, Events, Page, Row, Stream, signed};
 
 pub(super) async fn streams(
-    client: &Client,
+    client: &mut Client,
     cluster: Option<String>,
 ) -> Result<Vec<(Stream, Cursor)>, Error> {
     let text = format!(
@@ -54,7 +54,7 @@ pub(super) fn gvr(row: &tokio_postgres::Row) -> Result<Gvr, Error> {
 }
 
 pub(super) async fn keys(
-    client: &Client,
+    client: &mut Client,
     stream: Stream,
     after: (String, String),
     limit: usize,
@@ -74,7 +74,7 @@ pub(super) async fn keys(
 }
 
 pub(super) async fn get(
-    client: &Client,
+    client: &mut Client,
     stream: Arc<Stream>,
     namespace: String,
     name: String,
@@ -87,8 +87,9 @@ pub(super) async fn get(
     }
     let rest: Params<'_> = vec![(&namespace, Type::TEXT), (&name, Type::TEXT)];
     let Some(row) = client
-        .query_typed_opt(&sql::get(), &[stream_params(&stream), rest].concat())
+        .query_typed(&sql::get(), &[stream_params(&stream), rest].concat())
         .await?
+        .pop()
     else {
         return Ok(None);
     };

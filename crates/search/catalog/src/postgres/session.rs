@@ -85,35 +85,21 @@ impl Client {
         configure(builder.start().await?, &self.settings).await
     }
 
-    pub(super) async fn query_typed(&self, text: &str, params: Params<'_>) -> Result<Vec<Row>, Error> {
-        self.run(self.connection.query_typed(text, params)).await
-    }
-
-    pub(super) async fn query_typed_one(&self, text: &str, params: Params<'_>) -> Result<Row, Error> {
-        self.run(self.connection.query_typed_one(text, params)).await
-    }
-
-    pub(super) async fn query_typed_opt(&self, text: &str, params: Params<'_>) -> Result<Option<Row>, Error> {
-        self.run(self.connection.query_typed_opt(text, params)).await
-    }
-
-    pub(super) async fn execute_typed(&self, text: &str, params: Params<'_>) -> Result<u64, Error> {
-        self.run(self.connection.execute_typed(text, params)).await
-    }
-
-    /// The three requests are sent together, so a caller that stops waiting leaves no transaction open.
-    async fn run<T>(&self, statement: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    /// Runs one statement. A transaction of its own costs three more round trips, so it gets one only for settings.
+    pub(super) async fn query_typed(&mut self, text: &str, params: Params<'_>) -> Result<Vec<Row>, Error> {
         if self.settings.is_empty() {
-            return statement.await;
+            return self.connection.query_typed(text, params).await;
         }
-        let begin = format!("BEGIN; {}", self.settings);
-        let (begun, result, committed) = futures::future::join3(
-            self.connection.batch_execute(&begin),
-            statement,
-            self.connection.batch_execute("COMMIT"),
-        )
-        .await;
-        begun.and(result).and_then(|value| committed.map(|()| value))
+        let transaction = self.begin_write().await?;
+        let rows = transaction.query_typed(text, params).await?;
+        transaction.commit().await.map(|()| rows)
+    }
+
+    /// The same for a statement that changes rows, which it counts.
+    pub(super) async fn execute_typed(&mut self, text: &str, params: Params<'_>) -> Result<u64, Error> {
+        let transaction = self.begin_write().await?;
+        let count = transaction.execute_typed(text, params).await?;
+        transaction.commit().await.map(|()| count)
     }
 }
 
