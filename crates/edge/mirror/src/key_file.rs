@@ -20,10 +20,16 @@ pub(crate) fn read_or_create(path: &Path, env: &Env) -> io::Result<Vec<u8>> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(_) | Err(_) => {}
     }
+    let secret = random_secret(env);
+    write(path, &secret)?;
+    Ok(secret)
+}
+
+/// Durably replaces the file.
+pub(crate) fn write(path: &Path, secret: &[u8]) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let directory = path.parent().unwrap_or(&path);
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    let secret = random_secret(env);
     let temporary = path.with_extension("new");
     let mut file = OpenOptions::new()
         .write(true)
@@ -31,9 +37,8 @@ pub(crate) fn read_or_create(path: &Path, env: &Env) -> io::Result<Vec<u8>> {
         .truncate(true)
         .mode(0o600)
         .open(&temporary)?;
-    file.write_all(&secret)?;
+    file.write_all(secret)?;
     file.sync_all()?;
     fs::rename(&temporary, &path)?;
-    File::open(directory)?.sync_all()?;
-    Ok(secret)
+    File::open(directory)?.sync_all()
 }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use crate::recover::{Recovered, recover};
 use crate::state::{Cursor, State, Table, sequence};
-use crate::writer::Writer;
+use crate::writer::{Files, Writer};
 use crate::{
     Change, Event, ImportError, Imported, Integrity, Object, OpenError, QueueFull, Snapshot, StreamInfo,
     StreamKey, WriteError, format, key_file, yurthub,
@@ -96,7 +96,15 @@ impl Mirror {
         };
         let disk = SystemDisk::open(directory).map_err(|error| at(directory, error))?;
         let secret = key_file::read_or_create(key_file, env).map_err(|error| at(key_file, error))?;
-        Self::open(Arc::new(disk), &secret, env)
+        let mirror = Self::open(Arc::new(disk), &secret, env)?;
+        if let Some(writer) = &mirror.0.writer {
+            lock(writer).files = Some(Files {
+                directory: directory.to_owned(),
+                key_file: key_file.to_owned(),
+                secret,
+            });
+        }
+        Ok(mirror)
     }
 
     /// Opens the mirror on a disk, without writing to it. What another `secret` encrypted counts as lost.
@@ -183,6 +191,7 @@ impl Mirror {
             self.state().take_changes();
             return Ok(());
         };
+        let restored = writer.restore_files();
         let (changes, everything) = {
             let mut state = self.state();
             (
@@ -190,7 +199,7 @@ impl Mirror {
                 writer.wants_rewrite().then(|| state.everything()),
             )
         };
-        let result = writer.write(&changes, everything);
+        let result = writer.write(&changes, everything).and(restored);
         if result.is_err() {
             self.state().restore(changes);
         }

@@ -1,15 +1,17 @@
 //! Writes the log: appends batches, and rewrites it when it has doubled. After any failure it can be called again.
 
 use std::collections::{BTreeMap, HashMap};
-use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::{fmt, fs, io};
 
 use clock::Env;
-use clock::disk::{Disk, DiskFile};
+use clock::disk::{Disk, DiskFile, SystemDisk};
 use store::encryption::NamedKey;
 use store::frame;
 
 use crate::format::{self, Commit, LOG, NEW_LOG, Place};
+use crate::key_file;
 use crate::state::{Batch, TableId};
 
 /// Growth in bytes that never causes a compaction.
@@ -112,6 +114,19 @@ fn is_encrypted(table: &TableId) -> bool {
     }
 }
 
+/// Where a mirror is in the file system.
+pub(crate) struct Files {
+    pub(crate) directory: PathBuf,
+    pub(crate) key_file: PathBuf,
+    pub(crate) secret: Vec<u8>,
+}
+
+impl fmt::Debug for Files {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.directory.fmt(f)
+    }
+}
+
 /// The only one who writes to a mirror's directory.
 #[derive(Debug)]
 pub(crate) struct Writer {
@@ -122,6 +137,8 @@ pub(crate) struct Writer {
     layout: Option<Layout>,
     /// `Some` while the log is known to be durable and to stop at the layout's end.
     file: Option<Box<dyn DiskFile>>,
+    /// `None` on a simulated disk.
+    pub(crate) files: Option<Files>,
 }
 
 impl Writer {
@@ -132,7 +149,29 @@ impl Writer {
             env,
             layout,
             file: None,
+            files: None,
         }
+    }
+
+    /// Writes the key file again if somebody has removed it, and arranges the same for the log: appending to an
+    /// unlinked file succeeds.
+    pub(crate) fn restore_files(&mut self) -> io::Result<()> {
+        let Some(files) = &self.files else { return Ok(()) };
+        if fs::read(&files.key_file).ok().as_ref() != Some(&files.secret) {
+            tracing::warn!(path = ?files.key_file, "the mirror's key was removed or replaced, and is written again");
+            key_file::write(&files.key_file, &files.secret)?;
+        }
+        if !files.directory.join(LOG).try_exists()? {
+            if self.layout.take().is_some() {
+                tracing::warn!(path = ?files.directory, "the mirror's log was removed, and is written again");
+            }
+            self.file = None;
+            // This fails if the directory is still the one that is locked.
+            if let Ok(disk) = SystemDisk::open(&files.directory) {
+                self.disk = Arc::new(disk);
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn log_bytes(&self) -> u64 {

@@ -128,3 +128,27 @@ fn a_directory_is_private_locked_and_opens_again() {
     let mirror = open().unwrap();
     assert_eq!((content(&mirror), mirror.derive_key("tokens")), before);
 }
+
+#[test]
+fn what_is_removed_under_an_open_mirror_is_written_again() {
+    for removed in ["cache", "cache/_tombolo/mirror.log", "root", "root/mirror.key"] {
+        let root = tempfile::tempdir().unwrap();
+        let (directory, key_file) = (
+            root.path().join("cache/_tombolo"),
+            root.path().join("root/mirror.key"),
+        );
+        let open = || Mirror::open_directory(&directory, &key_file, &clock::Env::system());
+        let mirror = open().unwrap();
+        mirror.replace(&key("node", "secrets"), vec![object("a", 1, 0)], "1");
+        mirror.flush().unwrap();
+        let path = root.path().join(removed);
+        std::fs::remove_file(&path)
+            .or_else(|_| std::fs::remove_dir_all(&path))
+            .unwrap();
+        mirror.flush().unwrap();
+        assert!(open().is_err(), "{removed}: it is locked");
+        let before = content(&mirror);
+        drop(mirror);
+        assert_eq!(content(&open().unwrap()), before, "{removed}");
+    }
+}

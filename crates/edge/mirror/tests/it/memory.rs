@@ -172,9 +172,9 @@ fn the_least_recently_used_records_are_evicted() {
     }
 }
 
-#[test]
-fn nothing_is_written_for_what_has_not_changed() {
-    let (disk, (env, clock)) = (SimDisk::new(1), Env::standing_at(3600));
+#[tokio::test(start_paused = true)]
+async fn nothing_is_written_for_what_has_not_changed() {
+    let (disk, (env, _)) = (SimDisk::new(1), Env::standing_at(3600));
     let mirror = Mirror::open(Arc::new(disk.clone()), b"secret", &env).unwrap();
     let pods = key("node", "pods");
     mirror.replace(&pods, Vec::new(), "1");
@@ -186,7 +186,7 @@ fn nothing_is_written_for_what_has_not_changed() {
     mirror.flush().unwrap();
     assert_eq!(disk.steps(), steps);
 
-    *clock.0.lock().unwrap() += Duration::from_secs(3600);
+    tokio::time::advance(Duration::from_secs(3600)).await;
     mirror.touch(&pods);
     mirror.flush().unwrap();
     let info = open(&disk).stream(&pods).unwrap();
