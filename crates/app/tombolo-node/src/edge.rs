@@ -27,7 +27,7 @@ pub struct EdgeArgs {
     /// The name of this node.
     #[arg(long, value_name = "NAME", required = true)]
     node_name: Option<String>,
-    /// The name of the node's NodePool.
+    /// The name of the node's NodePool. The Node's label apps.openyurt.io/nodepool takes precedence.
     #[arg(long, value_name = "NAME", required = true)]
     nodepool_name: Option<String>,
     /// The node's IP address, at which it serves its pool [default: the source address of connections to the API

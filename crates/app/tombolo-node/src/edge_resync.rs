@@ -38,5 +38,14 @@ pub(crate) async fn run(args: &EdgeResyncArgs) -> anyhow::Result<()> {
     );
     let answer = String::from_utf8_lossy(response.body());
     ensure!(response.status().is_success(), "cannot resync: {}", answer.trim());
-    crate::edge_status::write_stdout("The mirror was read from the cloud again.\n")
+    let postponed: Vec<_> = answer.lines().skip(1).collect();
+    crate::edge_status::write_stdout(&if postponed.is_empty() {
+        "The mirror was read from the cloud again.\n".to_owned()
+    } else {
+        format!(
+            "The mirror was read from the cloud again, except what these users have read. That follows when each next \
+             presents a token:\n  {}\n",
+            postponed.join("\n  ")
+        )
+    })
 }

@@ -15,8 +15,10 @@ use serde_json::Value;
 
 use crate::validity::Validity;
 
+/// What is wrong with a serving certificate of another cluster, or of a CA that was rotated out.
+pub const FOREIGN: &str = "is not signed by the cluster CA";
 /// The type of the Node condition that holds the verdict.
-pub const CONDITION: &str = "OfflineReady";
+pub const CONDITION: &str = edge_api::keys::OFFLINE_READY_CONDITION;
 /// How long certificates must last on a node whose autonomy is unlimited, in seconds. A kubelet renews a one-year
 /// certificate at least 36 days before it expires.
 const UNLIMITED_HORIZON: i64 = 30 * 86_400;
@@ -34,10 +36,14 @@ pub struct Snapshot<'a> {
     pub pods: Option<Vec<&'a [u8]>>,
     /// `NAMESPACE/POD`, and something that it needs and the mirror lacks.
     pub missing: Vec<(String, String)>,
+    /// `NAMESPACE/POD`, and something that it needs and the cloud does not have.
+    pub nonexistent: Vec<(String, String)>,
     /// Why the mirror does not reach the disk, if it does not.
     pub storage_error: Option<String>,
     /// The serving certificate, if there is one.
     pub serving: Option<Validity>,
+    /// Whether it is [`FOREIGN`].
+    pub is_serving_foreign: bool,
     /// The client certificate; `None` for another kind of credential.
     pub client: Option<Validity>,
     /// The cluster CA.
@@ -159,8 +165,11 @@ fn mirror(snapshot: &Snapshot<'_>) -> Findings {
     let lists = lists.map(|(what, _)| format!("the {what} is not in the mirror"));
     let missing = snapshot.missing.iter();
     let missing = missing.map(|(pod, what)| format!("pod {pod} needs {what}, which is not in the mirror"));
+    let nonexistent = snapshot.nonexistent.iter();
+    let nonexistent = nonexistent.map(|(pod, what)| format!("pod {pod} needs {what}, which does not exist"));
     disk.chain(lists)
         .chain(missing)
+        .chain(nonexistent)
         .map(|it| (Verdict::Problem, it))
         .collect()
 }
@@ -269,7 +278,10 @@ fn certificates(snapshot: &Snapshot<'_>) -> Findings {
         let (verdict, text) = validity.map_or((verdict, absence.to_owned()), judge);
         (verdict, format!("the {name} {text}"))
     });
-    found.collect()
+    let foreign = snapshot
+        .is_serving_foreign
+        .then(|| (Verdict::Problem, format!("the serving certificate {FOREIGN}")));
+    found.chain(foreign).collect()
 }
 
 fn clients(snapshot: &Snapshot<'_>) -> Findings {
@@ -371,6 +383,8 @@ mod tests {
             node: Some(&objects["node"]),
             pods: Some(vec![pod.as_bytes()]),
             missing: Vec::new(),
+            nonexistent: Vec::new(),
+            is_serving_foreign: false,
             storage_error: None,
             serving: Some(days(8)),
             client: Some(days(300)),
@@ -450,7 +464,15 @@ mod tests {
             }]);
         }
         type Case = (fn(&mut Snapshot<'_>), &'static str);
-        let cases: [Case; 15] = [
+        let cases: [Case; 17] = [
+            (
+                |it| it.is_serving_foreign = true,
+                "Problem certificates: the serving certificate is not signed",
+            ),
+            (
+                |it| it.nonexistent.push(("shop/p".into(), "secrets shop/s".into())),
+                "Problem mirror: pod shop/p needs secrets shop/s, which does not exist",
+            ),
             (
                 |it| it.missing.push(("shop/p".into(), "secrets shop/s".into())),
                 "Problem mirror: pod shop/p needs secrets shop/s",

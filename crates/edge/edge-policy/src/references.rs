@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde_json::Value;
 
-/// A resource that pods refer to.
+/// A resource that pods refer to, or that the kubelet reads only when it starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(missing_docs, reason = "Kubernetes' kinds")]
 pub enum Kind {
@@ -18,6 +18,7 @@ pub enum Kind {
     CsiDriver,
     VolumeAttachment,
     ServiceAccount,
+    CsiNode,
 }
 
 impl Kind {
@@ -34,6 +35,7 @@ impl Kind {
             Self::CsiDriver => ("storage.k8s.io", "csidrivers"),
             Self::VolumeAttachment => ("storage.k8s.io", "volumeattachments"),
             Self::ServiceAccount => ("", "serviceaccounts"),
+            Self::CsiNode => ("storage.k8s.io", "csinodes"),
         }
     }
 
@@ -164,6 +166,46 @@ pub fn of_pod(
     found.0
 }
 
+/// What a pod needs to start and the cloud does not have: an object that is not optional, or a key of it.
+///
+/// `stored` returns null for an object that is known not to exist, and `None` for an unknown one.
+pub fn nonexistent(pod: &Value, stored: impl Fn(&Reference) -> Option<Value>) -> BTreeSet<String> {
+    let in_containers = ["initContainers", "containers"]
+        .into_iter()
+        .flat_map(|list| IN_CONTAINER.map(|(kind, path)| (kind, format!("spec.{list}.*.{path}"))));
+    // Without its pull Secret a pod still starts from a local image.
+    let in_volumes = IN_POD
+        .iter()
+        .filter(|(_, path)| path.starts_with("spec.volumes."));
+    let mut found = BTreeSet::new();
+    for (kind, path) in in_containers.chain(in_volumes.map(|(kind, path)| (*kind, (*path).to_owned()))) {
+        let (path, field) = path.rsplit_once('.').unwrap_or_default();
+        for source in select(pod, path) {
+            let reference = Reference {
+                kind,
+                namespace: text(&pod["metadata"]["namespace"]).to_owned(),
+                name: text(&source[field]).to_owned(),
+            };
+            let is_required = source["optional"] != true && !reference.name.is_empty();
+            match is_required.then(|| stored(&reference)).flatten() {
+                None => {}
+                Some(Value::Null) => found.extend([reference.to_string()]),
+                Some(object) => {
+                    let keys = [select(source, "key"), select(source, "items.*.key")].concat();
+                    let has = |key: &&str| {
+                        ["data", "binaryData"]
+                            .iter()
+                            .any(|it| object[it].get(key).is_some())
+                    };
+                    let absent = keys.into_iter().map(text).filter(|key| !has(key));
+                    found.extend(absent.map(|key| format!("the key {key:?} of {reference}")));
+                }
+            }
+        }
+    }
+    found
+}
+
 #[derive(Default)]
 struct Found(BTreeSet<Reference>);
 
@@ -283,6 +325,52 @@ mod tests {
         ] {
             let specs = json!({"c": {"volumeName": "v"}, "v": volume});
             check(pod.clone(), &specs, &format!("{before}{bound}{after}"));
+        }
+    }
+
+    #[test]
+    fn names_the_required_objects_and_keys_that_do_not_exist() {
+        let objects = json!({"gone": null, "a": {"data": {"k": ""}, "binaryData": {"b": ""}}});
+        let env = |source| json!({"containers": [{"env": [{"valueFrom": {"secretKeyRef": source}}]}]});
+        let volume = |source| json!({"volumes": [source]});
+        let items = json!([{"key": "k"}, {"key": "b"}, {"key": "x"}]);
+        for (spec, expected) in [
+            (env(json!({"name": "a", "key": "k"})), ""),
+            (
+                env(json!({"name": "a", "key": "x"})),
+                r#"the key "x" of secrets ns/a"#,
+            ),
+            (env(json!({"name": "a", "key": "x", "optional": true})), ""),
+            (env(json!({"name": "unknown", "key": "k"})), ""),
+            (
+                json!({"initContainers": [{"envFrom": [{"configMapRef": {"name": "gone"}}]}]}),
+                "configmaps ns/gone",
+            ),
+            (json!({"imagePullSecrets": [{"name": "gone"}]}), ""),
+            (
+                volume(json!({"secret": {"secretName": "gone"}})),
+                "secrets ns/gone",
+            ),
+            (
+                volume(json!({"secret": {"secretName": "gone", "optional": true}})),
+                "",
+            ),
+            (
+                volume(json!({"configMap": {"name": "a", "items": items}})),
+                r#"the key "x" of configmaps ns/a"#,
+            ),
+            (
+                volume(json!({"projected": {"sources": [{"secret": {"name": "gone"}}]}})),
+                "secrets ns/gone",
+            ),
+            (
+                volume(json!({"persistentVolumeClaim": {"claimName": "gone"}})),
+                "persistentvolumeclaims ns/gone",
+            ),
+        ] {
+            let pod = json!({"metadata": {"namespace": "ns"}, "spec": spec});
+            let found = nonexistent(&pod, |it| objects.get(&it.name).cloned());
+            assert_eq!(Vec::from_iter(found).join(", "), expected, "{pod}");
         }
     }
 

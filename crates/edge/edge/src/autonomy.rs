@@ -6,6 +6,7 @@ use std::time::Duration;
 use edge_api::autonomy::Autonomy;
 use edge_api::builtin::NODES;
 use edge_policy::check::{CONDITION, Report, Verdict};
+use jiff::{SignedDuration, Timestamp};
 use kubeio::Patch;
 use machinery::json::items;
 use serde_json::{Value, json};
@@ -15,6 +16,8 @@ use crate::node::Node;
 
 /// The check runs once in so many probe intervals.
 const INTERVALS_PER_CHECK: u32 = 6;
+/// `OfflineReady` is written this often although it has not changed, so that its expiry can be told.
+const RENEWAL: SignedDuration = SignedDuration::from_mins(10);
 /// So many findings are spelled out in the condition.
 const SHOWN_FINDINGS: usize = 5;
 
@@ -22,14 +25,15 @@ impl Node {
     /// Keeps the conditions current, for ever. The Node is read from the mirror, so a period costs the cloud nothing.
     pub(crate) async fn report_conditions(&self) {
         let period: Duration = self.config.probing.interval;
-        let mut next_check = Instant::now();
+        let (mut next_check, mut was_online) = (Instant::now(), false);
         loop {
             tokio::time::sleep(period).await;
             let node = self.own_node().await;
             if let Some(node) = &node {
                 self.autonomy.send_replace(Autonomy::of(node));
             }
-            if Instant::now() >= next_check {
+            let is_back = !std::mem::replace(&mut was_online, self.cloud.is_online()) && was_online;
+            if is_back || Instant::now() >= next_check {
                 self.check().await;
                 next_check = Instant::now() + period * INTERVALS_PER_CHECK;
             }
@@ -103,7 +107,12 @@ fn plan(node: &Value, storage_error: Option<&str>, now: &str) -> Option<Value> {
 /// The condition to write, unless the Node has it.
 fn changed(node: &Value, kind: &str, [status, reason, message]: [&str; 3], now: &str) -> Option<Value> {
     let old = items(&node["status"]["conditions"]).find(|it| it["type"] == kind && it["status"] == status);
-    if old.is_some_and(|old| old["reason"] == reason && old["message"] == message) {
+    let age = |old: &Value| {
+        let then: Timestamp = old["lastHeartbeatTime"].as_str()?.parse().ok()?;
+        Some(now.parse::<Timestamp>().ok()?.duration_since(then).abs())
+    };
+    let is_fresh = |old: &Value| kind != CONDITION || age(old) < Some(RENEWAL);
+    if old.is_some_and(|old| old["reason"] == reason && old["message"] == message && is_fresh(old)) {
         return None;
     }
     Some(json!({
@@ -155,6 +164,21 @@ mod tests {
             let drained = offline_ready(&node, &report, 0, "now").unwrap();
             assert_eq!(drained["lastTransitionTime"], "then");
         }
+    }
+
+    #[test]
+    fn an_unchanged_verdict_is_renewed_every_ten_minutes_also_after_a_step_of_the_clock() {
+        let report = Report {
+            verdict: Verdict::Ok,
+            findings: Vec::new(),
+        };
+        let write =
+            |node: &Value, time: &str| offline_ready(node, &report, 0, &format!("2030-01-01T{time}:00Z"));
+        let node = json!({"status": {"conditions": [write(&json!({}), "12:00")]}});
+        assert_eq!(
+            ["12:09", "12:10", "11:00"].map(|time| write(&node, time).is_some()),
+            [false, true, true]
+        );
     }
 
     #[test]

@@ -54,6 +54,7 @@ impl Node {
             self.local_client().get_path(&path).await.ok(),
             self.proxy.node_pods(),
         );
+        self.proxy.sync_mirror().await;
         let access = self.cloud.access();
         let missing = self.proxy.missing_references().into_iter();
         let missing = missing.map(|(pod, reference)| (pod, reference.to_string()));
@@ -65,11 +66,13 @@ impl Node {
                 .as_ref()
                 .map(|pods| pods.iter().map(|pod| &pod.bytes[..]).collect()),
             missing: missing.chain(self.proxy.missing_tokens()).collect(),
+            nonexistent: self.proxy.nonexistent_references(),
             storage_error: match self.config.mode {
                 Mode::Edge => self.proxy.status().storage_error,
                 Mode::Cloud => Some("--working-mode cloud stores nothing".to_owned()),
             },
             serving: self.serving.validity(),
+            is_serving_foreign: self.serving.is_foreign(),
             client: client_validity(&access),
             ca: ca_validity(&access),
             has_kubelet,

@@ -5,6 +5,7 @@ pub mod binding;
 pub mod endpoints;
 pub mod lifecycle;
 pub mod monitor;
+pub mod offline_ready;
 
 pub use edge_api::autonomy::Autonomy;
 use machinery::json::items;

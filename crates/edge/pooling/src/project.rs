@@ -1,6 +1,6 @@
 //! What the shared informers keep of an object. A plan sees no more than this.
 
-use edge_api::keys::NODE_CONVERSION_FAILED_CONDITION;
+use edge_api::keys::{NODE_CONVERSION_FAILED_CONDITION, OFFLINE_READY_CONDITION};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -10,14 +10,17 @@ pub fn object(mut object: Value) -> Value {
     object
 }
 
-/// A Node's metadata, taints and cordon, its IP addresses, and the conditions `Ready` and `YurtNodeConversionFailed`.
+/// A Node's metadata, taints and cordon, its IP addresses, and the conditions that controllers watch.
 pub fn node(mut node: Value) -> Value {
     keep(&mut node["spec"], &["taints", "unschedulable"]);
     let status = &mut node["status"];
     keep(status, &["addresses", "conditions"]);
     for (list, types) in [
         ("addresses", &["InternalIP", "ExternalIP"][..]),
-        ("conditions", &["Ready", NODE_CONVERSION_FAILED_CONDITION]),
+        (
+            "conditions",
+            &["Ready", OFFLINE_READY_CONDITION, NODE_CONVERSION_FAILED_CONDITION],
+        ),
     ] {
         if let Some(Value::Array(entries)) = status.get_mut(list) {
             entries.retain(|entry| types.iter().any(|kept| entry["type"] == *kept));

@@ -151,7 +151,7 @@ impl Admin {
         let link = cloud.link().borrow().clone();
         Status {
             node: config.node_name.clone(),
-            pool: config.pool_name.clone(),
+            pool: proxy.pool(),
             online: link.online,
             since: format!("{:.0}", link.since),
             not_ready: self.ready().err(),
@@ -169,8 +169,9 @@ impl Admin {
             result
         });
         let result = task.await.unwrap_or_else(|error| Err(error.to_string()));
-        result.map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why))?;
-        Ok("OK".to_owned())
+        let postponed = result.map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why))?;
+        let lines = postponed.iter().map(|class| format!("\n{class}"));
+        Ok(std::iter::once("OK".to_owned()).chain(lines).collect())
     }
 
     async fn set_token(&self, body: Body) -> Result<String, Refusal> {

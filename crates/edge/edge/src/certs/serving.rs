@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use clock::Env;
 use edge_api::autonomy::Autonomy;
+use edge_policy::check::FOREIGN;
 use edge_policy::validity::Validity;
 use jiff::Timestamp;
 use kubeio::BoxError;
@@ -30,6 +31,8 @@ struct State {
     shown: Option<(Arc<ServingCertificate>, Validity)>,
     /// What the next certificate waits for.
     renewal: String,
+    /// No CA of the cluster has signed the one that is shown, and no other has been issued since.
+    is_foreign: bool,
 }
 
 const WAITS_FOR_CLOUD: &str = "a new one is requested when an API server is reachable";
@@ -52,7 +55,11 @@ impl Serving {
             .and_then(|it| Some((ServingCertificate::new(&it.identity()).ok()?, it.validity)));
         let renewal = WAITS_FOR_CLOUD.to_owned();
         Self {
-            state: watch::Sender::new(State { shown, renewal }),
+            state: watch::Sender::new(State {
+                shown,
+                renewal,
+                is_foreign: false,
+            }),
             config,
             store,
             stored,
@@ -63,10 +70,36 @@ impl Serving {
         self.state.borrow().shown.as_ref().map(|(_, validity)| *validity)
     }
 
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.state.borrow().is_foreign
+    }
+
+    /// Returns when the cluster's CAs change to ones that have not signed a certificate. `issued_under` are those at
+    /// its issue, which need not include its signer.
+    pub(super) async fn outlives_its_ca(
+        &self,
+        current: &Certificate,
+        issued_under: Option<&str>,
+        ca_pem: impl Fn() -> String,
+    ) {
+        let mut checked = issued_under.map(str::to_owned);
+        loop {
+            let ca = ca_pem();
+            if checked.as_ref() != Some(&ca) && current.is_foreign_to(&ca) {
+                tracing::warn!("the serving certificate {FOREIGN}");
+                return self.state.send_modify(|state| state.is_foreign = true);
+            }
+            checked = Some(ca);
+            tokio::time::sleep(super::RELOAD_PERIOD).await;
+        }
+    }
+
     pub(crate) fn ready(&self, now: Timestamp) -> Result<(), String> {
-        let checked = self
-            .validity()
-            .map_or(Err("is missing".to_owned()), |it| it.check(now));
+        let checked = match self.validity() {
+            None => Err("is missing".to_owned()),
+            Some(_) if self.is_foreign() => Err(FOREIGN.to_owned()),
+            Some(validity) => validity.check(now),
+        };
         checked.map_err(|problem| {
             format!(
                 "the serving certificate {problem}: {}",
@@ -104,17 +137,21 @@ impl Serving {
         ];
         addresses.retain(|address| !address.is_unspecified());
         let mut current = self.stored.clone().filter(|stored| stored.covers(&addresses));
-        let mut backoff = retry_backoff();
+        let (mut backoff, mut issued_under) = (retry_backoff(), None);
         loop {
             if let Some(current) = &current {
-                current.rotation_is_due(autonomy, env).await;
+                tokio::select! {
+                    biased;
+                    () = self.outlives_its_ca(current, issued_under.as_deref(), || cloud.ca_pem()) => {}
+                    () = current.rotation_is_due(autonomy, env) => {}
+                }
             }
             cloud.online().await;
             let pause = match self.request(addresses.clone(), cloud, env).await {
                 Ok(certificate) => {
                     tracing::info!(expires = %certificate.validity.not_after, "got a serving certificate");
                     self.store.save(&certificate, env.now());
-                    current = Some(certificate);
+                    (current, issued_under) = (Some(certificate), Some(cloud.ca_pem()));
                     backoff.reset();
                     super::LEAST_ROTATION_PERIOD
                 }
@@ -171,6 +208,7 @@ impl Serving {
         self.state.send_replace(State {
             shown: Some((shown, certificate.validity)),
             renewal: WAITS_FOR_CLOUD.to_owned(),
+            is_foreign: false,
         });
         Ok(certificate)
     }

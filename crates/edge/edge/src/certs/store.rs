@@ -14,9 +14,14 @@ use rest::pki::{Identity, Secret, ServingCertificate};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use tokio::sync::watch;
+use tokio::time::Instant;
+use x509_parser::parse_x509_certificate;
 use x509_parser::prelude::GeneralName;
 
 use crate::files;
+
+/// The limit of the pause after a renewal that holds whatever the clock says.
+const LONGEST_PAUSE: Duration = Duration::from_hours(6);
 
 /// A usable certificate with its key.
 #[derive(Debug, Clone)]
@@ -26,20 +31,26 @@ pub(super) struct Certificate {
     pub(super) validity: Validity,
     common_name: String,
     addresses: Vec<IpAddr>,
+    /// When this process got it from the signer.
+    received: Option<Instant>,
 }
 
 impl Certificate {
     pub(super) fn of(identity: &Identity) -> Result<Self, BoxError> {
-        Self::parse(format!(
+        let pem = format!(
             "{}\n{}",
             identity.certificate_pem.trim(),
             identity.key_pem.expose()
-        ))
+        );
+        Ok(Self {
+            received: Some(Instant::now()),
+            ..Self::parse(pem)?
+        })
     }
 
     fn parse(pem: String) -> Result<Self, BoxError> {
         let der = CertificateDer::from_pem_slice(pem.as_bytes())?;
-        let (_, parsed) = x509_parser::parse_x509_certificate(&der)?;
+        let (_, parsed) = parse_x509_certificate(&der)?;
         let names = parsed.subject_alternative_name()?;
         let addresses = names
             .iter()
@@ -61,6 +72,7 @@ impl Certificate {
             common_name: common_name.unwrap_or_default().to_owned(),
             addresses: addresses.collect(),
             pem: Secret::new(pem),
+            received: None,
         };
         // Checks the key.
         ServingCertificate::new(&certificate.identity())?;
@@ -78,10 +90,31 @@ impl Certificate {
         addresses.iter().all(|address| self.addresses.contains(address))
     }
 
+    /// Whether a bundle has CAs, and none of them has signed this certificate or its chain.
+    pub(super) fn is_foreign_to(&self, ca_pem: &str) -> bool {
+        let all = |pem: &str| Vec::from_iter(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
+        let (authorities, chain) = (all(ca_pem), all(self.pem.expose()));
+        let signs = |ca: &[u8], der: &[u8]| match (parse_x509_certificate(ca), parse_x509_certificate(der)) {
+            (Ok((_, ca)), Ok((_, it))) => it.verify_signature(Some(ca.public_key())).is_ok(),
+            _ => false,
+        };
+        !authorities.is_empty()
+            && !authorities
+                .iter()
+                .any(|ca| chain.iter().any(|der| signs(ca, der)))
+    }
+
     /// Returns when it is time to renew it.
     pub(super) async fn rotation_is_due(&self, autonomy: &watch::Receiver<Autonomy>, env: &Env) {
         let random = env.random_u64();
         let due = || self.validity.renewal(*autonomy.borrow(), random);
+        if let Some(received) = self.received {
+            if due() <= env.now().as_second() {
+                tracing::warn!("a new certificate is already due for renewal; check the node's clock");
+            }
+            let lifetime = self.validity.not_after.duration_since(self.validity.not_before);
+            tokio::time::sleep_until(received + (lifetime.unsigned_abs() / 20).min(LONGEST_PAUSE)).await;
+        }
         // In steps, because the wall clock of a node may jump and its autonomy may change.
         while let Ok(left @ 1..) = u64::try_from(due() - env.now().as_second()) {
             tokio::time::sleep(Duration::from_secs(left.min(60))).await;
@@ -90,7 +123,7 @@ impl Certificate {
 }
 
 fn validity_of(der: &[u8]) -> Option<Validity> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
+    let (_, parsed) = parse_x509_certificate(der).ok()?;
     let period = parsed.validity();
     Some(Validity {
         not_before: Timestamp::from_second(period.not_before.timestamp()).ok()?,

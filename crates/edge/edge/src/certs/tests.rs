@@ -148,3 +148,50 @@ fn the_proxy_is_ready_only_while_its_serving_certificate_is_valid() {
     assert!(ready(2).unwrap_err().contains("expired at"));
     assert!(ready(-48).unwrap_err().contains("check the clock"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_serving_certificate_is_replaced_once_when_no_ca_of_the_cluster_has_signed_it() {
+    let (cluster, rebuilt) = (Cluster::new(), Cluster::new());
+    let mut config = Config::for_node("n1", "a");
+    config.root_dir = cluster.root().to_owned();
+    let certificate = cluster.issue("n1", 3_600);
+    Store::new(cluster.root(), "yurthub-server").save(&certificate, cluster.env.now());
+    let (old, new) = (
+        cluster.ca.certificate_pem().to_owned(),
+        rebuilt.ca.certificate_pem().to_owned(),
+    );
+    for (issued_under, bundle, is_replaced) in [
+        (None, old.clone(), false),
+        (None, String::new(), false),
+        (Some(&*old), format!("{new}{old}"), false),
+        (Some(&*new), new.clone(), false),
+        (Some(&*old), new.clone(), true),
+        (None, new.clone(), true),
+    ] {
+        let serving = Serving::open(Arc::new(config.clone()));
+        let outlives = serving.outlives_its_ca(&certificate, issued_under, || bundle.clone());
+        assert_eq!(
+            tokio::time::timeout(Duration::from_mins(1), outlives)
+                .await
+                .is_ok(),
+            is_replaced
+        );
+        assert_eq!(
+            serving
+                .ready(cluster.env.now())
+                .is_err_and(|why| why.contains("cluster CA")),
+            is_replaced
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clock_that_is_ahead_does_not_renew_certificates_in_a_loop() {
+    let cluster = Cluster::new();
+    let (certificate, start) = (cluster.issue("n1", 365 * 86_400), tokio::time::Instant::now());
+    let (ahead, _) = Env::standing_at(certificate.validity.not_after.as_second());
+    certificate
+        .rotation_is_due(&watch::channel(Autonomy::Unlimited).1, &ahead)
+        .await;
+    assert_eq!(start.elapsed().as_secs(), 6 * 3_600);
+}

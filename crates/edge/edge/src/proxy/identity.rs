@@ -108,7 +108,7 @@ impl Identities {
         self.confirmed.insert(key.to_owned(), Instant::now());
     }
 
-    fn present(&mut self, class: &str, credential: &Credential) {
+    pub(super) fn present(&mut self, class: &str, credential: &Credential) {
         let known = self.credentials.entry(class.to_owned()).or_default();
         known.retain(|other| other != credential);
         known.truncate(TOKENS_PER_CLASS - 1);
@@ -208,6 +208,7 @@ impl Proxy {
                 return Err(gone);
             }
             lock(&self.identities).present(&class, &credential);
+            self.resume_postponed(&class);
             return Ok((credential, Some(class)));
         }
         let (credential, key) = (Credential::token(header.clone()), token_key(header));
@@ -236,6 +237,7 @@ impl Proxy {
         }
         if let Some(class) = &class {
             lock(&self.identities).present(class, &credential);
+            self.resume_postponed(class);
         }
         Ok((credential, class))
     }

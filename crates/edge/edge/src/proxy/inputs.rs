@@ -1,5 +1,5 @@
-//! What the proxy reads for itself: its two ConfigMaps, the Services and pool members for the topology filter, and the
-//! tenant's token. Each comes from an ordinary stream under the node's identity, so it is known offline too.
+//! What the proxy reads for itself: its Node, its two ConfigMaps, the Services and pool members for the topology filter,
+//! and the tenant's token. Each comes from an ordinary stream under the node's identity, so it is known offline too.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU32;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use edge_api::keys::NODE_POOL_LABEL;
 use edge_policy::filter::{self, Filter, FilterSet, Selection, Topology};
 use edge_policy::leaders::{self, Leadership};
 use edge_policy::scope::Scope;
@@ -33,13 +34,15 @@ const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(20);
 type Latch = CancellationToken;
 
 pub(super) struct Inputs {
-    pub node: filter::Node,
+    /// Its pool is the Node's label, or `--nodepool-name` until the Node has had one.
+    pub node: watch::Sender<filter::Node>,
     pub leadership: watch::Sender<Leadership>,
     pub topology: watch::Sender<Arc<Topology>>,
     /// The cloud's Kubernetes minor version, 0 if unknown.
     pub cloud_minor: AtomicU32,
     /// The ConfigMaps have been read, or cannot be.
     pub configured: Latch,
+    node_read: Latch,
     selection: Mutex<Selection>,
     tenant_token: Mutex<Option<HeaderValue>>,
     tenant_read: Latch,
@@ -63,16 +66,17 @@ impl Inputs {
             disabled = disabled.union(FilterSet::EDGE_ONLY);
         }
         Ok(Self {
-            node: filter::Node {
+            node: watch::Sender::new(filter::Node {
                 name: config.node_name.clone(),
                 pool: config.pool_name.clone(),
                 proxy_ip: config.advertised().ip(),
                 proxy_port: config.advertised().port(),
-            },
+            }),
             leadership: watch::Sender::new(default_leadership(config)),
             topology: watch::Sender::default(),
             cloud_minor: AtomicU32::new(0),
             configured: Latch::new(),
+            node_read: Latch::new(),
             selection: Mutex::new(Selection::new(disabled)),
             tenant_token: Mutex::default(),
             tenant_read: Latch::new(),
@@ -103,11 +107,61 @@ impl Proxy {
     }
 
     pub(super) async fn follow_inputs(self: &Arc<Self>) {
-        let topology = async {
-            self.inputs.topology_wanted.cancelled().await;
-            tokio::join!(self.follow_services(), self.follow_pool());
+        let wanted = || self.inputs.topology_wanted.cancelled();
+        let services = async {
+            wanted().await;
+            self.follow_services().await;
         };
-        tokio::join!(self.follow_config_maps(), self.follow_tenant(), topology);
+        let of_pool = async {
+            self.inputs.node_read.cancelled().await;
+            let mut node = self.inputs.node.subscribe();
+            loop {
+                let pool = node.borrow_and_update().pool.clone();
+                let members = async {
+                    wanted().await;
+                    self.follow_pool(&pool).await;
+                    std::future::pending::<()>().await;
+                };
+                tokio::select! {
+                    _ = async { tokio::join!(self.follow_config_maps(&pool), members) } => {}
+                    _ = node.changed() => {}
+                }
+            }
+        };
+        tokio::join!(self.follow_node(), self.follow_tenant(), services, of_pool);
+    }
+
+    /// The pool that the node is in.
+    pub fn pool(&self) -> String {
+        self.inputs.node.borrow().pool.clone()
+    }
+
+    async fn follow_node(self: &Arc<Self>) {
+        let stream = self.input(
+            ["", "v1", "nodes"],
+            "",
+            "",
+            FieldSelector::name(&self.config.node_name),
+        );
+        let update = |objects: Vec<Arc<Object>>| {
+            let node = objects
+                .first()
+                .and_then(|it| serde_json::from_slice::<Value>(&it.bytes).ok());
+            let pool = node
+                .as_ref()
+                .and_then(|node| machinery::meta::label(node, NODE_POOL_LABEL));
+            if let Some(pool) = pool.filter(|pool| !pool.is_empty() && *pool != self.pool()) {
+                tracing::info!(
+                    pool,
+                    previous = self.pool(),
+                    "the Node's label names another pool"
+                );
+                self.inputs
+                    .node
+                    .send_modify(|node| pool.clone_into(&mut node.pool));
+            }
+        };
+        self.follow(stream, &self.inputs.node_read, update).await;
     }
 
     /// The node's stream of `GROUP/VERSION/RESOURCE`, unless a name in the selectors is invalid.
@@ -167,9 +221,9 @@ impl Proxy {
         }
     }
 
-    async fn follow_config_maps(self: &Arc<Self>) {
+    async fn follow_config_maps(self: &Arc<Self>, pool: &str) {
         let (config, inputs) = (&self.config, &self.inputs);
-        let leader_map = format!("leader-hub-{}", config.pool_name);
+        let leader_map = format!("leader-hub-{pool}");
         // A label value has at most 63 characters; a pool with a longer name has no such ConfigMap.
         let names = if leader_map.len() > 63 {
             FILTER_CONFIG_MAP.to_owned()
@@ -235,8 +289,8 @@ impl Proxy {
         self.follow(stream, &self.inputs.services_read, update).await;
     }
 
-    async fn follow_pool(self: &Arc<Self>) {
-        let (config, pool) = (&self.config, &self.config.pool_name);
+    async fn follow_pool(self: &Arc<Self>, pool: &str) {
+        let config = &self.config;
         let stream = if config.node_bucket_topology {
             let labels = format!("openyurt.io/pool-name={pool}");
             self.input(

@@ -312,11 +312,4 @@ impl Proxy {
             }
         }
     }
-
-    /// Marks as used what the kubelet reads only when it starts, so that other records are evicted first.
-    pub(super) fn retain_volume_records(&self) {
-        let csi_nodes = collection(NODE_CLASS, "storage.k8s.io", "v1", "csinodes");
-        self.mirror
-            .record(&record_key(&csi_nodes, "", &self.config.node_name));
-    }
 }

@@ -169,7 +169,7 @@ impl View {
     }
 
     fn apply_filters(&self, topology: &Topology, object: &Object) -> Option<Bytes> {
-        let node = &self.proxy.inputs.node;
+        let node = &self.proxy.inputs.node.borrow();
         match self
             .filters
             .apply(node, topology, &object.namespace, &object.name, &object.bytes)
@@ -226,7 +226,7 @@ impl View {
     pub(super) fn object(&self, status: StatusCode, json: Bytes) -> Answer {
         let filtered = (!self.filters.is_empty()).then(|| {
             self.filters
-                .apply_to_body(&self.proxy.inputs.node, &self.topology, &json)
+                .apply_to_body(&self.proxy.inputs.node.borrow(), &self.topology, &json)
         });
         let json = filtered.flatten().map_or(json, Bytes::from);
         let body = if self.is_plain() {

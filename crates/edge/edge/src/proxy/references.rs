@@ -14,6 +14,7 @@ use edge_policy::references::{self, Kind, Reference};
 use edge_policy::scope::Scope;
 use machinery::selector::FieldSelector;
 use mirror::{NODE_CLASS, Object, StreamKey};
+use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Proxy;
@@ -81,6 +82,29 @@ impl Proxy {
             missing.map(move |reference| (name.clone(), reference))
         };
         self.node_pods().iter().flatten().flat_map(of_pod).collect()
+    }
+
+    /// `NAMESPACE/POD`, and each object or key that it needs to start and that is known not to exist.
+    pub fn nonexistent_references(&self) -> Vec<(String, String)> {
+        let stored = |it: &Reference| {
+            let stored = self.lookup(&self.collection_of(it.kind), &it.namespace, &it.name)?;
+            Some(serde_json::from_slice(&stored.json).unwrap_or_default())
+        };
+        let mut found = Vec::new();
+        for pod in self.node_pods().unwrap_or_default() {
+            let object: Value = serde_json::from_slice(&pod.bytes).unwrap_or_default();
+            if !matches!(object["status"]["phase"].as_str(), Some("Succeeded" | "Failed")) {
+                let name = format!("{}/{}", pod.namespace, pod.name);
+                let absent = references::nonexistent(&object, stored).into_iter();
+                found.extend(absent.map(|what| (name.clone(), what)));
+            }
+        }
+        found
+    }
+
+    /// Writes the mirror now, so that the status says whether all of it is on disk.
+    pub(crate) async fn sync_mirror(&self) {
+        drop(self.mirror.sync().await);
     }
 
     fn collection_of(&self, kind: Kind) -> StreamKey {
@@ -172,7 +196,13 @@ impl Proxy {
     fn reconcile_pins(&self, pins: &mut BTreeMap<Reference, Pin>) {
         let Some(pods) = self.node_pods() else { return };
         let mut before = std::mem::take(pins);
-        for reference in pods.iter().flat_map(|pod| self.references(pod)) {
+        // The kubelet reads it only when it starts, and is not ready without it.
+        let csi_node = Reference {
+            kind: Kind::CsiNode,
+            namespace: String::new(),
+            name: self.config.node_name.clone(),
+        };
+        for reference in pods.iter().flat_map(|pod| self.references(pod)).chain([csi_node]) {
             let scope = Scope::object(&reference.namespace, &reference.name);
             let stream = self.stream(&self.collection_of(reference.kind), &scope);
             pins.entry(reference).or_insert_with_key(|reference| {

@@ -191,7 +191,6 @@ impl Proxy {
                 let state = stream.state();
                 Arc::strong_count(stream) > 1 || state.cursor.is_some() || state.partial.is_some()
             });
-            self.retain_volume_records();
             let due = self.cloud.is_online() && now - collected >= self.config.gc_period;
             if due {
                 collected = now;

@@ -257,6 +257,24 @@ impl Proxy {
         fits.then(|| text(&pod["metadata"]["uid"]).to_owned())
     }
 
+    /// A local token's credential for any pod on this node that runs as `user`.
+    pub(super) fn credential_of_pod(&self, user: &str) -> Option<Credential> {
+        let (namespace, _) = account_of(user)?;
+        let pods = self.node_pods()?;
+        let mut pods = pods.iter().filter(|pod| pod.namespace == namespace);
+        let (pod, pod_uid) =
+            pods.find_map(|pod| Some((pod.name.to_string(), self.pod_uid(user, &pod.name)?)))?;
+        Some(Credential::Local(Arc::new(Claims {
+            iss: ISSUER.to_owned(),
+            sub: user.to_owned(),
+            aud: Vec::new(),
+            iat: self.env.now().as_second(),
+            pod,
+            pod_uid,
+            requester: None,
+        })))
+    }
+
     /// The name and UID of the pod on this node that the caller's token is bound to.
     fn calling_pod(&self, call: &Call) -> Option<(String, String)> {
         let (name, uid) = match &call.credential {

@@ -64,6 +64,8 @@ pub(super) struct Checks {
     audits: Semaphore,
     /// A restore was noticed.
     restored: Notify,
+    /// The classes whose stored data could not be read again, because they had presented no valid token.
+    postponed: std::sync::Mutex<BTreeSet<String>>,
 }
 
 impl Default for Checks {
@@ -72,6 +74,7 @@ impl Default for Checks {
             proof: Mutex::default(),
             audits: Semaphore::new(2),
             restored: Notify::new(),
+            postponed: std::sync::Mutex::default(),
         }
     }
 }
@@ -267,6 +270,7 @@ impl Proxy {
         let mut streams: Vec<_> = lock(&self.streams).values().cloned().collect();
         streams.sort_by_cached_key(|stream| !stream.state().is_pinned);
         let mut failures = Vec::new();
+        lock(&self.checks.postponed).clear();
         for stream in streams {
             let (before, is_pinned) = (stream.cursor(), stream.state().is_pinned);
             let is_inexact = before.map_or(is_pinned, |cursor| cursor == INEXACT);
@@ -283,7 +287,7 @@ impl Proxy {
             };
             match result {
                 Err(Failure::Status(error)) if matches!(error.code, 403 | 404) => stream.refuse(),
-                result => failures.extend(describe(&stream.key, result)),
+                result => failures.extend(self.describe(&stream.key, result)),
             }
         }
         for (key, namespace, name) in self.recorded_objects() {
@@ -291,17 +295,18 @@ impl Proxy {
                 Ok(Some(object)) => self.remember(&key, &object),
                 Ok(None) => self.remember_absent(&key, &namespace, &name),
                 Err(Failure::Status(error)) if error.code == 403 => self.forget(&key, &namespace, &name),
-                Err(failure) => failures.extend(describe(&key, Err(failure))),
+                Err(failure) => failures.extend(self.describe(&key, Err(failure))),
             }
         }
         failures
     }
 
     /// Reads the whole mirror from the cloud again, not from a leader. What is stored is served until it is replaced.
+    /// Returns the users whose data is read only when they next present a token.
     ///
     /// # Errors
     /// The cloud is unreachable, or what could not be read.
-    pub async fn resync(&self) -> Result<(), String> {
+    pub async fn resync(&self) -> Result<BTreeSet<String>, String> {
         if !self.cloud.is_online() {
             return Err("no API server is reachable; the mirror is unchanged".to_owned());
         }
@@ -322,24 +327,34 @@ impl Proxy {
             let listed = timeout_at(deadline, async {
                 while !is_done() && changes.changed().await.is_ok() {}
             });
-            failures.extend(describe(&stream.key, listed.await.map_err(Failure::unreachable)));
+            failures.extend(self.describe(&stream.key, listed.await.map_err(Failure::unreachable)));
         }
         // A stream may have noticed a restore meanwhile.
         if failures.is_empty() {
             failures = self.refresh_stored().await;
         }
         match failures.len() {
-            0 => Ok(()),
+            0 => Ok(lock(&self.checks.postponed).clone()),
             count => Err(format!("{count} reads failed, the first of {}", failures[0])),
         }
     }
-}
 
-/// A failure as a line for the user. A user who has presented no valid token since the start has no reader either.
-fn describe(key: &StreamKey, result: Result<(), Failure>) -> Option<String> {
-    let failure = result.err();
-    let failure = failure.filter(|it| !matches!(it, Failure::Status(error) if error.code == 401))?;
-    Some(format!("{} as {}: {failure}", key.resource, key.class))
+    /// A failure as a line for the user. A read that lacks a valid token is postponed instead.
+    fn describe(&self, key: &StreamKey, result: Result<(), Failure>) -> Option<String> {
+        let failure = result.err()?;
+        if key.class != NODE_CLASS && matches!(&failure, Failure::Status(error) if error.code == 401) {
+            lock(&self.checks.postponed).insert(key.class.clone());
+            return None;
+        }
+        Some(format!("{} as {}: {failure}", key.resource, key.class))
+    }
+
+    /// Makes the reads that waited for a token of this class.
+    pub(super) fn resume_postponed(&self, class: &str) {
+        if lock(&self.checks.postponed).remove(class) {
+            self.checks.restored.notify_one();
+        }
+    }
 }
 
 /// A stream's newest object of the history that it has followed since `moment` or longer, and since when it has.

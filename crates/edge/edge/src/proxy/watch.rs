@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use edge_policy::filter::{Filter, Topology};
+use edge_policy::filter::{Filter, Node, Topology};
 use edge_policy::scope::Scope;
 use machinery::ApiError;
 use mirror::Object;
@@ -69,6 +69,8 @@ struct Watcher {
     changes: watch::Receiver<()>,
     /// Present if the client's filters depend on it.
     topology: Option<watch::Receiver<Arc<Topology>>>,
+    /// The node and its pool at the start, if the pool decides which objects the client sees.
+    pool: Option<(watch::Receiver<Node>, String)>,
     position: Position,
     is_follower: bool,
     /// Whether the initial events end with a bookmark.
@@ -147,6 +149,10 @@ impl Proxy {
                 .filters
                 .contains(Filter::ServiceTopology)
                 .then(|| self.inputs.topology.subscribe()),
+            pool: view
+                .filters
+                .contains(Filter::NodePortIsolation)
+                .then(|| (self.inputs.node.subscribe(), self.pool())),
             position: start.map_or(Position::Now { with_objects }, Position::After),
             is_follower: call.is_follower,
             is_streaming_list,
@@ -245,8 +251,15 @@ impl Watcher {
                 None => std::future::pending().await,
             }
         };
+        let pool = async {
+            match &mut self.pool {
+                Some((node, _)) => drop(node.changed().await),
+                None => std::future::pending().await,
+            }
+        };
         tokio::select! {
             _ = self.changes.changed() => {}
+            () = pool => {}
             () = topology => {}
             () = sleep_until(due) => {}
             () = self.view.proxy.stop.cancelled() => {}
@@ -261,6 +274,13 @@ impl Watcher {
     fn step(&mut self) -> Step {
         if self.is_follower && !self.stream.serves_followers() {
             return Step::End(None);
+        }
+        if self
+            .pool
+            .take_if(|(node, pool)| node.borrow().pool != *pool)
+            .is_some()
+        {
+            return Step::End(Some(expired("the node has moved to another pool")));
         }
         let state = self.stream.state();
         let next = match (&mut self.position, &state.phase) {

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use super::forward::{BUFFER_LIMIT, CALL_TIMEOUT, JSON, encode, json_request, path_of};
 use super::leases::LEASE_PATIENCE;
 use super::wire::{self, Failure, unavailable};
-use super::{Answer, Call, Proxy};
+use super::{Answer, Call, Proxy, lock};
 use crate::config::Mode;
 
 const STRATEGIC_MERGE: &str = "application/strategic-merge-patch+json";
@@ -33,6 +33,8 @@ const CREATE: &str = "create/";
 const REPLAY_PERIOD: Duration = Duration::from_secs(2);
 /// A forbidden write is tried so often: the node authorizer of a restarted API server needs a moment.
 const FORBIDDEN_ATTEMPTS: u32 = 10;
+/// A write is dropped after so many passes, ten minutes online, without a credential of its writer.
+const UNAUTHORIZED_ATTEMPTS: u32 = 300;
 /// The fields of an Event that change when it recurs.
 const RECURRING: [&str; 4] = ["count", "lastTimestamp", "message", "series"];
 
@@ -359,27 +361,58 @@ impl Proxy {
 
     /// Empties the queue whenever the cloud is reachable: creates first and Events last, each in the order of writing.
     pub(super) async fn replay(&self) {
-        let mut forbidden = BTreeMap::<String, u32>::new();
+        let mut refused = BTreeMap::<String, u32>::new();
         loop {
             self.cloud.online().await;
             let mut writes = self.mirror.queued();
             writes.sort_by_key(|write| (is_event(write), !write.key.starts_with(CREATE)));
             if writes.is_empty() {
-                forbidden.clear();
+                refused.clear();
             }
             for write in writes {
-                let attempts = forbidden.get(&*write.key).copied().unwrap_or(0);
+                let attempts = refused.get(&*write.key).copied().unwrap_or(0);
                 match self.replay_one(&write.key, attempts >= FORBIDDEN_ATTEMPTS).await {
                     Err(Failure::Status(error)) if error.code == 403 => {
-                        forbidden.insert(write.key.to_string(), attempts + 1);
+                        refused.insert(write.key.to_string(), attempts + 1);
                     }
-                    // Its writer has to present a token again; the others need not wait for that.
+                    // The other writes need not wait for this writer's token.
+                    Err(Failure::Status(error)) if error.code == 401 => {
+                        refused.insert(write.key.to_string(), attempts + 1);
+                        self.find_writer(&write, attempts);
+                    }
                     Err(Failure::Status(error)) if error.code != 429 => {}
                     Err(_) => break,
                     Ok(()) => {}
                 }
             }
             tokio::time::sleep(REPLAY_PERIOD).await;
+        }
+    }
+
+    /// Tokens are not stored, so after a restart a write needs one of a pod with its writer's service account, or the
+    /// writer's next request. It does not wait long, because it would overwrite newer changes.
+    fn find_writer(&self, write: &QueuedWrite, attempts: u32) {
+        let Some(Entry {
+            class,
+            collection,
+            name,
+            ..
+        }) = parse(write)
+        else {
+            return;
+        };
+        if attempts >= UNAUTHORIZED_ATTEMPTS {
+            tracing::warn!(
+                user = class,
+                collection,
+                name,
+                "a queued write is dropped: its writer has presented no valid token"
+            );
+            self.mirror.dequeue(&write.key, write.sequence);
+        } else if attempts.is_multiple_of(30)
+            && let Some(credential) = self.credential_of_pod(&class)
+        {
+            lock(&self.identities).present(&class, &credential);
         }
     }
 

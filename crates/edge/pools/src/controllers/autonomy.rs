@@ -1,4 +1,4 @@
-//! The pod binding and node lifecycle controllers.
+//! The controllers of autonomy: pod binding, the node lifecycle and the expiry of `OfflineReady`.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -9,7 +9,7 @@ use kubeio::controller::{Handle, Index, Plan};
 use kubeio::{Cache, CacheOptions, Change, Error, ListOptions, ObjectKey};
 use machinery::meta;
 use pooling::autonomy::monitor::{self, Monitor};
-use pooling::autonomy::{Autonomy, binding, lifecycle};
+use pooling::autonomy::{Autonomy, binding, lifecycle, offline_ready};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -38,6 +38,30 @@ pub(super) const NODE_LIFECYCLE: Registration = Registration {
     ],
     run: |host| Box::pin(run_lifecycle(host)),
 };
+
+pub(super) const OFFLINE_READY: Registration = Registration {
+    alias: "offlineready",
+    name: "offline-ready-controller",
+    rules: &[
+        Rule::new("", &["nodes"], &["get", "list", "watch"]),
+        Rule::new("", &["nodes/status"], &["patch"]),
+    ],
+    run: |host| Box::pin(expire_verdicts(host)),
+};
+
+async fn expire_verdicts(host: Host) {
+    let nodes = host.nodes();
+    let plan = |node: &Value| offline_ready::plan(node, host.context.env().now());
+    let reconcile = async |key: ObjectKey| -> Result<Plan, Error> {
+        if !nodes.get_key(&key).is_some_and(|node| plan(&node).writes()) {
+            return Ok(Plan::default());
+        }
+        // The informer lacks most conditions, and a patch replaces their whole list.
+        let node = host.context.client().get_opt(&NODES, None, &key.name).await?;
+        Ok(node.as_ref().map(plan).unwrap_or_default())
+    };
+    host.controller().reconciles(&nodes).run(reconcile).await;
+}
 
 fn node_of(pod: &Value) -> Vec<ObjectKey> {
     Vec::from_iter(

@@ -31,6 +31,7 @@ use crate::Config;
 pub static CONTROLLERS: &[Registration] = &[
     autonomy::POD_BINDING,
     autonomy::NODE_LIFECYCLE,
+    autonomy::OFFLINE_READY,
     csr::REGISTRATION,
     node_conversion::REGISTRATION,
     traffic::ENDPOINTS_TOPOLOGY,

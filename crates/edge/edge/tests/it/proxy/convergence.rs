@@ -196,6 +196,30 @@ async fn what_nobody_watches_is_read_again_after_a_restore_and_by_a_resync() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_resync_names_a_user_without_a_token_and_reads_for_it_when_it_returns() {
+    let world = World::start().await;
+    world.user("ann", "ann", &["configmaps"]).await;
+    let paths = ["a", "b"].map(|name| format!("{CONFIG_MAPS}/{name}"));
+    let node = world.node(1).await;
+    for (name, path) in ["a", "b"].iter().zip(&paths) {
+        world.config_map(name, "web").await;
+        node.send(ask(path).token("ann")).await.ok();
+    }
+    let node = node.restart_offline().await;
+    node.set_online(true).await;
+    let changed = world.patch(&paths[1], json!({"data": {"k": "new"}})).await;
+    let postponed = Vec::from_iter(node.proxy.resync().await.unwrap());
+    assert!(
+        postponed.len() == 1 && postponed[0].starts_with("ann"),
+        "{postponed:?}"
+    );
+    node.send(ask(&paths[0]).token("ann")).await.ok();
+    sleep(CONVERGENCE).await;
+    node.set_online(false).await;
+    assert_eq!(node.send(ask(&paths[1]).token("ann")).await.ok(), changed);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_resync_reads_past_the_leader_and_reports_what_it_cannot_read() {
     let world = World::start().await;
     world.elect_leader().await;
@@ -224,7 +248,7 @@ async fn catching_up_costs_one_probe_for_all_streams_and_an_audit_only_if_that_f
     let counts = || ["timeoutSeconds=1&", AUDIT, LIST].map(|text| node.link.count(&[text]));
     sleep(Duration::from_mins(20)).await;
     assert_eq!(counts()[..2], [0, 0], "a watch that is renewed needs no check");
-    for (is_compacted, expected) in [(false, [1, 0, 0]), (true, [2, 4, 0])] {
+    for (is_compacted, expected) in [(false, [1, 0, 0]), (true, [2, 5, 0])] {
         node.set_online(false).await;
         node.link.state().compacted = if is_compacted { world.revision() } else { 0 };
         change(&world, if is_compacted { "-a" } else { "a=1 +c" }).await;

@@ -81,6 +81,57 @@ async fn the_topology_follows_services_and_pool_members_on_an_open_watch() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn filters_follow_a_node_into_another_pool() {
+    let world = World::start().await;
+    world
+        .define("apps.openyurt.io", "v1beta2", "NodePool", "nodepools", "Cluster")
+        .await;
+    let mut endpoints = Vec::new();
+    for (name, number) in [("site", 2), ("other", 3)] {
+        let node = format!("edge-{number}");
+        let pool = json!({"apiVersion": "apps.openyurt.io/v1beta2", "kind": "NodePool", "metadata": {"name": name}, "status": {"nodes": [node]}});
+        world.create(POOLS, pool).await;
+        endpoints.push(json!({"addresses": [format!("10.1.0.{number}")], "nodeName": node}));
+    }
+    let annotations =
+        json!({"openyurt.io/topologyKeys": "openyurt.io/nodepool", "nodeport.openyurt.io/listen": "other"});
+    world.service("web", annotations).await;
+    world
+        .patch(
+            "/api/v1/namespaces/default/services/web",
+            json!({"spec": {"type": "NodePort"}}),
+        )
+        .await;
+    let metadata = json!({"name": "web-1", "labels": {"kubernetes.io/service-name": "web"}});
+    world
+        .create(
+            SLICES,
+            json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints}),
+        )
+        .await;
+    let node = world.node(1).await;
+    let mut slices = node.watch(by("kube-proxy", format!("{SLICES}?watch=true"))).await;
+    let mut services = node
+        .watch(by("kube-proxy", format!("{SERVICES}?watch=true")))
+        .await;
+    assert_eq!(addresses(&slices.expect("ADDED web-1").await), ["10.1.0.2"]);
+
+    let metadata = json!({"name": "edge-1", "labels": {"apps.openyurt.io/nodepool": "other"}});
+    world.create("/api/v1/nodes", json!({"metadata": metadata})).await;
+    assert_eq!(addresses(&slices.expect("MODIFIED web-1").await), ["10.1.0.3"]);
+    let (kind, status) = services.event().await.unwrap();
+    assert_eq!((kind.as_str(), &status["code"]), ("ERROR", &json!(410)));
+
+    let node = node.restart_offline().await;
+    assert_eq!(
+        addresses(&node.send(by("kube-proxy", SLICES)).await.ok()["items"][0]),
+        ["10.1.0.3"]
+    );
+    assert_eq!(node.send(by("kube-proxy", SERVICES)).await.names(), ["web"]);
+    assert_eq!(node.proxy.pool(), "other");
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_pool_is_the_union_of_its_own_node_buckets() {
     const BUCKETS: &str = "/apis/apps.openyurt.io/v1alpha1/nodebuckets";
     let world = World::start().await;

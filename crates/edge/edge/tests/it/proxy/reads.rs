@@ -367,9 +367,10 @@ async fn a_list_of_secrets_is_removed_a_day_after_its_last_use() {
     };
     assert_eq!(
         stored(),
-        ["configmaps", "configmaps", "pods", "secrets"],
+        ["configmaps", "configmaps", "nodes", "pods", "secrets"],
         "nothing expires offline"
     );
     node.set_online(true).await;
-    eventually(async || stored() == ["configmaps", "configmaps", "pods"]).await;
+    eventually(async || !stored().contains(&"secrets".to_owned())).await;
+    assert_eq!(stored()[..4], ["configmaps", "configmaps", "nodes", "pods"]);
 }

@@ -96,6 +96,24 @@ async fn a_claim_leads_to_its_volume_and_what_is_missing_is_reported_until_it_is
     assert!(node.send(by_name("absent")).await.names().is_empty());
     assert_eq!(node.send(format!("{SECRETS}/absent")).await.code, 404);
     assert_eq!(node.proxy.missing_references(), []);
+    let absent = ("default/p".to_owned(), "secrets default/absent".to_owned());
+    assert!(node.proxy.nonexistent_references().contains(&absent));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_csi_node_is_stored_although_the_kubelet_has_not_read_it() {
+    const CSI_NODES: &str = "/apis/storage.k8s.io/v1/csinodes";
+    let world = World::start().await;
+    let created = world
+        .create(
+            CSI_NODES,
+            json!({"metadata": {"name": "edge-1"}, "spec": {"drivers": []}}),
+        )
+        .await;
+    let node = world.node(1).await;
+    pass_days(40).await;
+    let node = node.restart_offline().await;
+    assert_eq!(node.send(format!("{CSI_NODES}/edge-1")).await.ok(), created);
 }
 
 #[tokio::test(start_paused = true)]

@@ -191,3 +191,36 @@ async fn the_kubelet_authenticates_and_authorizes_a_scrape_after_an_offline_rebo
     world.delete(&format!("{PODS}/p")).await;
     eventually(async || scrape(&node, &local, "metrics").await == 401).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn after_a_restart_a_write_is_replayed_for_its_pod_or_dropped_if_its_writer_stays_away() {
+    const EVENTS: &str = "/api/v1/namespaces/default/events";
+    let (world, node, pod) = start().await;
+    world.user("ann", "ann", &[]).await;
+    let rule = json!({"apiGroups": [""], "resources": ["events"], "verbs": ["*"]});
+    let writers = [
+        ("app", APP, token(&node, projected(&pod, &[])).await),
+        ("ann", "ann", "ann".to_owned()),
+    ];
+    for (_, user, token) in &writers {
+        world.grant("User", user, json!([rule])).await;
+        node.send(ask(EVENTS).token(token)).await.ok();
+    }
+    node.set_online(false).await;
+    for (name, _, token) in &writers {
+        let event =
+            json!({"metadata": {"name": name}, "involvedObject": {"namespace": "default", "name": "p"}});
+        node.send(ask(format!("POST {EVENTS}")).json(&event).token(token))
+            .await
+            .ok();
+    }
+    let node = node.restart_offline().await;
+    sleep(Duration::from_mins(20)).await;
+    node.set_online(true).await;
+    eventually(async || node.proxy.status().queued_writes == 1).await;
+    sleep(Duration::from_mins(9)).await;
+    assert_eq!(node.proxy.status().queued_writes, 1);
+    sleep(Duration::from_mins(2)).await;
+    assert_eq!(node.proxy.status().queued_writes, 0);
+    assert_eq!(world.send(EVENTS).await.names(), ["app"]);
+}
