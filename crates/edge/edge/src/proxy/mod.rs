@@ -299,7 +299,8 @@ impl Proxy {
             query,
             credential,
         };
-        if listener == Listener::Pool && call.method == Method::POST && call.uri.path() == peers::REPORT_PATH {
+        if listener == Listener::Pool && call.method == Method::POST && call.uri.path() == peers::REPORT_PATH
+        {
             return self.receive_report(&call, body).await;
         }
         let route = call.route();

@@ -83,7 +83,11 @@ async fn offline_each_user_sees_only_what_the_cloud_let_it_read() {
         "/api/v1/namespaces/default/services/s",
     );
     for path in [CONFIG_MAPS, &map, SERVICES, service] {
-        let denied = if path == CONFIG_MAPS || path == SERVICES { 403 } else { 503 };
+        let denied = if path == CONFIG_MAPS || path == SERVICES {
+            403
+        } else {
+            503
+        };
         for (token, code) in [("ann", 200), ("bob", denied), ("unseen", 503), ("forged", 503)] {
             assert_eq!(
                 node.send(ask(path).token(token)).await.code,
