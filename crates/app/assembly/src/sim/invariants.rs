@@ -402,8 +402,16 @@ fn nothing_strays(world: &World, missing: &mut Vec<String>) {
     for cluster in world.clusters().filter(|it| *it != PARENT) {
         for (key, object) in world.everything(cluster) {
             let Some(owner) = owner(object) else { continue };
+            // Only the marks of a release's newest revision count, and Helm never rewrites a failed one.
+            let revision = |it: &Value| meta::label(it, "version")?.parse::<u64>().ok();
+            let is_outdated = || {
+                let mut others = world.everything(cluster);
+                others.any(|(other, it)| {
+                    asked_as(other, it) == asked_as(key, object) && revision(it) > revision(object)
+                })
+            };
             let asked = world.description(owner).and(world.asked.get(owner));
-            if !asked.is_some_and(|asked| asked.now.contains(&asked_as(key, object))) {
+            if !asked.is_some_and(|asked| asked.now.contains(&asked_as(key, object))) && !is_outdated() {
                 missing.push(format!(
                     "{key} of {cluster} belongs to {owner}, which does not ask for it"
                 ));
