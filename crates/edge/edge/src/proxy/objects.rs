@@ -161,9 +161,15 @@ impl Proxy {
     /// Stores a state of an object that the cloud has just returned.
     pub(super) fn remember(&self, key: &StreamKey, object: &Object) {
         let mut version = wire::version(&object.resource_version);
+        let is_its = |it: &Stream| {
+            it.scope.namespace == object.namespace && it.scope.fields.exact_name() == Some(&object.name)
+        };
+        let is_pinned = || self.streams_of(key, is_its).iter().any(|it| it.state().is_pinned);
         match self.lookup(key, &object.namespace, &object.name) {
             Some(known) if known.as_of < version => {}
             Some(known) if known.is_live && !known.json.is_empty() => return,
+            // What a pod needs is stored already, and stays.
+            Some(known) if known.json == object.bytes && is_pinned() => return,
             // It is the present state even if its resourceVersion says otherwise, as after a restore.
             Some(known) if !known.is_live => version = known.as_of + u64::from(known.json != object.bytes),
             Some(_) | None => {}
