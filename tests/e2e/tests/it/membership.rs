@@ -304,7 +304,7 @@ fn odd_keys_and_secret_values_are_safe_and_a_corrupt_database_is_reported() {
         );
         expect(&up, "apply -f app.yaml --subscription app --to-all", 0, &[]);
     };
-    let await_secrets = |data: Value| {
+    let await_secrets = |member: &e2e::Kubectl, data: Value| {
         wait_for("the Secrets have their data, and only there", PATIENCE, || {
             let secrets = member.json("secrets server client -n shop")?;
             let is_right =
@@ -314,14 +314,16 @@ fn odd_keys_and_secret_values_are_safe_and_a_corrupt_database_is_reported() {
         });
     };
     deliver(json!({"a": "hunter2", "b": "x"}));
-    await_secrets(json!({"a": "aHVudGVyMg==", "b": "eA=="}));
+    await_secrets(&member, json!({"a": "aHVudGVyMg==", "b": "eA=="}));
     deliver(json!({"a": "hunter2"}));
-    await_secrets(json!({"a": "aHVudGVyMg=="}));
+    await_secrets(&member, json!({"a": "aHVudGVyMg=="}));
     // As an earlier agent left it.
     let earlier = object("Secret", "server", json!({"data": {"a": "aHVudGVyMg=="}})).to_string();
     let patch = json!({"metadata": {"annotations": {api::annotations::LAST_APPLIED: earlier}}});
     member.run(&format!("patch secret server -n shop --type merge -p '{patch}'"));
-    await_secrets(json!({"a": "aHVudGVyMg=="}));
+    up.kill_and(|_| {});
+    let member = up.member("member-1");
+    await_secrets(&member, json!({"a": "aHVudGVyMg=="}));
 
     eventually(
         &up,

@@ -312,11 +312,16 @@ async fn a_corrupt_byte_in_the_mirror_never_shortens_the_kubelets_pod_list() {
     let Node { disk, config, .. } = node.restart_offline().await;
     let mut random = SplitMix::new(1);
     let mut codes = BTreeSet::new();
-    for _ in 0..30 {
+    for round in 0..30 {
         let disk = disk.after_crash(0);
         for name in disk.list().unwrap() {
             let mut bytes = disk.read(&name).unwrap().to_vec();
-            let at = random.below(bytes.len());
+            // The order of the log's frames varies, but it always ends with the second copy of a commit.
+            let at = if round == 0 {
+                bytes.len() - 1
+            } else {
+                random.below(bytes.len())
+            };
             bytes[at] ^= 0x10;
             disk.plant(&name, &bytes);
         }
