@@ -179,7 +179,7 @@ pub enum Test {
     Image(Images),
     /// Any field.
     Field(FieldPath, Condition),
-    /// Its [`status`], or a part of that.
+    /// Its [`status()`], or a part of that.
     Status(Vec<Pattern>),
     /// It [`is_unhealthy`].
     Unhealthy,
