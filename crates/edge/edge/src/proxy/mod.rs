@@ -16,6 +16,7 @@ mod peers;
 mod pool;
 mod present;
 mod references;
+mod rejoin;
 mod reviews;
 mod stream;
 mod streams;
@@ -216,6 +217,7 @@ impl Proxy {
                 self.sweep(),
                 self.follow_inputs(),
                 self.exchange_pods(),
+                self.follow_cluster(),
                 self.follow_references(),
                 self.repair(),
                 self.track_version(),

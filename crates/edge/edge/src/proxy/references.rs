@@ -139,10 +139,10 @@ impl Proxy {
         self.derive(&pods);
         let pods = self.subscribe(&pods, None);
         let (mut changes, mut link) = (pods.changes(), self.cloud.link());
-        let (mut pins, mut is_outdated) = (BTreeMap::new(), true);
+        let (mut pins, mut uids, mut is_outdated) = (BTreeMap::new(), BTreeSet::new(), true);
         loop {
             if std::mem::take(&mut is_outdated) {
-                self.reconcile_pins(&mut pins);
+                self.reconcile_pins(&mut pins, &mut uids);
             }
             let period = Duration::from_secs(POLL_SECONDS.max(pins.len() as u64));
             let watched = |reference: &Reference| matches!(reference.kind, Kind::Secret | Kind::ConfigMap);
@@ -193,7 +193,8 @@ impl Proxy {
     }
 
     /// Pins what the pods need and releases the rest. While the pods are unknown, nothing is released.
-    fn reconcile_pins(&self, pins: &mut BTreeMap<Reference, Pin>) {
+    /// `uids` are the pods of the last call.
+    fn reconcile_pins(&self, pins: &mut BTreeMap<Reference, Pin>, uids: &mut BTreeSet<String>) {
         let Some(pods) = self.node_pods() else { return };
         let mut before = std::mem::take(pins);
         // The kubelet reads it only when it starts, and is not ready without it.
@@ -214,6 +215,14 @@ impl Proxy {
                 .unwrap_or_else(|| Pin::new(stream))
             });
         }
+        // What a new pod refers to may have been recreated with it, as a StatefulSet's claim is.
+        let new = pods.iter().filter(|pod| !uids.contains(pod.uid.as_str()));
+        for reference in new.flat_map(|pod| self.references(pod)) {
+            if let Some(pin) = pins.get_mut(&reference) {
+                pin.due = pin.due.min(Instant::now());
+            }
+        }
+        *uids = pods.iter().map(|pod| pod.uid.to_string()).collect();
         for Pin { stream, .. } in before.into_values() {
             stream.state().is_pinned = false;
             self.mirror.touch(&stream.key);

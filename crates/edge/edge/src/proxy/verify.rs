@@ -243,6 +243,12 @@ impl Proxy {
         self.checks.restored.notify_one();
     }
 
+    /// Checks all that is stored against the cloud, in the background.
+    pub(super) fn read_again(&self) {
+        self.distrust(None);
+        self.checks.restored.notify_one();
+    }
+
     /// Everything stays available offline, but gives way to whatever is read next.
     fn distrust(&self, except: Option<&StreamKey>) {
         let streams: Vec<_> = lock(&self.streams).values().cloned().collect();

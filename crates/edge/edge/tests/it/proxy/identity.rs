@@ -52,6 +52,36 @@ async fn only_the_loopback_listener_lends_the_nodes_identity() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn joining_another_cluster_drops_the_former_ones_tokens_and_users_data() {
+    let (former, other) = (World::start().await, World::seeded(1).await);
+    former.config_map("a", "web").await;
+    former.service("s", json!({})).await;
+    former.user("old", "ann", &["configmaps", "services"]).await;
+    other.user("new", "ann", &["configmaps", "services"]).await;
+    let paths = [CONFIG_MAPS, "/api/v1/namespaces/default/services/s"];
+    let codes = async |node: &Node, token: &str| {
+        let [list, get] = paths.map(|path| ask(path).token(token));
+        [node.send(list).await.code, node.send(get).await.code]
+    };
+    let node = former.node(1).await;
+    assert_eq!(codes(&node, "old").await, [200; 2]);
+    sleep(Duration::from_secs(1)).await;
+
+    // A CA that no server has confirmed changes nothing.
+    let node = Node { world: other, ..node }.restart_offline().await;
+    sleep(Duration::from_secs(70)).await;
+    assert_eq!(codes(&node, "old").await, [200; 2]);
+
+    node.set_online(true).await;
+    sleep(Duration::from_secs(5)).await;
+    node.send(ask("/version").token("new")).await.ok();
+    let node = node.restart_offline().await;
+    for token in ["old", "new"] {
+        assert_eq!(codes(&node, token).await, [503; 2], "{token}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn offline_each_user_sees_only_what_the_cloud_let_it_read() {
     let world = World::start().await;
     world.config_map("a", "web").await;

@@ -101,6 +101,33 @@ async fn a_claim_leads_to_its_volume_and_what_is_missing_is_reported_until_it_is
 }
 
 #[tokio::test(start_paused = true)]
+async fn what_was_recreated_with_a_pod_is_read_at_once() {
+    for is_online in [true, false] {
+        let world = World::start().await;
+        let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+        let paths = world.bound_claim("data", "old").await;
+        pod(&world, "p", "edge-1", &[], volumes.clone()).await;
+        let node = world.node(1).await;
+        sleep(Duration::from_secs(5)).await;
+        node.set_online(is_online).await;
+        for path in paths[..2].iter().chain([&format!("{PODS}/p")]) {
+            world.patch(path, json!({"metadata": {"finalizers": null}})).await;
+            world.delete(path).await;
+        }
+        let paths = world.bound_claim("data", "new").await;
+        secret(&world, "new").await;
+        pod(&world, "p", "edge-1", &[], volumes).await;
+        node.set_online(true).await;
+        sleep(Duration::from_secs(10)).await;
+
+        let node = node.restart_offline().await;
+        for path in &paths {
+            assert_eq!(node.send(path).await.ok(), world.send(path).await.ok());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_csi_node_is_stored_although_the_kubelet_has_not_read_it() {
     const CSI_NODES: &str = "/apis/storage.k8s.io/v1/csinodes";
     let world = World::start().await;
