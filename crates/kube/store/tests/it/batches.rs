@@ -35,6 +35,8 @@ impl Case {
         let asking = AskingDisk::new(disk, Gate::default());
         let store = open(&asking, self.options.clone(), Mode::Thread).ok()?;
         run_batches(&store, &asking.asked, &self.batches, outcome).await;
+        // A snapshot that is still being written is counted only once it is done.
+        store.close().await;
         Some(store.stats())
     }
 
