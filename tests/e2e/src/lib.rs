@@ -113,6 +113,7 @@ pub fn contains(text: &str, wanted: &[&str]) {
 pub fn wait_for<T>(what: &str, limit: Duration, mut ask: impl FnMut() -> Result<T, String>) -> T {
     let start = Instant::now();
     loop {
+        let asked = Instant::now();
         match ask() {
             Ok(answer) => return answer,
             Err(complaint) => {
@@ -122,7 +123,8 @@ pub fn wait_for<T>(what: &str, limit: Duration, mut ask: impl FnMut() -> Result<
                 );
             }
         }
-        // A pause between two questions, not a wait for a condition to have come true.
-        std::thread::park_timeout(Duration::from_millis(150));
+        // Most polls start kubectl, and must leave the CPU to what they wait for.
+        let pause = 3 * asked.elapsed();
+        std::thread::park_timeout(pause.clamp(Duration::from_millis(150), Duration::from_secs(1)));
     }
 }
