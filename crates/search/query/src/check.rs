@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use machinery::ApiError;
 use machinery::schema::{Additional, Kind, Schema};
+use machinery::{ApiError, Gvk};
 use serde_json::Value;
 
 use crate::{Clause, Condition, FieldPath, Filter, Pattern, Query, Step, Test, bad};
@@ -27,6 +27,8 @@ const MAX_DEPTH: usize = 10;
 pub struct Doubt {
     /// What such an object passes.
     pub evidence: Filter,
+    /// No schema rules the field out, so nothing is known about it unless there are objects.
+    pub is_undescribed: bool,
     path: FieldPath,
     /// What is wrong with the value; `None` if the path is unknown.
     problem: Option<String>,
@@ -46,20 +48,32 @@ impl Query {
             };
             let path = FieldPath::root().below(&path.steps().iter().map(any_element).collect::<Vec<_>>());
             let keys = keys(&path);
-            let nodes: Vec<&Schema> = schemas
+            // Every kind has the same metadata, which a CRD does not describe.
+            let common = [machinery::builtin::schema(&Gvk::new("v1", "ConfigMap"))];
+            let schemas = if keys.first() == Some(&"metadata") {
+                &common[..]
+            } else {
+                schemas
+            };
+            let (free, nodes): (Vec<&Schema>, Vec<&Schema>) = schemas
                 .iter()
                 .flatten()
                 .filter_map(|schema| node(schema, &keys))
-                .collect();
+                .partition(|node| is_free(node));
+            let is_undescribed = !free.is_empty() || schemas.iter().all(Option::is_none);
             let mut doubt = |test: Test, problem| {
                 doubts.push(Doubt {
                     evidence: test.into(),
+                    is_undescribed,
                     path: path.clone(),
                     problem,
                 })
             };
             let field = |condition| Test::Field(path.clone(), condition);
-            let is_closed = !keys.is_empty() && !nodes.is_empty() && schemas.iter().all(Option::is_some);
+            let is_closed = !keys.is_empty()
+                && !nodes.is_empty()
+                && free.is_empty()
+                && schemas.iter().all(Option::is_some);
             if nodes.is_empty() && !keys.is_empty() {
                 doubt(field(Condition::Exists), None);
             } else if let Some(problem) = wrong_type(&nodes, condition).filter(|_| is_closed) {
@@ -110,14 +124,14 @@ impl Doubt {
             }
         };
         bad(
-            "q term",
+            "field",
             &path,
             format!("{problem} Write .{path} to search for it anyway"),
         )
     }
 }
 
-fn keys(path: &FieldPath) -> Vec<&str> {
+pub(crate) fn keys(path: &FieldPath) -> Vec<&str> {
     let steps = path.steps().iter();
     steps
         .filter_map(|step| {
@@ -156,7 +170,7 @@ fn wrong_type(nodes: &[&Schema], condition: &Condition) -> Option<String> {
             .as_ref()
             .is_some_and(|rules| rules.format == "date-time")
     };
-    if *condition != Condition::Exists && nodes.iter().all(|node| node.is_object() && !is_free(node)) {
+    if *condition != Condition::Exists && nodes.iter().all(|node| node.is_object()) {
         let fields: Vec<&str> = nodes[0]
             .properties
             .keys()

@@ -84,7 +84,7 @@ fn compiled(pattern: &str) -> Regex {
 }
 
 /// Rounds once, so that equal amounts give equal floats however they are written.
-fn quantity(text: &str) -> Option<f64> {
+pub(crate) fn quantity(text: &str) -> Option<f64> {
     static FORM: LazyLock<Regex> = LazyLock::new(|| compiled(QUANTITY));
     let found = FORM.captures(text)?;
     let position = |group, letters: &str| i32::try_from(letters.find(found.get(group)?.as_str())?).ok();
@@ -95,7 +95,7 @@ fn quantity(text: &str) -> Option<f64> {
     Some(number.parse::<f64>().ok()? * 1024_f64.powi(position(4, "_KMGTPE").unwrap_or(0)))
 }
 
-fn version(text: &str) -> Option<Vec<i64>> {
+pub(crate) fn version(text: &str) -> Option<Vec<i64>> {
     static FORM: LazyLock<Regex> = LazyLock::new(|| compiled(VERSION));
     let found = FORM.captures(text)?;
     let numbers = found.get(1).or(found.get(2))?.as_str();
@@ -103,7 +103,7 @@ fn version(text: &str) -> Option<Vec<i64>> {
 }
 
 /// Days are added to the first of the month: in SQL, casting a date that does not exist would fail the whole query.
-fn timestamp(text: &str) -> Option<i64> {
+pub(crate) fn timestamp(text: &str) -> Option<i64> {
     static FORM: LazyLock<Regex> = LazyLock::new(|| compiled(TIMESTAMP));
     let (_, [month, day, clock, offset]) = FORM.captures(text)?.extract();
     let first: jiff::Timestamp = format!("{month}-01{clock}{offset}").parse().ok()?;

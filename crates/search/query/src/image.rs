@@ -7,6 +7,7 @@ use crate::{Comparison, Pattern};
 
 /// Other names of `docker.io`, and that one.
 const DOCKER_HUB: [&str; 3] = ["docker.io/", "index.docker.io/", "registry-1.docker.io/"];
+const CONTAINERS: [&str; 3] = ["containers", "initContainers", "ephemeralContainers"];
 
 /// A test of one image.
 #[derive(Debug, Clone, PartialEq)]
@@ -117,6 +118,18 @@ pub fn normalized_image(image: &str) -> String {
     format!("{prefix}{path}{}", if has_tag { "" } else { ":latest" })
 }
 
+/// The fields that [`images`] reads.
+pub(crate) fn image_fields() -> impl Iterator<Item = String> {
+    let pods = [
+        "spec",
+        "template.spec",
+        "spec.template.spec",
+        "spec.jobTemplate.spec.template.spec",
+    ];
+    pods.into_iter()
+        .flat_map(|pod| CONTAINERS.map(|list| format!("{pod}.{list}.image")))
+}
+
 /// The container images of a pod, a pod template or a CronJob: sorted, distinct, not empty, without control characters.
 pub fn images(object: &Value) -> Vec<&str> {
     let spec = &object["spec"];
@@ -126,9 +139,7 @@ pub fn images(object: &Value) -> Vec<&str> {
         &spec["template"]["spec"],
         &spec["jobTemplate"]["spec"]["template"]["spec"],
     ];
-    let lists = pods
-        .into_iter()
-        .flat_map(|pod| ["containers", "initContainers", "ephemeralContainers"].map(|list| &pod[list]));
+    let lists = pods.into_iter().flat_map(|pod| CONTAINERS.map(|list| &pod[list]));
     let mut images: Vec<&str> = lists
         .flat_map(elements)
         .filter_map(|container| container["image"].as_str())

@@ -7,14 +7,18 @@ mod expression;
 mod filter;
 mod find;
 pub mod fuzz;
+mod history;
 mod image;
 mod order;
 mod page;
 mod parameters;
 mod path;
+mod reads;
 mod resource;
 mod selectable;
+pub mod selection;
 mod selector;
+mod sort;
 mod status;
 mod time;
 mod where_sql;
@@ -26,14 +30,16 @@ pub use check::Doubt;
 pub use compare::{Comparison, QUANTITY, TIMESTAMP, VERSION};
 pub use expression::{Column, Operand, Predicate};
 pub use filter::{Clause, Condition, Filter, Pattern, Test, number, text_of, without_nul};
-pub use find::{find_query, needs_cluster_labels};
+pub use find::{Attribute, Hop, find_query, needs_cluster_labels};
+pub use history::{Period, duration_micros, remove_noise};
 pub use image::{ImagePattern, Images, images, normalized_image};
 pub use order::Order;
 pub use page::{Key, Position};
 pub use parameters::Context;
 pub use path::{FieldPath, Step, select};
 pub use resource::{Grant, Gvr, ResourceFilter, any_collection};
-pub use status::{is_unhealthy, status};
+pub use sort::{SortKey, sort_keys};
+pub use status::{is_unhealthy, status, status_words};
 pub use time::timestamp_micros;
 
 /// Which objects are asked for, in which order, and from where on.
@@ -56,8 +62,15 @@ pub struct Query {
     pub limit: Option<usize>,
     /// All of these must hold.
     pub filters: Vec<Filter>,
-    /// The fields that `q` names, for [`Query::doubts`]; empty where a request continues an earlier one.
+    /// The fields that `q`, `countBy` and `uses` name, for [`Query::doubts`]; empty where a request continues an
+    /// earlier one.
     pub fields: Vec<Clause>,
+    /// The answer is the number of objects for each combination of these.
+    pub count_by: Vec<Attribute>,
+    /// What the client reads of the objects in the answer, for example to sort them.
+    pub uses: Vec<Attribute>,
+    /// The client compares whole objects between clusters.
+    pub compare: bool,
     /// A search along controller owner references.
     pub owner: Option<OwnerSearch>,
     /// `whereSQL`, parsed and type-checked.

@@ -5,8 +5,8 @@ use machinery::selector::{LabelOp, LabelRequirement};
 
 use crate::selector::{self, Requirement};
 use crate::{
-    Direction, Filter, Order, OwnerSearch, OwnerStart, Pattern, Query, ResourceFilter, Test, bad, find,
-    order, time, where_sql,
+    Attribute, Direction, Filter, Order, OwnerSearch, OwnerStart, Pattern, Query, ResourceFilter, Test, bad,
+    find, order, time, where_sql,
 };
 
 const SEARCH_LABEL: &str = "search.clusterpedia.io/";
@@ -69,7 +69,12 @@ impl Query {
             labels,
         };
         let remaining_count = options.flag("withRemainingCount", "with-remaining-count")?;
-        let (terms, fields) = find::parse(first(parameters, "q").unwrap_or_default(), context)?;
+        let (terms, mut fields) = find::parse(first(parameters, "q").unwrap_or_default(), context)?;
+        let mut attributes = |name| match first(parameters, name) {
+            Some(text) => Attribute::list(text, &mut fields).map_err(|problem| bad(name, text, problem)),
+            None => Ok(Vec::new()),
+        };
+        let (count_by, uses) = (attributes("countBy")?, attributes("uses")?);
         let is_resumed = options.parameter("continue").is_some()
             || options
                 .parameter("watch")
@@ -83,6 +88,9 @@ impl Query {
             limit: options.limit()?,
             filters: options.filters(context, terms)?,
             fields: if is_resumed { Vec::new() } else { fields },
+            count_by,
+            uses,
+            compare: first(parameters, "compare").is_some_and(is_true),
             where_sql: where_sql::parse(parameters, context)?,
             order: options.order()?,
             ..Self::default()
@@ -99,7 +107,7 @@ impl Query {
     }
 }
 
-fn is_true(value: &str) -> bool {
+pub(crate) fn is_true(value: &str) -> bool {
     value != "0" && !value.eq_ignore_ascii_case("false")
 }
 

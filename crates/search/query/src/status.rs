@@ -57,8 +57,45 @@ pub fn status(object: &Value) -> Option<String> {
     Some(status).filter(|status| !status.is_empty())
 }
 
+/// The fields that [`status`] reads in a kind.
+pub(crate) fn status_fields(kind: &str) -> Vec<String> {
+    let own = match kind {
+        "Pod" => {
+            "status.phase status.reason status.conditions.reason spec.initContainers.name spec.initContainers.restartPolicy \
+            status.initContainerStatuses.name status.initContainerStatuses.started status.containerStatuses.ready"
+        }
+        "Node" => "spec.unschedulable",
+        "Job" => "",
+        _ => {
+            "status.phase spec.replicas status.readyReplicas status.numberReady status.desiredNumberScheduled"
+        }
+    };
+    let common = "metadata.deletionTimestamp status.conditions.type status.conditions.status";
+    let mut fields: Vec<String> = own
+        .split_whitespace()
+        .chain(common.split(' '))
+        .map(str::to_owned)
+        .collect();
+    if kind == "Pod" {
+        for state in
+            "running waiting.reason terminated.reason terminated.exitCode terminated.signal".split(' ')
+        {
+            fields.extend(
+                ["containerStatuses", "initContainerStatuses"]
+                    .map(|list| format!("status.{list}.state.{state}")),
+            );
+        }
+    }
+    fields
+}
+
+/// The fields that [`is_unhealthy`] reads in a kind.
+pub(crate) fn health_fields(kind: &str) -> Vec<String> {
+    [status_fields(kind), vec!["status.conditions.reason".to_owned()]].concat()
+}
+
 /// The values by which `status:` finds a STATUS: itself, its parts between commas, and an init container's reason.
-pub(crate) fn status_words(status: &str) -> impl Iterator<Item = &str> {
+pub fn status_words(status: &str) -> impl Iterator<Item = &str> {
     [status]
         .into_iter()
         .chain(status.split(','))

@@ -1,6 +1,7 @@
 //! Terms about fields: selectors of list elements, which terms are about the same element, and what the type of a field
 //! adds to a condition.
 
+use super::Hop;
 use super::term::{SECTIONS, condition};
 use super::words::{Symbol, plain, symbols};
 use crate::path::steps;
@@ -88,6 +89,25 @@ impl Field {
             return Err("name a field of the element, as in conditions[type=Ready].status:False".into());
         }
         Ok(Self { parts, condition })
+    }
+
+    /// A path without a value, which must lead to strings, numbers or booleans.
+    pub(super) fn any_scalar(path: &str) -> Result<Self, String> {
+        Self::read(path, &[('*', false); 2])
+    }
+
+    pub(super) fn into_hops(self) -> Vec<Hop> {
+        let hop = |parts: &[Part]| Hop {
+            path: FieldPath::root().below(&plain_steps(parts)),
+            selector: match parts.last() {
+                Some(Part::Selector(clauses)) => clauses.clone(),
+                Some(Part::Step(_)) | None => Vec::new(),
+            },
+        };
+        let hops = self
+            .parts
+            .split_inclusive(|part| matches!(part, Part::Selector(_)));
+        hops.map(hop).collect()
     }
 
     /// Each field that the term names, by its whole path.

@@ -1,6 +1,7 @@
 //! The syntax of `tombolo find`, which the parameter `q` holds: `kind:pod (image:nginx* OR -status:Running)`. This file
 //! combines terms; `term` reads one.
 
+mod attribute;
 mod field;
 mod term;
 mod words;
@@ -10,6 +11,7 @@ use std::vec::IntoIter;
 
 use machinery::ApiError;
 
+pub use self::attribute::{Attribute, Hop};
 use self::field::Field;
 pub use self::words::find_query;
 use self::words::{Token, tokens};

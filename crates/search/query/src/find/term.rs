@@ -345,7 +345,7 @@ fn images(value: &[Symbol]) -> Result<Filter, String> {
 }
 
 /// Refuses a field path that looks like a mistyped keyword or section. A leading dot turns that check off.
-fn check_keyword(text: &str) -> Result<(), String> {
+pub(super) fn check_keyword(text: &str) -> Result<(), String> {
     let head = text.split(['.', '[']).next().unwrap_or_default();
     let similar = |words: &[&'static str]| words.iter().copied().find(|word| is_similar(head, word));
     if head == text && !TOP_LEVEL_FIELDS.contains(&text) {

@@ -1,0 +1,177 @@
+//! Requests for history: the period that is asked for, and which differences between two versions count.
+
+use jiff::Timestamp;
+use machinery::{ApiError, meta};
+use serde_json::Value;
+
+use crate::parameters::{first, is_true};
+use crate::{Gvr, Query, ResourceFilter, Test, bad, time};
+
+/// Starts every continue token of history; a new format takes a new prefix.
+const PREFIX: &str = "h1.";
+/// The lock of a leader election from before Leases.
+const LEADER_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
+
+/// The changes that a request asks for. Times are microseconds since the epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Period {
+    /// Its start, inclusive.
+    pub since: i64,
+    /// Its end, exclusive.
+    pub before: i64,
+    /// Whether changes of only the status are included.
+    pub with_status: bool,
+    /// The time and the sequence number of the last change that earlier pages examined.
+    pub after: Option<(i64, i64)>,
+}
+
+impl Period {
+    /// Reads `changedSince`, `changedBefore`, `statusChanges` and `continue`; `None` if the request is not for history.
+    ///
+    /// # Errors
+    /// 400 that names the parameter and its value.
+    pub fn parse(parameters: &[(String, String)], now: Timestamp) -> Result<Option<Self>, ApiError> {
+        let read = |name: &str| {
+            let parse = |text| moment(text, now).map_err(|problem| bad(name, text, problem));
+            first(parameters, name).map(parse).transpose()
+        };
+        let (since, before) = (read("changedSince")?, read("changedBefore")?);
+        if since.or(before).is_none() {
+            return Ok(None);
+        }
+        let mut period = Self {
+            since: since.unwrap_or(0),
+            before: before.unwrap_or(i64::MAX),
+            with_status: first(parameters, "statusChanges").is_some_and(is_true),
+            after: None,
+        };
+        // A period that was given as an age stays that of the first page.
+        if let Some(token) = first(parameters, "continue").filter(|token| !token.is_empty()) {
+            let numbers = token.strip_prefix(PREFIX).unwrap_or_default().split('.');
+            let numbers: Result<Vec<i64>, _> = numbers.map(str::parse).collect();
+            let Ok(&[since, before, time, sequence]) = numbers.as_deref() else {
+                return Err(bad("continue", token, "it is not a continue token of history"));
+            };
+            (period.since, period.before, period.after) = (since, before, Some((time, sequence)));
+        }
+        if period.since >= period.before {
+            let text = first(parameters, "changedBefore").unwrap_or_default();
+            let problem = "the period must end after it starts, as in since 2h and before 1h";
+            return Err(bad("changedBefore", text, problem));
+        }
+        Ok(Some(period))
+    }
+
+    /// The token for what follows the change with this time and sequence number.
+    pub fn continue_token(&self, (time, sequence): (i64, i64)) -> String {
+        format!("{PREFIX}{}.{}.{time}.{sequence}", self.since, self.before)
+    }
+}
+
+/// A duration such as `90s`, `7d` or `2h30m`, in microseconds.
+pub fn duration_micros(text: &str) -> Option<i64> {
+    time::duration(text)
+}
+
+/// An age or an instant, in microseconds since the epoch.
+fn moment(text: &str, now: Timestamp) -> Result<i64, &'static str> {
+    let ago = time::duration(text).map(|age| now.as_microsecond().saturating_sub(age));
+    ago.or_else(|| time::instant(text).ok())
+        .ok_or("expected an age such as 90m, 2h30m or 7d, or a time such as 2026-01-31T12:00:00Z")
+}
+
+impl Gvr {
+    /// Whether its objects are Events.
+    pub fn is_events(&self) -> bool {
+        self.resource == "events" && ["", "events.k8s.io"].contains(&self.group.as_str())
+    }
+}
+
+impl Query {
+    /// Whether changes of this resource could be in the answer. Those of Events are only if the query names them.
+    pub fn includes_history_of(&self, gvr: &Gvr) -> bool {
+        let names = |resources: &[ResourceFilter]| {
+            resources
+                .iter()
+                .any(|it| it.resource.is_some() && it.matches(gvr))
+        };
+        let mut tests = self.filters.iter().flat_map(|filter| filter.test.leaves());
+        self.includes_resource(gvr)
+            && (!gvr.is_events()
+                || names(&self.resources)
+                || tests.any(|test| matches!(test, Test::Resource(kinds) if names(kinds))))
+    }
+}
+
+/// Removes the fields that change with every write or heartbeat, and the status unless it is wanted.
+pub fn remove_noise(object: &mut Value, with_status: bool) {
+    let is_lease =
+        meta::kind(object) == "Lease" && meta::api_version(object).starts_with("coordination.k8s.io/");
+    let remove = |parent: Option<&mut Value>, keys: &[&str]| {
+        if let Some(fields) = parent.and_then(Value::as_object_mut) {
+            fields.retain(|key, _| !keys.contains(&key.as_str()));
+        }
+    };
+    remove(
+        object.get_mut("metadata"),
+        &["resourceVersion", "generation", "managedFields"],
+    );
+    remove(object.pointer_mut("/metadata/annotations"), &[LEADER_ANNOTATION]);
+    remove(object.get_mut("spec").filter(|_| is_lease), &["renewTime"]);
+    let conditions = object
+        .pointer_mut("/status/conditions")
+        .and_then(Value::as_array_mut);
+    for condition in conditions.into_iter().flatten() {
+        remove(Some(condition), &["lastHeartbeatTime", "lastProbeTime"]);
+    }
+    remove(Some(object).filter(|_| !with_status), &["status"]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: i64 = 3_600_000_000;
+
+    fn parse(url: &str, hour: i64) -> Result<Option<Period>, String> {
+        let pairs = url.split('&').filter_map(|pair| pair.split_once('='));
+        let pairs: Vec<_> = pairs.map(|(name, value)| (name.into(), value.into())).collect();
+        Period::parse(&pairs, Timestamp::from_microsecond(hour * HOUR).unwrap())
+            .map_err(|error| error.message)
+    }
+
+    #[test]
+    fn a_period_is_given_by_ages_or_times_and_stays_the_same_across_pages() {
+        assert_eq!(parse("q=x", 10), Ok(None));
+        let url = "changedSince=3h&changedBefore=1970-01-01T09:00:00Z";
+        let period = parse(url, 10).unwrap().unwrap();
+        assert_eq!((period.since, period.before), (7 * HOUR, 9 * HOUR));
+        let next = parse(&format!("{url}&continue={}", period.continue_token((8, 5))), 20);
+        assert_eq!(
+            next,
+            Ok(Some(Period {
+                after: Some((8, 5)),
+                ..period
+            }))
+        );
+    }
+
+    #[test]
+    fn a_bad_period_is_refused_by_name() {
+        for (url, start) in [
+            ("changedSince=", r#"invalid changedSince """#),
+            ("changedSince=1", r#"invalid changedSince "1""#),
+            ("changedSince=1é", r#"invalid changedSince "1é""#),
+            ("changedBefore=-1h", r#"invalid changedBefore "-1h""#),
+            (
+                "changedSince=1h&changedBefore=2h",
+                r#"invalid changedBefore "2h": the period"#,
+            ),
+            ("changedSince=1h&continue=h1.1.2", r#"invalid continue "h1.1.2""#),
+            ("changedSince=1h&continue=500", r#"invalid continue "500""#),
+        ] {
+            let error = parse(url, 10).unwrap_err();
+            assert!(error.starts_with(start), "{error}");
+        }
+    }
+}

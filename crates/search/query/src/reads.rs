@@ -1,0 +1,80 @@
+//! Which fields the answer to a query depends on.
+
+use crate::check::keys;
+use crate::image::image_fields;
+use crate::status::{health_fields, status_fields};
+use crate::{Attribute, Clause, Condition, FieldPath, Query, Test};
+
+impl Query {
+    /// The keys on the way to each field that is tested, counted or used in objects of a kind.
+    pub fn read_fields(&self, kind: &str) -> Vec<Vec<String>> {
+        let mut fields = Vec::new();
+        let mut dotted = Vec::from_iter(
+            self.owner
+                .as_ref()
+                .map(|_| "metadata.ownerReferences.uid".to_owned()),
+        );
+        for test in self.filters.iter().flat_map(|filter| filter.test.leaves()) {
+            match test {
+                Test::Field(path, condition) => collect(&below(&[], path), condition, &mut fields),
+                Test::Label(key, _) => fields.push(below(&[], &FieldPath::label(key))),
+                Test::Since(_) | Test::Before(_) => dotted.push("metadata.creationTimestamp".to_owned()),
+                Test::Image(_) => dotted.extend(image_fields()),
+                Test::Status(_) => dotted.extend(status_fields(kind)),
+                Test::Unhealthy => dotted.extend(health_fields(kind)),
+                Test::Cluster(_)
+                | Test::Resource(_)
+                | Test::Namespace(_)
+                | Test::Name(_)
+                | Test::Any(_)
+                | Test::All(_) => {}
+            }
+        }
+        for attribute in self.count_by.iter().chain(&self.uses) {
+            match attribute {
+                Attribute::Field(hops) => {
+                    let mut path = Vec::new();
+                    for hop in hops {
+                        path = below(&path, &hop.path);
+                        collect_all(&path, &hop.selector, &mut fields);
+                    }
+                    fields.push(path);
+                }
+                Attribute::Image => dotted.extend(image_fields()),
+                Attribute::Status => dotted.extend(status_fields(kind)),
+                Attribute::Cluster | Attribute::Namespace | Attribute::Kind | Attribute::Name => {}
+            }
+        }
+        fields.extend(
+            dotted
+                .iter()
+                .map(|path| path.split('.').map(str::to_owned).collect()),
+        );
+        fields
+    }
+}
+
+impl FieldPath {
+    /// Whether it leads to this one of [`Query::read_fields`], or to something that holds it.
+    pub fn contains(&self, field: &[String]) -> bool {
+        field.starts_with(&below(&[], self))
+    }
+}
+
+fn below(parents: &[String], path: &FieldPath) -> Vec<String> {
+    let keys = keys(path).into_iter().map(str::to_owned);
+    parents.iter().cloned().chain(keys).collect()
+}
+
+fn collect(path: &[String], condition: &Condition, fields: &mut Vec<Vec<String>>) {
+    fields.push(path.to_vec());
+    if let Condition::Element(clauses) = condition {
+        collect_all(path, clauses, fields);
+    }
+}
+
+fn collect_all(list: &[String], clauses: &[Clause], fields: &mut Vec<Vec<String>>) {
+    for clause in clauses {
+        collect(&below(list, &clause.path), &clause.condition, fields);
+    }
+}

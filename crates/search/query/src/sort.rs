@@ -1,0 +1,100 @@
+//! The order of `find --sort-by`.
+
+use crate::compare::{quantity, timestamp, version};
+
+/// The place of a value in a column.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SortKey {
+    /// The value does not have the column's form.
+    is_other: bool,
+    numbers: Vec<i64>,
+    /// Runs of digits compare by value, as in kubectl, so `web-2` comes before `web-10`.
+    text: Vec<u8>,
+}
+
+type Form = fn(&str) -> Option<Vec<i64>>;
+
+/// The key of each row of a column: that of its greatest value, or `None`, which is the least. The values are read in the
+/// form that most of them have: quantities, versions or timestamps, else text. The column's name decides whether `1.30`
+/// is a number or a version.
+pub fn sort_keys(name: &str, column: &[Vec<String>]) -> Vec<Option<SortKey>> {
+    let mut forms: [Form; 3] = [
+        |text| Some(vec![timestamp(text)?]),
+        version,
+        |text| {
+            // The bits of floats of one sign are in the order of their magnitudes.
+            let amount = quantity(text)?;
+            let magnitude = amount.abs().to_bits().cast_signed();
+            Some(vec![if amount < 0.0 { -magnitude } else { magnitude }])
+        },
+    ];
+    if name.to_ascii_lowercase().contains("version") {
+        forms.swap(1, 2);
+    }
+    let values = || column.iter().flatten();
+    let counted = forms.map(|form| (values().filter(|text| form(text).is_some()).count(), form));
+    // Of equals, the last is taken.
+    let best = counted.into_iter().max_by_key(|(count, _)| *count);
+    let form = best.filter(|(count, _)| 2 * count >= values().count());
+    let key = |text: &String| {
+        let numbers = form.and_then(|(_, form)| form(text));
+        SortKey {
+            is_other: numbers.is_none(),
+            numbers: numbers.unwrap_or_default(),
+            text: natural(text),
+        }
+    };
+    column.iter().map(|row| row.iter().map(key).max()).collect()
+}
+
+/// The text with the length of each number before it.
+fn natural(text: &str) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for run in text
+        .as_bytes()
+        .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit())
+    {
+        let zeros = run.iter().take_while(|byte| **byte == b'0').count();
+        if run[0].is_ascii_digit() {
+            bytes.extend([b'0', u8::try_from(run.len() - zeros).unwrap_or(u8::MAX)]);
+        }
+        bytes.extend(&run[zeros..]);
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_sort_in_the_form_that_most_of_them_have() {
+        // `_` is a row without a value, and `|` separates the values of one row.
+        for (name, ascending) in [
+            ("replicas", "_ -10 -2 0 0.25 0.3 2 10 1|11"),
+            ("memory", "500m 1 999M 1000Mi 1Gi 1.1G 2e9 unlimited"),
+            (
+                "kubelet",
+                "v1.9.11 1.28.3 v1.28.10-eks-2 v1.28.10-eks-10 v1.30 v1.30.1 dev",
+            ),
+            ("label:app.kubernetes.io/version", "1.9 1.30 2"),
+            ("ratio", "1.30 1.9 2"),
+            ("resourceVersion", "9 10 12345678901"),
+            ("podIP", "10.0.0.9 10.0.0.10 10.0.1.2"),
+            (
+                "startTime",
+                "2026-01-31T12:00:00+02:00 2026-01-31T11:00:00Z 2026-01-31T11:00:00.5Z",
+            ),
+            ("name", "5m api v1 web web-2 web-010 web-11 web-a"),
+        ] {
+            let row = |row: &str| {
+                row.split('|')
+                    .filter(|it| *it != "_")
+                    .map(str::to_owned)
+                    .collect()
+            };
+            let keys = sort_keys(name, &ascending.split(' ').map(row).collect::<Vec<_>>());
+            assert!(keys.is_sorted_by(|a, b| a < b), "{name}: {keys:?}");
+        }
+    }
+}
