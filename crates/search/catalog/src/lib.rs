@@ -5,7 +5,9 @@
 //! the journal holds only versions that were replaced or deleted, so a first sync writes each object once.
 
 mod config;
+mod count;
 mod error;
+mod history;
 mod journal;
 mod page;
 mod postgres;
@@ -18,17 +20,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use query::{Gvr, Query, ResourceFilter};
+use query::{Gvr, Period, Query, ResourceFilter};
 use tokio::sync::watch;
 
 pub use config::StorageConfig;
+pub use count::Counts;
 pub use error::Error;
+pub use history::{Entry, History, Observed, Phase, Retention};
 pub use record::Record;
 
 use config::Database;
 
 /// The newest schema: the number of migrations of each database. Each sets `search_state.version` to its own number.
-pub const SCHEMA_VERSION: usize = 1;
+///
+/// What [`query::status`], [`query::is_unhealthy`] and [`query::images`] return is stored, so a change to them needs a
+/// migration that starts the backfill again, as `schema-2.sql` does.
+pub const SCHEMA_VERSION: usize = 2;
 /// How many changes of waiting batches one commit takes up, and how many rows one transaction of a removal deletes.
 const TRANSACTION_ROWS: usize = 2_000;
 
@@ -77,6 +84,8 @@ pub struct Batch {
     pub cursor: Option<Cursor>,
     /// The cursor that the changes continue from. If another is stored, the batch fails with [`Error::Diverged`].
     pub after: Option<Cursor>,
+    /// How the changes were observed; `None` ends the stream's history.
+    pub history: Option<Observed>,
 }
 
 /// How many of a batch's changes had an effect.
@@ -165,6 +174,10 @@ pub trait Catalog: Send + Sync + Debug {
     /// One page from one snapshot. Whatever the limit, a page ends at 10,000 objects or about 16 MiB, with a token.
     fn list(&self, query: &Query) -> BoxFuture<'_, Result<Page, Error>>;
 
+    /// Counts a query's objects by [`Query::count_by`], whatever its limit. Fails with [`Error::Query`] rather than leave
+    /// out a group.
+    fn count(&self, query: &Query) -> BoxFuture<'_, Result<Counts, Error>>;
+
     /// Examines up to `limit` changes after a sequence number, and returns those of the resources (of all, if there is
     /// no filter). A reader has caught up when [`Events::sequence`] reaches [`Catalog::sequence`], however few events
     /// it gets. Fails with [`Error::Expired`] if `after` is compacted or newer than the database.
@@ -177,6 +190,13 @@ pub trait Catalog: Send + Sync + Debug {
 
     /// Drops all but the newest `keep` changes from the journal.
     fn compact(&self, keep: u64) -> BoxFuture<'_, Result<(), Error>>;
+
+    /// One page of the changes in a period to objects that the query matched before or after. Its order, position,
+    /// owner search and `whereSQL` are ignored.
+    fn history(&self, query: &Query, period: &Period) -> BoxFuture<'_, Result<History, Error>>;
+
+    /// Deletes history that is no longer kept, in one bounded transaction. True if it should be called again at once.
+    fn trim_history(&self, retention: Retention, now: jiff::Timestamp) -> BoxFuture<'_, Result<bool, Error>>;
 
     /// The newest sequence number, which is above 1. On PostgreSQL it also follows other processes' commits.
     fn sequence(&self) -> watch::Receiver<u64>;
@@ -223,6 +243,7 @@ async fn empty(catalog: &dyn Catalog, stream: &Stream) -> Result<(), Error> {
                 changes,
                 cursor,
                 after: None,
+                history: None,
             })
             .await?;
     }
@@ -240,6 +261,21 @@ fn pending(
         found,
         supported: SCHEMA_VERSION,
     })
+}
+
+/// Logs the progress of a backfill, which delays the start.
+#[derive(Default)]
+struct Backfill {
+    objects: usize,
+}
+
+impl Backfill {
+    fn add(&mut self, objects: usize) {
+        if objects > 0 && self.objects.is_multiple_of(50 * TRANSACTION_ROWS) {
+            tracing::info!(objects_done = self.objects, "migrating the search database");
+        }
+        self.objects += objects;
+    }
 }
 
 /// Starts a new database's sequence at the time in microseconds. That is beyond any number of an earlier database, so a

@@ -28,6 +28,8 @@ pub(crate) struct Columns {
     pub(crate) labels: Vec<i64>,
     /// One image a line.
     pub(crate) images: Option<String>,
+    pub(crate) status: Option<String>,
+    pub(crate) unhealthy: bool,
     pub(crate) digest: i64,
     pub(crate) json: String,
     /// What searches read instead of `json`, if that holds a NUL.
@@ -68,6 +70,8 @@ impl Record {
                 .filter_map(|(key, value)| Some(label_term(key, value.as_str()?)))
                 .collect(),
             images: Some(query::images(object).join("\n")).filter(|images| !images.is_empty()),
+            status: query::status(object).map(|status| without_nul(&status).into()),
+            unhealthy: query::is_unhealthy(object),
             digest: hash(&json),
             searchable: json.contains("\\u0000").then(|| replace_nul(&json)),
             json,
@@ -78,6 +82,25 @@ impl Record {
     #[expect(clippy::len_without_is_empty, reason = "JSON is never empty")]
     pub fn len(&self) -> usize {
         self.0.json.len()
+    }
+}
+
+impl Columns {
+    /// The columns of a stored object, for a backfill; `None` if this release cannot read it.
+    pub(crate) fn of_stored(json: &str) -> Option<Self> {
+        Some(*Record::new(&serde_json::from_str(json).ok()?).ok()?.0)
+    }
+
+    /// What a database server indexes in `labels`: the labels' terms, and the [`status_term`] of each word of the status.
+    pub(crate) fn terms(&self) -> Vec<i64> {
+        let words = self.status.iter().flat_map(|status| query::status_words(status));
+        let mut terms: Vec<i64> = words
+            .map(status_term)
+            .chain(self.labels.iter().copied())
+            .collect();
+        terms.sort_unstable();
+        terms.dedup();
+        terms
     }
 }
 
@@ -160,4 +183,9 @@ pub(crate) fn hash(text: &str) -> i64 {
 /// What the label index holds for a label. The length keeps keys and values apart.
 pub(crate) fn label_term(key: &str, value: &str) -> i64 {
     hash(&format!("\0{}:{key}={value}", key.len()))
+}
+
+/// What the label index of a database server holds for one of the [`query::status_words`].
+pub(crate) fn status_term(word: &str) -> i64 {
+    hash(&format!("\0status:{word}"))
 }

@@ -1,6 +1,8 @@
 //! The catalog in PostgreSQL, which several processes may write at once. Settings are local to a transaction and no
 //! prepared statement outlives one.
 
+mod backfill;
+mod history;
 mod read;
 mod server;
 mod session;
@@ -13,7 +15,7 @@ use std::time::Duration;
 
 use deadpool_postgres::PoolError;
 use futures::future::BoxFuture;
-use query::{Query, ResourceFilter};
+use query::{Period, Query, ResourceFilter};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio_postgres::error::SqlState;
@@ -24,11 +26,11 @@ use session::{Client, Pool};
 
 use crate::error::chain;
 use crate::{
-    Batch, Catalog, Cursor, Error, Events, Page, Row, SCHEMA_VERSION, Stream, TRANSACTION_ROWS, Written,
-    signed, sql,
+    Batch, Catalog, Counts, Cursor, Error, Events, History, Page, Retention, Row, SCHEMA_VERSION, Stream,
+    TRANSACTION_ROWS, Written, signed, sql,
 };
 
-const MIGRATIONS: [&str; SCHEMA_VERSION] = [include_str!("schema-1.sql")];
+const MIGRATIONS: [&str; SCHEMA_VERSION] = [include_str!("schema-1.sql"), include_str!("schema-2.sql")];
 /// How often other processes' commits are looked for.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Polls of a standby between two attempts to reach a primary.
@@ -208,16 +210,22 @@ async fn migrate(client: &mut Client, env: &clock::Env) -> Result<u64, Error> {
     if version == 0 {
         transaction.batch_execute(&crate::start_sequence(env)).await?;
     }
-    let sequence: i64 = transaction.query_typed_one(sql::STATE, &[]).await?.try_get(0)?;
+    let state = "SELECT sequence, backfill IS NOT NULL FROM search_state";
+    let state = transaction.query_typed_one(state, &[]).await?;
+    let sequence: i64 = state.try_get(0)?;
     transaction.commit().await?;
+    if state.try_get(1)? {
+        backfill::run(client).await?;
+    }
     Ok(sequence.cast_unsigned())
 }
 
-/// The newest sequence number, and whether the server is read-only.
+/// The newest sequence number, and whether the server is read-only. It fails for a schema that needs [`migrate`], such
+/// as that of a restored backup.
 async fn state(client: &mut Client) -> Result<(u64, bool), Error> {
-    let text = "SELECT sequence, current_setting('transaction_read_only')::boolean FROM search_state";
+    let text = "SELECT sequence, current_setting('transaction_read_only')::boolean FROM search_state WHERE backfill IS NULL";
     let row = client.query_typed(text, &[]).await?.pop();
-    let row = row.ok_or_else(|| Error::Unavailable("the table search_state is empty".into()))?;
+    let row = row.ok_or_else(|| Error::Unavailable("its migration has not finished".into()))?;
     Ok((row.try_get::<_, i64>(0)?.cast_unsigned(), row.try_get(1)?))
 }
 
@@ -323,6 +331,11 @@ impl Catalog for Postgres {
         self.with(move |client| Box::pin(read::list(client, query, timeout)))
     }
 
+    fn count(&self, query: &Query) -> BoxFuture<'_, Result<Counts, Error>> {
+        let (query, timeout) = (query.clone(), self.timeout);
+        self.with(move |client| Box::pin(read::count(client, query, timeout)))
+    }
+
     fn events(
         &self,
         resources: &[ResourceFilter],
@@ -339,6 +352,15 @@ impl Catalog for Postgres {
             while self.execute(sql::TRIM_JOURNAL, signed(TRANSACTION_ROWS)).await? > 0 {}
             Ok(())
         })
+    }
+
+    fn history(&self, query: &Query, period: &Period) -> BoxFuture<'_, Result<History, Error>> {
+        let (query, period, timeout) = (query.clone(), *period, self.timeout);
+        self.with(move |client| Box::pin(history::read(client, query, period, timeout)))
+    }
+
+    fn trim_history(&self, retention: Retention, now: jiff::Timestamp) -> BoxFuture<'_, Result<bool, Error>> {
+        self.with(move |client| Box::pin(history::trim(client, retention, now)))
     }
 
     fn sequence(&self) -> watch::Receiver<u64> {

@@ -5,16 +5,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use query::{Filter, Gvr, Query, ResourceFilter, Test};
+use query::{Gvr, Query, ResourceFilter, Test};
 use tokio_postgres::Transaction;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use super::{Client, Params, stream_params};
+use crate::count::CountsBuilder;
 use crate::journal::{EventsBuilder, Version};
-use crate::page::{self, PageBuilder, Snapshot, Stored};
+use crate::page::{PageBuilder, Snapshot, Stored};
 use crate::sql::{self, Dialect, Param, Statement};
-use crate::{Cursor, Error, Events, Page, Row, Stream, signed};
+use crate::{Counts, Cursor, Error, Events, Page, Row, Stream, signed};
 
 pub(super) async fn streams(
     client: &mut Client,
@@ -102,12 +103,12 @@ pub(super) async fn get(
 }
 
 pub(super) async fn list(client: &mut Client, query: Query, timeout: Duration) -> Result<Page, Error> {
-    // Without a label or an owner to start from, an index has the default order. Right after a first sync the planner
-    // has no statistics, and would sort a whole resource for each page.
+    // Without a label, a status or an owner to start from, an index has the default order. Right after a first sync
+    // the planner has no statistics, and would sort a whole resource for each page.
     let has_label = query
         .filters
         .iter()
-        .any(|filter| !filter.negated && matches!(filter.test, Test::Label(..)));
+        .any(|filter| !filter.negated && matches!(filter.test, Test::Label(..) | Test::Status(_)));
     let is_plain = query.order.is_empty() && query.owner.is_none() && !has_label;
     let settings = if is_plain {
         "SET LOCAL enable_sort = off"
@@ -117,30 +118,6 @@ pub(super) async fn list(client: &mut Client, query: Query, timeout: Duration) -
     let (reader, snapshot) = Reader::begin(client, timeout, settings).await?;
     let mut page = PageBuilder::new(&query, &snapshot);
     let statement = sql::select(Dialect::Postgres, &snapshot, &query, None);
-    let undecided: Vec<&Filter> = query
-        .filters
-        .iter()
-        .filter(|it| !Dialect::Postgres.decides(it))
-        .collect();
-    if !undecided.is_empty() {
-        let mut count = 0;
-        let take = |row: &tokio_postgres::Row| {
-            let stored = stored(row)?;
-            let stream = snapshot.stream(None, stored.cluster, stored.type_id)?;
-            let passes = |object| {
-                undecided
-                    .iter()
-                    .all(|it| it.matches(stored.cluster, &stream.gvr, &object))
-            };
-            if !serde_json::from_slice(stored.json).is_ok_and(passes) {
-                return Ok(true);
-            }
-            count += 1;
-            Ok(count <= page::skipped(&query) || page.push(&stored)? || query.with_remaining_count)
-        };
-        reader.scan(statement, take).await?;
-        return Ok(page.finish(Some(count)));
-    }
     reader.each_row(statement, |row| page.push(&stored(row)?)).await?;
     let mut count = None;
     if page.needs_count() {
@@ -153,6 +130,20 @@ pub(super) async fn list(client: &mut Client, query: Query, timeout: Duration) -
             .await?;
     }
     Ok(page.finish(count))
+}
+
+pub(super) async fn count(client: &mut Client, query: Query, timeout: Duration) -> Result<Counts, Error> {
+    let (reader, snapshot) = Reader::begin(client, timeout, "").await?;
+    let mut counts = CountsBuilder::new(&query);
+    let push = |row: &tokio_postgres::Row| {
+        let columns = (1..row.len()).map(|at| row.try_get(at));
+        counts.push(row.try_get(0)?, &columns.collect::<Result<Vec<_>, _>>()?)?;
+        Ok(true)
+    };
+    reader
+        .each_row(sql::groups(Dialect::Postgres, &snapshot, &query, None), push)
+        .await?;
+    Ok(counts.finish())
 }
 
 fn stored(row: &tokio_postgres::Row) -> Result<Stored<'_>, Error> {
@@ -190,14 +181,15 @@ pub(super) async fn events(
     Ok(events.finish())
 }
 
-/// A read-only transaction; dropping it rolls it back without a wait.
-struct Reader<'a> {
-    transaction: Transaction<'a>,
-    timeout: Duration,
+/// A transaction; dropping it rolls it back without a wait.
+pub(super) struct Reader<'a> {
+    pub(super) transaction: Transaction<'a>,
+    pub(super) timeout: Duration,
 }
 
 impl<'a> Reader<'a> {
-    async fn begin(
+    /// Starts a read-only one.
+    pub(super) async fn begin(
         client: &'a mut Client,
         timeout: Duration,
         settings: &str,
@@ -226,33 +218,8 @@ impl<'a> Reader<'a> {
         Ok((Self { transaction, timeout }, snapshot))
     }
 
-    /// [`Self::each_row`] for a statement without a limit: through a cursor, so that the server stops when `take` does.
-    async fn scan(
-        &self,
-        mut statement: Statement,
-        mut take: impl FnMut(&tokio_postgres::Row) -> Result<bool, Error>,
-    ) -> Result<(), Error> {
-        let work = async {
-            statement.text.insert_str(0, "DECLARE scan NO SCROLL CURSOR FOR ");
-            self.each_row(statement, |_| Ok(true)).await?;
-            let mut wants_more = true;
-            while std::mem::take(&mut wants_more) {
-                let fetch = Statement {
-                    text: "FETCH 200 FROM scan".into(),
-                    params: Vec::new(),
-                    callbacks: Vec::new(),
-                };
-                self.each_row(fetch, |row| take(row).inspect(|more| wants_more = *more))
-                    .await?;
-            }
-            Ok(())
-        };
-        let finished = tokio::time::timeout(self.timeout, work).await;
-        finished.unwrap_or(Err(Error::Timeout(self.timeout)))
-    }
-
     /// Hands over rows until `take` answers false.
-    async fn each_row(
+    pub(super) async fn each_row(
         &self,
         statement: Statement,
         mut take: impl FnMut(&tokio_postgres::Row) -> Result<bool, Error>,

@@ -51,7 +51,7 @@ pub(super) async fn run(
 
 /// Starts a transaction that holds the writers' lock; gives the newest sequence number. Each later statement sees all
 /// earlier writers' commits.
-async fn lock(client: &mut Client) -> Result<(Transaction<'_>, i64), Error> {
+pub(super) async fn lock(client: &mut Client) -> Result<(Transaction<'_>, i64), Error> {
     let transaction = client.begin_write().await?;
     // A process that hangs loses the lock. Without statistics the planner would scan a table that has just grown.
     let settings =
@@ -120,7 +120,13 @@ async fn commit(
             )
             .await?;
     }
-    transaction.commit().await?;
+    let pairs = Vec::from_iter(batches.iter().zip(written.iter().flatten().copied()));
+    let mut session = read::Reader {
+        transaction,
+        timeout: SILENCE,
+    };
+    crate::history::record(&mut session, &pairs, sequence, now).await?;
+    session.transaction.commit().await?;
     Ok((written, plan.sequence.cast_unsigned()))
 }
 
@@ -339,18 +345,24 @@ async fn insert(transaction: &Transaction<'_>, plan: &Plan<'_>, now: i64) -> Res
     }
     rows.sort_unstable_by_key(|(sequence, ..)| *sequence);
     let copy = "COPY search_objects (sequence, type, digest, created_at, deleted_at, synced_at, labels, cluster, namespace, name,
-        kind, uid, owner_uid, resource_version, images, searchable, object) FROM STDIN BINARY";
-    let types = [vec![Type::INT8; 6], vec![Type::INT8_ARRAY], vec![Type::TEXT; 10]].concat();
+        kind, uid, owner_uid, resource_version, images, searchable, object, status, unhealthy) FROM STDIN BINARY";
+    let types = [
+        vec![Type::INT8; 6],
+        vec![Type::INT8_ARRAY],
+        vec![Type::TEXT; 11],
+        vec![Type::BOOL],
+    ]
+    .concat();
     let mut writer = std::pin::pin!(BinaryCopyInWriter::new(transaction.copy_in(copy).await?, &types));
     for (sequence, (type_id, cluster, namespace, name), (kind, new)) in rows {
-        let row: [&(dyn ToSql + Sync); 17] = [
+        let row: [&(dyn ToSql + Sync); 19] = [
             &sequence,
             type_id,
             &new.digest,
             &new.created_at,
             &new.deleted_at,
             &now,
-            &new.labels,
+            &new.terms(),
             cluster,
             namespace,
             name,
@@ -361,6 +373,8 @@ async fn insert(transaction: &Transaction<'_>, plan: &Plan<'_>, now: i64) -> Res
             &new.images,
             &new.searchable,
             &new.json,
+            &new.status,
+            &new.unhealthy,
         ];
         writer.as_mut().write(&row).await?;
     }

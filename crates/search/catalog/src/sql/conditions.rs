@@ -6,7 +6,7 @@ use query::{Condition, FieldPath, Filter, Grant, Images, Pattern, ResourceFilter
 use serde_json::{Value, json};
 
 use super::{Builder, Callback, Dialect, Grants, Param, Rule, all, any};
-use crate::record::label_term;
+use crate::record::{label_term, status_term};
 
 /// The JSON text that searches read.
 pub(super) const DOCUMENT: &str = "coalesce(o.searchable, o.object)";
@@ -19,9 +19,17 @@ pub(super) fn is_on_key(test: &Test) -> bool {
     )
 }
 
+/// Whether a test reads only columns that SQLite's `search_summaries` has, and more than the type.
+pub(crate) fn is_on_summary(test: &Test) -> bool {
+    let mut leaves = test.leaves();
+    leaves.retain(|test| !matches!(test, Test::Resource(_)));
+    let is_derived = |test: &&Test| matches!(test, Test::Image(_) | Test::Status(_) | Test::Unhealthy);
+    !leaves.is_empty() && leaves.iter().all(is_derived)
+}
+
 impl Builder<'_> {
     /// `key` is the alias that has the key's columns; the others are those of `o`.
-    pub(super) fn filter(&mut self, filter: &Filter, key: &str) -> String {
+    pub(crate) fn filter(&mut self, filter: &Filter, key: &str) -> String {
         let test = match &filter.test {
             Test::Cluster(patterns) => self.glob(&format!("{key}.cluster"), patterns),
             Test::Namespace(patterns) => self.glob(&format!("{key}.namespace"), patterns),
@@ -36,10 +44,8 @@ impl Builder<'_> {
                 self.label(values.iter().map(|value| label_term(key, value)).collect())
             }
             Test::Image(images) => self.image(images),
-            Test::Status(_) | Test::Unhealthy => match self.dialect {
-                Dialect::Sqlite => self.callback(Callback::Object(filter.test.clone()), DOCUMENT),
-                Dialect::Postgres => unreachable!("Dialect::decides keeps these out of statements"),
-            },
+            Test::Status(patterns) => self.status(patterns),
+            Test::Unhealthy => "o.unhealthy".into(),
             Test::Any(filters) => any(&filters.iter().map(|it| self.filter(it, key)).collect::<Vec<_>>()),
             Test::All(filters) => all(&filters.iter().map(|it| self.filter(it, key)).collect::<Vec<_>>()),
             Test::Field(path, condition) => self.field(path, condition),
@@ -72,6 +78,18 @@ impl Builder<'_> {
         match self.dialect {
             Dialect::Sqlite => self.callback(Callback::Labels(terms), "o.labels"),
             Dialect::Postgres => format!("o.labels && {}", self.bind(Param::Integers(terms))),
+        }
+    }
+
+    fn status(&mut self, patterns: &[Pattern]) -> String {
+        match (self.dialect, Pattern::all_exact(patterns)) {
+            (Dialect::Sqlite, _) => self.callback(Callback::Status(patterns.to_vec()), "o.status"),
+            (Dialect::Postgres, Some(words)) => self.label(words.into_iter().map(status_term).collect()),
+            (Dialect::Postgres, None) => {
+                let words = "string_to_array(o.status, ',') || ARRAY[o.status, substring(o.status from '^Init:(.*)')]";
+                let matches = self.glob("word", patterns);
+                format!("EXISTS (SELECT FROM unnest({words}) word WHERE {matches})")
+            }
         }
     }
 

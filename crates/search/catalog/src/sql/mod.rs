@@ -2,14 +2,17 @@
 
 mod conditions;
 mod expression;
+mod groups;
 mod postgres;
 mod select;
 
 use std::collections::BTreeMap;
 
-use query::{Condition, FieldPath, Filter, Images, Pattern, Test};
+use query::{Condition, FieldPath, Hop, Images, Pattern};
 
-pub(crate) use select::{Driver, count, select};
+pub(crate) use conditions::is_on_summary;
+pub(crate) use groups::{counts_by_field, groups};
+pub(crate) use select::{Driver, count, select, summaries};
 
 use crate::page::Snapshot;
 
@@ -59,17 +62,6 @@ pub(crate) enum Dialect {
     Postgres,
 }
 
-impl Dialect {
-    /// Whether SQL decides a filter. Statements leave the others, and then also the page's bounds, to the reader.
-    pub(crate) fn decides(self, filter: &Filter) -> bool {
-        let is_computed = |test: &&Test| matches!(test, Test::Status(_) | Test::Unhealthy);
-        match self {
-            Self::Sqlite => true,
-            Self::Postgres => !filter.test.leaves().iter().any(is_computed),
-        }
-    }
-}
-
 #[derive(Debug)]
 pub(crate) enum Param {
     Text(String),
@@ -102,14 +94,16 @@ pub(crate) enum Callback {
     Glob(Vec<Pattern>),
     /// Whether one of the lines of the column `images` passes.
     Images(Images),
-    /// Whether a JSON text passes a test of the object alone.
-    Object(Test),
+    /// Whether one of the words of the column `status` matches.
+    Status(Vec<Pattern>),
     /// Whether the column `labels` holds one of these terms.
     Labels(Vec<i64>),
     /// Whether a condition holds in a JSON text.
     Field(FieldPath, Condition),
     /// The text of the first value at a path in a JSON text.
     FieldText(FieldPath),
+    /// The values of a field in a JSON text, as a JSON array.
+    FieldValues(Vec<Hop>),
     /// The number in a text.
     Number,
     /// Whether a cluster, a type and a namespace are granted.

@@ -1,6 +1,6 @@
 //! What SQLite leaves to callbacks, as PostgreSQL's SQL: conditions on fields and images, and comparisons.
 
-use query::{Comparison, Condition, FieldPath, Images, QUANTITY, Step, TIMESTAMP, VERSION};
+use query::{Clause, Comparison, Condition, FieldPath, Hop, Images, QUANTITY, Step, TIMESTAMP, VERSION};
 use serde_json::json;
 
 use super::{Builder, Param, all, any};
@@ -62,13 +62,7 @@ impl Builder<'_> {
                 .iter()
                 .map(|it| self.comparison(&text, it))
                 .collect::<Vec<_>>())),
-            Condition::Element(clauses) => {
-                let tests = clauses.iter().map(|clause| {
-                    let test = self.jsonb_field(&value, &clause.path, &clause.condition, depth + 1);
-                    format!("{} {test}", if clause.negated { "NOT" } else { "" })
-                });
-                all(&tests.collect::<Vec<_>>())
-            }
+            Condition::Element(clauses) => self.jsonb_clauses(&value, clauses, depth + 1),
         };
         let suffix = if *condition == Condition::Exists {
             ""
@@ -77,6 +71,31 @@ impl Builder<'_> {
         };
         let path = self.text(&(json_path(path) + suffix));
         format!("EXISTS (SELECT FROM jsonb_path_query({root}, {path}::jsonpath) {value} WHERE {test})")
+    }
+
+    fn jsonb_clauses(&mut self, root: &str, clauses: &[Clause], depth: usize) -> String {
+        let tests = clauses.iter().map(|clause| {
+            let test = self.jsonb_field(root, &clause.path, &clause.condition, depth);
+            format!("{} {test}", if clause.negated { "NOT" } else { "" })
+        });
+        all(&tests.collect::<Vec<_>>())
+    }
+
+    /// The scalars that some hops lead to from the jsonb `root`, as the text of a JSON array; NULL if there are none.
+    pub(super) fn jsonb_values(&mut self, root: &str, hops: &[Hop]) -> String {
+        let (mut value, mut tables, mut tests) = (root.to_owned(), Vec::new(), Vec::new());
+        for (at, hop) in hops.iter().enumerate() {
+            let path = self.text(&(json_path(&hop.path) + "[*]"));
+            tables.push(format!("jsonb_path_query({value}, {path}::jsonpath) hop{at}"));
+            value = format!("hop{at}");
+            tests.push(self.jsonb_clauses(&value, &hop.selector, 0));
+        }
+        tests.push(format!("jsonb_typeof({value}) NOT IN ('object', 'array')"));
+        format!(
+            "(SELECT jsonb_agg({value})::text FROM {} WHERE {})",
+            tables.join(", "),
+            all(&tests)
+        )
     }
 
     /// NULL for a text that has none of the bound's forms.

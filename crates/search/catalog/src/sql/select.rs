@@ -7,12 +7,26 @@ use super::{Builder, Dialect, Param, Statement, all};
 use crate::page::{self, Snapshot};
 use crate::signed;
 
-/// A filter that SQLite answers from `search_postings`, which lists each term's objects in the default order.
+/// Filters that SQLite answers from `search_postings`, which lists each term's objects in the default order.
 pub(crate) struct Driver {
-    /// The filter's position in the query.
-    pub(crate) filter: usize,
+    /// The filters' positions in the query.
+    pub(crate) filters: Vec<usize>,
     /// No object has more than one of them.
     pub(crate) terms: Vec<i64>,
+    /// The terms are those of `search_summaries`, not of labels.
+    pub(crate) is_summary: bool,
+}
+
+/// Selects the terms of SQLite's summaries that are of the query's resources and pass the filters at these positions.
+pub(crate) fn summaries(snapshot: &Snapshot, query: &Query, filters: &[usize]) -> Statement {
+    let mut sql = Builder::new(Dialect::Sqlite, snapshot);
+    let types = snapshot.type_ids(|gvr| query.includes_resource(gvr));
+    let mut conditions = vec![sql.integer_in("o.type", types)];
+    conditions.extend(filters.iter().map(|at| sql.filter(&query.filters[*at], "o")));
+    sql.finish(format!(
+        "SELECT term FROM search_summaries o WHERE {}",
+        all(&conditions)
+    ))
 }
 
 /// Selects a page and one more row: [`page::COLUMNS`] on PostgreSQL; on SQLite only row ids, so that no sort holds JSON.
@@ -28,7 +42,7 @@ pub(crate) fn select(
         (Dialect::Sqlite, None) => ("o.id", "o"),
         (Dialect::Sqlite, Some(_)) => ("p.object", "p"),
     };
-    let source = sql.source(query, driver);
+    let source = sql.source(query, driver, !query.order.is_empty());
     let mut order = String::new();
     for key in &query.order {
         order += &format!(
@@ -37,14 +51,8 @@ pub(crate) fn select(
             if key.descending { "DESC" } else { "ASC" }
         );
     }
-    let mut bounds = String::new();
-    if query.filters.iter().all(|filter| dialect.decides(filter)) {
-        let limit = sql.bind(Param::Integer(signed(page::rows_to_select(query))));
-        bounds = format!(
-            "LIMIT {limit} OFFSET {}",
-            sql.bind(Param::Integer(page::skipped(query)))
-        );
-    }
+    let limit = sql.bind(Param::Integer(signed(page::rows_to_select(query))));
+    let offset = sql.bind(Param::Integer(page::skipped(query)));
     let default = format!("{key}.cluster, {key}.namespace, {key}.name");
     // With one type the key is total without it, and SQLite then sees that the index has this order.
     let has_one_type = driver.is_none() && snapshot.type_ids(|gvr| query.includes_resource(gvr)).len() == 1;
@@ -54,7 +62,7 @@ pub(crate) fn select(
         format!(", {key}.type")
     };
     sql.finish(format!(
-        "SELECT {columns} {source} ORDER BY {order}{default}{last} {bounds}"
+        "SELECT {columns} {source} ORDER BY {order}{default}{last} LIMIT {limit} OFFSET {offset}"
     ))
 }
 
@@ -66,19 +74,19 @@ pub(crate) fn count(
     driver: Option<&Driver>,
 ) -> Statement {
     let mut sql = Builder::new(dialect, snapshot);
-    let source = sql.source(query, driver);
+    let source = sql.source(query, driver, false);
     sql.finish(format!("SELECT count(*) {source}"))
 }
 
 impl Builder<'_> {
-    /// `FROM` and `WHERE`.
-    fn source(&mut self, query: &Query, driver: Option<&Driver>) -> String {
+    /// `FROM` and `WHERE`. With a driver, the rest of the statement sees `o` only if it `reads_objects`.
+    pub(super) fn source(&mut self, query: &Query, driver: Option<&Driver>, reads_objects: bool) -> String {
         let key = if driver.is_some() { "p" } else { "o" };
         let mut on_key = self.key_conditions(query, key);
         let mut on_row = Vec::new();
         for (position, filter) in query.filters.iter().enumerate() {
-            let is_driver = driver.is_some_and(|driver| driver.filter == position);
-            if !is_on_key(&filter.test) && !is_driver && self.dialect.decides(filter) {
+            let is_driver = driver.is_some_and(|driver| driver.filters.contains(&position));
+            if !is_on_key(&filter.test) && !is_driver {
                 on_row.push(self.filter(filter, key));
             }
         }
@@ -103,7 +111,7 @@ impl Builder<'_> {
         };
         on_key.insert(0, self.integer_in("p.term", driver.terms.clone()));
         let (on_key, has_row_conditions, on_row) = (all(&on_key), !on_row.is_empty(), all(&on_row));
-        if !query.order.is_empty() {
+        if reads_objects {
             format!(
                 "FROM search_postings p CROSS JOIN search_objects o ON o.id = p.object WHERE {on_key} AND {on_row}"
             )

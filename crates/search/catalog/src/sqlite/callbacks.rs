@@ -1,11 +1,11 @@
 //! The SQL function `callback`, by which SQLite evaluates filters with the code that watches use.
 
 use machinery::raw::Fields;
-use query::{FieldPath, Pattern, Step};
+use query::{Attribute, FieldPath, Hop, Pattern, Step};
 use rusqlite::Connection;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::Value as Sql;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::sql::{Callback, Grants};
 
@@ -31,8 +31,8 @@ fn call(callback: &Callback, context: &Context<'_>) -> rusqlite::Result<Sql> {
         Callback::Images(images) => text()?
             .map(|text| text.lines().any(|line| images.matches(line)))
             .into(),
-        Callback::Object(test) => serde_json::from_str(argument.as_str()?)
-            .is_ok_and(|object| test.holds("", None, &object))
+        Callback::Status(patterns) => text()?
+            .map(|status| query::status_words(status).any(|word| Pattern::any(patterns, word)))
             .into(),
         Callback::Labels(wanted) => terms_of(argument.as_blob()?)
             .any(|term| wanted.contains(&term))
@@ -43,6 +43,7 @@ fn call(callback: &Callback, context: &Context<'_>) -> rusqlite::Result<Sql> {
         Callback::FieldText(path) => descend(argument.as_str()?, path)
             .and_then(|(value, rest)| field_text(rest, &value))
             .into(),
+        Callback::FieldValues(hops) => field_values(argument.as_str()?, hops).into(),
         Callback::Number => text()?.and_then(query::number).into(),
         Callback::Granted(grants) => is_granted(
             grants,
@@ -71,6 +72,18 @@ fn field_text(steps: &[Step], root: &Value) -> Option<String> {
         .next()
         .filter(|value| !value.is_null())?;
     Some(query::text_of(value).map_or_else(|| value.to_string(), Into::into))
+}
+
+fn field_values(json: &str, hops: &[Hop]) -> Option<String> {
+    let path = &hops.first()?.path;
+    let (mut object, rest) = descend(json, path)?;
+    // An object with nothing but the part that the path enters.
+    for step in path.steps().iter().rev().skip(rest.len()) {
+        if let Step::Key(key) = step {
+            object = Value::from_iter([(key.clone(), object)]);
+        }
+    }
+    Some(json!(Attribute::Field(hops.to_vec()).values("", &object)).to_string())
 }
 
 fn is_granted(grants: &Grants, cluster: &str, type_id: i64, namespace: &str) -> bool {

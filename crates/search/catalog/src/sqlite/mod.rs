@@ -1,6 +1,8 @@
 //! The catalog in one SQLite file: one thread writes, and reads borrow a connection from a small pool.
 
+mod backfill;
 mod callbacks;
+mod history;
 mod read;
 mod write;
 
@@ -10,17 +12,17 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use query::{Query, ResourceFilter};
+use query::{Period, Query, ResourceFilter};
 use rusqlite::{Connection, ErrorCode, OpenFlags, TransactionBehavior};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::{
-    Batch, Catalog, Cursor, Error, Events, Page, Row, SCHEMA_VERSION, Stream, TRANSACTION_ROWS, Written,
-    signed, sql,
+    Batch, Catalog, Counts, Cursor, Error, Events, History, Page, Retention, Row, SCHEMA_VERSION, Stream,
+    TRANSACTION_ROWS, Written, signed, sql,
 };
 use write::Job;
 
-const MIGRATIONS: [&str; SCHEMA_VERSION] = [include_str!("schema-1.sql")];
+const MIGRATIONS: [&str; SCHEMA_VERSION] = [include_str!("schema-1.sql"), include_str!("schema-2.sql")];
 const READERS: usize = 4;
 /// Pages of 8 KiB hold three typical objects. A negative cache size is in KiB.
 const WRITER_SETTINGS: &str = "PRAGMA page_size = 8192; PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
@@ -175,6 +177,7 @@ fn prepare(path: &Path, start_sequence: &str) -> Result<(Connection, u64), Error
     }
     let sequence = number(sql::STATE)?;
     transaction.commit()?;
+    backfill::run(&mut connection)?;
     Ok((connection, sequence.cast_unsigned()))
 }
 
@@ -195,7 +198,7 @@ impl Catalog for Sqlite {
     fn write(&self, batch: Batch) -> BoxFuture<'_, Result<Written, Error>> {
         Box::pin(async move {
             let batch = batch.checked()?;
-            self.submit(|reply| Job::Write(batch, reply)).await
+            self.submit(|reply| Job::Write(Box::new(batch), reply)).await
         })
     }
 
@@ -236,6 +239,11 @@ impl Catalog for Sqlite {
         self.read(move |connection| read::list(connection, &query))
     }
 
+    fn count(&self, query: &Query) -> BoxFuture<'_, Result<Counts, Error>> {
+        let query = query.clone();
+        self.read(move |connection| read::count(connection, &query))
+    }
+
     fn events(
         &self,
         resources: &[ResourceFilter],
@@ -258,6 +266,15 @@ impl Catalog for Sqlite {
             Ok(())
         }
         .boxed()
+    }
+
+    fn history(&self, query: &Query, period: &Period) -> BoxFuture<'_, Result<History, Error>> {
+        let (query, period) = (query.clone(), *period);
+        self.read(move |mut session| history::finished(crate::history::read(&mut session, &query, &period)))
+    }
+
+    fn trim_history(&self, retention: Retention, now: jiff::Timestamp) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(self.submit(move |reply| Job::Trim(retention, now, reply)))
     }
 
     fn sequence(&self) -> watch::Receiver<u64> {

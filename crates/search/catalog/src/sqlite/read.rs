@@ -3,17 +3,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use query::{Gvr, Images, Query, ResourceFilter, Test};
+use query::{Gvr, Query, ResourceFilter, Test};
 use rusqlite::types::Value;
 use rusqlite::{Connection, OptionalExtension as _, params_from_iter};
 use serde_json::json;
 
 use super::callbacks;
+use crate::count::CountsBuilder;
 use crate::journal::{EventsBuilder, Version};
 use crate::page::{self, PageBuilder, Snapshot, Stored};
 use crate::record::label_term;
 use crate::sql::{self, Dialect, Driver, Param, Statement};
-use crate::{Cursor, Error, Events, Page, Row, Stream, signed};
+use crate::{Counts, Cursor, Error, Events, Page, Row, Stream, signed};
 
 /// Postings are counted up to here to find the most selective filter.
 const SELECTIVITY_SAMPLE: i64 = 5_000;
@@ -114,7 +115,7 @@ fn snapshot(connection: &Connection) -> Result<Snapshot, Error> {
 
 pub(super) fn list(connection: &Connection, query: &Query) -> Result<Page, Error> {
     let snapshot = snapshot(connection)?;
-    let driver = driver(connection, query)?;
+    let driver = driver(connection, &snapshot, query)?;
     let mut page = PageBuilder::new(query, &snapshot);
     let mut fetch = connection.prepare(&format!(
         "SELECT {} FROM search_objects o WHERE o.id = ?",
@@ -151,29 +152,44 @@ pub(super) fn list(connection: &Connection, query: &Query) -> Result<Page, Error
     Ok(page.finish(count))
 }
 
-/// The label or image filter with the fewest objects, unless the query starts from an owner.
-fn driver(connection: &Connection, query: &Query) -> Result<Option<Driver>, Error> {
+pub(super) fn count(connection: &Connection, query: &Query) -> Result<Counts, Error> {
+    let snapshot = snapshot(connection)?;
+    let mut driver = driver(connection, &snapshot, query)?;
+    if driver.is_none() && query.owner.is_none() && !sql::counts_by_field(query) {
+        driver = Some(summaries(connection, &snapshot, query, Vec::new())?);
+    }
+    let mut counts = CountsBuilder::new(query);
+    each_row(
+        connection,
+        sql::groups(Dialect::Sqlite, &snapshot, query, driver.as_ref()),
+        |row| {
+            let columns = (1..=query.count_by.len()).map(|at| Ok(row.get_ref(at)?.as_str_or_null()?));
+            counts.push(row.get(0)?, &columns.collect::<Result<Vec<_>, Error>>()?)?;
+            Ok(true)
+        },
+    )?;
+    Ok(counts.finish())
+}
+
+/// A label filter, or all filters on summaries: whichever has the fewest objects, unless the query starts from an owner.
+fn driver(connection: &Connection, snapshot: &Snapshot, query: &Query) -> Result<Option<Driver>, Error> {
     if query.owner.is_some() {
         return Ok(None);
     }
-    let mut drivers = Vec::new();
-    for (position, filter) in query
-        .filters
-        .iter()
-        .enumerate()
-        .filter(|(_, filter)| !filter.negated)
-    {
-        if let Test::Label(key, values) = &filter.test {
+    let (mut drivers, mut on_summary) = (Vec::new(), Vec::new());
+    for (position, filter) in query.filters.iter().enumerate() {
+        if let (Test::Label(key, values), false) = (&filter.test, filter.negated) {
             drivers.push(Driver {
-                filter: position,
+                filters: vec![position],
                 terms: values.iter().map(|value| label_term(key, value)).collect(),
+                is_summary: false,
             });
-        } else if let Test::Image(images) = &filter.test {
-            drivers.push(Driver {
-                filter: position,
-                terms: image_terms(connection, images)?,
-            });
+        } else if sql::is_on_summary(&filter.test) {
+            on_summary.push(position);
         }
+    }
+    if !on_summary.is_empty() {
+        drivers.push(summaries(connection, snapshot, query, on_summary)?);
     }
     if drivers.len() < 2 {
         return Ok(drivers.pop());
@@ -189,20 +205,22 @@ fn driver(connection: &Connection, query: &Query) -> Result<Option<Driver>, Erro
     Ok(best)
 }
 
-fn image_terms(connection: &Connection, images: &Images) -> Result<Vec<i64>, Error> {
-    let mut statement = connection.prepare("SELECT term, images FROM search_images")?;
-    let (mut rows, mut terms) = (statement.query([])?, Vec::new());
-    while let Some(row) = rows.next()? {
-        if row
-            .get_ref(1)?
-            .as_str()?
-            .lines()
-            .any(|image| images.matches(image))
-        {
-            terms.push(row.get(0)?);
-        }
-    }
-    Ok(terms)
+fn summaries(
+    connection: &Connection,
+    snapshot: &Snapshot,
+    query: &Query,
+    filters: Vec<usize>,
+) -> Result<Driver, Error> {
+    let mut terms = Vec::new();
+    each_row(connection, sql::summaries(snapshot, query, &filters), |row| {
+        terms.push(row.get(0)?);
+        Ok(true)
+    })?;
+    Ok(Driver {
+        filters,
+        terms,
+        is_summary: true,
+    })
 }
 
 pub(super) fn events(
@@ -226,7 +244,7 @@ pub(super) fn events(
 }
 
 /// Hands over rows until `take` answers false.
-fn each_row(
+pub(super) fn each_row(
     connection: &Connection,
     statement: Statement,
     mut take: impl FnMut(&rusqlite::Row<'_>) -> Result<bool, Error>,
@@ -239,7 +257,7 @@ fn each_row(
     Ok(())
 }
 
-fn prepare(
+pub(super) fn prepare(
     connection: &Connection,
     statement: Statement,
 ) -> rusqlite::Result<(rusqlite::Statement<'_>, Vec<Value>)> {

@@ -1,22 +1,26 @@
 //! The writer thread. Batches that wait while it commits share the next commit.
 
+use std::collections::BTreeSet;
 use std::sync::mpsc;
 
 use rusqlite::types::Value;
 use rusqlite::{
     Connection, OptionalExtension as _, Statement, TransactionBehavior, params, params_from_iter,
 };
+use serde_json::json;
 use tokio::sync::{oneshot, watch};
 
 use super::callbacks::terms_of;
+use super::history;
 use crate::record::{Columns, hash};
-use crate::{Batch, Change, Cursor, Error, TRANSACTION_ROWS, Written, sql};
+use crate::{Batch, Change, Cursor, Error, Retention, TRANSACTION_ROWS, Written, sql};
 
 type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
 pub(super) enum Job {
-    Write(Batch, Reply<Written>),
+    Write(Box<Batch>, Reply<Written>),
     Execute(String, Vec<Value>, Reply<usize>),
+    Trim(Retention, jiff::Timestamp, Reply<bool>),
 }
 
 /// Works until the catalog is dropped. A reply that cannot be sent is for a caller who no longer waits.
@@ -35,8 +39,11 @@ pub(super) fn run(
             match job {
                 Job::Write(batch, reply) => {
                     changes += batch.changes.len();
-                    batches.push(batch);
+                    batches.push(*batch);
                     replies.push(reply);
+                }
+                Job::Trim(retention, now, reply) => {
+                    drop(reply.send(history::trim(&mut connection, retention, now)));
                 }
                 Job::Execute(text, params, reply) => {
                     drop(
@@ -55,7 +62,7 @@ pub(super) fn run(
         if batches.is_empty() {
             continue;
         }
-        let result = commit(&mut connection, &batches, env.now().as_microsecond()).map_err(Error::from);
+        let result = commit(&mut connection, &batches, env.now().as_microsecond());
         if let Ok((_, newest)) = result {
             sequence.send_if_modified(|known| std::mem::replace(known, newest) != newest);
         }
@@ -71,15 +78,19 @@ fn commit(
     connection: &mut Connection,
     batches: &[Batch],
     now: i64,
-) -> rusqlite::Result<(Vec<Option<Written>>, u64)> {
+) -> Result<(Vec<Option<Written>>, u64), Error> {
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
     let mut writer = Writer::new(&transaction, now)?;
+    let before = writer.sequence;
     let written: Vec<_> = batches
         .iter()
         .map(|batch| writer.batch(batch))
         .collect::<Result<_, _>>()?;
     let mut sequence = writer.sequence;
     drop(writer);
+    let pairs = batches.iter().zip(&written);
+    let pairs = Vec::from_iter(pairs.filter_map(|(batch, written)| Some((batch, (*written)?))));
+    history::finished(crate::history::record(&mut &*transaction, &pairs, before, now))?;
     if written.contains(&None) {
         sequence = crate::restart_sequence(sequence, now);
         transaction.execute("UPDATE search_state SET compacted = ?1", [sequence])?;
@@ -99,8 +110,41 @@ struct Existing {
     id: i64,
     digest: i64,
     labels: Vec<i64>,
-    images: Option<i64>,
+    summary: i64,
 }
+
+/// A row of `search_summaries`: type, kind, whether unhealthy, status and images.
+pub(super) type Summary<'a> = (i64, &'a str, bool, Option<&'a str>, Option<&'a str>);
+
+pub(super) fn summary<'a>(type_id: i64, kind: &'a str, columns: &'a Columns) -> Summary<'a> {
+    (
+        type_id,
+        kind,
+        columns.unhealthy,
+        columns.status.as_deref(),
+        columns.images.as_deref(),
+    )
+}
+
+/// The summary in the first five columns of a row.
+pub(super) fn stored_summary<'a>(row: &'a rusqlite::Row<'_>) -> rusqlite::Result<Summary<'a>> {
+    let text = |column: usize| Ok::<_, rusqlite::Error>(row.get_ref(column)?.as_str_or_null()?);
+    Ok((
+        row.get(0)?,
+        row.get_ref(1)?.as_str()?,
+        row.get(2)?,
+        text(3)?,
+        text(4)?,
+    ))
+}
+
+/// It is part of the stored format.
+pub(super) fn summary_term(summary: Summary<'_>) -> i64 {
+    hash(&json!(summary).to_string())
+}
+
+pub(super) const ADD_SUMMARY: &str = "INSERT OR IGNORE INTO search_summaries VALUES (?, ?, ?, ?, ?, ?)";
+pub(super) const ADD_POSTING: &str = "INSERT OR IGNORE INTO search_postings (type, cluster, namespace, name, term, object) VALUES (?, ?, ?, ?, ?, ?)";
 
 struct Writer<'a> {
     now: i64,
@@ -117,14 +161,14 @@ struct Writer<'a> {
     update: Statement<'a>,
     add_posting: Statement<'a>,
     delete_posting: Statement<'a>,
-    add_images: Statement<'a>,
-    delete_images: Statement<'a>,
+    add_summary: Statement<'a>,
+    delete_summary: Statement<'a>,
 }
 
 impl<'a> Writer<'a> {
     fn new(connection: &'a Connection, now: i64) -> rusqlite::Result<Self> {
-        const CONTENT: &str = "sequence, digest, kind, uid, owner_uid, resource_version, created_at, deleted_at, synced_at, labels, images, searchable, object";
-        const VALUES: &str = "?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?";
+        const CONTENT: &str = "sequence, digest, kind, uid, owner_uid, resource_version, created_at, deleted_at, synced_at, labels, images, status, unhealthy, searchable, object";
+        const VALUES: &str = "?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?";
         const KEY: &str = "type = ?1 AND cluster = ?2 AND namespace = ?3 AND name = ?4";
         let prepare = |text: &str| connection.prepare(text);
         Ok(Self {
@@ -138,7 +182,7 @@ impl<'a> Writer<'a> {
             )?,
             set_cursor: prepare("INSERT OR REPLACE INTO search_streams VALUES (?, ?, ?, ?)")?,
             find: prepare(&format!(
-                "SELECT id, digest, labels, images FROM search_objects WHERE {KEY}"
+                "SELECT type, kind, unhealthy, status, images, id, digest, labels FROM search_objects WHERE {KEY}"
             ))?,
             archive: prepare(
                 "INSERT INTO search_journal SELECT ?, sequence, type, cluster, object FROM search_objects WHERE id = ?",
@@ -150,13 +194,11 @@ impl<'a> Writer<'a> {
             update: prepare(&format!(
                 "UPDATE search_objects SET ({CONTENT}) = ({VALUES}) WHERE id = ?"
             ))?,
-            add_posting: prepare(
-                "INSERT OR IGNORE INTO search_postings (type, cluster, namespace, name, term, object) VALUES (?, ?, ?, ?, ?, ?)",
-            )?,
+            add_posting: prepare(ADD_POSTING)?,
             delete_posting: prepare(&format!("DELETE FROM search_postings WHERE {KEY} AND term = ?5"))?,
-            add_images: prepare("INSERT OR IGNORE INTO search_images VALUES (?, ?)")?,
-            delete_images: prepare(
-                "DELETE FROM search_images WHERE term = ?1 AND NOT EXISTS (SELECT 1 FROM search_postings WHERE term = ?1)",
+            add_summary: prepare(ADD_SUMMARY)?,
+            delete_summary: prepare(
+                "DELETE FROM search_summaries WHERE term = ?1 AND NOT EXISTS (SELECT 1 FROM search_postings WHERE term = ?1)",
             )?,
         })
     }
@@ -205,10 +247,10 @@ impl<'a> Writer<'a> {
     fn existing(&mut self, key: Key<'_>) -> rusqlite::Result<Option<Existing>> {
         let read = |row: &rusqlite::Row<'_>| {
             Ok(Existing {
-                id: row.get(0)?,
-                digest: row.get(1)?,
-                labels: terms_of(row.get_ref(2)?.as_blob()?).collect(),
-                images: row.get_ref(3)?.as_str_or_null()?.map(hash),
+                id: row.get(5)?,
+                digest: row.get(6)?,
+                labels: terms_of(row.get_ref(7)?.as_blob()?).collect(),
+                summary: summary_term(stored_summary(row)?),
             })
         };
         self.find.query_row(key, read).optional()
@@ -230,20 +272,20 @@ impl<'a> Writer<'a> {
             Some(new) => id = self.put(key, kind, old, new)?,
             None => drop(self.delete.execute([id])?),
         }
-        let images = new
-            .and_then(|new| new.images.as_deref())
-            .map(|images| (hash(images), images));
-        let sorted = |labels: &[i64], images: Option<i64>| {
-            labels
-                .iter()
-                .copied()
-                .chain(images)
-                .collect::<std::collections::BTreeSet<_>>()
-        };
-        let before = old.map(|old| sorted(&old.labels, old.images)).unwrap_or_default();
-        let after = new
-            .map(|new| sorted(&new.labels, images.map(|(term, _)| term)))
-            .unwrap_or_default();
+        let summary = new.map(|new| summary(key.0, kind, new));
+        let (old_term, new_term) = (old.map(|old| old.summary), summary.map(summary_term));
+        let before: BTreeSet<i64> = old
+            .iter()
+            .flat_map(|old| &old.labels)
+            .copied()
+            .chain(old_term)
+            .collect();
+        let after: BTreeSet<i64> = new
+            .iter()
+            .flat_map(|new| &new.labels)
+            .copied()
+            .chain(new_term)
+            .collect();
         let (type_id, cluster, namespace, name) = key;
         for term in before.difference(&after) {
             self.delete_posting
@@ -253,14 +295,14 @@ impl<'a> Writer<'a> {
             self.add_posting
                 .execute((type_id, cluster, namespace, name, term, id))?;
         }
-        if let Some(term) = old
-            .and_then(|old| old.images)
-            .filter(|term| !after.contains(term))
-        {
-            self.delete_images.execute([term])?;
-        }
-        if let Some(images) = images.filter(|(term, _)| !before.contains(term)) {
-            self.add_images.execute(images)?;
+        if old_term != new_term {
+            if let Some(term) = old_term {
+                self.delete_summary.execute([term])?;
+            }
+            if let Some((_, _, unhealthy, status, images)) = summary {
+                self.add_summary
+                    .execute((new_term, type_id, kind, unhealthy, status, images))?;
+            }
         }
         Ok(())
     }
@@ -286,6 +328,8 @@ impl<'a> Writer<'a> {
             self.now,
             labels,
             new.images,
+            new.status,
+            new.unhealthy,
             new.searchable,
             new.json
         ];

@@ -154,6 +154,7 @@ pub(crate) fn batch(cluster: &str, resource: &str, changes: impl IntoIterator<It
         changes: changes.into_iter().collect(),
         cursor: None,
         after: None,
+        history: None,
     }
 }
 

@@ -3,8 +3,11 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
 mod config;
+mod counts;
 mod harness;
+mod history;
 mod lists;
+mod migration;
 mod model;
 mod paging;
 mod postgres;
@@ -36,6 +39,12 @@ macro_rules! conformance {
 }
 
 conformance!(
+    counts::counts_what_a_list_holds,
+    counts::refuses_too_many_groups,
+    history::records_changes_but_no_first_sync_or_removal,
+    history::tells_content_from_status_and_heartbeats,
+    history::filters_and_pages_history,
+    history::trims_each_class_by_size_and_by_age,
     lists::filters_by_metadata,
     lists::filters_by_labels_and_fields,
     lists::finds,

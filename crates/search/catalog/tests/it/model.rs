@@ -3,8 +3,10 @@
 
 use catalog::Catalog;
 use clock::SplitMix;
+use query::Attribute;
 use serde_json::{Value, json};
 
+use crate::counts::tally;
 use crate::harness::{batch, gvr, list_all, names, put};
 use crate::queries::parse;
 
@@ -76,6 +78,34 @@ impl Pod {
         })
     }
 }
+
+type Values = fn(&Pod) -> Vec<String>;
+
+/// What pods are counted by.
+const ATTRIBUTES: [(&str, Values); 7] = [
+    ("cluster", |pod| vec![pod.cluster.into()]),
+    ("namespace", |_| Vec::new()),
+    ("name", |pod| vec![pod.name.clone()]),
+    ("status", |pod| vec![STATUSES[pod.status].into()]),
+    ("image", |pod| {
+        let tag = |it: &Container| {
+            it.version
+                .map_or("latest".into(), |it| format!("{}-alpine", VERSIONS[it]))
+        };
+        let image = |it: &Container| format!("{}:{}", REPOSITORIES[it.repository][1], tag(it));
+        pod.containers.iter().map(image).collect()
+    }),
+    ("spec.containers.name", |pod| {
+        pod.containers
+            .iter()
+            .map(|it| format!("c{}", it.repository))
+            .collect()
+    }),
+    ("spec.containers[resources.limits.cpu>1].name", |pod| {
+        let large = pod.containers.iter().filter(|it| it.cpu > Some(1));
+        large.map(|it| format!("c{}", it.repository)).collect()
+    }),
+];
 
 type Meaning = Box<dyn Fn(&Pod) -> bool>;
 
@@ -181,6 +211,17 @@ pub(crate) async fn agrees_with_a_naive_evaluation(catalog: &dyn Catalog) {
             watched.map(|(pod, _)| &*pod.name).collect::<Vec<_>>(),
             expected,
             "{text}"
+        );
+        let by: Vec<_> = (0..=random.below(2))
+            .map(|_| ATTRIBUTES[random.below(7)])
+            .collect();
+        query.count_by = by.iter().map(|it| Attribute::parse(it.0).unwrap()).collect();
+        let counted = pods.iter().filter(|pod| meaning(pod));
+        assert_eq!(
+            catalog.count(&query).await.unwrap(),
+            tally(counted.map(|pod| by.iter().map(|it| it.1(pod)).collect())),
+            "{text} by {:?}",
+            query.count_by
         );
         query.limit = Some(25);
         assert_eq!(

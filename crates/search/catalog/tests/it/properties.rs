@@ -5,14 +5,26 @@ use std::collections::BTreeMap;
 
 use catalog::Catalog;
 use clock::SplitMix;
-use query::{Grant, Query, ResourceFilter};
+use query::{Attribute, Grant, Query, ResourceFilter};
 use serde_json::{Value, json};
 
+use crate::counts::tally;
 use crate::harness::{batch, gvr, key_of, list_all, object, put, query};
 
 const CLUSTERS: [&str; 3] = ["a", "ab", "B"];
 const RESOURCES: [&str; 3] = ["deployments", "pods", "services"];
 const NAMESPACES: [&str; 3] = ["", "a", "b"];
+const ATTRIBUTES: [&str; 9] = [
+    "cluster",
+    "ns",
+    "name",
+    "status",
+    "label:a",
+    "status.a",
+    "status.a[].b",
+    "status[0].b.a",
+    "status.a[a!=1].b",
+];
 const WORDS: [&str; 14] = [
     "a",
     "ab",
@@ -65,6 +77,12 @@ fn random_object(random: &mut SplitMix) -> Value {
     for _ in 0..random.below(3) {
         rest["metadata"]["labels"][pick(random, &["a", "b"])] = pick(random, &["a", "ab", "1", ""]).into();
     }
+    if random.coin() {
+        let phases = [
+            "a", "ab,B", "Init:a,b", "Init:", ",", "x\0", "a%", "a\nb", "Failed",
+        ];
+        rest = json!({"metadata": rest["metadata"], "status": {"a": rest["status"], "phase": pick(random, &phases)}});
+    }
     let images = ["a", "a:1", "r/ab@s", "b:1", "a\nb", "a%"];
     rest["spec"]["containers"] = (0..random.below(3))
         .map(|_| json!({"image": pick(random, &images)}))
@@ -98,7 +116,7 @@ fn term(random: &mut SplitMix) -> String {
     let steps: String = (0..random.below(3))
         .map(|_| pick(random, &[".a", ".b", "[]", "[0]", "[1]"]))
         .collect();
-    let term = match random.below(12) {
+    let term = match random.below(15) {
         0 => format!("{}:{patterns}", pick(random, &["cluster", "ns", "name"])),
         1 => format!(
             "{}:{}",
@@ -140,6 +158,12 @@ fn term(random: &mut SplitMix) -> String {
             "status{steps}[a{}].b:*",
             pick(random, &["=a*", "!=1", ">0", "=*"])
         ),
+        10 | 11 => format!("status:{patterns}"),
+        12 => pick(
+            random,
+            &["is:unhealthy", "(is:unhealthy OR kind:pods OR image:a)"],
+        )
+        .into(),
         _ => format!("status{steps}.b:{patterns}"),
     };
     format!("{}{term}", pick(random, &["", "", "-"]))
@@ -185,12 +209,29 @@ pub(crate) async fn sql_agrees_with_matches(catalog: &dyn Catalog) {
         let query = Query {
             resources: resource(&mut random),
             grants: (random.below(4) == 0).then(|| vec![grant(&mut random), grant(&mut random)]),
+            count_by: (0..=random.below(2))
+                .map(|_| Attribute::parse(pick(&mut random, &ATTRIBUTES)).unwrap())
+                .collect(),
             limit: Some(pick(&mut random, &[11, 50, 500])),
             ..query(&format!("q={}", terms.join(" ")))
         };
         let matching = objects
             .iter()
             .filter(|((cluster, _, resource), object)| query.matches(cluster, &gvr(resource), object));
+        let counted = matching.clone().map(|((cluster, ..), object)| {
+            query
+                .count_by
+                .iter()
+                .map(|it| it.values(cluster, object))
+                .collect()
+        });
+        let counts = catalog.count(&query).await.unwrap();
+        assert_eq!(
+            counts,
+            tally(counted),
+            "round {round}: {terms:?} by {:?}",
+            query.count_by
+        );
         let expected: Vec<_> = matching.map(|(key, _)| key.clone()).collect();
         let rows = list_all(catalog, query).await;
         let found: Vec<_> = rows

@@ -282,11 +282,11 @@ pub(crate) async fn answers_or_refuses(catalog: &dyn Catalog) {
     assert_eq!(
         shown.join(" | "),
         "NotReady | Ready,SchedulingDisabled | CrashLoopBackOff | Completed | 0/2 ready | Evicted | Running | \
-         Init:CrashLoopBackOff | Lost | OOMKilled | Pending | 2/2 ready | NotReady | -"
+         Init:CrashLoopBackOff | Lost | OOMKilled | Pending | 2/2 ready | NotReady | -",
+        "these are stored: see catalog::SCHEMA_VERSION"
     );
 }
 
-/// Where the database cannot decide `is:`, the reader skips, limits and counts.
 pub(crate) async fn pages_and_counts_by_health(catalog: &dyn Catalog) {
     let pod = |n: usize| {
         let phase = if n.is_multiple_of(100) {

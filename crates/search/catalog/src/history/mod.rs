@@ -1,0 +1,203 @@
+//! What was created, changed and deleted. The writer copies changes from the journal in the transaction that makes
+//! them. All of it is the same on every database, which only supplies a [`Session`].
+//!
+//! A stream's history is a [`Recording`]. It starts once the stream is complete, and ends when the stream is removed or
+//! its rules change: the entries of an ended recording are never read, since they may hold what is no longer stored.
+
+mod read;
+mod record;
+mod trim;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use query::Gvr;
+
+pub(crate) use read::read;
+pub(crate) use record::record;
+pub(crate) use trim::trim;
+
+use crate::page::Snapshot;
+use crate::sql::{self, Builder, Dialect, Param, Statement};
+use crate::{Error, Stream};
+
+/// How the changes of a batch were observed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Observed {
+    /// Identifies the rules that select and prune the stream's objects.
+    pub rules: String,
+    /// What the synchronization was doing.
+    pub phase: Phase,
+    /// Objects may enter or leave the stream without being created or deleted.
+    pub is_partial: bool,
+}
+
+/// What the synchronization of a stream is doing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    /// A list is in progress.
+    Listing,
+    /// The batch completes a list.
+    Listed,
+    /// A resumed watch delivers what happened in the meantime.
+    Replaying,
+    /// A watch delivers changes as they happen.
+    Watching,
+}
+
+/// How much history is kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Retention {
+    /// For how long.
+    pub age: Duration,
+    /// How many bytes of JSON.
+    pub bytes: u64,
+}
+
+/// One change of an object. Times are microseconds since the epoch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    /// The object's cluster and resource.
+    pub stream: Arc<Stream>,
+    /// `Created`, `Changed`, `Deleted` or `Recreated`; in a partial stream also `Appeared` and `Disappeared`.
+    pub action: String,
+    /// When it was stored.
+    pub noticed_at: i64,
+    /// It happened between this and `noticed_at`; 0 if there is no lower bound.
+    pub earliest_at: i64,
+    /// The object before.
+    pub old: Option<Bytes>,
+    /// The object after.
+    pub new: Option<Bytes>,
+}
+
+/// A page of history. Times are microseconds since the epoch.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct History {
+    /// Oldest first. A page may have fewer than the limit, or none, and still a continue token.
+    pub entries: Vec<Entry>,
+    /// Set if more changes may follow.
+    pub continue_token: Option<String>,
+    /// When the history of each stream in the query's scope starts. A stream that is absent has none.
+    pub started_at: BTreeMap<Stream, i64>,
+    /// Retention has removed changes of the requested classes from before this time; 0 if it has removed none.
+    pub trimmed_at: i64,
+}
+
+/// Each class has its own share of the size, so that none crowds out another. The numbers are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Content = 0,
+    Status = 1,
+    Event = 2,
+}
+
+/// The columns of a row.
+pub(crate) trait Cells {
+    /// An integer, or a boolean as 0 or 1.
+    fn integer(&self, column: usize) -> Result<i64, Error>;
+    fn text(&self, column: usize) -> Result<&str, Error>;
+}
+
+/// A transaction.
+pub(crate) trait Session {
+    const DIALECT: Dialect;
+
+    /// Hands over rows until `take` answers false.
+    async fn each_row(
+        &mut self,
+        statement: Statement,
+        take: impl FnMut(&dyn Cells) -> Result<bool, Error> + Send,
+    ) -> Result<(), Error>;
+
+    async fn execute(&mut self, statement: Statement) -> Result<(), Error>;
+}
+
+/// A statement without parameters. Only numbers are ever written into a statement's text.
+fn plain(text: String) -> Statement {
+    Statement {
+        text,
+        params: Vec::new(),
+        callbacks: Vec::new(),
+    }
+}
+
+fn joined(numbers: impl IntoIterator<Item = i64>) -> String {
+    Vec::from_iter(numbers.into_iter().map(|number| number.to_string())).join(", ")
+}
+
+/// The first `N` columns of each row.
+async fn numbers<const N: usize>(session: &mut impl Session, text: String) -> Result<Vec<[i64; N]>, Error> {
+    let mut rows = Vec::new();
+    let take = |row: &dyn Cells| {
+        let mut cells = [0; N];
+        for (column, cell) in cells.iter_mut().enumerate() {
+            *cell = row.integer(column)?;
+        }
+        rows.push(cells);
+        Ok(true)
+    };
+    session.each_row(plain(text), take).await?;
+    Ok(rows)
+}
+
+/// A snapshot whose journal is the changes after `compacted` up to `sequence`.
+async fn snapshot(session: &mut impl Session, compacted: i64, sequence: i64) -> Result<Snapshot, Error> {
+    let mut types = BTreeMap::new();
+    let take = |row: &dyn Cells| {
+        let gvr = Gvr {
+            group: row.text(1)?.to_owned(),
+            version: row.text(2)?.to_owned(),
+            resource: row.text(3)?.to_owned(),
+        };
+        types.insert(row.integer(0)?, gvr);
+        Ok(true)
+    };
+    session.each_row(plain(sql::TYPES.to_owned()), take).await?;
+    Ok(Snapshot {
+        sequence,
+        compacted,
+        types,
+    })
+}
+
+/// A row of `search_history_streams`. Its `rules` are empty once it has ended.
+struct Recording {
+    id: i64,
+    rules: String,
+    started_at: i64,
+    /// The stream was up to date at this time.
+    seen_at: i64,
+}
+
+/// The recordings that have not ended, of some clusters or, if none is given, of all.
+async fn recordings<S: Session>(
+    session: &mut S,
+    snapshot: &Snapshot,
+    clusters: Vec<String>,
+) -> Result<BTreeMap<Stream, Recording>, Error> {
+    let mut sql = Builder::new(S::DIALECT, snapshot);
+    let mut text =
+        "SELECT cluster, type, id, rules, started_at, seen_at FROM search_history_streams WHERE rules <> ''"
+            .to_owned();
+    if !clusters.is_empty() {
+        let names = Vec::from_iter(clusters.into_iter().map(|name| sql.bind(Param::Text(name))));
+        text += &format!(" AND cluster IN ({})", names.join(", "));
+    }
+    let mut found = BTreeMap::new();
+    let take = |row: &dyn Cells| {
+        let recording = Recording {
+            id: row.integer(2)?,
+            rules: row.text(3)?.to_owned(),
+            started_at: row.integer(4)?,
+            seen_at: row.integer(5)?,
+        };
+        let stream = snapshot.stream(None, row.text(0)?, row.integer(1)?)?;
+        found.insert(Arc::unwrap_or_clone(stream), recording);
+        Ok(true)
+    };
+    session.each_row(sql.finish(text), take).await?;
+    Ok(found)
+}

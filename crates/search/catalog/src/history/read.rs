@@ -1,0 +1,119 @@
+//! A page of history. SQL selects by time, stream, namespace and name; the other filters are evaluated as for a watch.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use query::{Filter, Period, Query, Test};
+
+use super::{Cells, Class, Entry, History, Session, joined, numbers, recordings, snapshot};
+use crate::page::{MAX_BYTES, Snapshot};
+use crate::sql::{Builder, Dialect, Statement};
+use crate::{Error, Stream};
+
+/// A page ends once it has examined so many changes.
+const EXAMINED: usize = 2_000;
+
+fn is_on_name(filter: &Filter) -> bool {
+    matches!(filter.test, Test::Namespace(_) | Test::Name(_))
+}
+
+/// The changes of the objects that a query matches before or after the change.
+pub(crate) async fn read<S: Session>(
+    session: &mut S,
+    query: &Query,
+    period: &Period,
+) -> Result<History, Error> {
+    let snapshot = snapshot(session, 0, 0).await?;
+    let (mut history, mut streams, mut classes) = (History::default(), BTreeMap::new(), BTreeSet::new());
+    for (stream, recording) in recordings(session, &snapshot, Vec::new()).await? {
+        if query.includes_cluster(&stream.cluster) && query.includes_history_of(&stream.gvr) {
+            if stream.gvr.is_events() {
+                classes.insert(Class::Event as i64);
+            } else {
+                classes.insert(Class::Content as i64);
+                classes.extend(period.with_status.then_some(Class::Status as i64));
+            }
+            history.started_at.insert(stream.clone(), recording.started_at);
+            streams.insert(recording.id, Arc::new(stream));
+        }
+    }
+    if streams.is_empty() {
+        return Ok(history);
+    }
+    let trimmed = format!(
+        "SELECT max(trimmed_at) FROM search_history_classes WHERE class IN ({})",
+        joined(classes.clone())
+    );
+    history.trimmed_at = numbers(session, trimmed).await?.first().map_or(0, |[time]| *time);
+    let is_decided =
+        |filter: &&Filter| is_on_name(filter) || matches!(filter.test, Test::Cluster(_) | Test::Resource(_));
+    let undecided = Vec::from_iter(query.filters.iter().filter(|filter| !is_decided(filter)));
+    let limit = query.limit.unwrap_or(EXAMINED).min(EXAMINED);
+    let rows = if undecided.is_empty() { limit } else { EXAMINED };
+    let statement = select(S::DIALECT, &snapshot, query, period, (&streams, &classes), rows);
+    let (mut examined, mut bytes) = (0, 0);
+    let take = |row: &dyn Cells| {
+        let (stream, namespace) = (&streams[&row.integer(2)?], row.text(5)?);
+        let Stream { cluster, gvr } = &**stream;
+        let versions = [row.text(6)?, row.text(7)?];
+        let matches = |json: &&str| {
+            serde_json::from_str(json)
+                .is_ok_and(|object| undecided.iter().all(|it| it.matches(cluster, gvr, &object)))
+        };
+        let is_granted =
+            (query.grants.as_ref()).is_none_or(|all| all.iter().any(|it| it.allows(cluster, gvr, namespace)));
+        if is_granted && (undecided.is_empty() || versions.iter().any(matches)) {
+            let [old, new] =
+                versions.map(|json| (!json.is_empty()).then(|| Bytes::copy_from_slice(json.as_bytes())));
+            history.entries.push(Entry {
+                stream: Arc::clone(stream),
+                action: row.text(4)?.to_owned(),
+                noticed_at: row.integer(0)?,
+                earliest_at: row.integer(3)?,
+                old,
+                new,
+            });
+        }
+        examined += 1;
+        bytes += versions[0].len() + versions[1].len();
+        if examined == rows || history.entries.len() == limit || bytes >= MAX_BYTES {
+            history.continue_token = Some(period.continue_token((row.integer(0)?, row.integer(1)?)));
+        }
+        Ok(history.continue_token.is_none())
+    };
+    session.each_row(statement, take).await?;
+    Ok(history)
+}
+
+/// A change that was noticed late is selected if it may have happened in the period.
+fn select(
+    dialect: Dialect,
+    snapshot: &Snapshot,
+    query: &Query,
+    period: &Period,
+    (streams, classes): (&BTreeMap<i64, Arc<Stream>>, &BTreeSet<i64>),
+    rows: usize,
+) -> Statement {
+    let mut sql = Builder::new(dialect, snapshot);
+    let (time, sequence) = period.after.unwrap_or((period.since, 0));
+    let mut conditions = vec![
+        format!("noticed_at >= {time} AND (noticed_at > {time} OR sequence > {sequence})"),
+        format!("earliest_at < {}", period.before),
+        format!("stream IN ({})", joined(streams.keys().copied())),
+        // The index that starts with the class has the order only within one class; the addition rules it out.
+        format!(
+            "class {} ({})",
+            if classes.len() == 1 { "=" } else { "+ 0 IN" },
+            joined(classes.clone())
+        ),
+    ];
+    for filter in query.filters.iter().filter(|filter| is_on_name(filter)) {
+        conditions.push(sql.filter(filter, "h"));
+    }
+    sql.finish(format!(
+        "SELECT noticed_at, sequence, stream, earliest_at, action, namespace, old_object, new_object FROM search_history h
+         WHERE {} ORDER BY noticed_at, sequence LIMIT {rows}",
+        conditions.join(" AND ")
+    ))
+}

@@ -1,0 +1,247 @@
+//! Which changes of a commit enter history, and as what.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use machinery::meta;
+use query::{ResourceFilter, remove_noise};
+use serde_json::Value;
+
+use super::{Cells, Class, Observed, Phase, Recording, Session, joined, plain, recordings, snapshot};
+use crate::journal::{EventsBuilder, Version};
+use crate::page::Snapshot;
+use crate::record::hash;
+use crate::sql::{Builder, Param};
+use crate::{Batch, Error, Event, Stream, Written, signed};
+
+/// Changes that are read from the journal at once.
+const CHANGES: usize = 100;
+/// An `INSERT` ends after so many bytes.
+const INSERT_BYTES: usize = 1 << 20;
+/// What an entry counts for besides its JSON.
+const OVERHEAD_BYTES: usize = 256;
+/// How far a recording's `seen_at` may lag, in microseconds, so that most commits need not write it.
+const SEEN_LAG: i64 = 10_000_000;
+
+/// The changes of one batch that are recorded.
+struct Span {
+    sequences: RangeInclusive<i64>,
+    resource: ResourceFilter,
+    recording: i64,
+    earliest_at: i64,
+    is_partial: bool,
+}
+
+/// Adds the changes of a commit to history. `batches` are those that were written, in order, after the sequence number
+/// `before`.
+pub(crate) async fn record<S: Session>(
+    session: &mut S,
+    batches: &[(&Batch, Written)],
+    before: i64,
+    now: i64,
+) -> Result<(), Error> {
+    if batches.is_empty() {
+        return Ok(());
+    }
+    let mut snapshot = snapshot(session, before, before).await?;
+    let clusters = BTreeSet::from_iter(batches.iter().map(|(batch, _)| batch.stream.cluster.clone()));
+    let mut recordings = recordings(session, &snapshot, Vec::from_iter(clusters)).await?;
+    let (mut spans, mut seen) = (Vec::new(), Vec::new());
+    for (batch, written) in batches {
+        let first = snapshot.sequence + 1;
+        snapshot.sequence += signed(written.added + written.updated + written.deleted);
+        let (stream, observed) = (&batch.stream, batch.history.as_ref());
+        if let Some(current) = recordings.get(stream)
+            && observed.is_none_or(|observed| observed.rules != current.rules)
+        {
+            let end = format!(
+                "UPDATE search_history_streams SET rules = '' WHERE id = {}",
+                current.id
+            );
+            session.execute(plain(end)).await?;
+            recordings.remove(stream);
+        }
+        let Some(observed) = observed else { continue };
+        let Some(recording) = recordings.get(stream) else {
+            if observed.phase != Phase::Listing {
+                let started = start(session, &snapshot, stream, observed, now).await?;
+                recordings.insert(stream.clone(), started);
+            }
+            continue;
+        };
+        if matches!(observed.phase, Phase::Listed | Phase::Watching)
+            && now.abs_diff(recording.seen_at) > SEEN_LAG.cast_unsigned()
+        {
+            seen.push(recording.id);
+        }
+        spans.extend((first <= snapshot.sequence).then(|| Span {
+            sequences: first..=snapshot.sequence,
+            resource: ResourceFilter::from(&stream.gvr),
+            recording: recording.id,
+            earliest_at: match observed.phase {
+                Phase::Watching => now,
+                Phase::Listing | Phase::Listed | Phase::Replaying => recording.seen_at.min(now - 1),
+            },
+            is_partial: observed.is_partial,
+        }));
+    }
+    if !seen.is_empty() {
+        let text = format!(
+            "UPDATE search_history_streams SET seen_at = {now} WHERE id IN ({})",
+            joined(seen)
+        );
+        session.execute(plain(text)).await?;
+    }
+    copy(session, snapshot, &spans, now).await
+}
+
+async fn start<S: Session>(
+    session: &mut S,
+    snapshot: &Snapshot,
+    stream: &Stream,
+    observed: &Observed,
+    now: i64,
+) -> Result<Recording, Error> {
+    let type_id = joined(snapshot.type_ids(|gvr| *gvr == stream.gvr));
+    let (cluster, rules) = (stream.cluster.clone(), observed.rules.clone());
+    let id = hash(&format!(
+        "{now} {} {type_id} {rules} {cluster}",
+        snapshot.sequence
+    ));
+    let seen_at = if observed.phase == Phase::Replaying {
+        0
+    } else {
+        now
+    };
+    let mut sql = Builder::new(S::DIALECT, snapshot);
+    let text = format!(
+        "INSERT INTO search_history_streams (id, cluster, type, rules, started_at, seen_at)
+         VALUES ({id}, {}, {type_id}, {}, {now}, {seen_at})",
+        sql.bind(Param::Text(cluster)),
+        sql.bind(Param::Text(rules.clone()))
+    );
+    session.execute(sql.finish(text)).await?;
+    Ok(Recording {
+        id,
+        rules,
+        started_at: now,
+        seen_at,
+    })
+}
+
+/// Copies the changes of the spans from the journal.
+async fn copy<S: Session>(
+    session: &mut S,
+    mut snapshot: Snapshot,
+    spans: &[Span],
+    now: i64,
+) -> Result<(), Error> {
+    let (Some(first), Some(last)) = (spans.first(), spans.last()) else {
+        return Ok(());
+    };
+    snapshot.sequence = *last.sequences.end();
+    let resources = Vec::from_iter(spans.iter().map(|span| span.resource.clone()));
+    let (mut after, mut added) = (first.sequences.start() - 1, BTreeMap::<Class, usize>::new());
+    while after < snapshot.sequence {
+        let mut events = EventsBuilder::new(&snapshot, after.cast_unsigned(), CHANGES)?;
+        let statement = events.statement(S::DIALECT, &resources);
+        let push = |row: &dyn Cells| {
+            events.push(&Version {
+                sequence: row.integer(0)?,
+                is_new: row.integer(1)? != 0,
+                cluster: row.text(2)?,
+                type_id: row.integer(3)?,
+                json: row.text(4)?.as_bytes(),
+            })
+        };
+        session.each_row(statement, push).await?;
+        let events = events.finish();
+        after = signed(events.sequence);
+        let mut events = events.events.into_iter().peekable();
+        while events.peek().is_some() {
+            let (mut sql, mut rows, mut total) = (Builder::new(S::DIALECT, &snapshot), Vec::new(), 0);
+            while total < INSERT_BYTES
+                && let Some(event) = events.next()
+            {
+                let sequence = signed(event.sequence);
+                let span = &spans[spans.partition_point(|span| *span.sequences.end() < sequence)];
+                let is_recorded = span.sequences.contains(&sequence);
+                let Some((class, texts)) = is_recorded.then(|| entry(&event, span.is_partial)).flatten()
+                else {
+                    continue;
+                };
+                let bytes = OVERHEAD_BYTES + texts.iter().map(String::len).sum::<usize>();
+                total += bytes;
+                *added.entry(class).or_default() += bytes;
+                let numbers = joined([
+                    sequence,
+                    span.recording,
+                    class as i64,
+                    now,
+                    span.earliest_at,
+                    signed(bytes),
+                ]);
+                let texts = texts.map(|text| sql.bind(Param::Text(text))).join(", ");
+                rows.push(format!("({numbers}, {texts})"));
+            }
+            if !rows.is_empty() {
+                let text = format!(
+                    "INSERT INTO search_history (sequence, stream, class, noticed_at, earliest_at, bytes, action, namespace,
+                     name, old_object, new_object) VALUES {}",
+                    rows.join(", ")
+                );
+                session.execute(sql.finish(text)).await?;
+            }
+        }
+    }
+    for (class, bytes) in added {
+        let text = format!(
+            "UPDATE search_history_classes SET bytes = bytes + {bytes} WHERE class = {}",
+            class as i64
+        );
+        session.execute(plain(text)).await?;
+    }
+    Ok(())
+}
+
+/// The class of a change, with its action, namespace, name and two versions; `None` for a heartbeat.
+fn entry(event: &Event, is_partial: bool) -> Option<(Class, [String; 5])> {
+    let versions = [&event.old, &event.new];
+    let [old, new] = versions.map(|json| serde_json::from_slice::<Value>(json.as_ref()?).ok());
+    let object = new.as_ref().or(old.as_ref())?;
+    let (namespace, name) = (meta::namespace(object).to_owned(), meta::name(object).to_owned());
+    let (action, class) = match (old, new) {
+        (None, _) if is_partial => ("Appeared", Class::Content),
+        (_, None) if is_partial => ("Disappeared", Class::Content),
+        (None, _) => ("Created", Class::Content),
+        (_, None) => ("Deleted", Class::Content),
+        (Some(old), Some(new)) if meta::uid(&old) != meta::uid(&new) => ("Recreated", Class::Content),
+        (Some(old), Some(new)) => ("Changed", class_of_update(old, new)?),
+    };
+    let class = if event.stream.gvr.is_events() {
+        Class::Event
+    } else {
+        class
+    };
+    let [old, new] =
+        versions.map(|json| String::from_utf8_lossy(json.as_deref().unwrap_or_default()).into_owned());
+    Some((class, [action.to_owned(), namespace, name, old, new]))
+}
+
+fn class_of_update(mut old: Value, mut new: Value) -> Option<Class> {
+    // A Secret's values and pruned fields are not stored, so their change may leave no other trace.
+    let is_secret = meta::kind(&new) == "Secret" && meta::api_version(&new) == "v1";
+    let has_hidden_change = is_secret || meta::generation(&old) != meta::generation(&new);
+    let [old_status, new_status] = [&mut old, &mut new].map(|object| {
+        remove_noise(object, true);
+        object.as_object_mut()?.remove("status")
+    });
+    if old != new {
+        Some(Class::Content)
+    } else if old_status != new_status {
+        // Without a status subresource this also raises the generation.
+        Some(Class::Status)
+    } else {
+        has_hidden_change.then_some(Class::Content)
+    }
+}

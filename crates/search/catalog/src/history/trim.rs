@@ -1,0 +1,98 @@
+//! Retention: deletes the entries of ended recordings, and the oldest entries of each class.
+
+use jiff::Timestamp;
+
+use super::{Class, Retention, Session, joined, numbers, plain};
+use crate::{Error, TRANSACTION_ROWS, signed};
+
+/// Each class's percentage of the size.
+const SHARES: [(Class, i64); 3] = [(Class::Content, 70), (Class::Status, 20), (Class::Event, 10)];
+/// A transaction ends once it has deleted so many bytes.
+const TRANSACTION_BYTES: i64 = 16 << 20;
+/// Ages are measured by a stored clock that follows the real one by at most this many microseconds in each round of
+/// trimming, so that a clock that is set far ahead by mistake does not erase history.
+const CLOCK_STEP: i64 = 300_000_000;
+
+/// Does one bounded step of a round of trimming; true if another step is needed.
+pub(crate) async fn trim(
+    session: &mut impl Session,
+    retention: Retention,
+    now: Timestamp,
+) -> Result<bool, Error> {
+    let ended = "SELECT id FROM search_history_streams WHERE rules = ''".to_owned();
+    let ended = joined(numbers(session, ended).await?.into_iter().map(|[id]| id));
+    if !ended.is_empty() {
+        let rows = entries(session, &format!("stream IN ({ended})")).await?;
+        if rows.is_empty() {
+            let text = format!("DELETE FROM search_history_streams WHERE id IN ({ended})");
+            session.execute(plain(text)).await?;
+        }
+        delete(session, &rows).await?;
+        return Ok(true);
+    }
+    let states = "SELECT bytes, clock FROM search_history_classes ORDER BY class".to_owned();
+    let (now, mut clocks) = (now.as_microsecond(), Vec::new());
+    for ((class, share), [bytes, clock]) in SHARES.into_iter().zip(numbers(session, states).await?) {
+        let class = class as i64;
+        let mut rows = entries(session, &format!("class = {class} ORDER BY noticed_at, sequence")).await?;
+        let Some([_, _, oldest, _]) = rows.first() else {
+            continue;
+        };
+        let clock = clock.max(*oldest).saturating_add(CLOCK_STEP).min(now);
+        let expired = clock.saturating_sub(signed(retention.age.as_micros()));
+        let mut excess = bytes - signed(retention.bytes) / 100 * share;
+        rows.retain(|[_, _, time, bytes]| {
+            excess -= bytes;
+            excess + bytes > 0 || *time < expired
+        });
+        if let Some([_, _, time, _]) = rows.last() {
+            let text = format!(
+                "UPDATE search_history_classes SET trimmed_at = {time} + 1 WHERE class = {class} AND trimmed_at <= {time}"
+            );
+            session.execute(plain(text)).await?;
+            delete(session, &rows).await?;
+            return Ok(true);
+        }
+        clocks.push(format!(
+            "UPDATE search_history_classes SET clock = {clock} WHERE class = {class} AND clock < {clock}"
+        ));
+    }
+    for text in clocks {
+        session.execute(plain(text)).await?;
+    }
+    Ok(false)
+}
+
+/// The sequence number, class, time and size of as many entries as one transaction deletes.
+async fn entries(session: &mut impl Session, condition: &str) -> Result<Vec<[i64; 4]>, Error> {
+    let text = format!(
+        "SELECT sequence, class, noticed_at, bytes FROM search_history WHERE {condition} LIMIT {TRANSACTION_ROWS}"
+    );
+    let (mut rows, mut total) = (numbers(session, text).await?, 0);
+    rows.retain(|[_, _, _, bytes]| {
+        total += bytes;
+        total - bytes < TRANSACTION_BYTES
+    });
+    Ok(rows)
+}
+
+async fn delete(session: &mut impl Session, rows: &[[i64; 4]]) -> Result<(), Error> {
+    for (class, _) in SHARES {
+        let class = class as i64;
+        let rows = Vec::from_iter(rows.iter().filter(|row| row[1] == class));
+        if rows.is_empty() {
+            continue;
+        }
+        let (sequences, bytes) = (
+            joined(rows.iter().map(|row| row[0])),
+            rows.iter().map(|row| row[3]).sum::<i64>(),
+        );
+        for text in [
+            format!("DELETE FROM search_history WHERE sequence IN ({sequences})"),
+            format!("UPDATE search_history_classes SET bytes = bytes - {bytes} WHERE class = {class}"),
+        ] {
+            session.execute(plain(text)).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,64 @@
+//! PostgreSQL as a [`Session`] of history.
+
+use std::time::Duration;
+
+use query::{Period, Query};
+
+use super::read::Reader;
+use super::{Client, SILENCE, write};
+use crate::history::{Cells, Session};
+use crate::sql::{Dialect, Statement};
+use crate::{Error, History, Retention};
+
+pub(super) async fn read(
+    client: &mut Client,
+    query: Query,
+    period: Period,
+    timeout: Duration,
+) -> Result<History, Error> {
+    let (mut session, _) = Reader::begin(client, timeout, "SET LOCAL enable_sort = off").await?;
+    crate::history::read(&mut session, &query, &period).await
+}
+
+pub(super) async fn trim(
+    client: &mut Client,
+    retention: Retention,
+    now: jiff::Timestamp,
+) -> Result<bool, Error> {
+    let (transaction, _) = write::lock(client).await?;
+    let mut session = Reader {
+        transaction,
+        timeout: SILENCE,
+    };
+    let has_more = crate::history::trim(&mut session, retention, now).await?;
+    session.transaction.commit().await?;
+    Ok(has_more)
+}
+
+impl Cells for tokio_postgres::Row {
+    fn integer(&self, column: usize) -> Result<i64, Error> {
+        Ok(self
+            .try_get(column)
+            .or_else(|_| self.try_get::<_, bool>(column).map(i64::from))?)
+    }
+
+    fn text(&self, column: usize) -> Result<&str, Error> {
+        Ok(self.try_get(column)?)
+    }
+}
+
+impl Session for Reader<'_> {
+    const DIALECT: Dialect = Dialect::Postgres;
+
+    async fn each_row(
+        &mut self,
+        statement: Statement,
+        mut take: impl FnMut(&dyn Cells) -> Result<bool, Error> + Send,
+    ) -> Result<(), Error> {
+        Reader::each_row(self, statement, |row| take(row)).await
+    }
+
+    async fn execute(&mut self, statement: Statement) -> Result<(), Error> {
+        Reader::each_row(self, statement, |_| Ok(true)).await
+    }
+}

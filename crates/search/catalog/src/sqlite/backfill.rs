@@ -1,0 +1,50 @@
+//! Derives the columns and the summaries of the objects that an earlier schema stored. Each transaction records how far
+//! it got, so an interrupted backfill continues at the next start.
+
+use rusqlite::{Connection, TransactionBehavior};
+
+use super::write::{ADD_POSTING, ADD_SUMMARY, stored_summary, summary, summary_term};
+use crate::record::Columns;
+use crate::{TRANSACTION_ROWS, signed};
+
+pub(super) fn run(connection: &mut Connection) -> rusqlite::Result<()> {
+    let mut progress = crate::Backfill::default();
+    loop {
+        let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+        let Some(after) = transaction.query_row("SELECT backfill FROM search_state", [], |row| row.get(0))?
+        else {
+            return Ok(());
+        };
+        let ids = derive(&transaction, after)?;
+        transaction.execute("UPDATE search_state SET backfill = ?", [ids.last()])?;
+        transaction.commit()?;
+        progress.add(ids.len());
+    }
+}
+
+/// Processes the next objects, and returns their ids.
+fn derive(connection: &Connection, after: i64) -> rusqlite::Result<Vec<i64>> {
+    let mut select = connection.prepare(
+        "SELECT type, kind, unhealthy, status, images, id, cluster, namespace, name, object FROM search_objects
+         WHERE id > ? ORDER BY id LIMIT ?",
+    )?;
+    let mut update =
+        connection.prepare("UPDATE search_objects SET unhealthy = ?, status = ?, images = ? WHERE id = ?")?;
+    let (mut add_summary, mut add_posting) =
+        (connection.prepare(ADD_SUMMARY)?, connection.prepare(ADD_POSTING)?);
+    let ids = select.query_map((after, signed(TRANSACTION_ROWS)), |row| {
+        let text = |column: usize| Ok::<_, rusqlite::Error>(row.get_ref(column)?.as_str()?);
+        let (old, id, columns) = (stored_summary(row)?, row.get(5)?, Columns::of_stored(text(9)?));
+        let new = columns
+            .as_ref()
+            .map_or(old, |columns| summary(old.0, old.1, columns));
+        let (term, (type_id, kind, unhealthy, status, images)) = (summary_term(new), new);
+        add_summary.execute((term, type_id, kind, unhealthy, status, images))?;
+        add_posting.execute((type_id, text(6)?, text(7)?, text(8)?, term, id))?;
+        if new != old {
+            update.execute((unhealthy, status, images, id))?;
+        }
+        Ok(id)
+    })?;
+    ids.collect()
+}

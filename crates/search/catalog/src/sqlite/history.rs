@@ -1,0 +1,53 @@
+//! SQLite as a [`Session`] of history.
+
+use futures::FutureExt as _;
+use rusqlite::{Connection, TransactionBehavior, params_from_iter};
+
+use super::read;
+use crate::history::{Cells, Session};
+use crate::sql::{Dialect, Statement};
+use crate::{Error, Retention};
+
+/// The result of work on a session, which blocks and so never waits.
+pub(super) fn finished<T>(work: impl Future<Output = T>) -> T {
+    work.now_or_never().expect("a session of SQLite never waits")
+}
+
+pub(super) fn trim(
+    connection: &mut Connection,
+    retention: Retention,
+    now: jiff::Timestamp,
+) -> Result<bool, Error> {
+    let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+    let has_more = finished(crate::history::trim(&mut &*transaction, retention, now))?;
+    transaction.commit()?;
+    Ok(has_more)
+}
+
+impl Cells for rusqlite::Row<'_> {
+    fn integer(&self, column: usize) -> Result<i64, Error> {
+        Ok(self.get(column)?)
+    }
+
+    fn text(&self, column: usize) -> Result<&str, Error> {
+        Ok(self.get_ref(column)?.as_str()?)
+    }
+}
+
+impl Session for &Connection {
+    const DIALECT: Dialect = Dialect::Sqlite;
+
+    async fn each_row(
+        &mut self,
+        statement: Statement,
+        mut take: impl FnMut(&dyn Cells) -> Result<bool, Error> + Send,
+    ) -> Result<(), Error> {
+        read::each_row(self, statement, |row| take(row))
+    }
+
+    async fn execute(&mut self, statement: Statement) -> Result<(), Error> {
+        let (mut prepared, params) = read::prepare(self, statement)?;
+        prepared.execute(params_from_iter(params))?;
+        Ok(())
+    }
+}

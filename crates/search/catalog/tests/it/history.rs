@@ -1,0 +1,344 @@
+//! What enters history, how it is found, and how long it stays.
+
+use std::time::Duration;
+
+use catalog::{Catalog, Change, Entry, History, Observed, Phase, Retention};
+use clock::Env;
+use jiff::{SignedDuration, Timestamp};
+use query::{Grant, Period, Query};
+use serde_json::{Value, json};
+
+use crate::harness::{batch, delete, key_of, object, put, query, stream};
+
+const ALWAYS: Period = Period {
+    since: 0,
+    before: i64::MAX,
+    with_status: false,
+    after: None,
+};
+const WITH_STATUS: Period = Period {
+    with_status: true,
+    ..ALWAYS
+};
+const PLENTY: Retention = Retention {
+    age: Duration::from_hours(24),
+    bytes: 1 << 30,
+};
+
+fn observed(phase: Phase) -> Observed {
+    Observed {
+        rules: "rules".into(),
+        phase,
+        is_partial: false,
+    }
+}
+
+/// Writes to `CLUSTER/RESOURCE`.
+async fn write_as(catalog: &dyn Catalog, place: &str, observed: Observed, changes: Vec<Change>) {
+    let (cluster, resource) = place.split_once('/').unwrap();
+    let mut batch = batch(cluster, resource, changes);
+    batch.history = Some(observed);
+    catalog.write(batch).await.unwrap();
+}
+
+async fn write(catalog: &dyn Catalog, place: &str, phase: Phase, changes: Vec<Change>) {
+    write_as(catalog, place, observed(phase), changes).await;
+}
+
+fn web(name: &str, rest: Value) -> Change {
+    put(&object("web", name, rest))
+}
+
+/// All pages as one.
+async fn read(catalog: &dyn Catalog, query: &Query, mut period: Period) -> History {
+    let mut entries = Vec::new();
+    loop {
+        let mut page = catalog.history(query, &period).await.unwrap();
+        assert!(page.entries.len() <= query.limit.unwrap_or(usize::MAX));
+        entries.append(&mut page.entries);
+        let Some(token) = page.continue_token.take() else {
+            return History { entries, ..page };
+        };
+        let parameters = [("changedSince".into(), "1h".into()), ("continue".into(), token)];
+        period.after = Period::parse(&parameters, Env::system().now())
+            .unwrap()
+            .unwrap()
+            .after;
+    }
+}
+
+fn describe(history: &History) -> String {
+    let line = |entry: &Entry| {
+        let (_, name) = key_of(entry.new.as_ref().or(entry.old.as_ref()).unwrap());
+        format!("{} {name}", entry.action)
+    };
+    Vec::from_iter(history.entries.iter().map(line)).join(", ")
+}
+
+async fn changes(catalog: &dyn Catalog, url: &str, period: Period) -> String {
+    describe(&read(catalog, &query(url), period).await)
+}
+
+async fn trim(catalog: &dyn Catalog, retention: Retention, now: Timestamp) -> usize {
+    let mut steps = 1;
+    while catalog.trim_history(retention, now).await.unwrap() {
+        steps += 1;
+    }
+    steps
+}
+
+pub(crate) async fn records_changes_but_no_first_sync_or_removal(catalog: &dyn Catalog) {
+    let version = |uid: &str, spec: &str| json!({"metadata": {"uid": uid}, "spec": spec});
+    let first = ["x", "y", "z"].map(|name| web(name, version(name, "1")));
+    write(catalog, "a/pods", Phase::Listing, first[..2].into()).await;
+    assert_eq!(read(catalog, &query(""), ALWAYS).await, History::default());
+    write(catalog, "a/pods", Phase::Listed, first[2..].into()).await;
+    assert_eq!(changes(catalog, "", ALWAYS).await, "");
+
+    let live = [
+        web("n", version("n", "1")),
+        web("n", version("n", "\0")),
+        delete("web", "n"),
+    ];
+    // Another cluster's first sync may share the commit.
+    tokio::join!(
+        write(catalog, "a/pods", Phase::Watching, live[..1].into()),
+        write(catalog, "b/pods", Phase::Listed, first.to_vec()),
+        write(catalog, "a/pods", Phase::Watching, live[1..].into()),
+    );
+    let watched = read(catalog, &query(""), ALWAYS).await;
+    assert_eq!(describe(&watched), "Created n, Changed n, Deleted n");
+    let spec = |json: &Option<bytes::Bytes>| {
+        json.as_ref()
+            .map(|it| serde_json::from_slice::<Value>(it).unwrap()["spec"].take())
+    };
+    let specs = Vec::from_iter(watched.entries.iter().map(|it| [spec(&it.old), spec(&it.new)]));
+    assert_eq!(json!(specs), json!([[null, "1"], ["1", "\0"], ["\0", null]]));
+    assert!(watched.entries.iter().all(|it| it.earliest_at == it.noticed_at));
+
+    let relisted = vec![
+        first[0].clone(),
+        web("y", version("other", "1")),
+        delete("web", "z"),
+    ];
+    write(catalog, "a/pods", Phase::Listing, relisted).await;
+    let all = read(catalog, &query(""), ALWAYS).await;
+    assert_eq!(
+        describe(&all),
+        "Created n, Changed n, Deleted n, Recreated y, Deleted z"
+    );
+    let late = &all.entries[3];
+    assert!((all.started_at[&stream("a", "pods")]..late.noticed_at).contains(&late.earliest_at));
+    // What was noticed late belongs to every period that it may have happened in.
+    let before = |before| Period { before, ..ALWAYS };
+    assert_eq!(
+        changes(catalog, "q=name:z", before(late.earliest_at + 1)).await,
+        "Deleted z"
+    );
+    assert_eq!(changes(catalog, "q=name:z", before(late.earliest_at)).await, "");
+    let since = |since| Period { since, ..ALWAYS };
+    assert_eq!(
+        changes(catalog, "", since(late.noticed_at)).await,
+        "Recreated y, Deleted z"
+    );
+    assert_eq!(changes(catalog, "", since(late.noticed_at + 1)).await, "");
+
+    let partial = Observed {
+        is_partial: true,
+        ..observed(Phase::Watching)
+    };
+    write_as(
+        catalog,
+        "b/pods",
+        partial,
+        vec![live[0].clone(), delete("web", "x")],
+    )
+    .await;
+    catalog.remove(&stream("a", "pods")).await.unwrap();
+    assert_eq!(changes(catalog, "", ALWAYS).await, "Appeared n, Disappeared x");
+
+    // Other rules may prune what the earlier entries hold.
+    let pruning = |phase| Observed {
+        rules: "other".into(),
+        ..observed(phase)
+    };
+    write_as(
+        catalog,
+        "b/pods",
+        pruning(Phase::Listing),
+        vec![web("y", json!({}))],
+    )
+    .await;
+    assert_eq!(read(catalog, &query(""), ALWAYS).await, History::default());
+    write_as(
+        catalog,
+        "b/pods",
+        pruning(Phase::Listed),
+        vec![delete("web", "z")],
+    )
+    .await;
+    write_as(
+        catalog,
+        "b/pods",
+        pruning(Phase::Watching),
+        vec![delete("web", "y")],
+    )
+    .await;
+    // The ended recordings no longer count towards the size.
+    trim(catalog, Retention { bytes: 700, ..PLENTY }, Env::system().now()).await;
+    let restarted = read(catalog, &query(""), ALWAYS).await;
+    assert_eq!((&*describe(&restarted), restarted.trimmed_at), ("Deleted y", 0));
+    assert!(restarted.started_at[&stream("b", "pods")] > late.noticed_at);
+
+    catalog.write(batch("b", "pods", [])).await.unwrap();
+    assert_eq!(read(catalog, &query(""), ALWAYS).await, History::default());
+}
+
+pub(crate) async fn tells_content_from_status_and_heartbeats(catalog: &dyn Catalog) {
+    let versions = |n: i64| {
+        let lease = |spec| json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": spec});
+        let all = [
+            ("version", json!({"metadata": {"managedFields": [n]}})),
+            ("renewed", lease(json!({"renewTime": n}))),
+            (
+                "beat",
+                json!({"status": {"conditions": [{"lastHeartbeatTime": n}]}}),
+            ),
+            (
+                "status",
+                json!({"metadata": {"generation": n}, "status": {"phase": n}}),
+            ),
+            ("elected", lease(json!({"renewTime": n, "holderIdentity": n}))),
+            ("both", json!({"spec": {"renewTime": n}, "status": {"phase": n}})),
+            ("label", json!({"metadata": {"labels": {"n": n.to_string()}}})),
+            ("pruned", json!({"metadata": {"generation": n}})),
+            (
+                "secret",
+                json!({"apiVersion": "v1", "kind": "Secret", "data": {"key": ""}}),
+            ),
+        ];
+        Vec::from(all.map(|(name, mut rest)| {
+            rest["metadata"]["resourceVersion"] = n.to_string().into();
+            web(name, rest)
+        }))
+    };
+    write(catalog, "a/things", Phase::Listed, versions(1)).await;
+    write(catalog, "a/things", Phase::Watching, versions(2)).await;
+    let content = "Changed elected, Changed both, Changed label, Changed pruned, Changed secret";
+    assert_eq!(changes(catalog, "", ALWAYS).await, content);
+    assert_eq!(
+        changes(catalog, "", WITH_STATUS).await,
+        format!("Changed status, {content}")
+    );
+}
+
+pub(crate) async fn filters_and_pages_history(catalog: &dyn Catalog) {
+    let pod = |namespace, name, image: &str| {
+        put(&object(
+            namespace,
+            name,
+            json!({"kind": "Pod", "spec": {"containers": [{"image": image}]}}),
+        ))
+    };
+    for place in ["a/pods", "b/pods", "a/events"] {
+        write(catalog, place, Phase::Listed, vec![pod("web", "old", "nginx:1")]).await;
+    }
+    write(
+        catalog,
+        "a/pods",
+        Phase::Watching,
+        vec![pod("web", "old", "redis"), pod("db", "new", "mysql")],
+    )
+    .await;
+    write(catalog, "b/pods", Phase::Watching, vec![delete("web", "old")]).await;
+    write(
+        catalog,
+        "a/events",
+        Phase::Watching,
+        vec![web("event", json!({}))],
+    )
+    .await;
+    for (terms, expected) in [
+        ("", "Changed old, Created new, Deleted old"),
+        ("image:nginx", "Changed old, Deleted old"),
+        ("image:redis", "Changed old"),
+        ("image:redis image:nginx", ""),
+        ("cluster:b", "Deleted old"),
+        ("-ns:web", "Created new"),
+        ("name:o* -cluster:b", "Changed old"),
+        ("cluster:b OR ns:db", "Created new, Deleted old"),
+        ("kind:events", "Created event"),
+        (
+            "kind:events,pods cluster:a",
+            "Changed old, Created new, Created event",
+        ),
+    ] {
+        for limit in [1, 2, 500] {
+            let url = format!("q={terms}&limit={limit}");
+            assert_eq!(changes(catalog, &url, ALWAYS).await, expected, "{url}");
+        }
+    }
+    let mut granted = query("limit=1");
+    granted.grants = Some(vec![Grant {
+        clusters: vec!["a".into()],
+        namespaces: Some(vec!["db".into()]),
+        ..Grant::default()
+    }]);
+    assert_eq!(describe(&read(catalog, &granted, ALWAYS).await), "Created new");
+}
+
+pub(crate) async fn trims_each_class_by_size_and_by_age(catalog: &dyn Catalog) {
+    for place in ["a/pods", "a/events"] {
+        write(catalog, place, Phase::Listed, Vec::new()).await;
+    }
+    write(catalog, "a/pods", Phase::Watching, vec![web("real", json!({}))]).await;
+    let statuses = (0..50).map(|n| web("real", json!({"status": n})));
+    write(catalog, "a/pods", Phase::Watching, statuses.collect()).await;
+    let events = (0..2_100).map(|n| web(&format!("e{n}"), json!({})));
+    write(catalog, "a/events", Phase::Watching, events.collect()).await;
+    // The last of them is beyond what one page examines.
+    let last = "q=kind:events (name:e2099 OR label:absent)";
+    assert_eq!(changes(catalog, last, ALWAYS).await, "Created e2099");
+
+    let now = Env::system().now();
+    assert!(
+        trim(
+            catalog,
+            Retention {
+                bytes: 10_000,
+                ..PLENTY
+            },
+            now
+        )
+        .await
+            > 3
+    );
+    let kept = read(catalog, &query(""), ALWAYS).await;
+    assert_eq!((&*describe(&kept), kept.trimmed_at), ("Created real", 0));
+    let kept = read(catalog, &query(""), WITH_STATUS).await;
+    assert!(
+        (2..10).contains(&kept.entries.len()) && kept.trimmed_at > 0,
+        "{kept:?}"
+    );
+    let events = changes(catalog, "q=kind:events", ALWAYS).await;
+    assert_eq!(events, "Created e2097, Created e2098, Created e2099");
+
+    let hour = Retention {
+        age: Duration::from_hours(1),
+        ..PLENTY
+    };
+    for wrong in [24 * 365, -24 * 365 * 50] {
+        trim(catalog, hour, now + SignedDuration::from_hours(wrong)).await;
+    }
+    assert_eq!(changes(catalog, "", ALWAYS).await, "Created real");
+    for (minutes, expected) in [(50, "Created real"), (61, "")] {
+        for _ in 0..12 {
+            trim(catalog, hour, now + SignedDuration::from_mins(minutes)).await;
+        }
+        let kept = read(catalog, &query(""), ALWAYS).await;
+        assert_eq!(
+            (&*describe(&kept), kept.trimmed_at > 0),
+            (expected, expected.is_empty())
+        );
+    }
+}
