@@ -9,12 +9,12 @@ use jiff::Timestamp;
 use kubeio::Discovery;
 use machinery::json::list;
 use machinery::{ApiResource, builtin, conditions, meta};
-use query::Pattern;
+use query::selection::includes;
 use search_api::{SyncResources, check_kubeconfig};
 use serde_json::{Map, Value, json};
 
 use crate::members::{digest, suffixed};
-use crate::{Config, decode, policy};
+use crate::{Config, decode};
 
 /// The account's namespace in the member.
 pub(crate) const NAMESPACE: &str = "tombolo-search";
@@ -90,22 +90,6 @@ pub(crate) fn keep_only_refusals(cluster: &mut Value) {
 /// After [`keep_only_refusals`]: whether the account may be gone, or lack a resource that is new.
 pub(crate) fn is_refused(cluster: &Value) -> bool {
     cluster["status"]["refusals"].is_array()
-}
-
-/// Whether an entry of `syncResources` selects a resource, as the synchronization reads it.
-fn includes(entry: &SyncResources, resource: &ApiResource) -> bool {
-    let names = [
-        resource.plural.to_string(),
-        resource.kind.to_lowercase(),
-        policy::qualified(&resource.group, &resource.plural),
-    ];
-    let is_listed = |name: &String| name == "*" || names[..2].contains(&name.to_lowercase());
-    let is_excluded = |pattern: &String| {
-        let pattern = [Pattern::glob(&pattern.to_lowercase())];
-        names.iter().any(|name| Pattern::any(&pattern, name))
-    };
-    (entry.group == "*" || entry.group == resource.group && entry.resources.iter().any(is_listed))
-        && !entry.exclude_resources.iter().any(is_excluded)
 }
 
 impl Request {
@@ -190,8 +174,10 @@ impl Request {
         for served in &discovery.resources {
             let resource = &served.resource;
             let is_custom = || !builtin::resources().iter().any(|it| it.group == resource.group);
-            let is_selected = self.resources.iter().any(|entry| includes(entry, resource))
-                || self.all_custom_resources && is_custom();
+            let is_selected =
+                self.resources.iter().any(|entry| {
+                    includes(&entry.group, &entry.resources, &entry.exclude_resources, resource)
+                }) || self.all_custom_resources && is_custom();
             if is_selected && served.verbs.iter().any(|verb| verb == "watch") {
                 readable
                     .entry(&resource.group)

@@ -266,6 +266,9 @@ pub struct Extent {
     /// Patterns of the namespaces that are left out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exclude_namespaces: Vec<String>,
+    /// Paths of the fields that are removed from its objects.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub prune_fields: Vec<String>,
     /// How many objects cannot be stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unstored_count: Option<i64>,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use catalog::Retention;
+use machinery::quantity::Quantity;
 use search_api::NAMESPACE;
 
 /// Settings of the synchronization and of the API.
@@ -23,6 +25,8 @@ pub struct Config {
     pub authorize_objects: bool,
     /// Changes that a watch can resume across. Default 100,000.
     pub journal_length: u64,
+    /// How much history is kept; none if its age is zero. Default 7 days and 1 GiB.
+    pub history: Retention,
     /// Watches end after this long at the latest. Default 30 minutes.
     pub watch_limit: Duration,
     /// Between two health checks of a cluster, plus up to half as much. Default 5 s.
@@ -44,6 +48,10 @@ impl Default for Config {
             allow_unsafe_kubeconfigs: false,
             authorize_objects: false,
             journal_length: 100_000,
+            history: Retention {
+                age: Duration::from_hours(7 * 24),
+                bytes: 1 << 30,
+            },
             watch_limit: Duration::from_mins(30),
             health_period: Duration::from_secs(5),
             verify_after: Duration::from_mins(20),
@@ -69,6 +77,28 @@ impl Config {
             return Err(FlagError::Needed);
         }
         Ok(self)
+    }
+
+    /// With the values of `--history-retention` and `--history-size`.
+    ///
+    /// # Errors
+    /// [`FlagError::HistoryRetention`] or [`FlagError::HistorySize`].
+    pub fn with_history(mut self, retention: &str, size: &str) -> Result<Self, FlagError> {
+        let micros = query::duration_micros(retention).or((retention == "0").then_some(0));
+        let micros = micros.ok_or_else(|| FlagError::HistoryRetention(retention.to_owned()))?;
+        let bytes = Quantity::parse(size)
+            .ok()
+            .and_then(|size| u64::try_from(size.value()).ok());
+        let bytes = bytes.filter(|bytes| *bytes >= 1 << 20);
+        self.history = Retention {
+            age: Duration::from_micros(micros.cast_unsigned()),
+            bytes: bytes.ok_or_else(|| FlagError::HistorySize(size.to_owned()))?,
+        };
+        Ok(self)
+    }
+
+    pub(crate) fn keeps_history(&self) -> bool {
+        !self.history.age.is_zero()
     }
 }
 
@@ -178,6 +208,12 @@ pub enum FlagError {
     /// There is no such subresource.
     #[error("--allowed-proxy-subresources: {0:?} is not one of {known}", known = SUBRESOURCES.join(", "))]
     Subresource(String),
+    /// It is not a duration.
+    #[error("--history-retention: {0:?} is not a duration such as 7d or 36h, nor 0 for no history")]
+    HistoryRetention(String),
+    /// It is not a quantity, or too small.
+    #[error("--history-size: {0:?} is not a size of at least 1Mi, such as 500Mi or 2Gi")]
+    HistorySize(String),
 }
 
 impl Gates {
@@ -226,6 +262,22 @@ mod tests {
         }
         for word in ["pods/trace", "foo/portforward", "pods/log/extra"] {
             assert_eq!(read(word), Err(FlagError::Subresource(word.to_owned())));
+        }
+    }
+
+    #[test]
+    fn the_limits_of_history_are_read_or_refused_by_name() {
+        let read = |age, size| Config::default().with_history(age, size);
+        assert_eq!(read("7d", "1Gi").unwrap().history, Config::default().history);
+        assert!(!read("0", "1Mi").unwrap().keeps_history());
+        for age in ["", "7", "-1d", "1 week", "99999999999y"] {
+            assert_eq!(
+                read(age, "1Gi").err(),
+                Some(FlagError::HistoryRetention(age.into()))
+            );
+        }
+        for size in ["", "0", "500m", "1GB", "-1Gi"] {
+            assert_eq!(read("7d", size).err(), Some(FlagError::HistorySize(size.into())));
         }
     }
 

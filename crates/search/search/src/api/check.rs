@@ -1,11 +1,13 @@
 //! What a query needs from outside its text: the labels of clusters, and whether its fields exist.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kubeio::ListOptions;
+use machinery::schema::Schema;
 use machinery::{ApiError, Reason, meta};
-use query::{Filter, Query, ResourceFilter, Test};
+use query::{Clause, Filter, Query, ResourceFilter, Test};
 use rest::kinds::Kind;
+use rest::resource::builtin;
 use search_api::MANAGED_CLUSTERS;
 use serde_json::Value;
 
@@ -14,6 +16,8 @@ use super::{Call, Server, item, storage_error};
 
 /// How many objects are read to suggest a path.
 const SAMPLES: usize = 50;
+/// Beyond this many CRDs, a check reads each from only one cluster.
+const CRD_READS: usize = 64;
 
 impl Server {
     /// The labels of each PediaCluster, over those of its ManagedCluster; nothing unless the request selects by them.
@@ -54,23 +58,46 @@ impl Server {
     }
 }
 
+/// A kind without a CRD that could be read has a schema without fields, which says nothing.
+fn schemas(kinds: &[Kind]) -> Vec<Option<&Schema>> {
+    let has_fields = |schema: &&Schema| {
+        schema
+            .properties
+            .keys()
+            .any(|key| !["apiVersion", "kind", "metadata"].contains(&key.as_str()))
+    };
+    let is_built_in = |kind: &Kind| kind.descriptor().custom.is_none();
+    kinds
+        .iter()
+        .map(|kind| {
+            kind.schema()
+                .filter(|schema| is_built_in(kind) || has_fields(schema))
+        })
+        .collect()
+}
+
 impl Call {
     /// Refuses a field or a value that neither the schemas of the query's kinds nor their stored objects have.
     pub(super) async fn check_fields(&self) -> Result<(), ApiError> {
         if self.query.fields.is_empty() {
             return Ok(());
         }
+        let is_managed = |it: &Clause| it.path.to_string().starts_with("metadata.managedFields");
+        if self.api.config.gates.prune_managed_fields && self.query.fields.iter().any(is_managed) {
+            return Err(ApiError::bad_request(
+                "metadata.managedFields is not stored; set the feature gate PruneManagedFields=false to search it",
+            ));
+        }
         let mut searched = self.directory.resources();
         searched.retain(|gvr, _| self.query.includes_resource(gvr));
-        let kinds: Vec<Kind> = searched.values().map(|synced| synced.described()).collect();
-        let schemas: Vec<_> = kinds
-            .iter()
-            .map(|kind| kind.schema().filter(|_| kind.descriptor().custom.is_none()))
-            .collect();
+        let mut kinds: Vec<Kind> = searched.values().map(|synced| synced.described()).collect();
         let resources: Vec<ResourceFilter> = searched.keys().map(|gvr| (*gvr).into()).collect();
-        if resources.is_empty() {
+        if resources.is_empty() || self.query.doubts(&schemas(&kinds)).is_empty() {
             return Ok(());
         }
+        kinds.retain(|kind| kind.descriptor().custom.is_none());
+        kinds.extend(self.custom_kinds().await);
+        let schemas = schemas(&kinds);
         for doubt in self.query.doubts(&schemas) {
             if !self
                 .stored(&resources, doubt.evidence.clone(), 1)
@@ -82,12 +109,35 @@ impl Call {
             let samples = self
                 .stored(&resources, Test::All(Vec::new()).into(), SAMPLES)
                 .await?;
-            // Nothing is known about a custom kind without objects.
-            if !samples.is_empty() || schemas.iter().any(Option::is_some) {
+            if !samples.is_empty() || !doubt.is_undescribed {
                 return Err(doubt.refusal(&schemas, &samples));
             }
         }
         Ok(())
+    }
+
+    /// The searched custom kinds as the clusters define them, which may differ. Each is read from one cluster at least.
+    async fn custom_kinds(&self) -> Vec<Kind> {
+        let (mut known, mut reads) = (BTreeSet::new(), Vec::new());
+        let mut clusters: Vec<_> = self.directory.0.iter().collect();
+        clusters.sort_by_key(|it| (!self.query.includes_cluster(&it.name), it.unhealthy.is_some()));
+        for cluster in clusters {
+            let searched = cluster
+                .resources
+                .iter()
+                .filter(|it| self.query.includes_resource(&it.gvr));
+            for synced in searched
+                .filter(|it| builtin::find(&it.gvr.group, &it.gvr.version, &it.gvr.resource).is_none())
+            {
+                if known.insert(&synced.gvr)
+                    || reads.len() < CRD_READS && self.query.includes_cluster(&cluster.name)
+                {
+                    let holder = Directory(vec![cluster.clone()]);
+                    reads.push(async move { self.api.defined(&holder, synced).await });
+                }
+            }
+        }
+        futures::future::join_all(reads).await
     }
 
     /// Some objects that the caller may read.

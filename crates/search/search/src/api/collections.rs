@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use http::Response;
 use machinery::table::human_duration;
 use machinery::{ApiError, meta};
-use query::ResourceFilter;
+use query::{Gvr, Query, ResourceFilter};
 use rest::Body;
 use rest::negotiate::{Accepted, Form};
 use rest::resource::builtin;
@@ -16,7 +16,7 @@ use super::list::{Items, list_metadata, whole};
 use super::{API_VERSION, Call, GROUP};
 
 /// How many clusters an answer covers in full, and how many are in its scope, as `48/50`.
-const SEARCHED_ANNOTATION: &str = "search.tombolo.io/searched-clusters";
+pub(super) const SEARCHED_ANNOTATION: &str = "search.tombolo.io/searched-clusters";
 const NAMES: [&str; 3] = ["any", "workloads", "kuberesources"];
 
 /// The resources of a collection; `any` has none of its own.
@@ -48,6 +48,17 @@ pub(super) fn resources(
         name if NAMES.contains(&name) => Ok(members(name)),
         name => Err(ApiError::not_found(GROUP, "collectionresources", name)),
     }
+}
+
+/// The resource of a comparison. Its objects are converted to one version.
+pub(super) fn compared(query: &Query) -> Option<Gvr> {
+    let [only] = &query.resources[..] else { return None };
+    let gvr = Gvr {
+        group: only.group.clone()?,
+        version: only.version.clone()?,
+        resource: only.resource.clone()?,
+    };
+    query.compare.then_some(gvr)
 }
 
 fn table(columns: &[&str], rows: Vec<Value>, metadata: &Value) -> Value {
@@ -136,6 +147,9 @@ pub(super) async fn get(call: &Call, name: &str, coverage: &Coverage) -> Result<
         .filter(|field| !metadata[field].is_null())
     {
         collection[field] = metadata[field].clone();
+    }
+    if call.query.compare {
+        collection["clusters"] = json!({"complete": coverage.complete, "incomplete": coverage.incomplete});
     }
     if !items.is_empty() {
         collection["items"] = items.into();

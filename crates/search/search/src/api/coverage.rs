@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use machinery::resource::split_api_version;
-use query::{Condition, Direction, FieldPath, Gvr, OwnerStart, Pattern, Query, ResourceFilter, Test};
+use query::{Direction, FieldPath, Gvr, OwnerStart, Pattern, Query, ResourceFilter, Step, Test};
 use rest::resource::builtin;
 use search_api::FLEET_RESOURCES;
 
@@ -30,6 +30,10 @@ pub(super) struct Coverage {
     /// Those of which nothing is missing.
     pub(super) searched: usize,
     pub(super) warnings: Vec<String>,
+    /// The names of those that `searched` counts.
+    pub(super) complete: Vec<String>,
+    /// The names of the others.
+    pub(super) incomplete: Vec<String>,
 }
 
 /// How a resource is added, given as a group and a plural name or as whatever a user typed.
@@ -100,27 +104,6 @@ fn owner_resources(query: &Query) -> Vec<Gvr> {
     all
 }
 
-/// The names in the paths of the fields that a query tests.
-fn tested_fields(query: &Query) -> BTreeSet<String> {
-    fn collect(path: &FieldPath, condition: &Condition, names: &mut BTreeSet<String>) {
-        names.extend(path.to_string().split(['.', '[']).map(str::to_owned));
-        if let Condition::Element(clauses) = condition {
-            clauses
-                .iter()
-                .for_each(|it| collect(&it.path, &it.condition, names));
-        }
-    }
-    let mut names = BTreeSet::new();
-    for test in query.filters.iter().flat_map(|filter| filter.test.leaves()) {
-        if let Test::Field(path, condition) = test {
-            collect(path, condition, &mut names);
-        } else if matches!(test, Test::Status(_) | Test::Unhealthy) {
-            names.insert("conditions".to_owned());
-        }
-    }
-    names
-}
-
 /// What one query needs of each cluster.
 struct Needs<'a> {
     directory: &'a Directory,
@@ -131,7 +114,6 @@ struct Needs<'a> {
     included: BTreeSet<(String, String)>,
     /// What each cluster that serves it must synchronize.
     required: BTreeSet<(String, String)>,
-    fields: BTreeSet<String>,
 }
 
 fn key(gvr: &Gvr) -> (String, String) {
@@ -176,7 +158,6 @@ pub(super) fn of(directory: &Directory, query: &Query, served: Option<&Gvr>) -> 
             .chain(&owner_resources(query))
             .map(key)
             .collect(),
-        fields: tested_fields(query),
     };
     let in_scope: Vec<_> = directory
         .0
@@ -187,7 +168,9 @@ pub(super) fn of(directory: &Directory, query: &Query, served: Option<&Gvr>) -> 
         .iter()
         .filter_map(|it| Some((&*it.name, needs.gap(it)?)))
         .collect();
-    let searched = in_scope.len() - gaps.len();
+    let incomplete: BTreeSet<String> = gaps.iter().map(|(name, _)| (*name).to_owned()).collect();
+    let names = in_scope.iter().map(|it| it.name.clone());
+    let complete: Vec<String> = names.filter(|name| !incomplete.contains(name)).collect();
     let more: Vec<&str> = gaps
         .drain(gaps.len().min(WARNINGS)..)
         .map(|(name, _)| name)
@@ -209,7 +192,9 @@ pub(super) fn of(directory: &Directory, query: &Query, served: Option<&Gvr>) -> 
         .chain(more);
     Coverage {
         in_scope: in_scope.len(),
-        searched,
+        searched: complete.len(),
+        complete,
+        incomplete: incomplete.into_iter().collect(),
         warnings: warnings.map(cut).collect(),
     }
 }
@@ -310,11 +295,34 @@ impl Needs<'_> {
             ));
         }
         // Conditions apply to objects as they are stored.
-        let kind = reshaped(&synced.gvr)?;
-        let field = kind
-            .fields
-            .split_whitespace()
-            .find(|field| self.fields.contains(*field))?;
+        let reshaped = reshaped(&synced.gvr);
+        if reshaped.is_none() && extent.prune_fields.is_empty() {
+            return None;
+        }
+        let fields = self.query.read_fields(&synced.kind);
+        // The first request of a comparison reads only metadata, to find out which object is meant.
+        let is_compared = |path: &FieldPath| {
+            let is_status = matches!(path.steps(), [Step::Key(key), ..] if key == "status");
+            self.query.compare && !self.query.only_metadata && !is_status
+        };
+        let mut pruned = extent
+            .prune_fields
+            .iter()
+            .filter_map(|path| FieldPath::parse(path).ok());
+        if let Some(path) =
+            pruned.find(|path| is_compared(path) || fields.iter().any(|field| path.contains(field)))
+        {
+            return Some(format!(
+                "does not store the field {path} of {resource}: see pruneFields of its PediaCluster"
+            ));
+        }
+        let kind = reshaped?;
+        let paths = fields
+            .iter()
+            .filter(|keys| keys.first().is_some_and(|key| key != "metadata"));
+        let field = paths
+            .flatten()
+            .find(|key| kind.fields.split_whitespace().any(|field| field == *key))?;
         let is_old = |gvr: &Gvr| gvr.version == kind.old_version;
         let mut all = self.directory.0.iter().flat_map(|it| &it.resources);
         let expects_old = self.served.map_or_else(
@@ -344,7 +352,8 @@ mod tests {
         let group = |path| {
             let (gvr, mut condition) = (parse(path), extent.clone());
             (condition["version"], condition["status"]) = (json!(gvr.version), json!("Syncing"));
-            json!({"group": gvr.group, "resources": [{"name": gvr.resource, "syncConditions": [condition]}]})
+            let kind = builtin::find(&gvr.group, &gvr.version, &gvr.resource).map(|it| &*it.kind);
+            json!({"group": gvr.group, "resources": [{"name": gvr.resource, "kind": kind, "syncConditions": [condition]}]})
         };
         let status = json!({
             "conditions": [{"type": "ClusterHealthy", "status": "True"}], "unsynchronizedResources": others,
@@ -400,6 +409,22 @@ mod tests {
         networking.k8s.io/v1beta1/ingresses | | | | q=spec.rules[host=a].http.paths.backend.service.name:a | has ingresses.networking.k8s.io in v1beta1
         networking.k8s.io/v1beta1/ingresses | | | | q=spec.rules.host:a |
         autoscaling/v1/horizontalpodautoscalers | | | | q=is:unhealthy | has horizontalpodautoscalers.autoscaling in v1, where the field conditions
+        autoscaling/v1/horizontalpodautoscalers | | | | countBy=spec.metrics.type | has horizontalpodautoscalers.autoscaling in v1, where the field metrics
+        autoscaling/v1/horizontalpodautoscalers | | | | q=label:metrics |
+        v1/pods | | "pruneFields": ["spec.containers[].env"] | | q=spec.containers[name=a].env.name:b | does not store the field spec.containers[].env of pods
+        v1/pods | | "pruneFields": ["spec.containers.env"] | | q=spec.containers[env.name=b].name:a | does not store the field spec.containers.env
+        v1/pods | | "pruneFields": ["spec.containers.env"] | | q=spec.containers.name:a spec.containers.env.name:b | does not store the field
+        v1/pods | | "pruneFields": ["spec.containers.env"] | | countBy=spec.containers[env.name=b].name | does not store the field
+        v1/pods | | "pruneFields": ["spec.containers.env"] | | q=spec.containers.name:a image:b is:healthy&countBy=status |
+        v1/pods | | "pruneFields": ["spec.containers.env"] | v1/pods | compare=true | does not store the field
+        v1/pods | | "pruneFields": ["spec.initContainers"] | | countBy=image | does not store the field
+        v1/pods | | "pruneFields": ["status.containerStatuses"] | | q=status:Error | does not store the field
+        v1/pods | | "pruneFields": ["status.containerStatuses"] | | uses=status | does not store the field
+        v1/pods | | "pruneFields": ["status.containerStatuses"] | v1/pods | compare=true |
+        v1/pods | | "pruneFields": ["status.conditions"] | | q=is:unhealthy | does not store the field
+        v1/pods | | "pruneFields": ["status.conditions.message"] | | q=is:unhealthy |
+        v1/pods | | "pruneFields": ["metadata.labels['a.io/b']"] | v1/pods | labelSelector=a.io/b=c | does not store the field metadata.labels['a.io/b']
+        v1/pods | | "pruneFields": ["metadata.labels['a.io/b']"] | | q=label:a=c |
         v1/pods | | "includeNamespaces": ["web"], "excludeNamespaces": ["kube-*"] | v1/pods | namespaces=web |
         v1/pods | | "includeNamespaces": ["web"] | v1/pods | namespaces=db | does not synchronize pods in the namespace db
         v1/pods | | "excludeNamespaces": ["kube-*"] | | q=ns:kube-system | does not synchronize pods in the namespace kube-system

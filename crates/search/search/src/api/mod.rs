@@ -4,11 +4,13 @@ mod access;
 mod check;
 mod collections;
 mod convert;
+mod count;
 mod coverage;
 mod crds;
 mod directory;
 mod discovery;
 mod forward;
+mod history;
 mod item;
 mod list;
 mod review;
@@ -26,7 +28,7 @@ use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response};
 use kubeio::{Cache, CacheOptions, CancellationToken, Client};
 use machinery::{ApiError, ApiResource, Reason, meta};
-use query::{Grant, Gvr, Query, ResourceFilter};
+use query::{Grant, Gvr, Period, Query, ResourceFilter};
 use rest::error::{no_such_path, no_such_verb};
 use rest::kinds::Kind;
 use rest::negotiate::{Accepted, Encoding, Form, Offer, negotiate};
@@ -300,6 +302,7 @@ impl Server {
         headers: HeaderMap,
     ) -> Result<Response<Body>, ApiError> {
         let (cluster, path) = route(path).ok_or_else(no_such_path)?;
+        history::refuse(parameters, self.env.now())?;
         let (mut directory, sees_all) = self.access.visible(&user, self.clusters.list()).await?;
         if let Some(name) = cluster {
             directory.0.retain(|cluster| cluster.name == name);
@@ -331,6 +334,7 @@ impl Server {
         let mut query = self
             .parse(parameters.pairs(), &directory, cluster, namespace)
             .await?;
+        count::refuse(&query)?;
         query.resources = vec![ResourceFilter::from(&gvr)];
         let accepted = accepted(&headers, kind.has_protobuf())?;
         if accepted.form == Form::Table {
@@ -394,19 +398,25 @@ impl Server {
         let accepted = accepted(&headers, false)?;
         query.resources = resources;
         query.only_metadata |= accepted.form != Form::Object;
-        let (mut call, coverage) = Call {
+        let served = collections::compared(&query);
+        let period = Period::parse(parameters.pairs(), self.env.now())?;
+        let (mut call, mut coverage) = Call {
             api: self.clone(),
             user,
             directory,
             query,
-            served: None,
+            served,
             granted: None,
             accepted,
             headers,
         }
         .authorize(sees_all)
         .await?;
-        let mut response = if parameters.is_on("watch") {
+        let mut response = if let Some(period) = period {
+            history::get(&call, &period, parameters, &mut coverage).await?
+        } else if !call.query.count_by.is_empty() {
+            count::get(&call, name, parameters, &coverage).await?
+        } else if parameters.is_on("watch") {
             call.accepted = Accepted::default();
             let resource = Kind::plain(&COLLECTIONS).descriptor().clone();
             let presenter = Presenter::new(
@@ -472,15 +482,14 @@ impl Call {
         if let Some(name) = unknown.first().filter(|_| unknown.len() == named.len()) {
             return Err(unknown_cluster(name));
         }
-        let mut warnings: Vec<String> = unknown
-            .into_iter()
-            .map(|name| unknown_cluster(name).message)
-            .collect();
+        let mut warnings: Vec<String> = unknown.iter().map(|name| unknown_cluster(name).message).collect();
+        let unknown: Vec<String> = unknown.into_iter().map(str::to_owned).collect();
         self.query.grants = self.grants(&self.directory, sees_all).await?;
         self.check_fields().await?;
         self.granted.clone_from(&self.query.grants);
         let mut coverage = coverage::of(&self.directory, &self.query, self.served.as_ref());
-        coverage.in_scope += warnings.len();
+        coverage.in_scope += unknown.len();
+        coverage.incomplete.extend(unknown);
         warnings.append(&mut self.query.ignored);
         coverage.warnings.splice(..0, warnings);
         if let Some(gvr) = &self.served {

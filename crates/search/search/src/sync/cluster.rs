@@ -368,6 +368,12 @@ impl Cluster {
                     (extent.short_names, extent.categories) =
                         (bounded(&found.short_names), bounded(&found.categories));
                 }
+                extent.prune_fields = wanted
+                    .filter
+                    .prune_fields
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect();
                 if wanted.resource.namespaced {
                     extent
                         .include_namespaces
@@ -457,6 +463,7 @@ impl Cluster {
                     .map(str::to_owned)
                     .collect(),
                 stored: cursor,
+                has_written: false,
                 unstored: BTreeSet::new(),
                 page_size: self.shared.config.page_size,
                 lists: lists.clone(),

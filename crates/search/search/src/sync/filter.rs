@@ -21,7 +21,7 @@ pub(super) struct Filter {
     pub(super) include_namespaces: Vec<String>,
     pub(super) exclude_namespaces: Vec<String>,
     excluded: Vec<Pattern>,
-    prune_fields: Vec<FieldPath>,
+    pub(super) prune_fields: Vec<FieldPath>,
     prune_managed_fields: bool,
     prune_last_applied: bool,
     secret_values: bool,

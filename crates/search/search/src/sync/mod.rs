@@ -43,7 +43,7 @@ const LISTS: usize = 32;
 const WRITING_BYTES: u32 = 4 << 20;
 /// Changes of a report within this time make one status write.
 const REPORT_DELAY: Duration = Duration::from_millis(100);
-/// Between two compactions of the journal. Every tenth also purges clusters that are gone.
+/// Between two compactions of the journal and of history. Every tenth also purges clusters that are gone.
 const UPKEEP_PERIOD: Duration = Duration::from_mins(1);
 
 /// What the tasks of all clusters use.
@@ -350,11 +350,17 @@ impl Manager {
             if done.is_ok() && round.is_multiple_of(10) {
                 done = self.purge_orphans().await;
             }
-            if let Err(error) = done {
+            if let Err(error) = done.and(self.trim_history().await) {
                 tracing::warn!(error = describe(error), "the search database was not cleaned up");
             }
             tokio::time::sleep(UPKEEP_PERIOD).await;
         }
+    }
+
+    async fn trim_history(&self) -> Result<(), catalog::Error> {
+        let (retention, now) = (self.shared.config.history, self.shared.env.now());
+        while self.shared.catalog.trim_history(retention, now).await? {}
+        Ok(())
     }
 
     /// Purges clusters whose finalizer was removed by hand.

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kubeio::Discovered;
 use machinery::ApiResource;
-use query::{Gvr, Pattern};
+use query::Gvr;
+use query::selection::{includes, is_excluded, is_named};
 use rest::resource::builtin;
 use search_api::{FLEET_RESOURCES, PediaClusterSpec, SyncResources};
 
@@ -156,7 +157,7 @@ impl Selection {
             for (entry, filter) in self
                 .entries
                 .iter()
-                .filter(|(entry, _)| includes(entry, offered[0]))
+                .filter(|(entry, _)| selects(entry, offered[0]))
             {
                 let named = if entry.group == "*" {
                     &all[..]
@@ -180,7 +181,7 @@ impl Selection {
                 let wanted = || Wanted {
                     resource: resource.clone(),
                     filter: filter.clone(),
-                    is_fleet_wide: self.fleet_wide.iter().any(|entry| includes(entry, resource)),
+                    is_fleet_wide: self.fleet_wide.iter().any(|entry| selects(entry, resource)),
                 };
                 selected.wanted.entry(gvr(resource)).or_insert_with(wanted);
             }
@@ -199,7 +200,7 @@ impl Selection {
                 resources
                     .values()
                     .map(|offered| offered[0])
-                    .filter(|it| is_listed(entry, it))
+                    .filter(|it| includes(&entry.group, &entry.resources, &[], it))
             };
             let idle = entry
                 .exclude_resources
@@ -249,31 +250,8 @@ pub(super) fn is_mistyped(name: &str) -> bool {
         })
 }
 
-fn is_named(resource: &ApiResource, name: &str) -> bool {
-    name == "*" || name.eq_ignore_ascii_case(&resource.plural) || name.eq_ignore_ascii_case(&resource.kind)
-}
-
-fn is_listed(entry: &SyncResources, resource: &ApiResource) -> bool {
-    entry.group == "*"
-        || entry.group == resource.group && entry.resources.iter().any(|name| is_named(resource, name))
-}
-
-fn is_excluded(resource: &ApiResource, pattern: &str) -> bool {
-    let pattern = [Pattern::glob(&pattern.to_ascii_lowercase())];
-    let names = [
-        resource.plural.to_string(),
-        resource.kind.to_ascii_lowercase(),
-        qualified(&resource.plural, &resource.group),
-    ];
-    names.iter().any(|name| Pattern::any(&pattern, name))
-}
-
-fn includes(entry: &SyncResources, resource: &ApiResource) -> bool {
-    is_listed(entry, resource)
-        && !entry
-            .exclude_resources
-            .iter()
-            .any(|name| is_excluded(resource, name))
+fn selects(entry: &SyncResources, resource: &ApiResource) -> bool {
+    includes(&entry.group, &entry.resources, &entry.exclude_resources, resource)
 }
 
 pub(crate) fn is_built_in_group(group: &str) -> bool {

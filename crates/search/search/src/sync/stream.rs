@@ -9,7 +9,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use catalog::{Batch, Change, Cursor, Record, Stream};
+use catalog::{Batch, Change, Cursor, Observed, Phase, Record, Stream};
 use clock::Backoff;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use kubeio::{CancellationToken, Client, ListOptions, ObjectKey, WatchEvent, WatchOptions};
@@ -36,6 +36,8 @@ const WATCH_SECONDS: u64 = 900;
 const BOOKMARK_PERIOD: Duration = Duration::from_mins(5);
 /// A failure after so many health periods without one starts the backoff anew.
 const STABLE: u32 = 24;
+/// The fingerprint of a stream with objects that cannot be stored.
+const INCOMPLETE: &str = "incomplete";
 
 enum Failure {
     Stopped,
@@ -64,6 +66,8 @@ pub(super) struct Syncer {
     pub(super) versions: Vec<String>,
     /// The cursor that the next write continues from.
     pub(super) stored: Option<Cursor>,
+    /// Whether it has committed a batch.
+    pub(super) has_written: bool,
     /// The objects that exist and cannot be stored.
     pub(super) unstored: BTreeSet<ObjectKey>,
     pub(super) page_size: u32,
@@ -139,17 +143,24 @@ impl Syncer {
 
     async fn synchronize(&mut self) -> Result<(), Failure> {
         let namespaces = self.wanted.namespaces();
-        if self.versions.len() != namespaces.len()
-            || self.versions.iter().any(String::is_empty)
-            || self.is_rolled_back(namespaces[0].as_deref()).await?
+        if self.versions.len() == namespaces.len()
+            && !self.versions.iter().any(String::is_empty)
+            && let Some(newest) = self.resumable(namespaces[0].as_deref()).await?
         {
-            self.list(&namespaces).await?;
+            if !self.has_written {
+                // Starts the history of a stream that was stored without one.
+                self.write(Vec::new(), self.versions.clone(), Phase::Replaying)
+                    .await?;
+            }
+            return self.watch(&namespaces, newest).await;
         }
-        self.watch(&namespaces).await
+        self.list(&namespaces).await?;
+        self.watch(&namespaces, 0).await
     }
 
+    /// The member's newest resourceVersion, or 0 if that is no number; `None` if it is behind the stored ones.
     /// kube-apiserver accepts a watch from a resourceVersion that it has not reached, and skips the changes before it.
-    async fn is_rolled_back(&self, namespace: Option<&str>) -> Result<bool, Failure> {
+    async fn resumable(&self, namespace: Option<&str>) -> Result<Option<u64>, Failure> {
         let options = ListOptions {
             limit: 1,
             ..ListOptions::default()
@@ -159,8 +170,10 @@ impl Syncer {
             .await?
             .resource_version;
         let stored = self.versions.iter().filter_map(|it| it.parse::<u64>().ok()).max();
-        let numbers = newest.parse::<u64>().ok().zip(stored);
-        Ok(numbers.is_some_and(|(newest, stored)| newest < stored))
+        let Ok(newest) = newest.parse::<u64>() else {
+            return Ok(Some(0));
+        };
+        Ok(Some(newest).filter(|newest| stored.is_none_or(|stored| stored <= *newest)))
     }
 
     async fn list(&mut self, namespaces: &[Option<String>]) -> Result<(), Failure> {
@@ -187,9 +200,9 @@ impl Syncer {
                 .map(|(namespace, name)| Change::Delete { namespace, name })
                 .collect();
             if after.is_none() {
-                return self.write(deletes, versions).await;
+                return self.write(deletes, versions, Phase::Listed).await;
             }
-            self.write(deletes, Vec::new()).await?;
+            self.write(deletes, Vec::new(), Phase::Listing).await?;
         }
     }
 
@@ -229,7 +242,7 @@ impl Syncer {
                 }
             }
             drop(body);
-            self.write(changes, Vec::new()).await?;
+            self.write(changes, Vec::new(), Phase::Listing).await?;
             let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
             token = text("continue");
             if token.is_empty() {
@@ -238,8 +251,8 @@ impl Syncer {
         }
     }
 
-    /// Returns when the watch of any namespace ends.
-    async fn watch(&mut self, namespaces: &[Option<String>]) -> Result<(), Failure> {
+    /// Returns when the watch of any namespace ends. Changes up to the resourceVersion `missed` precede the watch.
+    async fn watch(&mut self, namespaces: &[Option<String>], missed: u64) -> Result<(), Failure> {
         let timeout = Duration::from_secs(WATCH_SECONDS + self.shared.env.random_u64() % WATCH_SECONDS);
         let mut events = stream::SelectAll::new();
         for (at, namespace) in namespaces.iter().enumerate() {
@@ -270,12 +283,14 @@ impl Syncer {
             // What was read may be older than the last write, so only a write can tell.
             let is_doubtful = next.is_none() && cursors.borrow().get(&self.stream) != self.stored.as_ref();
             let (mut changes, mut bytes, mut versions) = (Vec::new(), 0, self.versions.clone());
+            let mut is_late = next.is_none();
             while let Some((at, event)) = next.take() {
                 let Some((event, skipped)) = event.transpose().map_err(Failure::Member)? else {
                     has_ended = true;
                     break;
                 };
                 event.resource_version().clone_into(&mut versions[at]);
+                is_late |= versions[at].parse().is_ok_and(|version: u64| version <= missed);
                 let change = self.change(event, skipped);
                 if let Some(Change::Put(record)) = &change {
                     bytes += record.len();
@@ -287,7 +302,12 @@ impl Syncer {
             }
             let is_due = versions != self.versions && written.elapsed() > BOOKMARK_PERIOD;
             if !changes.is_empty() || is_doubtful || is_due {
-                self.write(changes, versions).await?;
+                let phase = if is_late {
+                    Phase::Replaying
+                } else {
+                    Phase::Watching
+                };
+                self.write(changes, versions, phase).await?;
                 written = Instant::now();
             } else {
                 self.versions = versions;
@@ -342,7 +362,12 @@ impl Syncer {
     }
 
     /// Without `versions`, a list is in progress.
-    async fn write(&mut self, changes: Vec<Change>, versions: Vec<String>) -> Result<(), Failure> {
+    async fn write(
+        &mut self,
+        changes: Vec<Change>,
+        versions: Vec<String>,
+        phase: Phase,
+    ) -> Result<(), Failure> {
         // Only the filter's own fingerprint is resumed from. A list in progress has no resourceVersion that would tell
         // its writes apart, and only a list finds the objects again that cannot be stored.
         let fingerprint = if versions.is_empty() {
@@ -350,11 +375,21 @@ impl Syncer {
         } else if self.unstored.is_empty() {
             self.fingerprint.clone()
         } else {
-            "incomplete".to_owned()
+            INCOMPLETE.to_owned()
         };
         let cursor = Cursor {
             resource_version: versions.join(","),
             fingerprint,
+        };
+        let observed = Observed {
+            rules: self.fingerprint.clone(),
+            phase,
+            is_partial: !self.wanted.filter.label_selector.is_empty()
+                || !self.unstored.is_empty()
+                || self
+                    .stored
+                    .as_ref()
+                    .is_some_and(|it| it.fingerprint == INCOMPLETE),
         };
         let batch = Batch {
             stream: self.stream.clone(),
@@ -362,12 +397,13 @@ impl Syncer {
             changes,
             cursor: Some(cursor.clone()),
             after: self.stored.clone(),
+            history: self.shared.config.keeps_history().then_some(observed),
         };
         let began = Instant::now();
         let written = self.shared.catalog.write(batch).await?;
         self.shared.metrics.count(&written, began.elapsed());
         self.reporter.set_unstored(&self.stream.gvr, &self.unstored);
-        (self.versions, self.stored) = (versions, Some(cursor));
+        (self.versions, self.stored, self.has_written) = (versions, Some(cursor), true);
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use crate::fleet::{Answer, Host, Rules, ask, eventually, two_members};
 
 const ALL: &str = "resources/api/v1/configmaps";
 
-async fn get(host: &Host, user: &str, path: &str) -> Answer {
+pub(crate) async fn get(host: &Host, user: &str, path: &str) -> Answer {
     let user = UserInfo {
         name: user.to_owned(),
         ..UserInfo::default()
@@ -20,6 +20,33 @@ async fn get(host: &Host, user: &str, path: &str) -> Answer {
         "application/json",
     )
     .await
+}
+
+/// A count is answered as the list is: with the same code, warnings and coverage, and of the same objects.
+async fn assert_count_matches_list(host: &Host, user: &str, parameters: &str, total: Option<u64>) {
+    let path = format!("collectionresources/any?groups=*&{parameters}");
+    let list = get(host, user, &path).await;
+    let count = get(host, user, &format!("{path}&countBy=cluster,ns,name")).await;
+    let groups = machinery::json::list(&count.body["counts"]).iter().map(|group| {
+        assert_eq!(group["count"], 1);
+        [0, 1, 2]
+            .map(|at| group["values"][at].as_str().unwrap_or_default())
+            .join("/")
+    });
+    assert_eq!(
+        groups.collect::<Vec<_>>().join(" "),
+        list.names(),
+        "{user} {path}"
+    );
+    assert_eq!(
+        (count.code, &count.warnings, count.body["total"].as_u64()),
+        (list.code, &list.warnings, total),
+        "{user} {path}"
+    );
+    assert_eq!(
+        count.body["metadata"]["annotations"],
+        list.body["metadata"]["annotations"]
+    );
 }
 
 #[tokio::test]
@@ -56,6 +83,10 @@ async fn a_member_of_the_fleet_is_hidden_from_users_who_may_not_reach_it() {
     ] {
         assert_eq!(get(&host, "stranger", path).await.code, 400, "{path}");
     }
+    assert_count_matches_list(&host, "visitor", "q=kind:cm", Some(3)).await;
+    assert_count_matches_list(&host, "stranger", "q=kind:cm", Some(2)).await;
+    assert_count_matches_list(&host, "stranger", "q=kind:cm&clusters=a,b", Some(2)).await;
+    assert_count_matches_list(&host, "stranger", "clusters=b", None).await;
 }
 
 #[tokio::test]
@@ -112,6 +143,44 @@ async fn objects_are_authorized_by_cluster_namespace_and_resource() {
             (answer.code, answer.names().as_str()),
             (code, expected),
             "{user} {path}: {answer:?}"
+        );
+    }
+    assert_count_matches_list(&host, "site", "", Some(2)).await;
+    assert_count_matches_list(&host, "team", "namespaces=web,db", Some(2)).await;
+    assert_count_matches_list(&host, "team", "", None).await;
+
+    let counts = get(
+        &host,
+        "site",
+        "collectionresources/any?groups=*&countBy=kind,image&limit=1",
+    )
+    .await;
+    assert_eq!(
+        counts.body["counts"],
+        json!([{"values": ["ConfigMap", null], "count": 2}])
+    );
+    for (path, text) in [
+        (
+            "resources/api/v1/configmaps?countBy=ns",
+            "served by collectionresources",
+        ),
+        (
+            "collectionresources/any?groups=*&countBy=ns&watch=true",
+            "watch cannot be combined",
+        ),
+        (
+            "collectionresources/any?groups=*&countBy=ns&continue=1",
+            "continue cannot be combined",
+        ),
+        (
+            "collectionresources/any?groups=*&countBy=metadata.lables.tier",
+            "did you mean",
+        ),
+    ] {
+        let answer = get(&host, "site", path).await;
+        assert!(
+            answer.code == 400 && answer.body.to_string().contains(text),
+            "{path}: {answer:?}"
         );
     }
 }

@@ -74,6 +74,25 @@ async fn a_cluster_that_does_not_synchronize_a_kind_is_named_and_counted() {
 }
 
 #[tokio::test]
+async fn a_cluster_that_prunes_a_field_is_named_when_the_field_is_read() {
+    let (host, ..) = two_members().await;
+    let entry = json!({"group": "", "resources": ["configmaps"], "pruneFields": ["metadata.labels"]});
+    select(&host, "b", json!([entry])).await;
+    let warning =
+        "b does not store the field metadata.labels of configmaps: see pruneFields of its PediaCluster";
+    host.await_warnings(&format!("{ALL}?labelSelector=tier"), &[warning])
+        .await;
+    host.await_warnings(ALL, &[]).await;
+    let compared = host
+        .get("collectionresources/any?resources=/v1/configmaps&compare=true&clusters=a,b,ghost")
+        .await;
+    assert_eq!(
+        compared.body["clusters"],
+        json!({"complete": ["a"], "incomplete": ["b", "ghost"]})
+    );
+}
+
+#[tokio::test]
 async fn a_custom_kind_without_a_webhook_is_served_once_in_each_version() {
     let (host, a, b) = two_members().await;
     define(&a, &["v1", "v1beta1", "v1alpha1"]).await;
@@ -95,6 +114,11 @@ async fn a_custom_kind_without_a_webhook_is_served_once_in_each_version() {
             [&expected, &expected]
         );
     }
+    let compared = host
+        .get("collectionresources/any?resources=example.io/v1/widgets&compare=true")
+        .await;
+    assert_eq!(compared.names(), "a//new b//old");
+    assert_eq!(compared.body["items"][1]["apiVersion"], "example.io/v1");
     let got = host
         .get("resources/clusters/a/apis/example.io/v1alpha1/widgets/new")
         .await;
@@ -181,6 +205,7 @@ async fn what_the_database_has_lost_is_listed_again_even_if_the_member_is_idle()
             ..cursor
         }),
         after: None,
+        history: None,
     };
     assert_eq!(host.catalog.write(restored).await.unwrap().deleted, 1);
     host.await_names(ALL, "a/db/only a/web/same b/web/same").await;

@@ -8,6 +8,7 @@ mod clients;
 mod coverage;
 mod fleet;
 mod forward;
+mod history;
 mod queries;
 mod sync;
 mod watch;

@@ -3,7 +3,7 @@
 use search_api::PEDIA_CLUSTERS;
 use serde_json::json;
 
-use crate::fleet::{eventually, two_members};
+use crate::fleet::{CRDS, eventually, two_members};
 
 #[tokio::test]
 async fn fields_are_checked_and_clusters_are_selected_by_label() {
@@ -32,6 +32,32 @@ async fn fields_are_checked_and_clusters_are_selected_by_label() {
         ("kind:cm+.metadata.lables.tier:back", 200, ""),
         ("kind:cm+metadata.finalizers:a", 200, ""),
         ("kind:cm+status.phase:Active", 400, "neither the schema"),
+        (
+            "kind:cm+metadata.managedFields.manager:a",
+            400,
+            "PruneManagedFields",
+        ),
+        (
+            "kind:cm&countBy=metadata.lables.tier",
+            400,
+            "did you mean metadata.labels.tier?",
+        ),
+        ("kind:cm&countBy=cluster,imge", 400, "did you mean image?"),
+        ("kind:cm&countBy=ns,namespace", 400, "named twice"),
+        ("kind:cm&countBy=cluster,", 400, "expected cluster, namespace"),
+        ("kind:cm&countBy=metadata.labels", 400, "not a single value"),
+        ("kind:cm&uses=imutable", 400, "did you mean immutable?"),
+        ("kind:cm&uses=immutable,.unknown,label:tier", 200, ""),
+        (
+            "kind:ns&uses=status.conditions[type%3DA,status%3DTrue].reason",
+            200,
+            "",
+        ),
+        (
+            "kind:ns&uses=status.conditions[tpye%3DA].reason",
+            400,
+            "did you mean status.conditions.type?",
+        ),
         ("status.phase:Active", 200, ""),
         ("status.phase:active", 400, "did you mean Active?"),
     ] {
@@ -40,6 +66,48 @@ async fn fields_are_checked_and_clusters_are_selected_by_label() {
         assert!(
             answer.code == code && message.contains(text),
             "{terms}: {answer:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_custom_field_is_known_from_the_crd_of_any_cluster() {
+    let (host, a, b) = two_members().await;
+    for (name, member, field) in [("a", &a, "size"), ("b", &b, "color")] {
+        let fields = json!({
+            field: {"type": "string", "enum": ["Big", "Red"]},
+            "values": {"type": "object", "x-kubernetes-preserve-unknown-fields": true},
+        });
+        let schema =
+            json!({"type": "object", "properties": {"spec": {"type": "object", "properties": fields}}});
+        let crd = json!({"metadata": {"name": "widgets.example.io"}, "spec": {
+            "group": "example.io", "scope": "Cluster", "names": {"plural": "widgets", "kind": "Widget"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],
+        }});
+        member.plane().create(&CRDS, None, &crd).await;
+        let widgets = machinery::ApiResource::cluster("example.io", "v1", "widgets", "Widget");
+        let widget = json!({"metadata": {"name": "w"}, "spec": {"values": {"stored": 1}}});
+        member.plane().create(&widgets, None, &widget).await;
+        let patch = json!({"spec": {"syncResources": [{"group": "example.io", "resources": ["widgets"]}]}});
+        host.plane.change(&PEDIA_CLUSTERS, None, name, &patch).await;
+    }
+    let path = "collectionresources/any?groups=*&q=kind:widget";
+    host.await_names(path, "a//w b//w").await;
+    host.await_warnings(path, &[]).await;
+    for (term, code, text) in [
+        ("spec.size:Big", 200, ""),
+        ("spec.color:Red", 200, ""),
+        ("spec.values.stored:2", 200, ""),
+        ("metadata.finalizers:a", 200, ""),
+        ("spec.colour:Red", 400, "did you mean spec.color?"),
+        ("spec.color:red", 400, "did you mean Red?"),
+        ("spec.values.stord:1", 400, "did you mean spec.values.stored?"),
+    ] {
+        let answer = host.get(&format!("{path}+{term}")).await;
+        let message = answer.body["message"].as_str().unwrap_or_default();
+        assert!(
+            answer.code == code && message.contains(text),
+            "{term}: {answer:?}"
         );
     }
 }

@@ -1,0 +1,63 @@
+//! `countBy`: how many of a collection's objects have each combination of values.
+
+use std::cmp::Reverse;
+
+use http::Response;
+use machinery::ApiError;
+use query::{Position, Query};
+use rest::negotiate::Encoding;
+use rest::{Body, respond};
+use serde_json::json;
+
+use super::collections::SEARCHED_ANNOTATION;
+use super::coverage::Coverage;
+use super::{API_VERSION, Call, storage_error};
+
+/// Refuses a count where it is not served, which would otherwise be answered with a list.
+pub(super) fn refuse(query: &Query) -> Result<(), ApiError> {
+    if query.count_by.is_empty() {
+        return Ok(());
+    }
+    Err(ApiError::bad_request(
+        "countBy is served by collectionresources, such as collectionresources/any",
+    ))
+}
+
+pub(super) async fn get(
+    call: &Call,
+    name: &str,
+    parameters: &rest::query::Query,
+    coverage: &Coverage,
+) -> Result<Response<Body>, ApiError> {
+    let query = &call.query;
+    let refused = [
+        ("watch", parameters.is_on("watch")),
+        ("continue", query.position != Position::default()),
+        ("orderby", !query.order.is_empty()),
+        ("compare", query.compare),
+    ];
+    if let Some((name, _)) = refused.iter().find(|(_, is_set)| *is_set) {
+        return Err(ApiError::bad_request(format!(
+            "{name} cannot be combined with countBy"
+        )));
+    }
+    let counts = call.api.catalog.count(query).await.map_err(storage_error)?;
+    let mut groups = Vec::from_iter(counts.groups);
+    groups.sort_by_key(|(_, count)| Reverse(*count));
+    // As text, 50,000 groups take a small part of the memory that they would as values.
+    let groups = groups
+        .into_iter()
+        .map(|(values, count)| json!({"values": values, "count": count}).to_string());
+    let searched = format!("{}/{}", coverage.searched, coverage.in_scope);
+    let body = format!(
+        r#"{{"kind":"CollectionResource","apiVersion":"{API_VERSION}","metadata":{},"total":{},"counts":[{}]}}"#,
+        json!({"name": name, "annotations": {SEARCHED_ANNOTATION: searched}}),
+        counts.total,
+        groups.collect::<Vec<_>>().join(",")
+    );
+    Ok(respond::large_bytes(
+        Encoding::Json.content_type(),
+        body.into(),
+        &call.headers,
+    ))
+}

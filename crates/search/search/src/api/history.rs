@@ -1,0 +1,151 @@
+//! History: what was created, changed and deleted in a period, and how far back that is known.
+
+use catalog::{Entry, History, Stream};
+use http::Response;
+use jiff::Timestamp;
+use machinery::ApiError;
+use query::Period;
+use rest::negotiate::Encoding;
+use rest::{Body, respond};
+use serde_json::json;
+
+use super::collections::SEARCHED_ANNOTATION;
+use super::coverage::Coverage;
+use super::{API_VERSION, Call, item, storage_error};
+use crate::sync::select::qualified;
+
+/// Clusters that a warning names.
+const NAMED: usize = 4;
+
+/// Refuses a request for history where it is not served, which would otherwise be answered with a list.
+pub(super) fn refuse(parameters: &rest::query::Query, now: Timestamp) -> Result<(), ApiError> {
+    Period::parse(parameters.pairs(), now)?.map_or(Ok(()), |_| {
+        Err(ApiError::bad_request(
+            "changedSince and changedBefore are served by collectionresources, such as collectionresources/any",
+        ))
+    })
+}
+
+pub(super) async fn get(
+    call: &Call,
+    period: &Period,
+    parameters: &rest::query::Query,
+    coverage: &mut Coverage,
+) -> Result<Response<Body>, ApiError> {
+    let query = &call.query;
+    let refused = [
+        ("watch", parameters.is_on("watch")),
+        ("countBy", !query.count_by.is_empty()),
+        ("compare", query.compare),
+        ("an owner search", query.owner.is_some()),
+        ("whereSQL", query.where_sql.is_some()),
+        ("orderby", !query.order.is_empty()),
+    ];
+    if let Some((name, _)) = refused.iter().find(|(_, is_set)| *is_set) {
+        return Err(ApiError::bad_request(format!(
+            "{name} cannot be combined with changedSince or changedBefore"
+        )));
+    }
+    let history = call
+        .api
+        .catalog
+        .history(query, period)
+        .await
+        .map_err(storage_error)?;
+    account(call, period, &history, coverage);
+    let searched = format!("{}/{}", coverage.searched, coverage.in_scope);
+    let mut list = json!({
+        "kind": "ChangeList", "apiVersion": API_VERSION, "metadata": {"annotations": {SEARCHED_ANNOTATION: searched}},
+    });
+    if let Some(token) = history.continue_token {
+        list["continue"] = token.into();
+    }
+    let mut body = list.to_string().into_bytes();
+    body.pop();
+    body.extend(br#","items":["#);
+    let items = Vec::from_iter(
+        history
+            .entries
+            .iter()
+            .map(|entry| change(entry, query.only_metadata)),
+    );
+    body.extend(items.join(&b','));
+    body.extend(b"]}\n");
+    Ok(respond::large_bytes(
+        Encoding::Json.content_type(),
+        body.into(),
+        &call.headers,
+    ))
+}
+
+/// An item as JSON. The objects stay bytes.
+fn change(entry: &Entry, only_metadata: bool) -> Vec<u8> {
+    let mut head =
+        json!({"time": time(entry.noticed_at), "action": entry.action, "cluster": entry.stream.cluster});
+    if entry.earliest_at < entry.noticed_at {
+        head["late"] = true.into();
+        if entry.earliest_at > 0 {
+            head["notBefore"] = time(entry.earliest_at).into();
+        }
+    }
+    let mut json = head.to_string().into_bytes();
+    json.pop();
+    for (field, object) in ["object", "oldObject"]
+        .iter()
+        .zip(entry.new.iter().chain(&entry.old))
+    {
+        json.extend(format!(",\"{field}\":").bytes());
+        let metadata = only_metadata.then(|| item::only_metadata(object));
+        json.extend_from_slice(metadata.as_ref().unwrap_or(object));
+    }
+    json.push(b'}');
+    json
+}
+
+fn time(micros: i64) -> String {
+    format!("{:.0}", Timestamp::from_microsecond(micros).unwrap_or_default())
+}
+
+/// Takes the clusters whose history does not reach the start of the period out of those that count as searched.
+fn account(call: &Call, period: &Period, history: &History, coverage: &mut Coverage) {
+    let mut gaps = Vec::new();
+    for cluster in call
+        .directory
+        .0
+        .iter()
+        .filter(|it| call.query.includes_cluster(&it.name))
+    {
+        let resources = cluster.resources.iter().map(|synced| &synced.gvr);
+        let starts = resources
+            .filter(|gvr| call.query.includes_history_of(gvr))
+            .map(|gvr| {
+                let stream = Stream {
+                    cluster: cluster.name.clone(),
+                    gvr: gvr.clone(),
+                };
+                (history.started_at.get(&stream).copied().unwrap_or(i64::MAX), gvr)
+            });
+        if let Some((start, gvr)) = starts.max().filter(|(start, _)| *start > period.since) {
+            let resource = qualified(&gvr.resource, &gvr.group);
+            gaps.push(match start {
+                i64::MAX => format!("{} ({resource}: none)", cluster.name),
+                _ => format!("{} ({resource}: since {})", cluster.name, time(start)),
+            });
+            coverage.searched -= usize::from(coverage.complete.contains(&cluster.name));
+        }
+    }
+    if !gaps.is_empty() {
+        let more = gaps.drain(gaps.len().min(NAMED)..).count();
+        gaps.extend((more > 0).then(|| format!("and {more} more")));
+        let warning = format!("history does not cover the whole period in {}", gaps.join(", "));
+        coverage.warnings.insert(0, warning);
+    }
+    if history.trimmed_at > period.since {
+        coverage.searched = 0;
+        let warning = format!(
+            "history up to {} has been removed: see --history-retention and --history-size of the server",
+            time(history.trimmed_at)
+        );
+        coverage.warnings.insert(0, warning);
+    }
+}

@@ -1,0 +1,180 @@
+//! History, from a member to the API.
+
+use std::time::Duration;
+
+use catalog::Retention;
+use clock::Env;
+use kubeio::DeleteOptions;
+use search_api::PEDIA_CLUSTERS;
+use serde_json::{Value, json};
+
+use crate::access::get;
+use crate::fleet::{Answer, CONFIG_MAPS, Fault, Host, Member, Rules, eventually, key, two_members};
+
+const ANY: &str = "collectionresources/any?groups=*";
+
+fn changes(answer: &Answer) -> String {
+    let line = |item: &Value| {
+        let late = if item["notBefore"].is_string() {
+            " late"
+        } else {
+            ""
+        };
+        format!(
+            "{} {}{late}",
+            item["action"].as_str().unwrap(),
+            key(&item["object"])
+        )
+    };
+    Vec::from_iter(machinery::json::list(&answer.body["items"]).iter().map(line)).join(", ")
+}
+
+fn searched(answer: &Answer) -> &Value {
+    &answer.body["metadata"]["annotations"]["search.tombolo.io/searched-clusters"]
+}
+
+async fn await_changes(host: &Host, path: &str, expected: &str) -> Answer {
+    eventually(async || match host.get(path).await {
+        answer if answer.code == 200 && changes(&answer) == expected => Ok(answer),
+        answer => Err(format!("{}: {answer:?}", changes(&answer))),
+    })
+    .await
+}
+
+async fn delete(member: &Member, namespace: &str, name: &str) {
+    let (client, options) = (member.plane().client, DeleteOptions::default());
+    client
+        .delete(&CONFIG_MAPS, Some(namespace), name, &options)
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn changes_are_listed_with_what_is_known_of_their_time() {
+    let (mut host, a, b) = two_members().await;
+    let path = format!("{ANY}&q=kind:cm&changedSince={}", Env::system().now());
+    let hour = host.get(&format!("{ANY}&q=kind:cm&changedSince=1h")).await;
+    assert_eq!(
+        (&*changes(&hour), searched(&hour)),
+        ("", &json!("0/2")),
+        "{hour:?}"
+    );
+    assert!(
+        hour.warnings[0].starts_with("history does not cover the whole period in a (configmaps: since 20"),
+        "{hour:?}"
+    );
+
+    a.put("web", "new", "front").await;
+    a.put("web", "same", "back").await;
+    delete(&a, "db", "only").await;
+    let watched = "Created a/web/new, Changed a/web/same, Deleted a/db/only";
+    let answer = await_changes(&host, &path, watched).await;
+    assert_eq!(
+        (answer.warnings.len(), searched(&answer)),
+        (0, &json!("2/2")),
+        "{answer:?}"
+    );
+    let tiers =
+        ["oldObject", "object"].map(|key| &answer.body["items"][1][key]["metadata"]["labels"]["tier"]);
+    assert_eq!(tiers, ["front", "back"]);
+    let by_label = format!("{ANY}&q=label:tier=back&changedSince=1h&limit=1");
+    let first = await_changes(&host, &by_label, "Changed a/web/same").await;
+    let next = format!("{by_label}&continue={}", first.body["continue"].as_str().unwrap());
+    await_changes(&host, &next, "Deleted a/db/only").await;
+
+    // A resumed watch replays what search missed; after an outage of the member a list finds it.
+    host.stop_sync().await;
+    a.put("web", "new", "back").await;
+    host.start_sync();
+    let replayed = format!("{watched}, Changed a/web/new late");
+    await_changes(&host, &path, &replayed).await;
+    b.switch_to(b.plane(), Fault::Down);
+    delete(&b, "web", "same").await;
+    b.put("web", "same", "back").await;
+    eventually(async || {
+        let answer = host.get(&path).await;
+        let is_warned = searched(&answer) == "1/2" && answer.warnings[0].starts_with("b is not ready");
+        is_warned.then_some(()).ok_or_else(|| format!("{answer:?}"))
+    })
+    .await;
+    b.switch_to(b.plane(), Fault::None);
+    await_changes(&host, &path, &format!("{replayed}, Recreated b/web/same late")).await;
+
+    host.config.authorize_objects = true;
+    host.serve(Rules(vec![["team", "list", "configmaps", "db", ""]]));
+    let team = get(&host, "team", &format!("{path}&namespaces=web,db")).await;
+    assert_eq!(changes(&team), "Deleted a/db/only", "{team:?}");
+    assert_eq!(get(&host, "stranger", &path).await.code, 403);
+}
+
+#[tokio::test]
+async fn history_that_is_gone_is_named_in_a_warning() {
+    let (mut host, a, b) = two_members().await;
+    let path = format!("{ANY}&q=kind:cm&changedSince={}", Env::system().now());
+    a.put("db", "only", "front").await;
+    await_changes(&host, &path, "Changed a/db/only").await;
+    b.put("web", "same", "front").await;
+    await_changes(&host, &path, "Changed a/db/only, Changed b/web/same").await;
+
+    // What a new filter leaves out was not deleted, and is no longer shown.
+    let entry = json!({"group": "", "resources": ["configmaps"], "excludeNamespaces": ["db"]});
+    host.plane
+        .change(
+            &PEDIA_CLUSTERS,
+            None,
+            "a",
+            &json!({"spec": {"syncResources": [entry]}}),
+        )
+        .await;
+    host.await_names("resources/api/v1/configmaps", "a/web/same b/web/same")
+        .await;
+    let answer = await_changes(&host, &path, "Changed b/web/same").await;
+    assert!(
+        answer.warnings[0].contains("period in a (configmaps: since "),
+        "{answer:?}"
+    );
+    assert_eq!(searched(&answer), "1/2");
+
+    host.stop_sync().await;
+    host.config.history = Retention {
+        age: Duration::from_micros(1),
+        ..host.config.history
+    };
+    host.start_sync();
+    let answer = await_changes(&host, &path, "").await;
+    assert!(
+        answer.warnings[0].contains("has been removed: see --history-retention"),
+        "{answer:?}"
+    );
+    assert_eq!(searched(&answer), "0/2");
+
+    host.stop_sync().await;
+    host.config.history.age = Duration::ZERO;
+    host.start_sync();
+    let none = "history does not cover the whole period in a (configmaps: none), b (configmaps: none)";
+    host.await_warnings(&path, &[none]).await;
+
+    // As after an upgrade: the watches resume, and history starts without a change or a list.
+    host.stop_sync().await;
+    host.config.history.age = Duration::from_hours(1);
+    host.start_sync();
+    host.await_warnings(&format!("{ANY}&q=kind:cm&changedSince=0s"), &[])
+        .await;
+
+    for (path, problem) in [
+        (format!("{path}&watch=true"), "watch cannot"),
+        (format!("{path}&orderby=name"), "orderby cannot"),
+        (format!("{path}&countBy=cluster"), "countBy cannot"),
+        (format!("{path}&clusters=a&ownerUID=x"), "an owner search cannot"),
+        (
+            "resources/api/v1/configmaps?changedSince=1h".into(),
+            "served by collectionresources",
+        ),
+    ] {
+        let answer = host.get(&path).await;
+        assert!(
+            answer.code == 400 && answer.body["message"].as_str().unwrap().contains(problem),
+            "{answer:?}"
+        );
+    }
+}
