@@ -123,7 +123,7 @@ impl Members {
     }
 }
 
-/// One in 100 pods has a given `app` label, and one in 1,000 a log4j image.
+/// One in 100 pods has a given `app` label, one in 1,000 a log4j image, and another one in 1,000 crashes.
 fn pod(cluster: usize, index: usize, version: usize, sent: u128) -> String {
     let (namespace, app) = (index % 20, index % 100);
     let image = if index % 1_000 == 7 {
@@ -131,12 +131,17 @@ fn pod(cluster: usize, index: usize, version: usize, sent: u128) -> String {
     } else {
         format!("app-{app}")
     };
+    let crash = if index % 1_000 == 13 {
+        r#","containerStatuses":[{"name":"main","state":{"waiting":{"reason":"CrashLoopBackOff"}}}]"#
+    } else {
+        ""
+    };
     let mut pod = format!(
         r#"{{"kind":"Pod","apiVersion":"v1","metadata":{{"name":"pod-{index}","namespace":"ns-{namespace}",
         "uid":"{cluster:08x}-0000-4000-8000-{index:012x}","resourceVersion":"{version}","creationTimestamp":"2026-01-01T00:00:00Z",
         "labels":{{"app":"app-{app}","tier":"web","pod-template-hash":"{app:010x}"}},"annotations":{{"{SENT}":"{sent}"}},
         "ownerReferences":[{{"apiVersion":"apps/v1","kind":"ReplicaSet","name":"app-{app}","controller":true,
-        "uid":"{cluster:08x}-1111-4000-8000-{app:012x}"}}]}},"status":{{"phase":"Running","podIP":"10.0.0.1"}},
+        "uid":"{cluster:08x}-1111-4000-8000-{app:012x}"}}]}},"status":{{"phase":"Running","podIP":"10.0.0.1"{crash}}},
         "spec":{{"nodeName":"node-{namespace}","containers":[{{"name":"main","image":"registry.example/{image}:1.0","env":["#
     )
     .replace("\n        ", "");

@@ -98,22 +98,25 @@ fn comparison(ours: [f64; 5], theirs: Option<[f64; 5]>) -> anyhow::Result<String
     Ok(text)
 }
 
-fn growth(small: [f64; 6], large: [f64; 6]) -> anyhow::Result<String> {
+fn growth(small: [f64; 12], large: [f64; 12]) -> anyhow::Result<String> {
     let mut text = "\n| SQLite, 100 clusters | 100,000 pods | 1,000,000 pods | goal | verdict |\n|---|--:|--:|---|---|\n".to_owned();
     let rows = [
-        ("first sync, s", None),
-        ("a page of 500 by label, ms", Some(20.0)),
-        ("a get, ms", Some(2.0)),
-        ("`find` by image, up to 500, ms", Some(100.0)),
-        ("longest delay to a watch at 2,000 changes / s, ms", Some(1_000.0)),
-        ("peak resident memory, MB", Some(300.0)),
+        ("first sync, s", 119.0),
+        ("a page of 500 by label, ms", 20.0),
+        ("a get, ms", 2.0),
+        ("`find` by image, up to 500, ms", 100.0),
+        ("`find status:CrashLoopBackOff`, up to 500, ms", 100.0),
+        ("`find status:Running`, 500, ms", 100.0),
+        ("`find is:unhealthy`, up to 500, ms", 100.0),
+        ("`find --count-by image`, ms", 1_000.0),
+        ("the last hour's history after the first sync, ms", 200.0),
+        ("longest delay to a watch at 2,000 changes / s, ms", 1_000.0),
+        ("the last hour's history after 20,000 changes, 500, ms", 200.0),
+        ("peak resident memory, MB", 173.0),
     ];
     for (((name, goal), small), large) in rows.into_iter().zip(small).zip(large) {
-        let judged = goal.map_or_else(
-            || "|".to_owned(),
-            |goal| format!("{goal} | {}", verdict(large <= goal)),
-        );
-        writeln!(text, "| {name} | {small:.2} | {large:.2} | {judged} |")?;
+        let verdict = verdict(large <= goal);
+        writeln!(text, "| {name} | {small:.2} | {large:.2} | {goal} | {verdict} |")?;
     }
     Ok(text)
 }
@@ -219,7 +222,7 @@ async fn on_postgres(peer: Option<&Path>, realkube: &Path, scratch: &Path) -> an
 }
 
 /// Measures `tombolo up` with 100 clusters of so many pods.
-async fn on_sqlite(pods: usize, scratch: &Path) -> anyhow::Result<[f64; 6]> {
+async fn on_sqlite(pods: usize, scratch: &Path) -> anyhow::Result<[f64; 12]> {
     std::fs::create_dir_all(scratch)?;
     let (mut command, kubeconfig) = (Command::new(servers::tombolo()?), scratch.join("data/kubeconfig"));
     command
@@ -247,7 +250,11 @@ async fn on_sqlite(pods: usize, scratch: &Path) -> anyhow::Result<[f64; 6]> {
         count(&host).await == Some(100 * pods as u64),
         "not all pods are stored"
     );
-    let find = "collectionresources/any?groups=*&limit=500&q=kind:pod+image:*log4j*";
+    let find = async |parameters: &str, items: usize| {
+        let path = format!("collectionresources/any?groups=*&limit=500&{parameters}");
+        median_ms(&host, &path, items, 11).await
+    };
+    let rare = (100 * pods.div_ceil(1_000)).min(500);
     let figures = [
         seconds,
         median_ms(
@@ -258,8 +265,14 @@ async fn on_sqlite(pods: usize, scratch: &Path) -> anyhow::Result<[f64; 6]> {
         )
         .await?,
         median_ms(&host, GET, 0, 201).await?,
-        median_ms(&host, find, (pods / 10).min(500), 11).await?,
+        find("q=kind:pod+image:*log4j*", rare).await?,
+        find("q=status:CrashLoopBackOff", rare).await?,
+        find("q=status:Running", 500).await?,
+        find("q=is:unhealthy", rare).await?,
+        find("countBy=image", 101).await?,
+        find("changedSince=1h", 0).await?,
         longest_delay_ms(&host, &members).await?,
+        find("changedSince=1h", 500).await?,
         peak_mb(&process)?,
     ];
     drop(process);
@@ -328,10 +341,10 @@ fn peak_mb(process: &Process) -> anyhow::Result<f64> {
     Ok(process.memory_kib("VmHWM")? * 1_024.0 / 1e6)
 }
 
-/// The median time to the last byte of an answer, which must have so many items.
+/// The median time to the last byte of an answer, which must have so many items or groups.
 async fn median_ms(client: &Client, path: &str, items: usize, rounds: usize) -> anyhow::Result<f64> {
     let answer: Value = serde_json::from_slice(&fetch(client, path).await?)?;
-    let found = machinery::json::list(&answer["items"]).len();
+    let found = machinery::json::list(answer.get("counts").unwrap_or(&answer["items"])).len();
     ensure!(found == items, "{path}: {found} items, not {items}");
     let mut times = Vec::new();
     for _ in 0..rounds {
