@@ -21,10 +21,28 @@ pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result
         }
         words.push(format!("ns:{name}"));
     }
+    let mode = match args.count_by {
+        Some(fields) => commands::FindMode::Count(fields),
+        None if args.changed_since.is_some() || args.changed_before.is_some() => {
+            commands::FindMode::History(commands::FindHistory {
+                since: args.changed_since,
+                before: args.changed_before,
+                diff: args.diff,
+                with_status: args.show_status,
+            })
+        }
+        None if args.compare => commands::FindMode::Compare,
+        None if args.watch => commands::FindMode::Watch,
+        None => commands::FindMode::List,
+    };
     let asked = commands::Find {
         words,
-        format: args.output.output,
-        watch: args.watch,
+        mode,
+        output: args.output,
+        no_headers: args.no_headers,
+        sort_by: args.sort_by,
+        reverse: args.reverse,
+        limit: args.limit.map(Into::into),
     };
     let searched = commands::find(&hub(&args.hub).await?, &asked, &Env::system(), out).await?;
     out.flush().map_err(commands::Error::from)?;

@@ -56,6 +56,24 @@ fn finds_the_demos_pods(up: &Up) {
     let mut found = columns(&running, 3);
     found.dedup();
     assert_eq!(found, ["CLUSTER NAMESPACE KIND", "member-3 web Pod"]);
+
+    let nginx =
+        |flags: &[&str]| up.ours(&[&["find", "kind:deployment", "ns:web", "name:nginx"], flags].concat());
+    assert_eq!(
+        nginx(&["--count-by=ns,kind", "-ocsv", "--no-headers"]).trim_end(),
+        "web,Deployment,3"
+    );
+    let last = nginx(&["--sort-by=cluster", "--reverse", "--limit=1", "-oname"]);
+    assert_eq!(last.trim_end(), "member-3/web/deployment/nginx");
+    let compared = nginx(&["--compare", "--strict"]);
+    contains(
+        &compared,
+        &["Deployment.apps web/nginx", "member-1", "member-2", "member-3"],
+    );
+    assert!(
+        !compared.contains("metadata.") && !compared.contains("Missing"),
+        "{compared}"
+    );
 }
 
 #[test]
@@ -107,6 +125,14 @@ fn the_demo_is_searchable_at_once_with_a_read_only_account() {
         seen.is_finished().then_some(()).ok_or_else(String::new)
     });
     assert!(seen.join().unwrap().trim().parse::<u32>().is_ok());
+    wait_for("the change to reach history", LIMIT, || {
+        let diff = up.try_ours(&["find", "--changed-since=1h", "--diff"])?;
+        let is_listed = diff.contains("/web/deployment/nginx\n") && diff.contains("  spec.replicas: ");
+        assert!(!diff.contains("  status."), "{diff}");
+        is_listed.then_some(()).ok_or(diff)
+    });
+    let strict = up.try_ours(&["find", "--changed-since=1h", "--strict"]);
+    contains(&strict.unwrap_err(), &["history does not cover the whole period"]);
 
     exec_is_forwarded(&up);
 

@@ -8,16 +8,16 @@ use serde_json::{Map, Value, json};
 
 /// One field that differs.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Field {
+pub(crate) struct Field {
     /// Where, such as `spec.template.spec.containers[web].image`.
-    pub(super) path: String,
+    pub(crate) path: String,
     /// What was there, what is there.
-    pub(super) change: Change,
+    pub(crate) change: Change,
 }
 
 /// What becomes of a field.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Change {
+pub(crate) enum Change {
     /// Its values, `None` where there is none.
     Shown(Option<Value>, Option<Value>),
     /// Nobody is to see them: `added`, `removed` or `changed`.
@@ -26,7 +26,7 @@ pub(super) enum Change {
 
 impl Field {
     /// For machines.
-    pub(super) fn to_value(&self) -> Value {
+    pub(crate) fn to_value(&self) -> Value {
         match &self.change {
             Change::Shown(old, new) => json!({"path": self.path, "old": old, "new": new}),
             Change::Hidden(verdict) => json!({"path": self.path, "hidden": verdict}),
@@ -34,7 +34,7 @@ impl Field {
     }
 
     /// For people, in one line.
-    pub(super) fn to_line(&self) -> String {
+    pub(crate) fn to_line(&self) -> String {
         match &self.change {
             Change::Hidden(verdict) => format!("{}: {verdict}, its value is not shown", self.path),
             Change::Shown(old, new) => {
@@ -48,7 +48,7 @@ impl Field {
 
 /// What differs between two objects, in the order of their fields' names. What was applied last is a matter of whoever
 /// applies.
-pub(super) fn diff(old: &Value, new: &Value) -> Vec<Field> {
+pub(crate) fn diff(old: &Value, new: &Value) -> Vec<Field> {
     let is_secret = |object: &Value| meta::kind(object) == "Secret" && meta::api_version(object) == "v1";
     let mut walk = Walk {
         is_secret: is_secret(old) || is_secret(new),

@@ -4,7 +4,7 @@
 //! by the scheduler's and the controllers' own functions, over what the hub has now. Nothing is written.
 
 mod compare;
-mod fields;
+pub(crate) mod fields;
 mod foresee;
 mod report;
 

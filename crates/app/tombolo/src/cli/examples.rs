@@ -39,6 +39,12 @@ tombolo get subscription web -o yaml"),
 tombolo find kind:pod 'image:nginx*' -status.phase:Running
 # Find what is broken in the production clusters
 tombolo find is:unhealthy cluster:env=prod
+# Count the nodes of each kubelet version
+tombolo find kind:node --count-by status.nodeInfo.kubeletVersion
+# Show how one Deployment differs between clusters
+tombolo find kind:deployment -n shop name:web --compare
+# Show what changed in the last hour
+tombolo find --changed-since 1h --diff
 # Watch the Deployments of one namespace
 tombolo find kind:deployment -n shop -w"),
     ("edit", "# Edit a template; the change reaches every cluster that it is delivered to

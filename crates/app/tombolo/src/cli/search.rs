@@ -1,22 +1,24 @@
 //! The flags of search.
 
 use std::net::IpAddr;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
 use assembly::{SearchConfig, SearchPart};
 use clap::ArgAction::Set;
-use clap::{Args, ValueEnum};
+use clap::{ArgGroup, Args, ValueEnum};
 
-use super::fleet::{HubArgs, OutputArgs};
+use super::fleet::HubArgs;
 use super::roles::RoleArgs;
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("period").multiple(true).conflicts_with_all(["watch", "count_by", "compare", "sort_by", "reverse"]))]
 pub(crate) struct FindArgs {
     /// Terms that must all match: kind:pod, is:unhealthy, status:CrashLoopBackOff, image:nginx*, cluster:edge-*,
     /// cluster:env=prod, ns:web, name:api-*, label:app=web, age:<1d, any field such as spec.replicas:>3, or a part of a
     /// name. A leading - negates a term; OR and parentheses combine terms.
-    #[arg(required = true, value_name = "TERM")]
+    #[arg(required_unless_present = "period", value_name = "TERM")]
     pub(crate) terms: Vec<String>,
     /// The same as the term ns:NAME.
     #[arg(short, long, value_name = "NAME")]
@@ -27,8 +29,40 @@ pub(crate) struct FindArgs {
     /// Exit with 3 if a cluster could not be searched completely.
     #[arg(long, conflicts_with = "watch")]
     pub(crate) strict: bool,
-    #[command(flatten)]
-    pub(crate) output: OutputArgs,
+    /// Count the objects for each value of these fields, separated by commas: cluster, namespace, kind, name, image,
+    /// status, label:KEY or a field path.
+    #[arg(long, value_name = "FIELDS", conflicts_with = "watch")]
+    pub(crate) count_by: Option<String>,
+    /// Show how the one object that matches differs between clusters.
+    #[arg(long, conflicts_with_all = ["watch", "count_by", "sort_by", "reverse", "limit", "no_headers"])]
+    pub(crate) compare: bool,
+    /// List what was created, changed and deleted since an age such as 1h, or a time such as 2026-01-31T12:00:00Z.
+    #[arg(long, value_name = "WHEN", group = "period")]
+    pub(crate) changed_since: Option<String>,
+    /// List what was created, changed and deleted before an age or a time.
+    #[arg(long, value_name = "WHEN", group = "period")]
+    pub(crate) changed_before: Option<String>,
+    /// Show the old and new values of each change.
+    #[arg(long, requires = "period", conflicts_with_all = ["watch", "count_by", "compare", "sort_by"])]
+    pub(crate) diff: bool,
+    /// Also list and show changes of the status.
+    #[arg(long, requires = "period", conflicts_with_all = ["watch", "count_by", "compare", "sort_by"])]
+    pub(crate) show_status: bool,
+    /// Sort by a field as for --count-by, by age, or by a JSONPath expression as kubectl does.
+    #[arg(long, value_name = "FIELD", conflicts_with = "watch")]
+    pub(crate) sort_by: Option<String>,
+    /// Sort in descending order.
+    #[arg(long, requires = "sort_by", conflicts_with = "watch")]
+    pub(crate) reverse: bool,
+    /// Print at most this many rows, after sorting.
+    #[arg(long, value_name = "N", conflicts_with = "watch")]
+    pub(crate) limit: Option<NonZeroUsize>,
+    /// Print tables without a header.
+    #[arg(long)]
+    pub(crate) no_headers: bool,
+    /// How to print: table, wide, csv, json, yaml, name, jsonpath=TEMPLATE, custom-columns=HEADER:PATH,….
+    #[arg(short, long, default_value = "table", value_name = "FORMAT")]
+    pub(crate) output: commands::FindOutput,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
 }
@@ -48,6 +82,12 @@ pub(crate) struct SearchArgs {
     /// Authorize each query by cluster, namespace and resource (see docs/search.md).
     #[arg(long)]
     authorize_objects: bool,
+    /// How long the history of changes is kept; 0 turns it off.
+    #[arg(long, default_value = "7d", value_name = "DURATION")]
+    history_retention: String,
+    /// The most history that is kept.
+    #[arg(long, default_value = "1Gi", value_name = "SIZE")]
+    history_size: String,
     /// Do not import member clusters automatically.
     #[arg(long)]
     no_member_import: bool,
@@ -90,6 +130,7 @@ impl SearchArgs {
                 forwarding: forwarding.with_subresources(&self.allowed_proxy_subresources)?,
                 ..search::Config::default()
             }
+            .with_history(&self.history_retention, &self.history_size)?
             .check()?,
             storage: self.storage_config.as_ref().map(read).transpose()?,
             skip_members: self.no_member_import,
@@ -217,6 +258,37 @@ mod tests {
                 format!("{:?}", args.config().unwrap().storage),
                 "Some(SQLite é.db)"
             );
+        }
+    }
+
+    #[test]
+    fn flags_of_find_that_cannot_be_combined_are_refused() {
+        let parse = |flags: &str| Cli::try_parse_from(format!("tombolo find web {flags}").split(' '));
+        assert!(
+            parse("--count-by=image --sort-by=image --reverse --limit=1 --no-headers --strict -ocsv").is_ok()
+        );
+        for flags in [
+            "-w --count-by=image",
+            "-w --sort-by=name",
+            "-w --limit=1",
+            "-w --reverse",
+            "-w --compare",
+            "--compare --count-by=image",
+            "--compare --sort-by=name",
+            "--compare --reverse",
+            "--compare --limit=1",
+            "--compare --no-headers",
+            "--reverse",
+            "--limit=0",
+            "--diff",
+            "--show-status",
+            "-w --diff",
+            "--changed-since=1h -w",
+            "--changed-since=1h --count-by=kind",
+            "--changed-before=1h --compare",
+            "--changed-before=1h --sort-by=name",
+        ] {
+            assert!(parse(flags).is_err(), "{flags}");
         }
     }
 

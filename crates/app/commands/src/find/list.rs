@@ -1,0 +1,220 @@
+//! Lists and watches the objects that match.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::time::Duration;
+
+use clock::Env;
+use kubeio::WatchEvent;
+use machinery::meta;
+use machinery::table::age;
+use serde_json::Value;
+
+use super::print::Printer;
+use super::sort::{SortBy, limit};
+use super::{Find, PAGE, Search, cluster_of, continue_token, search_error, take_items};
+use crate::output::plain;
+use crate::{Error, Format, Hub};
+
+/// How long one watch request lasts. Each brings the current warnings about stale clusters.
+const WATCH: Duration = Duration::from_secs(10);
+/// The pause before a watch is tried again.
+const RETRY: Duration = Duration::from_secs(1);
+
+pub(super) const NO_OBJECTS: &str =
+    "No objects found. `kubectl get pediaclusters` lists the clusters that are searched.";
+
+pub(super) async fn list(
+    search: &mut Search<'_>,
+    asked: &Find,
+    env: &Env,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let sort_by = asked.sort_by.as_deref().map(SortBy::parse).transpose()?;
+    let uses = sort_by.as_ref().and_then(SortBy::parameter);
+    let enough = asked.limit.filter(|_| sort_by.is_none());
+    let (mut objects, _) = read(search, uses.as_slice(), enough).await?;
+    if let Some(sort_by) = sort_by {
+        objects = sort_by.sort(objects, asked.reverse)?;
+    }
+    limit(search, asked, &mut objects);
+    let mut printer = Printer::new(asked);
+    if objects.is_empty() && printer.nothing(NO_OBJECTS)? {
+        return Ok(());
+    }
+    print(&mut printer, env, None, objects, out)
+}
+
+/// The objects by cluster, namespace, kind and name, and their resourceVersion. All of them, or more than `enough`.
+async fn read(
+    search: &mut Search<'_>,
+    parameters: &[(&str, &str)],
+    enough: Option<usize>,
+) -> Result<(Vec<Value>, String), Error> {
+    let (mut objects, mut token, mut seen) = (Vec::new(), String::new(), BTreeSet::new());
+    let version = loop {
+        let mut page = search
+            .get(&[parameters, &[("limit", PAGE), ("continue", &token)]].concat())
+            .await?;
+        // A custom resource may be stored in several versions.
+        let is_new = |object: &Value| {
+            seen.insert([cluster_of(object), meta::uid(object), meta::name(object)].map(str::to_owned))
+        };
+        objects.extend(take_items(&mut page).into_iter().filter(is_new));
+        token = continue_token(&page);
+        // The server orders a namespace by name, so its first objects by kind are known only at its end.
+        let cut = enough.and_then(|count| objects.get(count.saturating_sub(1)));
+        let has_enough = cut
+            .zip(objects.last())
+            .is_some_and(|(cut, last)| place(cut)[..2] != place(last)[..2]);
+        if token.is_empty() || has_enough {
+            break meta::resource_version(&page).to_owned();
+        }
+    };
+    objects.sort_by_cached_key(|object| place(object).map(str::to_owned));
+    Ok((objects, version))
+}
+
+fn place(object: &Value) -> [&str; 4] {
+    [
+        cluster_of(object),
+        meta::namespace(object),
+        meta::kind(object),
+        meta::name(object),
+    ]
+}
+
+pub(super) async fn watch(
+    search: &mut Search<'_>,
+    asked: &Find,
+    env: &Env,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let (hub, mut printer) = (search.hub, Printer::new(asked));
+    loop {
+        let (objects, mut version) = read(search, &[], None).await?;
+        print(&mut printer, env, Some("ADDED"), objects, out)?;
+        loop {
+            out.flush()?;
+            let path = search.path(&[
+                ("watch", "true"),
+                ("allowWatchBookmarks", "true"),
+                ("timeoutSeconds", &WATCH.as_secs().to_string()),
+                ("resourceVersion", &version),
+            ]);
+            let earliest = tokio::time::Instant::now() + RETRY;
+            match follow(hub, &path, &mut version, &mut printer, env, out).await? {
+                Some(error) if error.is_expired() => break,
+                Some(error) if error.api().is_some_and(|error| error.code < 500) => {
+                    return Err(search_error(error));
+                }
+                Some(_) => hub.warn("the connection to the hub was lost; the watch resumes when it is back"),
+                None => {}
+            }
+            tokio::time::sleep_until(earliest).await;
+        }
+        hub.warn("the watch fell too far behind, or the database was replaced; listing all objects again");
+    }
+}
+
+/// Prints the events of one watch request; returns what it failed with.
+async fn follow(
+    hub: &Hub,
+    path: &str,
+    version: &mut String,
+    printer: &mut Printer<'_>,
+    env: &Env,
+    out: &mut (dyn Write + Send),
+) -> Result<Option<kubeio::Error>, Error> {
+    let mut events = match hub.client.watch_path(path, kubeio::Form::Objects, WATCH).await {
+        Ok(events) => events,
+        Err(error) => return Ok(Some(error)),
+    };
+    loop {
+        let event = match events.next().await.transpose() {
+            Ok(Some(event)) => event,
+            ended => return Ok(ended.err()),
+        };
+        event.resource_version().clone_into(version);
+        let (event, object) = match event {
+            WatchEvent::Added(object) => ("ADDED", object),
+            WatchEvent::Modified(object) => ("MODIFIED", object),
+            WatchEvent::Deleted(object) => ("DELETED", object),
+            WatchEvent::Bookmark(_) => continue,
+        };
+        print(printer, env, Some(event), vec![object], out)?;
+        out.flush()?;
+    }
+}
+
+/// Prints objects; `event` is set in a watch.
+fn print(
+    printer: &mut Printer<'_>,
+    env: &Env,
+    event: Option<&str>,
+    objects: Vec<Value>,
+    out: &mut dyn Write,
+) -> Result<(), Error> {
+    if printer.is_table() {
+        let (is_csv, shown) = (
+            printer.is_csv(),
+            usize::from(event.is_none())..7 + usize::from(printer.is_wide()),
+        );
+        let time = if is_csv { "CREATED" } else { "AGE" };
+        let header = [
+            "EVENT",
+            "CLUSTER",
+            "NAMESPACE",
+            "KIND",
+            "NAME",
+            "STATUS",
+            time,
+            "IMAGES",
+        ];
+        let row = |object: &Value| {
+            let ([cluster, namespace, kind, name], created) =
+                (place(object), meta::creation_timestamp(object));
+            let time = if is_csv {
+                created.to_owned()
+            } else {
+                age(created, env.now())
+            };
+            let (status, images) = (
+                query::status(object).unwrap_or_default(),
+                query::images(object).join(","),
+            );
+            let cells = [
+                event.unwrap_or_default(),
+                cluster,
+                namespace,
+                kind,
+                name,
+                &status,
+                &time,
+                &images,
+            ];
+            cells[shown.clone()].iter().copied().map(str::to_owned).collect()
+        };
+        return printer.rows(out, &header[shown.clone()], objects.iter().map(row).collect());
+    }
+    if printer.is(&Format::Name) {
+        for [cluster, namespace, kind, name] in objects.iter().map(place) {
+            writeln!(
+                out,
+                "{}",
+                plain(&format!("{cluster}/{namespace}/{}/{name}", kind.to_lowercase()))
+            )?;
+        }
+        return Ok(());
+    }
+    if event.is_none() {
+        return printer.values(out, objects);
+    }
+    for object in objects {
+        if printer.is(&Format::Yaml) {
+            writeln!(out, "---")?;
+        }
+        printer.value(out, object)?;
+    }
+    Ok(())
+}

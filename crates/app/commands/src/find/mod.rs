@@ -1,0 +1,206 @@
+//! `find`: searches the objects of every cluster; and the kubeconfig with which other tools do.
+
+mod compare;
+mod count;
+mod history;
+mod list;
+mod print;
+mod sort;
+#[cfg(test)]
+mod tests;
+
+use std::io::Write;
+
+use clock::Env;
+use kubeio::query_string;
+use machinery::meta;
+use serde_json::Value;
+
+pub use self::history::History;
+pub use self::print::Output;
+use crate::output::plain;
+use crate::{Error, Hub};
+
+const API: &str = "/apis/clusterpedia.io/v1beta1";
+const CLUSTER_ANNOTATION: &str = "shadow.clusterpedia.io/cluster-name";
+const SEARCHED_ANNOTATION: &str = "search.tombolo.io/searched-clusters";
+const PAGE: &str = "500";
+
+/// What `find` is asked.
+#[derive(Debug, Clone, Default)]
+pub struct Find {
+    /// The terms of the query.
+    pub words: Vec<String>,
+    /// What is reported about the objects that match.
+    pub mode: Mode,
+    /// How it is printed.
+    pub output: Output,
+    /// Tables have no header.
+    pub no_headers: bool,
+    /// The field that orders the rows.
+    pub sort_by: Option<String>,
+    /// That order is descending.
+    pub reverse: bool,
+    /// The most rows that are printed.
+    pub limit: Option<usize>,
+}
+
+/// What `find` reports.
+#[derive(Debug, Clone, Default)]
+pub enum Mode {
+    /// The objects.
+    #[default]
+    List,
+    /// The objects and then their changes, until the command is ended.
+    Watch,
+    /// Their number for each value of these fields, which commas separate.
+    Count(String),
+    /// How one object differs between clusters.
+    Compare,
+    /// What was created, changed and deleted.
+    History(History),
+}
+
+/// How many clusters an answer covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Searched {
+    /// Those of which nothing is missing.
+    pub complete: usize,
+    /// All that the query includes.
+    pub in_scope: usize,
+}
+
+impl Searched {
+    fn of(page: &Value) -> Option<Self> {
+        let (complete, in_scope) = meta::annotation(page, SEARCHED_ANNOTATION)?.split_once('/')?;
+        Some(Self {
+            complete: complete.parse().ok()?,
+            in_scope: in_scope.parse().ok()?,
+        })
+    }
+
+    /// How many clusters a warning names.
+    pub fn missing(&self) -> usize {
+        self.in_scope.saturating_sub(self.complete)
+    }
+}
+
+/// Prints the answer to a query. Returns what the least complete page covered, which an older server does not report.
+///
+/// # Errors
+/// [`Error::Usage`] for a query that the server refuses; [`Error`] if it does not answer.
+pub async fn find(
+    hub: &Hub,
+    asked: &Find,
+    env: &Env,
+    out: &mut (dyn Write + Send),
+) -> Result<Option<Searched>, Error> {
+    let mut search = Search {
+        hub,
+        query: query::find_query(&asked.words),
+        searched: None,
+    };
+    match &asked.mode {
+        Mode::List => list::list(&mut search, asked, env, out).await?,
+        Mode::Watch => list::watch(&mut search, asked, env, out).await?,
+        Mode::Count(fields) => count::count(&mut search, asked, fields, out).await?,
+        Mode::History(wanted) => history::history(&mut search, asked, wanted, out).await?,
+        Mode::Compare => compare::compare(&mut search, asked, out).await?,
+    }
+    Ok(search.searched)
+}
+
+/// The requests of one `find`.
+struct Search<'a> {
+    hub: &'a Hub,
+    query: String,
+    /// What the least complete answer covered.
+    searched: Option<Searched>,
+}
+
+impl Search<'_> {
+    fn path(&self, parameters: &[(&str, &str)]) -> String {
+        search_path(&[&[("q", &*self.query)], parameters].concat())
+    }
+
+    async fn get(&mut self, parameters: &[(&str, &str)]) -> Result<Value, Error> {
+        self.get_path(&self.path(parameters)).await
+    }
+
+    async fn get_path(&mut self, path: &str) -> Result<Value, Error> {
+        let page = self.hub.client.get_path(path).await.map_err(search_error)?;
+        let all = self.searched.into_iter().chain(Searched::of(&page));
+        self.searched = all.max_by_key(Searched::missing);
+        Ok(page)
+    }
+}
+
+/// Moves the items out of a page.
+fn take_items(page: &mut Value) -> Vec<Value> {
+    let items = page.get_mut("items").and_then(Value::as_array_mut);
+    items.map(std::mem::take).unwrap_or_default()
+}
+
+/// The token for the page after this one; empty after the last.
+fn continue_token(page: &Value) -> String {
+    page["continue"].as_str().unwrap_or_default().to_owned()
+}
+
+/// The error for a server that ignored the parameter of a flag.
+fn unsupported(flag: &str) -> Error {
+    Error::Missing(format!("{flag}: the search server is too old for it; upgrade it"))
+}
+
+/// The URL path of a search across all resources.
+pub fn search_path(parameters: &[(&str, &str)]) -> String {
+    let parameters = [&[("groups", "*")], parameters].concat();
+    format!("{API}/collectionresources/any{}", query_string(&parameters))
+}
+
+/// Explains a failed search. An invalid query is [`Error::Usage`].
+pub fn search_error(error: kubeio::Error) -> Error {
+    match error.api() {
+        Some(refusal) if refusal.code == 400 => Error::Usage(plain(&refusal.message).into_owned()),
+        Some(refusal) if refusal.code == 404 => Error::Missing(
+            "this server does not serve search: on real Kubernetes, add it with `tombolo install --components search`; if this kubeconfig is from `kubeconfig --search`, use the hub's own".to_owned(),
+        ),
+        Some(refusal) if refusal.code == 503 => Error::Failed(format!("search is unavailable: {}", plain(&refusal.message))),
+        Some(_) | None => Error::hub("the search failed")(error),
+    }
+}
+
+/// The cluster that a search result comes from.
+pub fn cluster_of(object: &Value) -> &str {
+    meta::annotation(object, CLUSTER_ANNOTATION).unwrap_or_default()
+}
+
+/// The column STATUS.
+pub fn short_status(object: &Value) -> String {
+    query::status(object).unwrap_or_else(|| "-".to_owned())
+}
+
+/// Prints a kubeconfig with the caller's own credential whose server is the search API, of one cluster or of all.
+///
+/// # Errors
+/// [`Error`] if the hub does not serve search, or does not know the cluster.
+pub async fn search_kubeconfig(
+    hub: &Hub,
+    cluster: Option<&str>,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let path = format!(
+        "{API}/resources{}",
+        cluster
+            .map(|name| format!("/clusters/{name}"))
+            .unwrap_or_default()
+    );
+    hub.client
+        .get_path(&format!("{path}/api"))
+        .await
+        .map_err(search_error)?;
+    let (kubeconfig, choice) = &hub.source;
+    let document = kubeconfig
+        .below(choice, &path, cluster.unwrap_or("search"))
+        .map_err(Error::hub("cannot copy the kubeconfig"))?;
+    Ok(write!(out, "{}", codec::yaml::to_string(&document))?)
+}

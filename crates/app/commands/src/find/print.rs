@@ -1,0 +1,183 @@
+//! The output formats of `find`. Whoever writes an object controls its text, so a cell can be neither a terminal
+//! escape, nor a second row, nor a spreadsheet formula.
+
+use std::io::Write;
+use std::str::FromStr;
+
+use serde_json::Value;
+
+use super::Find;
+use crate::output::{Columns, custom_rows, plain, print_objects};
+use crate::{Error, Format};
+
+/// `-o` of `find`.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Output {
+    /// One that other commands have too.
+    Format(Format),
+    /// The wide table, as in RFC 4180.
+    Csv,
+}
+
+impl Default for Output {
+    fn default() -> Self {
+        Self::Format(Format::Table)
+    }
+}
+
+impl FromStr for Output {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        if text == "csv" {
+            return Ok(Self::Csv);
+        }
+        let with_csv =
+            |error: Error| Error::Usage(error.to_string().replace("wide, json", "wide, csv, json"));
+        text.parse().map(Self::Format).map_err(with_csv)
+    }
+}
+
+/// Prints one table or list, possibly in several parts.
+pub(super) struct Printer<'a> {
+    output: &'a Output,
+    needs_header: bool,
+    columns: Columns,
+}
+
+impl<'a> Printer<'a> {
+    pub(super) fn new(asked: &'a Find) -> Self {
+        Self {
+            output: &asked.output,
+            needs_header: !asked.no_headers,
+            columns: Columns::default(),
+        }
+    }
+
+    /// Whether it takes [`Self::rows`] rather than [`Self::values`].
+    pub(super) fn is_table(&self) -> bool {
+        self.is_wide() || self.is(&Format::Table)
+    }
+
+    pub(super) fn is_wide(&self) -> bool {
+        self.is_csv() || self.is(&Format::Wide)
+    }
+
+    pub(super) fn is_csv(&self) -> bool {
+        *self.output == Output::Csv
+    }
+
+    pub(super) fn is(&self, format: &Format) -> bool {
+        matches!(self.output, Output::Format(own) if own == format)
+    }
+
+    /// Reports an empty answer on standard error, unless the format is for programs. Returns whether it did.
+    pub(super) fn nothing(&self, message: &str) -> Result<bool, Error> {
+        let is_text = self.is_table() && !self.is_csv();
+        if is_text {
+            writeln!(std::io::stderr(), "{message}")?;
+        }
+        Ok(is_text)
+    }
+
+    /// Prints rows, the first time below the header. In text an empty cell is `-`, so that `awk` finds the columns.
+    pub(super) fn rows(
+        &mut self,
+        out: &mut dyn Write,
+        header: &[&str],
+        mut rows: Vec<Vec<String>>,
+    ) -> Result<(), Error> {
+        if std::mem::take(&mut self.needs_header) {
+            rows.insert(0, header.iter().copied().map(str::to_owned).collect());
+        }
+        if self.is_csv() {
+            for row in &rows {
+                let cells: Vec<String> = row.iter().map(|cell| csv_cell(cell)).collect();
+                write!(out, "{}\r\n", cells.join(","))?;
+            }
+            return Ok(());
+        }
+        for cell in rows.iter_mut().flatten().filter(|cell| cell.is_empty()) {
+            cell.push('-');
+        }
+        self.columns.print(out, &rows)
+    }
+
+    /// Prints values as one `List`, or in custom columns.
+    pub(super) fn values(&mut self, out: &mut dyn Write, values: Vec<Value>) -> Result<(), Error> {
+        self.print(out, values, false)
+    }
+
+    /// Prints one value as a document of its own, or in custom columns.
+    pub(super) fn value(&mut self, out: &mut dyn Write, value: Value) -> Result<(), Error> {
+        self.print(out, vec![value], true)
+    }
+
+    fn print(&mut self, out: &mut dyn Write, values: Vec<Value>, alone: bool) -> Result<(), Error> {
+        match self.output {
+            Output::Format(Format::Columns(columns)) => {
+                let header: Vec<&str> = columns.iter().map(|(header, _)| header.as_str()).collect();
+                self.rows(out, &header, custom_rows(columns, &values))
+            }
+            Output::Format(format) => print_objects(out, format, values, alone),
+            Output::Csv => print_objects(out, &Format::Json, values, alone),
+        }
+    }
+}
+
+/// A spreadsheet evaluates a cell that starts with a sign, also in quotes and after blanks, unless an apostrophe comes
+/// first. In many locales it also starts a cell at each semicolon.
+fn csv_cell(text: &str) -> String {
+    let line = text.replace('\r', "\\r").replace('\n', "\\n");
+    let line = line.replace('\u{b}', "\\v").replace('\u{c}', "\\f");
+    let mut cell = String::new();
+    for part in plain(&line).split_inclusive(';') {
+        let start = part
+            .trim_start_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\u{feff}' | '\u{200b}'));
+        if start.starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠']) {
+            cell.push('\'');
+        }
+        cell.push_str(part);
+    }
+    if cell.contains([',', '"']) {
+        format!("\"{}\"", cell.replace('"', "\"\""))
+    } else {
+        cell
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_csv_cell_is_a_formula_an_escape_or_a_row() {
+        for (text, expected) in [
+            ("web-1", "web-1"),
+            ("", ""),
+            ("a,b", "\"a,b\""),
+            ("say \"hi\"", "\"say \"\"hi\"\"\""),
+            ("=1+1", "'=1+1"),
+            ("+1", "'+1"),
+            ("-1", "'-1"),
+            ("@SUM(A1,A2)", "\"'@SUM(A1,A2)\""),
+            ("＝1", "'＝1"),
+            (" \u{a0}=1", "' \u{a0}=1"),
+            ("\t=1", "' =1"),
+            ("\r=1", "\\r=1"),
+            ("a\r\n=1", "a\\r\\n=1"),
+            ("\0=1", "\u{fffd}=1"),
+            ("a; =1;b", "a;' =1;b"),
+            ("a;\"=1", "\"a;'\"\"=1\""),
+            ("\u{1b}[2J", "^[[2J"),
+        ] {
+            assert_eq!(csv_cell(text), expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_format_is_told_of_csv() {
+        let error = "tsv".parse::<Output>().expect_err("no such format").to_string();
+        assert!(error.contains("wide, csv, json"), "{error}");
+    }
+}

@@ -1,0 +1,95 @@
+//! `--sort-by`, `--reverse` and `--limit`.
+
+use machinery::jsonpath::JsonPath;
+use machinery::meta;
+use query::{Attribute, sort_keys};
+use serde_json::Value;
+
+use super::{Find, Search, cluster_of};
+use crate::Error;
+
+/// A field as in a query, or as kubectl takes it.
+pub(super) struct SortBy<'a> {
+    text: &'a str,
+    source: Source,
+}
+
+enum Source {
+    Age,
+    Attribute(Attribute),
+    JsonPath(JsonPath),
+}
+
+impl<'a> SortBy<'a> {
+    pub(super) fn parse(written: &'a str) -> Result<Self, Error> {
+        let inner = written.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
+        let text = inner.unwrap_or(written).trim();
+        let bad = |problem: String| Error::Usage(format!("--sort-by {written:?}: {problem}"));
+        let source = match Attribute::parse(text) {
+            _ if text == "age" => Source::Age,
+            _ if Attribute::split(text).len() > 1 => return Err(bad("it takes one field".into())),
+            Ok(attribute) => Source::Attribute(attribute),
+            Err(_) if text.starts_with(['.', '$']) || text.contains(['?', '\\']) => {
+                Source::JsonPath(JsonPath::parse(text).map_err(|error| bad(error.to_string()))?)
+            }
+            Err(problem) => return Err(bad(problem)),
+        };
+        Ok(Self { text, source })
+    }
+
+    /// The parameter with which the server checks the field, and warns of clusters that do not store it.
+    pub(super) fn parameter(&self) -> Option<(&'static str, &'a str)> {
+        match self.source {
+            Source::Age => Some(("uses", ".metadata.creationTimestamp")),
+            Source::Attribute(_) => Some(("uses", self.text)),
+            Source::JsonPath(_) => None,
+        }
+    }
+
+    pub(super) fn values(&self, object: &Value) -> Vec<String> {
+        match &self.source {
+            Source::Age => vec![meta::creation_timestamp(object).to_owned()],
+            Source::Attribute(attribute) => attribute.values(cluster_of(object), object),
+            Source::JsonPath(path) => {
+                let found = path.find(object).unwrap_or_default();
+                found
+                    .into_iter()
+                    .filter_map(query::text_of)
+                    .map(Into::into)
+                    .collect()
+            }
+        }
+    }
+
+    /// Sorts objects. As in kubectl, a path that the server has not checked is an error if none of them has it.
+    pub(super) fn sort(&self, objects: Vec<Value>, reverse: bool) -> Result<Vec<Value>, Error> {
+        let column: Vec<Vec<String>> = objects.iter().map(|object| self.values(object)).collect();
+        let is_unchecked = self.text.starts_with('.') || self.parameter().is_none();
+        if is_unchecked && !column.is_empty() && column.iter().all(Vec::is_empty) {
+            return Err(Error::Usage(format!(
+                "--sort-by {:?}: no matching object has a string, number or boolean there; a path without a leading dot \
+                 is checked against the schema",
+                self.text
+            )));
+        }
+        let descending = reverse != matches!(self.source, Source::Age);
+        Ok(sorted(objects, self.text, &column, descending))
+    }
+}
+
+/// The rows in the order of a column. Equal ones keep their order.
+pub(super) fn sorted<T>(rows: Vec<T>, name: &str, column: &[Vec<String>], descending: bool) -> Vec<T> {
+    let mut keyed: Vec<_> = sort_keys(name, column).into_iter().zip(rows).collect();
+    keyed.sort_by(|(a, _), (b, _)| if descending { b.cmp(a) } else { a.cmp(b) });
+    keyed.into_iter().map(|(_, row)| row).collect()
+}
+
+/// Applies `--limit`, and warns if that leaves something out.
+pub(super) fn limit<T>(search: &Search<'_>, asked: &Find, rows: &mut Vec<T>) {
+    if let Some(limit) = asked.limit.filter(|limit| *limit < rows.len()) {
+        rows.truncate(limit);
+        search
+            .hub
+            .warn(&format!("there are more results than --limit {limit} shows"));
+    }
+}
