@@ -364,6 +364,28 @@ mod tests {
         ))
     }
 
+    #[test]
+    fn a_short_name_finds_every_version_of_a_kind() {
+        let directory = Directory(vec![
+            cluster(
+                "new",
+                "batch/v1/cronjobs policy/v1/poddisruptionbudgets",
+                "",
+                &json!({}),
+            ),
+            cluster(
+                "old",
+                "batch/v1beta1/cronjobs policy/v1beta1/poddisruptionbudgets",
+                "",
+                &json!({}),
+            ),
+        ]);
+        for (short, plural) in [("cj", "cronjobs"), ("pdb", "poddisruptionbudgets")] {
+            assert_eq!(directory.kinds(short).len(), 2, "{short}");
+            assert_eq!(directory.kinds(short), directory.kinds(plural));
+        }
+    }
+
     fn query(directory: &Directory, served: Option<&Gvr>, url: &str) -> Query {
         let pairs = url.split('&').filter_map(|pair| pair.split_once('='));
         let parameters: Vec<_> = pairs

@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use machinery::{ApiResource, meta};
+use machinery::{ApiResource, builtin, meta};
 use query::{Grant, Gvr, Query, ResourceFilter};
 use rest::kinds::Kind;
-use rest::resource::builtin;
 use search_api::Extent;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -154,16 +153,14 @@ impl Directory {
             .split_once('.')
             .map_or((&*word, None), |(name, group)| (name, Some(group)));
         let is_named = |synced: &&Synced| {
-            let Gvr {
-                group,
-                version,
-                resource,
-            } = &synced.gvr;
-            let known = builtin::find(group, version, resource);
+            let Gvr { group, resource, .. } = &synced.gvr;
+            // In any version: an old cluster's may no longer be built in.
+            let mut known =
+                (builtin::resources().iter()).filter(|it| it.group == group && it.plural == resource);
             name == resource
                 || name.eq_ignore_ascii_case(&synced.kind)
                 || synced.extent.short_names.iter().any(|short| short == name)
-                || known.is_some_and(|it| it.short_names.iter().any(|short| short == name))
+                || known.any(|it| it.short_names.contains(&name))
         };
         let found = self
             .resources()
