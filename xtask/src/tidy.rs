@@ -79,6 +79,10 @@ const DUPLICATES: &[(&str, &str)] = &[
         "tokio-postgres is one behind rusqlite; ends when they agree",
     ),
     (
+        "num-bigint",
+        "mysql_common is one ahead of x509-parser; ends when they agree",
+    ),
+    (
         "syn",
         "procedural macros are moving to syn 3; costs build time only",
     ),
@@ -94,7 +98,7 @@ const PRODUCTS: [&str; 4] = ["edge", "fleet", "plane", "search"];
 const PRODUCT_IMPORTS: [(&str, &str, &str); 1] =
     [("testplane", "api", "it installs the fleet's CRDs, for tests only")];
 /// What the program for small machines must not link: a control plane or a database.
-const NOT_ON_NODES: [&str; 3] = ["apiserver", "rusqlite", "tokio-postgres"];
+const NOT_ON_NODES: [&str; 4] = ["apiserver", "mysql_common", "rusqlite", "tokio-postgres"];
 const MOST_LINES: usize = 1_000;
 
 pub(crate) fn run() -> anyhow::Result<()> {

@@ -52,8 +52,8 @@ pub use edit::edit;
 pub use error::Error;
 pub use explain::{Explanation, explain};
 pub use find::{
-    Find, History as FindHistory, Mode as FindMode, Output as FindOutput, Searched, cluster_of, find, search_error,
-    search_kubeconfig, search_path, short_status,
+    Find, History as FindHistory, Mode as FindMode, Output as FindOutput, Searched, cluster_of, find,
+    search_error, search_kubeconfig, search_path, short_status,
 };
 pub use get::{Listing, api_resources, get};
 pub use history::{undo, undo_target};

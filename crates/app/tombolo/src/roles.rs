@@ -187,7 +187,7 @@ fn search_config(args: &crate::cli::SearchRoleArgs, env: &Env) -> anyhow::Result
     let runs = |part| !config.without.contains(&part);
     if config.storage.is_none() && runs(assembly::SearchPart::Api) != runs(assembly::SearchPart::Sync) {
         bail!(
-            "--without: running the API and synchronization separately needs PostgreSQL; set --storage-config"
+            "--without: running the API and synchronization separately needs PostgreSQL or MySQL; set --storage-config"
         );
     }
     config.sync_election = election(&args.role, "clusterpedia-clustersynchro-manager", env)?;

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::Error;
-use crate::postgres::Server;
+use crate::{Error, mysql, postgres};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_CONNECTIONS: u64 = 40;
@@ -23,6 +22,12 @@ const FIELDS: [(&str, Option<&str>, &str); 9] = [
     ("sslCertFile", None, "sslcert"),
     ("sslKeyFile", None, "sslkey"),
     ("sslRootCertFile", None, "sslrootcert"),
+];
+/// The keys below `mysql` that have an effect, and their names in a DSN.
+const MYSQL_KEYS: [(&str, &str); 3] = [
+    ("allowCleartextPasswords", "allowCleartextPasswords"),
+    ("dialTimeout", "timeout"),
+    ("serverPubKey", "serverPubKey"),
 ];
 const OTHER_KEYS: [&str; 10] = [
     "type",
@@ -47,7 +52,8 @@ pub struct StorageConfig {
 #[derive(Clone)]
 pub(crate) enum Database {
     Sqlite(PathBuf),
-    Postgres(Box<Server>),
+    Postgres(Box<postgres::Server>),
+    Mysql(Box<mysql::Server>),
 }
 
 impl fmt::Debug for StorageConfig {
@@ -55,6 +61,7 @@ impl fmt::Debug for StorageConfig {
         match &self.database {
             Database::Sqlite(path) => write!(f, "SQLite {}", path.display()),
             Database::Postgres(server) => server.fmt(f),
+            Database::Mysql(server) => server.fmt(f),
         }
     }
 }
@@ -70,6 +77,10 @@ impl StorageConfig {
             ),
             Database::Postgres(server) => format!(
                 "check that the PostgreSQL database {} is running and reachable; search reconnects by itself",
+                server.address()
+            ),
+            Database::Mysql(server) => format!(
+                "check that the MySQL database {} is running and reachable; search reconnects by itself",
                 server.address()
             ),
         }
@@ -117,28 +128,49 @@ impl StorageConfig {
             None => scalar(&file[key], key),
         };
         let dsn = get("dsn", Some("DB_DSN"))?;
-        let database = match get("type", Some("DB_TYPE"))?.as_deref() {
-            Some("sqlite" | "sqlite3") => Database::Sqlite(sqlite_path(dsn.as_deref())?),
-            Some("postgres") => {
-                let mut fields = BTreeMap::new();
-                for (key, value) in mapping(&file["params"], "params")? {
-                    fields.extend(scalar(value, &format!("params.{key}"))?.map(|value| (key.clone(), value)));
-                }
-                // A DSN replaces the address and the account, but may leave the password and TLS to the other keys.
-                let applies = |name: &str| dsn.is_none() || name == "password" || name.starts_with("ssl");
-                for (key, variable, name) in FIELDS.into_iter().filter(|(.., name)| applies(name)) {
-                    fields.extend(get(key, variable)?.map(|value| (name.to_owned(), value)));
-                }
-                if dsn.is_none() && !fields.contains_key("dbname") {
-                    return Err("database (or DB_DATABASE) is required for postgres".into());
-                }
-                Database::Postgres(Box::new(Server::new(dsn.as_deref(), fields, max_connections(&file["connPool"])?)?))
+        let fields = |kind: &str| {
+            let mut fields = BTreeMap::new();
+            for (key, value) in mapping(&file["params"], "params")? {
+                fields.extend(scalar(value, &format!("params.{key}"))?.map(|value| (key.clone(), value)));
             }
-            Some("mysql") => return Err("type \"mysql\" is not supported: use postgres or sqlite; the objects are synchronized again from the clusters".into()),
-            Some(other) => return Err(format!("type {other:?} is unknown: use postgres or sqlite")),
-            None => return Err("type (or DB_TYPE) is required: use postgres or sqlite".into()),
+            // A DSN replaces the address and the account, but may leave the password and TLS to the other keys.
+            let applies = |name: &str| dsn.is_none() || name == "password" || name.starts_with("ssl");
+            for (key, variable, name) in FIELDS.into_iter().filter(|(.., name)| applies(name)) {
+                fields.extend(get(key, variable)?.map(|value| (name.to_owned(), value)));
+            }
+            if dsn.is_none() && !fields.contains_key("dbname") {
+                return Err(format!("database (or DB_DATABASE) is required for {kind}"));
+            }
+            Ok(fields)
         };
-        let query_timeout = get("queryTimeout", None)?.map_or(Ok(QUERY_TIMEOUT), |text| timeout(&text))?;
+        let (dsn, pool) = (dsn.as_deref(), &file["connPool"]);
+        let database = match get("type", Some("DB_TYPE"))?.as_deref() {
+            Some("sqlite" | "sqlite3") => Database::Sqlite(sqlite_path(dsn)?),
+            Some(kind @ "postgres") => Database::Postgres(Box::new(postgres::Server::new(
+                dsn,
+                fields(kind)?,
+                max_connections(pool)?,
+            )?)),
+            Some(kind @ "mysql") => {
+                let mut fields = fields(kind)?;
+                for (key, value) in mapping(&file["mysql"], "mysql")? {
+                    if let Some((_, name)) = MYSQL_KEYS.iter().find(|(known, _)| known == key) {
+                        fields.extend(
+                            scalar(value, &format!("mysql.{key}"))?.map(|value| ((*name).to_owned(), value)),
+                        );
+                    }
+                }
+                Database::Mysql(Box::new(mysql::Server::new(dsn, fields, max_connections(pool)?)?))
+            }
+            Some(other) => {
+                return Err(format!(
+                    "type {other:?} is unknown: use postgres, mysql or sqlite"
+                ));
+            }
+            None => return Err("type (or DB_TYPE) is required: use postgres, mysql or sqlite".into()),
+        };
+        let query_timeout =
+            get("queryTimeout", None)?.map_or(Ok(QUERY_TIMEOUT), |text| duration("queryTimeout", &text))?;
         Ok(Self {
             database,
             query_timeout,
@@ -178,7 +210,11 @@ fn sqlite_path(dsn: Option<&str>) -> Result<PathBuf, String> {
         ));
     }
     // It is not quoted, because it may hold a password.
-    if path.contains("://") || path.contains("password=") || path.starts_with("host=") {
+    if path.contains("://")
+        || path.contains("password=")
+        || path.starts_with("host=")
+        || path.contains("@tcp(")
+    {
         return Err(
             "dsn must be the path of the database file for type sqlite, not a connection string".into(),
         );
@@ -210,7 +246,7 @@ fn max_connections(pool: &Value) -> Result<usize, String> {
     }
 }
 
-fn timeout(text: &str) -> Result<Duration, String> {
+pub(crate) fn duration(key: &str, text: &str) -> Result<Duration, String> {
     let parsed = text
         .parse::<jiff::SignedDuration>()
         .ok()
@@ -218,5 +254,5 @@ fn timeout(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_millis(1)..=Duration::from_secs(3_600);
     parsed
         .filter(|duration| allowed.contains(duration))
-        .ok_or_else(|| format!("queryTimeout {text:?} must be a duration from 1ms to 1h"))
+        .ok_or_else(|| format!("{key} {text:?} must be a duration from 1ms to 1h"))
 }

@@ -1,5 +1,5 @@
-//! The fleet's objects in SQL, with a journal of their changes: [`Catalog`], on SQLite or PostgreSQL, from [`open`]. It
-//! knows neither the members nor HTTP.
+//! The fleet's objects in SQL, with a journal of their changes: [`Catalog`], on SQLite, PostgreSQL or MySQL, from
+//! [`open`]. It knows neither the members nor HTTP.
 //!
 //! Every change takes the next sequence number, in commit order. An object's row holds the number of its last change;
 //! the journal holds only versions that were replaced or deleted, so a first sync writes each object once.
@@ -9,9 +9,11 @@ mod count;
 mod error;
 mod history;
 mod journal;
+mod mysql;
 mod page;
 mod postgres;
 mod record;
+mod remote;
 mod sql;
 mod sqlite;
 
@@ -30,6 +32,7 @@ pub use history::{Entry, History, Observed, Phase, Retention};
 pub use record::Record;
 
 use config::Database;
+use remote::{Pool, Remote};
 
 /// The newest schema: the number of migrations of each database. Each sets `search_state.version` to its own number.
 ///
@@ -198,7 +201,7 @@ pub trait Catalog: Send + Sync + Debug {
     /// Deletes history that is no longer kept, in one bounded transaction. True if it should be called again at once.
     fn trim_history(&self, retention: Retention, now: jiff::Timestamp) -> BoxFuture<'_, Result<bool, Error>>;
 
-    /// The newest sequence number, which is above 1. On PostgreSQL it also follows other processes' commits.
+    /// The newest sequence number, which is above 1. On a database server it also follows other processes' commits.
     fn sequence(&self) -> watch::Receiver<u64>;
 
     /// Whether the database server answered when it was last polled, and accepts writes.
@@ -217,7 +220,12 @@ pub async fn open(config: &StorageConfig, env: clock::Env) -> Result<Arc<dyn Cat
     Ok(match &config.database {
         Database::Sqlite(path) => Arc::new(sqlite::Sqlite::open(path, timeout, env).await?),
         Database::Postgres(server) => {
-            Arc::new(Box::pin(postgres::Postgres::open(server, timeout, env)).await?)
+            let pool = |size| postgres::Pool::new(server, size).map(Pool::Postgres);
+            Arc::new(Box::pin(Remote::open(pool, server.max_connections, timeout, env)).await?)
+        }
+        Database::Mysql(server) => {
+            let pool = |size| mysql::Pool::new(server, size).map(Pool::Mysql);
+            Arc::new(Box::pin(Remote::open(pool, server.max_connections, timeout, env)).await?)
         }
     })
 }
@@ -278,10 +286,14 @@ impl Backfill {
     }
 }
 
-/// Starts a new database's sequence at the time in microseconds. That is beyond any number of an earlier database, so a
+/// A new database's sequence starts at the time in microseconds. That is beyond any number of an earlier database, so a
 /// watch that resumes from one expires instead of missing changes.
+fn first_sequence(env: &clock::Env) -> i64 {
+    env.now().as_microsecond().max(2)
+}
+
 fn start_sequence(env: &clock::Env) -> String {
-    let first = env.now().as_microsecond().max(2);
+    let first = first_sequence(env);
     format!("UPDATE search_state SET sequence = {first}, compacted = {first}")
 }
 

@@ -1,4 +1,4 @@
-//! Rows from either database to a [`Page`].
+//! Rows from any database to a [`Page`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,6 +31,11 @@ impl Snapshot {
             .collect()
     }
 
+    pub(crate) fn gvr(&self, type_id: i64) -> Result<&Gvr, Error> {
+        let gvr = self.types.get(&type_id);
+        gvr.ok_or_else(|| Error::Unavailable(format!("search_types has no row {type_id}")))
+    }
+
     /// The stream of a row, shared with the row before if that is of the same.
     pub(crate) fn stream(
         &self,
@@ -38,8 +43,7 @@ impl Snapshot {
         cluster: &str,
         type_id: i64,
     ) -> Result<Arc<Stream>, Error> {
-        let gvr = self.types.get(&type_id);
-        let gvr = gvr.ok_or_else(|| Error::Unavailable(format!("search_types has no row {type_id}")))?;
+        let gvr = self.gvr(type_id)?;
         let same = before
             .filter(|stream| stream.cluster == cluster && stream.gvr == *gvr)
             .cloned();

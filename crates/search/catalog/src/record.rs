@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::{Batch, Change, Error, Stream};
 
-/// Three such parts fit one entry of a PostgreSQL index.
+/// Three such parts fit one entry of an index of PostgreSQL or MySQL.
 const MAX_KEY_BYTES: usize = 800;
 
 /// An object, ready to be stored.
@@ -73,7 +73,7 @@ impl Record {
             status: query::status(object).map(|status| without_nul(&status).into()),
             unhealthy: query::is_unhealthy(object),
             digest: hash(&json),
-            searchable: json.contains("\\u0000").then(|| replace_nul(&json)),
+            searchable: searchable(&json),
             json,
         })))
     }
@@ -165,6 +165,11 @@ fn check_key(object: &str, field: &str, text: &str) -> Result<(), Error> {
     )))
 }
 
+/// What searches read instead of a JSON text, if that holds a NUL.
+pub(crate) fn searchable(json: &str) -> Option<String> {
+    json.contains("\\u0000").then(|| replace_nul(json))
+}
+
 /// Replaces each escaped NUL in JSON text, and leaves an escaped backslash before `u0000` alone.
 fn replace_nul(json: &str) -> String {
     let parts: Vec<String> = json
@@ -188,4 +193,13 @@ pub(crate) fn label_term(key: &str, value: &str) -> i64 {
 /// What the label index of a database server holds for one of the [`query::status_words`].
 pub(crate) fn status_term(word: &str) -> i64 {
     hash(&format!("\0status:{word}"))
+}
+
+/// The value of [`query::Operand::Field`].
+pub(crate) fn field_text(steps: &[query::Step], root: &Value) -> Option<String> {
+    let value = query::select(steps, root)
+        .into_iter()
+        .next()
+        .filter(|value| !value.is_null())?;
+    Some(query::text_of(value).map_or_else(|| value.to_string(), Into::into))
 }

@@ -190,7 +190,7 @@ pub(crate) struct SearchRoleArgs {
     /// The page size of lists from a cluster; 0 means 500.
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub(crate) page_size: u32,
-    /// Parts that run in other processes, on the same PostgreSQL database.
+    /// Parts that run in other processes, on the same PostgreSQL or MySQL database.
     #[arg(long, value_name = "PART", value_enum, value_delimiter = ',')]
     pub(crate) without: Vec<PartName>,
 }

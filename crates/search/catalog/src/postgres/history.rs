@@ -10,7 +10,7 @@ use crate::history::{Cells, Session};
 use crate::sql::{Dialect, Statement};
 use crate::{Error, History, Retention};
 
-pub(super) async fn read(
+pub(crate) async fn read(
     client: &mut Client,
     query: Query,
     period: Period,
@@ -20,7 +20,7 @@ pub(super) async fn read(
     crate::history::read(&mut session, &query, &period).await
 }
 
-pub(super) async fn trim(
+pub(crate) async fn trim(
     client: &mut Client,
     retention: Retention,
     now: jiff::Timestamp,

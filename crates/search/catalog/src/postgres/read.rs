@@ -17,7 +17,7 @@ use crate::page::{PageBuilder, Snapshot, Stored};
 use crate::sql::{self, Dialect, Param, Statement};
 use crate::{Counts, Cursor, Error, Events, Page, Row, Stream, signed};
 
-pub(super) async fn streams(
+pub(crate) async fn streams(
     client: &mut Client,
     cluster: Option<String>,
 ) -> Result<Vec<(Stream, Cursor)>, Error> {
@@ -26,24 +26,21 @@ pub(super) async fn streams(
         sql::STREAMS
     );
     let rows = client.query_typed(&text, &[(&cluster, Type::TEXT)]).await?;
-    let read = |row: &tokio_postgres::Row| {
-        let text = |column: usize| {
-            row.try_get(column)
-                .map(|bytes| String::from_utf8_lossy(bytes).into_owned())
-        };
-        let cursor = Cursor {
-            resource_version: text(4)?,
-            fingerprint: text(5)?,
-        };
-        Ok((
-            Stream {
-                cluster: row.try_get(0)?,
-                gvr: gvr(row)?,
-            },
-            cursor,
-        ))
+    rows.iter().map(stream).collect()
+}
+
+/// A row of [`sql::STREAMS`].
+pub(super) fn stream(row: &tokio_postgres::Row) -> Result<(Stream, Cursor), Error> {
+    let text = |column: usize| {
+        row.try_get(column)
+            .map(|bytes| String::from_utf8_lossy(bytes).into_owned())
     };
-    rows.iter().map(read).collect()
+    let cursor = Cursor {
+        resource_version: text(4)?,
+        fingerprint: text(5)?,
+    };
+    let (cluster, gvr) = (row.try_get(0)?, gvr(row)?);
+    Ok((Stream { cluster, gvr }, cursor))
 }
 
 pub(super) fn gvr(row: &tokio_postgres::Row) -> Result<Gvr, Error> {
@@ -54,7 +51,7 @@ pub(super) fn gvr(row: &tokio_postgres::Row) -> Result<Gvr, Error> {
     })
 }
 
-pub(super) async fn keys(
+pub(crate) async fn keys(
     client: &mut Client,
     stream: Stream,
     after: (String, String),
@@ -74,7 +71,7 @@ pub(super) async fn keys(
         .collect()
 }
 
-pub(super) async fn get(
+pub(crate) async fn get(
     client: &mut Client,
     stream: Arc<Stream>,
     namespace: String,
@@ -102,7 +99,7 @@ pub(super) async fn get(
     }))
 }
 
-pub(super) async fn list(client: &mut Client, query: Query, timeout: Duration) -> Result<Page, Error> {
+pub(crate) async fn list(client: &mut Client, query: Query, timeout: Duration) -> Result<Page, Error> {
     // Without a label, a status or an owner to start from, an index has the default order. Right after a first sync
     // the planner has no statistics, and would sort a whole resource for each page.
     let has_label = query
@@ -132,7 +129,7 @@ pub(super) async fn list(client: &mut Client, query: Query, timeout: Duration) -
     Ok(page.finish(count))
 }
 
-pub(super) async fn count(client: &mut Client, query: Query, timeout: Duration) -> Result<Counts, Error> {
+pub(crate) async fn count(client: &mut Client, query: Query, timeout: Duration) -> Result<Counts, Error> {
     let (reader, snapshot) = Reader::begin(client, timeout, "").await?;
     let mut counts = CountsBuilder::new(&query);
     let push = |row: &tokio_postgres::Row| {
@@ -158,7 +155,7 @@ fn stored(row: &tokio_postgres::Row) -> Result<Stored<'_>, Error> {
     })
 }
 
-pub(super) async fn events(
+pub(crate) async fn events(
     client: &mut Client,
     resources: Vec<ResourceFilter>,
     after: u64,

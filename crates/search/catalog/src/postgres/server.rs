@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::tls::{Tls, Verify};
+use crate::remote::tls::{Tls, Verify};
 
 /// What the driver takes; any other parameter is a setting of the session, such as `search_path`.
 const DRIVER_KEYS: [&str; 19] = [
@@ -76,7 +76,7 @@ pub(crate) struct Server {
     pub(super) tls: Tls,
     /// The statements that start each transaction.
     pub(super) settings: Arc<str>,
-    pub(super) max_connections: usize,
+    pub(crate) max_connections: usize,
 }
 
 impl fmt::Debug for Server {
@@ -134,19 +134,14 @@ impl Server {
                 ));
             }
         };
-        if certificate.is_some() != key.is_some() {
-            return Err("sslCertFile and sslKeyFile must be given together".into());
-        }
         fields.insert("sslmode".into(), mode.into());
         if !fields.contains_key("hostaddr") {
             fields.entry("host".into()).or_insert_with(|| "localhost".into());
         }
         let tls = Tls {
-            verify,
-            root,
-            identity: certificate.zip(key),
             sends_name,
             needs_tls13,
+            ..Tls::new(verify, root, certificate, key)?
         };
         let (known, settings) = fields
             .into_iter()

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use deadpool_postgres::{Manager, Object, PoolError, Status};
+use deadpool_postgres::{Manager, Object};
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Error, IsolationLevel, Row, Transaction};
 use tokio_postgres_rustls::MakeRustlsConnect;
@@ -23,13 +23,14 @@ pub(super) fn statements(settings: &BTreeMap<String, String>) -> Arc<str> {
 }
 
 #[derive(Clone)]
-pub(super) struct Pool {
+pub(crate) struct Pool {
     connections: deadpool_postgres::Pool,
     settings: Arc<str>,
 }
 
 impl Pool {
-    pub(super) fn new(server: &Server, tls: MakeRustlsConnect, size: usize) -> Result<Self, String> {
+    pub(crate) fn new(server: &Server, size: usize) -> Result<Self, String> {
+        let tls = MakeRustlsConnect::new(server.tls.config()?);
         let builder = deadpool_postgres::Pool::builder(Manager::new(server.config.clone(), tls));
         Ok(Self {
             connections: builder
@@ -40,32 +41,28 @@ impl Pool {
         })
     }
 
-    pub(super) async fn get(&self) -> Result<Client, PoolError> {
+    pub(crate) async fn get(&self) -> Result<Client, crate::Error> {
         Ok(Client {
             connection: self.connections.get().await?,
             settings: self.settings.clone(),
         })
     }
 
-    pub(super) fn status(&self) -> Status {
-        self.connections.status()
-    }
-
     /// Closes the idle connections.
-    pub(super) fn disconnect(&self) {
+    pub(crate) fn disconnect(&self) {
         self.connections.retain(|_, _| false);
     }
 }
 
 /// A pooled connection. It does not expose the driver's client, so that no statement runs without the settings.
-pub(super) struct Client {
+pub(crate) struct Client {
     connection: Object,
     settings: Arc<str>,
 }
 
 impl Client {
     /// Closes it instead of returning it to its pool.
-    pub(super) fn close(self) {
+    pub(crate) fn close(self) {
         drop(Object::take(self.connection));
     }
 

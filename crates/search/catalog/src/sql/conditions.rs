@@ -1,10 +1,12 @@
-//! Filters and grants as SQL conditions. Each means what its counterpart in [`query::Query::matches`] means.
+//! Filters and grants as SQL conditions. Each means what its counterpart in [`query::Query::matches`] means, except
+//! for filters that MySQL does not [decide](super::mysql::decides).
 
 use std::collections::BTreeMap;
 
 use query::{Condition, FieldPath, Filter, Grant, Images, Pattern, ResourceFilter, Step, Test};
 use serde_json::{Value, json};
 
+use super::mysql::IN_RUST;
 use super::{Builder, Callback, Dialect, Grants, Param, Rule, all, any};
 use crate::record::{label_term, status_term};
 
@@ -30,6 +32,11 @@ pub(crate) fn is_on_summary(test: &Test) -> bool {
 impl Builder<'_> {
     /// `key` is the alias that has the key's columns; the others are those of `o`.
     pub(crate) fn filter(&mut self, filter: &Filter, key: &str) -> String {
+        match self.dialect {
+            // The opposite of a condition that lets too much through would let too little through.
+            Dialect::Mysql if filter.negated && !super::mysql::decides(filter) => return "true".into(),
+            Dialect::Sqlite | Dialect::Postgres | Dialect::Mysql => {}
+        }
         let test = match &filter.test {
             Test::Cluster(patterns) => self.glob(&format!("{key}.cluster"), patterns),
             Test::Namespace(patterns) => self.glob(&format!("{key}.namespace"), patterns),
@@ -62,14 +69,16 @@ impl Builder<'_> {
             (Some(values), _) => self.text_in(text, &values),
             (None, Dialect::Sqlite) => self.callback(Callback::Glob(patterns.to_vec()), text),
             (None, Dialect::Postgres) => {
-                let escape =
-                    |part: &String| part.replace('\\', "\\\\").replace('%', "\\%").replace('_', "\\_");
-                let like =
-                    |pattern: &Pattern| pattern.parts().iter().map(escape).collect::<Vec<_>>().join("%");
                 format!(
                     "{text} LIKE ANY({})",
                     self.bind(Param::Texts(patterns.iter().map(like).collect()))
                 )
+            }
+            (None, Dialect::Mysql) => {
+                let each = patterns
+                    .iter()
+                    .map(|it| format!("{text} LIKE {}", self.text(&like(it))));
+                any(&each.collect::<Vec<_>>())
             }
         }
     }
@@ -78,18 +87,27 @@ impl Builder<'_> {
         match self.dialect {
             Dialect::Sqlite => self.callback(Callback::Labels(terms), "o.labels"),
             Dialect::Postgres => format!("o.labels && {}", self.bind(Param::Integers(terms))),
+            Dialect::Mysql => {
+                format!(
+                    "o.sequence IN (SELECT sequence FROM search_terms WHERE {})",
+                    self.integer_in("term", terms)
+                )
+            }
         }
     }
 
     fn status(&mut self, patterns: &[Pattern]) -> String {
         match (self.dialect, Pattern::all_exact(patterns)) {
             (Dialect::Sqlite, _) => self.callback(Callback::Status(patterns.to_vec()), "o.status"),
-            (Dialect::Postgres, Some(words)) => self.label(words.into_iter().map(status_term).collect()),
+            (Dialect::Postgres | Dialect::Mysql, Some(words)) => {
+                self.label(words.into_iter().map(status_term).collect())
+            }
             (Dialect::Postgres, None) => {
                 let words = "string_to_array(o.status, ',') || ARRAY[o.status, substring(o.status from '^Init:(.*)')]";
                 let matches = self.glob("word", patterns);
                 format!("EXISTS (SELECT FROM unnest({words}) word WHERE {matches})")
             }
+            (Dialect::Mysql, None) => self.holds_part_of("o.status", patterns, |_| true),
         }
     }
 
@@ -97,6 +115,7 @@ impl Builder<'_> {
         match self.dialect {
             Dialect::Sqlite => self.callback(Callback::Images(images.clone()), "o.images"),
             Dialect::Postgres => self.postgres_images(images),
+            Dialect::Mysql => self.mysql_images(images),
         }
     }
 
@@ -104,10 +123,11 @@ impl Builder<'_> {
         let exact = match self.dialect {
             Dialect::Sqlite => self.callback(Callback::Field(path.clone(), condition.clone()), DOCUMENT),
             Dialect::Postgres => self.jsonb_field(&format!("{DOCUMENT}::jsonb"), path, condition, 0),
+            Dialect::Mysql => "true".into(),
         };
         // Looking for a piece of text is much cheaper than parsing the JSON.
         let function = match self.dialect {
-            Dialect::Sqlite => "instr",
+            Dialect::Sqlite | Dialect::Mysql => "instr",
             Dialect::Postgres => "strpos",
         };
         let holds = |piece: &String| format!("{function}({DOCUMENT}, {}) > 0", self.text(piece));
@@ -126,6 +146,7 @@ impl Builder<'_> {
             Dialect::Postgres => {
                 format!("substring({text} from '^-?[0-9]{{1,30}}(?:[.][0-9]{{1,30}})?$')::float8")
             }
+            Dialect::Mysql => unreachable!("{IN_RUST}"),
         }
     }
 
@@ -137,6 +158,7 @@ impl Builder<'_> {
                 &format!("{key}.cluster, {key}.type, {key}.namespace"),
             ),
             Dialect::Postgres => self.postgres_grants(&grants, key),
+            Dialect::Mysql => self.mysql_grants(&grants, key),
         }
     }
 
@@ -199,6 +221,12 @@ impl Builder<'_> {
         }
         arranged
     }
+}
+
+/// A glob as the pattern of `LIKE`.
+fn like(pattern: &Pattern) -> String {
+    let escape = |part: &String| part.replace('\\', "\\\\").replace('%', "\\%").replace('_', "\\_");
+    pattern.parts().iter().map(escape).collect::<Vec<_>>().join("%")
 }
 
 /// Pieces of JSON text of which every matching object holds at least one; none if nothing is known.

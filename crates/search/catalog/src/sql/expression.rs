@@ -3,6 +3,7 @@
 use query::{Column, Operand, Predicate};
 
 use super::conditions::DOCUMENT;
+use super::mysql::IN_RUST;
 use super::postgres::json_path;
 use super::{Builder, Callback, Dialect, Param, all, any};
 
@@ -20,6 +21,7 @@ impl Builder<'_> {
                 let escape = match self.dialect {
                     Dialect::Sqlite => " ESCAPE '\\'",
                     Dialect::Postgres => "",
+                    Dialect::Mysql => unreachable!("{IN_RUST}"),
                 };
                 format!("{} LIKE {}{escape}", self.operand(text), self.text(pattern))
             }
@@ -32,6 +34,7 @@ impl Builder<'_> {
         let bytewise = match self.dialect {
             Dialect::Sqlite => "",
             Dialect::Postgres => " COLLATE \"C\"",
+            Dialect::Mysql => unreachable!("{IN_RUST}"),
         };
         match operand {
             Operand::Column(name) => column(*name),
@@ -43,6 +46,7 @@ impl Builder<'_> {
                         "((jsonb_path_query_first({DOCUMENT}::jsonb, {path}::jsonpath) #>> '{{}}'){bytewise})"
                     )
                 }
+                Dialect::Mysql => unreachable!("{IN_RUST}"),
             },
             Operand::Text(text) => format!("({}{bytewise})", self.text(text)),
             Operand::Number(number) => self.bind(Param::Real(*number)),

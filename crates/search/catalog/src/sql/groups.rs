@@ -3,6 +3,7 @@
 use query::{Attribute, Hop, Query};
 
 use super::conditions::DOCUMENT;
+use super::mysql::IN_RUST;
 use super::{Builder, Callback, Dialect, Driver, Statement};
 use crate::page::Snapshot;
 
@@ -35,10 +36,8 @@ pub(crate) fn groups(
         let source = sql.source(query, driver, false);
         return sql.finish(format!("SELECT count(*){columns} {source} GROUP BY {prefix}"));
     }
-    let columns: String = attributes
-        .iter()
-        .map(|it| format!(", {}", sql.column(it, "o")))
-        .collect();
+    let each = Vec::from_iter(attributes.iter().map(|it| sql.column(it, "o")));
+    let columns: String = each.iter().map(|it| format!(", {it}")).collect();
     let source = sql.source(query, driver, true);
     sql.finish(match dialect {
         // SQLite groups by sorting, and would write every object to a temporary file for that.
@@ -46,6 +45,15 @@ pub(crate) fn groups(
         Dialect::Postgres => {
             let positions: String = (0..attributes.len()).map(|at| format!(", {}", at + 2)).collect();
             format!("SELECT count(*){columns} {source} GROUP BY (){positions}")
+        }
+        // MySQL may group long texts by their start alone.
+        Dialect::Mysql => {
+            let columns: String = each.iter().map(|it| format!(", min({it})")).collect();
+            let digests: String = each
+                .iter()
+                .map(|it| format!(", unhex(sha2({it}, 256))"))
+                .collect();
+            format!("SELECT count(*){columns} {source} GROUP BY NULL{digests}")
         }
     })
 }
@@ -73,6 +81,7 @@ impl Builder<'_> {
         match self.dialect {
             Dialect::Sqlite => self.callback(Callback::FieldValues(hops.to_vec()), DOCUMENT),
             Dialect::Postgres => self.jsonb_values(&format!("{DOCUMENT}::jsonb"), hops),
+            Dialect::Mysql => unreachable!("{IN_RUST}"),
         }
     }
 }

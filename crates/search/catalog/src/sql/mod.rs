@@ -1,8 +1,9 @@
-//! A [`query::Query`] as SQL for either database. Every value is a bound parameter.
+//! A [`query::Query`] as SQL for each database. Every value is a parameter.
 
 mod conditions;
 mod expression;
 mod groups;
+pub(crate) mod mysql;
 mod postgres;
 mod select;
 
@@ -18,7 +19,7 @@ use crate::page::Snapshot;
 
 pub(crate) const STATE: &str = "SELECT sequence, compacted FROM search_state";
 pub(crate) const TYPES: &str = r#"SELECT id, "group", version, resource FROM search_types"#;
-/// The number of the resource in the first three parameters. Both databases take `$1`; SQLite numbers such parameters
+/// The number of the resource in the first three parameters. All databases take `$1`; SQLite numbers such parameters
 /// in the order of their first use.
 pub(crate) const TYPE_ID: &str =
     r#"(SELECT id FROM search_types WHERE "group" = $1 AND version = $2 AND resource = $3)"#;
@@ -60,6 +61,7 @@ pub(crate) const TRIM_JOURNAL: &str =
 pub(crate) enum Dialect {
     Sqlite,
     Postgres,
+    Mysql,
 }
 
 #[derive(Debug)]
@@ -67,7 +69,7 @@ pub(crate) enum Param {
     Text(String),
     Integer(i64),
     Real(f64),
-    /// An array on PostgreSQL, JSON on SQLite.
+    /// An array on PostgreSQL, JSON on SQLite, values between commas on MySQL.
     Texts(Vec<String>),
     Integers(Vec<i64>),
 }
@@ -147,7 +149,7 @@ impl<'a> Builder<'a> {
         self.params.push(param);
         match self.dialect {
             Dialect::Sqlite => format!("?{}", self.params.len()),
-            Dialect::Postgres => format!("${}", self.params.len()),
+            Dialect::Postgres | Dialect::Mysql => format!("${}", self.params.len()),
         }
     }
 
@@ -182,6 +184,7 @@ impl<'a> Builder<'a> {
         match self.dialect {
             Dialect::Sqlite => format!("{column} IN (SELECT value FROM json_each({list}))"),
             Dialect::Postgres => format!("{column} = ANY({list})"),
+            Dialect::Mysql => format!("{column} IN ({list})"),
         }
     }
 }

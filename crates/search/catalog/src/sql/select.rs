@@ -29,7 +29,7 @@ pub(crate) fn summaries(snapshot: &Snapshot, query: &Query, filters: &[usize]) -
     ))
 }
 
-/// Selects a page and one more row: [`page::COLUMNS`] on PostgreSQL; on SQLite only row ids, so that no sort holds JSON.
+/// Selects a page and one more row: [`page::COLUMNS`] on a server; on SQLite only row ids, so that no sort holds JSON.
 pub(crate) fn select(
     dialect: Dialect,
     snapshot: &Snapshot,
@@ -38,7 +38,7 @@ pub(crate) fn select(
 ) -> Statement {
     let mut sql = Builder::new(dialect, snapshot);
     let (columns, key) = match (dialect, driver) {
-        (Dialect::Postgres, _) => (page::COLUMNS, "o"),
+        (Dialect::Postgres | Dialect::Mysql, _) => (page::COLUMNS, "o"),
         (Dialect::Sqlite, None) => ("o.id", "o"),
         (Dialect::Sqlite, Some(_)) => ("p.object", "p"),
     };
@@ -128,7 +128,7 @@ impl Builder<'_> {
     fn objects(&self, index: &str) -> String {
         match self.dialect {
             Dialect::Sqlite => format!("search_objects o INDEXED BY search_objects_{index}"),
-            Dialect::Postgres => "search_objects o".into(),
+            Dialect::Postgres | Dialect::Mysql => "search_objects o".into(),
         }
     }
 
@@ -145,7 +145,7 @@ impl Builder<'_> {
         conditions.extend(after.map(|after| self.after(after, fixed, key)));
         let needs_hints = match self.dialect {
             Dialect::Sqlite => true,
-            Dialect::Postgres => false,
+            Dialect::Postgres | Dialect::Mysql => false,
         };
         for filter in &query.filters {
             // SQLite seeks by a list or by the position, not by both; a unary plus takes the list out of the choice.
@@ -186,8 +186,20 @@ impl Builder<'_> {
             .map(|(column, _)| format!("{key}.{column}"))
             .collect();
         let values: Vec<String> = parts[fixed..].iter().map(|(_, value)| self.text(value)).collect();
-        let (columns, values) = (columns.join(", "), values.join(", "));
         let resource = self.bind(Param::Integer(after.resource));
+        match self.dialect {
+            Dialect::Sqlite | Dialect::Postgres => {}
+            // An index cannot seek by a comparison of rows.
+            Dialect::Mysql => {
+                let prepend =
+                    |rest, (column, value)| format!("({column} > {value} OR {column} = {value} AND {rest})");
+                return columns
+                    .iter()
+                    .zip(&values)
+                    .rfold(format!("{key}.type > {resource}"), prepend);
+            }
+        }
+        let (columns, values) = (columns.join(", "), values.join(", "));
         format!("({columns}) >= ({values}) AND NOT (({columns}) = ({values}) AND {key}.type <= {resource})")
     }
 

@@ -7,6 +7,7 @@ use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::Value as Sql;
 use serde_json::{Value, json};
 
+use crate::record::field_text;
 use crate::sql::{Callback, Grants};
 
 /// Defines the function for the next statement.
@@ -64,14 +65,6 @@ fn descend<'a>(mut json: &str, path: &'a FieldPath) -> Option<(Value, &'a [Step]
         (json, steps) = (Fields::of(json).ok()?.0.remove(key)?, rest);
     }
     Some((serde_json::from_str(json).ok()?, steps))
-}
-
-fn field_text(steps: &[Step], root: &Value) -> Option<String> {
-    let value = query::select(steps, root)
-        .into_iter()
-        .next()
-        .filter(|value| !value.is_null())?;
-    Some(query::text_of(value).map_or_else(|| value.to_string(), Into::into))
 }
 
 fn field_values(json: &str, hops: &[Hop]) -> Option<String> {

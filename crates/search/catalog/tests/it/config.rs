@@ -48,6 +48,18 @@ fn reads_clusterpedias_format_and_shows_no_password() {
             &[],
             "SQLite data/search.db",
         ),
+        (fields, &[("DB_TYPE", "mysql")], "MySQL u@db:5433/fleet"),
+        (
+            "type: mysql\ndsn: root:hunter2:@/(x)@tcp([::1])/a%2Fb?parseTime=true&loc=Asia%2FTokyo",
+            &[("DB_HOST", "other")],
+            "MySQL root@::1:3306/a/b",
+        ),
+        ("type: mysql\ndsn: u@unix(/run/s)/d", &[], "MySQL u@/run/s/d"),
+        (
+            "type: mysql\ndatabase: d\nsslMode: false\nmysql: {dialTimeout: 5s, recoverableErrNumbers: [1205]}",
+            &[],
+            "MySQL @127.0.0.1:3306/d",
+        ),
         ("", &[("DB_TYPE", "sqlite"), ("DB_DSN", "s.db")], "SQLite s.db"),
     ] {
         let shown = format!("{:?}", parse(yaml, variables).unwrap());
@@ -60,7 +72,30 @@ fn names_the_key_at_fault() {
     for (yaml, fault) in [
         ("", "type (or DB_TYPE) is required"),
         ("[1]", "must be a mapping"),
-        ("type: mysql", "\"mysql\" is not supported"),
+        ("type: mysql", "database (or DB_DATABASE) is required for mysql"),
+        (
+            "{type: mysql, dsn: 'mysql://u:hunter2@db/d'}",
+            "dsn must be USER:",
+        ),
+        ("{type: mysql, dsn: 'u:hunter2@tcp(db)'}", "dsn must be USER:"),
+        ("{type: mysql, dsn: 'u:hunter2@tcp(db)/'}", "names no database"),
+        ("{type: mysql, dsn: 'tcp(u:hunter2)/d'}", "port must be"),
+        ("{type: mysql, dsn: '/d?tls=custom'}", "tls \"custom\""),
+        ("{type: mysql, dsn: '/d?a;b=1'}", "a parameter's name"),
+        ("{type: mysql, database: d, sslMode: x}", "sslMode \"x\""),
+        ("{type: mysql, database: d, sslKeyFile: k}", "together"),
+        (
+            "{type: mysql, database: d, mysql: {dialTimeout: soon}}",
+            "timeout \"soon\"",
+        ),
+        (
+            "{type: mysql, database: d, mysql: {serverPubKey: k}}",
+            "serverPubKey",
+        ),
+        (
+            "{type: sqlite, dsn: 'u:hunter2@tcp(db)/d'}",
+            "not a connection string",
+        ),
         ("type: oracle", "\"oracle\" is unknown"),
         ("type: sqlite", "dsn (or DB_DSN) is required"),
         ("{type: sqlite, dsn: ':memory:'}", "in-memory"),

@@ -2,79 +2,59 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::{Command, Output};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::process::Output;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use catalog::{Batch, Catalog, Change, Record, Row, StorageConfig, Stream};
+use catalog::{Batch, Catalog, Change, Error, Record, Row, StorageConfig, Stream};
 use query::{Context, Gvr, Query, ResourceFilter};
-use serde_json::{Value, json};
+use serde_json::Value;
+use testdb::{DatabaseServer, Engine};
 
 pub(crate) async fn open(config: &StorageConfig) -> Arc<dyn Catalog> {
     catalog::open(config, clock::Env::system()).await.unwrap()
 }
 
-/// A PostgreSQL server on loopback, which stops when this is dropped.
+/// A database server on loopback.
 pub(crate) struct Server {
-    folder: tempfile::TempDir,
+    process: Arc<DatabaseServer>,
     pub(crate) port: u16,
 }
 
-fn script(arguments: &[&str]) -> Output {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/realkube/postgres.sh");
-    Command::new("bash").arg(script).args(arguments).output().unwrap()
+impl From<Arc<DatabaseServer>> for Server {
+    fn from(process: Arc<DatabaseServer>) -> Self {
+        let port = process.port;
+        Self { process, port }
+    }
 }
 
 impl Server {
-    /// The server of the tests that run just now.
-    pub(crate) fn shared() -> Option<Arc<Self>> {
-        static SHARED: Mutex<Weak<Server>> = Mutex::new(Weak::new());
-        let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-        let server = shared.upgrade().or_else(|| Self::start(|_| ()).map(Arc::new))?;
-        *shared = Arc::downgrade(&server);
-        Some(server)
+    /// The PostgreSQL server that the tests share.
+    pub(crate) fn shared() -> Option<Self> {
+        Self::of(Engine::Postgres)
     }
 
-    /// `None` where PostgreSQL is not installed, except in CI, which installs it.
-    #[expect(clippy::print_stderr, reason = "a skipped test must be seen")]
+    pub(crate) fn of(engine: Engine) -> Option<Self> {
+        DatabaseServer::shared(engine).map(Self::from)
+    }
+
+    /// A PostgreSQL server that stops when this is dropped.
     pub(crate) fn start(prepare: impl FnOnce(&Path)) -> Option<Self> {
-        if std::env::var_os("CI").is_some_and(|value| !value.is_empty()) {
-            let output = script(&["install"]);
-            assert!(output.status.success(), "cannot install PostgreSQL: {output:?}");
-        } else if !script(&["find"]).status.success() {
-            eprintln!("SKIPPED a test of PostgreSQL: run tests/realkube/postgres.sh install");
-            return None;
-        }
-        let mut server = Self {
-            folder: tempfile::tempdir().unwrap(),
-            port: 0,
-        };
-        prepare(server.folder.path());
-        // Another process may take the port before the server does.
-        for _ in 0..3 {
-            server.port = std::net::TcpListener::bind("127.0.0.1:0")
-                .unwrap()
-                .local_addr()
-                .unwrap()
-                .port();
-            if server.run("up").status.success() {
-                return Some(server);
-            }
-        }
-        panic!("PostgreSQL does not start: {:?}", server.run("up"));
+        DatabaseServer::start(Engine::Postgres, prepare).map(|it| Arc::new(it).into())
     }
 
     pub(crate) fn run(&self, command: &str) -> Output {
-        script(&[
-            command,
-            &self.port.to_string(),
-            self.folder.path().to_str().unwrap(),
-        ])
+        self.process.run(&[command])
+    }
+
+    pub(crate) fn sql(&self, text: &str) -> String {
+        self.process.sql(text)
     }
 
     /// A configuration in which `more` may override any key.
     pub(crate) fn config(&self, database: &str, more: &Value) -> StorageConfig {
-        let mut file = json!({"type": "postgres", "host": "127.0.0.1", "port": self.port, "user": "postgres", "password": "postgres", "database": database});
+        let mut file: Value = serde_json::from_str(&self.process.config(database)).unwrap();
         file.as_object_mut()
             .unwrap()
             .extend(more.as_object().cloned().unwrap_or_default());
@@ -82,14 +62,10 @@ impl Server {
     }
 
     pub(crate) async fn database(&self, name: &str) -> StorageConfig {
-        self.client("postgres")
-            .await
-            .batch_execute(&format!("CREATE DATABASE {name} TEMPLATE template0"))
-            .await
-            .unwrap();
-        self.config(name, &Value::Null)
+        StorageConfig::parse(&self.process.create(name).await, &|_| None).unwrap()
     }
 
+    /// A connection to PostgreSQL.
     pub(crate) async fn client(&self, database: &str) -> tokio_postgres::Client {
         let url = format!("postgres://postgres:postgres@127.0.0.1:{}/{database}", self.port);
         let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls)
@@ -100,10 +76,16 @@ impl Server {
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.run("crash");
-    }
+/// Waits until the catalog's health is as wanted.
+pub(crate) async fn await_health(catalog: &dyn Catalog, holds: fn(&Result<(), Error>) -> bool) {
+    let polling = async {
+        while !holds(&catalog.check()) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_mins(1), polling)
+        .await
+        .unwrap();
 }
 
 pub(crate) fn gvr(resource: &str) -> Gvr {

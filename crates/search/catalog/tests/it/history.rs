@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{batch, delete, key_of, object, put, query, stream};
 
-const ALWAYS: Period = Period {
+pub(crate) const ALWAYS: Period = Period {
     since: 0,
     before: i64::MAX,
     with_status: false,

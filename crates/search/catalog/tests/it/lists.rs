@@ -397,5 +397,9 @@ pub(crate) async fn grants_bind_everything(catalog: &dyn Catalog) {
         ("clusters=cluster-1&ownerOfName=p1&ownerSeniority=1", ""),
     ];
     check(catalog, |query| query.grants = Some(grants.clone()), &cases).await;
+    // A rule of many names takes another form on MySQL.
+    grants.truncate(2);
+    grants[0].clusters.extend((0..100).map(|n| format!("other-{n}")));
+    check(catalog, |query| query.grants = Some(grants.clone()), &cases).await;
     check(catalog, |query| query.grants = Some(Vec::new()), &[("", "")]).await;
 }

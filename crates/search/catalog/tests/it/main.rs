@@ -1,4 +1,4 @@
-//! One conformance suite for both databases, and what only one of them has.
+//! One conformance suite for all databases, and what only one of them has.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
@@ -9,6 +9,7 @@ mod history;
 mod lists;
 mod migration;
 mod model;
+mod mysql;
 mod paging;
 mod postgres;
 mod properties;
@@ -16,7 +17,7 @@ mod queries;
 mod sqlite;
 mod writes;
 
-/// Runs each case on a new database of each kind. Those of PostgreSQL share a server.
+/// Runs each case on a new database of each kind. Those of one kind share a server.
 macro_rules! conformance {
     ($($module:ident::$case:ident),* $(,)?) => {
         mod on_sqlite {
@@ -31,6 +32,14 @@ macro_rules! conformance {
             $(#[tokio::test]
             async fn $case() {
                 let Some(server) = crate::harness::Server::shared() else { return };
+                let config = server.database(stringify!($case)).await;
+                crate::$module::$case(&*crate::harness::open(&config).await).await;
+            })*
+        }
+        mod on_mysql {
+            $(#[tokio::test]
+            async fn $case() {
+                let Some(server) = crate::harness::Server::of(testdb::Engine::Mysql) else { return };
                 let config = server.database(stringify!($case)).await;
                 crate::$module::$case(&*crate::harness::open(&config).await).await;
             })*

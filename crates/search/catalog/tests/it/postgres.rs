@@ -1,17 +1,19 @@
 //! What only a database server has: several writers, logins, TLS, outages.
 
-use std::time::Duration;
-
 use catalog::{Batch, Error, SCHEMA_VERSION};
 use clock::SplitMix;
 use serde_json::{Value, json};
 
-use crate::harness::{Server, Table, batch, object, open, put, replay, table};
+use crate::harness::{Server, Table, await_health, batch, object, open, put, replay, table};
 use crate::writes::{cursor, random_batch};
 
 #[tokio::test]
 async fn a_watch_skips_nothing_of_concurrent_writers() {
     let Some(server) = Server::shared() else { return };
+    check_concurrent_writers(&server).await;
+}
+
+pub(crate) async fn check_concurrent_writers(server: &Server) {
     let config = server.database("writers").await;
     // They also race to create the schema.
     let catalogs = futures::future::join_all([(); 4].map(|()| open(&config))).await;
@@ -96,16 +98,6 @@ async fn recovers_from_a_read_only_server_and_from_a_database_that_was_created_a
     let catalog = open(&server.database("replaced").await).await;
     let admin = server.client("postgres").await;
     let run = async |text: &str| admin.batch_execute(text).await.unwrap();
-    let await_health = async |holds: fn(&Result<(), Error>) -> bool| {
-        let polling = async {
-            while !holds(&catalog.check()) {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_mins(1), polling)
-            .await
-            .unwrap();
-    };
     let first = Batch {
         cursor: Some(cursor("1")),
         ..batch("a", "pods", [])
@@ -121,16 +113,16 @@ async fn recovers_from_a_read_only_server_and_from_a_database_that_was_created_a
     // A connection keeps this setting, as one to the old primary stays with that server.
     run("ALTER DATABASE replaced SET default_transaction_read_only = on").await;
     run("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = 'replaced'").await;
-    await_health(|health| *health == Err(Error::ReadOnly)).await;
+    await_health(&*catalog, |health| *health == Err(Error::ReadOnly)).await;
     assert_eq!(write(&first).await, Err(Error::ReadOnly));
     run("ALTER DATABASE replaced RESET default_transaction_read_only").await;
     write(&first).await.unwrap();
-    await_health(Result::is_ok).await;
+    await_health(&*catalog, Result::is_ok).await;
 
     run("DROP DATABASE replaced WITH (FORCE)").await;
-    await_health(|health| matches!(health, Err(Error::Unavailable(_)))).await;
+    await_health(&*catalog, |health| matches!(health, Err(Error::Unavailable(_)))).await;
     server.database("replaced").await;
-    await_health(Result::is_ok).await;
+    await_health(&*catalog, Result::is_ok).await;
     let next = Batch {
         after: Some(cursor("1")),
         ..first.clone()

@@ -1,6 +1,8 @@
 //! A host with search on it, and members that can fail.
 
 use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -22,6 +24,7 @@ use rest::{Body, BoxError, Caller, Peer, UserInfo};
 use search::{Api, CLUSTER_ANNOTATION, Config};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
+use testdb::{DatabaseServer, Engine};
 use testplane::Plane;
 use tokio::task::JoinHandle;
 
@@ -230,6 +233,47 @@ impl AccessReviewer for Rules {
     }
 }
 
+/// Names the database server that a run of these tests uses instead of SQLite.
+const DATABASE: &str = "TOMBOLO_TEST_DATABASE";
+
+/// A new database.
+async fn storage(folder: &Path) -> StorageConfig {
+    static CREATED: AtomicUsize = AtomicUsize::new(0);
+    let Ok(name) = std::env::var(DATABASE) else {
+        return StorageConfig::sqlite(folder.join("db"));
+    };
+    let engine = [Engine::Postgres, Engine::Mysql]
+        .into_iter()
+        .find(|it| it.name() == name);
+    let database = format!("test_{}", CREATED.fetch_add(1, Ordering::Relaxed));
+    let server = DatabaseServer::shared(engine.unwrap()).unwrap();
+    StorageConfig::parse(&server.create(&database).await, &|_| None).unwrap()
+}
+
+/// Runs every other test again, in a process of its own.
+fn run_all_on(engine: Engine) {
+    if std::env::var_os(DATABASE).is_some() || !engine.is_installed() {
+        return;
+    }
+    let mut tests = std::process::Command::new(std::env::current_exe().unwrap());
+    let output = tests.env(DATABASE, engine.name()).output().unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
+    );
+}
+
+#[test]
+fn all_pass_on_postgres() {
+    run_all_on(Engine::Postgres);
+}
+
+#[test]
+fn all_pass_on_mysql() {
+    run_all_on(Engine::Mysql);
+}
+
 pub(crate) struct Host {
     pub(crate) plane: Plane,
     pub(crate) config: Config,
@@ -244,7 +288,7 @@ impl Host {
         for crd in search_api::crds() {
             plane.create(&CRDS, None, &crd).await;
         }
-        let catalog = catalog::open(&StorageConfig::sqlite(folder.path().join("db")), Env::system())
+        let catalog = catalog::open(&storage(folder.path()).await, Env::system())
             .await
             .unwrap();
         let config = Config {

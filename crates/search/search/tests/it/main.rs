@@ -1,4 +1,4 @@
-//! The integration tests of `search`: members over HTTPS, a SQLite catalog, and the API as clients see it.
+//! The integration tests of `search`: members over HTTPS, a catalog in each database, and the API as clients see it.
 
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 

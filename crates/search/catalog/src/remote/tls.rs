@@ -1,4 +1,4 @@
-//! TLS to PostgreSQL, with the checks that each `sslmode` of libpq makes.
+//! TLS to a database server, with the checks that each `sslmode` of libpq makes.
 
 use std::sync::Arc;
 
@@ -13,30 +13,48 @@ use rustls::{
 };
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use tokio_postgres_rustls::MakeRustlsConnect;
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verify {
+pub(crate) enum Verify {
     Nothing,
     Chain,
     ChainAndName,
 }
 
 #[derive(Clone)]
-pub(super) struct Tls {
-    pub(super) verify: Verify,
+pub(crate) struct Tls {
+    pub(crate) verify: Verify,
     /// The CA file; without one, the system's CAs.
-    pub(super) root: Option<String>,
+    pub(crate) root: Option<String>,
     /// The files of the client's certificate and key.
-    pub(super) identity: Option<(String, String)>,
+    pub(crate) identity: Option<(String, String)>,
     /// Whether the handshake names the host (SNI).
-    pub(super) sends_name: bool,
-    pub(super) needs_tls13: bool,
+    pub(crate) sends_name: bool,
+    pub(crate) needs_tls13: bool,
 }
 
 impl Tls {
-    pub(super) fn connector(&self) -> Result<MakeRustlsConnect, String> {
+    /// Takes the files of the CA, and of the client's certificate and key.
+    pub(crate) fn new(
+        verify: Verify,
+        root: Option<String>,
+        certificate: Option<String>,
+        key: Option<String>,
+    ) -> Result<Self, String> {
+        if certificate.is_some() != key.is_some() {
+            return Err("sslCertFile and sslKeyFile must be given together".into());
+        }
+        Ok(Self {
+            verify,
+            root,
+            identity: certificate.zip(key),
+            sends_name: true,
+            needs_tls13: false,
+        })
+    }
+
+    pub(crate) fn config(&self) -> Result<ClientConfig, String> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut roots = RootCertStore::empty();
         if self.verify != Verify::Nothing {
@@ -72,7 +90,7 @@ impl Tls {
             }
         };
         config.enable_sni = self.sends_name;
-        Ok(MakeRustlsConnect::new(config))
+        Ok(config)
     }
 }
 
@@ -122,7 +140,8 @@ impl ServerCertVerifier for Verifier {
             if let Some(defect) = defect(&parse(certificate)?, self.verify) {
                 let advice = format!(
                     "the server's certificate {defect}: issue one with the extensions basicConstraints=CA:FALSE and \
-                     subjectAltName=DNS:HOST, or use sslMode require without sslRootCertFile, which does not verify it"
+                     subjectAltName=DNS:HOST, or use sslMode require without sslRootCertFile (skip-verify on MySQL), \
+                     which does not verify it"
                 );
                 return Err(OtherError(Arc::new(std::io::Error::other(advice))).into());
             }

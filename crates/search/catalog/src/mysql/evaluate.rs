@@ -1,0 +1,198 @@
+//! `whereSQL` and sort keys in Rust, with the meaning that the other databases' SQL gives them.
+
+use std::borrow::Cow;
+use std::cell::OnceCell;
+use std::cmp::Ordering;
+
+use query::{Column, Gvr, Operand, Order, Predicate};
+use serde_json::Value;
+
+use super::wire::Row;
+use crate::Error;
+use crate::page::Stored;
+
+/// What a [`Candidate`] reads after [`crate::page::COLUMNS`].
+pub(crate) const MORE_COLUMNS: &str =
+    "o.uid, o.owner_uid, o.resource_version, o.created_at, o.synced_at, o.deleted_at";
+
+/// A value other than NULL. Only values of one type are ever compared.
+#[derive(PartialEq, PartialOrd)]
+pub(super) enum Scalar {
+    Text(String),
+    Number(f64),
+    Time(i64),
+}
+
+/// A row that SQL has let through.
+pub(super) struct Candidate<'a> {
+    pub(super) stored: Stored<'a>,
+    pub(super) gvr: &'a Gvr,
+    /// The UID, the owner's UID and the resourceVersion.
+    texts: [&'a str; 3],
+    /// When it was created, synchronized and deleted.
+    times: [Option<i64>; 3],
+    document: Cow<'a, str>,
+    object: OnceCell<Value>,
+}
+
+impl<'a> Candidate<'a> {
+    pub(super) fn new(row: &Row<'a>, stored: Stored<'a>, gvr: &'a Gvr) -> Result<Self, Error> {
+        let text = |column| row.optional_text(column).map(Option::unwrap_or_default);
+        let time = |column| row.optional_integer(column);
+        let json = row.text(6)?;
+        Ok(Self {
+            stored,
+            gvr,
+            texts: [text(7)?, text(8)?, text(9)?],
+            times: [time(10)?, time(11)?, time(12)?],
+            document: crate::record::searchable(json).map_or(json.into(), Into::into),
+            object: OnceCell::new(),
+        })
+    }
+
+    pub(super) fn object(&self) -> &Value {
+        self.object
+            .get_or_init(|| serde_json::from_str(&self.document).unwrap_or_default())
+    }
+
+    /// `None` is unknown.
+    pub(super) fn holds(&self, predicate: &Predicate) -> Option<bool> {
+        match predicate {
+            Predicate::And(parts) => any(parts.iter().map(|it| self.holds(it).map(|it| !it))).map(|it| !it),
+            Predicate::Or(parts) => any(parts.iter().map(|it| self.holds(it))),
+            Predicate::Not(inner) => self.holds(inner).map(|it| !it),
+            Predicate::Compare(left, operator, right) => Some(operator.contains(
+                match self.value(left)?.partial_cmp(&self.value(right)?)? {
+                    Ordering::Less => '<',
+                    Ordering::Equal => '=',
+                    Ordering::Greater => '>',
+                },
+            )),
+            Predicate::In(left, values) => {
+                let left = self.value(left)?;
+                any(values.iter().map(|it| Some(self.value(it)? == left)))
+            }
+            Predicate::Like(text, pattern) => Some(like(&self.text(text)?, pattern)),
+            Predicate::IsNull(operand) => Some(self.value(operand).is_none()),
+        }
+    }
+
+    pub(super) fn value(&self, operand: &Operand) -> Option<Scalar> {
+        Some(match operand {
+            Operand::Column(column) => self.column(*column)?,
+            Operand::Field(path) => Scalar::Text(crate::record::field_text(path.steps(), self.object())?),
+            Operand::Text(text) => Scalar::Text(text.clone()),
+            Operand::Number(number) => Scalar::Number(*number),
+            Operand::Time(micros) => Scalar::Time(*micros),
+            Operand::Null => return None,
+            Operand::ToNumber(text) => Scalar::Number(query::number(&self.text(text)?)?),
+            Operand::Lower(text) => Scalar::Text(self.text(text)?.to_ascii_lowercase()),
+            Operand::Upper(text) => Scalar::Text(self.text(text)?.to_ascii_uppercase()),
+            Operand::Length(text) => Scalar::Number(self.text(text)?.chars().count() as f64),
+            Operand::Coalesce(all) => all.iter().find_map(|it| self.value(it))?,
+        })
+    }
+
+    fn text(&self, operand: &Operand) -> Option<String> {
+        match self.value(operand)? {
+            Scalar::Text(text) => Some(text),
+            Scalar::Number(_) | Scalar::Time(_) => None,
+        }
+    }
+
+    fn column(&self, column: Column) -> Option<Scalar> {
+        let text = match column {
+            Column::Id => return Some(Scalar::Number(self.stored.sequence as f64)),
+            Column::CreatedAt => return self.times[0].map(Scalar::Time),
+            Column::SyncedAt => return self.times[1].map(Scalar::Time),
+            Column::DeletedAt => return self.times[2].map(Scalar::Time),
+            Column::Group => &self.gvr.group,
+            Column::Version => &self.gvr.version,
+            Column::Resource => &self.gvr.resource,
+            Column::Kind => self.stored.kind,
+            Column::Cluster => self.stored.cluster,
+            Column::Namespace => self.stored.namespace,
+            Column::Name => self.stored.name,
+            Column::Uid => self.texts[0],
+            Column::OwnerUid => self.texts[1],
+            Column::ResourceVersion => self.texts[2],
+            Column::Object => &self.document,
+        };
+        Some(Scalar::Text(text.to_owned()))
+    }
+}
+
+/// Whether an operand needs the JSON.
+pub(super) fn reads_object(operand: &Operand) -> bool {
+    match operand {
+        Operand::Column(column) => *column == Column::Object,
+        Operand::Field(_) => true,
+        Operand::Text(_) | Operand::Number(_) | Operand::Time(_) | Operand::Null => false,
+        Operand::ToNumber(it) | Operand::Lower(it) | Operand::Upper(it) | Operand::Length(it) => {
+            reads_object(it)
+        }
+        Operand::Coalesce(all) => all.iter().any(reads_object),
+    }
+}
+
+/// Whether a predicate needs the JSON.
+pub(super) fn tests_object(predicate: &Predicate) -> bool {
+    match predicate {
+        Predicate::And(parts) | Predicate::Or(parts) => parts.iter().any(tests_object),
+        Predicate::Not(inner) => tests_object(inner),
+        Predicate::Compare(left, _, right) => reads_object(left) || reads_object(right),
+        Predicate::In(left, values) => reads_object(left) || values.iter().any(reads_object),
+        Predicate::Like(operand, _) | Predicate::IsNull(operand) => reads_object(operand),
+    }
+}
+
+/// The order of two rows by the values of their sort keys. NULL comes last in both directions.
+pub(super) fn compare(order: &[Order], left: &[Option<Scalar>], right: &[Option<Scalar>]) -> Ordering {
+    let each = order
+        .iter()
+        .zip(left.iter().zip(right))
+        .map(|(key, values)| match values {
+            (Some(left), Some(right)) if key.descending => right.partial_cmp(left),
+            (Some(left), Some(right)) => left.partial_cmp(right),
+            (left, right) => Some(left.is_none().cmp(&right.is_none())),
+        });
+    each.flatten().find(|it| it.is_ne()).unwrap_or(Ordering::Equal)
+}
+
+/// SQL's `OR`.
+fn any(parts: impl Iterator<Item = Option<bool>>) -> Option<bool> {
+    let mut result = Some(false);
+    for part in parts {
+        match part {
+            Some(true) => return part,
+            Some(false) => {}
+            None => result = None,
+        }
+    }
+    result
+}
+
+/// After a mismatch only the last `%` takes one more character, which bounds the work.
+fn like(text: &str, pattern: &str) -> bool {
+    let (mut text, mut pattern, mut retry) = (text.chars(), pattern.chars(), None);
+    loop {
+        let matches = match pattern.next() {
+            None if text.as_str().is_empty() => return true,
+            None => false,
+            Some('%') => {
+                retry = Some((text.clone(), pattern.clone()));
+                true
+            }
+            Some('_') => text.next().is_some(),
+            Some('\\') => pattern.next().is_some_and(|it| text.next() == Some(it)),
+            wanted => text.next() == wanted,
+        };
+        if !matches {
+            let Some(retry) = &mut retry else { return false };
+            if retry.0.next().is_none() {
+                return false;
+            }
+            (text, pattern) = retry.clone();
+        }
+    }
+}

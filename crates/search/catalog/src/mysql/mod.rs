@@ -1,0 +1,105 @@
+//! The catalog in MySQL or MariaDB. Every text is binary, so that case and trailing spaces count. The servers' JSON
+//! functions are not used: they limit nesting, and read paths and numbers otherwise than the other databases. SQL narrows
+//! a query, and [`scan`] decides the rest.
+
+mod evaluate;
+pub(crate) mod history;
+pub(crate) mod read;
+pub(crate) mod scan;
+mod server;
+mod session;
+mod wire;
+pub(crate) mod write;
+
+pub(crate) use evaluate::MORE_COLUMNS;
+pub(crate) use server::Server;
+pub(crate) use session::{Client, Pool};
+
+use crate::sql::Param;
+use crate::{Batch, Change, Error, SCHEMA_VERSION, Stream, signed};
+
+/// MySQL starts at version 2. DDL commits by itself, so each statement must be safe to repeat: one that creates
+/// what exists is skipped.
+const MIGRATIONS: [&str; SCHEMA_VERSION] = ["", include_str!("schema-2.sql")];
+/// The least `max_allowed_packet` that is accepted, and MariaDB's default.
+const MAX_OBJECT_BYTES: usize = 16 << 20;
+/// Locks are named across databases, in at most 64 characters.
+const MIGRATION_LOCK: &str = "left(concat('tombolo.', database()), 64)";
+/// An administrator's account can write to a read-only replica, so the writers check this themselves.
+const IS_READ_ONLY: &str = "(concat(@@read_only) NOT IN ('0', 'OFF') OR @@innodb_read_only)";
+const TABLE_EXISTS: u16 = 1050;
+const NO_SUCH_TABLE: u16 = 1146;
+
+/// Creates or migrates the schema, one process at a time; gives the newest sequence number.
+pub(crate) async fn migrate(client: &mut Client, env: &clock::Env) -> Result<u64, Error> {
+    client.is_dirty = true;
+    let lock = format!("SELECT get_lock({MIGRATION_LOCK}, 50), {IS_READ_ONLY}");
+    let (is_locked, is_read_only) = client
+        .one(&lock, |row| Ok((row.integer(0)? == 1, row.integer(1)? == 1)))
+        .await?;
+    if !is_locked {
+        return Err(Error::Unavailable("another process is migrating it".into()));
+    }
+    let version = match client
+        .all("SELECT version FROM search_state", &[], |row| row.integer(0))
+        .await
+    {
+        Err(_) if client.last_error() == NO_SUCH_TABLE => 0,
+        found => found?.pop().unwrap_or(0),
+    };
+    let pending = crate::pending(&MIGRATIONS, version)?;
+    if is_read_only && !pending.is_empty() {
+        return Err(Error::ReadOnly);
+    }
+    for statement in pending
+        .iter()
+        .flat_map(|migration| migration.split_terminator(";\n"))
+    {
+        let done = client.run(statement, &[]).await;
+        if client.last_error() != TABLE_EXISTS {
+            done?;
+        }
+    }
+    // The row comes last: without it the schema counts as missing.
+    if version == 0 {
+        let first = [signed(SCHEMA_VERSION), crate::first_sequence(env)].map(Param::Integer);
+        client
+            .run("INSERT INTO search_state VALUES (1, $1, $2, $2)", &first)
+            .await?;
+    }
+    client
+        .run(&format!("DO release_lock({MIGRATION_LOCK})"), &[])
+        .await?;
+    client.is_dirty = false;
+    Ok(state(client).await?.0)
+}
+
+/// The newest sequence number, and whether the server is read-only.
+pub(crate) async fn state(client: &mut Client) -> Result<(u64, bool), Error> {
+    let text = format!("SELECT sequence, {IS_READ_ONLY} FROM search_state");
+    client
+        .one(&text, |row| {
+            Ok((row.integer(0)?.cast_unsigned(), row.integer(1)? == 1))
+        })
+        .await
+}
+
+/// Refuses an object that would fail the batches that share its commit.
+pub(crate) fn check(batch: &Batch) -> Result<(), Error> {
+    batch.changes.iter().try_for_each(|change| match change {
+        Change::Put(record) if record.len() > MAX_OBJECT_BYTES => Err(Error::Object(format!(
+            "{record:?}: the limit on MySQL is {MAX_OBJECT_BYTES} bytes"
+        ))),
+        Change::Put(_) | Change::Delete { .. } => Ok(()),
+    })
+}
+
+/// The parameters of the statements that address a stream: its four parts, then further texts.
+fn stream_params(stream: &Stream, more: &[&str]) -> Vec<Param> {
+    let Stream { cluster, gvr } = stream;
+    let own = [&*gvr.group, &gvr.version, &gvr.resource, cluster];
+    own.iter()
+        .chain(more)
+        .map(|text| Param::Text((*text).to_owned()))
+        .collect()
+}

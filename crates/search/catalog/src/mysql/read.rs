@@ -1,0 +1,189 @@
+//! Reads. A list and a stretch of the journal each come from one snapshot.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use query::{Gvr, Query, ResourceFilter};
+
+use super::{Client, scan, stream_params, wire};
+use crate::count::CountsBuilder;
+use crate::journal::{EventsBuilder, Version};
+use crate::page::{PageBuilder, Snapshot, Stored};
+use crate::sql::{self, Dialect, Param, TYPE_ID};
+use crate::{Counts, Cursor, Error, Events, Page, Row, Stream, signed};
+
+pub(crate) async fn streams(
+    client: &mut Client,
+    cluster: Option<String>,
+) -> Result<Vec<(Stream, Cursor)>, Error> {
+    streams_of(client, cluster.into_iter().collect()).await
+}
+
+/// The streams of these clusters, or of all if there is none.
+pub(super) async fn streams_of(
+    client: &mut Client,
+    clusters: Vec<String>,
+) -> Result<Vec<(Stream, Cursor)>, Error> {
+    let condition = if clusters.is_empty() {
+        ""
+    } else {
+        "WHERE s.cluster IN ($1)"
+    };
+    let text = format!("{} {condition} ORDER BY 1, 2, 3, 4", sql::STREAMS);
+    let read = |row: &wire::Row<'_>| {
+        let stream = Stream {
+            cluster: row.text(0)?.into(),
+            gvr: gvr(row)?,
+        };
+        let cursor = Cursor {
+            resource_version: row.text(4)?.into(),
+            fingerprint: row.text(5)?.into(),
+        };
+        Ok((stream, cursor))
+    };
+    client.all(&text, &[Param::Texts(clusters)], read).await
+}
+
+fn gvr(row: &wire::Row<'_>) -> Result<Gvr, Error> {
+    Ok(Gvr {
+        group: row.text(1)?.into(),
+        version: row.text(2)?.into(),
+        resource: row.text(3)?.into(),
+    })
+}
+
+pub(super) async fn types(client: &mut Client) -> Result<BTreeMap<i64, Gvr>, Error> {
+    let all = client.all(sql::TYPES, &[], |row| Ok((row.integer(0)?, gvr(row)?)));
+    Ok(all.await?.into_iter().collect())
+}
+
+pub(crate) async fn keys(
+    client: &mut Client,
+    stream: Stream,
+    after: (String, String),
+    limit: usize,
+) -> Result<Vec<(String, String)>, Error> {
+    // An index cannot seek by a comparison of rows.
+    let text = format!(
+        "SELECT namespace, name FROM search_objects FORCE INDEX (search_objects_key) WHERE type = {TYPE_ID} AND cluster = $4
+         AND (namespace > $5 OR namespace = $5 AND name > $6) ORDER BY namespace, name LIMIT {}",
+        signed(limit)
+    );
+    let read = |row: &wire::Row<'_>| Ok((row.text(0)?.into(), row.text(1)?.into()));
+    client
+        .all(&text, &stream_params(&stream, &[&after.0, &after.1]), read)
+        .await
+}
+
+pub(crate) async fn get(
+    client: &mut Client,
+    stream: Arc<Stream>,
+    namespace: String,
+    name: String,
+) -> Result<Option<Row>, Error> {
+    let read = |row: &wire::Row<'_>| {
+        Ok(Row {
+            stream: stream.clone(),
+            kind: row.text(0)?.into(),
+            sequence: row.integer(1)?.cast_unsigned(),
+            json: Bytes::copy_from_slice(row.text(2)?.as_bytes()),
+        })
+    };
+    let params = stream_params(&stream, &[&namespace, &name]);
+    Ok(client.all(&sql::get(), &params, read).await?.pop())
+}
+
+/// Starts a read transaction.
+pub(super) async fn begin(client: &mut Client, timeout: Duration) -> Result<Snapshot, Error> {
+    client.begin_read(timeout).await?;
+    let (sequence, compacted) = client
+        .one(sql::STATE, |row| Ok((row.integer(0)?, row.integer(1)?)))
+        .await?;
+    Ok(Snapshot {
+        sequence,
+        compacted,
+        types: types(client).await?,
+    })
+}
+
+pub(crate) async fn list(client: &mut Client, query: Query, timeout: Duration) -> Result<Page, Error> {
+    let snapshot = begin(client, timeout).await?;
+    let mut page = PageBuilder::new(&query, &snapshot);
+    let mut count = None;
+    if !query.order.is_empty() {
+        count = Some(scan::sorted(client, &snapshot, &query, &mut page).await?);
+    } else if !sql::mysql::decides_all(&query) {
+        count = Some(scan::filtered(client, &snapshot, &query, &mut page).await?);
+    } else {
+        let select = sql::select(Dialect::Mysql, &snapshot, &query, None);
+        client
+            .each_row(&select.text, &select.params, |row| page.push(&stored(row)?))
+            .await?;
+        if page.needs_count() {
+            let select = sql::count(Dialect::Mysql, &snapshot, &query, None);
+            count = client
+                .all(&select.text, &select.params, |row| row.integer(0))
+                .await?
+                .pop();
+        }
+    }
+    client.end_read().await?;
+    Ok(page.finish(count))
+}
+
+pub(crate) async fn count(client: &mut Client, query: Query, timeout: Duration) -> Result<Counts, Error> {
+    let snapshot = begin(client, timeout).await?;
+    let mut counts = CountsBuilder::new(&query);
+    if sql::mysql::decides_all(&query) && !sql::counts_by_field(&query) {
+        let select = sql::groups(Dialect::Mysql, &snapshot, &query, None);
+        let push = |row: &wire::Row<'_>| {
+            let columns = (1..=query.count_by.len()).map(|at| row.optional_text(at));
+            counts
+                .push(row.integer(0)?, &columns.collect::<Result<Vec<_>, _>>()?)
+                .map(|()| true)
+        };
+        client.each_row(&select.text, &select.params, push).await?;
+    } else {
+        scan::counted(client, &snapshot, &query, &mut counts).await?;
+    }
+    client.end_read().await?;
+    Ok(counts.finish())
+}
+
+pub(super) fn stored<'a>(row: &wire::Row<'a>) -> Result<Stored<'a>, Error> {
+    Ok(Stored {
+        cluster: row.text(0)?,
+        namespace: row.text(1)?,
+        name: row.text(2)?,
+        type_id: row.integer(3)?,
+        kind: row.text(4)?,
+        sequence: row.integer(5)?,
+        json: row.text(6)?.as_bytes(),
+    })
+}
+
+pub(crate) async fn events(
+    client: &mut Client,
+    resources: Vec<ResourceFilter>,
+    after: u64,
+    limit: usize,
+    timeout: Duration,
+) -> Result<Events, Error> {
+    let snapshot = begin(client, timeout).await?;
+    let mut events = EventsBuilder::new(&snapshot, after, limit)?;
+    let select = events.statement(Dialect::Mysql, &resources);
+    let push = |row: &wire::Row<'_>| {
+        events.push(&Version {
+            sequence: row.integer(0)?,
+            is_new: row.integer(1)? == 1,
+            cluster: row.text(2)?,
+            type_id: row.integer(3)?,
+            json: row.text(4)?.as_bytes(),
+        })
+    };
+    client.each_row(&select.text, &select.params, push).await?;
+    client.end_read().await?;
+    Ok(events.finish())
+}

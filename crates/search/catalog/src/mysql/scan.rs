@@ -1,0 +1,141 @@
+//! Queries that SQL only narrows: their rows stream through here, and are filtered, sorted and counted.
+
+use query::{Attribute, Query};
+use serde_json::json;
+
+use super::Client;
+use super::evaluate::{Candidate, Scalar, compare, reads_object, tests_object};
+use super::read::stored;
+use super::wire::Row;
+use crate::count::CountsBuilder;
+use crate::page::{self, COLUMNS, PageBuilder, Snapshot};
+use crate::sql::mysql::{Scan, decides};
+use crate::sql::{self, Param};
+use crate::{Error, signed};
+
+/// How many objects of a sorted page one statement fetches.
+const FETCH_ROWS: usize = 500;
+
+/// Hands over the query's objects until `take` answers false.
+async fn each_match(
+    client: &mut Client,
+    snapshot: &Snapshot,
+    query: &Query,
+    mut scan: Scan,
+    mut take: impl FnMut(&Candidate<'_>) -> Result<bool, Error>,
+) -> Result<(), Error> {
+    let undecided: Vec<_> = query.filters.iter().filter(|filter| !decides(filter)).collect();
+    scan.needs_object |= !undecided.is_empty() || query.where_sql.as_ref().is_some_and(tests_object);
+    let select = sql::mysql::scan(snapshot, query, &scan);
+    let check = |row: &Row<'_>| {
+        let stored = stored(row)?;
+        let gvr = snapshot.gvr(stored.type_id)?;
+        let found = Candidate::new(row, stored, gvr)?;
+        let passes = query
+            .where_sql
+            .as_ref()
+            .is_none_or(|it| found.holds(it) == Some(true))
+            && undecided
+                .iter()
+                .all(|it| it.matches(found.stored.cluster, gvr, found.object()));
+        Ok(!passes || take(&found)?)
+    };
+    client.each_row(&select.text, &select.params, check).await
+}
+
+/// Fills a page in the default order; gives the number of matches, if the query asks for it.
+pub(super) async fn filtered(
+    client: &mut Client,
+    snapshot: &Snapshot,
+    query: &Query,
+    page: &mut PageBuilder<'_>,
+) -> Result<i64, Error> {
+    let mut count = 0;
+    let scan = Scan {
+        needs_object: true,
+        is_ordered: true,
+    };
+    let take = |found: &Candidate<'_>| {
+        count += 1;
+        Ok(count <= page::skipped(query) || page.push(&found.stored)? || query.with_remaining_count)
+    };
+    each_match(client, snapshot, query, scan, take).await?;
+    Ok(count)
+}
+
+/// Fills a page in the query's order; gives the number of matches. It keeps only the sort keys up to the page's end.
+pub(super) async fn sorted(
+    client: &mut Client,
+    snapshot: &Snapshot,
+    query: &Query,
+    page: &mut PageBuilder<'_>,
+) -> Result<i64, Error> {
+    type Entry = (Vec<Option<Scalar>>, [String; 3], i64, i64);
+    let skipped = usize::try_from(page::skipped(query)).unwrap_or(0);
+    let wanted = skipped.saturating_add(page::rows_to_select(query));
+    let cut = |entries: &mut Vec<Entry>| {
+        entries.sort_by(|a, b| compare(&query.order, &a.0, &b.0).then_with(|| (&a.1, a.2).cmp(&(&b.1, b.2))));
+        entries.truncate(wanted);
+    };
+    let (mut entries, mut count) = (Vec::new(), 0_usize);
+    let scan = Scan {
+        needs_object: query.order.iter().any(|key| reads_object(&key.by)),
+        is_ordered: false,
+    };
+    let take = |found: &Candidate<'_>| {
+        let (values, it) = (query.order.iter().map(|key| found.value(&key.by)), &found.stored);
+        let key = [it.cluster, it.namespace, it.name].map(str::to_owned);
+        entries.push((values.collect(), key, it.type_id, it.sequence));
+        if entries.len() / 2 > wanted {
+            cut(&mut entries);
+        }
+        count += 1;
+        Ok(true)
+    };
+    each_match(client, snapshot, query, scan, take).await?;
+    cut(&mut entries);
+    let text = format!(
+        "SELECT {COLUMNS} FROM search_objects o WHERE o.sequence IN ($1) ORDER BY field(o.sequence, $1)"
+    );
+    let mut has_room = true;
+    for some in entries.get(skipped..).unwrap_or_default().chunks(FETCH_ROWS) {
+        let sequences = Param::Integers(some.iter().map(|entry| entry.3).collect());
+        let push = |row: &Row<'_>| page.push(&stored(row)?).inspect(|more| has_room = *more);
+        client.each_row(&text, &[sequences], push).await?;
+        if !has_room {
+            break;
+        }
+    }
+    Ok(signed(count))
+}
+
+pub(super) async fn counted(
+    client: &mut Client,
+    snapshot: &Snapshot,
+    query: &Query,
+    counts: &mut CountsBuilder<'_>,
+) -> Result<(), Error> {
+    let scan = Scan {
+        needs_object: true,
+        is_ordered: false,
+    };
+    let take = |found: &Candidate<'_>| {
+        let column = |attribute: &Attribute| {
+            let values = || attribute.values(found.stored.cluster, found.object());
+            match attribute {
+                Attribute::Kind => found.stored.kind.to_owned(),
+                Attribute::Field(_) => json!(values()).to_string(),
+                Attribute::Cluster
+                | Attribute::Namespace
+                | Attribute::Name
+                | Attribute::Status
+                | Attribute::Image => values().join("\n"),
+            }
+        };
+        let columns = Vec::from_iter(query.count_by.iter().map(column));
+        counts
+            .push(1, &Vec::from_iter(columns.iter().map(|it| Some(it.as_str()))))
+            .map(|()| true)
+    };
+    each_match(client, snapshot, query, scan, take).await
+}

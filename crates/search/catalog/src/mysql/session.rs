@@ -1,0 +1,289 @@
+//! Pooled connections, transactions, and statements with parameters.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use rustls::ClientConfig;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+use super::wire::{Connection, Row};
+use super::{MAX_OBJECT_BYTES, Server};
+use crate::Error;
+use crate::sql::Param;
+
+/// Whatever the server's defaults are. Backslashes must escape in `LIKE`, and the shared SQL quotes names with `"`.
+/// MariaDB would turn a long list into a table without an index.
+const SETTINGS: &str = "SET NAMES utf8mb4, sql_mode = 'STRICT_ALL_TABLES,ANSI_QUOTES,NO_ENGINE_SUBSTITUTION', autocommit = 1,
+    completion_type = 0, max_sort_length = 1024, sql_safe_updates = 0, sql_big_selects = 1, sql_select_limit = 18446744073709551615
+    /*M! , in_predicate_conversion_threshold = 0 */";
+/// About how much text one statement carries, which keeps it well below `max_allowed_packet`.
+pub(super) const STATEMENT_BYTES: usize = 1 << 20;
+/// The errors of MariaDB and of MySQL for a statement that ran out of time.
+const TIMED_OUT: [u16; 2] = [1969, 3024];
+
+#[derive(Clone)]
+pub(crate) struct Pool(Arc<Shared>);
+
+struct Shared {
+    server: Server,
+    tls: Option<Arc<ClientConfig>>,
+    idle: Mutex<Vec<Connection>>,
+    permits: Arc<Semaphore>,
+}
+
+impl Pool {
+    pub(crate) fn new(server: &Server, size: usize) -> Result<Self, String> {
+        Ok(Self(Arc::new(Shared {
+            server: server.clone(),
+            tls: server
+                .tls
+                .as_ref()
+                .map(|tls| tls.config().map(Arc::new))
+                .transpose()?,
+            idle: Mutex::default(),
+            permits: Arc::new(Semaphore::new(size)),
+        })))
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<Connection>> {
+        self.0.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) async fn get(&self) -> Result<Client, Error> {
+        let Shared {
+            server, tls, permits, ..
+        } = &*self.0;
+        let permit = permits.clone().acquire_owned().await.expect("it is never closed");
+        let client = |connection| Client {
+            connection,
+            pool: self.clone(),
+            _permit: permit,
+            is_dirty: false,
+            limit: None,
+        };
+        if let Some(idle) =
+            std::iter::from_fn(|| self.idle().pop()).find_map(|mut it| it.is_idle().then_some(it))
+        {
+            return Ok(client(idle));
+        }
+        let opened =
+            tokio::time::timeout(server.connect_timeout, Connection::open(server, tls.as_ref())).await;
+        let mut client = client(opened.map_err(|_| crate::remote::silent(server.connect_timeout))??);
+        for (name, value) in &server.variables {
+            client.connection.start(&format!("SET {name} = {value}")).await?;
+        }
+        client.run(SETTINGS, &[]).await?;
+        let packet = client
+            .one("SELECT @@max_allowed_packet", |row| row.integer(0))
+            .await?;
+        if packet < crate::signed(MAX_OBJECT_BYTES) {
+            return Err(Error::Config(format!(
+                "MySQL's max_allowed_packet is {packet}: set it to at least 16M"
+            )));
+        }
+        Ok(client)
+    }
+
+    /// Closes the idle connections.
+    pub(crate) fn disconnect(&self) {
+        self.idle().clear();
+    }
+}
+
+/// A pooled connection. Dropping it closes it, which rolls back its transaction and frees its locks.
+pub(crate) struct Client {
+    connection: Connection,
+    pool: Pool,
+    _permit: OwnedSemaphorePermit,
+    /// Whether it holds a transaction or a lock.
+    pub(super) is_dirty: bool,
+    /// The query timeout of the read that runs, and when that ends.
+    limit: Option<(Duration, Instant)>,
+}
+
+impl Client {
+    /// Returns it to its pool, if it can be used again.
+    pub(crate) fn release(self) {
+        if !self.is_dirty {
+            self.pool.idle().push(self.connection);
+        }
+    }
+
+    /// Starts a transaction that reads one snapshot.
+    pub(super) async fn begin_read(&mut self, timeout: Duration) -> Result<(), Error> {
+        self.begin("REPEATABLE READ, READ ONLY").await?;
+        self.limit = Some((timeout, Instant::now() + timeout));
+        Ok(())
+    }
+
+    pub(super) async fn end_read(&mut self) -> Result<(), Error> {
+        self.limit = None;
+        // Closing the connection is how to stop a result.
+        if self.connection.skip(STATEMENT_BYTES).await? {
+            self.run("COMMIT", &[]).await?;
+            self.is_dirty = false;
+        }
+        Ok(())
+    }
+
+    /// Starts a transaction in which each statement sees all earlier commits. A process that hangs in it loses its locks.
+    pub(super) async fn begin_write(&mut self) -> Result<(), Error> {
+        self.begin("READ COMMITTED").await?;
+        self.run("SET wait_timeout = 30", &[]).await.map(drop)
+    }
+
+    pub(super) async fn commit(&mut self) -> Result<(), Error> {
+        self.run("COMMIT", &[]).await?;
+        self.run("SET wait_timeout = DEFAULT", &[]).await?;
+        self.is_dirty = false;
+        Ok(())
+    }
+
+    async fn begin(&mut self, isolation: &str) -> Result<(), Error> {
+        self.is_dirty = true;
+        self.run(&format!("SET TRANSACTION ISOLATION LEVEL {isolation}"), &[])
+            .await?;
+        self.run("START TRANSACTION", &[]).await.map(drop)
+    }
+
+    /// Sends a statement, and counts the rows that it changed. `$1` stands for the first parameter, which is sent in
+    /// hexadecimal if it is a text, so that no setting of the server can make SQL of it. An empty list is NULL.
+    pub(super) async fn run(&mut self, text: &str, params: &[Param]) -> Result<u64, Error> {
+        let (mut literals, mut inline, mut variables) = (Vec::new(), 0, Vec::new());
+        for param in params {
+            let list = |all: Vec<String>| {
+                if all.is_empty() {
+                    "NULL".into()
+                } else {
+                    all.join(",")
+                }
+            };
+            literals.push(match param {
+                Param::Text(text) if text.len() > 1_000 && inline + text.len() > 2 * STATEMENT_BYTES => {
+                    let name = format!("@p{}", variables.len());
+                    self.upload(&name, text).await?;
+                    variables.push(format!("{name} = NULL"));
+                    name
+                }
+                Param::Text(text) => {
+                    inline += text.len();
+                    hex(text.as_bytes())
+                }
+                Param::Integer(number) => number.to_string(),
+                Param::Real(number) => format!("{number:e}"),
+                Param::Texts(all) => list(all.iter().map(|text| hex(text.as_bytes())).collect()),
+                Param::Integers(all) => list(all.iter().map(i64::to_string).collect()),
+            });
+        }
+        let mut parts = text.split('$');
+        let mut statement = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let (number, rest) = part.split_at(part.bytes().take_while(u8::is_ascii_digit).count());
+            let position: usize = number.parse().expect("$ only starts a parameter");
+            statement.extend([&literals[position - 1], rest]);
+        }
+        let changed = self.connection.start(&statement).await?;
+        if !variables.is_empty() && !self.connection.is_busy {
+            self.connection
+                .start(&format!("SET {}", variables.join(", ")))
+                .await?;
+        }
+        Ok(changed)
+    }
+
+    /// Sets a variable in several statements.
+    async fn upload(&mut self, name: &str, text: &str) -> Result<(), Error> {
+        let mut start = "_binary''";
+        for piece in text.as_bytes().chunks(2 * STATEMENT_BYTES) {
+            self.connection
+                .start(&format!("SET {name} = CONCAT({start}, {})", hex(piece)))
+                .await?;
+            start = name;
+        }
+        Ok(())
+    }
+
+    /// Hands over the rows of a `SELECT` until `take` answers false.
+    pub(super) async fn each_row(
+        &mut self,
+        text: &str,
+        params: &[Param],
+        mut take: impl FnMut(&Row<'_>) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        let limit = self.limit;
+        let text = match limit {
+            None => text.to_owned(),
+            Some((timeout, _)) if self.connection.is_mariadb => {
+                format!(
+                    "SET STATEMENT max_statement_time = {} FOR {text}",
+                    timeout.as_secs_f64()
+                )
+            }
+            Some((timeout, _)) => text.replacen(
+                "SELECT",
+                &format!("SELECT /*+ MAX_EXECUTION_TIME({}) */", timeout.as_millis()),
+                1,
+            ),
+        };
+        let read = async {
+            self.run(&text, params).await?;
+            while let Some(row) = self.connection.next().await?
+                && take(&row)?
+            {
+                if let Some((timeout, _)) = limit.filter(|(_, end)| *end < Instant::now()) {
+                    return Err(Error::Timeout(timeout));
+                }
+            }
+            Ok(())
+        };
+        read.await.map_err(|error| match limit {
+            Some((timeout, _)) if TIMED_OUT.contains(&self.last_error()) => Error::Timeout(timeout),
+            Some(_) | None => error,
+        })
+    }
+
+    /// What `read` makes of each row.
+    pub(super) async fn all<T>(
+        &mut self,
+        text: &str,
+        params: &[Param],
+        mut read: impl FnMut(&Row<'_>) -> Result<T, Error>,
+    ) -> Result<Vec<T>, Error> {
+        let mut all = Vec::new();
+        let take = |row: &Row<'_>| read(row).map(|it| all.push(it)).map(|()| true);
+        self.each_row(text, params, take).await?;
+        Ok(all)
+    }
+
+    /// The same for a row that must exist.
+    pub(super) async fn one<T>(
+        &mut self,
+        text: &str,
+        read: impl FnMut(&Row<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let row = self.all(text, &[], read).await?.pop();
+        row.ok_or_else(|| Error::Unavailable("its schema is incomplete".into()))
+    }
+
+    /// The server's number for the error of the last statement, or 0.
+    pub(super) fn last_error(&self) -> u16 {
+        self.connection.last_error
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let (mut digits, mut at) = (vec![0; 2 * bytes.len()], 0);
+    // Without iterators this is quick in a debug build too.
+    let slots = digits.as_mut_slice();
+    while at < bytes.len() {
+        slots[2 * at] = DIGITS[bytes[at] as usize >> 4];
+        slots[2 * at + 1] = DIGITS[bytes[at] as usize & 15];
+        at += 1;
+    }
+    format!(
+        "_binary x'{}'",
+        String::from_utf8(digits).expect("digits are ASCII")
+    )
+}

@@ -1,0 +1,331 @@
+//! A connection in MySQL's text protocol. `mysql_common` has the packets and the authentication methods; the complete
+//! drivers on top of it cannot take our certificate verifier.
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use futures::FutureExt as _;
+use mysql_common::auth::plugins::{AuthProc, ChallengeResponsePlugin as _, Context};
+use mysql_common::constants::CapabilityFlags as Flags;
+use mysql_common::io::ParseBuf;
+use mysql_common::packets::{AuthPlugin, AuthSwitchRequest, HandshakePacket, HandshakeResponse, SslRequest};
+use mysql_common::proto::MySerialize;
+use mysql_common::proto::codec::PacketCodec;
+use rustls::ClientConfig;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UnixStream};
+
+use super::server::{Address, Server};
+use crate::Error;
+use crate::error::chain;
+
+/// The most that the protocol allows.
+const MAX_PACKET: u32 = 1 << 30;
+const COM_QUERY: u8 = 3;
+const UTF8MB4: u8 = 45;
+/// The first byte of each kind of packet.
+const OK: u8 = 0;
+const MORE_DATA: u8 = 1;
+const NULL: u8 = 0xfb;
+const END: u8 = 0xfe;
+const ERROR: u8 = 0xff;
+
+trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+/// The cells of a row of a result.
+pub(crate) struct Row<'a>(Vec<Option<&'a [u8]>>);
+
+impl<'a> Row<'a> {
+    fn parse(packet: &'a [u8]) -> Result<Self, Error> {
+        let (mut rest, mut cells) = (ParseBuf(packet), Vec::new());
+        while let Some(first) = rest.0.first() {
+            cells.push(if *first == NULL {
+                rest.skip(1);
+                None
+            } else {
+                Some(rest.checked_eat_lenenc_str().ok_or_else(malformed)?)
+            });
+        }
+        Ok(Self(cells))
+    }
+
+    pub(super) fn optional_text(&self, column: usize) -> Result<Option<&'a str>, Error> {
+        let cell = self.0.get(column).ok_or_else(malformed)?;
+        cell.map(str::from_utf8).transpose().map_err(|_| malformed())
+    }
+
+    pub(super) fn optional_integer(&self, column: usize) -> Result<Option<i64>, Error> {
+        let text = self.optional_text(column)?;
+        text.map(str::parse).transpose().map_err(|_| malformed())
+    }
+
+    pub(super) fn text(&self, column: usize) -> Result<&'a str, Error> {
+        self.optional_text(column)?.ok_or_else(malformed)
+    }
+
+    pub(super) fn integer(&self, column: usize) -> Result<i64, Error> {
+        self.optional_integer(column)?.ok_or_else(malformed)
+    }
+}
+
+pub(super) struct Connection {
+    socket: Box<dyn Socket>,
+    codec: PacketCodec,
+    input: BytesMut,
+    /// The packet that was read last; never empty after that.
+    packet: Vec<u8>,
+    /// Whether an answer was not read to its end.
+    pub(super) is_busy: bool,
+    /// The number of the last error that the server sent.
+    pub(super) last_error: u16,
+    pub(super) is_mariadb: bool,
+}
+
+fn malformed() -> Error {
+    Error::Unavailable("its answer is not valid in MySQL's protocol".into())
+}
+
+fn failed(error: impl std::error::Error) -> Error {
+    Error::Unavailable(chain(&error))
+}
+
+impl Connection {
+    pub(super) async fn open(server: &Server, tls: Option<&Arc<ClientConfig>>) -> Result<Self, Error> {
+        let (socket, host): (Box<dyn Socket>, _) = match &server.address {
+            Address::Tcp(host, port) => {
+                let socket = TcpStream::connect((host.as_str(), *port)).await.map_err(failed)?;
+                socket.set_nodelay(true).map_err(failed)?;
+                (Box::new(socket), host.as_str())
+            }
+            Address::Unix(path) => (
+                Box::new(UnixStream::connect(path).await.map_err(failed)?),
+                "localhost",
+            ),
+        };
+        let mut connection = Self {
+            socket,
+            codec: PacketCodec::default(),
+            input: BytesMut::new(),
+            packet: Vec::new(),
+            is_busy: false,
+            last_error: 0,
+            is_mariadb: false,
+        };
+        connection.read().await?;
+        connection.codec.max_allowed_packet = MAX_PACKET as usize;
+        let greeting = std::mem::take(&mut connection.packet);
+        let greeting: HandshakePacket<'_> = ParseBuf(&greeting).parse(()).map_err(|_| malformed())?;
+        connection.is_mariadb = greeting.server_version_str().contains("MariaDB");
+        let mut flags = Flags::CLIENT_LONG_PASSWORD
+            | Flags::CLIENT_PROTOCOL_41
+            | Flags::CLIENT_TRANSACTIONS
+            | Flags::CLIENT_SECURE_CONNECTION
+            | Flags::CLIENT_CONNECT_WITH_DB
+            | Flags::CLIENT_PLUGIN_AUTH
+            | (Flags::CLIENT_PLUGIN_AUTH_LENENC_CLIENT_DATA & greeting.capabilities());
+        match tls {
+            Some(tls) if greeting.capabilities().contains(Flags::CLIENT_SSL) => {
+                flags |= Flags::CLIENT_SSL;
+                connection
+                    .write(&serialized(&SslRequest::new(flags, MAX_PACKET, UTF8MB4)))
+                    .await?;
+                // What came before TLS must not pass for an answer inside it.
+                connection.input.clear();
+                let name = host.to_owned().try_into().map_err(failed)?;
+                let secured = tokio_rustls::TlsConnector::from(tls.clone()).connect(name, connection.socket);
+                connection.socket = Box::new(secured.await.map_err(failed)?);
+            }
+            Some(_) if !server.is_tls_optional => {
+                return Err(Error::Config("the MySQL server does not offer TLS".into()));
+            }
+            Some(_) | None => {}
+        }
+        connection.log_in(server, &greeting, flags).await?;
+        Ok(connection)
+    }
+
+    async fn log_in(
+        &mut self,
+        server: &Server,
+        greeting: &HandshakePacket<'_>,
+        flags: Flags,
+    ) -> Result<(), Error> {
+        let refused =
+            |error: &dyn std::error::Error| Error::Config(format!("cannot log in to MySQL: {error}"));
+        let start = |plugin: &AuthPlugin<'_>, login: &Login<'_>| {
+            let is_weak = *plugin == AuthPlugin::MysqlOldPassword
+                || (*plugin == AuthPlugin::MysqlClearPassword && !server.allows_cleartext_password);
+            if is_weak {
+                return Err(Error::Config(format!(
+                    "MySQL asks for the authentication method {}, which exposes the password",
+                    String::from_utf8_lossy(plugin.as_bytes())
+                )));
+            }
+            let mut method = AuthProc::init(plugin).map_err(|error| refused(&error))?;
+            let response = method.run(login, &login.nonce).map_err(|error| refused(&error))?;
+            Ok((method, response))
+        };
+        let mut login = Login {
+            server,
+            nonce: greeting.nonce(),
+            has_tls: flags.contains(Flags::CLIENT_SSL),
+        };
+        // The server asks for another method if the account has one.
+        let plugin = greeting
+            .auth_plugin()
+            .filter(|it| *it == AuthPlugin::CachingSha2Password);
+        let plugin = plugin.unwrap_or(AuthPlugin::MysqlNativePassword);
+        let (mut method, mut response) = start(&plugin, &login)?;
+        let (user, database) = (Some(server.user.as_bytes()), Some(server.database.as_bytes()));
+        let first = HandshakeResponse::new(
+            response.data(),
+            (8, 0, 0),
+            user,
+            database,
+            Some(plugin),
+            flags,
+            None,
+            MAX_PACKET,
+        );
+        self.write(&serialized(&first)).await?;
+        loop {
+            match self.read().await? {
+                OK => return Ok(()),
+                END => {
+                    let switch: AuthSwitchRequest<'_> =
+                        ParseBuf(&self.packet).parse(()).map_err(|_| malformed())?;
+                    login.nonce = switch.plugin_data().to_vec();
+                    (method, response) = start(&switch.auth_plugin(), &login)?;
+                }
+                MORE_DATA => {
+                    response = method
+                        .run(&login, &self.packet[1..])
+                        .map_err(|error| refused(&error))?
+                }
+                _ => return Err(malformed()),
+            }
+            if let Some(data) = response.data() {
+                self.write(data).await?;
+            }
+        }
+    }
+
+    /// Whether it can take a statement. A server sends nothing unasked, except when it closes the connection.
+    pub(super) fn is_idle(&mut self) -> bool {
+        !self.is_busy && self.socket.read_u8().now_or_never().is_none()
+    }
+
+    /// Sends a statement, and gives the number of rows that it changed. [`Self::next`] gives those that it selects.
+    pub(super) async fn start(&mut self, statement: &str) -> Result<u64, Error> {
+        while self.next().await?.is_some() {}
+        (self.is_busy, self.last_error) = (true, 0);
+        self.codec.reset_seq_id();
+        self.write(&[&[COM_QUERY], statement.as_bytes()].concat()).await?;
+        if self.read().await? == OK {
+            self.is_busy = false;
+            return ParseBuf(&self.packet[1..])
+                .checked_eat_lenenc_int()
+                .ok_or_else(malformed);
+        }
+        // The descriptions of the columns.
+        while self.read().await? != END {}
+        Ok(0)
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<Row<'_>>, Error> {
+        // A row starts with this byte too if its first cell has 16 MiB.
+        if self.is_busy && self.read().await? == END && self.packet.len() < 9 {
+            self.is_busy = false;
+        }
+        self.is_busy.then(|| Row::parse(&self.packet)).transpose()
+    }
+
+    /// Reads the rest of a result, unless that is more than `bytes`; then the connection is of no further use.
+    pub(super) async fn skip(&mut self, mut bytes: usize) -> Result<bool, Error> {
+        while bytes > 0 && self.next().await?.is_some() {
+            bytes = bytes.saturating_sub(self.packet.len());
+        }
+        Ok(!self.is_busy)
+    }
+
+    async fn write(&mut self, mut payload: &[u8]) -> Result<(), Error> {
+        let mut output = BytesMut::new();
+        self.codec.encode(&mut payload, &mut output).map_err(failed)?;
+        self.socket.write_all(&output).await.map_err(failed)?;
+        self.socket.flush().await.map_err(failed)
+    }
+
+    /// Reads a packet, and gives its first byte.
+    async fn read(&mut self) -> Result<u8, Error> {
+        self.packet.clear();
+        while !self
+            .codec
+            .decode(&mut self.input, &mut self.packet)
+            .map_err(failed)?
+        {
+            self.input.reserve(16 << 10);
+            if self.socket.read_buf(&mut self.input).await.map_err(failed)? == 0 {
+                return Err(Error::Unavailable("the server closed the connection".into()));
+            }
+        }
+        match &self.packet[..] {
+            [ERROR, low, high, rest @ ..] => {
+                (self.is_busy, self.last_error) = (false, u16::from_le_bytes([*low, *high]));
+                let message = rest.strip_prefix(b"#").and_then(|rest| rest.get(5..));
+                Err(refusal(
+                    self.last_error,
+                    &String::from_utf8_lossy(message.unwrap_or(rest)),
+                ))
+            }
+            [first, ..] => Ok(*first),
+            [] => Err(malformed()),
+        }
+    }
+}
+
+fn refusal(number: u16, message: &str) -> Error {
+    match number {
+        1036 | 1290 | 1792 | 1836 => Error::ReadOnly,
+        // A refused login or privilege, an unknown database, a bad system variable, or a server that needs TLS.
+        1044 | 1045 | 1049 | 1130 | 1142 | 1193 | 1227..=1232 | 1238 | 1698 | 3159 => {
+            Error::Config(format!("MySQL answers: {message}"))
+        }
+        // A syntax error quotes the statement, which may hold an object.
+        _ => Error::Unavailable(message.split(" near '").next().unwrap_or_default().to_owned()),
+    }
+}
+
+fn serialized(packet: &impl MySerialize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    packet.serialize(&mut bytes);
+    bytes
+}
+
+struct Login<'a> {
+    server: &'a Server,
+    nonce: Vec<u8>,
+    has_tls: bool,
+}
+
+impl Context for &Login<'_> {
+    fn pass(&self) -> &[u8] {
+        self.server.password.as_bytes()
+    }
+
+    fn is_ipc_transport(&self) -> bool {
+        matches!(self.server.address, Address::Unix(_))
+    }
+
+    fn is_tls_transport(&self) -> bool {
+        self.has_tls
+    }
+
+    fn scramble(&self) -> &[u8] {
+        &self.nonce
+    }
+
+    fn server_key_pem(&self) -> Option<&[u8]> {
+        None
+    }
+}

@@ -1,0 +1,280 @@
+//! Writes. Each holds the lock on the row of `search_state`.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use super::session::STATEMENT_BYTES;
+use super::wire::Row;
+use super::{Client, IS_READ_ONLY, read, stream_params};
+use crate::remote::plan::{self, Key, Plan, Version};
+use crate::sql::{self, Param};
+use crate::{Batch, Cursor, Error, Stream, TRANSACTION_ROWS, Written};
+
+/// The most keys in a list. The servers plan longer ones without their indexes.
+const LIST_KEYS: usize = 500;
+
+/// Starts a transaction that holds the writers' lock; gives the newest sequence number.
+pub(super) async fn lock(client: &mut Client) -> Result<i64, Error> {
+    client.begin_write().await?;
+    let text = format!("SELECT sequence, version, {IS_READ_ONLY} FROM search_state FOR UPDATE");
+    let check = |row: &Row<'_>| {
+        plan::check_version(row.integer(1)?)?;
+        if row.integer(2)? == 1 {
+            return Err(Error::ReadOnly);
+        }
+        row.integer(0)
+    };
+    client.one(&text, check).await
+}
+
+/// Runs one statement, and counts the rows that it changed.
+async fn execute(client: &mut Client, text: &str, params: &[Param]) -> Result<u64, Error> {
+    lock(client).await?;
+    let count = client.run(text, params).await?;
+    client.commit().await.map(|()| count)
+}
+
+pub(crate) async fn raise_compacted(client: &mut Client, keep: i64) -> Result<u64, Error> {
+    execute(client, sql::RAISE_COMPACTED, &[Param::Integer(keep)]).await
+}
+
+/// Deletes some compacted changes, and counts them.
+pub(crate) async fn trim_journal(client: &mut Client) -> Result<u64, Error> {
+    let text = format!(
+        "DELETE FROM search_journal WHERE sequence <= (SELECT compacted FROM search_state WHERE id = 1)
+         ORDER BY sequence LIMIT {TRANSACTION_ROWS}"
+    );
+    execute(client, &text, &[]).await
+}
+
+pub(crate) async fn delete_stream(client: &mut Client, stream: Stream) -> Result<(), Error> {
+    execute(client, &sql::delete_empty_stream(), &stream_params(&stream, &[]))
+        .await
+        .map(drop)
+}
+
+/// A batch that has diverged gives `None`.
+pub(crate) async fn commit(
+    client: &mut Client,
+    batches: Vec<Batch>,
+    now: i64,
+) -> Result<(Vec<Option<Written>>, u64), Error> {
+    let sequence = lock(client).await?;
+    let cursors = read::streams_of(client, plan::clusters(&batches)).await?;
+    let (batches, continues) = plan::continuing(cursors.into_iter().collect(), batches);
+    let types = write_streams(client, &batches).await?;
+    let mut plan = Plan::new(sequence, stored(client, plan::keys(&batches, &types)).await?);
+    let written = plan.add_all(&batches, &types, &continues);
+    if written.contains(&None) {
+        plan.sequence = crate::restart_sequence(plan.sequence, now);
+        client
+            .run(
+                "UPDATE search_state SET compacted = $1",
+                &[Param::Integer(plan.sequence)],
+            )
+            .await?;
+    }
+    if plan.sequence != sequence {
+        archive(client, &plan).await?;
+        insert(client, &plan, now).await?;
+        client
+            .run(
+                "UPDATE search_state SET sequence = $1",
+                &[Param::Integer(plan.sequence)],
+            )
+            .await?;
+    }
+    let pairs = Vec::from_iter(batches.iter().zip(written.iter().flatten().copied()));
+    crate::history::record(client, &pairs, sequence, now).await?;
+    client.commit().await?;
+    Ok((written, plan.sequence.cast_unsigned()))
+}
+
+fn text(text: &str) -> Param {
+    Param::Text(text.to_owned())
+}
+
+/// `($1, $2), ($3, $4)`
+fn tuples(rows: usize, width: usize) -> String {
+    let tuple =
+        |row: usize| Vec::from_iter((1..=width).map(|column| format!("${}", row * width + column))).join(",");
+    format!("({})", Vec::from_iter((0..rows).map(tuple)).join("),("))
+}
+
+/// Collects rows for statements of a bounded size.
+struct Inserter<'a, const N: usize> {
+    client: &'a mut Client,
+    /// The statement up to `VALUES`.
+    head: &'a str,
+    params: Vec<Param>,
+    bytes: usize,
+}
+
+impl<'a, const N: usize> Inserter<'a, N> {
+    fn new(client: &'a mut Client, head: &'a str) -> Self {
+        Self {
+            client,
+            head,
+            params: Vec::new(),
+            bytes: 0,
+        }
+    }
+
+    async fn add(&mut self, row: [Param; N]) -> Result<(), Error> {
+        self.bytes += row
+            .iter()
+            .map(|it| 20 + if let Param::Text(text) = it { text.len() } else { 0 })
+            .sum::<usize>();
+        self.params.extend(row);
+        if self.bytes >= STATEMENT_BYTES {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), Error> {
+        if std::mem::take(&mut self.bytes) > 0 {
+            let text = format!("{} VALUES {}", self.head, tuples(self.params.len() / N, N));
+            self.client.run(&text, &std::mem::take(&mut self.params)).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Creates types and streams, and stores cursors; gives each batch's type.
+async fn write_streams(client: &mut Client, batches: &[Batch]) -> Result<Vec<i64>, Error> {
+    let mut known: BTreeMap<_, _> = read::types(client)
+        .await?
+        .into_iter()
+        .map(|(id, gvr)| (gvr, id))
+        .collect();
+    let mut types = Vec::new();
+    for Batch { stream, .. } in batches {
+        if !known.contains_key(&stream.gvr) {
+            let id = known.values().max().unwrap_or(&0) + 1;
+            let add = format!("INSERT INTO search_types VALUES ({id}, $1, $2, $3)");
+            client.run(&add, &stream_params(stream, &[])).await?;
+            known.insert(stream.gvr.clone(), id);
+        }
+        types.push(known[&stream.gvr]);
+    }
+    let (cursors, empty) = (plan::cursors(batches, &types), Cursor::default());
+    for (head, has_cursor) in [
+        ("REPLACE search_streams", true),
+        ("INSERT IGNORE search_streams", false),
+    ] {
+        let mut streams = Inserter::new(client, head);
+        for ((cluster, type_id), cursor) in &cursors {
+            if cursor.is_some() == has_cursor {
+                let Cursor {
+                    resource_version,
+                    fingerprint,
+                } = cursor.unwrap_or(&empty);
+                streams
+                    .add([
+                        text(cluster),
+                        Param::Integer(*type_id),
+                        text(resource_version),
+                        text(fingerprint),
+                    ])
+                    .await?;
+            }
+        }
+        streams.flush().await?;
+    }
+    Ok(types)
+}
+
+/// The stored versions of these objects.
+async fn stored<'a>(client: &mut Client, keys: Vec<Key<'a>>) -> Result<HashMap<Key<'a>, Version<'a>>, Error> {
+    let mut found = HashMap::new();
+    for some in Vec::from_iter(BTreeSet::from_iter(keys)).chunks(LIST_KEYS) {
+        let select = format!(
+            "SELECT type, cluster, namespace, name, sequence, digest FROM search_objects FORCE INDEX (search_objects_key)
+             WHERE (type, cluster, namespace, name) IN ({})",
+            tuples(some.len(), 4)
+        );
+        let params = |key: &Key<'_>| [Param::Integer(key.0), text(key.1), text(key.2), text(key.3)];
+        let params = Vec::from_iter(some.iter().flat_map(params));
+        let take = |row: &Row<'_>| {
+            let key = (row.integer(0)?, row.text(1)?, row.text(2)?, row.text(3)?);
+            let version = Version {
+                sequence: row.integer(4)?,
+                digest: row.integer(5)?,
+                content: None,
+            };
+            found.extend(some.binary_search(&key).ok().map(|at| (some[at], version)));
+            Ok(true)
+        };
+        client.each_row(&select, &params, take).await?;
+    }
+    Ok(found)
+}
+
+/// Moves replaced rows to the journal, and adds the versions that never reach the table.
+async fn archive(client: &mut Client, plan: &Plan<'_>) -> Result<(), Error> {
+    let (mut journal, mut moved) = (Inserter::new(client, "INSERT search_journal"), Vec::new());
+    for (sequence, key, old) in &plan.replaced {
+        let Some((_, columns)) = old.content else {
+            moved.push((old.sequence, *sequence));
+            continue;
+        };
+        let [sequence, previous, type_id] = [*sequence, old.sequence, key.0].map(Param::Integer);
+        journal
+            .add([sequence, previous, type_id, text(key.1), text(&columns.json)])
+            .await?;
+    }
+    journal.flush().await?;
+    for some in moved.chunks(LIST_KEYS) {
+        let (previous, sequences) = some.iter().copied().unzip();
+        let params = [previous, sequences].map(Param::Integers);
+        for statement in [
+            "INSERT search_journal SELECT elt(field(sequence, $1), $2), sequence, type, cluster, object
+             FROM search_objects WHERE sequence IN ($1)",
+            "DELETE FROM search_objects WHERE sequence IN ($1)",
+            "DELETE FROM search_terms WHERE sequence IN ($1)",
+        ] {
+            client.run(statement, &params).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn insert(client: &mut Client, plan: &Plan<'_>, now: i64) -> Result<(), Error> {
+    let null = || Param::Integers(Vec::new());
+    let time = |time: Option<i64>| time.map_or_else(null, Param::Integer);
+    let optional = |value: &Option<String>| value.clone().map_or_else(null, Param::Text);
+    let head = "INSERT search_objects (sequence, type, digest, created_at, deleted_at, synced_at, unhealthy, cluster, namespace,
+        name, kind, uid, owner_uid, resource_version, status, images, searchable, object)";
+    let (rows, mut objects) = (plan.rows(), Inserter::new(client, head));
+    for (sequence, (type_id, cluster, namespace, name), (kind, new)) in &rows {
+        let row = [
+            Param::Integer(*sequence),
+            Param::Integer(*type_id),
+            Param::Integer(new.digest),
+            time(new.created_at),
+            time(new.deleted_at),
+            Param::Integer(now),
+            Param::Integer(new.unhealthy.into()),
+            text(cluster),
+            text(namespace),
+            text(name),
+            text(kind),
+            optional(&new.uid),
+            optional(&new.owner_uid),
+            text(&new.resource_version),
+            optional(&new.status),
+            optional(&new.images),
+            optional(&new.searchable),
+            text(&new.json),
+        ];
+        objects.add(row).await?;
+    }
+    objects.flush().await?;
+    let mut terms = Inserter::new(client, "INSERT search_terms");
+    for (sequence, _, (_, new)) in &rows {
+        for term in new.terms() {
+            terms.add([term, *sequence].map(Param::Integer)).await?;
+        }
+    }
+    terms.flush().await
+}

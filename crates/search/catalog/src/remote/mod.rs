@@ -1,0 +1,334 @@
+//! The catalog in a database server, which several processes may write at once: what PostgreSQL and MySQL have in
+//! common. The modules of both have the functions that `on!` names.
+
+pub(crate) mod plan;
+pub(crate) mod tls;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use query::{Period, Query, ResourceFilter};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+
+use crate::{
+    Batch, Catalog, Counts, Cursor, Error, Events, History, Page, Retention, Row, Stream, TRANSACTION_ROWS,
+    Written, mysql, postgres, signed,
+};
+
+/// How often other processes' commits are looked for.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Polls of a standby between two attempts to reach a primary.
+const STANDBY_POLLS: u64 = 20;
+/// How long a write, or a poll, waits for a server that does not answer.
+pub(crate) const SILENCE: Duration = Duration::from_secs(60);
+
+type Work<'a, T> = BoxFuture<'a, Result<T, Error>>;
+type Job = (Batch, oneshot::Sender<Result<Written, Error>>);
+
+#[derive(Clone)]
+pub(crate) enum Pool {
+    Postgres(postgres::Pool),
+    Mysql(mysql::Pool),
+}
+
+enum Client {
+    Postgres(Box<postgres::Client>),
+    Mysql(Box<mysql::Client>),
+}
+
+/// Work that calls the function of this name for the client's database.
+macro_rules! on {
+    ($($name:ident)::+($($argument:expr),*)) => {
+        move |client| match client {
+            Client::Postgres(client) => Box::pin(async move { postgres::$($name)::+(client, $($argument),*).await }),
+            Client::Mysql(client) => Box::pin(async move { mysql::$($name)::+(client, $($argument),*).await }),
+        }
+    };
+}
+
+impl Pool {
+    /// Closes the idle connections.
+    fn disconnect(&self) {
+        match self {
+            Self::Postgres(pool) => pool.disconnect(),
+            Self::Mysql(pool) => pool.disconnect(),
+        }
+    }
+
+    async fn get(&self, limit: Duration) -> Result<Client, Error> {
+        let get = async {
+            Ok(match self {
+                Self::Postgres(pool) => Client::Postgres(Box::new(pool.get().await?)),
+                Self::Mysql(pool) => Client::Mysql(Box::new(pool.get().await?)),
+            })
+        };
+        tokio::time::timeout(limit, get)
+            .await
+            .map_err(|_| silent(limit))?
+    }
+}
+
+impl Client {
+    fn run<T>(&mut self, work: impl FnOnce(&mut Self) -> Work<'_, T>) -> Work<'_, T> {
+        work(self)
+    }
+
+    /// Returns it to its pool, or closes it.
+    fn finish(self, is_sound: bool) {
+        match (self, is_sound) {
+            (Self::Postgres(client), false) => client.close(),
+            (Self::Mysql(client), true) => client.release(),
+            (Self::Postgres(_), true) | (Self::Mysql(_), false) => {}
+        }
+    }
+}
+
+pub(crate) struct Remote {
+    pool: Pool,
+    timeout: Duration,
+    writes: mpsc::UnboundedSender<Job>,
+    sequence: watch::Receiver<u64>,
+    health: watch::Receiver<Result<(), Error>>,
+    /// The writer and the poller, which end with the catalog.
+    _tasks: JoinSet<()>,
+}
+
+/// A pool's own would show the connection's options.
+impl fmt::Debug for Remote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Remote").finish_non_exhaustive()
+    }
+}
+
+impl Remote {
+    /// `new_pool` makes a pool of a size.
+    pub(crate) async fn open(
+        new_pool: impl Fn(usize) -> Result<Pool, String>,
+        max_connections: usize,
+        timeout: Duration,
+        env: clock::Env,
+    ) -> Result<Self, Error> {
+        // The writer and the poller have connections of their own, so that slow queries delay neither.
+        let own = new_pool(2).map_err(Error::Config)?;
+        let pool = new_pool(max_connections.saturating_sub(2).max(1)).map_err(Error::Config)?;
+        let (mut client, copy) = (own.get(SILENCE).await?, env.clone());
+        let (sender, sequence) = watch::channel(client.run(on!(migrate(&copy))).await?);
+        client.finish(true);
+        let (writes, queue) = mpsc::unbounded_channel();
+        let mut tasks = JoinSet::new();
+        tasks.spawn(write(own.clone(), queue, sender.clone(), env.clone()));
+        let (polled, health) = watch::channel(Ok(()));
+        tasks.spawn(poll(own, pool.clone(), sender, polled, env));
+        Ok(Self {
+            pool,
+            timeout,
+            writes,
+            sequence,
+            health,
+            _tasks: tasks,
+        })
+    }
+
+    /// Does work on a pooled connection. The server ends a slow query first; this limit is for a silent server.
+    fn with<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Client) -> Work<'_, T> + Send + 'static,
+    ) -> Work<'_, T> {
+        Box::pin(with_client(
+            &self.pool,
+            self.timeout + Duration::from_secs(10),
+            work,
+        ))
+    }
+}
+
+pub(crate) fn silent(limit: Duration) -> Error {
+    Error::Unavailable(format!("no answer within {} s", limit.as_secs()))
+}
+
+async fn with_client<T>(
+    pool: &Pool,
+    limit: Duration,
+    work: impl FnOnce(&mut Client) -> Work<'_, T>,
+) -> Result<T, Error> {
+    // What would have prevented the start is an outage afterwards.
+    let outage = |error| {
+        if let Error::Config(text) = error {
+            Error::Unavailable(text)
+        } else {
+            error
+        }
+    };
+    let mut client = pool.get(limit).await.map_err(outage)?;
+    let finished = tokio::time::timeout(limit, client.run(work)).await;
+    let finished = finished.unwrap_or_else(|_| Err(silent(limit))).map_err(outage);
+    // After a switchover the address may lead to another server.
+    client.finish(!matches!(finished, Err(Error::Unavailable(_) | Error::ReadOnly)));
+    finished
+}
+
+/// Batches that wait during a commit share the next one.
+async fn write(
+    pool: Pool,
+    mut queue: mpsc::UnboundedReceiver<Job>,
+    sequence: watch::Sender<u64>,
+    env: clock::Env,
+) {
+    while let Some(first) = queue.recv().await {
+        let mut changes = first.0.changes.len();
+        let mut jobs = vec![first];
+        while changes.max(jobs.len()) < TRANSACTION_ROWS
+            && let Ok(job) = queue.try_recv()
+        {
+            changes += job.0.changes.len();
+            jobs.push(job);
+        }
+        let (batches, replies): (Vec<_>, Vec<_>) = jobs.into_iter().unzip();
+        let now = env.now().as_microsecond();
+        let result = with_client(&pool, SILENCE, on!(write::commit(batches, now))).await;
+        if let Ok((_, newest)) = result {
+            sequence.send_if_modified(|known| newest > *known && std::mem::replace(known, newest) != newest);
+        }
+        for (at, reply) in replies.into_iter().enumerate() {
+            // The caller may no longer wait.
+            let outcome = result.as_ref().map_err(Clone::clone);
+            drop(reply.send(outcome.and_then(|(written, _)| written[at].ok_or(Error::Diverged))));
+        }
+    }
+}
+
+/// Follows the sequence number and the server's health, and creates the schema again if it is gone.
+async fn poll(
+    own: Pool,
+    readers: Pool,
+    sequence: watch::Sender<u64>,
+    health: watch::Sender<Result<(), Error>>,
+    env: clock::Env,
+) {
+    for round in 1_u64.. {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let before = *sequence.borrow();
+        match with_client(&own, SILENCE, on!(state())).await {
+            Ok((newest, is_read_only)) => {
+                // A number below one that was known before the poll means that the database was restored from a backup.
+                sequence.send_if_modified(|known| {
+                    (newest > *known || newest < before) && std::mem::replace(known, newest) != newest
+                });
+                let found = if is_read_only {
+                    Err(Error::ReadOnly)
+                } else {
+                    Ok(())
+                };
+                if *health.borrow() != found {
+                    readers.disconnect();
+                    health.send_modify(|health| *health = found);
+                }
+                if is_read_only && round.is_multiple_of(STANDBY_POLLS) {
+                    own.disconnect();
+                }
+            }
+            Err(error) => {
+                tracing::debug!(%error, "cannot poll the search database");
+                health.send_modify(|health| *health = Err(error));
+                tokio::time::sleep(POLL_INTERVAL * 4).await;
+                let env = env.clone();
+                let migrated = with_client(&own, SILENCE, on!(migrate(&env)));
+                if let Err(error) = migrated.await {
+                    tracing::debug!(%error, "cannot check the schema of the search database");
+                }
+            }
+        }
+    }
+}
+
+impl Catalog for Remote {
+    fn write(&self, batch: Batch) -> BoxFuture<'_, Result<Written, Error>> {
+        Box::pin(async move {
+            match self.pool {
+                Pool::Postgres(_) => {}
+                Pool::Mysql(_) => mysql::check(&batch)?,
+            }
+            let (reply, answer) = oneshot::channel();
+            self.writes
+                .send((batch.checked()?, reply))
+                .map_err(|_| Error::writer_stopped())?;
+            answer.await.map_err(|_| Error::writer_stopped())?
+        })
+    }
+
+    fn streams(&self, cluster: Option<&str>) -> BoxFuture<'_, Result<Vec<(Stream, Cursor)>, Error>> {
+        let cluster = cluster.map(str::to_owned);
+        self.with(on!(read::streams(cluster)))
+    }
+
+    fn keys(
+        &self,
+        stream: &Stream,
+        after: Option<&(String, String)>,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<(String, String)>, Error>> {
+        let (stream, after) = (stream.clone(), after.cloned().unwrap_or_default());
+        self.with(on!(read::keys(stream, after, limit)))
+    }
+
+    fn remove(&self, stream: &Stream) -> BoxFuture<'_, Result<(), Error>> {
+        let stream = stream.clone();
+        Box::pin(async move {
+            crate::empty(self, &stream).await?;
+            self.with(on!(write::delete_stream(stream))).await
+        })
+    }
+
+    fn get(&self, stream: &Stream, namespace: &str, name: &str) -> BoxFuture<'_, Result<Option<Row>, Error>> {
+        let (stream, namespace, name) = (Arc::new(stream.clone()), namespace.to_owned(), name.to_owned());
+        self.with(on!(read::get(stream, namespace, name)))
+    }
+
+    fn list(&self, query: &Query) -> BoxFuture<'_, Result<Page, Error>> {
+        let (query, timeout) = (query.clone(), self.timeout);
+        self.with(on!(read::list(query, timeout)))
+    }
+
+    fn count(&self, query: &Query) -> BoxFuture<'_, Result<Counts, Error>> {
+        let (query, timeout) = (query.clone(), self.timeout);
+        self.with(on!(read::count(query, timeout)))
+    }
+
+    fn events(
+        &self,
+        resources: &[ResourceFilter],
+        after: u64,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Events, Error>> {
+        let (resources, timeout) = (resources.to_vec(), self.timeout);
+        self.with(on!(read::events(resources, after, limit, timeout)))
+    }
+
+    fn compact(&self, keep: u64) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.with(on!(write::raise_compacted(signed(keep)))).await?;
+            while self.with(on!(write::trim_journal())).await? > 0 {}
+            Ok(())
+        })
+    }
+
+    fn history(&self, query: &Query, period: &Period) -> BoxFuture<'_, Result<History, Error>> {
+        let (query, period, timeout) = (query.clone(), *period, self.timeout);
+        self.with(on!(history::read(query, period, timeout)))
+    }
+
+    fn trim_history(&self, retention: Retention, now: jiff::Timestamp) -> BoxFuture<'_, Result<bool, Error>> {
+        self.with(on!(history::trim(retention, now)))
+    }
+
+    fn sequence(&self) -> watch::Receiver<u64> {
+        self.sequence.clone()
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        self.health.borrow().clone()
+    }
+}

@@ -1,0 +1,160 @@
+//! What the batches of one commit amount to, whichever server stores them.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use crate::record::Columns;
+use crate::{Batch, Change, Cursor, Error, SCHEMA_VERSION, Stream, Written, signed};
+
+/// A row's type, cluster, namespace and name.
+pub(crate) type Key<'a> = (i64, &'a str, &'a str, &'a str);
+
+/// A writer stops once another release has migrated the schema.
+pub(crate) fn check_version(found: i64) -> Result<(), Error> {
+    if found == signed(SCHEMA_VERSION) {
+        return Ok(());
+    }
+    Err(Error::Version {
+        found,
+        supported: SCHEMA_VERSION,
+    })
+}
+
+pub(crate) fn clusters(batches: &[Batch]) -> Vec<String> {
+    let clusters = BTreeSet::from_iter(batches.iter().map(|batch| &batch.stream.cluster));
+    clusters.into_iter().cloned().collect()
+}
+
+/// The batches that continue from their stream's cursor, as stored or as the batches before them leave it; and for each
+/// given batch whether it does.
+pub(crate) fn continuing(
+    mut cursors: BTreeMap<Stream, Cursor>,
+    mut batches: Vec<Batch>,
+) -> (Vec<Batch>, Vec<bool>) {
+    let mut all = Vec::new();
+    batches.retain(|batch| {
+        let continues = batch.after.is_none() || batch.after.as_ref() == cursors.get(&batch.stream);
+        if let Some(cursor) = batch.cursor.as_ref().filter(|_| continues) {
+            cursors.insert(batch.stream.clone(), cursor.clone());
+        }
+        all.push(continues);
+        continues
+    });
+    (batches, all)
+}
+
+/// The new cursor of each cluster and type; `None` keeps the stored one.
+pub(crate) fn cursors<'a>(
+    batches: &'a [Batch],
+    types: &[i64],
+) -> BTreeMap<(&'a str, i64), Option<&'a Cursor>> {
+    let mut cursors = BTreeMap::new();
+    for (batch, type_id) in batches.iter().zip(types) {
+        let newest = cursors
+            .entry((batch.stream.cluster.as_str(), *type_id))
+            .or_insert(None);
+        *newest = batch.cursor.as_ref().or(*newest);
+    }
+    cursors
+}
+
+/// The key of each change.
+pub(crate) fn keys<'a>(batches: &'a [Batch], types: &[i64]) -> Vec<Key<'a>> {
+    let of = |(batch, type_id): (&'a Batch, &i64)| {
+        let type_id = *type_id;
+        batch
+            .changes
+            .iter()
+            .map(move |change| key(batch, type_id, change))
+    };
+    batches.iter().zip(types).flat_map(of).collect()
+}
+
+/// One version of an object.
+pub(crate) struct Version<'a> {
+    pub(crate) sequence: i64,
+    pub(crate) digest: i64,
+    /// Its kind and columns, if this transaction brings it; else it is in the table.
+    pub(crate) content: Option<(&'a str, &'a Columns)>,
+}
+
+fn key<'a>(batch: &'a Batch, type_id: i64, change: &'a Change) -> Key<'a> {
+    let (namespace, name) = change.key();
+    (type_id, &batch.stream.cluster, namespace, name)
+}
+
+/// What the changes amount to when they are applied in order.
+pub(crate) struct Plan<'a> {
+    pub(crate) sequence: i64,
+    current: HashMap<Key<'a>, Version<'a>>,
+    /// Versions for the journal, each with the change that replaced or deleted it.
+    pub(crate) replaced: Vec<(i64, Key<'a>, Version<'a>)>,
+}
+
+impl<'a> Plan<'a> {
+    /// Takes the newest sequence number, and the stored versions of the objects that will change.
+    pub(crate) fn new(sequence: i64, current: HashMap<Key<'a>, Version<'a>>) -> Self {
+        Self {
+            sequence,
+            current,
+            replaced: Vec::new(),
+        }
+    }
+
+    /// Takes what [`continuing`] gave, and the batches' types. A batch that has diverged gives `None`.
+    pub(crate) fn add_all(
+        &mut self,
+        batches: &'a [Batch],
+        types: &[i64],
+        continues: &[bool],
+    ) -> Vec<Option<Written>> {
+        let mut added = batches
+            .iter()
+            .zip(types)
+            .map(|(batch, type_id)| self.add(batch, *type_id));
+        continues
+            .iter()
+            .map(|continues| continues.then(|| added.next())?)
+            .collect()
+    }
+
+    /// The rows to insert, by sequence number.
+    pub(crate) fn rows(&self) -> Vec<(i64, &Key<'a>, (&'a str, &'a Columns))> {
+        let new = self
+            .current
+            .iter()
+            .filter_map(|(key, version)| Some((version.sequence, key, version.content?)));
+        let mut rows: Vec<_> = new.collect();
+        rows.sort_unstable_by_key(|(sequence, ..)| *sequence);
+        rows
+    }
+
+    fn add(&mut self, batch: &'a Batch, type_id: i64) -> Written {
+        let mut written = Written::default();
+        for change in &batch.changes {
+            let key = key(batch, type_id, change);
+            let sequence = self.sequence + 1;
+            let (counter, old) = match (change, self.current.get(&key).map(|version| version.digest)) {
+                (Change::Delete { .. }, None) => continue,
+                (Change::Put(record), Some(digest)) if digest == record.0.digest => continue,
+                (Change::Delete { .. }, Some(_)) => (&mut written.deleted, self.current.remove(&key)),
+                (Change::Put(record), digest) => {
+                    let new = Version {
+                        sequence,
+                        digest: record.0.digest,
+                        content: Some((&batch.kind, &record.0)),
+                    };
+                    let counter = if digest.is_some() {
+                        &mut written.updated
+                    } else {
+                        &mut written.added
+                    };
+                    (counter, self.current.insert(key, new))
+                }
+            };
+            *counter += 1;
+            self.sequence = sequence;
+            self.replaced.extend(old.map(|old| (sequence, key, old)));
+        }
+        written
+    }
+}

@@ -1,0 +1,157 @@
+//! What MySQL decides of a query, and how it narrows the rest: by conditions that every match passes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use query::{Filter, Images, Pattern, Query, Test};
+
+use super::{Builder, Dialect, Grants, Param, Statement, all, any};
+use crate::mysql::MORE_COLUMNS;
+use crate::page::{COLUMNS, Snapshot};
+
+pub(super) const IN_RUST: &str = "on MySQL, fields, whereSQL and sort keys are evaluated in Rust";
+
+/// The most combinations of cluster, type and namespace in a small rule of a grant.
+const SPELLED_OUT: usize = 64;
+
+/// Whether the filter's SQL is exact.
+pub(crate) fn decides(filter: &Filter) -> bool {
+    match &filter.test {
+        Test::Cluster(_)
+        | Test::Resource(_)
+        | Test::Namespace(_)
+        | Test::Name(_)
+        | Test::Since(_)
+        | Test::Before(_)
+        | Test::Label(..)
+        | Test::Unhealthy => true,
+        Test::Status(patterns) => Pattern::all_exact(patterns).is_some(),
+        Test::Image(_) | Test::Field(..) => false,
+        Test::Any(filters) | Test::All(filters) => filters.iter().all(decides),
+    }
+}
+
+pub(crate) fn decides_all(query: &Query) -> bool {
+    query.where_sql.is_none() && query.filters.iter().all(decides)
+}
+
+/// What a scan needs of its rows.
+pub(crate) struct Scan {
+    /// Otherwise the JSON is empty.
+    pub(crate) needs_object: bool,
+    /// They come in the default order.
+    pub(crate) is_ordered: bool,
+}
+
+/// Selects [`COLUMNS`] and [`MORE_COLUMNS`] of every object that may match.
+pub(crate) fn scan(snapshot: &Snapshot, query: &Query, scan: &Scan) -> Statement {
+    let mut sql = Builder::new(Dialect::Mysql, snapshot);
+    let narrowed = Query {
+        where_sql: None,
+        ..query.clone()
+    };
+    let source = sql.source(&narrowed, None, true);
+    let columns = COLUMNS.replace("o.object", if scan.needs_object { "o.object" } else { "''" });
+    let order = if scan.is_ordered {
+        "ORDER BY o.cluster, o.namespace, o.name, o.type"
+    } else {
+        ""
+    };
+    sql.finish(format!("SELECT {columns}, {MORE_COLUMNS} {source} {order}"))
+}
+
+impl Builder<'_> {
+    pub(super) fn mysql_images(&mut self, images: &Images) -> String {
+        if images.is_other {
+            return "o.images IS NOT NULL".into();
+        }
+        let forms = Vec::from_iter(images.patterns.iter().flat_map(|pattern| pattern.forms.clone()));
+        // The column has images as they are written, without what normalization adds.
+        let is_written = |word: &str| {
+            ["docker.io", "library", "latest"]
+                .iter()
+                .all(|it| !it.contains(word))
+        };
+        self.holds_part_of("o.images", &forms, is_written)
+    }
+
+    /// Whether a column holds the longest usable word of one of the patterns.
+    pub(super) fn holds_part_of(
+        &mut self,
+        column: &str,
+        patterns: &[Pattern],
+        is_usable: fn(&str) -> bool,
+    ) -> String {
+        let longest = |pattern| {
+            let words = Pattern::parts(pattern)
+                .iter()
+                .flat_map(|part| part.split(['/', ':', '@']));
+            words
+                .filter(|word| is_usable(word))
+                .max_by_key(|word| word.len())
+                .unwrap_or_default()
+        };
+        let words: BTreeSet<&str> = patterns.iter().map(longest).collect();
+        let holds = |word: &str| match word {
+            "" => format!("{column} IS NOT NULL"),
+            word => format!("instr({column}, {}) > 0", self.text(word)),
+        };
+        any(&words.into_iter().map(holds).collect::<Vec<_>>())
+    }
+
+    /// The servers cannot plan thousands of alternatives, so what the small rules allow is spelled out in a few lists.
+    pub(super) fn mysql_grants(&mut self, grants: &Grants, key: &str) -> String {
+        let mut clusters = BTreeMap::<usize, Vec<String>>::new();
+        for (cluster, positions) in &grants.clusters {
+            for position in positions {
+                clusters.entry(*position).or_default().push(cluster.clone());
+            }
+        }
+        let (mut alternatives, mut spelled) = (Vec::new(), BTreeMap::<String, Vec<String>>::new());
+        for (position, clusters) in clusters {
+            let rule = &grants.rules[position];
+            let types = rule
+                .types
+                .as_ref()
+                .map(|all| all.iter().map(i64::to_string).collect());
+            let lists = [
+                ("cluster", Some(clusters)),
+                ("type", types),
+                ("namespace", rule.namespaces.clone()),
+            ];
+            let (columns, lists): (Vec<String>, Vec<Vec<String>>) = lists
+                .into_iter()
+                .filter_map(|(column, list)| Some((format!("{key}.{column}"), list?)))
+                .unzip();
+            if lists.iter().fold(1, |all, list| list.len().saturating_mul(all)) > SPELLED_OUT {
+                let tests = columns
+                    .iter()
+                    .zip(lists)
+                    .map(|(column, list)| self.in_list(&format!("concat({column})"), Param::Texts(list)));
+                alternatives.push(all(&tests.collect::<Vec<_>>()));
+                continue;
+            }
+            // No stored name holds a NUL.
+            let combine = |starts: Vec<String>, ends: Vec<String>| {
+                starts
+                    .iter()
+                    .flat_map(|start| ends.iter().map(move |end| format!("{start}\0{end}")))
+                    .collect()
+            };
+            let joined = format!("concat_ws(x'00', {})", columns.join(", "));
+            spelled
+                .entry(joined)
+                .or_default()
+                .extend(lists.into_iter().reduce(combine).unwrap_or_default());
+        }
+        alternatives.extend(
+            spelled
+                .into_iter()
+                .map(|(joined, list)| self.in_list(&joined, Param::Texts(list))),
+        );
+        let clusters = self.in_list(
+            &format!("{key}.cluster"),
+            Param::Texts(grants.clusters.keys().cloned().collect()),
+        );
+        all(&[clusters, any(&alternatives)])
+    }
+}
