@@ -78,6 +78,8 @@ pub const NODE_CONVERSION_FINALIZER: &str = "openyurt.io/node-conversion";
 pub const NODE_CONVERSION_FAILED_CONDITION: &str = "YurtNodeConversionFailed";
 /// The Node condition with the verdict of `tombolo edge check`.
 pub const OFFLINE_READY_CONDITION: &str = "OfflineReady";
+/// The Node condition in which the edge proxy reports whether the node is autonomous.
+pub const AUTONOMY_CONDITION: &str = "Autonomy";
 /// On Endpoints and EndpointSlices: the topology of their Service when they were last written for it.
 pub const APPLIED_TOPOLOGY_ANNOTATION: &str = "edge.tombolo.io/topology-keys";
 /// On a Node during its conversion: it was cordoned before, and stays so afterwards.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use edge_api::autonomy::Autonomy;
 use edge_api::builtin::NODES;
+use edge_api::keys::AUTONOMY_CONDITION;
 use edge_policy::check::{CONDITION, Report, Verdict};
 use jiff::{SignedDuration, Timestamp};
 use kubeio::Patch;
@@ -101,7 +102,7 @@ fn plan(node: &Value, storage_error: Option<&str>, now: &str) -> Option<Value> {
             "The node's objects are stored on its disk.",
         ),
     };
-    changed(node, "Autonomy", [status, reason, message], now)
+    changed(node, AUTONOMY_CONDITION, [status, reason, message], now)
 }
 
 /// The condition to write, unless the Node has it.

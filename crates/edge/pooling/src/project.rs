@@ -1,6 +1,6 @@
 //! What the shared informers keep of an object. A plan sees no more than this.
 
-use edge_api::keys::{NODE_CONVERSION_FAILED_CONDITION, OFFLINE_READY_CONDITION};
+use edge_api::keys::{AUTONOMY_CONDITION, NODE_CONVERSION_FAILED_CONDITION, OFFLINE_READY_CONDITION};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -19,7 +19,12 @@ pub fn node(mut node: Value) -> Value {
         ("addresses", &["InternalIP", "ExternalIP"][..]),
         (
             "conditions",
-            &["Ready", OFFLINE_READY_CONDITION, NODE_CONVERSION_FAILED_CONDITION],
+            &[
+                "Ready",
+                AUTONOMY_CONDITION,
+                OFFLINE_READY_CONDITION,
+                NODE_CONVERSION_FAILED_CONDITION,
+            ],
         ),
     ] {
         if let Some(Value::Array(entries)) = status.get_mut(list) {

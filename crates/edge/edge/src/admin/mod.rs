@@ -91,7 +91,8 @@ impl Admin {
             ("GET", ["pods"]) => {
                 let node = &config.node_name;
                 let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}&resourceVersion=0");
-                let pods = self.node.local_client().get_path(&path).await.map_err(failed)?;
+                let mut pods = self.node.local_client().get_path(&path).await.map_err(failed)?;
+                self.node.proxy.apply_queued_statuses(&mut pods);
                 return Ok(respond::json(StatusCode::OK, &pods));
             }
             ("POST", ["v1", "resync"]) => self.resync().await?,

@@ -12,8 +12,8 @@ use edge_policy::filter::{PodState, Pods};
 use edge_policy::leaders::Members;
 use edge_policy::peers::{Peers, REPORT_PERIOD, Refusal, Report};
 use http::{Method, StatusCode};
-use machinery::{ApiError, Reason, meta, patch};
-use mirror::{NODE_CLASS, Object, QueuedWrite};
+use machinery::{ApiError, Gvk, Reason, meta, patch};
+use mirror::{NODE_CLASS, QueuedWrite};
 use rest::{Body, respond};
 use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
@@ -89,24 +89,41 @@ fn peer_key(node: &str, ip: IpAddr) -> String {
     format!("peer/{node}/{ip}")
 }
 
-/// A stored pod with its queued status.
-fn pod_state(pod: &Object, write: Option<&QueuedWrite>) -> PodState {
-    let pod: Value = serde_json::from_slice(&pod.bytes).unwrap_or_default();
+/// Applies a pod's queued status, unless it was written for another pod of that name.
+fn with_status(pod: Value, write: Option<&QueuedWrite>) -> Value {
     let patched = write.and_then(|write| {
         let entry: Value = serde_json::from_slice(&write.value).ok()?;
         let (change, schema) = (
             &entry["change"]["status"],
-            machinery::builtin::schema(&meta::gvk(&pod))?,
+            machinery::builtin::schema(&Gvk::new("v1", "Pod"))?,
         );
         (meta::uid(change) == meta::uid(&pod)).then(|| patch::strategic_merge(&pod, change, schema).ok())?
     });
-    PodState::of(patched.as_ref().unwrap_or(&pod))
+    patched.unwrap_or(pod)
 }
 
 impl Proxy {
     /// Makes endpoints follow a status that was just queued.
     pub(super) fn status_queued(&self) {
         self.exchange.wake.notify_one();
+    }
+
+    fn queued_pod_status(&self, namespace: &str, name: &str) -> Option<QueuedWrite> {
+        self.mirror
+            .queued_write(&format!("pods//{namespace}/{name}/{NODE_CLASS}"))
+    }
+
+    /// Gives each pod of a list the status that the kubelet has reported and the cloud has not received yet.
+    pub fn apply_queued_statuses(&self, pods: &mut Value) {
+        for pod in pods
+            .get_mut("items")
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
+            let write = self.queued_pod_status(meta::namespace(pod), meta::name(pod));
+            *pod = with_status(pod.take(), write.as_ref());
+        }
     }
 
     /// The address at which the pool's other nodes expect this one.
@@ -201,8 +218,7 @@ impl Proxy {
         let stream = self.pod_stream();
         let (mut old, is_live) = (std::mem::take(known), stream.phase() == Phase::Live);
         for pod in self.node_pods()? {
-            let key = format!("pods//{}/{}/{NODE_CLASS}", pod.namespace, pod.name);
-            let write = self.mirror.queued_write(&key);
+            let write = self.queued_pod_status(&pod.namespace, &pod.name);
             let source = (
                 pod.resource_version.to_string(),
                 write.as_ref().map(|it| it.sequence),
@@ -219,7 +235,8 @@ impl Proxy {
                     old
                 }
                 Some(_) | None => {
-                    let state = pod_state(&pod, write.as_ref());
+                    let stored = serde_json::from_slice(&pod.bytes).unwrap_or_default();
+                    let state = PodState::of(&with_status(stored, write.as_ref()));
                     OwnPod { state, source, seen }
                 }
             };

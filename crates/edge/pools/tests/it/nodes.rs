@@ -158,8 +158,18 @@ async fn a_node_is_converted_and_reverted_and_keeps_its_other_conditions() {
 #[tokio::test(start_paused = true)]
 async fn a_verdict_expires_when_only_the_kubelet_goes_on_reporting() {
     let world = World::start(&["offlineready"]).await;
-    for (name, kubelet) in [("fresh", "12:30"), ("stale", "12:31")] {
-        let conditions = [("Ready", kubelet), ("OfflineReady", "12:00"), ("Other", "12:00")].map(|(kind, time)| {
+    for (name, kubelet, autonomy) in [
+        ("fresh", "12:30", "08:00"),
+        ("stale", "12:31", "08:00"),
+        ("yurthub", "13:00", "12:40"),
+    ] {
+        let heartbeats = [
+            ("Ready", kubelet),
+            ("Autonomy", autonomy),
+            ("OfflineReady", "12:00"),
+            ("Other", "12:00"),
+        ];
+        let conditions = heartbeats.map(|(kind, time)| {
             json!({"type": kind, "status": "True", "reason": "Kept", "lastHeartbeatTime": format!("2030-01-01T{time}:00Z")})
         });
         let node = json!({"metadata": {"name": name}, "status": {"conditions": conditions}});
@@ -168,6 +178,13 @@ async fn a_verdict_expires_when_only_the_kubelet_goes_on_reporting() {
     let is_expired = |node: &Value| reason(node, "OfflineReady") == Some("OfflineCheckIncomplete");
     let stale = world.await_object(&NODES, None, "stale", is_expired).await;
     assert_eq!(reason(&stale, "Other"), Some("Kept"));
+    assert_eq!(reason(&stale, "Autonomy"), Some("ProxyNotReporting"));
+    let replaced = world.await_object(&NODES, None, "yurthub", is_expired).await;
     world.assert_quiet().await;
-    assert!(!is_expired(&world.get(&NODES, None, "fresh").await));
+    let fresh = world.get(&NODES, None, "fresh").await;
+    assert!(!is_expired(&fresh));
+    assert_eq!(
+        [&fresh, &replaced].map(|node| reason(node, "Autonomy")),
+        [Some("Kept"); 2]
+    );
 }

@@ -51,6 +51,9 @@ async fn a_queued_status_shows_in_gets_survives_a_crash_and_reaches_watches_only
         conditions(&node.send(format!("{PODS}/p")).await.ok()),
         ["Initialized=True", "Ready=True"]
     );
+    let mut pods = node.send(format!("{PODS}?resourceVersion=0")).await.ok();
+    node.proxy.apply_queued_statuses(&mut pods);
+    assert_eq!(conditions(&pods["items"][0]), ["Initialized=True", "Ready=True"]);
     let mut watch = node.watch(format!("{PODS}?watch=true")).await;
     assert!(conditions(&watch.expect("ADDED p").await).is_empty());
     watch.expect_silence().await;
