@@ -60,9 +60,9 @@ pub fn pod_status(pod: &Value) -> String {
     if gated {
         reason = "SchedulingGated".to_owned();
     }
-    match initializing(pod) {
-        Some(word) => reason = word,
-        None => main_reason(pod, &mut reason),
+    reason = init_reason(pod).unwrap_or(reason);
+    if !is_initializing(pod) {
+        main_reason(pod, &mut reason);
     }
     if pod["metadata"]["deletionTimestamp"].is_null() {
         reason
@@ -86,8 +86,13 @@ fn ended(terminated: &Value) -> String {
     }
 }
 
+/// Whether the pod still waits for an init container. A sidecar that fails after initialization does not count.
+pub fn is_initializing(pod: &Value) -> bool {
+    init_reason(pod).is_some() && condition(pod, "Initialized").is_none_or(|it| it["status"] != "True")
+}
+
 /// The state of the first init container that has not completed.
-pub fn initializing(pod: &Value) -> Option<String> {
+fn init_reason(pod: &Value) -> Option<String> {
     let total = list(&pod["spec"]["initContainers"]).len();
     for (index, status) in list(&pod["status"]["initContainerStatuses"]).iter().enumerate() {
         let state = &status["state"];

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use machinery::json::list;
-use machinery::printed::{condition, initializing, is_sidecar};
+use machinery::printed::{condition, is_initializing, is_sidecar};
 use serde_json::Value;
 
 use super::age::since;
@@ -32,7 +32,7 @@ pub(super) fn ready(pod: &Value) -> String {
 /// `RESTARTS`, with the time since the last one.
 pub(super) fn restarts(pod: &Value, now: Timestamp) -> String {
     let init = list(&pod["status"]["initContainerStatuses"]);
-    let init_only = initializing(pod).is_some();
+    let init_only = is_initializing(pod);
     let counted = init
         .iter()
         .filter(|status| init_only || is_sidecar(pod, &status["name"]))
@@ -109,6 +109,14 @@ mod tests {
             ),
             "0/1 ExitCode:3 0",
         );
+        for (initialized, expected) in [("False", "0/1 Init:Error 0"), ("True", "0/1 OOMKilled 0")] {
+            let terminated = |reason| json!([{"state": {"terminated": {"exitCode": 1, "reason": reason}}}]);
+            let status = json!({
+                "phase": "Running", "conditions": [{"type": "Initialized", "status": initialized}],
+                "initContainerStatuses": terminated("Error"), "containerStatuses": terminated("OOMKilled"),
+            });
+            check(pod(status), expected);
+        }
         let mut going = pod(json!({"phase": "Running"}));
         going["metadata"] = json!({"deletionTimestamp": "t"});
         check(going, "0/1 Terminating 0");
