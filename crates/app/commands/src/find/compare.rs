@@ -23,6 +23,25 @@ const ANNOTATIONS: [&str; 4] = [
     api::annotations::KUBECTL_LAST_APPLIED,
     api::annotations::ADDED_METADATA,
 ];
+/// Defaults that newer API servers write and older ones do not: the kind, the parent's JSON pointer, the field and its value.
+const NEWER_DEFAULTS: [(&str, &str, &str, &str); 11] = [
+    ("Service", "/spec", "ipFamilies", r#"["IPv4"]"#),
+    ("Service", "/spec", "ipFamilyPolicy", r#""SingleStack""#),
+    ("Service", "/spec", "internalTrafficPolicy", r#""Cluster""#),
+    ("Service", "/spec", "allocateLoadBalancerNodePorts", "true"),
+    ("Job", "/spec", "completionMode", r#""NonIndexed""#),
+    ("Job", "/spec", "suspend", "false"),
+    ("Job", "/spec", "manualSelector", "false"),
+    ("Job", "/spec", "podReplacementPolicy", r#""TerminatingOrFailed""#),
+    ("DaemonSet", "/spec/updateStrategy/rollingUpdate", "maxSurge", "0"),
+    (
+        "StatefulSet",
+        "/spec",
+        "persistentVolumeClaimRetentionPolicy",
+        r#"{"whenDeleted":"Retain","whenScaled":"Retain"}"#,
+    ),
+    ("Pod", "/spec", "preemptionPolicy", r#""PreemptLowerPriority""#),
+];
 /// How many of the objects that match an ambiguous query are named.
 const EXAMPLES: usize = 5;
 
@@ -200,8 +219,27 @@ fn comparable(mut object: Value) -> Value {
                 .remove(&mut object);
         }
     }
+    remove_newer_defaults(&mut object);
     remove_empty_metadata(&mut object);
     object
+}
+
+/// Only for built-in kinds: a custom kind of the same name may have other defaults.
+fn remove_newer_defaults(object: &mut Value) {
+    let gvk = meta::gvk(object);
+    if gvk.group.contains('.') {
+        return;
+    }
+    for (_, parent, field, default) in NEWER_DEFAULTS.iter().filter(|it| it.0 == gvk.kind) {
+        if let Some(Value::Object(fields)) = object.pointer_mut(parent)
+            && fields.get(*field) == default.parse::<Value>().ok().as_ref()
+        {
+            fields.remove(*field);
+        }
+    }
+    if gvk.kind == "Namespace" {
+        meta::ensure_labels(object).remove("kubernetes.io/metadata.name");
+    }
 }
 
 /// Older API servers write `creationTimestamp: null` into templates, and newer ones do not.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 
+use api::annotations::{APPLIED_HASH, KUBECTL_LAST_APPLIED, LAST_APPLIED};
 use machinery::meta;
 use serde_json::Value;
 
@@ -41,19 +42,33 @@ struct Change {
     fields: Option<Vec<Field>>,
 }
 
+/// Annotations that record what was last applied repeat the other changes, so they show only if nothing else changed.
+fn changed_fields(old: &mut Value, new: &mut Value) -> Vec<Field> {
+    let all = fields::diff(old, new);
+    for object in [&mut *old, &mut *new] {
+        meta::ensure_annotations(object)
+            .retain(|key, _| ![APPLIED_HASH, LAST_APPLIED, KUBECTL_LAST_APPLIED].contains(&key.as_str()));
+    }
+    Some(fields::diff(old, new))
+        .filter(|rest| !rest.is_empty())
+        .unwrap_or(all)
+}
+
 impl Change {
     fn new(mut item: Value, with_status: bool, keeps_objects: bool) -> Self {
         let [mut old, mut new] = ["oldObject", "object"].map(|key| match item.get_mut(key) {
             Some(object) if keeps_objects => object.clone(),
             object => object.map(Value::take).unwrap_or_default(),
         });
-        query::remove_noise(&mut old, with_status);
-        query::remove_noise(&mut new, with_status);
+        for object in [&mut old, &mut new] {
+            query::remove_noise(object, with_status);
+        }
+        let fields = old.is_object().then(|| changed_fields(&mut old, &mut new));
         let cluster = item["cluster"].as_str().unwrap_or_default();
         Self {
             place: [cluster, meta::namespace(&new), meta::kind(&new), meta::name(&new)].map(str::to_owned),
             uid: meta::uid(&new).to_owned(),
-            fields: old.is_object().then(|| fields::diff(&old, &new)),
+            fields,
             item,
         }
     }
@@ -237,7 +252,7 @@ mod tests {
             object(
                 "Pod",
                 n,
-                json!({"spec": {"image": image}, "status": {"restarts": n}}),
+                json!({"metadata": {"annotations": {APPLIED_HASH: image}}, "spec": {"image": image}, "status": {"restarts": n}}),
             )
         };
         let secret = |n, value| object("Secret", n, json!({"data": {"key": value}}));

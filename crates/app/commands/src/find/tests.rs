@@ -282,6 +282,23 @@ async fn a_comparison_never_shows_or_guesses_the_values_of_a_secret() {
 }
 
 #[tokio::test]
+async fn a_comparison_ignores_a_default_that_only_newer_servers_write_but_no_other_value() {
+    let service = |cluster, spec| object(cluster, "Service", "s", &json!({"spec": spec}));
+    for (policy, expected) in [
+        ("Cluster", "Identical in: a, b"),
+        ("Local", "spec.internalTrafficPolicy"),
+    ] {
+        let new = json!({"ipFamilies": ["IPv4"], "internalTrafficPolicy": policy});
+        let (text, _) = run(
+            "compare",
+            copies(vec![service("a", json!({})), service("b", new)]),
+        )
+        .await;
+        assert!(text.contains(expected) && !text.contains("ipFamilies"), "{text}");
+    }
+}
+
+#[tokio::test]
 async fn a_comparison_needs_exactly_one_object() {
     for (names, expected) in [
         (

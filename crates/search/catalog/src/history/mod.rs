@@ -82,6 +82,8 @@ pub struct History {
     pub continue_token: Option<String>,
     /// When the history of each stream in the query's scope starts. A stream that is absent has none.
     pub started_at: BTreeMap<Stream, i64>,
+    /// The streams in the query's scope whose history was dropped during or after the period, and when.
+    pub dropped_at: BTreeMap<Stream, i64>,
     /// Retention has removed changes of the requested classes from before this time; 0 if it has removed none.
     pub trimmed_at: i64,
 }
@@ -163,7 +165,8 @@ async fn snapshot(session: &mut impl Session, compacted: i64, sequence: i64) -> 
     })
 }
 
-/// A row of `search_history_streams`. Its `rules` are empty once it has ended.
+/// A row of `search_history_streams`. Once it has ended, its `rules` are empty and `seen_at` is when it ended; once its
+/// entries are deleted, `started_at` is 0. The row then stays for the retention period, so that answers can name the gap.
 struct Recording {
     id: i64,
     rules: String,

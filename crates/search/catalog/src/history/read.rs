@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use query::{Filter, Period, Query, Test};
 
-use super::{Cells, Class, Entry, History, Session, joined, numbers, recordings, snapshot};
+use super::{Cells, Class, Entry, History, Session, joined, numbers, plain, recordings, snapshot};
 use crate::page::{MAX_BYTES, Snapshot};
 use crate::sql::{Builder, Dialect, Statement};
 use crate::{Error, Stream};
@@ -38,6 +38,7 @@ pub(crate) async fn read<S: Session>(
             streams.insert(recording.id, Arc::new(stream));
         }
     }
+    history.dropped_at = dropped(session, &snapshot, query, period).await?;
     if streams.is_empty() {
         return Ok(history);
     }
@@ -84,6 +85,28 @@ pub(crate) async fn read<S: Session>(
     };
     session.each_row(statement, take).await?;
     Ok(history)
+}
+
+async fn dropped(
+    session: &mut impl Session,
+    snapshot: &Snapshot,
+    query: &Query,
+    period: &Period,
+) -> Result<BTreeMap<Stream, i64>, Error> {
+    let text = format!(
+        "SELECT cluster, type, seen_at FROM search_history_streams WHERE rules = '' AND seen_at >= {} ORDER BY seen_at",
+        period.since
+    );
+    let mut found = BTreeMap::new();
+    let take = |row: &dyn Cells| {
+        let stream = snapshot.stream(None, row.text(0)?, row.integer(1)?)?;
+        if query.includes_cluster(&stream.cluster) && query.includes_history_of(&stream.gvr) {
+            found.insert(Arc::unwrap_or_clone(stream), row.integer(2)?);
+        }
+        Ok(true)
+    };
+    session.each_row(plain(text), take).await?;
+    Ok(found)
 }
 
 /// A change that was noticed late is selected if it may have happened in the period.

@@ -55,7 +55,7 @@ pub(crate) async fn record<S: Session>(
             && observed.is_none_or(|observed| observed.rules != current.rules)
         {
             let end = format!(
-                "UPDATE search_history_streams SET rules = '' WHERE id = {}",
+                "UPDATE search_history_streams SET rules = '', seen_at = {now} WHERE id = {}",
                 current.id
             );
             session.execute(plain(end)).await?;

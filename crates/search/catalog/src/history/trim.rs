@@ -19,12 +19,12 @@ pub(crate) async fn trim(
     retention: Retention,
     now: Timestamp,
 ) -> Result<bool, Error> {
-    let ended = "SELECT id FROM search_history_streams WHERE rules = ''".to_owned();
+    let ended = "SELECT id FROM search_history_streams WHERE rules = '' AND started_at <> 0".to_owned();
     let ended = joined(numbers(session, ended).await?.into_iter().map(|[id]| id));
     if !ended.is_empty() {
         let rows = entries(session, &format!("stream IN ({ended})")).await?;
         if rows.is_empty() {
-            let text = format!("DELETE FROM search_history_streams WHERE id IN ({ended})");
+            let text = format!("UPDATE search_history_streams SET started_at = 0 WHERE id IN ({ended})");
             session.execute(plain(text)).await?;
         }
         delete(session, &rows).await?;
@@ -57,7 +57,9 @@ pub(crate) async fn trim(
             "UPDATE search_history_classes SET clock = {clock} WHERE class = {class} AND clock < {clock}"
         ));
     }
-    for text in clocks {
+    let expired = now.saturating_sub(signed(retention.age.as_micros()));
+    let forget = format!("DELETE FROM search_history_streams WHERE started_at = 0 AND seen_at < {expired}");
+    for text in clocks.into_iter().chain([forget]) {
         session.execute(plain(text)).await?;
     }
     Ok(false)

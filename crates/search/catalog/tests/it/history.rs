@@ -79,6 +79,20 @@ async fn changes(catalog: &dyn Catalog, url: &str, period: Period) -> String {
     describe(&read(catalog, &query(url), period).await)
 }
 
+/// The clusters with dropped history, when no other history is left.
+async fn dropped(catalog: &dyn Catalog) -> Vec<String> {
+    let history = read(catalog, &query(""), ALWAYS).await;
+    assert!(
+        history.entries.is_empty() && history.started_at.is_empty(),
+        "{history:?}"
+    );
+    history
+        .dropped_at
+        .into_keys()
+        .map(|stream| stream.cluster)
+        .collect()
+}
+
 async fn trim(catalog: &dyn Catalog, retention: Retention, now: Timestamp) -> usize {
     let mut steps = 1;
     while catalog.trim_history(retention, now).await.unwrap() {
@@ -169,7 +183,7 @@ pub(crate) async fn records_changes_but_no_first_sync_or_removal(catalog: &dyn C
         vec![web("y", json!({}))],
     )
     .await;
-    assert_eq!(read(catalog, &query(""), ALWAYS).await, History::default());
+    assert_eq!(dropped(catalog).await, ["a", "b"]);
     write_as(
         catalog,
         "b/pods",
@@ -191,6 +205,9 @@ pub(crate) async fn records_changes_but_no_first_sync_or_removal(catalog: &dyn C
     assert!(restarted.started_at[&stream("b", "pods")] > late.noticed_at);
 
     catalog.write(batch("b", "pods", [])).await.unwrap();
+    assert_eq!(dropped(catalog).await, ["a", "b"]);
+    let age = Duration::ZERO;
+    trim(catalog, Retention { age, ..PLENTY }, Timestamp::MAX).await;
     assert_eq!(read(catalog, &query(""), ALWAYS).await, History::default());
 }
 

@@ -119,6 +119,16 @@ fn rename(value: &mut Value, to: To, old: &[&str], new: &[&str]) {
     put(value, target, moved);
 }
 
+/// Converts a field that the old version always has, and the new one omits at zero.
+fn keep_zero(value: &mut Value, path: &[&str], zero: Value, to: To) {
+    let current = take(value, path);
+    match to {
+        To::Old if current.is_null() => put(value, path, zero),
+        To::New if current == zero => {}
+        To::Old | To::New => put(value, path, current),
+    }
+}
+
 fn items_at<'a>(value: &'a mut Value, pointer: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
     value
         .pointer_mut(pointer)
@@ -188,6 +198,9 @@ fn disruption_budget(object: &mut Value, to: To) {
 
 /// `v1` has a field for the CPU utilization, and keeps the rest in annotations.
 fn autoscaler(object: &mut Value, to: To) {
+    if object["status"].is_object() {
+        keep_zero(object, &["status", "currentReplicas"], json!(0), to);
+    }
     for (part, field, name, side) in [
         ("spec", "metrics", "metrics", "target"),
         ("status", "currentMetrics", "current-metrics", "current"),
@@ -259,6 +272,17 @@ fn metric(metric: &mut Value, side: &str, to: To) {
         }
         rename(source, to, &["metricName"], &["metric", "name"]);
         rename(source, to, &[selector], &["metric", "selector"]);
+        let required = match kind.as_str() {
+            "object" => Some(format!("{side}Value")),
+            "external" if side == "current" => Some("currentValue".to_owned()),
+            _ => None,
+        };
+        if let Some(field) = required
+            .as_ref()
+            .filter(|_| to == To::New && !source[&average].is_null())
+        {
+            keep_zero(source, &[field], json!("0"), to);
+        }
         let mut target_type = "";
         for (old, new, name) in [
             (format!("{side}Value"), "value", "Value"),
@@ -275,6 +299,9 @@ fn metric(metric: &mut Value, side: &str, to: To) {
             }
         }
         if to == To::Old {
+            if let Some(field) = &required {
+                keep_zero(source, &[field], json!("0"), to);
+            }
             take(source, &["metric"]);
             take(source, &[side]);
             rename(source, to, &["target"], &["describedObject"]);
@@ -371,6 +398,7 @@ mod tests {
                 "metrics",
                 json!([
                     {"type": "Object", "object": {"target": {"name": "main"}, "metricName": "hits", "targetValue": "2k"}},
+                    {"type": "Object", "object": {"target": {"name": "main"}, "metricName": "load", "targetValue": "0", "averageValue": "5"}},
                     {"type": "External", "external": {"metricName": "queue", "metricSelector": {}, "targetAverageValue": "30"}},
                 ]),
             ),
@@ -387,12 +415,13 @@ mod tests {
             .collect();
         let old = json!({
             "metadata": {"annotations": annotations},
-            "spec": {"targetCPUUtilizationPercentage": 60}, "status": {"currentCPUUtilizationPercentage": 7},
+            "spec": {"targetCPUUtilizationPercentage": 60}, "status": {"currentReplicas": 0, "currentCPUUtilizationPercentage": 7},
         });
         let new = json!({
             "metadata": {"annotations": {}},
             "spec": {"behavior": {"scaleUp": {"policies": [{"type": "Pods"}]}}, "metrics": [
                 {"type": "Object", "object": {"describedObject": {"name": "main"}, "metric": {"name": "hits"}, "target": {"type": "Value", "value": "2k"}}},
+                {"type": "Object", "object": {"describedObject": {"name": "main"}, "metric": {"name": "load"}, "target": {"type": "AverageValue", "averageValue": "5"}}},
                 {"type": "External", "external": {"metric": {"name": "queue", "selector": {}}, "target": {"type": "AverageValue", "averageValue": "30"}}},
                 {"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 60}}},
             ]},

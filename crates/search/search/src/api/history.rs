@@ -125,12 +125,24 @@ fn account(call: &Call, period: &Period, history: &History, coverage: &mut Cover
                 };
                 (history.started_at.get(&stream).copied().unwrap_or(i64::MAX), gvr)
             });
-        if let Some((start, gvr)) = starts.max().filter(|(start, _)| *start > period.since) {
-            let resource = qualified(&gvr.resource, &gvr.group);
-            gaps.push(match start {
-                i64::MAX => format!("{} ({resource}: none)", cluster.name),
-                _ => format!("{} ({resource}: since {})", cluster.name, time(start)),
-            });
+        let late = starts.max().filter(|(start, _)| *start > period.since);
+        let late = late.map(|(start, gvr)| match start {
+            i64::MAX => (gvr, "none".to_owned()),
+            _ => (gvr, format!("since {}", time(start))),
+        });
+        let dropped = || {
+            let (stream, at) = history
+                .dropped_at
+                .iter()
+                .find(|(stream, _)| stream.cluster == cluster.name)?;
+            Some((&stream.gvr, format!("dropped at {}", time(*at))))
+        };
+        if let Some((gvr, gap)) = late.or_else(dropped) {
+            gaps.push(format!(
+                "{} ({}: {gap})",
+                cluster.name,
+                qualified(&gvr.resource, &gvr.group)
+            ));
             coverage.searched -= usize::from(coverage.complete.contains(&cluster.name));
         }
     }

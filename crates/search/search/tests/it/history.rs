@@ -135,6 +135,29 @@ async fn history_that_is_gone_is_named_in_a_warning() {
     );
     assert_eq!(searched(&answer), "1/2");
 
+    // A query that names no kind would not otherwise miss a resource that has left search.
+    let sync = async |resource: &str| {
+        let spec = json!({"spec": {"syncResources": [{"group": "", "resources": [resource]}]}});
+        host.plane.change(&PEDIA_CLUSTERS, None, "b", &spec).await;
+    };
+    let recent = format!("{ANY}&clusters=b&changedSince={}", Env::system().now());
+    let nothing = json!({"spec": {"syncResources": []}});
+    host.plane.change(&PEDIA_CLUSTERS, None, "b", &nothing).await;
+    eventually(async || {
+        let answer = host.get(&recent).await;
+        let is_warned = answer
+            .warnings
+            .iter()
+            .any(|it| it.contains("in b (") && it.contains(": dropped at 20"));
+        is_warned.then_some(()).ok_or_else(|| format!("{answer:?}"))
+    })
+    .await;
+    sync("configmaps").await;
+    host.await_names("resources/api/v1/configmaps", "a/web/same b/web/same")
+        .await;
+    a.put("web", "same", "back").await;
+    await_changes(&host, &path, "Changed a/web/same").await;
+
     host.stop_sync().await;
     host.config.history = Retention {
         age: Duration::from_micros(1),
