@@ -17,6 +17,9 @@ const STATUSES: &str = "Active Available Bound Complete Completed ContainerCanno
     Unschedulable";
 const CONDITIONS: &str = "Available Complete ContainersReady DiskPressure Failed Initialized MemoryPressure \
     NetworkUnavailable PIDPressure PodScheduled Progressing Ready ReplicaFailure";
+/// Boolean fields that Kubernetes omits when they are false.
+const OMITTED_IF_FALSE: &str =
+    "hostIPC hostNetwork hostPID paused publishNotReadyAddresses readOnly stdin stdinOnce tty unschedulable";
 /// Stands for any key of a map.
 const ANY_KEY: &str = "*";
 /// How deep suggestions look. A CronJob's containers are at 6.
@@ -76,7 +79,10 @@ impl Query {
                 && schemas.iter().all(Option::is_some);
             if nodes.is_empty() && !keys.is_empty() {
                 doubt(field(Condition::Exists), None);
-            } else if let Some(problem) = wrong_type(&nodes, condition).filter(|_| is_closed) {
+            } else if let Some(problem) = wrong_type(&nodes, condition)
+                .filter(|_| is_closed)
+                .or_else(|| omitted_false(&keys, condition))
+            {
                 doubt(field(condition.clone()), Some(problem));
             }
             let (Condition::OneOf(patterns) | Condition::Other(patterns)) = condition else {
@@ -164,6 +170,17 @@ fn is_free(schema: &Schema) -> bool {
     schema.preserve_unknown || matches!(schema.additional, Additional::Any)
 }
 
+fn omitted_false(keys: &[&str], condition: &Condition) -> Option<String> {
+    let is_omitted = OMITTED_IF_FALSE.split(' ').any(|key| keys.last() == Some(&key));
+    let wants_false = condition.holds(&[], &false.into()) && !condition.holds(&[], &true.into());
+    (is_omitted && wants_false).then(|| {
+        format!(
+            "Kubernetes omits it when it is false; did you mean -{}:true?",
+            keys.join(".")
+        )
+    })
+}
+
 fn wrong_type(nodes: &[&Schema], condition: &Condition) -> Option<String> {
     let is_time = |node: &&Schema| {
         node.rules
@@ -187,6 +204,10 @@ fn wrong_type(nodes: &[&Schema], condition: &Condition) -> Option<String> {
         && nodes.iter().all(is_time)
     {
         Some("it is a time; compare it with one such as 2026-01-31T12:00:00Z, or use age:.".into())
+    } else if matches!(condition, Condition::OneOf(all) if all.iter().filter_map(Pattern::as_exact).any(|it| crate::number(it).is_none()))
+        && nodes.iter().all(|node| node.kind == Kind::Integer)
+    {
+        Some("it is a number; for a range, use two terms such as :>=1 and :<=3.".into())
     } else {
         None
     }

@@ -57,6 +57,17 @@ impl Pattern {
         patterns.iter().any(|pattern| pattern.matches(text))
     }
 
+    /// Whether some text matches both patterns.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        match (self.parts(), other.parts()) {
+            ([a, .., y], [b, .., z]) => {
+                (a.starts_with(b) || b.starts_with(a)) && (y.ends_with(z) || z.ends_with(y))
+            }
+            ([text], _) => other.matches(text),
+            _ => other.as_exact().is_some_and(|text| self.matches(text)),
+        }
+    }
+
     pub(crate) fn matches(&self, text: &str) -> bool {
         let [first, middle @ .., last] = self.parts() else {
             return self.as_exact() == Some(text);
@@ -293,6 +304,18 @@ impl Filter {
     /// The test, unless it is negated.
     pub(crate) fn required(&self) -> Option<&Test> {
         (!self.negated).then_some(&self.test)
+    }
+
+    /// The tests in it that are under an even number of negations.
+    pub(crate) fn positive_leaves(&self, is_negated: bool) -> Vec<&Test> {
+        let is_negated = is_negated != self.negated;
+        if let Test::Any(filters) | Test::All(filters) = &self.test {
+            return filters
+                .iter()
+                .flat_map(|it| it.positive_leaves(is_negated))
+                .collect();
+        }
+        Vec::from_iter((!is_negated).then_some(&self.test))
     }
 
     /// The result, if it follows from the tests whose results are `known`.

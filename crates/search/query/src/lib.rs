@@ -123,8 +123,14 @@ impl Query {
     /// The exact cluster names that the request asks for, sorted. Globs may select further clusters.
     pub fn named_clusters(&self) -> Vec<&str> {
         let mut names: Vec<&str> = self
-            .cluster_lists()
-            .flatten()
+            .sought()
+            .flat_map(|test| {
+                if let Test::Cluster(patterns) = test {
+                    &patterns[..]
+                } else {
+                    &[]
+                }
+            })
             .filter_map(Pattern::as_exact)
             .collect();
         names.sort_unstable();
@@ -145,6 +151,18 @@ impl Query {
             };
             Some(patterns.as_slice())
         }))
+    }
+
+    /// The namespaces and globs that the request asks for, also as one of several alternatives.
+    pub fn sought_namespaces(&self) -> Vec<&Pattern> {
+        let patterns = self.sought().flat_map(|test| {
+            if let Test::Namespace(patterns) = test {
+                &patterns[..]
+            } else {
+                &[]
+            }
+        });
+        patterns.collect()
     }
 
     /// Whether an object of this cluster could be in the answer.
@@ -205,6 +223,13 @@ impl Query {
 
     fn required(&self) -> impl Iterator<Item = &Test> {
         self.filters.iter().filter_map(Filter::required)
+    }
+
+    /// The tests that select objects, at any depth, without those that exclude objects.
+    fn sought(&self) -> impl Iterator<Item = &Test> {
+        self.filters
+            .iter()
+            .flat_map(|filter| filter.positive_leaves(false))
     }
 
     fn is_possible(&self, known: &dyn Fn(&Test) -> Option<bool>) -> bool {

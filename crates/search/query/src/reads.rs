@@ -8,6 +8,15 @@ use crate::{Attribute, Clause, Condition, FieldPath, Query, Test};
 impl Query {
     /// The keys on the way to each field that is tested, counted or used in objects of a kind.
     pub fn read_fields(&self, kind: &str) -> Vec<Vec<String>> {
+        self.fields_with(&status_fields(kind), &health_fields(kind))
+    }
+
+    /// Those of [`Query::read_fields`] that do not come from `status:` and `is:`, which read every version of a kind.
+    pub fn named_fields(&self) -> Vec<Vec<String>> {
+        self.fields_with(&[], &[])
+    }
+
+    fn fields_with(&self, status: &[String], health: &[String]) -> Vec<Vec<String>> {
         let mut fields = Vec::new();
         let mut dotted = Vec::from_iter(
             self.owner
@@ -20,8 +29,8 @@ impl Query {
                 Test::Label(key, _) => fields.push(below(&[], &FieldPath::label(key))),
                 Test::Since(_) | Test::Before(_) => dotted.push("metadata.creationTimestamp".to_owned()),
                 Test::Image(_) => dotted.extend(image_fields()),
-                Test::Status(_) => dotted.extend(status_fields(kind)),
-                Test::Unhealthy => dotted.extend(health_fields(kind)),
+                Test::Status(_) => dotted.extend_from_slice(status),
+                Test::Unhealthy => dotted.extend_from_slice(health),
                 Test::Cluster(_)
                 | Test::Resource(_)
                 | Test::Namespace(_)
@@ -41,7 +50,7 @@ impl Query {
                     fields.push(path);
                 }
                 Attribute::Image => dotted.extend(image_fields()),
-                Attribute::Status => dotted.extend(status_fields(kind)),
+                Attribute::Status => dotted.extend_from_slice(status),
                 Attribute::Cluster | Attribute::Namespace | Attribute::Kind | Attribute::Name => {}
             }
         }

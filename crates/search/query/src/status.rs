@@ -14,6 +14,8 @@ const GOOD: &str = "Ready Available Healthy Synced Established AbleToScale PodSc
 /// Conditions that are true when something is wrong.
 const BAD: &str =
     "Failed Degraded Stalled ReplicaFailure MemoryPressure DiskPressure PIDPressure NetworkUnavailable";
+/// Where a HorizontalPodAutoscaler of `autoscaling/v1` has its conditions.
+const AUTOSCALER_CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 
 fn is_among(words: &str, word: &str) -> bool {
     words.split(' ').any(|one| one == word)
@@ -123,7 +125,26 @@ pub fn is_unhealthy(object: &Value) -> bool {
         (Some(kind), Some("True")) => is_among(BAD, kind),
         _ => false,
     };
+    let annotated =
+        meta::annotation(object, AUTOSCALER_CONDITIONS).and_then(|text| text.parse::<Value>().ok());
     is_among("Failed Error Lost Degraded", phase)
+        || annotated.is_some_and(|conditions| list(&conditions).iter().any(is_wrong))
         || replicas(object).is_some_and(|(ready, desired)| ready < desired)
         || list(&object["status"]["conditions"]).iter().any(is_wrong)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_old_autoscaler_is_judged_by_the_conditions_in_its_annotation() {
+        for (status, expected) in [("True", false), ("False", true)] {
+            let conditions = json!([{"type": "AbleToScale", "status": status}]).to_string();
+            let object = json!({"metadata": {"annotations": {AUTOSCALER_CONDITIONS: conditions}}});
+            assert_eq!(is_unhealthy(&object), expected);
+        }
+    }
 }

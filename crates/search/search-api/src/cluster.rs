@@ -251,7 +251,7 @@ pub struct SyncCondition {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Extent {
-    /// For a custom resource without a conversion webhook, all versions of its CRD that are served.
+    /// The versions that the cluster serves and that search can convert the stored objects to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub served_versions: Vec<String>,
     /// The short names of a custom resource.

@@ -162,7 +162,7 @@ pub fn search_error(error: kubeio::Error) -> Error {
     match error.api() {
         Some(refusal) if refusal.code == 400 => Error::Usage(plain(&refusal.message).into_owned()),
         Some(refusal) if refusal.code == 404 => Error::Missing(
-            "this server does not serve search: on real Kubernetes, add it with `tombolo install --components search`; if this kubeconfig is from `kubeconfig --search`, use the hub's own".to_owned(),
+            "this server does not serve search, or is still starting: on real Kubernetes, add it with `tombolo install --components search`; if this kubeconfig is from `kubeconfig --search`, use the hub's own".to_owned(),
         ),
         Some(refusal) if refusal.code == 503 => Error::Failed(format!("search is unavailable: {}", plain(&refusal.message))),
         Some(_) | None => Error::hub("the search failed")(error),

@@ -181,6 +181,9 @@ kind:pods .spec.securityContext.privileged:true |
 kind:pods spec.containers[nmae=web].image:nginx | ! did you mean spec.containers.name?
 kind:pods spec.containers:web | ! not a single value
 kind:pods spec.hostPID:true |
+kind:pods spec.hostPID:false | ! did you mean -spec.hostPID:true?
+kind:deployments spec.paused:false | ! omits it when it is false
+kind:deployments spec.replicas:1..3 | ! it is a number
 kind:pods spec.newField:1 | evicted
 kind:widgets spec.color:blue |
 kind:widgets spec.colour:red | ! did you mean spec.color?

@@ -332,6 +332,13 @@ fn images(value: &[Symbol]) -> Result<Filter, String> {
             )?;
             running.push(Filter::all(vec![test(vec![image]).into(), runs]));
         } else {
+            if !named.is_empty()
+                && pattern(one)
+                    .as_exact()
+                    .is_some_and(|it| crate::compare::version(it).is_some())
+            {
+                return Err("a comma separates images, not tags: write image:nginx:1.26,nginx:1.27".into());
+            }
             named.push(ImagePattern::new(&pattern(one), None));
         }
     }

@@ -154,6 +154,7 @@ fn a_bad_query_names_its_parameter_and_its_fault() {
             "ends with a field name",
         ),
         ("fieldSelector=spec.replicas>many", "not a number"),
+        ("q=image:nginx:1.26,1.9", "separates images, not tags"),
         ("q=imgae:nginx", "did you mean image:"),
         ("q=namespaces:a", "did you mean namespace:"),
         ("q=Kind:pods", "did you mean kind:"),

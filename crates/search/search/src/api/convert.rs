@@ -20,8 +20,10 @@ pub(super) struct Reshaped {
     group: &'static str,
     resource: &'static str,
     pub(super) old_version: &'static str,
-    /// The names of the fields that only one of the shapes has.
-    pub(super) fields: &'static str,
+    /// The keys, or short paths, that only the old shape has.
+    pub(super) old_fields: &'static str,
+    /// Those that only the new shape has.
+    pub(super) new_fields: &'static str,
     convert: fn(&mut Value, To),
 }
 
@@ -30,28 +32,32 @@ static RESHAPED: [Reshaped; 4] = [
         group: "autoscaling",
         resource: "horizontalpodautoscalers",
         old_version: "v1",
-        fields: "metrics currentMetrics behavior conditions targetCPUUtilizationPercentage currentCPUUtilizationPercentage",
+        old_fields: "targetCPUUtilizationPercentage currentCPUUtilizationPercentage",
+        new_fields: "metrics currentMetrics behavior conditions",
         convert: autoscaler,
     },
     Reshaped {
         group: "discovery.k8s.io",
         resource: "endpointslices",
         old_version: "v1beta1",
-        fields: "topology deprecatedTopology zone",
+        old_fields: "topology",
+        new_fields: "deprecatedTopology zone",
         convert: endpoint_slice,
     },
     Reshaped {
         group: "networking.k8s.io",
         resource: "ingresses",
         old_version: "v1beta1",
-        fields: "backend defaultBackend",
+        old_fields: "spec.backend serviceName servicePort",
+        new_fields: "defaultBackend service",
         convert: ingress,
     },
     Reshaped {
         group: "policy",
         resource: "poddisruptionbudgets",
         old_version: "v1beta1",
-        fields: "",
+        old_fields: "",
+        new_fields: "",
         convert: disruption_budget,
     },
 ];
@@ -60,6 +66,16 @@ pub(super) fn reshaped(gvr: &Gvr) -> Option<&'static Reshaped> {
     RESHAPED
         .iter()
         .find(|it| it.group == gvr.group && it.resource == gvr.resource)
+}
+
+/// The versions of a built-in resource that are served if any cluster serves them, although it stores only one.
+pub(crate) fn converted_versions(gvr: &Gvr) -> &'static [&'static str] {
+    match (&*gvr.group, &*gvr.resource) {
+        ("autoscaling", "horizontalpodautoscalers") => &["v1", "v2beta2", "v2"],
+        ("batch", "cronjobs") => &["v1beta1", "v1"],
+        _ if reshaped(gvr).is_some() => &["v1beta1", "v1"],
+        _ => &[],
+    }
 }
 
 /// Whether this is a built-in resource whose versions have one shape, or are converted here.

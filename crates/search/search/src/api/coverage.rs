@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use machinery::resource::split_api_version;
-use query::{Direction, FieldPath, Gvr, OwnerStart, Pattern, Query, ResourceFilter, Step, Test};
+use query::{
+    Clause, Condition, Direction, FieldPath, Gvr, OwnerStart, Pattern, Query, ResourceFilter, Step, Test,
+};
 use rest::resource::builtin;
 use search_api::FLEET_RESOURCES;
 
@@ -257,18 +259,19 @@ impl Needs<'_> {
                 "has not synchronized {resource} and the resources obtained may be inaccurate, reason: {reason}"
             ));
         }
-        let (extent, namespaces) = (&synced.extent, self.query.named_namespaces());
+        let (extent, namespaces) = (&synced.extent, self.query.sought_namespaces());
         let excluded: Vec<Pattern> = extent
             .exclude_namespaces
             .iter()
             .map(|it| Pattern::glob(it))
             .collect();
-        let is_left_out = |name: &&&str| {
-            Pattern::any(&excluded, name)
-                || !extent.include_namespaces.is_empty()
-                    && !extent.include_namespaces.iter().any(|it| it == **name)
+        let is_left_out = |sought: &&Pattern| {
+            let is_included = |name: &String| sought.as_exact() == Some(name);
+            excluded.iter().any(|it| it.overlaps(sought))
+                || !extent.include_namespaces.is_empty() && !extent.include_namespaces.iter().any(is_included)
         };
-        if let Some(name) = namespaces.iter().flatten().find(is_left_out) {
+        if let Some(pattern) = namespaces.into_iter().find(is_left_out) {
+            let name = pattern.parts().join("*");
             return Some(format!(
                 "does not synchronize {resource} in the namespace {name}: see includeNamespaces and excludeNamespaces of its PediaCluster"
             ));
@@ -294,6 +297,15 @@ impl Needs<'_> {
                 if names.is_empty() { "" } else { ":" }
             ));
         }
+        let tests_value = |it: &Clause| {
+            it.condition != Condition::Exists
+                && matches!(it.path.steps(), [Step::Key(key), ..] if key == "data")
+        };
+        if resource == "secrets" && !cluster.has_secret_values && self.query.fields.iter().any(tests_value) {
+            return Some(
+                "does not store the values of secrets: see syncSecretValues of its PediaCluster".into(),
+            );
+        }
         // Conditions apply to objects as they are stored.
         let reshaped = reshaped(&synced.gvr);
         if reshaped.is_none() && extent.prune_fields.is_empty() {
@@ -317,24 +329,23 @@ impl Needs<'_> {
             ));
         }
         let kind = reshaped?;
-        let paths = fields
+        let is_old = synced.gvr.version == kind.old_version;
+        let lacking = if is_old { kind.new_fields } else { kind.old_fields };
+        let named = self.query.named_fields();
+        let paths = named
             .iter()
             .filter(|keys| keys.first().is_some_and(|key| key != "metadata"));
         let field = paths
-            .flatten()
-            .find(|key| kind.fields.split_whitespace().any(|field| field == *key))?;
-        let is_old = |gvr: &Gvr| gvr.version == kind.old_version;
-        let mut all = self.directory.0.iter().flat_map(|it| &it.resources);
-        let expects_old = self.served.map_or_else(
-            || all.all(|it| it.gvr.resource != synced.gvr.resource || is_old(&it.gvr)),
-            is_old,
-        );
-        (is_old(&synced.gvr) != expects_old).then(|| {
-            format!(
-                "has {resource} in {}, where the field {field} differs: search it by that version's fields",
-                synced.gvr.version
-            )
-        })
+            .map(|keys| format!(".{}.", keys.join(".")))
+            .find_map(|path| {
+                lacking
+                    .split_whitespace()
+                    .find(|field| path.contains(&format!(".{field}.")))
+            })?;
+        Some(format!(
+            "has {resource} in {}, where the field {field} differs: search it by that version's fields",
+            synced.gvr.version
+        ))
     }
 }
 
@@ -430,7 +441,10 @@ mod tests {
         networking.k8s.io/v1beta1/ingresses | | | | q=spec.rules.http.paths.backend.service.name:a | has ingresses.networking.k8s.io in v1beta1
         networking.k8s.io/v1beta1/ingresses | | | | q=spec.rules[host=a].http.paths.backend.service.name:a | has ingresses.networking.k8s.io in v1beta1
         networking.k8s.io/v1beta1/ingresses | | | | q=spec.rules.host:a |
-        autoscaling/v1/horizontalpodautoscalers | | | | q=is:unhealthy | has horizontalpodautoscalers.autoscaling in v1, where the field conditions
+        autoscaling/v1/horizontalpodautoscalers | | | | q=is:unhealthy |
+        autoscaling/v1/horizontalpodautoscalers | | | | q=status.conditions.type:a | has horizontalpodautoscalers.autoscaling in v1, where the field conditions
+        v1/pods v1/secrets | | | | q=data.password:aHVudGVy | does not store the values of secrets
+        v1/pods v1/secrets | | | | q=data.password:* |
         autoscaling/v1/horizontalpodautoscalers | | | | countBy=spec.metrics.type | has horizontalpodautoscalers.autoscaling in v1, where the field metrics
         autoscaling/v1/horizontalpodautoscalers | | | | q=label:metrics |
         v1/pods | | "pruneFields": ["spec.containers[].env"] | | q=spec.containers[name=a].env.name:b | does not store the field spec.containers[].env of pods
@@ -450,6 +464,10 @@ mod tests {
         v1/pods | | "includeNamespaces": ["web"], "excludeNamespaces": ["kube-*"] | v1/pods | namespaces=web |
         v1/pods | | "includeNamespaces": ["web"] | v1/pods | namespaces=db | does not synchronize pods in the namespace db
         v1/pods | | "excludeNamespaces": ["kube-*"] | | q=ns:kube-system | does not synchronize pods in the namespace kube-system
+        v1/pods | | "excludeNamespaces": ["kube-*"] | | q=ns:web OR ns:kube-system | does not synchronize pods in the namespace kube-system
+        v1/pods | | "excludeNamespaces": ["kube-*"] | | q=ns:*-system | does not synchronize pods in the namespace *-system
+        v1/pods | | "excludeNamespaces": ["kube-*"] | | q=ns:team-* -ns:kube-system |
+        v1/pods | | "includeNamespaces": ["web"] | | q=ns:w* | does not synchronize pods in the namespace w*
         v1/pods | | "unstoredCount": 2, "unstoredObjects": ["db/x", "web/y"] | | q=web | has pods that cannot be stored (2): db/x web/y"#;
 
     #[test]
@@ -480,6 +498,37 @@ mod tests {
                 "{line}: {coverage:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_field_of_the_old_shape_is_missing_in_the_new_clusters() {
+        let stores = |name, version| {
+            cluster(
+                name,
+                &format!("networking.k8s.io/{version}/ingresses"),
+                "",
+                &json!({}),
+            )
+        };
+        let directory = Directory(vec![stores("new", "v1"), stores("old", "v1beta1")]);
+        for field in ["spec.backend:*", "spec.rules.http.paths.backend.serviceName:web"] {
+            let coverage = of(&directory, &query(&directory, None, &format!("q={field}")), None);
+            assert_eq!(coverage.incomplete, ["new"], "{field}");
+        }
+    }
+
+    #[test]
+    fn a_kind_is_namespaced_if_any_cluster_has_it_so() {
+        let scoped = |name: &str| {
+            let mut cluster = Arc::into_inner(cluster(name, "x.io/v1/widgets", "", &json!({}))).unwrap();
+            cluster.resources[0].namespaced = name == "b";
+            Arc::new(cluster)
+        };
+        let (directory, widgets) = (
+            Directory(["a", "b", "c"].map(scoped).into()),
+            parse("x.io/v1/widgets"),
+        );
+        assert!(directory.resources()[&widgets].namespaced && directory.find(&widgets).unwrap().namespaced);
     }
 
     #[test]

@@ -1,11 +1,13 @@
 //! What the status of PediaClusters says can be searched, and how fresh it is. Pure.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use machinery::{ApiResource, builtin, meta};
-use query::{Grant, Gvr, Query, ResourceFilter};
+use query::{Filter, Grant, Gvr, Pattern, Query, ResourceFilter, Test};
 use rest::kinds::Kind;
+use rest::resource::version_rank;
 use search_api::Extent;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -25,9 +27,11 @@ pub(super) struct Cluster {
     pub(super) labels: Value,
     /// The reason of `ClusterHealthy`, unless that is true.
     pub(super) unhealthy: Option<String>,
+    /// Its `spec.syncSecretValues`.
+    pub(super) has_secret_values: bool,
     /// What is stored.
     pub(super) resources: Vec<Synced>,
-    /// The other versions of custom resources that need no conversion.
+    /// The other versions in which the stored objects can be served.
     aliases: Vec<Synced>,
     /// What it serves besides, separated by spaces; `None` if that is not known.
     unsynchronized: Option<String>,
@@ -84,6 +88,7 @@ impl Cluster {
             labels: object["metadata"]["labels"].clone(),
             unhealthy: (healthy["status"] != "True")
                 .then(|| healthy["reason"].as_str().unwrap_or("MonitorStop").to_owned()),
+            has_secret_values: object["spec"]["syncSecretValues"] == true,
             resources,
             aliases,
             unsynchronized: status["unsynchronizedResources"].as_str().map(str::to_owned),
@@ -121,6 +126,18 @@ impl Synced {
     }
 }
 
+/// The group and resource under which an object is counted. Some built-in objects are served in two groups.
+fn identity(gvr: &Gvr) -> (&str, &str) {
+    let group = match (&*gvr.group, &*gvr.resource) {
+        ("events.k8s.io", "events") => "",
+        ("extensions", "ingresses" | "networkpolicies") => "networking.k8s.io",
+        ("extensions", "podsecuritypolicies") => "policy",
+        ("extensions", _) => "apps",
+        (group, _) => group,
+    };
+    (group, &gvr.resource)
+}
+
 /// The clusters that a request can see.
 #[derive(Debug)]
 pub(super) struct Directory(pub(super) Vec<Arc<Cluster>>);
@@ -130,20 +147,26 @@ impl Directory {
         self.0.iter().any(|cluster| cluster.name == name)
     }
 
-    /// Each resource that any cluster synchronizes.
-    pub(super) fn resources(&self) -> BTreeMap<&Gvr, &Synced> {
+    fn served(&self) -> impl Iterator<Item = &Synced> {
         self.0
             .iter()
             .flat_map(|cluster| cluster.resources.iter().chain(&cluster.aliases))
+    }
+
+    /// Each resource that any cluster synchronizes. It is namespaced if it is in any cluster, so that clients send `-n`.
+    pub(super) fn resources(&self) -> BTreeMap<&Gvr, &Synced> {
+        let (namespaced, others): (Vec<_>, Vec<_>) = self.served().partition(|it| it.namespaced);
+        others
+            .into_iter()
+            .chain(namespaced)
             .map(|synced| (&synced.gvr, synced))
             .collect()
     }
 
     pub(super) fn find(&self, gvr: &Gvr) -> Option<&Synced> {
-        self.0
-            .iter()
-            .flat_map(|cluster| cluster.resources.iter().chain(&cluster.aliases))
-            .find(|synced| synced.gvr == *gvr)
+        self.served()
+            .filter(|synced| synced.gvr == *gvr)
+            .min_by_key(|it| !it.namespaced)
     }
 
     /// The resources that a word names, as kubectl reads it: a kind, a plural or a short name, with or without its group.
@@ -187,6 +210,50 @@ impl Directory {
                 .min_by_key(|it| it.stale.is_some())
                 .filter(converts)
         })
+    }
+
+    /// Excludes all but the newest stored version of each resource in each cluster, so that a count has no duplicates.
+    /// Returns a warning if the query reads fields that may differ between those versions.
+    pub(super) fn read_each_object_once(&self, query: &mut Query) -> Option<String> {
+        let (mut duplicates, mut differs) = (BTreeMap::<&Gvr, Vec<&str>>::new(), None);
+        for cluster in self.0.iter().filter(|it| query.includes_cluster(&it.name)) {
+            let mut included = Vec::from_iter(
+                cluster
+                    .resources
+                    .iter()
+                    .filter(|it| query.includes_resource(&it.gvr)),
+            );
+            included.sort_by_cached_key(|it| (it.stale.is_some(), Reverse(version_rank(&it.gvr.version))));
+            let mut counted = BTreeMap::new();
+            for synced in included {
+                let first = *counted.entry(identity(&synced.gvr)).or_insert(synced);
+                if first.gvr != synced.gvr {
+                    duplicates.entry(&synced.gvr).or_default().push(&cluster.name);
+                    differs = differs.or(first.extent.served_versions.is_empty().then_some(&first.gvr));
+                }
+            }
+        }
+        let mut by_clusters = BTreeMap::<Vec<&str>, Vec<ResourceFilter>>::new();
+        for (gvr, names) in duplicates {
+            by_clusters.entry(names).or_default().push(gvr.into());
+        }
+        for (names, resources) in by_clusters {
+            let clusters = Test::Cluster(names.into_iter().map(Pattern::exact).collect());
+            query.filters.push(!Filter::from(Test::All(vec![
+                Test::Resource(resources).into(),
+                clusters.into(),
+            ])));
+        }
+        let reads_fields = query
+            .named_fields()
+            .iter()
+            .any(|keys| keys.first().is_some_and(|key| key != "metadata"));
+        let gvr = differs.filter(|_| reads_fields)?;
+        Some(format!(
+            "{} is stored in several versions, whose fields may differ; it is counted in {}",
+            qualified(&gvr.resource, &gvr.group),
+            gvr.version
+        ))
     }
 
     /// Makes a query for `gvr` read one [source](Self::source) in each of its clusters.

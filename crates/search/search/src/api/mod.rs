@@ -39,6 +39,7 @@ use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 
 use self::access::Access;
+pub(crate) use self::convert::converted_versions;
 use self::coverage::Coverage;
 use self::directory::{Cluster, Directory};
 use crate::sync::select::qualified;
@@ -415,6 +416,9 @@ impl Server {
         let mut response = if let Some(period) = period {
             history::get(&call, &period, parameters, &mut coverage).await?
         } else if !call.query.count_by.is_empty() {
+            coverage
+                .warnings
+                .extend(call.directory.read_each_object_once(&mut call.query));
             count::get(&call, name, parameters, &coverage).await?
         } else if parameters.is_on("watch") {
             call.accepted = Accepted::default();

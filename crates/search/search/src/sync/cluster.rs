@@ -110,12 +110,17 @@ struct Session {
 }
 
 impl Session {
-    /// All versions of a custom resource, if its CRD can be read and has no conversion webhook.
+    /// The versions of a resource that can be served from one stored version. Of a custom resource, those are all if its
+    /// CRD can be read and has no conversion webhook.
     async fn served_versions(&mut self, client: &Client, discovery: &Discovery, gvr: &Gvr) -> Vec<String> {
         let served = discovery.resources.iter().map(|found| &found.resource);
         let versions = served
             .filter(|it| it.group == gvr.group && it.plural == gvr.resource)
             .map(|it| it.version.to_string());
+        if is_built_in_group(&gvr.group) {
+            let converted = crate::api::converted_versions(gvr);
+            return versions.filter(|it| converted.contains(&it.as_str())).collect();
+        }
         let key = (qualified(&gvr.resource, &gvr.group), Vec::from_iter(versions));
         if !self.has_one_shape.contains_key(&key) {
             let has_one_shape = match client.get(&CRDS, None, &key.0).await {
@@ -322,11 +327,7 @@ impl Cluster {
         kept: &BTreeSet<Gvr>,
     ) {
         let mut served_versions = BTreeMap::new();
-        for gvr in selected
-            .wanted
-            .keys()
-            .filter(|gvr| !is_built_in_group(&gvr.group))
-        {
+        for gvr in selected.wanted.keys() {
             served_versions.insert(gvr, session.served_versions(client, discovery, gvr).await);
         }
         let unmatched = [

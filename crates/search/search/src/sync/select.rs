@@ -14,6 +14,9 @@ use crate::Gates;
 
 /// Versions of a custom resource that are synchronized if none is named.
 const DEFAULT_VERSIONS: usize = 3;
+/// The group that held Ingresses and workloads until Kubernetes 1.22.
+const LEGACY_GROUP: &str = "extensions";
+const SUCCESSOR_GROUPS: [&str; 3] = ["apps", "networking.k8s.io", "policy"];
 
 /// A PediaCluster's `syncResources` with those that it refers to, validated.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -150,15 +153,18 @@ impl Selection {
                 resources.entry(key).or_default().push(&found.resource);
             }
         }
+        // An old cluster also serves these objects in their current group, and would otherwise have each twice.
+        let is_moved = |resource: &ApiResource| {
+            let serves = |group: &&str| resources.contains_key(&(*group, &*resource.plural));
+            resource.group == LEGACY_GROUP && SUCCESSOR_GROUPS.iter().any(serves)
+        };
         let mut selected = Selected::default();
         let all = ["*".to_owned()];
         for offered in resources.values() {
             let mut chosen = Vec::new();
-            for (entry, filter) in self
-                .entries
-                .iter()
-                .filter(|(entry, _)| selects(entry, offered[0]))
-            {
+            for (entry, filter) in self.entries.iter().filter(|(entry, _)| {
+                selects(entry, offered[0]) && !(entry.group == "*" && is_moved(offered[0]))
+            }) {
                 let named = if entry.group == "*" {
                     &all[..]
                 } else {
@@ -173,7 +179,7 @@ impl Selection {
             if let Some(filter) = self
                 .custom
                 .as_ref()
-                .filter(|_| !is_built_in_group(&offered[0].group))
+                .filter(|_| !is_built_in_group(&offered[0].group) && offered[0].group != LEGACY_GROUP)
             {
                 chosen.extend(offered.iter().map(|resource| (*resource, filter)));
             }
@@ -339,6 +345,31 @@ mod tests {
             let versions: Vec<&str> = selected.wanted.keys().map(|gvr| gvr.version.as_str()).collect();
             assert_eq!(versions.join(","), expected, "{group} {named:?} of {offered}");
             assert_eq!(selected.missing.is_empty(), !expected.is_empty());
+        }
+    }
+
+    #[test]
+    fn the_legacy_group_is_selected_by_name_or_if_no_other_group_has_the_kind() {
+        let legacy = served("extensions", "ingresses", "Ingress", "v1beta1");
+        let both = [
+            legacy.clone(),
+            served("networking.k8s.io", "ingresses", "Ingress", "v1"),
+        ]
+        .concat();
+        let entry = |group| json!({"syncResources": [{"group": group, "resources": ["*"]}]});
+        let custom = json!({"syncResources": [], "syncAllCustomResources": true});
+        for (spec, served, expected) in [
+            (entry("*"), &both, "networking.k8s.io"),
+            (entry("*"), &legacy, "extensions"),
+            (entry("extensions"), &both, "extensions"),
+            (custom, &both, ""),
+        ] {
+            let gates = "AllowSyncAllResources=true,AllowSyncAllCustomResources=true";
+            let selected = select(spec, gates, served).unwrap();
+            assert_eq!(
+                Vec::from_iter(selected.wanted.keys().map(|gvr| &*gvr.group)).join(","),
+                expected
+            );
         }
     }
 

@@ -114,6 +114,19 @@ async fn a_custom_kind_without_a_webhook_is_served_once_in_each_version() {
             [&expected, &expected]
         );
     }
+    let unknown = host
+        .get("collectionresources/any?groups=example.io&q=cluster:a+OR+cluster:nosuch")
+        .await;
+    assert!(unknown.warnings[0].contains("nosuch"), "{unknown:?}");
+    let counted = host
+        .get("collectionresources/any?groups=example.io&countBy=cluster")
+        .await;
+    let once = |cluster| json!({"values": [cluster], "count": 1});
+    assert_eq!(
+        counted.body["counts"],
+        json!([once("a"), once("b")]),
+        "{counted:?}"
+    );
     let compared = host
         .get("collectionresources/any?resources=example.io/v1/widgets&compare=true")
         .await;
