@@ -59,6 +59,13 @@ pub(crate) async fn record<S: Session>(
                 current.id
             );
             session.execute(plain(end)).await?;
+            if let Some(successor) = successor(&recordings, stream, current).filter(|_| observed.is_none()) {
+                let inherit = format!(
+                    "UPDATE search_history SET stream = {} WHERE stream = {} AND noticed_at < {}",
+                    successor.id, current.id, successor.started_at
+                );
+                session.execute(plain(inherit)).await?;
+            }
             recordings.remove(stream);
         }
         let Some(observed) = observed else { continue };
@@ -93,6 +100,19 @@ pub(crate) async fn record<S: Session>(
         session.execute(plain(text)).await?;
     }
     copy(session, snapshot, &spans, now).await
+}
+
+/// The recording of the same objects in another version, as after an upgrade of their cluster.
+fn successor<'a>(
+    recordings: &'a BTreeMap<Stream, Recording>,
+    stream: &Stream,
+    ended: &Recording,
+) -> Option<&'a Recording> {
+    let key = |it: &Stream| [it.cluster.clone(), it.gvr.group.clone(), it.gvr.resource.clone()];
+    let mut others = recordings
+        .iter()
+        .filter(|(other, it)| it.id != ended.id && it.rules == ended.rules && key(other) == key(stream));
+    others.next().map(|(_, recording)| recording)
 }
 
 async fn start<S: Session>(

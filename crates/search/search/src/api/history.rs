@@ -1,5 +1,7 @@
 //! History: what was created, changed and deleted in a period, and how far back that is known.
 
+use std::collections::BTreeSet;
+
 use catalog::{Entry, History, Stream};
 use http::Response;
 use jiff::Timestamp;
@@ -125,21 +127,26 @@ fn account(call: &Call, period: &Period, history: &History, coverage: &mut Cover
                 };
                 (history.started_at.get(&stream).copied().unwrap_or(i64::MAX), gvr)
             });
-        let late = starts.max().filter(|(start, _)| *start > period.since);
-        let late = late.map(|(start, gvr)| match start {
+        let mut late = Vec::from_iter(starts.filter(|(start, _)| *start > period.since));
+        late.sort_by_key(|it| std::cmp::Reverse(*it));
+        let late = late.into_iter().map(|(start, gvr)| match start {
             i64::MAX => (gvr, "none".to_owned()),
             _ => (gvr, format!("since {}", time(start))),
         });
-        let dropped = || {
-            let (stream, at) = history
-                .dropped_at
-                .iter()
-                .find(|(stream, _)| stream.cluster == cluster.name)?;
-            Some((&stream.gvr, format!("dropped at {}", time(*at))))
-        };
-        if let Some((gvr, gap)) = late.or_else(dropped) {
+        let dropped = history
+            .dropped_at
+            .iter()
+            .filter(|(stream, _)| stream.cluster == cluster.name);
+        let dropped = dropped.map(|(stream, at)| (&stream.gvr, format!("dropped at {}", time(*at))));
+        let all = Vec::from_iter(late.chain(dropped));
+        let resources = BTreeSet::from_iter(all.iter().map(|(gvr, _)| (&gvr.group, &gvr.resource)));
+        if let Some((gvr, gap)) = all.first() {
+            let more = match resources.len() - 1 {
+                0 => String::new(),
+                count => format!("; {count} more resources"),
+            };
             gaps.push(format!(
-                "{} ({}: {gap})",
+                "{} ({}: {gap}{more})",
                 cluster.name,
                 qualified(&gvr.resource, &gvr.group)
             ));

@@ -256,6 +256,25 @@ impl Cluster {
             || !session.vanished.is_empty()
     }
 
+    /// Whether another version replaces this one and has not been listed yet. Until it has, it cannot inherit the history.
+    fn awaits_successor(&self, old: &Gvr, selected: &Selected) -> bool {
+        let report = self.reporter.0.borrow();
+        let is_watching = |gvr| {
+            report
+                .resources
+                .iter()
+                .flatten()
+                .any(|(it, resource)| it == gvr && resource.state == State::Watching)
+        };
+        let successors = Vec::from_iter(
+            selected
+                .wanted
+                .keys()
+                .filter(|it| it.group == old.group && it.resource == old.resource),
+        );
+        !successors.is_empty() && !successors.into_iter().any(is_watching)
+    }
+
     async fn connect(&self) -> Result<Connection, String> {
         let mut connection = match &self.endpoint {
             Endpoint::Member(member) => member::connect(&self.shared.host, member, None).await?,
@@ -424,9 +443,10 @@ impl Cluster {
             .keys()
             .chain(session.syncers.keys())
             .filter(|gvr| !selected.wanted.contains_key(gvr));
-        let (purged, kept): (BTreeSet<Gvr>, BTreeSet<Gvr>) = unwanted
-            .cloned()
-            .partition(|gvr| !is_unknown(gvr) && (served.contains(gvr) || session.vanished.contains(gvr)));
+        let (purged, kept): (BTreeSet<Gvr>, BTreeSet<Gvr>) = unwanted.cloned().partition(|gvr| {
+            let is_confirmed = served.contains(gvr) || session.vanished.contains(gvr);
+            is_confirmed && !is_unknown(gvr) && !self.awaits_successor(gvr, &selected)
+        });
         session.stop(|gvr| !purged.contains(gvr)).await;
         let reporting = self.report(session, &connection.client, discovery, &selected, &kept);
         if self.stop.run_until_cancelled(reporting).await.is_none() {

@@ -93,6 +93,37 @@ async fn a_cluster_that_prunes_a_field_is_named_when_the_field_is_read() {
 }
 
 #[tokio::test]
+async fn history_survives_a_change_of_the_stored_version() {
+    let (host, a, _) = two_members().await;
+    define(&a, &["v1", "v1beta1"]).await;
+    let store = async |version: &str| {
+        let entry = json!({"group": "example.io", "resources": ["widgets"], "versions": [version]});
+        select(&host, "a", json!([entry])).await;
+    };
+    let await_history = async |version: &str, entries: usize| {
+        let path = format!(
+            "collectionresources/any?clusters=a&resources=example.io/{version}/widgets&changedSince=1h"
+        );
+        eventually(async || {
+            let answer = host.get(&path).await;
+            let has_started = answer.warnings.first().is_some_and(|it| it.contains(": since "));
+            let is_there = has_started
+                && answer.body["items"]
+                    .as_array()
+                    .is_some_and(|it| it.len() == entries);
+            is_there.then_some(()).ok_or_else(|| format!("{answer:?}"))
+        })
+        .await;
+    };
+    store("v1beta1").await;
+    await_history("v1beta1", 0).await;
+    add_widget(&a, "v1", "w").await;
+    await_history("v1beta1", 1).await;
+    store("v1").await;
+    await_history("v1", 1).await;
+}
+
+#[tokio::test]
 async fn a_custom_kind_without_a_webhook_is_served_once_in_each_version() {
     let (host, a, b) = two_members().await;
     define(&a, &["v1", "v1beta1", "v1alpha1"]).await;
