@@ -10,7 +10,7 @@ use rest::resource::builtin;
 use search_api::FLEET_RESOURCES;
 
 use super::convert::reshaped;
-use super::directory::{Cluster, Directory, Synced};
+use super::directory::{Cluster, Directory, Synced, identity};
 use crate::sync::select::qualified;
 
 /// Clusters that get a warning of their own.
@@ -224,6 +224,17 @@ impl Needs<'_> {
                 advice(group, resource)
             ));
         }
+        if let Some(served) = self.served.filter(|served| !stored.contains(&key(served)))
+            && let Some(Synced { gvr, .. }) = cluster
+                .resources
+                .iter()
+                .find(|it| identity(&it.gvr) == identity(served))
+        {
+            return Some(format!(
+                "has these objects as {}: ask for that resource",
+                qualified(&gvr.resource, &gvr.group)
+            ));
+        }
         let mut needed = stored
             .iter()
             .filter(|it| self.included.contains(it) || self.required.contains(it));
@@ -434,6 +445,7 @@ mod tests {
         v1/pods | replicasets.apps | | v1/pods | clusters=b&ownerUID=u&ownerSeniority=1 | does not synchronize replicasets.apps:
         apps/v1/replicasets | pods | | apps/v1/replicasets | clusters=b&ownerOfUID=u | does not synchronize pods:
         batch/v1beta1/cronjobs | | | batch/v1/cronjobs | |
+        extensions/v1beta1/ingresses | | | networking.k8s.io/v1/ingresses | | has these objects as ingresses.extensions
         x.io/v2/widgets | | | x.io/v1/widgets | | has widgets.x.io only in v2
         x.io/v2/widgets | | "servedVersions": ["v2", "v1"] | x.io/v1/widgets | |
         x.io/v2/widgets | | "servedVersions": ["v2"] | x.io/v1/widgets | | has widgets.x.io only in v2

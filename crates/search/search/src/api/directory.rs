@@ -127,7 +127,7 @@ impl Synced {
 }
 
 /// The group and resource under which an object is counted. Some built-in objects are served in two groups.
-fn identity(gvr: &Gvr) -> (&str, &str) {
+pub(super) fn identity(gvr: &Gvr) -> (&str, &str) {
     let group = match (&*gvr.group, &*gvr.resource) {
         ("events.k8s.io", "events") => "",
         ("extensions", "ingresses" | "networkpolicies") => "networking.k8s.io",
@@ -212,7 +212,7 @@ impl Directory {
         })
     }
 
-    /// Excludes all but the newest stored version of each resource in each cluster, so that a count has no duplicates.
+    /// Excludes all but the newest stored version of each resource in each cluster, so that each object is tested and counted once.
     /// Returns a warning if the query reads fields that may differ between those versions.
     pub(super) fn read_each_object_once(&self, query: &mut Query) -> Option<String> {
         let (mut duplicates, mut differs) = (BTreeMap::<&Gvr, Vec<&str>>::new(), None);
@@ -250,7 +250,7 @@ impl Directory {
             .any(|keys| keys.first().is_some_and(|key| key != "metadata"));
         let gvr = differs.filter(|_| reads_fields)?;
         Some(format!(
-            "{} is stored in several versions, whose fields may differ; it is counted in {}",
+            "{} is stored in several versions, whose fields may differ; only {} is searched",
             qualified(&gvr.resource, &gvr.group),
             gvr.version
         ))

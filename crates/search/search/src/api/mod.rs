@@ -413,12 +413,18 @@ impl Server {
         }
         .authorize(sees_all)
         .await?;
-        let mut response = if let Some(period) = period {
-            history::get(&call, &period, parameters, &mut coverage).await?
-        } else if !call.query.count_by.is_empty() {
+        let is_list = period.is_none() && call.served.is_none() && !parameters.is_on("watch");
+        // Plain collections return every stored version, as in Clusterpedia.
+        if is_list
+            && (!call.query.count_by.is_empty() || parameters.pairs().iter().any(|(name, _)| name == "q"))
+        {
             coverage
                 .warnings
                 .extend(call.directory.read_each_object_once(&mut call.query));
+        }
+        let mut response = if let Some(period) = period {
+            history::get(&call, &period, parameters, &mut coverage).await?
+        } else if !call.query.count_by.is_empty() {
             count::get(&call, name, parameters, &coverage).await?
         } else if parameters.is_on("watch") {
             call.accepted = Accepted::default();

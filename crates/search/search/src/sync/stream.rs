@@ -15,6 +15,7 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use kubeio::{CancellationToken, Client, ListOptions, ObjectKey, WatchEvent, WatchOptions};
 use machinery::ApiError;
 use machinery::raw::{self, Fields};
+use query::{Attribute, Pattern, Query, Test};
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -146,6 +147,7 @@ impl Syncer {
         if self.versions.len() == namespaces.len()
             && !self.versions.iter().any(String::is_empty)
             && let Some(newest) = self.resumable(namespaces[0].as_deref()).await?
+            && (self.has_written || !self.has_other_count(&namespaces).await?)
         {
             if !self.has_written {
                 // Starts the history of a stream that was stored without one.
@@ -174,6 +176,40 @@ impl Syncer {
             return Ok(Some(0));
         };
         Ok(Some(newest).filter(|newest| stored.is_none_or(|stored| stored <= *newest)))
+    }
+
+    /// Whether the member had another number of objects at the stored resourceVersion. That reveals a restore after which
+    /// it passed that version again. False if the member does not say, or if not all objects are stored.
+    async fn has_other_count(&self, namespaces: &[Option<String>]) -> Result<bool, Failure> {
+        let filter = &self.wanted.filter;
+        if namespaces != [None] || !filter.label_selector.is_empty() || !filter.exclude_namespaces.is_empty()
+        {
+            return Ok(false);
+        }
+        let parameters = [
+            ("resourceVersion", &*self.versions[0]),
+            ("resourceVersionMatch", "Exact"),
+            ("limit", "1"),
+        ];
+        let path = self.wanted.resource.path(None, None) + kubeio::query_string(&parameters).as_str();
+        let page = self
+            .member(self.client.get_path(&path).map(Ok))
+            .await?
+            .unwrap_or_default();
+        let is_last = page["metadata"]["continue"].as_str().is_none_or(str::is_empty);
+        let remaining = page["metadata"]["remainingItemCount"]
+            .as_u64()
+            .or(is_last.then_some(0));
+        let Some((items, remaining)) = page["items"].as_array().zip(remaining) else {
+            return Ok(false);
+        };
+        let stored = Query {
+            resources: vec![(&self.stream.gvr).into()],
+            filters: vec![Test::Cluster(vec![Pattern::exact(&self.stream.cluster)]).into()],
+            count_by: vec![Attribute::Cluster],
+            ..Query::default()
+        };
+        Ok(self.shared.catalog.count(&stored).await?.total != items.len() as u64 + remaining)
     }
 
     async fn list(&mut self, namespaces: &[Option<String>]) -> Result<(), Failure> {

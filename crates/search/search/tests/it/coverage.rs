@@ -149,6 +149,10 @@ async fn a_custom_kind_without_a_webhook_is_served_once_in_each_version() {
         .get("collectionresources/any?groups=example.io&q=cluster:a+OR+cluster:nosuch")
         .await;
     assert!(unknown.warnings[0].contains("nosuch"), "{unknown:?}");
+    let older = host
+        .get("collectionresources/any?groups=example.io&q=.apiVersion:*beta1")
+        .await;
+    assert_eq!(older.names(), "b//old");
     let counted = host
         .get("collectionresources/any?groups=example.io&countBy=cluster")
         .await;

@@ -106,9 +106,26 @@ async fn a_restart_resumes_unless_the_member_was_rolled_back() {
     for index in 0..30 {
         member.put("web", &format!("c{index}"), "overtaken").await;
     }
-    host.config.verify_after = std::time::Duration::from_millis(200);
+    let usual = std::mem::replace(
+        &mut host.config.verify_after,
+        std::time::Duration::from_millis(200),
+    );
     host.start_sync();
     await_equal(&host, &member, "rolled back, and past the stored version again").await;
+
+    host.stop_sync().await;
+    member.switch_to(empty_plane().await, Fault::None);
+    for index in 0..60 {
+        member.put("web", "only", &format!("v{index}")).await;
+    }
+    host.config.verify_after = usual;
+    host.start_sync();
+    await_equal(
+        &host,
+        &member,
+        "rolled back, with fewer objects at the stored version",
+    )
+    .await;
 }
 
 #[tokio::test]
